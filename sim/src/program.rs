@@ -16,7 +16,7 @@ pub struct Program {
     pub marks: &'static [&'static str],
     /// Lists its commands.
     pub commands: fn() -> Vec<&'static Spec>,
-    /// Lists its settings, each with some values that blanks separate; if true, only those that `CONFIG SET` takes.
+    /// Lists its settings, each with some values that blanks separate, or none for free text; if true, only those that `CONFIG SET` takes.
     pub settings: fn(bool) -> Vec<(&'static str, String)>,
 }
 

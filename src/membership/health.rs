@@ -149,12 +149,14 @@ impl<P: Platform> Membership<P> {
             others.filter(|other| other.health.state.is_ready() && other.sync_us > 0).map(|other| other.sync_us).min();
         watch.syncs.sample(now, self.node.syncs(), fastest.map(Duration::from_micros));
         let hanging = stall(self.node.engine().device_wait());
-        if hanging.is_some() {
+        let holds_reads_up = hanging.is_some();
+        planted!(env, "health_hanging_leader_stays" => let holds_reads_up = false);
+        if holds_reads_up {
             // A bad sector hangs only the reads that meet it, so the pause lasts beyond this one.
             watch.syncs.leads_from = now.after(SLOW_PAUSE);
         }
 
-        raft.set_slow(now < watch.syncs.leads_from, hanging.is_some());
+        raft.set_slow(now < watch.syncs.leads_from, holds_reads_up);
 
         let applied: Vec<u64> = (0..self.node.groups()).map(|group| self.node.progress(group).0).collect();
         let leaders: Vec<Option<u64>> = (0..applied.len()).map(|group| self.applied_by_leader(group)).collect();

@@ -146,11 +146,20 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cluster_serves_without_lease", "a node acts on users or functions that have been replaced"),
     ("cluster_short_write_dropped", "a node that forwards a connection drops bytes after a short write"),
     ("cluster_start_never_renewed", "a copy of a running node is put back unnoticed, and undoes acknowledged writes"),
+    ("gate_follower_unmarked", "a follower applies data of a later release, and does not mark its directory"),
+    ("gate_ignores_old_nodes", "a cluster uses a form that one of its nodes cannot read"),
+    ("gate_mark_not_written", "a directory has data of a later release, and no mark"),
+    ("gate_old_node_admitted", "a node of an earlier release gets data that it would misread"),
     ("gate_version_of_newest_node", "the version of a cluster follows its newest node"),
     ("link_message_repeated", "a link delivers a published message twice"),
     ("link_not_renewed", "a node does not connect again after a link has broken"),
     ("link_silence_unnoticed", "a node counts a silent peer as connected"),
     ("link_stranger_admitted", "a node listens to a server with another list of nodes"),
+    ("server_budget_ignored", "with data on disk, the caches grow beyond maxmemory"),
+    ("server_failover_to_lagging", "FAILOVER TO does not wait until its target has all writes"),
+    ("server_killed_client_goes_on", "a client writes after the reply to the CLIENT KILL that has ended it"),
+    ("server_restores_over_files", "backup-restore-if-empty restores over the files of a server in memory"),
+    ("health_hanging_leader_stays", "a leader whose reads hang goes on leading"),
     ("server_clock_before_locks", "a command sees a time from before it had its locks"),
     ("server_expiry_untracked", "a client that tracks a key is not told of its expiry"),
     ("server_failover_taken_back", "a failover times out after the replica has become the master"),
@@ -158,6 +167,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("health_stall_unnoticed", "a node whose disk hangs stays ready"),
     ("cluster_spares_vote", "nodes without copies vote in the meta group, so their loss costs its majority"),
     ("cluster_stall_in_round", "a node waits for a write stall on the thread that sends its heartbeats"),
+    ("repair_keeps_last_entries", "a node without tables never passes on the entries that only its log has"),
     ("repair_skips_unreadable_range", "a snapshot from several damaged replicas ends at the damage of the leader"),
     ("repair_trusts_first_error", "a node sets its files aside after one read that has failed"),
     (
@@ -175,6 +185,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("server_stream_unsynced", "under appendfsync always, replicas get nothing until a client writes"),
     ("server_sync_answers_late_write", "a sync answers a write that arrived after it began"),
     ("server_wait_counts_loading", "WAIT counts a replica that has not loaded its copy"),
+    ("space_waits_for_idle", "deleted values keep their space while small writes go on"),
 ];
 
 /// The recovery paths of the server that simulated runs have to reach.

@@ -35,20 +35,19 @@ pub fn install() {
 
 /// See [`Program::settings`]. Numbers are near their lower limits, so that little data reaches them.
 fn settings(only_live: bool) -> Vec<(&'static str, String)> {
-    let values = |name, kind| match kind {
-        SettingKind::Text if name == "bf-error-rate" => Some("0.000001 0.1 0.9".to_owned()),
-        SettingKind::Flag => Some("yes no".to_owned()),
-        SettingKind::Word(words) => Some(words.join(" ")),
+    let values = |kind| match kind {
+        SettingKind::Flag => "yes no".to_owned(),
+        SettingKind::Word(words) => words.join(" "),
         SettingKind::Number { min, max } | SettingKind::Bytes { min, max } => {
-            Some([0, 1, 2, 200].map(|more| max.min(min + more).to_string()).join(" "))
+            [0, 1, 2, 200].map(|more| max.min(min + more).to_string()).join(" ")
         }
-        SettingKind::Text => None,
+        SettingKind::Text => String::new(),
     };
 
     let all = PARAMETERS
         .iter()
         .filter(|setting| setting.effect == Effect::Live || setting.effect == Effect::AtStart && !only_live);
-    all.filter_map(|setting| Some((setting.name, values(setting.name, setting.kind)?))).collect()
+    all.map(|setting| (setting.name, values(setting.kind))).collect()
 }
 
 /// Runs `aikv` with these arguments until it ends.

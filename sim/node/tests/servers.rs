@@ -6,7 +6,7 @@ use aidb_sim::campaign::{self, fingerprint};
 use aidb_sim::case::Case;
 use aidb_sim::profile::Profile;
 use aidb_sim::profile::node::case::{
-    Action, DiskFault, Flag, Op, Round, Step, Stop, Talk, Topology, Trouble, Workload,
+    Action, DiskFault, Flag, Obstacle, Op, Round, Step, Stop, Talk, Topology, Trouble, Workload,
 };
 use aidb_sim::test_scale::scaled;
 use std::io::Write;
@@ -192,6 +192,74 @@ fn a_served_reader_is_told_of_the_rest_of_a_pipeline() {
     finds("server_served_read_untracked", "stale-cache", SINGLE, rounds);
 }
 
+/// Returns the steps of one operator at node 1, without pauses.
+fn steps_of(actions: impl IntoIterator<Item = Action>) -> Vec<Step> {
+    let step = |(id, action)| Step::Client { id, client: 0, op: Op { pause_ms: 0, node: 1, action } };
+    (0..).zip(actions).map(step).collect()
+}
+
+fn order(request: &str) -> Action {
+    Action::Order(request.to_owned())
+}
+
+/// Checks that one of the first seeds shows a bug as a violation of this `kind`, and passes without the bug.
+fn assert_shows(bug: &str, kind: &str, case_of: impl Fn(u64, &[&str]) -> Case) {
+    let violation = |seed, planted: &[&str]| Profile::Node.run(&case_of(seed, planted)).outcome.violation;
+    let seed = (0..10).find(|seed| violation(*seed, &[bug]).is_some_and(|found| found.kind == kind));
+    assert_eq!(violation(seed.unwrap_or_else(|| panic!("no seed finds {bug}")), &[]), None);
+}
+
+#[test]
+fn a_failover_waits_for_the_replica_that_it_names() {
+    let actions = [Action::Cut(vec![2], 500, true), order("failover TO @replica0 6379")];
+    assert_shows("server_failover_to_lagging", "lost-write", |seed, planted| {
+        case_without_faults(seed, Topology::Replicas(3), &[], steps_of(actions.clone()), planted)
+    });
+}
+
+#[test]
+fn a_failover_whose_time_ends_during_the_handover_leaves_one_master() {
+    assert_shows("server_handover_given_up_at_once", "no-progress", |seed, planted| {
+        let steps = steps_of([order("failover TIMEOUT 150")]);
+        let mut case = case_without_faults(seed, Topology::Replicas(2), &[], steps, planted);
+        case.world.faults.frame_latency_ns_max = 30_000_000;
+        case
+    });
+}
+
+#[test]
+fn an_aborted_shutdown_without_a_snapshot_does_not_decide_about_the_next_one() {
+    // The replica lags, so the first shutdown waits for it.
+    let aborted = Action::Beside(Box::new(order("shutdown NOSAVE")), 100, Box::new(order("shutdown ABORT")));
+    let actions = [Action::Cut(vec![2], 500, true), Action::Push(1), aborted, Action::Stop(Stop::Terminate, Some(0))];
+    let flags = ["engine memory", "save 900 1"];
+    let mut case = case_without_faults(0, Topology::Replicas(2), &flags, steps_of(actions), &[]);
+    case.world.record_trace = true;
+
+    let outcome = Profile::Node.run(&case).outcome;
+    assert_eq!(outcome.violation, None);
+    for line in ["the shutdown is aborted", "saved 1 keys"] {
+        assert!(outcome.trace.iter().any(|event| event.note.contains(line)), "{line}");
+    }
+}
+
+#[test]
+fn a_server_in_memory_restores_no_backup_over_its_files() {
+    let flags = ["engine memory", "save 900 1", "backup-target /backups", "backup-restore-if-empty yes"];
+    let actions = [Action::Push(1), Action::Backup(None), Action::Push(1), Action::Stop(Stop::Terminate, Some(0))];
+    assert_shows("server_restores_over_files", "lost-write", |seed, planted| {
+        case_without_faults(seed, Topology::Single, &flags, steps_of(actions.clone()), planted)
+    });
+}
+
+#[test]
+fn a_killed_client_writes_nothing() {
+    assert_shows("server_killed_client_goes_on", "wrong-rights", |seed, planted| {
+        let steps = steps_of([Action::Fence(Obstacle::Locks, "id".to_owned())]);
+        case_without_faults(seed, Topology::Single, &[], steps, planted)
+    });
+}
+
 /// Returns whether one of the first seeds shows a bug with this one step of an operator, and passes without the bug.
 fn step_shows(bug: &str, topology: Topology, more_flags: &[&str], action: &Action) -> bool {
     let flags = [&["scrub-every 2s", "memtable-bytes 65536", "http-port 9121"], more_flags].concat();
@@ -228,6 +296,8 @@ fn troubles_of_all_nodes_show_planted_bugs() {
         ("repair_trusts_first_error", cluster, Trouble::ReadErrors(true)),
         ("repair_skips_unreadable_range", cluster, Trouble::Rot(false)),
         ("cluster_stall_in_round", cluster, Trouble::Import),
+        ("health_hanging_leader_stays", cluster, Trouble::HangingReads),
+        ("repair_keeps_last_entries", cluster, Trouble::TwoDamaged(true)),
         ("cluster_spares_vote", Topology::Cluster { nodes: 5, groups: 1 }, Trouble::ScaleDown),
         ("replica_follows_restored_master", Topology::Replicas(2), Trouble::RestoredMaster),
     ];

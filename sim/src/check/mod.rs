@@ -131,6 +131,7 @@ pub fn checker(kind: &str) -> &'static str {
         "false-refusal" | "stranger-admitted" => "members",
         "old-node-misreads" => "releases",
         "no-progress" => "liveness",
+        "unbounded" => "bounds of space and memory",
         "data-given-up" => "automatic repairs",
         "scrub" => "structure scrub",
         "secrets" | "old-key" => "encryption",

@@ -1,13 +1,14 @@
 //! Faults that a test aims at the disk of one node, while that runs: damaged files, syncs that crawl or hang, and troubles that pass.
 
 use super::DiskState;
-use super::state::SECTOR_BYTES;
+use super::state::{Node, ROOT, SECTOR_BYTES};
 use crate::SimEnv;
 use crate::excuses::{Cause, Lasts, Nodes, excuse};
 use crate::host::world;
 use crate::scheduler::{Process, Reason};
 use crate::world::World;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ pub enum Harm {
     BadSector,
 }
 
-/// A trouble with the tables of a disk. It passes, and leaves all files sound.
+/// A trouble with the tables of a disk, or with all its data. It passes, and leaves all files sound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Spell {
     /// All reads fail.
@@ -33,8 +34,12 @@ pub enum Spell {
     OneReadGarbled,
     /// Each write takes seconds.
     WritesCrawl,
+    /// The reads of all files in `/data` fail.
+    AllReadsFail,
 }
 
+/// The directory of a whole server.
+pub(crate) const DATA_DIR: &str = "/data/";
 const CRAWLING_WRITE_NS: u64 = 4_000_000_000;
 
 /// The damage of one file.
@@ -127,10 +132,49 @@ impl DiskState {
         self.all_paths().into_iter().any(|(_, inode)| is_wounded(inode))
     }
 
-    /// Gives a file new content, which only the cache of the system has.
+    /// Gives a file new content, which only the cache of the system has. Missing directories are created.
     pub(crate) fn put(&mut self, path: &str, bytes: &[u8]) {
+        for (end, _) in path.match_indices('/').skip(1) {
+            // Ignore the result: the directory may exist.
+            let _ = self.make_dir(path[..end].as_ref());
+        }
         let inode = self.open(path.as_ref()).or_else(|_| self.create(path.as_ref())).expect("its directory exists");
         self.write(inode, 0, bytes);
+    }
+
+    /// Makes all files and directories durable.
+    pub(crate) fn sync_all(&mut self) {
+        for inode in [ROOT].into_iter().chain(self.all_paths().into_iter().map(|(_, inode)| inode)) {
+            self.sync(inode, self.seq);
+        }
+    }
+
+    /// Ends the damage of a file, and gives it its `sound` content durably.
+    pub(crate) fn mend(&mut self, path: &str, sound: &[u8]) {
+        let Ok(inode) = self.open(path.as_ref()) else { return };
+        self.file_mut(inode).bad.clear();
+        self.ailments.harmed.retain(|wound| wound.inode != inode);
+        self.write(inode, 0, sound);
+        self.sync(inode, self.seq);
+    }
+
+    /// Lists the paths of all files.
+    pub(crate) fn file_paths(&self) -> Vec<String> {
+        let is_file = |(_, inode): &(String, u32)| matches!(self.nodes[*inode as usize], Node::File(_));
+        self.all_paths().into_iter().filter(is_file).map(|(path, _)| path).collect()
+    }
+
+    /// Returns the bytes of the files whose path `is_it`, and of those that are deleted but still open.
+    pub(crate) fn bytes_of(&self, is_it: impl Fn(&str) -> bool) -> u64 {
+        let mut others = BTreeMap::new();
+        for (path, inode) in self.all_paths() {
+            if let Node::File(file) = &self.nodes[inode as usize]
+                && !is_it(&path)
+            {
+                others.insert(inode, file.seen.len() as u64);
+            }
+        }
+        self.used_bytes().saturating_sub(others.values().sum())
     }
 }
 
@@ -140,7 +184,9 @@ impl World {
         let disk = self.disk(process).borrow();
         let (spell, until_ns) = disk.ailments.spell?;
         let left_ns = until_ns.checked_sub(self.core.borrow().now_ns).filter(|ns| *ns > 0)?;
-        disk.path_of(inode).ends_with(".sst").then_some((spell, left_ns))
+        let path = disk.path_of(inode);
+        let is_struck = if spell == Spell::AllReadsFail { path.starts_with(DATA_DIR) } else { path.ends_with(".sst") };
+        is_struck.then_some((spell, left_ns))
     }
 
     /// Holds up a read or a write of the calling fiber, if the present spell is `slowing`.
@@ -164,10 +210,12 @@ impl World {
             bytes[bytes.len() / 2] ^= 1;
             ailments.spell = None;
         }
-        if spell == Spell::ReadsFail {
+
+        let fails = matches!(spell, Spell::ReadsFail | Spell::AllReadsFail);
+        if fails {
             ailments.note_read_error(false, self.core.borrow().now_ns);
         }
-        spell == Spell::ReadsFail
+        fails
     }
 
     pub(super) fn delay_sync(&self, process: Process, me: Option<u32>) {

@@ -24,6 +24,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use ailments::DATA_DIR;
 pub use ailments::{Harm, Spell};
 pub(crate) use state::DiskState;
 pub use state::FileContent;
@@ -153,11 +154,11 @@ impl World {
         result
     }
 
-    /// Records the error of an operation, if the disk is to blame. The quota of a directory excuses nothing.
+    /// Records the error of an operation, if the disk is to blame. The quota of another directory than that of the data excuses nothing.
     fn excuse_error(&self, error: &io::Error) {
         let Some(me) = self.running() else { return };
         let node = self.core.borrow().threads[me as usize].node;
-        let has_quota = self.disks[usize::from(node)].borrow().quota.is_some();
+        let has_quota = self.disks[usize::from(node)].borrow().quota.is_some_and(|(dir, _)| dir != DATA_DIR);
         if error.raw_os_error() == Some(EIO) || (error.raw_os_error() == Some(ENOSPC) && !has_quota) {
             excuse(Cause::DiskError, Nodes::One(node), Lasts::UntilRestart);
         }

@@ -18,7 +18,7 @@ use crate::trace::mix;
 pub(super) const SECTOR_BYTES: u64 = 512;
 const PENDING_MAX: usize = 1024;
 const HISTORY_MAX: usize = 64;
-const ROOT: u32 = 0;
+pub(super) const ROOT: u32 = 0;
 
 /// A file as tests see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub(super) struct FileNode {
     links: u32,
     handles: u32,
     /// Unreadable ranges.
-    bad: Vec<(u64, u64)>,
+    pub(super) bad: Vec<(u64, u64)>,
     /// The page cache drops pages lost by a failed sync when the process dies.
     pub(super) evict: bool,
 }

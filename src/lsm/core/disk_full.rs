@@ -36,6 +36,7 @@ use crate::lsm::data::table::{TableBuilder, TableOptions};
 use crate::lsm::parts::reserve::{LOAN_BYTES, Reserve};
 use crate::lsm::versions::tree::{ImmutableMemtable, TreeState};
 use crate::lsm::versions::version::Version;
+use crate::planted;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -197,6 +198,7 @@ impl SpaceSearch {
         };
         self.checks += 1;
         let reads_entries = is_due && self.paused_checks == 0;
+        planted!(core.env, "space_waits_for_idle" => let reads_entries = reads_entries && is_idle);
         let worth_bytes = core.env.limit("lsm.space_worth", WORTH_BYTES);
 
         // Count the device as full early. Otherwise later writes would take the last space, and join the table that has to fit into the

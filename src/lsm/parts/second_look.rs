@@ -67,6 +67,7 @@ pub fn open_patiently<E: Env, T>(env: &E, is_stopping: impl Fn() -> bool, open: 
 
 /// Returns whether the device fails the reads of several files of one kind in `dir`, and of none succeeds. A bad sector strikes one file.
 pub fn is_out<E: Env>(env: &E, dir: &Path) -> bool {
+    planted!(env, "repair_trusts_first_error" => return false);
     let Ok(entries) = env.disk().list(dir) else { return false };
     let fails = |path: &Path| {
         let Ok(file) = env.disk().open(path, OpenMode::Read) else { return false };

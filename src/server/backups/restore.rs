@@ -14,6 +14,7 @@ use super::origin::Origin;
 use super::write_file;
 use crate::command::dump::Loaded;
 use crate::env::{Disk, Env};
+use crate::planted;
 use crate::repository::restore::{ORIGIN_FILE, RestorePlan, SETTINGS_FILE, has_engine, restore_mark};
 use crate::repository::{INCOMPLETE, OpenBackup, Repository};
 use crate::server::auth;
@@ -79,6 +80,7 @@ fn restore_if_empty(
     let dir = config.data_dir.clone();
     let has_engine = has_engine(HostEnv.disk(), &dir).map_err(|error| failure!("{}: {error}", dir.display()))?;
     let has_files = Config { engine: EngineKind::Memory, ..config.clone() }.has_data() && !config.has_file(INCOMPLETE);
+    planted!(HostEnv, "server_restores_over_files" => let has_files = false);
     if has_engine || config.has_file("cluster/CURRENT") || has_files {
         return Ok(());
     }

@@ -90,18 +90,21 @@ pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
             let _ = server.saves.save_last();
             Ok(())
         }
-        Task::Shutdown { force, waits } => {
-            if waits {
-                server.replication.await_replicas()?;
-            }
-            if server.saves.saves_at_end() {
-                return save_and_stop(server, force);
-            }
-            server.stop();
-            server.pause.end(PauseCause::Shutdown);
-            Ok(())
-        }
+        // The options of a shutdown that has failed, or was aborted, must not decide about the next one.
+        Task::Shutdown { force, waits } => shut_down(server, force, waits).inspect_err(|_| server.saves.reset_at_end()),
     }
+}
+
+fn shut_down(server: &Server, force: bool, waits: bool) -> Result<(), ReplyError> {
+    if waits {
+        server.replication.await_replicas()?;
+    }
+    if server.saves.saves_at_end() {
+        return save_and_stop(server, force);
+    }
+    server.stop();
+    server.pause.end(PauseCause::Shutdown);
+    Ok(())
 }
 
 /// Writes the last snapshot while writers wait, then starts the shutdown. No client therefore gets a reply to a write that the snapshot

@@ -19,6 +19,8 @@ use crate::server::host::{HostEnv, Mutex};
 
 /// Writers wait this long without `TIMEOUT`.
 const PATIENCE: Duration = Duration::from_secs(24 * 3600);
+/// The least time that a replica gets to become the master, however soon `TIMEOUT` ends.
+const HANDOVER_TIME_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 enum Step {
@@ -139,6 +141,8 @@ impl Replication {
                 let mut replicas = self.replicas.positions().into_iter();
                 let is_wanted = |host: &str, port| plan.target.as_ref().is_none_or(|(h, p)| h == host && *p == port);
                 let ready = replicas.find(|(host, port, acked)| *acked >= written && is_wanted(host, *port));
+                planted!(self.env, "server_failover_to_lagging" =>
+                    let ready = plan.target.clone().map(|(host, port)| (host, port, written)).or(ready));
                 let target = match ready {
                     Some((host, port, _)) if is_drained => Some((host, port)),
                     _ if plan.target.is_some() && plan.forces && is_late(&plan) => plan.target.clone(),
@@ -146,9 +150,13 @@ impl Replication {
                 };
 
                 if let Some(target) = target {
+                    self.env.observe(&target);
                     self.env.reached("server.failed_over");
                     tracing::info!("failover: {}:{} becomes the master", target.0, target.1);
-                    *self.failover.0.lock() = Step::InProgress(plan);
+                    // A replica that has been asked becomes a master, even if this server has given up. So it gets the time to answer.
+                    let until = plan.until.map(|until| until.max(self.env.now().after(HANDOVER_TIME_MIN)));
+                    planted!(self.env, "server_handover_given_up_at_once" => let until = plan.until);
+                    *self.failover.0.lock() = Step::InProgress(FailoverPlan { until, ..plan });
                     if let Err(error) = self.follow(Some(target)) {
                         self.abort_failover(&error.reason());
                     }

@@ -6,10 +6,12 @@
 //! Each second the server charges its other memory, and the engine's cache gives way: companions, buffers of clients, Lua, the Raft log,
 //! and all pages that the allocator uses beyond these. In a small container the threads have a limit too.
 
+use crate::env::Env;
 use crate::lsm::{MEMORY_BYTES_MIN, Statistics};
+use crate::planted;
 use crate::server::config::Config;
 use crate::server::error::{ServerError, failure};
-use crate::server::host::{Host, Runtime};
+use crate::server::host::{Host, HostEnv, Runtime};
 use crate::server::os::allocator;
 
 /// The least memory that a process must be allowed.
@@ -26,6 +28,7 @@ const COMPANION_PART: u64 = 6;
 
 /// Returns the engine's budget in bytes. The process is `allowed` so many, if that is known.
 pub(super) fn budget_bytes(config: &Config, allowed: Option<u64>) -> Option<usize> {
+    planted!(HostEnv, "server_budget_ignored" => return None);
     let of_setting = Some(config.max_memory().bytes).filter(|bytes| *bytes > 0);
     let of_process = allowed.map(|allowed| allowed.saturating_sub(PROGRAM_BYTES) / 8 * 5);
     let bytes = of_setting.into_iter().chain(of_process).min()?;

@@ -415,6 +415,11 @@ impl Saves {
         *self.at_end.lock() = Some(saves);
     }
 
+    /// Lets the save points decide about the last snapshot again.
+    pub(crate) fn reset_at_end(&self) {
+        *self.at_end.lock() = None;
+    }
+
     /// Returns true if the shutdown writes a snapshot. By default it does for data in memory with save points, once that data is loaded.
     pub(crate) fn saves_at_end(&self) -> bool {
         if !self.loading.is_over() {

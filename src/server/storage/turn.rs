@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::command::db::{KeyLocks, Ticket};
 use crate::command::{Databases, Plan};
 use crate::env::Env;
+use crate::planted;
 use crate::server::clients::{Client, call};
 use crate::server::host::{HostEnv, sleep};
 use crate::server::script::Scripts;
@@ -64,12 +65,14 @@ impl Turn {
     /// [`WAIT_MIN`] at the latest, and keeps its place. Returns whether the wait is over.
     pub(crate) async fn wait(&mut self, scripts: &Scripts, client: &Client, is_brief: bool) -> bool {
         let Turn::Ticket(ticket) = self else { return true };
+        let kill = call::KILL;
+        planted!(HostEnv, "server_killed_client_goes_on" => let kill = 0);
         loop {
             let time = if is_brief { WAIT_MIN } else { scripts.time_until_busy().clamp(WAIT_MIN, WAIT_MAX) };
             tokio::select! {
                 biased;
                 () = &mut *ticket => return true,
-                () = client.calls(call::KILL) => return true,
+                () = client.calls(kill) => return true,
                 () = sleep(time) => {}
             }
 

@@ -59,6 +59,14 @@ impl KeyValue {
         Rc::new(KeyValue { lasting, expiring, ..value })
     }
 
+    /// Returns its size without compression, with the overhead of each part in a store.
+    pub(super) fn bytes(&self) -> u64 {
+        const PART_OVERHEAD_BYTES: usize = 128;
+        let mut total = 0;
+        self.visit(&mut |name, bytes, _| total += name.len() + bytes.len() + PART_OVERHEAD_BYTES);
+        total.max(self.payload.len()) as u64
+    }
+
     /// Returns a value that the model does not know. It is compared byte by byte.
     pub(super) fn opaque(payload: Vec<u8>, expiry: Option<u64>) -> Rc<KeyValue> {
         let entry = Entry { value: Value::String(payload.clone()), expiry };

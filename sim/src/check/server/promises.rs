@@ -90,7 +90,7 @@ impl ServerModel {
         self.setting(node, "engine") != "memory" || self.setting(node, "appendonly") == "yes"
     }
 
-    /// Returns whether a node syncs its log at least every second. Workloads do not change these settings while it runs.
+    /// Returns whether a node syncs its log at least every second.
     pub(crate) fn syncs_in_time(&self, node: u8) -> bool {
         let may_skip_syncs = self.setting(node, "no-appendfsync-on-rewrite") == "yes";
         self.has_log(node) && self.setting(node, "appendfsync") != "no" && !may_skip_syncs
@@ -279,11 +279,12 @@ impl ServerModel {
     }
 
     /// Checks that replicas have all writes of a master that hands over, or that has waited for them before its end.
-    pub(crate) fn judge_handover(&self, master: u8) -> Judged {
+    /// A `successor` must have them all itself.
+    pub(crate) fn judge_handover(&self, master: u8, successor: Option<u8>) -> Judged {
         let original = &self.copies[&(master, 0)];
         let mut copied = WriteSet::default();
         for (&(node, _), copy) in &self.copies {
-            if node != master {
+            if node != master && successor.is_none_or(|successor| node == successor) {
                 // A replica whose content is unknown may have all writes.
                 copied.add(if copy.is_unreadable { &original.has } else { &copy.ever });
             }
@@ -538,6 +539,21 @@ impl ServerModel {
             }
         }
         lasting
+    }
+
+    /// Returns the size of the live data: of the largest copy of each group.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        let mut largest = vec![0; self.groups];
+        for (&(_, group), copy) in &self.copies {
+            let bytes = copy.content.iter().flatten().map(|((_, name), value)| name.len() as u64 + value.bytes()).sum();
+            largest[group] = u64::max(largest[group], bytes);
+        }
+        largest.iter().sum()
+    }
+
+    /// Records that an operator has changed a setting of a running node.
+    pub(crate) fn note_setting(&mut self, node: u8, name: &str, value: &str) {
+        self.settings.entry(node).or_default().insert(name.to_owned(), value.to_owned());
     }
 
     /// Returns the code of the library in a node's data.

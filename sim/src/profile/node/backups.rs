@@ -27,8 +27,9 @@ use std::sync::Arc;
 
 /// The settings of a run with backups.
 pub(super) const TARGET_FLAG: &str = "backup-target /backups";
+pub(super) const RESTORE_FLAG: &str = "backup-restore-if-empty yes";
 pub(super) const HTTP_FLAG: &str = "http-port 9121";
-const TARGET: &str = "/backups/";
+pub(super) const TARGET: &str = "/backups/";
 const HTTP_PORT: u16 = 9121;
 /// The number of databases of a server.
 const SERVER_DATABASES: usize = 16;
@@ -101,9 +102,16 @@ impl Client {
         let outcome = self.ask_node(node, "BACKUP");
         let is_other_target =
             matches!(&outcome, Outcome::Failed(text) | Outcome::Refused(text) if text.contains("BACKUP ANEW"));
-        let is_mounted = world().disks[usize::from(node)].borrow().unmounted.is_none();
-        if !is_other_target || !is_mounted || !self.shared.topology().is_cluster() {
+        if !is_other_target || !self.shared.topology().is_cluster() {
             return outcome;
+        }
+        self.back_up_anew(node).unwrap_or(outcome)
+    }
+
+    /// Sends `BACKUP ANEW`, unless that would accept the mount point of a target.
+    pub(super) fn back_up_anew(&mut self, node: u8) -> Option<Outcome> {
+        if world().disks[usize::from(node)].borrow().unmounted.is_some() {
+            return None;
         }
 
         self.shared.with(|state| state.open_anews += 1);
@@ -111,7 +119,7 @@ impl Client {
         if outcome != Outcome::Open {
             self.shared.with(|state| state.open_anews -= 1);
         }
-        outcome
+        Some(outcome)
     }
 
     /// Asks a node for a backup, and for another one after a fault of its target.
@@ -120,6 +128,11 @@ impl Client {
         let world = world();
         let disk = || world.disks[usize::from(node)].borrow_mut();
         self.tell(node, || format!("harms its backup-target: {fault:?}"));
+        if !matches!(fault, TargetFault::RefuseDeletes(_)) {
+            // With this setting, a server without data does not start beside a damaged or missing backup.
+            let setting = ("backup-restore-if-empty".to_owned(), "no".to_owned());
+            self.shared.node(node, |of| of.changed_settings.extend([setting]));
+        }
 
         match fault {
             TargetFault::Rot(salt) => {

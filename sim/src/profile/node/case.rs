@@ -137,6 +137,10 @@ pub enum Action {
     Tune(u8),
     /// Asks `/readyz`.
     AskReadiness,
+    /// Begins to make a small write every 50 ms, until the end of the run.
+    Pulse,
+    /// Kills a client whose write is under way, by this filter of `CLIENT KILL`.
+    Fence(Obstacle, String),
 
     /// Waits until all nodes are well, as the manual asks between two steps of an upgrade.
     AwaitHealth,
@@ -178,6 +182,8 @@ pub enum Action {
     Reload(bool),
     /// Asks the master for a `FAILOVER`.
     Failover,
+    /// Sends a request for administration. Blanks separate its words, and `@replica0` stands for the address of the first replica.
+    Order(String),
     /// Makes the first of these nodes the master. The others follow it, or each other in a chain if true.
     Arrange(Vec<u8>, bool),
     /// Begins the first action, and so many milliseconds later the second one, at the same node.
@@ -204,9 +210,24 @@ impl Action {
                 | Action::Probe(_)
                 | Action::Tune(_)
                 | Action::AskReadiness
+                | Action::Pulse
+                | Action::Fence(..)
         );
         !is_of_client
     }
+}
+
+/// The reason why the write of a client has not run yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Obstacle {
+    /// A slow transaction holds its keys.
+    Locks,
+    /// `CLIENT PAUSE`.
+    Pause,
+    /// It blocks on an empty list.
+    EmptyList,
+    /// It is at the end of a long pipeline.
+    Pipeline,
 }
 
 /// Requests on several connections to one node.
@@ -296,6 +317,33 @@ pub enum Trouble {
     ScaleDown,
     /// The master goes back to a backup, and nobody tells its replicas.
     RestoredMaster,
+    /// The master loses its directory, and restores its last backup by itself.
+    LostVolume,
+    /// All nodes restart while they fail the reads of any file for some seconds.
+    Unreadable,
+    /// Another program fills the disks of all nodes for some seconds.
+    FullDisks,
+    /// The syncs of all nodes hang for some seconds.
+    HangingSyncs,
+    /// The node misses writes, and the two others are damaged: in a table, or if true in the MANIFEST.
+    TwoDamaged(bool),
+    /// The file of the node that this number chooses is damaged, at so many thousandths of its length. Then the node is killed.
+    DamagedFile(u32, Harm, u16),
+    /// So many large values are written, read and removed.
+    Turnover(u8, Removal),
+    /// After writes in the forms of this release, the node goes back to an earlier one. If true, a new node of that release joins.
+    FormerRelease(bool),
+}
+
+/// How values become garbage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Removal {
+    /// `DEL`.
+    Delete,
+    /// Short values take their place.
+    Overwrite,
+    /// They expire.
+    Expire,
 }
 
 /// A fault of a `backup-target`.
@@ -321,6 +369,10 @@ pub struct Flag {
 impl Flag {
     pub(super) fn for_all(text: &str) -> Flag {
         Flag { node: None, text: text.to_owned() }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        self.text.split_once(' ').map_or(&self.text, |(name, _)| name)
     }
 }
 

@@ -23,6 +23,11 @@ pub(super) fn counter_key(counter: u8) -> String {
     format!("counter{counter}")
 }
 
+/// Returns a text of about so many `bytes`, which compresses badly.
+pub(super) fn noise(salt: u32, bytes: u32) -> String {
+    (0..bytes.div_ceil(16)).map(|at| format!("{:016x}", crate::roll(salt.into(), "ballast", at.into()))).collect()
+}
+
 /// Reads a number from a reply.
 pub(super) fn number(reply: &Reply) -> Option<u32> {
     match reply {
@@ -149,10 +154,8 @@ impl Client {
 
     /// Writes a value of so many `bytes`, which compresses badly.
     pub(super) fn ballast(&mut self, (step, node): (StepId, u8), bytes: u32) {
-        let noise = |at: u32| format!("{:016x}", crate::roll(step.into(), "ballast", at.into()));
-        let value: String = (0..bytes.div_ceil(16)).map(noise).collect();
         let key = format!("ballast{}", step % BALLAST_KEYS);
-        self.ask(node, &[vec!["SET".to_owned(), key, value]]);
+        self.ask(node, &[vec!["SET".to_owned(), key, noise(step, bytes)]]);
     }
 
     /// Sends requests whose replies may have any form, and waits until the last one is answered.

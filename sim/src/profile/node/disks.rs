@@ -3,10 +3,11 @@
 //! A fault begins only while all is well, so each group keeps a healthy copy. `troubles.rs` has the cases without one.
 
 use super::backups::HTTP_FLAG;
-use super::case::{Action, DiskFault, Flag, MASTER, Op, Step, Stop, Topology, Workload};
+use super::case::{Action, DiskFault, Flag, MASTER, Op, Step, Stop, Topology, Trouble, Workload};
 use super::client::{Client, command, count_field};
 use super::kinds::weights_in;
 use super::operator::LOOK;
+use super::production;
 use super::shared::{now_ns, ns_after};
 use crate::Harm;
 use crate::chooser::Salted;
@@ -20,7 +21,7 @@ const TABLE: &str = "/data/*.sst";
 /// A third repair in a row would wait for longer than the nodes have to become well.
 const FAULTS_MAX: usize = 2;
 /// With these settings little data reaches tables, and a scrub soon reads them.
-const SMALL_ENGINE: [&str; 3] = ["scrub-every 2s", "memtable-bytes 65536", "block-cache-bytes 65536"];
+pub(super) const SMALL_ENGINE: [&str; 3] = ["scrub-every 2s", "memtable-bytes 65536", "block-cache-bytes 65536"];
 /// Two values of this size fill such a memtable.
 pub(super) const BALLAST_BYTES: u32 = 40_000;
 /// The patience of a client that goes on writing while a disk is slow.
@@ -28,6 +29,8 @@ pub(super) const SHORT_PATIENCE_MS: u32 = 500;
 
 /// How long a server may go on acknowledging writes after one that it cannot sync.
 const UNSYNCED_NS_MAX: u64 = 3_000_000_000;
+
+const HARMS: [Harm; 4] = [Harm::Flip, Harm::Flip, Harm::Cut, Harm::BadSector];
 
 /// The kinds of [`DiskFault`].
 #[derive(Clone, Copy)]
@@ -42,7 +45,7 @@ enum FaultKind {
 /// The weights at a single server, at a master with replicas, and in a cluster.
 const FAULTS: [(FaultKind, [u64; 3]); 5] = [
     (FaultKind::Table, [0, 4, 5]),
-    (FaultKind::File, [0, 0, 4]),
+    (FaultKind::File, [2, 3, 4]),
     (FaultKind::Slow, [0, 0, 1]),
     (FaultKind::Hang, [1, 1, 1]),
     (FaultKind::Replaced, [0, 0, 2]),
@@ -63,7 +66,13 @@ pub(super) fn add_faults(workload: &mut Workload, random: &mut Salted) {
         if let Step::Client { client, op: Op { action, node, .. }, .. } = &mut step
             && action.is_of_operator()
         {
-            *action = Action::Ail(draw_fault(workload.topology, random));
+            *action = draw_fault(workload.topology, random);
+            // Half of the faults are troubles of production.
+            if random.one_in(2) {
+                let trouble = production::draw(workload.topology, random);
+                production::add_flags(workload, trouble, random);
+                *action = Action::Trouble(trouble);
+            }
             // One operator deals all faults, so that they do not overlap.
             *client = *first_operator.get_or_insert(*client);
             *node = random.pick(&[MASTER, 2, 3]);
@@ -75,22 +84,22 @@ pub(super) fn add_faults(workload: &mut Workload, random: &mut Salted) {
         }
         workload.steps.push(step);
     }
-
-    super::troubles::add_troubles(workload, random);
 }
 
-fn draw_fault(topology: Topology, random: &mut Salted) -> DiskFault {
-    let harm = random.pick(&[Harm::Flip, Harm::Flip, Harm::Cut, Harm::BadSector]);
-    match random.choose(&weights_in(topology, &FAULTS)) {
-        FaultKind::Table => DiskFault::Table(harm, random.below(1000) as u16, random.one_in(3)),
-        FaultKind::File => {
-            let name = random.pick(&["MANIFEST", "MANIFEST", "CURRENT", "raft/*.log", "NODES"]);
-            DiskFault::File(name.to_owned(), harm)
-        }
+fn draw_fault(topology: Topology, random: &mut Salted) -> Action {
+    let fault = match random.choose(&weights_in(topology, &FAULTS)) {
+        FaultKind::Table => DiskFault::Table(random.pick(&HARMS), random.below(1000) as u16, random.one_in(3)),
+        FaultKind::File => return Action::Trouble(draw_damaged_file(random)),
         FaultKind::Slow => DiskFault::Slow,
         FaultKind::Hang => DiskFault::Hang,
         FaultKind::Replaced => DiskFault::Replaced,
-    }
+    };
+    Action::Ail(fault)
+}
+
+pub(super) fn draw_damaged_file(random: &mut Salted) -> Trouble {
+    let thousandths = if random.one_in(3) { 0 } else { random.below(1000) as u16 };
+    Trouble::DamagedFile(random.bits() as u32, random.pick(&HARMS), thousandths)
 }
 
 impl Client {

@@ -1,11 +1,9 @@
-//! Draws requests and settings from the server's tables, so that a new command or setting needs no line here.
+//! Draws requests from the server's table, so that a new command needs no line here.
 //!
 //! A seed takes a few commands, and few keys and words for them. So its requests meet, and repeat one pattern for long. Half of the
 //! seeds move on to other commands after a few talks.
 
-use super::Program;
 use super::habits::{self, HABITS, Habit};
-use super::metadata::TUNED;
 use crate::chooser::Salted;
 use crate::program::specs;
 use aidb::command::registry::syntax::{Argument, Kind};
@@ -13,40 +11,6 @@ use aidb::command::registry::{ADMIN, BLOCKING, DENYOOM, READONLY, Spec, WHOLE, W
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// Parts of the names of settings that the topology, the promises or the model's replies depend on. The generator chooses those itself.
-const FIXED: &[&str] = &[
-    // The way in which clients and nodes reach a server.
-    "port",
-    "tls",
-    "cluster",
-    "socket",
-    "protected",
-    "maxclients",
-    "timeout",
-    "ping",
-    // The process and its log.
-    "daemon",
-    "supervised",
-    "syslog",
-    "loglevel",
-    "log-format",
-    "threads",
-    // The storage, and so the promises about writes.
-    "engine",
-    "memtable",
-    "append",
-    "load-truncated",
-    "backup",
-    "min-replicas",
-    // The replies.
-    "databases",
-    "maxmemory",
-    "stream-node",
-    "enable-",
-    "pubsub-default",
-];
-/// The model has these settings from the command line. It could not tell which value a command beside a `CONFIG SET` has seen.
-const ONLY_AT_START: &str = "bf-";
 /// Commands that show the layout of a value, or take long.
 const INTERNAL: [&str; 2] = ["pfdebug", "pfselftest"];
 /// The groups of commands that take keys of any type.
@@ -214,19 +178,6 @@ impl Draw {
             }
         }
         None
-    }
-
-    /// Draws a setting with a value. A `live` one suits `CONFIG SET`.
-    pub(super) fn setting(&mut self, live: bool) -> String {
-        let mut all = Program::installed().map_or(Vec::new(), |program| (program.settings)(live));
-        all.retain(|(name, _)| !FIXED.iter().any(|part| name.contains(part)));
-        if live {
-            all.retain(|(name, _)| !TUNED.contains(name) && !name.starts_with(ONLY_AT_START));
-        }
-
-        let (name, values) = self.random.pick(&Vec::from_iter(&all));
-        let values: Vec<&str> = values.split(' ').collect();
-        format!("{name} {}", self.random.pick(&values))
     }
 
     /// Draws a request about the connection or the cluster that changes nothing for others.

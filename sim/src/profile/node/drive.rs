@@ -7,7 +7,7 @@ use super::observe::write_beside;
 use super::operator::saved_file;
 use super::shared::{Origin, Shared, State, ns_after, world};
 use super::supervisor::{add_node, prepare_disk};
-use crate::excuses::RuleCounts;
+use crate::excuses::{Cause, Lasts, Nodes, RuleCounts, excuse};
 use crate::host::OUTSIDE;
 use crate::profile::Run;
 use crate::profile::steps::{StepId, segments};
@@ -137,6 +137,8 @@ fn outside(env: &SimEnv, shared: &Shared) {
         }
         state.is_over = true;
     });
+    // A client that never rests has a write under way.
+    excuse(Cause::Crash, Nodes::All, Lasts::ToTheEnd);
     env.crash_nodes(None, None);
 }
 
@@ -213,6 +215,10 @@ fn act(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
         Action::Change(what) => client.change(at, *what),
         Action::Probe(what) => client.probe(at, *what),
         Action::Tune(count) => client.tune(at, *count),
+        Action::Pulse => client.pulse(),
+        Action::Fence(obstacle, filter) => {
+            client.fence(at, *obstacle, filter);
+        }
         Action::AwaitHealth => {
             client.await_health();
         }
@@ -242,7 +248,8 @@ fn act(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
             let _ = client.ask_readiness(node);
         }
         Action::Reload(goes_back) => client.reload(node, *goes_back),
-        Action::Failover => client.fail_over(),
+        Action::Failover => client.fail_over("FAILOVER TIMEOUT 2000", None, false),
+        Action::Order(request) => client.order(node, request),
         Action::Arrange(order, is_chain) => client.arrange(order, *is_chain),
         Action::Beside(first, ms, second) => {
             let mut other = Client::new(&client.env, &client.shared, client.number);

@@ -4,7 +4,6 @@
 //!
 //! A seed depends on the number and the order of the draws. Some are made although their result may go unused.
 
-use super::backups;
 use super::case::{
     ALL_NODES, Action, Blow, FOLLOWER, Flag, Form, MASTER, Metadata, Op, Step, Stop, Strike, TargetFault, Topology,
     Workload,
@@ -14,7 +13,9 @@ use super::data::COUNTERS;
 use super::draw::Draw;
 use super::focus::{self, ANY_GROUPS, Focus, Groups};
 use super::kinds::{self, APPLICATIONS, OperationKind, REQUESTS, RequestKind};
+use super::settings::{self, Need};
 use super::talk::{self, Topic};
+use super::{backups, fencing, orders, production};
 use crate::check::linear::Call;
 use crate::check::server::DATABASES;
 use crate::chooser::Salted;
@@ -32,6 +33,8 @@ const TRIPS_OF_A_CHANGE: u64 = 8;
 /// The topologies take turns, so that few seeds meet them all. With these shares each gets about a third of the time.
 const CLUSTER_ONE_IN: u64 = 16;
 const REPLICAS_ONE_IN: u64 = 3;
+/// So seldom another seed than those of production is never idle.
+const PULSE_ONE_IN: u64 = 24;
 /// A focused seed has so many requests of its focus for each talk.
 const FOCUSED_PER_TALK: u64 = 16;
 /// The numbers by which steps name nodes. Up to six nodes get equal shares of them.
@@ -55,8 +58,22 @@ enum TopologyKind {
     Cluster,
 }
 
+/// The topologies of the seeds of production.
+const IN_PRODUCTION: &[TopologyKind] = &[
+    TopologyKind::Single,
+    TopologyKind::Replicas,
+    #[cfg(target_os = "linux")]
+    TopologyKind::Cluster,
+];
+
 impl TopologyKind {
     fn of(profile: Profile, seed: u64) -> TopologyKind {
+        if profile == Profile::Node
+            && let Some(turn) = production::turn_of(seed)
+        {
+            return IN_PRODUCTION[turn as usize % IN_PRODUCTION.len()];
+        }
+
         match profile {
             Profile::Redis => TopologyKind::Single,
             Profile::Replica => TopologyKind::Replicas,
@@ -122,8 +139,15 @@ pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (
     if generator.one_in(if is_cluster { 3 } else { 6 }) {
         generator.add_backups(&mut workload);
     }
-    if generator.focus.is_none() && generator.one_in(if is_cluster { 3 } else { 16 }) {
-        super::disks::add_faults(&mut workload, &mut generator.random);
+    if let Some(turn) = production::turn_of(seed) {
+        production::stage(&mut workload, turn / IN_PRODUCTION.len() as u64, &mut generator.random);
+    } else {
+        if generator.focus.is_none() && generator.one_in(if is_cluster { 3 } else { 16 }) {
+            super::disks::add_faults(&mut workload, &mut generator.random);
+        }
+        if generator.one_in(PULSE_ONE_IN) {
+            production::add_pulse(&mut workload);
+        }
     }
 
     let planted = planted.clone();
@@ -176,21 +200,23 @@ impl Generator {
     fn new(profile: Profile, seed: u64) -> Generator {
         let mut random = Salted::new(seed ^ 0x6e6f_6465);
         let kind = TopologyKind::of(profile, seed);
-        let focus = if kind == TopologyKind::Cluster { focus_of(seed) } else { None };
+        let is_production = production::turn_of(seed).is_some();
+        let focus = if kind == TopologyKind::Cluster && !is_production { focus_of(seed) } else { None };
         let topology = match kind {
             TopologyKind::Single => Topology::Single,
             TopologyKind::Replicas => Topology::Replicas(random.pick(&[2, 2, 3])),
+            TopologyKind::Cluster if is_production => Topology::Cluster { nodes: 3, groups: random.pick(&[1, 1, 2]) },
             TopologyKind::Cluster => cluster(&mut random, focus),
         };
 
-        let is_gentle_by_chance = random.one_in(4);
+        let is_gentle_by_chance = if is_production { !random.one_in(4) } else { random.one_in(4) };
         let is_gentle = focus.map_or(is_gentle_by_chance, |focus| focus.is_gentle);
 
         let is_divided = topology.is_cluster() && !topology.has_one_group();
         let draw_seed = random.bits();
         let databases = if is_divided { 1 } else { random.pick(&[1, 1, 2, DATABASES as u64]) };
-        // The counters that judge the backups of several groups must stay.
-        let may_flush = !is_divided;
+        // The counters that judge the backups of several groups must stay, and so must the tables that a trouble strikes.
+        let may_flush = !is_divided && !is_production;
         let draw = Draw::new(draw_seed, databases, may_flush);
 
         let latency_ns_max = random.pick(&[1_000, 100_000, 2_000_000, 10_000_000]);
@@ -365,9 +391,10 @@ impl Generator {
 
     /// Gives the servers a target and an HTTP port. Backups run beside the steps of operators, or in place of snapshots.
     fn add_backups(&mut self, workload: &mut Workload) {
-        let keep = self.one_of(&["backup-keep 1", "backup-keep 2"]);
-        let every = self.one_of(&["backup-every 0", "backup-every 2s"]);
-        workload.flags.extend([backups::TARGET_FLAG, backups::HTTP_FLAG, keep, every].map(Flag::for_all));
+        workload.flags.extend([backups::TARGET_FLAG, backups::HTTP_FLAG].map(Flag::for_all));
+        for setting in settings::draw_all_with(&mut self.random, Need::BackupTarget) {
+            workload.flags.push(Flag::for_all(&setting));
+        }
 
         for step in &mut workload.steps {
             let Step::Client { op: Op { action, .. }, .. } = step else { continue };
@@ -377,7 +404,12 @@ impl Generator {
             match action {
                 Action::Save(_) if self.one_in(2) => *action = backup,
                 Action::Beside(_, _, second) if **second == Action::Save(false) => **second = backup,
-                Action::Save(_) | Action::Stop(..) | Action::Cut(..) | Action::Forget(..) | Action::Reload(_) => {
+                Action::Save(_)
+                | Action::Stop(..)
+                | Action::Cut(..)
+                | Action::Forget(..)
+                | Action::Reload(_)
+                | Action::Order(_) => {
                     *action = beside(backup, delay_ms, action.clone());
                 }
                 _ if !action.is_of_operator() && self.one_in(20) => *action = Action::AskReadiness,
@@ -477,6 +509,7 @@ impl Generator {
             RequestKind::Tune => Action::Tune(self.one_of(&[1, 8])),
             RequestKind::Talk => self.talk(id),
             RequestKind::Inspect => Action::Inspect,
+            RequestKind::Fence => fencing::draw(&mut self.random, self.topology.is_cluster()),
         }
     }
 
@@ -554,7 +587,11 @@ impl Generator {
 
     /// Returns one operation, or several that belong together.
     fn procedure(&mut self, kinds: &[(OperationKind, u64)]) -> Vec<Action> {
-        let operation = self.operation(kinds);
+        let kind = self.random.choose(kinds);
+        let operation = self.operation(kind);
+        if kind == OperationKind::Orders {
+            return vec![operation, self.operation(kind), self.operation(kind)];
+        }
         let is_rough_cluster = self.topology.is_cluster() && !self.is_gentle;
 
         if is_rough_cluster
@@ -567,10 +604,8 @@ impl Generator {
             return self.upgrade(operation);
         }
 
-        let hands_over = matches!(operation, Action::Failover | Action::Stop(Stop::Shutdown, _));
-        if hands_over && self.topology.has_replicas() && !self.is_gentle && self.one_in(2) {
-            // Replicas lag when it begins.
-            return vec![Action::Cut(ALL_NODES.collect(), 500, true), operation];
+        if kind == OperationKind::Failover || matches!(operation, Action::Stop(Stop::Shutdown, _)) {
+            return self.hand_over(kind, operation);
         }
         if operation == Action::Reload(true) {
             return self.go_back_to_saved_file(operation);
@@ -586,6 +621,23 @@ impl Generator {
 
         if matches!(operation, Action::Forget(_, true)) && !self.is_gentle {
             return self.replace_machines(operation);
+        }
+        vec![operation]
+    }
+
+    /// Returns a failover or a shutdown, mostly in a drawn form.
+    fn hand_over(&mut self, kind: OperationKind, plain: Action) -> Vec<Action> {
+        let operation = if kind == OperationKind::Failover && !self.one_in(4) {
+            orders::draw_of("failover", &mut self.random)
+        } else if kind == OperationKind::Stop && self.focus.is_none() && self.one_in(2) {
+            orders::draw_of("shutdown", &mut self.random)
+        } else {
+            plain
+        };
+
+        if self.topology.has_replicas() && !self.is_gentle && !self.one_in(4) {
+            // Replicas lag when it begins.
+            return vec![Action::Cut(ALL_NODES.collect(), 500, true), operation];
         }
         vec![operation]
     }
@@ -645,7 +697,7 @@ impl Generator {
         if joins_first { [joins, waits, stops, forgets].concat() } else { [stops, joins, forgets].concat() }
     }
 
-    fn operation(&mut self, kinds: &[(OperationKind, u64)]) -> Action {
+    fn operation(&mut self, kind: OperationKind) -> Action {
         let is_cluster = self.topology.is_cluster();
         let mut away_ms = self.one_of(&[Some(0), Some(1000), Some(4000), None]);
         if away_ms.is_none() && self.topology == Topology::Single {
@@ -653,7 +705,7 @@ impl Generator {
             away_ms = Some(0);
         }
 
-        match self.random.choose(kinds) {
+        match kind {
             OperationKind::Stop => {
                 let how = self.one_of(&[Stop::Terminate, Stop::Terminate, Stop::Shutdown]);
                 Action::Stop(how, if self.is_gentle { Some(0) } else { away_ms })
@@ -681,6 +733,8 @@ impl Generator {
                 Action::Arrange(order, self.one_in(2))
             }
             OperationKind::StepClock => Action::StepClock(self.one_of(&[7200, 7200, -7200])),
+            OperationKind::SavingOrder => orders::draw_of(self.one_of(&orders::SAVING), &mut self.random),
+            OperationKind::Orders => orders::draw(&mut self.random),
         }
     }
 
@@ -691,7 +745,7 @@ impl Generator {
             flags.push(Flag::for_all("notify-keyspace-events EA"));
         }
         for _ in 0..self.one_of(&[0, 4, 12]) {
-            flags.push(Flag::for_all(&self.draw.setting(false)));
+            flags.push(Flag::for_all(&settings::draw(&mut self.random, false)));
         }
         flags.extend(self.one_of(&[None, None, None, Some("tracking-table-max-keys 1")]).map(Flag::for_all));
 
@@ -700,6 +754,11 @@ impl Generator {
             return flags;
         }
 
+        if self.one_in(4) {
+            for setting in settings::draw_all_with(&mut self.random, Need::NoCluster) {
+                flags.push(Flag::for_all(&setting));
+            }
+        }
         flags.extend(self.server_flags(has_silence).into_iter().map(Flag::for_all));
         for node in 1..=self.topology.nodes() {
             flags.extend(self.own_flags().into_iter().map(|text| Flag { node: Some(node), text }));

@@ -1,6 +1,6 @@
 //! The end of a run: the faults stop, the nodes must become well, and all that was acknowledged must be there.
 
-use super::backups::{HTTP_FLAG, TARGET_FLAG};
+use super::backups::{HTTP_FLAG, RESTORE_FLAG, TARGET_FLAG};
 use super::case::{MASTER, Metadata, Stop, Topology};
 use super::client::{Client, Connection, Outcome, command, count_field, deadline, field};
 use super::metadata::version_of;
@@ -176,6 +176,9 @@ impl Client {
         self.check_metadata();
         self.check_subscribers(subscribers);
         self.check_backups();
+        for node in self.shared.members() {
+            self.persist_as(|client| client.check_bounds(node));
+        }
 
         let Some(node) = self.shared.workload().last_blow else { return };
         if self.shared.topology().is_cluster() {
@@ -258,10 +261,13 @@ impl Client {
     /// Fails until all members have their roles and are well, and forgotten nodes have ended.
     fn check_members(&mut self) -> Result<(), String> {
         // A node may have missed its role, or wait for the operator's consent to follow a restored master.
-        let may_lack_roles = is_excused(&[Cause::Roles, Cause::OtherData], Nodes::All, since(0));
+        let may_lack_roles = is_excused(&[Cause::Roles, Cause::OtherData], Nodes::All, since(0))
+            || self.shared.workload().has_flag(RESTORE_FLAG);
         if self.shared.topology().has_replicas() && may_lack_roles {
             for node in self.shared.members() {
                 if !self.assign_role(node) {
+                    // A failover without a timeout waits for its target for ever, and refuses other roles meanwhile.
+                    self.ask_node(node, "FAILOVER ABORT");
                     return Err(format!("REPLICAOF gets no reply; node {node}"));
                 }
             }

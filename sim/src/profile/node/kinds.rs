@@ -22,9 +22,10 @@ pub(super) enum RequestKind {
     Tune,
     Talk,
     Inspect,
+    Fence,
 }
 
-pub(super) const REQUESTS: [(RequestKind, u64); 15] = [
+pub(super) const REQUESTS: [(RequestKind, u64); 16] = [
     (RequestKind::Calls, 10),
     (RequestKind::Count, 4),
     (RequestKind::Extend, 6),
@@ -40,6 +41,7 @@ pub(super) const REQUESTS: [(RequestKind, u64); 15] = [
     (RequestKind::Tune, 2),
     (RequestKind::Talk, 1),
     (RequestKind::Inspect, 2),
+    (RequestKind::Fence, 2),
 ];
 
 /// The requests of single applications.
@@ -85,10 +87,14 @@ pub(super) enum OperationKind {
     Failover,
     Arrange,
     StepClock,
+    /// A request that writes a copy of the data, or changes how it is kept.
+    SavingOrder,
+    /// Some requests of any commands for administration.
+    Orders,
 }
 
 /// The weights at a single server, at a master with replicas, and in a cluster.
-const OPERATIONS: [(OperationKind, [u64; 3]); 12] = [
+const OPERATIONS: [(OperationKind, [u64; 3]); 14] = [
     (OperationKind::Stop, [4, 4, 4]),
     (OperationKind::Save, [2, 2, 3]),
     (OperationKind::Join, [0, 0, 4]),
@@ -98,9 +104,11 @@ const OPERATIONS: [(OperationKind, [u64; 3]); 12] = [
     (OperationKind::Wipe, [0, 1, 2]),
     (OperationKind::Restore, [0, 0, 1]),
     (OperationKind::Move, [0, 1, 2]),
-    (OperationKind::Failover, [0, 4, 0]),
+    (OperationKind::Failover, [0, 6, 0]),
     (OperationKind::Arrange, [0, 3, 0]),
     (OperationKind::StepClock, [1, 1, 1]),
+    (OperationKind::SavingOrder, [3, 3, 1]),
+    (OperationKind::Orders, [1, 1, 1]),
 ];
 
 impl OperationKind {

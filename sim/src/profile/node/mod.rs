@@ -12,16 +12,20 @@
 //! | `case.rs` | the workload as plain data |
 //! | `releases.rs` | nodes of earlier releases, and their checker |
 //! | `generate.rs`, `kinds.rs`, `focus.rs` | from a seed to a workload and a world; the weights of steps, in a mix and with a focus |
-//! | `draw.rs`, `habits.rs` | requests and settings from the server's tables; requests that wear large collections |
+//! | `production.rs` | the seeds with a state of production |
+//! | `draw.rs`, `habits.rs`, `settings.rs` | requests from the server's table; those that wear large collections; settings from their table |
 //! | `talk.rs`, `commands.rs` | rounds of drawn requests; requests whose replies are not judged |
 //! | `observe.rs` | events for the model, and faults at marks |
 //! | `shared.rs` | the state of the nodes, and the evidence |
 //! | `supervisor.rs` | starts of a node, and its exits |
 //! | `client.rs` | connections, redirects, and the outcome of a request |
 //! | `data.rs`, `metadata.rs` | the steps of applications: on keys; on libraries, users and settings |
-//! | `operator.rs` | the steps of operators |
-//! | `backups.rs` | backups and health checks |
+//! | `operator.rs`, `orders.rs` | the steps of operators; their requests, drawn from the syntax |
+//! | `fencing.rs` | clients that are killed while they write |
+//! | `backups.rs`, `restores.rs` | backups and health checks; masters that go back to a backup |
 //! | `disks.rs` | damaged, slow and hanging disks; nodes that go as soon as the last one is ready |
+//! | `damage.rs` | damage of any file of a directory |
+//! | `bounds.rs` | servers that are never idle, and data that comes and goes |
 //! | `troubles.rs` | troubles that strike all nodes at once, or that pass |
 //! | `strangers.rs` | strangers at the links of a cluster |
 //! | `healing.rs` | the checks after the last fault |
@@ -31,7 +35,8 @@
 //! |---|---|---|
 //! | cut of a backup | `check/cut.rs` | `backup-gap` |
 //! | probes, the bound of `everysec` | `disks.rs` | `false-readiness`, `unsynced-too-long` |
-//! | automatic repairs | `troubles.rs` | `data-given-up` |
+//! | automatic repairs | `troubles.rs`, `restores.rs` | `data-given-up` |
+//! | space and memory | `bounds.rs` | `unbounded` |
 //! | links | `strangers.rs` | `stranger-admitted` |
 //! | restores | `backups.rs` | `lost-backup` |
 //! | registers | `check/register.rs`, `metadata.rs` | `stale-metadata`, `lost-setting` |
@@ -43,13 +48,16 @@
 //! `tests/it`.
 
 mod backups;
+mod bounds;
 pub mod case;
 mod client;
 mod commands;
+mod damage;
 mod data;
 mod disks;
 mod draw;
 mod drive;
+mod fencing;
 mod focus;
 mod generate;
 mod habits;
@@ -58,7 +66,11 @@ mod kinds;
 mod metadata;
 mod observe;
 mod operator;
+mod orders;
+mod production;
 mod releases;
+mod restores;
+mod settings;
 mod shared;
 #[cfg(target_os = "linux")]
 mod strangers;

@@ -4,10 +4,10 @@
 
 use super::case::{ALL_NODES, Blow, MASTER, Strike};
 use super::client::Client;
-use super::releases;
 use super::shared::{Shared, now_ns, world};
 use super::talk;
 use super::troubles::judge_giving_up;
+use super::{fencing, orders, releases, restores};
 use crate::check::server::{Content, Judged, Place, read_content};
 use crate::excuses::{Cause, Lasts, Nodes, excuse};
 use crate::scheduler::Process;
@@ -74,6 +74,8 @@ pub(super) fn install(shared: Shared, outside: SimEnv) {
             }
         } else if let Some(event) = event.downcast_ref::<GateEvent>() {
             releases::on_gate_event(&shared, node, *event);
+        } else if let Some((host, _)) = event.downcast_ref::<(String, u16)>() {
+            report(orders::judge_successor(&shared, node, host));
         } else if let Some(databases) = event.downcast_ref::<Arc<Databases<SimEnv>>>() {
             databases.set_observer(on_event);
             shared.node(node, |of| of.databases.push(Arc::downgrade(databases)));
@@ -149,12 +151,18 @@ fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
         if commit.has_changes && !shared.topology().is_cluster() && draw(&shared, "snapshot").is_some() {
             take_snapshot_beside(&shared, place.node);
         }
+        report(fencing::judge_commit(&shared, place.node, commit));
     }
 
     match event {
         Observed::Reached(mark) => SimEnv::RUNNING.reached(mark),
         Observed::Shown(occasion, snapshot) => {
             let content = read(snapshot);
+            match (occasion, &content) {
+                (Occasion::Start, Ok(Some(content))) => report(restores::judge_start(&shared, place.node, content)),
+                (Occasion::Replacement, Ok(Some(_))) => shared.with(|state| state.elections += 1),
+                _ => {}
+            }
             report(shared.with(|state| state.model.judge_content(place, occasion, content)));
         }
         event => report(shared.with(|state| state.model.judge(place, event))),
@@ -301,7 +309,7 @@ fn judge_mark(shared: &Shared, node: u8, mark: &str) -> Judged {
             state.model.end_queueing(fiber);
             Ok(())
         }
-        "server.failed_over" | "server.replicas_caught_up" => state.model.judge_handover(node),
+        "server.replicas_caught_up" => state.model.judge_handover(node, None),
         _ => Ok(()),
     })
 }

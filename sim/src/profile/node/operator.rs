@@ -5,13 +5,14 @@
 
 use super::case::{ALL_NODES, Metadata, Stop, Topology};
 use super::client::{Client, NO_CONNECTION, Outcome, command, count_field, field};
+use super::orders::FailoverOrder;
 use super::shared::{Origin, now_ns, ns_after, world};
-use super::supervisor::{DUMP, PORT, RENEWAL_MS, add_node, host_of};
+use super::supervisor::{DUMPS, PORT, RENEWAL_MS, add_node, host_of};
 use crate::disk::DiskState;
 use crate::excuses::{ABRUPT, Cause, DISK, DISK_OR_STALL, Lasts, Nodes, applies, count, excuse, is_excused, since};
 use crate::profile::steps::StepId;
-use crate::roll;
 use crate::scheduler::NODES_MAX;
+use crate::{SimEnv, roll};
 use aidb::command::refusals::UNKNOWN_OUTCOME;
 use aidb::env::Env;
 use std::collections::BTreeSet;
@@ -287,7 +288,12 @@ impl Client {
         if !self.may_replace_disk(node) {
             return false;
         }
+        self.give_disk(node, copy);
+        true
+    }
 
+    /// As [`replace_disk`](Self::replace_disk), without the operator's rule.
+    pub(super) fn give_disk(&self, node: u8, copy: Option<DiskState>) {
         let initial_members = self.shared.nodes_where(|of| of.origin == Origin::Initial && of.is_member());
         let is_last_listed = self.shared.topology().is_cluster() && initial_members == [node];
         let is_older = copy.is_some();
@@ -312,7 +318,6 @@ impl Client {
                 of.origin = Origin::JoinedByFlag;
             }
         });
-        true
     }
 
     fn may_replace_disk(&self, node: u8) -> bool {
@@ -381,8 +386,8 @@ impl Client {
         }
     }
 
-    /// Asks the master to hand over to a replica, and notes the new roles for later starts.
-    pub(super) fn fail_over(&mut self) {
+    /// Sends the master a `request` to hand over, perhaps to a `target`, and notes the new roles for later starts.
+    pub(super) fn fail_over(&mut self, request: &str, target: Option<u8>, forces: bool) {
         if !self.shared.topology().has_replicas() {
             return;
         }
@@ -392,7 +397,9 @@ impl Client {
         self.shared.with(|state| state.note_interruption());
         let began_ns = now_ns();
         let processes_before = self.processes();
-        let outcomes = self.send((master, PORT), &["INCR last", "FAILOVER TIMEOUT 2000"].map(command));
+        let order = FailoverOrder { master, target, forces };
+        self.shared.with(|state| state.failovers.push(order));
+        let outcomes = self.send((master, PORT), &["INCR last", request].map(command));
 
         let until_ns = ns_after(PATIENCE_MS);
         while let Some(info) = self.ask_node(master, "INFO replication").text()
@@ -412,6 +419,11 @@ impl Client {
                 {
                     break;
                 }
+
+                self.shared.with(|state| {
+                    let at = state.failovers.iter().position(|open| *open == order);
+                    state.failovers.remove(at.expect("the order is open"));
+                });
                 return;
             }
             self.env.sleep(LOOK);
@@ -475,7 +487,13 @@ impl Client {
     }
 }
 
-/// Returns the content of the file that `SAVE` writes at a node.
+/// Returns the content of the file that `SAVE` writes at a node, unless that is damaged.
 pub(super) fn saved_file(node: u8) -> Option<Vec<u8>> {
-    world().disks[usize::from(node)].borrow().content(DUMP.as_ref())
+    let harmed = SimEnv::RUNNING.harmed_files(node);
+    let world = world();
+    let disk = world.disks[usize::from(node)].borrow();
+    DUMPS
+        .iter()
+        .filter(|path| !harmed.iter().any(|harmed| harmed == *path))
+        .find_map(|path| disk.content(path.as_ref()))
 }

@@ -10,8 +10,10 @@
 
 use super::case::Stop;
 use super::client::Client;
-use super::shared::{Shared, world};
+use super::shared::{Origin, Shared, world};
+use super::supervisor::add_node;
 use crate::excuses::{Cause, Lasts, Nodes, excuse};
+use crate::scheduler::NODES_MAX;
 use aidb::Release;
 use aidb::lsm::GateEvent;
 
@@ -85,6 +87,18 @@ fn upgrade(shared: &Shared, node: u8) {
 }
 
 impl Client {
+    /// Takes a node back to the former release, or if that `joins`, starts a new node with it.
+    pub(super) fn bring_former_release(&mut self, node: u8, joins: bool) {
+        let count = self.shared.with(|state| state.nodes.len());
+        if joins && count < NODES_MAX {
+            add_node(&self.env, &self.shared, Origin::JoinedByFlag);
+            self.go_back(count as u8 + 1, Stop::Kill);
+        } else {
+            self.go_back(node, Stop::Terminate);
+        }
+        self.write_for(self.shared.topology().node_after(node), 3000);
+    }
+
     /// Restarts a node with the former release.
     pub(super) fn go_back(&mut self, node: u8, how: Stop) {
         // A node that is refused ends at once, whatever its clients wait for.

@@ -4,6 +4,8 @@
 
 use super::backups::TargetCopy;
 use super::case::{FOLLOWER, MASTER, Metadata, Topology, Workload};
+use super::damage::DamagedFile;
+use super::orders::FailoverOrder;
 use crate::SimEnv;
 use crate::check::cut::Increment;
 use crate::check::evidence::Time;
@@ -51,6 +53,18 @@ pub(super) struct NodeState {
     pub(super) down_until_ns: u64,
     /// The number of its `SHUTDOWN` requests that no exit has followed yet.
     pub(super) shutdowns: u32,
+    /// The number of its `SHUTDOWN NOSAVE` requests that are under way, and whether its process may have accepted one.
+    pub(super) open_nosaves: u32,
+    pub(super) skips_last_save: bool,
+    /// The settings that an operator has changed, also for its next starts.
+    pub(super) changed_settings: BTreeMap<String, String>,
+    pub(super) is_changing_durability: bool,
+    /// The keys of its clients that were killed.
+    pub(super) fenced_keys: Vec<String>,
+    /// The file that the operator puts back if the server refuses it.
+    pub(super) damaged_file: Option<DamagedFile>,
+    /// The request of the backup that its next start has to restore.
+    pub(super) restores_backup_of: Option<Time>,
     /// The number of `CLUSTER FORGET` requests for it that were not refused, and whether one was acknowledged.
     pub(super) open_forgets: u32,
     pub(super) is_forgotten: bool,
@@ -141,6 +155,9 @@ pub(super) struct State {
     pub(super) targets: Vec<TargetCopy>,
     /// The requests `BACKUP ANEW` that may still arrive.
     pub(super) open_anews: u32,
+    pub(super) failovers: Vec<FailoverOrder>,
+    /// Counts the nodes of a cluster that have begun to lead a group.
+    pub(super) elections: u64,
     /// By kind and node; node 0 if all nodes share it.
     pub(super) registers: BTreeMap<(Metadata, u8), Register>,
 }

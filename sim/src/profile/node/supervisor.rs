@@ -2,8 +2,8 @@
 
 use super::Program;
 use super::case::{Action, Step, Topology};
-use super::releases;
 use super::shared::{NodeState, Origin, Shared, now_ns, ns_after, world};
+use super::{damage, releases};
 use crate::check::server::errors::cause_in;
 use crate::excuses::{Cause, DISK, Nodes, count, is_excused, since};
 use crate::host::name_of;
@@ -18,8 +18,8 @@ use std::time::Duration;
 
 /// The port for clients, on every machine.
 pub(super) const PORT: u16 = 6379;
-/// The file that `SAVE` writes.
-pub(super) const DUMP: &str = "/data/dump.rdb";
+/// The names of the file that `SAVE` writes: the usual one, and that of a drawn `dbfilename`.
+pub(super) const DUMPS: [&str; 2] = ["/data/dump.rdb", "/data/saved.rdb"];
 const SECRET: &str = "/etc/secret";
 const USERS: &str = "/etc/users";
 /// The settings of every node. The trace leaves them out.
@@ -137,7 +137,15 @@ fn settings(shared: &Shared, node: u8) -> Vec<(String, String)> {
         let (name, value) = flag.split_once(' ').unwrap_or((flag, ""));
         (name.to_owned(), value.to_owned())
     };
-    flags.iter().map(split).collect()
+    let mut settings: Vec<(String, String)> = flags.iter().map(split).collect();
+    settings.extend(shared.node(node, |of| of.changed_settings.clone()));
+    settings
+}
+
+/// Returns the value of a setting for the next start of a node; an empty text if it has none.
+pub(super) fn setting(shared: &Shared, node: u8, name: &str) -> String {
+    let last = settings(shared, node).into_iter().rfind(|(given, _)| given == name);
+    last.map(|(_, value)| value).unwrap_or_default()
 }
 
 fn command_line(settings: &[(String, String)]) -> Vec<String> {
@@ -199,6 +207,7 @@ fn prepare_start(shared: &Shared, node: u8, keeps_copies: bool) {
         of.started_ns = now_ns();
         of.is_running = true;
         of.is_stopping = false;
+        of.skips_last_save = false;
     });
     releases::install(shared, node);
 }
@@ -224,7 +233,7 @@ fn run_process(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
     });
 
     let status = status.take();
-    let is_orderly = status == Some(Ok(()));
+    let is_orderly = status == Some(Ok(())) && !skips_last_save(shared, node);
     shared.with(|state| state.model.end_node(node, is_orderly));
     #[cfg(target_os = "linux")]
     shared.with(|state| state.leases.forget(node));
@@ -233,6 +242,14 @@ fn run_process(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
         Some(Err(why)) => failed(env, shared, node, why),
         None => killed(env, shared, node, exit),
     }
+}
+
+/// Returns whether an operator has told a server without a log to end without a snapshot.
+fn skips_last_save(shared: &Shared, node: u8) -> bool {
+    let is_by_request = shared.node(node, |of| of.open_nosaves > 0 || of.skips_last_save);
+    let is_by_signal =
+        shared.node(node, |of| of.is_stopping) && setting(shared, node, "shutdown-on-sigterm") == "nosave";
+    (is_by_request || is_by_signal) && !shared.with(|state| state.model.has_log(node))
 }
 
 /// Returns the milliseconds until the next start of a node that was killed.
@@ -284,6 +301,7 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
         env.violation("error-without-cause", format!("node {node} has ended, and no fault explains it: {why}"));
     }
 
+    damage::put_back(shared, node);
     shared.node(node, |of| of.last_error = Some(why));
     RESTART_MS
 }

@@ -5,6 +5,7 @@
 use super::case::{Round, Talk};
 use super::client::{Client, Command, Connection, command, deadline};
 use super::draw::Draw;
+use super::settings;
 use super::supervisor::PORT;
 use crate::check::server::SCRIPT;
 use aidb::command::registry::{BLOCKING, READONLY, WRITE};
@@ -242,7 +243,9 @@ impl Talker<'_> {
                 let begins = self.draw.random.one_in(2);
                 vec![self.subscription(begins)]
             }
-            Topic::Upkeep if self.draw.random.one_in(3) => vec![format!("config set {}", self.draw.setting(true))],
+            Topic::Upkeep if self.draw.random.one_in(3) => {
+                vec![format!("config set {}", settings::draw(&mut self.draw.random, true))]
+            }
             Topic::Upkeep if self.draw.random.one_in(2) => vec![self.draw.random.pick(&UPKEEP).to_owned()],
             Topic::Ballast => {
                 let key = self.draw.random.below(40);

@@ -3,46 +3,30 @@
 //! **Invariant:** a node gives up data only after it has read the damage twice, with a pause, and while a peer holds better data.
 //! [`judge_giving_up`] checks that in every run, against what the disks really have.
 
-use super::case::{Action, MASTER, Step, Stop, Topology, Trouble, Workload};
-use super::client::{Client, command, field};
+use super::case::{MASTER, Stop, Trouble};
+use super::client::{Client, command, count_field};
 use super::disks::{BALLAST_BYTES, SECOND, SHORT_PATIENCE_MS};
 use super::operator::LOOK;
 use super::shared::{Shared, now_ns, ns_after, world};
+use super::supervisor::setting;
 use crate::check::server::Judged;
-use crate::chooser::Salted;
-use crate::excuses::{Cause, Lasts, Nodes, excuse};
+use crate::disk::DATA_DIR;
+use crate::excuses::{Cause, Lasts, Nodes, count, excuse};
 use crate::profile::steps::StepId;
-use crate::{Spell, roll};
+use crate::{Harm, Spell, roll};
 use aidb::env::Env;
-use aidb::repository::restore::RESTORE_FILE;
 
 /// The least time between two reads that confirm damage.
 const PAUSE_NS: u64 = 100_000_000;
 /// After this time the peers know of damage that a node has read.
 const GOSSIP_NS: u64 = 2_000_000_000;
+/// How often, and how patiently, an operator tries to write the table for a trouble.
+const FILLS_MAX: u32 = 3;
+const FILL_PATIENCE_MS: u32 = 5000;
+/// The time in which writes resume once a disk has space.
+const RESUMED_SECONDS: u32 = 15;
 /// The start of each value in the table that rots.
 const VALUE_START: &str = "THIS-MAY-ROT:";
-
-/// Puts troubles in place of half of the faults of disks.
-pub(super) fn add_troubles(workload: &mut Workload, random: &mut Salted) {
-    for step in &mut workload.steps {
-        let Step::Client { op, .. } = step else { continue };
-        if !matches!(op.action, Action::Ail(_)) || random.one_in(2) {
-            continue;
-        }
-
-        let mut troubles = vec![Trouble::ReadErrors(random.one_in(2)), Trouble::GarbledReads(random.one_in(2))];
-        match workload.topology {
-            Topology::Single => {}
-            Topology::Replicas(_) => troubles.push(Trouble::RestoredMaster),
-            Topology::Cluster { nodes: 3, .. } => {
-                troubles.extend([Trouble::Rot(false), Trouble::Rot(true), Trouble::HangingReads, Trouble::Import]);
-            }
-            Topology::Cluster { .. } => troubles.extend([Trouble::ScaleDown, Trouble::Import]),
-        }
-        op.action = Action::Trouble(random.pick(&troubles));
-    }
-}
 
 /// Judges a mark at which a node gives up data by itself.
 pub(super) fn judge_giving_up(shared: &Shared, node: u8, mark: &str) -> Judged {
@@ -79,9 +63,11 @@ pub(super) fn judge_giving_up(shared: &Shared, node: u8, mark: &str) -> Judged {
 impl Client {
     /// Writes a table, waits until all is well, and begins a trouble.
     pub(super) fn trouble(&mut self, (step, node): (StepId, u8), trouble: Trouble) {
-        let has_table = self.fill_table(step);
+        // A fault or a handover may refuse the write.
+        let has_table = (0..FILLS_MAX).any(|_| self.await_health() && self.fill_table(step));
         self.env.sleep(SECOND);
-        if !has_table || !self.await_health() {
+        let is_well = has_table && self.await_health();
+        if !count("a trouble begins", is_well) {
             return;
         }
 
@@ -94,6 +80,14 @@ impl Client {
             Trouble::Import => self.import(step),
             Trouble::ScaleDown => self.scale_down(),
             Trouble::RestoredMaster => self.restore_master(step),
+            Trouble::LostVolume => self.lose_volume(step),
+            Trouble::Unreadable => self.cast_on_all(Spell::AllReadsFail, true),
+            Trouble::FullDisks => self.fill_disks(step),
+            Trouble::HangingSyncs => self.hang_syncs(),
+            Trouble::TwoDamaged(loses_manifests) => self.damage_two((step, node), loses_manifests),
+            Trouble::DamagedFile(number, harm, thousandths) => self.damage_file(node, number, harm, thousandths),
+            Trouble::Turnover(count, removal) => self.turn_over(step, count, removal),
+            Trouble::FormerRelease(joins) => self.bring_former_release(node, joins),
         }
     }
 
@@ -106,11 +100,13 @@ impl Client {
         }
 
         let master = self.shared.pick(MASTER);
+        let patience_ms = std::mem::replace(&mut self.patience_ms, FILL_PATIENCE_MS);
         let is_written = self.ask(master, &[request]).is_done();
         // More writes fill the memtable, so that it is flushed.
         for more in 0..2 {
             self.ballast((step + more, master), BALLAST_BYTES);
         }
+        self.patience_ms = patience_ms;
         is_written
     }
 
@@ -124,7 +120,42 @@ impl Client {
         self.env.sleep(5 * SECOND);
     }
 
-    /// Checks that a node becomes unready while its reads hang.
+    /// Checks that servers with data on disk take writes again by themselves, after another program has filled all disks for a while.
+    fn fill_disks(&mut self, step: StepId) {
+        let master = self.shared.pick(MASTER);
+        let members = self.shared.members();
+        let set_quota = |quota| {
+            for node in &members {
+                world().disks[usize::from(*node)].borrow_mut().quota = quota;
+            }
+        };
+
+        self.env.tell(|| "all disks are full".to_owned());
+        set_quota(Some((DATA_DIR, 0)));
+        for more in 0..4 {
+            self.ballast((step + more, master), BALLAST_BYTES);
+        }
+        self.write_for(master, 2000);
+        set_quota(None);
+        self.env.tell(|| "all disks have space again".to_owned());
+
+        // An append-only file is tried again only once a minute.
+        if members.iter().all(|node| setting(&self.shared, *node, "engine") != "memory") {
+            let is_served = (0..RESUMED_SECONDS).any(|_| self.write_for(master, 1000).is_some());
+            if self.is_calm("writes resume after a full disk") && !is_served {
+                self.env.violation("no-progress", "writes do not resume after a full disk");
+            }
+        }
+    }
+
+    fn hang_syncs(&mut self) {
+        for node in self.shared.members() {
+            self.env.delay_syncs(node, 6 * SECOND, 6 * SECOND);
+        }
+        self.write_for(self.shared.pick(MASTER), 6000);
+    }
+
+    /// Checks that a node becomes unready while its reads hang, and that the others of its cluster take over.
     fn hang_reads(&mut self, node: u8) {
         let before = self.env.delayed_syncs(node);
         self.env.cast(node, Spell::ReadsHang, 10 * SECOND);
@@ -136,7 +167,36 @@ impl Client {
         if is_hanging && self.is_calm("a node whose reads hang is not ready") && is_ready {
             self.env.violation("false-readiness", format!("a node is ready while its reads hang; node {node}"));
         }
+
+        let topology = self.shared.topology();
+        if is_hanging && topology.is_cluster() {
+            let info = self.ask_node(node, "CLUSTER INFO").text().unwrap_or_default();
+            let leads = count_field(&info, "aidb_cluster_groups_led_here") > 0;
+            let is_served = self.write_for(topology.node_after(node), 1500).is_some();
+            if self.is_calm("a leader whose reads hang hands over") && (leads || !is_served) {
+                self.env.violation("no-progress", format!("a leader stays while its reads hang; node {node}"));
+            }
+        }
         self.env.sleep(2 * SECOND);
+    }
+
+    /// Lets the `lagging` node miss writes, and damages the two others. Only their logs then have these writes in a sound form.
+    fn damage_two(&mut self, (step, lagging): (StepId, u8), loses_manifests: bool) {
+        let writer = self.shared.topology().node_after(lagging);
+        self.stop(lagging, Stop::Kill, u64::MAX);
+        self.write_for(writer, 3000);
+        self.ballast((step, writer), BALLAST_BYTES);
+
+        for node in self.shared.members().into_iter().filter(|node| *node != lagging) {
+            if loses_manifests {
+                self.env.harm(node, "/data/cluster/MANIFEST", Harm::Flip, 0);
+                self.kill(Some(node), false);
+            } else {
+                self.env.harm_text(node, VALUE_START.as_bytes(), 500);
+            }
+        }
+        self.env.sleep(4 * SECOND);
+        self.shared.node(lagging, |of| of.down_until_ns = 0);
     }
 
     /// Damages all nodes, except that one may get an `empty` directory.
@@ -156,7 +216,7 @@ impl Client {
         self.env.sleep(4 * SECOND);
     }
 
-    /// Checks that a write stall at all nodes only slows the writer.
+    /// Checks that a write stall at all nodes only slows the writer: leaders stay, and reads are served.
     fn import(&mut self, step: StepId) {
         for node in self.shared.members() {
             self.env.cast(node, Spell::WritesCrawl, 12 * SECOND);
@@ -165,6 +225,7 @@ impl Client {
         let until_ns = ns_after(12_000);
         let patience_ms = std::mem::replace(&mut self.patience_ms, SHORT_PATIENCE_MS);
 
+        let elections_before = self.shared.with(|state| state.elections);
         let mut rounds = 0;
         let mut unready_rounds = 0;
         while now_ns() < until_ns {
@@ -178,6 +239,10 @@ impl Client {
         }
         self.patience_ms = patience_ms;
 
+        let has_elected = self.shared.with(|state| state.elections) > elections_before;
+        if self.is_calm("a write stall causes no election") && has_elected {
+            self.env.violation("no-progress", "a write stall causes an election");
+        }
         if self.is_calm("a write stall leaves nodes ready") && unready_rounds > 1 {
             self.env.violation("no-progress", "a write stall makes all nodes unready");
         }
@@ -201,42 +266,6 @@ impl Client {
         let is_served = self.write_for(asked, 5000).is_some();
         if self.is_calm("two of three copies serve") && !is_served {
             self.env.violation("no-progress", "two of three copies run, and nothing is served");
-        }
-    }
-
-    /// Checks that replicas keep their later writes, until the operator names their master again.
-    fn restore_master(&mut self, step: StepId) {
-        // The backup is a copy of the master's disk with the file that a restore leaves.
-        let master = self.shared.pick(MASTER);
-        let mut backup = world().disks[usize::from(master)].borrow().clone();
-        let restore_id = format!("{:016x}\n", roll(step.into(), "restore", 0));
-        backup.put(&format!("/data/{RESTORE_FILE}"), restore_id.as_bytes());
-
-        self.ask_node(master, format!("SET later{step} 1"));
-        self.env.sleep(SECOND);
-        if !self.replace_disk(master, Some(backup)) {
-            return;
-        }
-        self.stop(master, Stop::Kill, ns_after(1000));
-        self.env.sleep(LOOK);
-
-        let mut newer_replicas = Vec::new();
-        for node in self.shared.nodes_where(|of| of.master == Some(master)) {
-            if self.ask_node(node, format!("GET later{step}")).text().is_some() {
-                newer_replicas.push(node);
-            }
-        }
-
-        self.env.sleep(5 * SECOND);
-        for node in newer_replicas {
-            let info = self.ask_node(node, "INFO replication").text().unwrap_or_default();
-            if self.is_calm("a replica refuses a restored master") && field(&info, "master_link_status") == "up" {
-                self.env.violation("data-given-up", format!("a replica goes back to a backup unasked; node {node}"));
-            }
-        }
-
-        for node in self.shared.members() {
-            self.assign_role(node);
         }
     }
 }

@@ -1,0 +1,181 @@
+//! A server that is never idle, data that comes and goes, and the bounds of space and memory.
+//!
+//! **Invariants**, after a turnover and at the end of each run, however busy a server is:
+//!
+//! - Its tables and value files take at most one and a half times the live data, plus the garbage that the manual allows. The simulated
+//!   disk gives the sizes. **Tripped by** `space_waits_for_idle`.
+//! - With data in memory, it counts at most twice the live data. With data on disk, it stays within `maxmemory`. These figures are the
+//!   server's own. **Tripped by** `server_budget_ignored`.
+//! - Its append-only file has no part that a later one has replaced, unless the manifest still names it.
+
+use super::case::{MASTER, Removal};
+use super::client::{Client, command, count_field};
+use super::data::noise;
+use super::disks::{BALLAST_BYTES, SECOND, SHORT_PATIENCE_MS};
+use super::shared::world;
+use super::supervisor::setting;
+use crate::check::server::Judged;
+use crate::disk::DATA_DIR;
+use crate::profile::steps::StepId;
+use aidb::env::Env;
+use std::time::Duration;
+
+/// The pause between two writes to a server that is never idle.
+const PULSE: Duration = Duration::from_millis(50);
+/// The least budget of a server with data on disk, and its setting.
+pub(super) const BUDGET_FLAG: &str = "maxmemory 4mb";
+const BUDGET_BYTES: u64 = 4 << 20;
+/// The garbage that may stay: so many memtables, and so many bytes in any case.
+const GARBAGE_MEMTABLES: u64 = 4;
+const GARBAGE_BYTES_MIN: u64 = 1 << 20;
+/// Covers indexes, filters and empty structures.
+const SLACK_BYTES: u64 = 256 << 10;
+/// The size of a memtable if no flag sets it.
+const MEMTABLE_BYTES: u64 = 64 << 20;
+/// The time in which the caches keep to their budget again, and that in which space comes back.
+const MEMORY_SECONDS_MAX: u32 = 5;
+const SPACE_SECONDS_MAX: u32 = 30;
+
+/// Returns the kind and the number in the name of a part of an append-only file, such as `appendonly.aof.3.incr.aof`.
+fn log_part(name: &str) -> Option<(&str, u64)> {
+    let mut pieces = name.rsplit('.').skip(1);
+    let kind = pieces.next().filter(|kind| ["base", "incr"].contains(kind))?;
+    Some((kind, pieces.next()?.parse().ok()?))
+}
+
+impl Client {
+    /// Starts a client that makes a small write every 50 ms, until the end of the run.
+    pub(super) fn pulse(&self) {
+        let mut client = Client::new(&self.env, &self.shared, self.number);
+        client.is_quiet = true;
+        client.patience_ms = SHORT_PATIENCE_MS;
+
+        self.env.spawn_local("client that never rests", move || {
+            while !client.shared.with(|state| state.is_over) {
+                client.route_one(client.shared.pick(MASTER), command("INCR pulse"));
+                client.env.sleep(PULSE);
+            }
+        });
+    }
+
+    /// Writes so many large values, reads them, and removes them.
+    pub(super) fn turn_over(&mut self, step: StepId, count: u8, removal: Removal) {
+        let master = self.shared.pick(MASTER);
+        let keys: Vec<String> = (0..count).map(|number| format!("page{step}.{number}")).collect();
+        self.tell(master, || format!("writes {count} large values, and removes them: {removal:?}"));
+        let was_quiet = std::mem::replace(&mut self.is_quiet, true);
+
+        for (number, key) in (0..).zip(&keys) {
+            self.route_one(master, vec!["SET".to_owned(), key.clone(), noise(number, BALLAST_BYTES)]);
+        }
+        if setting(&self.shared, master, "maxmemory") == "4mb" {
+            self.fill_caches(master, &keys);
+        }
+
+        for key in &keys {
+            let request = match removal {
+                Removal::Delete => format!("DEL {key}"),
+                Removal::Overwrite => format!("SET {key} gone"),
+                Removal::Expire => format!("PEXPIRE {key} 500"),
+            };
+            self.route_one(master, command(request));
+        }
+
+        // A later restart would flush and compact, and so hide space that a running server keeps.
+        for node in self.shared.members() {
+            self.await_bound("space comes back", SPACE_SECONDS_MAX, |client| client.check_table_bytes(node));
+        }
+        self.is_quiet = was_quiet;
+    }
+
+    /// Checks that a bound holds within so many `seconds`.
+    fn await_bound(&mut self, rule: &'static str, seconds: u32, check: impl Fn(&mut Client) -> Judged) {
+        for _ in 0..seconds {
+            if check(self).is_ok() {
+                break;
+            }
+            self.env.sleep(SECOND);
+        }
+        if self.is_calm(rule)
+            && let Err((kind, why)) = check(self)
+        {
+            self.env.violation(kind, why);
+        }
+    }
+
+    /// Reads all `keys`, and checks that the caches keep to the budget.
+    fn fill_caches(&mut self, node: u8, keys: &[String]) {
+        for key in keys {
+            self.route_one(node, command(format!("GET {key}")));
+        }
+        self.await_bound("caches keep to the budget", MEMORY_SECONDS_MAX, |client| client.check_memory(node));
+    }
+
+    /// Fails while a node takes more space or memory than its live data explains.
+    pub(super) fn check_bounds(&mut self, node: u8) -> Judged {
+        self.check_table_bytes(node)?;
+        self.check_log_parts(node)?;
+        self.check_memory(node)
+    }
+
+    fn check_table_bytes(&self, node: u8) -> Judged {
+        let is_table = |path: &str| path.starts_with(DATA_DIR) && (path.ends_with(".sst") || path.ends_with(".val"));
+        let disk_bytes = world().disks[usize::from(node)].borrow().bytes_of(is_table);
+
+        let live_bytes = self.shared.with(|state| state.model.live_bytes());
+        let memtable_bytes = setting(&self.shared, node, "memtable-bytes").parse().unwrap_or(MEMTABLE_BYTES);
+        let garbage_bytes = GARBAGE_BYTES_MIN.max(GARBAGE_MEMTABLES * memtable_bytes);
+        if disk_bytes > live_bytes * 3 / 2 + garbage_bytes + SLACK_BYTES {
+            let why =
+                format!("space does not come back; node {node} has {disk_bytes} bytes for {live_bytes} live ones");
+            return Err(("unbounded", why));
+        }
+        Ok(())
+    }
+
+    fn check_log_parts(&self, node: u8) -> Judged {
+        let world = world();
+        let disk = world.disks[usize::from(node)].borrow();
+        let paths = disk.file_paths();
+        let Some(manifest) = paths.iter().find(|path| path.ends_with(".aof.manifest")) else { return Ok(()) };
+        if setting(&self.shared, node, "appendonly") != "yes" || setting(&self.shared, node, "engine") != "memory" {
+            // No process looks after the file.
+            return Ok(());
+        }
+
+        let text = String::from_utf8_lossy(&disk.content(manifest.as_ref()).unwrap_or_default()).into_owned();
+        let named: Vec<&str> = text.split_whitespace().collect();
+        for path in &paths {
+            let name = path.rsplit('/').next().unwrap_or_default();
+            let Some((kind, number)) = log_part(name) else { continue };
+
+            // A part beyond the manifest is from an interrupted rewrite, and the next one takes its place.
+            let is_former =
+                named.iter().filter_map(|name| log_part(name)).any(|part| part.0 == kind && part.1 > number);
+            if is_former && !named.contains(&name) {
+                return Err(("unbounded", format!("a former part of a log stays; {path} of node {node}")));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_memory(&mut self, node: u8) -> Judged {
+        let bytes_max = if setting(&self.shared, node, "engine") == "memory" {
+            2 * self.shared.with(|state| state.model.live_bytes())
+        } else if setting(&self.shared, node, "maxmemory") == "4mb" {
+            BUDGET_BYTES
+        } else {
+            return Ok(());
+        };
+
+        let info = self.ask_node(node, "INFO memory").text().unwrap_or_default();
+        let used_bytes = count_field(&info, "used_memory_dataset");
+        if used_bytes > bytes_max + SLACK_BYTES {
+            return Err((
+                "unbounded",
+                format!("memory exceeds its bound; node {node} uses {used_bytes} of {bytes_max}"),
+            ));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,120 @@
+//! Damages a file that is drawn from a node's directory, so that a new kind of file needs no line here.
+//!
+//! **Invariant:** damage costs no promised write. A node of a cluster repairs it. Any other server does without the file, copies its
+//! master, or refuses to start. After a refusal the operator puts the sound file back, and all data must be there.
+
+use super::client::Client;
+use super::shared::{Shared, world};
+use crate::Harm;
+use crate::disk::{DATA_DIR, FileContent};
+use std::collections::BTreeMap;
+
+/// The files that are never damaged, each with the reason.
+const SPARED: [(&str, &str); 2] = [
+    ("/data/backup-last", "it has no checksum, and its damage stops backups until an operator deletes it"),
+    ("/data/backup-origin", "it has no checksum, and its damage stops backups until an operator deletes it"),
+];
+/// The bytes of the checksum at the end of an RDB file. They are 0 under `rdbchecksum no`.
+const RDB_CHECKSUM_BYTES: usize = 8;
+
+/// A file of a server outside a cluster, before and after its damage.
+pub(super) struct DamagedFile {
+    path: String,
+    sound: Vec<u8>,
+    damaged: Vec<u8>,
+}
+
+/// The source from which a node can replace lost data.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Peers,
+    Master,
+    None,
+}
+
+/// Returns the name of a file's kind. Numbered files of one directory with one ending are one kind.
+fn kind_of(path: &str) -> String {
+    let (dir, name) = path.rsplit_once('/').expect("a path has a directory");
+    match name.rsplit_once('.') {
+        Some((_, ending)) => format!("{dir}/*.{ending}"),
+        None => path.replace(|letter: char| letter.is_ascii_digit(), ""),
+    }
+}
+
+/// Returns the nearest damage that the format of a file can show; `None` if no promise covers its damage.
+fn fit(file: &FileContent, source: Source, harm: Harm, thousandths: u16) -> Option<(Harm, u16)> {
+    let path = file.path.as_str();
+    if SPARED.iter().any(|(spared, _)| *spared == path) || path.contains("/damaged/") {
+        return None;
+    }
+    if path.ends_with(".sst") || path.ends_with(".val") {
+        // The only copy of some keys would be gone.
+        return (source != Source::None).then_some((harm, thousandths));
+    }
+
+    let is_rdb = path.ends_with(".rdb");
+    let lacks_checksum = path.contains(".aof") && !is_rdb || is_rdb && file.durable.ends_with(&[0; RDB_CHECKSUM_BYTES]);
+    if lacks_checksum {
+        return Some((Harm::BadSector, thousandths));
+    }
+
+    // At the end of a log, damage looks like a crash. Without another copy, so does a cut anywhere.
+    let is_log = path.contains("/wal/") || path.contains("/raft/") || path.contains("/MANIFEST");
+    match (is_log, source, harm) {
+        (false, ..) => Some((harm, thousandths)),
+        (true, Source::Master | Source::None, Harm::Cut) => Some((Harm::Flip, 0)),
+        (true, ..) => Some((harm, 0)),
+    }
+}
+
+/// Puts the sound file back, after a server has ended with an error. A file that the server has changed since stays as it is.
+pub(super) fn put_back(shared: &Shared, node: u8) {
+    let Some(DamagedFile { path, sound, damaged }) = shared.node(node, |of| of.damaged_file.take()) else { return };
+    let world = world();
+    let mut disk = world.disks[usize::from(node)].borrow_mut();
+    if disk.content(path.as_ref()) == Some(damaged) {
+        disk.mend(&path, &sound);
+    }
+}
+
+impl Client {
+    /// Damages the file that `number` chooses, and kills the node. Each kind of file is equally likely.
+    pub(super) fn damage_file(&mut self, node: u8, number: u32, harm: Harm, thousandths: u16) {
+        let source = if self.shared.topology().is_cluster() {
+            Source::Peers
+        } else if self.shared.node(node, |of| of.master.is_some()) {
+            Source::Master
+        } else {
+            Source::None
+        };
+        if self.shared.node(node, |of| of.damaged_file.is_some()) {
+            // The operator has one sound file to put back.
+            return;
+        }
+
+        let mut kinds: BTreeMap<String, Vec<_>> = BTreeMap::new();
+        for file in world().disks[usize::from(node)].borrow().files() {
+            if file.path.starts_with(DATA_DIR)
+                && !file.durable.is_empty()
+                && let Some(fitting) = fit(&file, source, harm, thousandths)
+            {
+                kinds.entry(kind_of(&file.path)).or_default().push((file, fitting));
+            }
+        }
+        let number = number as usize;
+        let Some(files) = kinds.values().nth(number % kinds.len().max(1)) else { return };
+        let (file, (harm, thousandths)) = &files[number / kinds.len() % files.len()];
+
+        self.env.harm(node, &file.path, *harm, *thousandths);
+        if source != Source::Peers {
+            let damaged = world().disks[usize::from(node)].borrow().content(file.path.as_ref()).unwrap_or_default();
+            let damaged_file = DamagedFile { path: file.path.clone(), sound: file.bytes.clone(), damaged };
+            self.shared.node(node, |of| of.damaged_file = Some(damaged_file));
+        }
+        if source == Source::Master {
+            // It may set its files aside, and start empty.
+            self.shared.with(|state| state.model.excuse_disk(node));
+        }
+        self.kill(Some(node), false);
+    }
+}

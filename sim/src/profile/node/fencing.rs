@@ -1,0 +1,105 @@
+//! An application cuts a client off with `CLIENT KILL`, while a write of that client is under way.
+//!
+//! **Invariant:** after the reply to `CLIENT KILL`, the killed client changes nothing. **Tripped by** `server_killed_client_goes_on`.
+
+use super::case::{Action, Obstacle};
+use super::client::{Client, Connection, command, deadline, encode};
+use super::shared::Shared;
+use super::supervisor::PORT;
+use crate::check::redis::reply::Reply;
+use crate::check::server::Judged;
+use crate::chooser::Salted;
+use crate::profile::steps::StepId;
+use aidb::command::db::{Class, ObservedCommit};
+use aidb::env::Env;
+use std::time::Duration;
+
+/// The time in which a request reaches its server.
+const ARRIVAL: Duration = Duration::from_millis(30);
+/// The writes of a pipeline, which are more than a server takes at once.
+const PIPELINED: usize = 100;
+
+/// Draws the step. The IDs of a cluster's nodes overlap, so another leader would kill another client.
+pub(super) fn draw(random: &mut Salted, is_cluster: bool) -> Action {
+    let obstacle =
+        random.pick(&[Obstacle::Locks, Obstacle::Locks, Obstacle::Pause, Obstacle::EmptyList, Obstacle::Pipeline]);
+    let filters: &[&str] = if is_cluster { &["addr", "name"] } else { &["addr", "name", "id"] };
+    Action::Fence(obstacle, random.pick(filters).to_owned())
+}
+
+/// Judges a batch that goes to the store of `node`.
+pub(super) fn judge_commit(shared: &Shared, node: u8, commit: &ObservedCommit<'_>) -> Judged {
+    if commit.is_relayed || !commit.has_changes {
+        return Ok(());
+    }
+
+    for change in commit.plan.changes().filter(|change| change.modifies && change.class != Class::Evicted) {
+        if shared.node(node, |of| of.fenced_keys.iter().any(|key| key.as_bytes() == change.key)) {
+            return Err(("wrong-rights", format!("a killed client writes; {}", change.key.escape_ascii())));
+        }
+    }
+    Ok(())
+}
+
+/// Sends requests whose replies the model does not judge.
+fn send(connection: &Connection, requests: &[&str], until: u64) -> Option<()> {
+    let commands: Vec<_> = requests.iter().map(command).collect();
+    connection.write_bytes(&encode(&commands), until).ok()
+}
+
+/// Names a connection, and returns its value for a `filter` of `CLIENT KILL`.
+fn identify(connection: &mut Connection, name: &str, filter: &str, until: u64) -> Option<String> {
+    send(connection, &[&format!("CLIENT SETNAME {name}"), "CLIENT INFO"], until)?;
+    connection.read(until).ok()?;
+
+    let reply = connection.read(until).ok()?;
+    let info = String::from_utf8_lossy(reply.bytes()?);
+    let value = info.split(' ').find_map(|pair| pair.strip_prefix(filter)?.strip_prefix('='))?;
+    Some(value.to_owned())
+}
+
+impl Client {
+    /// Kills a client by a `filter`, while its write waits at an `obstacle`. Returns `None` if a connection fails.
+    pub(super) fn fence(&mut self, (step, node): (StepId, u8), obstacle: Obstacle, filter: &str) -> Option<()> {
+        // Only the victim writes its key. The gate holds it up.
+        let key = format!("{{fence}}victim{step}");
+        let gate = format!("{{fence}}gate{step}");
+        self.route_one(node, command(format!("DEL {gate}"))).reply()?;
+
+        let node = self.last_node;
+        let until = deadline(self.patience_ms + 1000);
+        let mut victim = Connection::open((node, PORT), until).ok()?;
+        let mut killer = Connection::open((node, PORT), until).ok()?;
+        let other = Connection::open((node, PORT), until).ok()?;
+        let value = identify(&mut victim, &format!("victim{step}"), filter, until)?;
+
+        match obstacle {
+            Obstacle::Locks => send(&other, &["MULTI", &format!("GET {gate}"), "DEBUG SLEEP 0.2", "EXEC"], until)?,
+            Obstacle::Pause => send(&other, &["CLIENT PAUSE 200 WRITE"], until)?,
+            Obstacle::EmptyList | Obstacle::Pipeline => {}
+        }
+        self.env.sleep(ARRIVAL);
+
+        let write = match obstacle {
+            Obstacle::Locks | Obstacle::Pause => format!("mset {gate} 1 {key} 1"),
+            Obstacle::EmptyList => format!("blmove {gate} {key} LEFT LEFT 1"),
+            Obstacle::Pipeline => format!("incr {key}"),
+        };
+        if obstacle == Obstacle::Pipeline {
+            send(&victim, &[write.as_str(); PIPELINED], until)?;
+        } else {
+            send(&victim, &[&write], until)?;
+            self.env.sleep(ARRIVAL);
+        }
+
+        self.tell(node, || format!("kills the client with {filter} {value}, which has sent {write}"));
+        send(&killer, &[&format!("CLIENT KILL {filter} {value}")], until)?;
+        if killer.read(until).ok()? == Reply::Integer(1) {
+            self.shared.node(node, |of| of.fenced_keys.push(key));
+        }
+
+        // This write waits for the end of the obstacle, or else fills the list.
+        self.route_one(node, command(format!("lpush {gate} 1")));
+        Some(())
+    }
+}

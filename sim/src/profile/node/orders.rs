@@ -1,0 +1,301 @@
+//! The requests of operators, drawn from the syntax of the commands for administration. So a new command or option needs no line here.
+//!
+//! Most of them must change no promise. For the others the operator notes what follows from them, as one who knows the manual does.
+//!
+//! **Invariant:** unless an operator has forced it, a master hands over only to a replica that has all its writes, and only to one that
+//! was asked for. **Tripped by** `server_failover_to_lagging`.
+
+use super::case::Action;
+use super::client::{Client, Outcome, field};
+use super::operator::LOOK;
+use super::shared::{Shared, world};
+use super::supervisor::{PORT, setting};
+use crate::check::server::Judged;
+use crate::chooser::Salted;
+use crate::excuses::{Cause, Lasts, Nodes, count, excuse};
+use crate::program::specs;
+use aidb::command::registry::syntax::{Argument, Kind};
+use aidb::command::registry::{ADMIN, Spec};
+use aidb::env::Env;
+use std::time::Duration;
+
+const OWN_STEP: &str = "another step sends it, and follows its effect";
+const OF_REPLICAS: &str = "only replicas send it";
+
+/// The commands for administration that are not drawn here.
+const EXCLUDED: &[(&str, &str)] = &[
+    ("acl|deluser", OWN_STEP),
+    ("acl|load", "it replaces the users of talks, and the model follows users by their requests"),
+    ("acl|save", OWN_STEP),
+    ("acl|setuser", OWN_STEP),
+    ("client|kill", OWN_STEP),
+    ("cluster|forget", OWN_STEP),
+    ("cluster|meet", OWN_STEP),
+    ("debug", "it has no syntax to draw from"),
+    ("monitor", "its connection gets lines that answer no request, so only unjudged clients send it"),
+    ("pfdebug", "it shows the layout of a value"),
+    ("pfselftest", "it takes long"),
+    ("psync", OF_REPLICAS),
+    ("replconf", OF_REPLICAS),
+    ("replicaof", OWN_STEP),
+    ("slaveof", OWN_STEP),
+    ("sync", OF_REPLICAS),
+];
+/// The commands that write a copy of the data, or change how it is kept.
+pub(super) const SAVING: [&str; 7] =
+    ["backup", "bgrewriteaof", "bgsave", "bgsave", "compact", "config|set", "config|set"];
+/// The options that take an earlier request of the same command back.
+const UNDOING: [&str; 2] = ["ABORT", "CANCEL"];
+/// The settings that the promises about writes depend on. Talks change the other ones.
+const DURABILITY: [&str; 5] =
+    ["appendonly yes", "appendonly no", "appendfsync always", "appendfsync everysec", "appendfsync no"];
+/// The value of each of them that promises least.
+const WEAKEST: &str = "no";
+/// Stands for the address of a replica. A number follows.
+const REPLICA: &str = "@replica";
+/// The time in which an operator sees the end of a forced failover, or else gives up.
+const FORCED_NS: u64 = 20_000_000_000;
+/// How often an operator looks whether a new append-only file is complete.
+const LOG_LOOKS_MAX: u32 = 20;
+/// After this time, the replies to requests from before a change of a setting have left.
+const REPLIED: Duration = Duration::from_millis(500);
+
+/// A `FAILOVER` that a master may still carry out.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct FailoverOrder {
+    pub(super) master: u8,
+    /// `None` for any replica.
+    pub(super) target: Option<u8>,
+    pub(super) forces: bool,
+}
+
+/// Draws a request of any command for administration.
+pub(super) fn draw(random: &mut Salted) -> Action {
+    for (name, _) in EXCLUDED {
+        assert!(specs().contains_key(name), "the server has no command {name}");
+    }
+
+    let is_drawn = |spec: &&Spec| spec.has(ADMIN) && EXCLUDED.iter().all(|(name, _)| *name != spec.name);
+    let names: Vec<&str> = specs().values().copied().filter(is_drawn).map(|spec| spec.name).collect();
+    let name = random.pick(&names);
+    draw_of(name, random)
+}
+
+/// Draws a request of one command. If the command can take it back, a second operator does so at times.
+pub(super) fn draw_of(name: &str, random: &mut Salted) -> Action {
+    if name == "config|set" {
+        return Action::Order(format!("config set {}", random.pick(&DURABILITY)));
+    }
+
+    let spec = specs()[name];
+    let head = name.replace('|', " ");
+    let mut words = vec![head.clone()];
+    append_arguments(&spec.arguments(), random, &mut words);
+
+    // Beside other options, one that undoes is an error.
+    if !random.one_in(8) {
+        words.retain(|word| !UNDOING.contains(&word.as_str()));
+    }
+    let order = Action::Order(words.join(" "));
+
+    match UNDOING.iter().find(|option| spec.syntax.contains(*option)) {
+        Some(option) if random.one_in(3) => {
+            let undoing = Action::Order(format!("{head} {option}"));
+            Action::Beside(Box::new(order), random.pick(&[0, 2, 30, 120, 250]), Box::new(undoing))
+        }
+        _ => order,
+    }
+}
+
+fn append_arguments(arguments: &[Argument], random: &mut Salted, words: &mut Vec<String>) {
+    for argument in arguments {
+        // A bare option mostly lifts a promise, as `FORCE` does.
+        let rarity = if argument.kind == Kind::PureToken { 3 } else { 2 };
+        if argument.optional && !random.one_in(rarity) {
+            continue;
+        }
+        if !argument.token.is_empty() {
+            words.push(argument.token.to_owned());
+        }
+
+        match argument.kind {
+            Kind::PureToken => {}
+            Kind::Block => append_arguments(&argument.arguments, random, words),
+            Kind::OneOf => {
+                let at = random.below(argument.arguments.len() as u64) as usize;
+                append_arguments(&argument.arguments[at..=at], random, words);
+            }
+            _ => words.push(draw_value(argument, random)),
+        }
+    }
+}
+
+fn draw_value(argument: &Argument, random: &mut Salted) -> String {
+    match (argument.name.as_str(), argument.kind) {
+        ("host", _) => format!("{REPLICA}{}", random.below(2)),
+        ("port", _) => PORT.to_string(),
+        ("milliseconds", _) => random.pick(&[1, 150, 300, 2000, 2000]).to_string(),
+        (_, Kind::Integer) => random.pick(&[0, 1, 7, 20, 200]).to_string(),
+        _ => random.pick(&["*", "default", "fsync", "get"]).to_owned(),
+    }
+}
+
+/// Judges a `master` that begins to hand over to the replica at `host`.
+pub(super) fn judge_successor(shared: &Shared, master: u8, host: &str) -> Judged {
+    let successor = host.parse().ok().and_then(|ip| world().machines.borrow().owner(ip, master));
+    // A replica that has moved has left its address.
+    let Some(successor) = successor else { return Ok(()) };
+
+    let mut orders = shared.with(|state| state.failovers.clone());
+    orders.retain(|order| order.master == master && order.target.is_none_or(|target| target == successor));
+    if orders.is_empty() {
+        return Err(("false-refusal", format!("a master hands over unasked; node {master} to node {successor}")));
+    }
+    let is_forced = orders.iter().any(|order| order.forces);
+    if !count("the successor of a master has all its writes", !is_forced) {
+        return Ok(());
+    }
+    shared.with(|state| state.model.judge_handover(master, Some(successor)))
+}
+
+impl Client {
+    /// Sends an operator's request to a node, and notes what follows from it.
+    pub(super) fn order(&mut self, node: u8, request: &str) {
+        let words: Vec<&str> = request.split(' ').collect();
+        let is_cluster = self.shared.topology().is_cluster();
+        let has_replicas = self.shared.topology().has_replicas();
+
+        match words[..] {
+            ["failover", "ABORT"] if has_replicas => self.abort_failover(),
+            ["failover", ..] if has_replicas => self.order_failover(&words),
+            ["shutdown", "ABORT"] => self.abort_shutdown(node),
+            ["shutdown", ..] => self.order_shutdown(node, request),
+            ["backup", "ANEW"] => {
+                self.back_up_anew(node);
+            }
+            ["config", "set", name, value] if !is_cluster => self.change_durability(node, name, value),
+            _ => {
+                self.ask_node(node, request);
+            }
+        }
+    }
+
+    fn order_failover(&mut self, words: &[&str]) {
+        let replicas = self.shared.nodes_where(|of| of.master.is_some());
+        let mut target = None;
+        let mut request = Vec::new();
+        for word in words {
+            let number = word.strip_prefix(REPLICA).and_then(|number| number.parse::<usize>().ok());
+            if let Some(number) = number {
+                let replica = replicas[number % replicas.len()];
+                target = Some(replica);
+                request.push(world().machines.borrow().address(replica).to_string());
+            } else {
+                request.push((*word).to_owned());
+            }
+        }
+
+        let forces = words.contains(&"FORCE");
+        if forces {
+            // The target may lack writes, which the others drop when they follow it.
+            excuse(Cause::Roles, Nodes::All, Lasts::For(FORCED_NS));
+        }
+        self.fail_over(&request.join(" "), target, forces);
+        if forces {
+            excuse(Cause::Roles, Nodes::All, Lasts::UntilWell);
+        }
+    }
+
+    fn abort_failover(&mut self) {
+        for master in self.shared.nodes_where(|of| of.master.is_none()) {
+            if matches!(self.ask_node(master, "FAILOVER ABORT"), Outcome::Done(_) | Outcome::Open) {
+                // The target may be a master already, and then there are two.
+                excuse(Cause::Roles, Nodes::All, Lasts::ToTheEnd);
+            }
+        }
+    }
+
+    fn order_shutdown(&mut self, node: u8, request: &str) {
+        let nosaves = u32::from(request.contains("NOSAVE"));
+        self.shared.with(|state| state.note_interruption());
+        self.shared.node(node, |of| {
+            of.shutdowns += 1;
+            of.open_nosaves += nosaves;
+        });
+
+        // A successful shutdown has no reply, and a failed one must leave no trace.
+        let has_failed = matches!(self.ask_node(node, request), Outcome::Failed(_));
+        self.shared.node(node, |of| {
+            of.open_nosaves -= nosaves;
+            of.skips_last_save |= nosaves > 0 && !has_failed;
+        });
+    }
+
+    fn abort_shutdown(&mut self, node: u8) {
+        let outcome = self.ask_node(node, "SHUTDOWN ABORT");
+        if !self.shared.topology().has_replicas() {
+            // Only the wait for replicas can be aborted.
+            return;
+        }
+
+        if outcome == Outcome::Open {
+            // The request might end the wait after any later signal.
+            self.kill(Some(node), false);
+        } else if outcome.is_done() {
+            // The process may have got a signal. It now ends, or goes on.
+            self.shared.node(node, |of| of.shutdowns += u32::from(std::mem::take(&mut of.is_stopping)));
+        }
+    }
+
+    /// Changes a setting that the promises depend on: in the running server, and for its next starts. Meanwhile it promises least.
+    fn change_durability(&mut self, node: u8, name: &str, value: &str) {
+        let request = format!("CONFIG SET {name} {value}");
+        if self.shared.node(node, |of| std::mem::replace(&mut of.is_changing_durability, true)) {
+            return;
+        }
+        if setting(&self.shared, node, name) != value {
+            self.note_setting(node, name, WEAKEST);
+            self.shared.with(|state| state.model.excuse_disk(node));
+        }
+
+        let starts = self.shared.starts(node);
+        let outcome = self.ask_node(node, request);
+        if outcome == Outcome::Open {
+            // The request may take effect after any later one.
+            return;
+        }
+
+        self.env.sleep(REPLIED);
+        let begins_log = name == "appendonly" && value == "yes";
+        let is_in_force = outcome.is_done() && (!begins_log || self.await_log(node));
+        if is_in_force && self.shared.still_runs(node, starts) {
+            self.note_setting(node, name, value);
+        }
+        self.shared.node(node, |of| of.is_changing_durability = false);
+    }
+
+    fn note_setting(&self, node: u8, name: &str, value: &str) {
+        self.shared.with(|state| {
+            state.node(node).changed_settings.insert(name.to_owned(), value.to_owned());
+            state.model.note_setting(node, name, value);
+        });
+    }
+
+    /// Returns whether a node reports in time that its append-only file has all data.
+    fn await_log(&mut self, node: u8) -> bool {
+        let complete = [
+            ("aof_enabled", "1"),
+            ("aof_rewrite_in_progress", "0"),
+            ("aof_rewrite_scheduled", "0"),
+            ("aof_last_bgrewrite_status", "ok"),
+        ];
+        for _ in 0..LOG_LOOKS_MAX {
+            let info = self.ask_node(node, "INFO persistence").text().unwrap_or_default();
+            if complete.iter().all(|(name, wanted)| field(&info, name) == *wanted) {
+                return true;
+            }
+            self.env.sleep(LOOK);
+        }
+        false
+    }
+}

@@ -1,0 +1,202 @@
+//! The states of production. Each is common on real servers, and a mix of short steps and single faults hardly ever reaches it.
+//!
+//! A tenth of the seeds are about them. The topologies take turns, and so do their troubles. Three quarters of these runs have no other
+//! fault, so that the checks of times apply.
+//!
+//! | state | [`Trouble`] | checked in |
+//! |---|---|---|
+//! | never idle | `Turnover`; any other one in a third of the runs | `bounds.rs` |
+//! | one fault at all nodes at once | `ReadErrors`, `Unreadable`, `Rot`, `Import`, `HangingSyncs`, `FullDisks`, `TwoDamaged` | `troubles.rs` |
+//! | a fault that passes | `ReadErrors`, `Unreadable`, `GarbledReads`, `HangingSyncs`, `FullDisks` | `troubles.rs` |
+//! | reads hang while syncs work | `HangingReads` | `troubles.rs` |
+//! | an older release returns or joins | `FormerRelease` | `releases.rs` |
+//! | a master restores a backup beside a newer replica | `RestoredMaster`, `LostVolume` | `restores.rs` |
+
+use super::backups::{HTTP_FLAG, RESTORE_FLAG, TARGET_FLAG};
+use super::bounds::BUDGET_FLAG;
+use super::case::{Action, Flag, MASTER, Op, Removal, Step, Topology, Trouble, Workload};
+use super::disks::{self, SMALL_ENGINE};
+use crate::chooser::Salted;
+use crate::profile::steps::StepId;
+
+/// The seeds of production have this remainder.
+const SEEDS_PER_TURN: u64 = 10;
+const REMAINDER: u64 = 4;
+/// The number of large values in a turnover: more than the garbage that may stay, and more than the least budget of memory.
+const BEYOND_GARBAGE: u8 = 60;
+const BEYOND_BUDGET: u8 = 120;
+/// The settings that keep the data of a server in memory.
+const OF_MEMORY: [&str; 5] = ["engine", "appendonly", "save", "maxmemory", "maxmemory-policy"];
+
+/// The kinds of [`Trouble`].
+#[derive(Clone, Copy)]
+enum TroubleKind {
+    Turnover,
+    ReadErrors,
+    ReadErrorsAtStart,
+    Unreadable,
+    GarbledReads,
+    HangingReads,
+    HangingSyncs,
+    FullDisks,
+    DamagedFile,
+    LostVolume,
+    RestoredMaster,
+    Rot,
+    TwoDamaged,
+    Import,
+    FormerRelease,
+    ScaleDown,
+}
+
+/// Lists the kinds that suit a topology, each as often as its weight.
+fn kinds(topology: Topology) -> &'static [TroubleKind] {
+    use TroubleKind::{
+        DamagedFile, FormerRelease, FullDisks, GarbledReads, HangingReads, HangingSyncs, Import, LostVolume,
+        ReadErrors, ReadErrorsAtStart, RestoredMaster, Rot, ScaleDown, Turnover, TwoDamaged, Unreadable,
+    };
+    match topology {
+        Topology::Single => &[
+            Turnover,
+            LostVolume,
+            DamagedFile,
+            Unreadable,
+            ReadErrors,
+            DamagedFile,
+            HangingReads,
+            GarbledReads,
+            FullDisks,
+            ReadErrorsAtStart,
+        ],
+        Topology::Replicas(_) => &[
+            RestoredMaster,
+            DamagedFile,
+            LostVolume,
+            Turnover,
+            ReadErrorsAtStart,
+            DamagedFile,
+            Unreadable,
+            GarbledReads,
+            HangingSyncs,
+            FullDisks,
+            ReadErrors,
+        ],
+        Topology::Cluster { nodes: 3, .. } => &[
+            ReadErrorsAtStart,
+            Import,
+            FormerRelease,
+            HangingReads,
+            TwoDamaged,
+            Rot,
+            Turnover,
+            DamagedFile,
+            Unreadable,
+            GarbledReads,
+            HangingSyncs,
+            FullDisks,
+            ReadErrors,
+        ],
+        Topology::Cluster { .. } => {
+            &[ScaleDown, ScaleDown, Import, ReadErrors, ReadErrorsAtStart, GarbledReads, DamagedFile]
+        }
+    }
+}
+
+/// Returns the number of a seed among those of production, if it is one of them.
+pub(super) fn turn_of(seed: u64) -> Option<u64> {
+    (seed % SEEDS_PER_TURN == REMAINDER).then_some(seed / SEEDS_PER_TURN)
+}
+
+/// Draws a trouble for a topology.
+pub(super) fn draw(topology: Topology, random: &mut Salted) -> Trouble {
+    let kind = random.pick(kinds(topology));
+    draw_of(kind, topology, random)
+}
+
+fn draw_of(kind: TroubleKind, topology: Topology, random: &mut Salted) -> Trouble {
+    match kind {
+        TroubleKind::Turnover => {
+            let exceeds_budget = topology == Topology::Single && random.one_in(2);
+            let removal = random.pick(&[Removal::Delete, Removal::Delete, Removal::Overwrite, Removal::Expire]);
+            Trouble::Turnover(if exceeds_budget { BEYOND_BUDGET } else { BEYOND_GARBAGE }, removal)
+        }
+        TroubleKind::ReadErrors => Trouble::ReadErrors(false),
+        TroubleKind::ReadErrorsAtStart => Trouble::ReadErrors(true),
+        TroubleKind::Unreadable => Trouble::Unreadable,
+        TroubleKind::GarbledReads => Trouble::GarbledReads(random.one_in(2)),
+        TroubleKind::HangingReads => Trouble::HangingReads,
+        TroubleKind::HangingSyncs => Trouble::HangingSyncs,
+        TroubleKind::FullDisks => Trouble::FullDisks,
+        TroubleKind::DamagedFile => disks::draw_damaged_file(random),
+        TroubleKind::LostVolume => Trouble::LostVolume,
+        TroubleKind::RestoredMaster => Trouble::RestoredMaster,
+        TroubleKind::Rot => Trouble::Rot(random.one_in(2)),
+        TroubleKind::TwoDamaged => Trouble::TwoDamaged(random.one_in(2)),
+        TroubleKind::Import => Trouble::Import,
+        TroubleKind::FormerRelease => Trouble::FormerRelease(random.one_in(3)),
+        TroubleKind::ScaleDown => Trouble::ScaleDown,
+    }
+}
+
+/// Puts the trouble of this `turn` in place of the operators' steps.
+pub(super) fn stage(workload: &mut Workload, turn: u64, random: &mut Salted) {
+    let kinds = kinds(workload.topology);
+    let trouble = draw_of(kinds[turn as usize % kinds.len()], workload.topology, random);
+    workload.old_nodes.clear();
+    workload.flags.extend(SMALL_ENGINE.map(Flag::for_all));
+    workload.flags.push(Flag::for_all(HTTP_FLAG));
+    add_flags(workload, trouble, random);
+
+    workload.steps.retain(|step| !matches!(step, Step::Client { op, .. } if op.action.is_of_operator()));
+    let node = if trouble == Trouble::HangingReads { MASTER } else { random.pick(&[MASTER, 2, 3]) };
+    let at = random.below(workload.steps.len() as u64) as usize;
+    insert(workload, at, Op { pause_ms: 0, node, action: Action::Trouble(trouble) });
+
+    if matches!(trouble, Trouble::Turnover(..)) || random.one_in(3) {
+        add_pulse(workload);
+    }
+}
+
+/// Gives the servers the settings that a trouble needs.
+pub(super) fn add_flags(workload: &mut Workload, trouble: Trouble, random: &mut Salted) {
+    let needs_tables = match trouble {
+        Trouble::ReadErrors(_) | Trouble::GarbledReads(_) | Trouble::HangingReads => true,
+        Trouble::Turnover(..) => !random.one_in(4),
+        _ => false,
+    };
+    if matches!(trouble, Trouble::Turnover(..)) {
+        // Its megabytes would take minutes in short writes.
+        workload.segment_bytes_max = None;
+    }
+    if needs_tables {
+        workload.flags.retain(|flag| !OF_MEMORY.contains(&flag.name()));
+    }
+
+    match trouble {
+        Trouble::Turnover(BEYOND_BUDGET, _) if needs_tables => {
+            // Only the budget limits the cache.
+            workload.flags.retain(|flag| flag.name() != "block-cache-bytes");
+            workload.flags.push(Flag::for_all(BUDGET_FLAG));
+        }
+        Trouble::LostVolume => workload.flags.extend([TARGET_FLAG, RESTORE_FLAG].map(Flag::for_all)),
+        _ => {}
+    }
+}
+
+/// Makes the servers of a run never idle.
+pub(super) fn add_pulse(workload: &mut Workload) {
+    insert(workload, 0, Op { pause_ms: 0, node: MASTER, action: Action::Pulse });
+}
+
+/// Inserts a step of a further client.
+fn insert(workload: &mut Workload, at: usize, op: Op) {
+    let mut last_id: StepId = 0;
+    let mut last_client = 0;
+    for step in &workload.steps {
+        if let Step::Client { id, client, .. } = step {
+            last_id = last_id.max(*id);
+            last_client = last_client.max(*client);
+        }
+    }
+    workload.steps.insert(at, Step::Client { id: last_id + 1, client: last_client + 1, op });
+}

@@ -1,0 +1,95 @@
+//! A master that goes back to a backup: by an operator's restore, or by `backup-restore-if-empty` after the loss of its volume.
+//!
+//! **Invariants:** the restored server has each write from before its last acknowledged backup. A replica keeps its later writes, until
+//! an operator names its master again. **Tripped by** `replica_follows_restored_master`. A directory with data is never restored, which
+//! the model judges at each start. **Tripped by** `server_restores_over_files`.
+
+use super::backups::TARGET;
+use super::case::{MASTER, Stop};
+use super::client::{Client, Outcome, field};
+use super::disks::SECOND;
+use super::operator::LOOK;
+use super::shared::{Shared, State, ns_after, world};
+use crate::check::redis::reply::Reply;
+use crate::check::server::{Content, Judged};
+use crate::profile::steps::StepId;
+use crate::roll;
+use aidb::env::Env;
+use aidb::repository::restore::RESTORE_FILE;
+
+/// Judges the `content` with which a node starts, if it was to restore a backup.
+pub(super) fn judge_start(shared: &Shared, node: u8, content: &Content) -> Judged {
+    let Some(requested) = shared.node(node, |of| of.restores_backup_of.take()) else { return Ok(()) };
+    let judged = shared.with(|state| state.model.judge_backup(content.clone(), requested));
+    judged.map_err(|why| ("lost-backup", format!("a server without a volume does not get its backup; {why}")))
+}
+
+impl Client {
+    /// Gives the master an earlier copy of its disk, with the file that a restore leaves.
+    pub(super) fn restore_master(&mut self, step: StepId) {
+        let master = self.shared.pick(MASTER);
+        let mut backup = world().disks[usize::from(master)].borrow().clone();
+        let restore_id = format!("{:016x}\n", roll(step.into(), "restore", 0));
+        backup.put(&format!("/data/{RESTORE_FILE}"), restore_id.as_bytes());
+
+        self.write_later(step, master);
+        if self.replace_disk(master, Some(backup)) {
+            self.restart_beside_replicas(step, master);
+        }
+    }
+
+    /// Makes a backup of the master, and later leaves it only its target.
+    pub(super) fn lose_volume(&mut self, step: StepId) {
+        let master = self.shared.pick(MASTER);
+        let requested = self.shared.with(State::tick);
+        if self.back_up(master, None).is_err() {
+            return;
+        }
+        self.write_later(step, master);
+
+        let mut disk = self.shared.with(|state| state.blank_disk.clone()).expect("the run has begun");
+        for file in world().disks[usize::from(master)].borrow().files() {
+            if file.path.starts_with(TARGET) {
+                disk.put(&file.path, &file.bytes);
+            }
+        }
+        disk.sync_all();
+
+        self.give_disk(master, Some(disk));
+        self.shared.node(master, |of| of.restores_backup_of = Some(requested));
+        self.restart_beside_replicas(step, master);
+    }
+
+    /// Makes a write that the backup lacks, and gives it the time to reach the replicas.
+    fn write_later(&mut self, step: StepId, master: u8) {
+        self.ask_node(master, format!("SET later{step} 1"));
+        self.env.sleep(SECOND);
+    }
+
+    /// Restarts a master on its next disk, and checks that its replicas keep the later write until they are told otherwise.
+    fn restart_beside_replicas(&mut self, step: StepId, master: u8) {
+        self.stop(master, Stop::Kill, ns_after(1000));
+        self.env.sleep(LOOK);
+
+        let mut newer_replicas = Vec::new();
+        for node in self.shared.nodes_where(|of| of.master == Some(master)) {
+            if self.ask_node(node, format!("GET later{step}")).text().is_some() {
+                newer_replicas.push(node);
+            }
+        }
+
+        self.env.sleep(5 * SECOND);
+        for node in newer_replicas {
+            let has_lost_write = self.ask_node(node, format!("GET later{step}")) == Outcome::Done(Reply::Null);
+            let info = self.ask_node(node, "INFO replication").text().unwrap_or_default();
+            let follows = field(&info, "master_link_status") == "up";
+            if self.is_calm("a replica refuses a restored master") && (has_lost_write || follows) {
+                self.env.violation("data-given-up", format!("a replica goes back to a backup unasked; node {node}"));
+            }
+        }
+
+        for node in self.shared.members() {
+            self.assign_role(node);
+        }
+    }
+}

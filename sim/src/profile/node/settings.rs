@@ -1,0 +1,230 @@
+//! Draws settings from the server's table, so that a new flag, word or number needs no line here.
+//!
+//! A setting is left out only by its whole name, with a reason. A setting that takes free text needs [`VALUES`] or an exclusion.
+
+use super::Program;
+use super::metadata::TUNED;
+use crate::chooser::Salted;
+use std::sync::OnceLock;
+
+const OF_TOPOLOGY: &str = "the supervisor sets it for the topology";
+const OF_GENERATOR: &str = "it must fit other settings or the steps, so the generator chooses it";
+const OF_PROCESS: &str = "it acts on the real process, which all worlds share";
+const NO_TLS: &str = "TLS for clients and masters is not simulated";
+const NO_SOCKET: &str = "Unix sockets are not simulated";
+const NO_LOGIN: &str = "clients and replicas of a run have no password for the default user";
+const ANNOUNCED: &str = "clients and masters connect to the address that is announced";
+const NEW_CLUSTER: &str = "it founds a cluster anew, and the model follows one cluster";
+const OF_REFERENCE: &str = "it changes replies, and the reference runs with its default";
+
+/// The settings that are never drawn from the table.
+const EXCLUDED: &[(&str, &str)] = &[
+    ("acl-pubsub-default", OF_REFERENCE),
+    ("aclfile", OF_TOPOLOGY),
+    ("aof-load-truncated", "without it, each torn tail needs an operator who cuts the file"),
+    ("appendfsync", OF_GENERATOR),
+    ("appendonly", OF_GENERATOR),
+    ("availability-zone", "it moves copies while the operator counts on their places"),
+    ("backup-target", OF_GENERATOR),
+    ("bind", OF_TOPOLOGY),
+    ("bind-source-addr", "a simulated machine has one address"),
+    ("client-output-buffer-limit", OF_GENERATOR),
+    ("cluster-announce-bus-port", ANNOUNCED),
+    ("cluster-announce-hostname", ANNOUNCED),
+    ("cluster-announce-ip", ANNOUNCED),
+    ("cluster-announce-port", ANNOUNCED),
+    ("cluster-announce-tls-port", NO_TLS),
+    ("cluster-copies", OF_GENERATOR),
+    ("cluster-enabled", OF_TOPOLOGY),
+    ("cluster-groups", OF_TOPOLOGY),
+    ("cluster-ignore-users", "it lifts the promise that all nodes have the same users"),
+    ("cluster-join", OF_TOPOLOGY),
+    ("cluster-keyspace-events", OF_GENERATOR),
+    ("cluster-load", NEW_CLUSTER),
+    ("cluster-load-backup", NEW_CLUSTER),
+    ("cluster-nodes", OF_TOPOLOGY),
+    ("cluster-port", OF_TOPOLOGY),
+    ("cluster-preferred-endpoint-type", ANNOUNCED),
+    ("cluster-recover", NEW_CLUSTER),
+    ("cluster-recover-with", NEW_CLUSTER),
+    ("cluster-rejoin", "the supervisor does not start a removed node again"),
+    ("cluster-replace-after", "the steps on metadata change it, and a register judges it"),
+    ("cluster-secret-file", OF_TOPOLOGY),
+    ("cluster-sentinel-port", OF_TOPOLOGY),
+    ("compatible-with", "it refuses commands that the reference runs"),
+    ("daemonize", OF_PROCESS),
+    ("data-umask", OF_PROCESS),
+    ("databases", OF_REFERENCE),
+    ("dir", OF_TOPOLOGY),
+    ("enable-debug-command", "operators send DEBUG"),
+    ("engine", OF_GENERATOR),
+    ("http-bind", "a simulated machine has one address"),
+    ("http-port", OF_GENERATOR),
+    ("key-file", "faults find their place by the plain text of a table; profile engine has encryption"),
+    ("log-format", OF_PROCESS),
+    ("logfile", OF_PROCESS),
+    ("loglevel", OF_PROCESS),
+    ("masterauth", NO_LOGIN),
+    ("masterauth-file", NO_LOGIN),
+    ("masteruser", NO_LOGIN),
+    ("maxclients", "its low values lock the operator out; a client sets high ones"),
+    ("maxmemory", OF_GENERATOR),
+    ("maxmemory-policy", OF_GENERATOR),
+    ("min-replicas-max-lag", OF_GENERATOR),
+    ("min-replicas-to-write", OF_GENERATOR),
+    ("notify-keyspace-events", OF_GENERATOR),
+    ("pidfile", OF_PROCESS),
+    ("port", OF_TOPOLOGY),
+    ("protected-mode", OF_TOPOLOGY),
+    ("repl-ping-replica-period", OF_GENERATOR),
+    ("repl-timeout", OF_GENERATOR),
+    ("replica-announce-ip", ANNOUNCED),
+    ("replica-announce-port", ANNOUNCED),
+    ("replicaof", OF_TOPOLOGY),
+    ("requirepass", NO_LOGIN),
+    ("requirepass-file", NO_LOGIN),
+    ("save", OF_GENERATOR),
+    ("socket-mark-id", "the kernel's TCP is not simulated"),
+    ("stream-node-max-bytes", OF_REFERENCE),
+    ("stream-node-max-entries", OF_REFERENCE),
+    ("supervised", OF_PROCESS),
+    ("syslog-enabled", OF_PROCESS),
+    ("syslog-facility", OF_PROCESS),
+    ("syslog-ident", OF_PROCESS),
+    ("threads", "the worker threads of tokio are not simulated"),
+    ("tls-auth-clients", NO_TLS),
+    ("tls-auth-clients-user", NO_TLS),
+    ("tls-auto-reload-interval", NO_TLS),
+    ("tls-ca-cert-dir", NO_TLS),
+    ("tls-ca-cert-file", NO_TLS),
+    ("tls-cert-file", NO_TLS),
+    ("tls-ciphers", NO_TLS),
+    ("tls-ciphersuites", NO_TLS),
+    ("tls-client-cert-file", NO_TLS),
+    ("tls-client-key-file", NO_TLS),
+    ("tls-key-file", NO_TLS),
+    ("tls-port", NO_TLS),
+    ("tls-prefer-server-ciphers", NO_TLS),
+    ("tls-protocols", NO_TLS),
+    ("tls-replication", NO_TLS),
+    ("tls-session-cache-size", NO_TLS),
+    ("tls-session-caching", NO_TLS),
+    ("unixsocket", NO_SOCKET),
+    ("unixsocketgroup", NO_SOCKET),
+    ("unixsocketperm", NO_SOCKET),
+];
+
+const OF_COMMAND_LINE: &str = "the checkers read it from the command line";
+
+/// The settings that no drawn `CONFIG SET` changes.
+const ONLY_AT_START: &[(&str, &str)] = &[
+    ("bf-error-rate", OF_COMMAND_LINE),
+    ("bf-expansion-factor", OF_COMMAND_LINE),
+    ("bf-initial-size", OF_COMMAND_LINE),
+    ("dbfilename", "the next start would look for the file under its former name"),
+    ("no-appendfsync-on-rewrite", OF_COMMAND_LINE),
+    ("scrub-every", "a run with damage depends on its scrub"),
+];
+
+/// A property of a run, without which some settings are refused or harmful.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Need {
+    BackupTarget,
+    /// A node of a cluster cannot save while the others stop, and would go on.
+    NoCluster,
+}
+
+/// The settings that only runs with a property get, at the start.
+const NEEDS: &[(&str, Need)] = &[
+    ("backup-at", Need::BackupTarget),
+    ("backup-every", Need::BackupTarget),
+    ("backup-keep", Need::BackupTarget),
+    ("backup-restore-if-empty", Need::BackupTarget),
+    ("shutdown-on-sigterm", Need::NoCluster),
+];
+
+/// The values of settings that take free text, and of those whose range has values that outlast a run.
+const VALUES: &[(&str, &[&str])] = &[
+    ("appenddirname", &["journal"]),
+    ("appendfilename", &["commands.aof"]),
+    ("backup-at", &["00:00", "13:37"]),
+    ("backup-every", &["0", "2s", "2s"]),
+    ("backup-keep", &["0", "1", "1", "2", "2", "2h 1d"]),
+    ("bf-error-rate", &["0.000001", "0.1", "0.9"]),
+    ("dbfilename", &["saved.rdb"]),
+    ("latency-tracking-info-percentiles", &["0", "100"]),
+    ("leave-out-types", &["vectorset"]),
+    ("maxmemory-clients", &["0", "100mb"]),
+    ("scrub-every", &["0", "1s", "1h"]),
+    ("shutdown-on-sigint", &["nosave", "now"]),
+    ("shutdown-on-sigterm", &["default", "save", "nosave", "now", "force", "save now force"]),
+    ("shutdown-timeout", &["0", "1", "10"]),
+];
+
+/// A setting that runs draw.
+struct Setting {
+    name: &'static str,
+    values: Vec<String>,
+    /// Whether a drawn `CONFIG SET` may change it.
+    is_live: bool,
+    need: Option<Need>,
+}
+
+impl Setting {
+    /// Returns its name, a blank, and a value.
+    fn draw(&self, random: &mut Salted) -> String {
+        let at = random.below(self.values.len() as u64) as usize;
+        format!("{} {}", self.name, self.values[at])
+    }
+}
+
+fn row<T: Copy>(table: &[(&str, T)], name: &str) -> Option<T> {
+    table.iter().find(|(listed, _)| *listed == name).map(|(_, value)| *value)
+}
+
+/// Lists the settings that runs draw.
+///
+/// # Panics
+/// A table here names no setting of the server, or a setting has no values.
+fn drawn() -> &'static [Setting] {
+    static DRAWN: OnceLock<Vec<Setting>> = OnceLock::new();
+    let Some(program) = Program::installed() else { return &[] };
+
+    DRAWN.get_or_init(|| {
+        let all = (program.settings)(false);
+        let live = (program.settings)(true);
+
+        let mut listed: Vec<&str> = EXCLUDED.iter().chain(ONLY_AT_START).map(|(name, _)| *name).collect();
+        listed.extend(NEEDS.iter().map(|(name, _)| *name));
+        listed.extend(VALUES.iter().map(|(name, _)| *name));
+        for name in listed {
+            assert!(all.iter().any(|(known, _)| *known == name), "the server has no setting {name}");
+        }
+
+        let mut settings = Vec::new();
+        for (name, own_values) in all.into_iter().filter(|(name, _)| row(EXCLUDED, name).is_none()) {
+            let values: Vec<String> = match row(VALUES, name) {
+                Some(values) => values.iter().copied().map(str::to_owned).collect(),
+                None => own_values.split_whitespace().map(str::to_owned).collect(),
+            };
+            assert!(!values.is_empty(), "setting {name} needs values or an exclusion in {}", file!());
+
+            let is_reserved = row(ONLY_AT_START, name).is_some() || TUNED.contains(&name);
+            let is_live = !is_reserved && live.iter().any(|(known, _)| *known == name);
+            settings.push(Setting { name, values, is_live, need: row(NEEDS, name) });
+        }
+        settings
+    })
+}
+
+/// Draws a setting that suits any run, with a value. A `live` one suits `CONFIG SET`.
+pub(super) fn draw(random: &mut Salted, live: bool) -> String {
+    let suits = |setting: &&Setting| setting.need.is_none() && (setting.is_live || !live);
+    let suitable: Vec<&Setting> = drawn().iter().filter(suits).collect();
+    random.pick(&suitable).draw(random)
+}
+
+/// Draws a value for each setting that has this `need`.
+pub(super) fn draw_all_with(random: &mut Salted, need: Need) -> Vec<String> {
+    drawn().iter().filter(|setting| setting.need == Some(need)).map(|setting| setting.draw(random)).collect()
+}
