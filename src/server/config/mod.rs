@@ -417,11 +417,11 @@ impl Config {
         bound.map_or(0, |bytes| bytes.max(COLLECTED_BYTES_MIN))
     }
 
-    /// Returns the most memory for the changes of one command and their undo: a quarter of what the process is `allowed`. The commit
-    /// needs twice as much again.
+    /// Returns the most memory for the changes of one command and their undo: a third of what the process is `allowed`. The commit
+    /// needs up to twice as much again.
     pub(super) fn changed_bytes_max(&self, allowed: Option<u64>) -> u64 {
         match allowed {
-            Some(allowed) if self.engine == EngineKind::Aidb => allowed / 4,
+            Some(allowed) if self.engine == EngineKind::Aidb => allowed / 3,
             _ => 0,
         }
     }
