@@ -29,7 +29,9 @@ pub(super) fn draw(random: &mut Salted, is_cluster: bool) -> Action {
 
 /// Judges a batch that goes to the store of `node`.
 pub(super) fn judge_commit(shared: &Shared, node: u8, commit: &ObservedCommit<'_>) -> Judged {
-    if commit.is_relayed || !commit.has_changes {
+    // A start replays the append-only file at the time 0, with the writes from before the kill.
+    let is_replayed = commit.now_ms == 0;
+    if commit.is_relayed || is_replayed || !commit.has_changes {
         return Ok(());
     }
 
