@@ -2,7 +2,8 @@
 //!
 //! The long test sends 5,000 requests, or 100,000 with the environment variable `AIDB_TEST_WHOLE` set; `AIDB_TEST_SEED` draws others.
 //! `.ci/run redis8` sends 40,000 to Redis 8.8, with its later commands and options; JSON and Bloom filters only if it has their modules.
-//! [`DIFFERENCES`] and [`DIFFERENCES_FROM_8`] list the intended differences. After any other difference both servers restart, so that one error is reported once.
+//! [`DIFFERENCES`] and [`DIFFERENCES_FROM_8`] list the intended differences. After any other difference both servers restart, so that one
+//! error is reported once.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::collections::BTreeSet;
@@ -72,7 +73,14 @@ const TIMES: &[(&str, i64)] = &[
 type Difference = (&'static str, &'static str, &'static str, &'static str);
 
 /// Intended differences from Redis 8.8.
-const DIFFERENCES_FROM_8: &[Difference] = &[];
+const DIFFERENCES_FROM_8: &[Difference] = &[
+    ("*", "", "idempotent producers", "they are not supported"),
+    ("*", "unknown argument", "numfields", "8.8 takes further options after the fields"),
+    ("hsetex", "unknown argument: NX", "", "Valkey has this option"),
+    ("hsetex", "unknown argument: XX", "", "Valkey has this option"),
+    ("object|refcount", "int(1)", "int(2147483647)", "8.8 shares no small integers"),
+    ("xread", "Unbalanced", "Unbalanced", "8.8 also names the ID `+`"),
+];
 
 /// Intended differences from Redis 7.0.
 const DIFFERENCES: &[Difference] = &[
