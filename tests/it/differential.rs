@@ -76,6 +76,9 @@ type Difference = (&'static str, &'static str, &'static str, &'static str);
 const DIFFERENCES_FROM_8: &[Difference] = &[
     ("*", "", "idempotent producers", "they are not supported"),
     ("*", "unknown argument", "numfields", "8.8 takes further options after the fields"),
+    ("*", "unknown argument", "FIELDS is missing", "8.8 takes FIELDS at any position"),
+    ("*", "numFields", "numfields", "8.8 checks the range of that number first"),
+    ("object|encoding", "listpackex", "listpack", "a small hash has one encoding here, also with fields that expire"),
     ("hsetex", "unknown argument: NX", "", "Valkey has this option"),
     ("hsetex", "unknown argument: XX", "", "Valkey has this option"),
     ("object|refcount", "int(1)", "int(2147483647)", "8.8 shares no small integers"),
@@ -228,15 +231,21 @@ struct Pair {
 
 impl Pair {
     fn begin_anew(&mut self) {
+        let began = Instant::now();
         for connection in [&mut self.theirs, &mut self.ours] {
             ask(connection, &["FLUSHALL"]).expect("flushed");
             for request in self.filling.split_terminator(';') {
                 ask(connection, &request.split(' ').collect::<Vec<_>>()).expect("a valid request");
             }
         }
+
+        // The filling sets times to live, one server after the other.
+        if !self.filling.is_empty() {
+            self.lag = self.lag.max(began.elapsed());
+        }
     }
 
-    /// Sends a request to both; returns false for an unintended difference.
+    /// Sends a request to both; returns false if their data may differ afterwards.
     fn compare(&mut self, spec: &Spec, request: &[String]) -> bool {
         let any_order = spec.tips.contains(&"nondeterministic_output_order");
         if spec.name.ends_with("expire") {
@@ -253,7 +262,8 @@ impl Pair {
         }
         if is_meant(self.differences, spec.name, &theirs, &ours) {
             self.meant += 1;
-            return true;
+            // With an option of Valkey, only this server has written.
+            return spec.name != "hsetex";
         }
 
         let lines = [format!("{request:?}"), format!("  theirs {theirs}"), format!("  ours   {ours}")];

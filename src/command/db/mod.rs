@@ -11,8 +11,7 @@
 //! ```
 //!
 //! **Invariants**
-//! - Locks are taken in one order: keys, layout, a stripe of counts, ids. Those of replication follow the layout: the term, then the
-//!   stream's turn. A thread holds one batch at a time.
+//! - Locks are taken in one order: keys, layout, a stripe of counts, ids; or layout, term, the stream's turn. A thread holds one batch.
 //! - A key is read only under its lock, and written only under its exclusive lock (asserted).
 //! - The counters of a database match its records. The zones of times list exactly the records that have a time. The elements in the store
 //!   belong to records or to marks of copies ([`Databases::check`]). Only `Batch::commit` updates them, from each key's state before and
