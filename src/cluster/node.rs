@@ -34,6 +34,8 @@ use crate::raft::Confirmation;
 const UNREAD: u64 = u64::MAX;
 /// The directory of the log, in that of the engine.
 pub(crate) const LOG_DIR: &str = "raft";
+/// The pause before another attempt to open the databases of a group.
+const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 /// The longest time that a closing node waits for others to take over.
 const LEAVE_TIME: Duration = Duration::from_millis(500);
 
@@ -319,7 +321,7 @@ impl<E: Env> Node<E> {
 
         match begun {
             Ok(()) => served.store(lead.0, Ordering::Release),
-            // Another node gets the leadership.
+            // Another node gets the leadership, or a later attempt succeeds.
             Err(error) if error.is_repairable() => self.groups[group].unopened.store(lead.0, Ordering::Relaxed),
             Err(error) if self.raft.lead(id) == Some(lead) => return Err(error),
             Err(_) => {}
@@ -384,7 +386,12 @@ impl<E: Env> Node<E> {
                 let groups: Vec<_> = (0..self.groups.len()).map(|index| of(GroupId::at(index))).collect();
                 (groups, self.raft.has_ended())
             };
-            self.raft.watch().wait(&self.env, None, || seen.as_ref() != Some(&now()));
+
+            // Damage that has kept a group from opening may pass, while its leadership stays here.
+            let has_unopened = self.groups.iter().any(|group| group.served.load(Ordering::Acquire) == UNREAD);
+            let retry = has_unopened.then_some(REOPEN_PAUSE);
+            self.raft.watch().wait(&self.env, retry, || seen.as_ref() != Some(&now()));
+
             let current = now();
             let ended = current.1;
             seen = Some(current);

@@ -406,6 +406,15 @@ fn kept_cases_pass() {
     }
 }
 
+/// All nodes fail their reads for five seconds. One is elected meanwhile, cannot open its databases, and keeps the leadership.
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "long: run with --ignored"]
+fn a_leader_opens_its_databases_once_read_errors_have_passed() {
+    let case = Profile::Node.case(1_012_860_024, &Default::default());
+    assert_eq!(Profile::Node.run(&case).outcome.violation, None);
+}
+
 #[test]
 #[ignore = "long: run with --ignored"]
 fn kept_cases_find_their_planted_bugs() {
