@@ -9,13 +9,14 @@ import os
 import random
 import socket
 import ssl
+import subprocess
 import sys
 import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from pods import GATEWAY, Cluster, run, until
+from pods import GATEWAY, Cluster, render, run, until
 
 
 def encode(*words):
@@ -113,6 +114,35 @@ def await_whole(cluster):
         until(f"{pod.name} may stop", lambda: pod.answers("/stopz"))
 
 
+def refusal(values):
+    try:
+        render(values)
+    except subprocess.CalledProcessError as error:
+        return error.stderr
+    return ""
+
+
+def odd_values(name):
+    def pod(values):
+        return render(values)["StatefulSet", name]["spec"]["template"]["spec"]
+
+    assert "backups.target" in refusal({"backups": {"target": "/backups2", "claimName": "backups"}})
+    assert "tls.secretName" in refusal({"tls": {"clientCertificates": True}})
+    assert "0.2.0" in refusal({"image": {"tag": "0.1.1"}})
+    assert "pullSecrets" in refusal({"image": {"pullSecrets": ["registry"]}})
+    assert "cluster.nodes=3" in refusal({"cluster": {"nodes": 5, "recoverAt": 0}})
+    assert "quotes" in refusal({"settings": {"data-umask": 0o77}})
+    assert "--data-umask=077" in pod({"settings": {"data-umask": "077"}})["containers"][0]["args"]
+
+    # Kubernetes refuses a request above the limit.
+    assert "memory" not in pod({"resources": {"limits": {"memory": "256Mi"}}})["containers"][0]["resources"]["requests"]
+    assert "runAsUser" not in pod({"podSecurityContext": {"runAsUser": None}})["securityContext"]
+
+    rules = render({"tls": {"secretName": "certificate"}})["NetworkPolicy", name]["spec"]["ingress"]
+    assert [port["port"] for rule in rules if "from" not in rule for port in rule["ports"]] == [6380, 9121]
+    print("ok: odd values", flush=True)
+
+
 def life_of_a_cluster(cluster, groups):
     def upgrade(nodes, recover_at=-1, **more):
         backups = {"target": "/backups/cluster", "claimName": "backups"}
@@ -127,6 +157,8 @@ def life_of_a_cluster(cluster, groups):
     upgrade(3)
     writer = Writer(cluster)
     passed("install")
+    if os.path.exists("/proc/net/if_inet6"):
+        run(*cluster.pods[0].inside("curl", "--fail", "http://[::1]:9121/healthz"))
 
     changed = {"settings": {"timeout": 3600000, "lazyfree-lazy-expire": True}}
     upgrade(3, **changed)
@@ -193,6 +225,7 @@ def main():
     with tempfile.TemporaryDirectory() as directory, ThreadPoolExecutor(16) as starter:
         cluster = Cluster(directory, sys.argv[1], starter)
         try:
+            odd_values(cluster.name)
             life_of_a_cluster(cluster, int(sys.argv[2]) if len(sys.argv) > 2 else 1)
             cluster.delete_claim(0)
             life_of_a_server(cluster)

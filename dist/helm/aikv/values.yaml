@@ -13,29 +13,31 @@ cluster:
 
 image:
   repository: aikv
-  # Empty for the version of the chart.
+  # Empty for the version of the chart. 0.2.0 is the oldest that works.
   tag: ""
   pullPolicy: IfNotPresent
+  # Each as `name: SECRET`.
   pullSecrets: []
 
 # A Secret with the keys `password`, for clients, and `secret`, for nodes. Empty for one with random values, which outlives the release.
 # Name your own if a tool renders the chart without access to the cluster, as Argo CD does.
 existingSecret: ""
 
+# Neither can change later. To grow a volume, edit its claim.
 storage:
   size: 10Gi
   # Empty for the default class.
   className: ""
 
-# The server sizes its caches by the limit of memory.
+# The server sizes its caches by the limit of memory. Kubernetes reserves that much, unless you request less.
 resources:
-  requests: { cpu: 500m, memory: 1Gi }
+  requests: { cpu: 500m }
   limits: { memory: 1Gi }
 
 tls:
   # A Secret with `tls.crt` and `tls.key`, as cert-manager writes it. The service then offers only TLS, on port 6380.
   secretName: ""
-  # Whether clients need a certificate of the CA in `ca.crt` of that Secret.
+  # Whether clients need a certificate of the CA in `ca.crt` of that Secret. In a cluster, this relies on a NetworkPolicy.
   clientCertificates: false
 
 backups:
@@ -62,6 +64,14 @@ metrics:
 
 # Further settings by name, such as `appendfsync: always`.
 settings: {}
+
+# Where the platform chooses the IDs, as OpenShift does, set `runAsUser` and `fsGroup` to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 999
+  fsGroup: 999
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
 
 serviceAccountAnnotations: {}
 podAnnotations: {}

@@ -2,9 +2,7 @@
 {{- $domain := include "aikv.domain" . }}
 {{- $isCluster := eq .Values.mode "cluster" }}
 {{- $backups := .Values.backups }}
-{{- if and $backups.target (not (hasPrefix "s3://" $backups.target)) (not (and $backups.claimName (hasPrefix "/backups" $backups.target))) }}
-{{- fail "backups.target is neither s3://BUCKET/PREFIX nor a directory below /backups with backups.claimName" }}
-{{- end }}
+{{- include "aikv.check" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -30,12 +28,7 @@ spec:
       automountServiceAccountToken: {{ $isCluster }}
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ ternary (int .Values.cluster.stopSeconds) 60 $isCluster }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 999
-        fsGroup: 999
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: { type: RuntimeDefault }
+      securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
       imagePullSecrets: {{- toYaml .Values.image.pullSecrets | nindent 8 }}
       nodeSelector: {{- toYaml .Values.nodeSelector | nindent 8 }}
       tolerations: {{- toYaml .Values.tolerations | nindent 8 }}
@@ -65,6 +58,8 @@ spec:
           {{- end }}
           args:
             - --requirepass-file=/etc/aikv/secrets/password
+            # A pod may have only an IPv6 address, or its machine no IPv6 at all.
+            - "--bind=* -::*"
             - --http-port=9121
             {{- if $isCluster }}
             # The list stays that of the first nodes. Later pods join them.
