@@ -26,6 +26,7 @@ mod nodes;
 mod page;
 mod pipeline_scenarios;
 mod programs;
+mod released;
 mod repair_scenarios;
 #[cfg(target_os = "linux")]
 mod replicated;

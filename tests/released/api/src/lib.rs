@@ -11,6 +11,8 @@
 //! | `expected-or.txt` | if the writer was killed: what is there if the write that nobody answered had arrived |
 //! | `kept.txt` | pins and fence of a log |
 //! | `without-log` | there if a database has no write-ahead log |
+//! | `compatible-with` | the release with which a database stays compatible |
+//! | `mark.txt` | the release and the feature that each engine is [marked](marks) for |
 //! | `flags` | further arguments of the server, one a line |
 //! | `asked.txt` | commands for the server, each with its reply, and `expected-then.txt` what they leave |
 //! | `holds.txt` | commands about users and settings, each with the reply that it gets after every start |
@@ -19,15 +21,19 @@
 //! | `redis.conf`, `aikv.toml` | the settings of the server, as `CONFIG REWRITE` has left them |
 //! | `nodes` | several servers, one [`Node`](nodes::Node) a line; each has a folder in `data/` |
 //! | `expected-behind.txt` | what the followers of a master had when they stopped |
+//! | `expected-ahead.txt` | what the replica `ahead` keeps, since its master has restored a backup |
 //! | `members.txt` | the ids of the nodes of a cluster, or the addresses of those of a replicated map |
 //! | `secret` | the secret of its nodes |
 //! | `once.txt` | keys of `call_once`, each with its reply |
 //! | `watch.txt` | a revision of a replicated map, and the changes of the keys `watched/` after it |
+//! | `revisions.txt` | keys of a replicated map, each with the revisions of its creation and its last put, and its lease |
+//! | `locks.txt` | names of locks. One that is held has the value of its holder, and the least and the highest token that this may have |
 //! | `damaged.txt` | the files in `data/` that were damaged on purpose |
 //! | `expected-1.txt`, .. | what each backup in `data/` has |
 //! | `server/` | the directory of the server that has made these backups |
 
 pub mod map;
+pub mod marks;
 pub mod nodes;
 pub mod server;
 
@@ -106,7 +112,9 @@ pub fn keys(case: &Path) -> Result<Option<KeyRing>, Failure> {
 pub fn options(case: &Path) -> Result<Options, Failure> {
     let cold = std::path::absolute(case.join("cold"))?;
     let has_log = !case.join("without-log").exists();
+    let compatible_with = std::fs::read_to_string(case.join("compatible-with")).ok();
     Ok(Options {
+        compatible_with: compatible_with.map(|release| release.parse()).transpose()?,
         create_if_missing: false,
         wal: has_log,
         durability: if has_log { Durability::Sync } else { Durability::Buffered },

@@ -67,10 +67,10 @@ fn step(n: u64) -> Vec<Do> {
 
 /// The expected content of a database, worked out without one.
 #[derive(Clone, Default)]
-struct Model(BTreeMap<(String, Bytes), (Bytes, u64)>);
+pub struct Model(BTreeMap<(String, Bytes), (Bytes, u64)>);
 
 impl Model {
-    fn after(steps: u64) -> Model {
+    pub fn after(steps: u64) -> Model {
         let mut model = Model::default();
         (0..steps).flat_map(step).for_each(|operation| model.apply(&operation));
         model
@@ -103,20 +103,20 @@ impl Model {
         self.0.insert((place.to_owned(), key.to_vec()), (value.to_vec(), expires_ms));
     }
 
-    fn entries(&self) -> Entries {
+    pub fn entries(&self) -> Entries {
         self.0.iter().map(|(key, (value, expires_ms))| (key.clone(), Entry::of(value, *expires_ms))).collect()
     }
 }
 
 /// A database with its keyspaces, and what it should hold.
-struct Writer {
-    db: DB,
+pub struct Writer {
+    pub db: DB,
     keyspaces: BTreeMap<&'static str, Keyspace>,
-    model: Model,
+    pub model: Model,
 }
 
 impl Writer {
-    fn open(dir: &Path, options: Options, model: Model) -> Result<Writer, Failure> {
+    pub fn open(dir: &Path, options: Options, model: Model) -> Result<Writer, Failure> {
         let db = DB::open(dir, options)?;
         let open = |name: &'static str| {
             let compression = (name == "Größe ☃").then_some(Compression::Snappy);
@@ -149,11 +149,11 @@ impl Writer {
         Ok(())
     }
 
-    fn steps(&mut self, steps: std::ops::Range<u64>) -> Result<(), Failure> {
+    pub fn steps(&mut self, steps: std::ops::Range<u64>) -> Result<(), Failure> {
         steps.map(step).try_for_each(|operations| self.write(&operations))
     }
 
-    fn close(self, case: &Path) -> Result<(), Failure> {
+    pub fn close(self, case: &Path) -> Result<(), Failure> {
         let levels: Vec<u64> = self.db.statistics().levels.iter().map(|level| level.files).collect();
         println!("tables by level: {levels:?}");
         self.db.close()?;
@@ -162,7 +162,7 @@ impl Writer {
 }
 
 /// Small everything, so that little data lies in tables of several levels.
-fn small() -> Options {
+pub fn small() -> Options {
     use Compression::{Lz4, None, Snappy, Zstd};
     Options {
         memtable_bytes: 64 << 10,
