@@ -13,14 +13,6 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// The optimised build of CI. The planted bugs of commands need the debug assertions.
-const OPTIMISED: [&str; 4] = [
-    "profile.release.opt-level=1",
-    "profile.release.lto='off'",
-    "profile.release.codegen-units=16",
-    "profile.release.package.aidb.debug-assertions=true",
-];
-
 /// A line that cargo prints.
 #[derive(Deserialize)]
 struct CargoLine {
@@ -87,9 +79,9 @@ fn compile(store: &Store, draw: &Draw) -> Result<Result<PathBuf, Vec<Diagnostic>
     // A target directory from the environment would mix mutants into the user's own builds.
     cargo.arg("--target-dir").arg(store.dir().join("target"));
     if !draw.is_debug {
-        cargo.arg("--release").args(OPTIMISED.map(|setting| format!("--config={setting}")));
+        cargo.arg("--profile=sim");
     }
-    cargo.current_dir(store.copy()).env("CARGO_INCREMENTAL", "0").stderr(Stdio::inherit());
+    cargo.current_dir(store.copy()).stderr(Stdio::inherit());
     let output = cargo.output().context("cannot start cargo")?;
 
     let mut executable = None;

@@ -11,6 +11,9 @@ members = ["sim"]
 [package]
 name = "aidb"
 edition = "2024"
+
+[profile.sim]
+inherits = "dev"
 "#;
 
 const SIMULATOR_MANIFEST: &str = r#"

@@ -149,6 +149,7 @@ impl DiskState {
     /// Fails the sync of `inode` that began at `until`. A file's pages are then clean but lost; a directory's changes remain pending.
     pub(super) fn fail_sync(&mut self, inode: u32, until: u64, salt: u64) {
         self.losses += 1;
+        self.has_failed_sync = true;
         let mut salted = Salted::new(salt);
         let evict = salted.below(2) == 0;
         let in_order = self.grows_in_order;

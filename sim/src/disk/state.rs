@@ -66,6 +66,7 @@ pub(crate) struct DiskState {
     pub(crate) seq: u64,
     /// Counts power losses and failed syncs.
     pub(crate) losses: u64,
+    pub(crate) has_failed_sync: bool,
     used: u64,
     incarnation: u64,
     locks: BTreeMap<u32, u64>,

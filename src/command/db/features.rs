@@ -134,9 +134,9 @@ impl Feature {
 #[cfg(feature = "json")]
 pub(in crate::command) fn admit_logged_form(ctx: &Ctx<'_>, form: &str, release: Release) -> Outcome {
     match ctx.shared.readers().compatible_with {
-        Some(limit) if limit < release && !ctx.is_replayed() => Err(Failure::Message(format!(
-            "ERR {form} needs release {release}, and compatible-with is {limit}: restart without that setting"
-        ))),
+        Some(limit) if limit < release && !ctx.is_replayed() => {
+            Err(Failure::Message(refusals::FORM_RULED_OUT.fill(&[&form, &release, &limit])))
+        }
         _ => Ok(()),
     }
 }

@@ -10,6 +10,9 @@ pub const STORE_REPAIRS: Template = Template("TRYAGAIN storage: {}");
 /// With the feature, its release, and the value of the setting.
 pub const FEATURE_RULED_OUT: Template =
     Template("ERR the feature {} needs release {}, and compatible-with is {}: restart without that setting");
+/// The same for a form of a command that logs and replicas would get.
+pub const FORM_RULED_OUT: Template =
+    Template("ERR {} needs release {}, and compatible-with is {}: restart without that setting");
 /// With the feature.
 pub const FEATURE_LACKING_AT_NODE: Template = Template(
     "ERR a node of this cluster runs a release without the feature {}, or has compatible-with set: upgrade all nodes first",
@@ -37,3 +40,6 @@ pub const RAISED_BY_SCRIPT: Template = Template("{} script: {}");
 /// A leader may have begun a change of the cluster.
 pub const UNKNOWN_OUTCOME: Template =
     Template("ERR the outcome is unknown: the change may still take effect when a majority of the nodes runs");
+
+/// The answer of `/readyz` at a server whose memory is used up.
+pub const UNREADY_BY_MAXMEMORY: Template = Template("writes are refused by maxmemory");

@@ -1,6 +1,7 @@
 //! Health checks. They read the health of the server and the state by which sessions admit commands, and wait for no key and no device.
 
 use crate::base::health::HealthState;
+use crate::command::refusals::UNREADY_BY_MAXMEMORY;
 use crate::server::Server;
 use crate::server::cluster::view::LeaseState;
 
@@ -83,6 +84,6 @@ pub(super) fn serves_all(server: &Server) -> Verdict {
 
     unless(server.saves.refuses_writes(), "writes are refused, since the last snapshot has failed")?;
     unless(server.backend.databases().lacks_replicas(), "writes are refused by min-replicas-to-write")?;
-    unless(server.memory.is_used_up(), "writes are refused by maxmemory")?;
+    unless(server.memory.is_used_up(), UNREADY_BY_MAXMEMORY.0)?;
     unless(server.pause.holds_data(&server.env), "writes are paused")
 }

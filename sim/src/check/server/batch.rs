@@ -4,7 +4,7 @@
 //! vanish only when they are due, or as `maxmemory-policy` allows. No client writes during a pause.
 
 use super::content::{Content, DbKey, KeyValue, LIBRARY, is_modified, put};
-use super::errors::is_refused_by_state;
+use super::errors::{is_refused_by_state, is_ruled_out};
 use super::history::{KeyChange, WriteSet, total_delta};
 use super::reference::Expected;
 use super::session::Execution;
@@ -404,7 +404,9 @@ impl ServerModel {
     /// Judges the reply to a command, and adds its changes to the draft. It `is_isolated` within a script or a transaction.
     fn judge_command(&mut self, place: Place, draft: &mut Draft, command: &RanCommand, is_isolated: bool) -> Judged {
         let RanCommand { db, now_us, args, reply, protocol, .. } = command;
-        let is_refused = reply.error().is_some_and(|text| is_refused_by_state(text, self.is_cluster));
+        let keeps_way_back = !self.setting(place.node, "compatible-with").is_empty();
+        let is_refusal = |text| is_refused_by_state(text, self.is_cluster) || (keeps_way_back && is_ruled_out(text));
+        let is_refused = reply.error().is_some_and(is_refusal);
         if !count("a command has the reply of the reference", !is_refused) {
             return Ok(());
         }

@@ -8,16 +8,17 @@ use aidb::command::{Failure, refusals};
 /// The codes of errors that depend on the state of a server, and not on its data.
 const STATE_CODES: [&str; 4] = ["READONLY", "MISCONF", "NOREPLICAS", "OOM"];
 /// The same with the code `ERR` or `TRYAGAIN`.
-const STATE_TEXTS: [Template; 8] = [
+const STATE_TEXTS: [Template; 7] = [
     refusals::STORE_FAILED,
     refusals::STORE_REPAIRS,
-    refusals::FEATURE_RULED_OUT,
     refusals::DENIED_IN_SCRIPT,
     refusals::SORT_DENIED,
     refusals::NOT_IN_SCRIPT,
     refusals::WRITE_IN_READ_ONLY_SCRIPT,
     refusals::SCRIPT_KILLED,
 ];
+/// Errors that only a server with `compatible-with` may give.
+const COMPATIBILITY_TEXTS: [Template; 2] = [refusals::FEATURE_RULED_OUT, refusals::FORM_RULED_OUT];
 /// Errors that only a node of a cluster may give.
 const CLUSTER_TEXTS: [Template; 2] = [refusals::FEATURE_LACKING_AT_NODE, refusals::FEATURE_UNKNOWN_AT_NODES];
 
@@ -58,6 +59,11 @@ pub(super) fn is_refused_by_state(text: &str, is_cluster: bool) -> bool {
         || is_failure(text, &Failure::ALL_SLOTS)
         || CLUSTER_TEXTS.iter().any(|template| is_whole(text, *template));
     is_cluster && is_of_cluster
+}
+
+/// Returns whether a command was refused since an earlier release could not read its result. It has no effect then.
+pub(super) fn is_ruled_out(text: &str) -> bool {
+    COMPATIBILITY_TEXTS.iter().any(|template| is_whole(text, *template))
 }
 
 #[cfg(test)]

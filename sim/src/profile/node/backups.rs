@@ -17,6 +17,7 @@ use crate::check::evidence::Time;
 use crate::check::server::{Judged, read_content};
 use crate::{Harness, SimEnv};
 use aidb::command::db::find_command;
+use aidb::command::refusals::UNREADY_BY_MAXMEMORY;
 use aidb::command::{Context, Databases, MemoryStore, Plan, dump};
 use aidb::env::{Disk, Env, write_file_atomic};
 use aidb::repository::{ListedBackup, Repository};
@@ -178,7 +179,7 @@ impl Client {
         self.tell(node, || format!("gets from {path}: {text}"));
 
         let is_limited = self.shared.workload().flags.iter().any(|flag| flag.text.starts_with("maxmemory "));
-        let is_full = is_limited && text.ends_with("refused by maxmemory");
+        let is_full = is_limited && UNREADY_BY_MAXMEMORY.matches(text);
         if response.starts_with("HTTP/1.1 200") || is_full {
             return Ok(());
         }
@@ -304,8 +305,7 @@ fn read_counter(databases: &Databases<SimEnv>, counter: u8) -> u64 {
 
 /// Checks that a restored backup has the library and the user that were acknowledged before it `began`.
 fn check_metadata(shared: &Shared, databases: &Databases<SimEnv>, users: &[u8], began: Time) -> Result<(), String> {
-    // Nodes of the last release have no leases.
-    if !shared.workload().old_nodes.is_empty() {
+    if shared.was_upgrading(began) {
         return Ok(());
     }
     let is_cluster = shared.topology().is_cluster();

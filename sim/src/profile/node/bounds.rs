@@ -58,15 +58,17 @@ impl Client {
         });
     }
 
-    /// Writes so many large values, reads them, and removes them.
-    pub(super) fn turn_over(&mut self, step: StepId, count: u8, removal: Removal) {
+    /// Writes so many `pages`, reads them, and removes them.
+    pub(super) fn turn_over(&mut self, step: StepId, pages: u8, keys_per_page: u8, removal: Removal) {
         let master = self.shared.pick(MASTER);
+        let count = u32::from(pages) * u32::from(keys_per_page);
+        let bytes = BALLAST_BYTES / u32::from(keys_per_page);
         let keys: Vec<String> = (0..count).map(|number| format!("page{step}.{number}")).collect();
-        self.tell(master, || format!("writes {count} large values, and removes them: {removal:?}"));
+        self.tell(master, || format!("writes {count} values of {bytes} bytes, and removes them: {removal:?}"));
         let was_quiet = std::mem::replace(&mut self.is_quiet, true);
 
         for (number, key) in (0..).zip(&keys) {
-            self.route_one(master, vec!["SET".to_owned(), key.clone(), noise(number, BALLAST_BYTES)]);
+            self.route_one(master, vec!["SET".to_owned(), key.clone(), noise(number, bytes)]);
         }
         if setting(&self.shared, master, "maxmemory") == "4mb" {
             self.fill_caches(master, &keys);

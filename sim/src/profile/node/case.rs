@@ -104,6 +104,7 @@ pub enum Stop {
 
 /// The actions of clients, and then those of operators.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum Action {
     /// Sends commands on one key, and the number of that key.
     Calls(u8, Vec<Call>, Form),
@@ -219,6 +220,7 @@ impl Action {
 
 /// The reason why the write of a client has not run yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum Obstacle {
     /// A slow transaction holds its keys.
     Locks,
@@ -244,8 +246,8 @@ pub struct Talk {
 pub struct Round {
     /// The number of the connection.
     pub connection: u8,
-    /// Blanks separate words. `v*300` stands for about 300 bytes, `PAYLOAD` for a result of `DUMP`, and `LUA key;get a;get b` for a script;
-    /// `LUA_RO` may not write.
+    /// Blanks separate words. `v*300` stands for about 300 bytes, also between quotes. `PAYLOAD` stands for a result of `DUMP`, and
+    /// `LUA key;get a;get b` for a script; `LUA_RO` may not write.
     pub requests: Vec<String>,
     /// Whether the next round waits for the replies.
     pub waits: bool,
@@ -268,6 +270,7 @@ pub struct Strike {
 
 /// The fault of a [`Strike`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum Blow {
     /// SIGKILL.
     Kill,
@@ -302,6 +305,7 @@ pub enum DiskFault {
 
 /// A trouble that strikes several nodes at once, or that passes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum Trouble {
     /// All nodes fail the reads of their tables for some seconds; if true, they restart meanwhile.
     ReadErrors(bool),
@@ -329,14 +333,15 @@ pub enum Trouble {
     TwoDamaged(bool),
     /// The file of the node that this number chooses is damaged, at so many thousandths of its length. Then the node is killed.
     DamagedFile(u32, Harm, u16),
-    /// So many large values are written, read and removed.
-    Turnover(u8, Removal),
+    /// So many pages are written, read and removed. Each consists of so many keys.
+    Turnover(u8, u8, Removal),
     /// After writes in the forms of this release, the node goes back to an earlier one. If true, a new node of that release joins.
     FormerRelease(bool),
 }
 
 /// How values become garbage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum Removal {
     /// `DEL`.
     Delete,

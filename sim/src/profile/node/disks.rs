@@ -58,7 +58,6 @@ pub(super) fn add_faults(workload: &mut Workload, random: &mut Salted) {
     if workload.topology.is_cluster() {
         workload.flags.push(Flag::for_all("cluster-log-bytes 1048576"));
     }
-    workload.old_nodes.clear();
 
     let mut first_operator = None;
     let mut faults = 0;

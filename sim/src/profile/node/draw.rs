@@ -143,7 +143,7 @@ impl Draw {
         commands.push(specs()["set"]);
 
         self.commands = commands;
-        self.habit = if self.random.one_in(4) { Some(self.random.pick(&HABITS)) } else { None };
+        self.habit = if self.random.one_in(3) { Some(self.random.pick(&HABITS)) } else { None };
     }
 
     /// Draws the weight of a command. Of the commands on the `chosen_types`, one in `rarity` is used.

@@ -35,6 +35,10 @@ const CLUSTER_ONE_IN: u64 = 16;
 const REPLICAS_ONE_IN: u64 = 3;
 /// So seldom another seed than those of production is never idle.
 const PULSE_ONE_IN: u64 = 24;
+/// One cluster in so many begins during an upgrade. They take turns, and have no focus.
+const UPGRADE_ONE_IN: u64 = 4;
+/// So seldom the servers keep the way back to an earlier release open.
+const COMPATIBLE_ONE_IN: u64 = 10;
 /// A focused seed has so many requests of its focus for each talk.
 const FOCUSED_PER_TALK: u64 = 16;
 /// The numbers by which steps name nodes. Up to six nodes get equal shares of them.
@@ -47,6 +51,7 @@ const IN_MEMORY_WITH_LOG: &[&str] = &["engine memory", "appendonly yes", "save "
 const IN_MEMORY_WITH_BOTH: &[&str] = &["engine memory", "appendonly yes", "save 1 5", "aof-use-rdb-preamble no"];
 const IN_MEMORY_WITH_SNAPSHOTS: &[&str] = &["engine memory", "save 1 1"];
 const ON_DISK: &[&str] = &[];
+const COMPATIBLE_FLAGS: [&str; 3] = ["compatible-with 0.1.1", "compatible-with 0.1.1", "compatible-with 0.1.0"];
 const EVICTION_POLICIES: [&str; 7] =
     ["allkeys-lru", "allkeys-lfu", "allkeys-random", "volatile-lru", "volatile-random", "volatile-ttl", "noeviction"];
 
@@ -117,6 +122,8 @@ struct Generator {
     topology: Topology,
     is_gentle: bool,
     focus: Option<&'static Focus>,
+    /// The nodes that begin with an earlier release.
+    old_nodes: Vec<u8>,
     /// The longest time of a segment on its way.
     latency_ns_max: u64,
     draw: Draw,
@@ -142,7 +149,8 @@ pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (
     if let Some(turn) = production::turn_of(seed) {
         production::stage(&mut workload, turn / IN_PRODUCTION.len() as u64, &mut generator.random);
     } else {
-        if generator.focus.is_none() && generator.one_in(if is_cluster { 3 } else { 16 }) {
+        let is_mixed = generator.focus.is_none() && generator.old_nodes.is_empty();
+        if is_mixed && generator.one_in(if is_cluster { 2 } else { 16 }) {
             super::disks::add_faults(&mut workload, &mut generator.random);
         }
         if generator.one_in(PULSE_ONE_IN) {
@@ -172,6 +180,12 @@ fn cluster(random: &mut Salted, focus: Option<&Focus>) -> Topology {
         Groups::Several => random.pick(&[2, 2, 3, 4]),
     };
     Topology::Cluster { nodes, groups }
+}
+
+/// Draws the nodes of a cluster that an upgrade has not reached yet. There is at least one.
+fn old_nodes(random: &mut Salted, topology: Topology) -> Vec<u8> {
+    let last = 1 + random.below(topology.nodes().into()) as u8;
+    (1..=topology.nodes()).filter(|node| *node == last || random.one_in(2)).collect()
 }
 
 /// Chooses the topics of a seed's talks. A cluster has more of them, since it has few seeds.
@@ -226,7 +240,11 @@ impl Generator {
         }
         let is_touring = random.one_in(2);
 
-        Generator { random, topology, is_gentle, focus, latency_ns_max, draw, topics, is_touring }
+        let has_upgrade_turn = (seed / CLUSTER_ONE_IN).is_multiple_of(UPGRADE_ONE_IN);
+        let is_upgraded = topology.is_cluster() && !is_production && (has_upgrade_turn || random.one_in(12));
+        let old_nodes = if is_upgraded { old_nodes(&mut random, topology) } else { Vec::new() };
+
+        Generator { random, topology, is_gentle, focus, old_nodes, latency_ns_max, draw, topics, is_touring }
     }
 
     fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
@@ -274,7 +292,7 @@ impl Generator {
         Workload {
             topology: self.topology,
             has_names: self.one_in(5),
-            old_nodes: self.old_nodes(),
+            old_nodes: self.old_nodes.clone(),
             flags: self.flags(has_silence),
             segment_bytes_max: self.segment_bytes_max(),
             is_hasty: !self.is_gentle && self.one_in(5),
@@ -303,18 +321,6 @@ impl Generator {
             steps.insert(at, Step::Reopen(end));
         }
         steps
-    }
-
-    fn old_nodes(&mut self) -> Vec<u8> {
-        let mut old = Vec::new();
-        if self.topology.is_cluster() && self.one_in(8) {
-            for node in 1..=self.topology.nodes() {
-                if !self.one_in(3) {
-                    old.push(node);
-                }
-            }
-        }
-        old
     }
 
     fn segment_bytes_max(&mut self) -> Option<u32> {
@@ -561,7 +567,7 @@ impl Generator {
         let operators = if self.is_gentle { 1 } else { self.one_of(&[1, 1, 2]) };
         let count = u32::from(self.topology.is_cluster()) + self.below(6);
 
-        let mut ops = Vec::new();
+        let mut ops = self.further_upgrades(clients as u8);
         for _ in 0..count {
             let operator = (clients + self.below(operators)) as u8;
             if self.is_gentle || self.one_in(5) {
@@ -580,6 +586,22 @@ impl Generator {
                 let node = self.node_with(role);
                 ops.push((operator, Op { pause_ms: self.below(pause_ms_max), node, action }));
                 pause_ms_max = self.one_of(&[1, 1, 200, 2000]);
+            }
+        }
+        ops
+    }
+
+    /// Returns the restarts by which an `operator` upgrades some old nodes, or all. New forms come into use after the last one.
+    fn further_upgrades(&mut self, operator: u8) -> Vec<(u8, Op)> {
+        let mut nodes = self.old_nodes.clone();
+        if self.one_in(2) {
+            nodes.pop();
+        }
+
+        let mut ops = Vec::new();
+        for node in nodes {
+            for action in [Action::AwaitHealth, Action::Stop(Stop::Terminate, Some(0))] {
+                ops.push((operator, Op { pause_ms: 0, node, action }));
             }
         }
         ops
@@ -637,7 +659,7 @@ impl Generator {
 
         if self.topology.has_replicas() && !self.is_gentle && !self.one_in(4) {
             // Replicas lag when it begins.
-            return vec![Action::Cut(ALL_NODES.collect(), 500, true), operation];
+            return vec![beside(Action::Cut(ALL_NODES.collect(), 500, true), 0, operation)];
         }
         vec![operation]
     }
@@ -748,6 +770,9 @@ impl Generator {
             flags.push(Flag::for_all(&settings::draw(&mut self.random, false)));
         }
         flags.extend(self.one_of(&[None, None, None, Some("tracking-table-max-keys 1")]).map(Flag::for_all));
+        if self.one_in(COMPATIBLE_ONE_IN) {
+            flags.push(Flag::for_all(self.one_of(&COMPATIBLE_FLAGS)));
+        }
 
         if self.topology.is_cluster() {
             flags.extend(self.cluster_flags().into_iter().map(Flag::for_all));

@@ -1,13 +1,20 @@
 //! Habits: a few requests that are repeated on large collections, until their pages wear and their caches age.
 
 use crate::chooser::Salted;
-use Word::{Consumer, Count, Element, Key, LargeValue, OneOfManyKeys, OneOfTwoKeys, RepeatCount, Repeated, Text};
+use Word::{
+    Consumer, Count, Element, Field, Filler, Joined, Key, LargeValue, Offset, OneOfManyKeys, OneOfTwoKeys, RepeatCount,
+    Repeated, Text,
+};
 
 /// How often a [`Repeated`] list is drawn.
 const REPEATS: u64 = 100;
 const ELEMENTS: u64 = 2 * REPEATS;
 /// The largest [`Count`].
 const COUNT_MAX: u64 = 12;
+/// The number of [`Field`]s, with which a collection stays packed.
+const FIELDS: u64 = 60;
+/// The [`Offset`]s lie in the first three pieces of a wide string.
+const OFFSET_MAX: u64 = 80_000;
 
 /// The forms of a habit's requests. All are equally likely.
 pub(super) type Habit = &'static [&'static [Word]];
@@ -27,6 +34,14 @@ pub(super) enum Word {
     Element(&'static str),
     /// This prefix, and a number from 1 to [`COUNT_MAX`].
     Count(&'static str),
+    /// One of a few names.
+    Field,
+    /// A position in a long string.
+    Offset,
+    /// A text of up to so many bytes.
+    Filler(u64),
+    /// These words, without blanks.
+    Joined(&'static [Word]),
     /// One of two consumers of a stream.
     Consumer,
     /// A value of some thousand bytes.
@@ -41,7 +56,23 @@ const NUMBER: Word = Element("");
 const MEMBER: Word = Element("m");
 const COUNT: Word = Count("");
 
-pub(super) const HABITS: [Habit; 7] = [SORTED_SETS, SETS, LISTS, HASHES, STREAMS, STRINGS, QUEUES];
+const SHORT_TEXT: Word = Filler(60);
+const JSON_TEXT: Word = Joined(&[Text("\""), Filler(400), Text("\"")]);
+
+pub(super) const HABITS: [Habit; 12] = [
+    SORTED_SETS,
+    SETS,
+    LISTS,
+    HASHES,
+    STREAMS,
+    STRINGS,
+    QUEUES,
+    PACKED_HASHES,
+    PACKED_ORDERS,
+    WIDE_STRINGS,
+    DOCUMENTS,
+    FILTERS,
+];
 
 const SORTED_SETS: Habit = &[
     &[Text("zadd"), OneOfTwoKeys("sort"), Repeated(&[NUMBER, MEMBER])],
@@ -115,6 +146,71 @@ const QUEUES: Habit = &[
     &[Text("blpop"), Key("list2"), OneOfTwoKeys("list"), Text("0.02")],
 ];
 
+/// Hashes that stay packed, and are too large to be rewritten at each change.
+const PACKED_HASHES: Habit = &[
+    &[Text("hset"), OneOfTwoKeys("hash"), Repeated(&[Field, SHORT_TEXT])],
+    &[Text("hset"), OneOfTwoKeys("hash"), Field, SHORT_TEXT],
+    &[Text("hset"), OneOfTwoKeys("hash"), Field, SHORT_TEXT],
+    &[Text("hset"), OneOfTwoKeys("hash"), Field, NUMBER],
+    &[Text("hincrby"), OneOfTwoKeys("hash"), Field, COUNT],
+    &[Text("hdel"), OneOfTwoKeys("hash"), Field],
+    &[Text("hget"), OneOfTwoKeys("hash"), Field],
+    &[Text("hgetall"), OneOfTwoKeys("hash")],
+    &[Text("pexpire"), OneOfTwoKeys("hash"), Text("900000")],
+    &[Text("copy"), OneOfTwoKeys("hash"), OneOfManyKeys("hash"), Text("REPLACE")],
+];
+
+/// The same for a list and a sorted set.
+const PACKED_ORDERS: Habit = &[
+    &[Text("rpush"), Key("list0"), Repeated(&[SHORT_TEXT])],
+    &[Text("ltrim"), Key("list0"), COUNT, Text("90")],
+    &[Text("lset"), Key("list0"), COUNT, SHORT_TEXT],
+    &[Text("lpush"), Key("list0"), SHORT_TEXT],
+    &[Text("lmove"), Key("list0"), Key("list0"), Text("LEFT RIGHT")],
+    &[Text("zadd"), Key("sort0"), Repeated(&[NUMBER, Joined(&[Field, Text("-with-a-longer-name")])])],
+    &[Text("zincrby"), Key("sort0"), COUNT, Joined(&[Field, Text("-with-a-longer-name")])],
+    &[Text("zpopmin"), Key("sort0")],
+    &[Text("zrange"), Key("sort0"), Text("0"), COUNT],
+];
+
+const WIDE_STRINGS: Habit = &[
+    &[Text("set"), OneOfTwoKeys("stri"), Filler(OFFSET_MAX)],
+    &[Text("setrange"), OneOfTwoKeys("stri"), Offset, SHORT_TEXT],
+    &[Text("setrange"), OneOfTwoKeys("stri"), Offset, LargeValue],
+    &[Text("append"), OneOfTwoKeys("stri"), SHORT_TEXT],
+    &[Text("setbit"), OneOfTwoKeys("stri"), Joined(&[Offset, Text("3")]), Text("1")],
+    &[Text("getrange"), OneOfTwoKeys("stri"), Offset, Offset],
+    &[Text("bitcount"), OneOfTwoKeys("stri"), Offset, Offset],
+    &[Text("pexpire"), OneOfTwoKeys("stri"), Text("900000")],
+    &[Text("copy"), OneOfTwoKeys("stri"), OneOfTwoKeys("stri"), Text("REPLACE")],
+];
+
+/// Documents of several leaves.
+const DOCUMENTS: Habit = &[
+    &[Text("json.set"), OneOfTwoKeys("json"), Text(r#"$ {"o":{},"a":[],"n":1,"s":"s*17000"} NX"#)],
+    &[Text("json.set"), OneOfTwoKeys("json"), Text(r#"$ {"s":"","n":1,"a":["a*9000","b*9000"],"o":{}} NX"#)],
+    &[Text("json.arrappend"), OneOfTwoKeys("json"), Text("$.a"), Repeated(&[JSON_TEXT])],
+    &[Text("json.arrtrim"), OneOfTwoKeys("json"), Text("$.a"), COUNT, NUMBER],
+    &[Text("json.arrinsert"), OneOfTwoKeys("json"), Text("$.a"), COUNT, JSON_TEXT],
+    &[Text("json.arrpop"), OneOfTwoKeys("json"), Text("$.a"), NUMBER],
+    &[Text("json.set"), OneOfTwoKeys("json"), Joined(&[Text("$.o."), Field]), JSON_TEXT],
+    &[Text("json.del"), OneOfTwoKeys("json"), Joined(&[Text("$.o."), Field])],
+    &[Text("json.numincrby"), OneOfTwoKeys("json"), Text("$.n"), NUMBER],
+    &[Text("json.strappend"), OneOfTwoKeys("json"), Text("$.s"), JSON_TEXT],
+    &[Text("json.get"), OneOfTwoKeys("json"), Joined(&[Text("$.a["), NUMBER, Text("]")]), Text("$.n")],
+];
+
+/// Bloom filters of several pieces and layers.
+const FILTERS: Habit = &[
+    &[Text("bf.reserve"), OneOfManyKeys("bloo"), Text("0.001 1000")],
+    &[Text("bf.reserve"), OneOfManyKeys("bloo"), Text("0.0001 40 EXPANSION 4")],
+    &[Text("bf.madd"), OneOfManyKeys("bloo"), Repeated(&[Joined(&[MEMBER, COUNT])])],
+    &[Text("bf.add"), OneOfManyKeys("bloo"), MEMBER],
+    &[Text("bf.mexists"), OneOfManyKeys("bloo"), MEMBER, MEMBER, MEMBER],
+    &[Text("copy"), OneOfManyKeys("bloo"), OneOfManyKeys("bloo"), Text("REPLACE")],
+    &[Text("del"), OneOfManyKeys("bloo")],
+];
+
 /// Draws a request of a habit. Its keys begin with the hash `tag`.
 pub(super) fn draw(habit: Habit, tag: &str, random: &mut Salted) -> String {
     let form = random.pick(habit);
@@ -134,6 +230,10 @@ fn draw_word(word: Word, tag: &str, random: &mut Salted) -> String {
         OneOfManyKeys(name) => format!("{tag}{name}{}", draw_count(random)),
         Element(prefix) => format!("{prefix}{}", random.below(ELEMENTS)),
         Count(prefix) => format!("{prefix}{}", draw_count(random)),
+        Field => format!("f{}", random.below(FIELDS)),
+        Offset => random.below(OFFSET_MAX).to_string(),
+        Filler(bytes_max) => format!("v{}*{}", random.below(ELEMENTS), 1 + random.below(bytes_max)),
+        Joined(words) => words.iter().map(|word| draw_word(*word, tag, random)).collect(),
         Consumer => format!("c{}", random.below(2)),
         LargeValue => format!("v*{}", 1000 * draw_count(random)),
         Repeated(words) => {

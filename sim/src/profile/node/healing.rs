@@ -74,6 +74,9 @@ impl Client {
         self.shared.with(|state| {
             state.is_well = true;
             state.is_replacing = false;
+            if state.upgraded.is_none() && state.nodes_where(|of| of.is_old && of.is_member()).is_empty() {
+                state.upgraded = Some(state.tick());
+            }
         });
         self.well_ns = now_ns();
         world().core.borrow_mut().excuses.note_well(asked_ns, self.well_ns);
@@ -169,7 +172,6 @@ impl Client {
         self.restart_stragglers();
 
         self.settle();
-        self.shared.with(|state| state.is_healed = true);
         self.check_unanswered();
         self.check_data();
         self.check_scans(self.shared.pick(MASTER));

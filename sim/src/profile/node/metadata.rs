@@ -11,6 +11,7 @@ use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
 use crate::check::register::Register;
 use crate::check::server::errors::code;
+use crate::excuses::count;
 use crate::profile::steps::StepId;
 
 /// The setting that all nodes of a cluster share, and the offset of its values. With them no copies are made anew within a run.
@@ -105,11 +106,12 @@ impl Client {
     /// Fails unless a read that began at `called` may find `value`.
     pub(super) fn judge(&self, what: Metadata, (node, called): (u8, Time), value: Option<u32>) {
         let allowed = self.allowed(what, node, called);
-        // Nodes of the last release have no leases.
-        let is_upgrading = !self.shared.workload().old_nodes.is_empty() && !self.shared.with(|state| state.is_healed);
         // Outside a cluster the library is data, whose writes the model judges.
         let is_data = what == Metadata::Library && !self.shared.topology().is_cluster();
-        if allowed.contains(&value) || is_upgrading || is_data {
+        if is_data || !count("a node acts on the latest metadata", !self.shared.was_upgrading(called)) {
+            return;
+        }
+        if allowed.contains(&value) {
             return;
         }
 

@@ -130,10 +130,8 @@ fn on_metadata_event(shared: &Shared, node: u8, event: &dyn Any) {
             LeaseEvent::Acknowledged(cluster, revision) => state.leases.note_acknowledged(cluster, revision),
         });
 
-        // A leader of an earlier release does not wait for leases.
-        let has_old_nodes =
-            !shared.workload().old_nodes.is_empty() || !shared.nodes_where(|of| of.has_ever_gone_back).is_empty();
-        if crate::excuses::count("a node with a lease has each acknowledged change", !has_old_nodes) {
+        let is_upgrading = shared.was_upgrading(shared.with(|state| state.tick()));
+        if crate::excuses::count("a node with a lease has each acknowledged change", !is_upgrading) {
             let clock_ns = |node| world().core.borrow().faults.clocks[usize::from(node)].shows(now_ns());
             report(shared.with(|state| state.leases.check(clock_ns)).map_err(|why| ("stale-metadata", why)));
         }

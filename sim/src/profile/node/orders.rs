@@ -110,8 +110,8 @@ pub(super) fn draw_of(name: &str, random: &mut Salted) -> Action {
 fn append_arguments(arguments: &[Argument], random: &mut Salted, words: &mut Vec<String>) {
     for argument in arguments {
         // A bare option mostly lifts a promise, as `FORCE` does.
-        let rarity = if argument.kind == Kind::PureToken { 3 } else { 2 };
-        if argument.optional && !random.one_in(rarity) {
+        let thirds = if argument.kind == Kind::PureToken { 1 } else { 2 };
+        if argument.optional && random.below(3) >= thirds {
             continue;
         }
         if !argument.token.is_empty() {

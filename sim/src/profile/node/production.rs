@@ -22,9 +22,9 @@ use crate::profile::steps::StepId;
 /// The seeds of production have this remainder.
 const SEEDS_PER_TURN: u64 = 10;
 const REMAINDER: u64 = 4;
-/// The number of large values in a turnover: more than the garbage that may stay, and more than the least budget of memory.
+/// The number of pages in a turnover: more than the garbage that may stay, and more than the least budget of memory.
 const BEYOND_GARBAGE: u8 = 60;
-const BEYOND_BUDGET: u8 = 120;
+const BEYOND_BUDGET: u8 = 150;
 /// The settings that keep the data of a server in memory.
 const OF_MEMORY: [&str; 5] = ["engine", "appendonly", "save", "maxmemory", "maxmemory-policy"];
 
@@ -118,7 +118,9 @@ fn draw_of(kind: TroubleKind, topology: Topology, random: &mut Salted) -> Troubl
         TroubleKind::Turnover => {
             let exceeds_budget = topology == Topology::Single && random.one_in(2);
             let removal = random.pick(&[Removal::Delete, Removal::Delete, Removal::Overwrite, Removal::Expire]);
-            Trouble::Turnover(if exceeds_budget { BEYOND_BUDGET } else { BEYOND_GARBAGE }, removal)
+            let pages = if exceeds_budget { BEYOND_BUDGET } else { BEYOND_GARBAGE };
+            // A long string has pieces, which one range delete removes. Shorter ones are entries of their own.
+            Trouble::Turnover(pages, random.pick(&[1, 4, 4]), removal)
         }
         TroubleKind::ReadErrors => Trouble::ReadErrors(false),
         TroubleKind::ReadErrorsAtStart => Trouble::ReadErrors(true),
@@ -142,7 +144,6 @@ fn draw_of(kind: TroubleKind, topology: Topology, random: &mut Salted) -> Troubl
 pub(super) fn stage(workload: &mut Workload, turn: u64, random: &mut Salted) {
     let kinds = kinds(workload.topology);
     let trouble = draw_of(kinds[turn as usize % kinds.len()], workload.topology, random);
-    workload.old_nodes.clear();
     workload.flags.extend(SMALL_ENGINE.map(Flag::for_all));
     workload.flags.push(Flag::for_all(HTTP_FLAG));
     add_flags(workload, trouble, random);
@@ -173,7 +174,7 @@ pub(super) fn add_flags(workload: &mut Workload, trouble: Trouble, random: &mut 
     }
 
     match trouble {
-        Trouble::Turnover(BEYOND_BUDGET, _) if needs_tables => {
+        Trouble::Turnover(BEYOND_BUDGET, ..) if needs_tables => {
             // Only the budget limits the cache.
             workload.flags.retain(|flag| flag.name() != "block-cache-bytes");
             workload.flags.push(Flag::for_all(BUDGET_FLAG));

@@ -6,12 +6,12 @@
 //! **Invariant:** a node never has data that its release would misread. **Tripped by** `gate_mark_not_written`, `gate_follower_unmarked`
 //! and `gate_old_node_admitted`. No node is refused that has been a member with its release all along. **Tripped by**
 //! `gate_ignores_old_nodes`. The version of a cluster stays at that of a node which was never upgraded. **Tripped by**
-//! `gate_version_of_newest_node`.
+//! `gate_version_of_newest_node`. Under `compatible-with`, no data needs a later release, and no directory has a mark that it would refuse.
 
 use super::case::Stop;
 use super::client::Client;
 use super::shared::{Origin, Shared, world};
-use super::supervisor::add_node;
+use super::supervisor::{add_node, setting};
 use crate::excuses::{Cause, Lasts, Nodes, excuse};
 use crate::scheduler::NODES_MAX;
 use aidb::Release;
@@ -40,6 +40,12 @@ pub(super) fn install(shared: &Shared, node: u8) {
 
 /// Judges an event of the engine of `node`.
 pub(super) fn on_gate_event(shared: &Shared, node: u8, event: GateEvent) {
+    if let Ok(limit) = setting(shared, node, "compatible-with").parse::<Release>()
+        && !matches!(event, GateEvent::Needs(release) if release <= limit)
+    {
+        world().violate("old-node-misreads", format!("a node cannot go back to {limit}; node {node}, {event:?}"));
+    }
+
     let Some(version) = world().machines.borrow_mut().get(node).limits.get(VERSION_LIMIT).copied() else { return };
     match event {
         GateEvent::FoundMark => {

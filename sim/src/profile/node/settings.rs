@@ -51,7 +51,7 @@ const EXCLUDED: &[(&str, &str)] = &[
     ("cluster-replace-after", "the steps on metadata change it, and a register judges it"),
     ("cluster-secret-file", OF_TOPOLOGY),
     ("cluster-sentinel-port", OF_TOPOLOGY),
-    ("compatible-with", "it refuses commands that the reference runs"),
+    ("compatible-with", OF_GENERATOR),
     ("daemonize", OF_PROCESS),
     ("data-umask", OF_PROCESS),
     ("databases", OF_REFERENCE),

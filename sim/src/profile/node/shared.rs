@@ -129,8 +129,8 @@ pub(super) struct State {
     pub(super) removals: u64,
     /// The nodes whose wall clocks were set, each with the number of its starts at that time.
     pub(super) stepped: BTreeMap<u8, u64>,
-    /// Whether the nodes have become well after the last fault.
-    pub(super) is_healed: bool,
+    /// The moment at which all nodes were first seen to be well without an old one.
+    pub(super) upgraded: Option<Time>,
     pub(super) is_over: bool,
     /// Whether the faults have ended.
     pub(super) is_healing: bool,
@@ -253,6 +253,12 @@ impl Shared {
     /// Returns whether a node still runs the process that it had after so many `starts`.
     pub(super) fn still_runs(&self, node: u8, starts: u64) -> bool {
         self.node(node, |of| of.is_running && of.starts == starts)
+    }
+
+    /// Returns whether the cluster may have had old nodes at this moment. Those have no leases on the metadata.
+    pub(super) fn was_upgrading(&self, moment: Time) -> bool {
+        let is_over = self.with(|state| state.upgraded.is_some_and(|upgraded| upgraded < moment));
+        !self.workload().old_nodes.is_empty() && !is_over
     }
 
     /// Returns the node that a step means by `number`.

@@ -8,7 +8,7 @@ use crate::check::server::errors::cause_in;
 use crate::excuses::{Cause, DISK, Nodes, count, is_excused, since};
 use crate::host::name_of;
 use crate::scheduler::Process;
-use crate::{Exit, Fault, SimEnv, roll};
+use crate::{Exit, SimEnv, roll};
 use aidb::env::{Disk, Env, write_file_atomic};
 use aidb::membership::exits;
 use std::cell::RefCell;
@@ -86,7 +86,7 @@ fn first_master(shared: &Shared, node: u8) -> Option<u8> {
 /// Gives a node's machine the limits that no flag can set.
 fn set_limits(shared: &Shared, node: u8) {
     let world = world();
-    let has_low_limits = !roll(world.seed(), "packing", node.into()).is_multiple_of(4);
+    let has_low_limits = !roll(world.seed(), "packing", node.into()).is_multiple_of(3);
     let mut machines = world.machines.borrow_mut();
     let limits = &mut machines.get(node).limits;
 
@@ -284,7 +284,7 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
     let is = |template| cause_in(&why, template).is_some();
     let wants_empty_directory = is(exits::PUT_BACK) || is(exits::ANOTHER_DIRECTORY) || is(exits::SECOND_CLUSTER);
     // A failed write explains no damage, since the server takes it back.
-    let has_failed_sync = has_any_sync_failed() && is_excused(&[Cause::DiskError], Nodes::One(node), since(0));
+    let has_failed_sync = world().disks[usize::from(node)].borrow().has_failed_sync;
 
     // The operator has only the text of the error, as at a real server.
     if is(exits::LET_GO) {
@@ -304,10 +304,6 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
     damage::put_back(shared, node);
     shared.node(node, |of| of.last_error = Some(why));
     RESTART_MS
-}
-
-fn has_any_sync_failed() -> bool {
-    world().core.borrow().faults.fired.iter().any(|event| matches!(event.fault, Fault::SyncFail { .. }))
 }
 
 /// Returns whether a cause explains any error of the process that has just ended.

@@ -479,6 +479,11 @@ fn expand(request: &str) -> Command {
 }
 
 fn expand_word(word: &str, takes_payloads: bool) -> String {
+    if word.contains('"') {
+        let pieces: Vec<String> = word.split('"').map(|piece| expand_word(piece, false)).collect();
+        return pieces.join("\"");
+    }
+
     if let Some((unit, length)) = word.split_once('*')
         && let Ok(length) = length.parse::<usize>()
         && unit.starts_with(char::is_alphabetic)

@@ -86,7 +86,7 @@ impl Client {
             Trouble::HangingSyncs => self.hang_syncs(),
             Trouble::TwoDamaged(loses_manifests) => self.damage_two((step, node), loses_manifests),
             Trouble::DamagedFile(number, harm, thousandths) => self.damage_file(node, number, harm, thousandths),
-            Trouble::Turnover(count, removal) => self.turn_over(step, count, removal),
+            Trouble::Turnover(pages, keys, removal) => self.turn_over(step, pages, keys, removal),
             Trouble::FormerRelease(joins) => self.bring_former_release(node, joins),
         }
     }
