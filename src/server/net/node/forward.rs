@@ -45,6 +45,8 @@ const COPY_BYTES: usize = 16 << 10;
 const PAUSE: Duration = Duration::from_millis(20);
 /// How long a client waits for a leader before it tries a detour, and then between two of them. Most elections are over by then.
 const DETOUR_PAUSE: Duration = Duration::from_secs(1);
+/// The time for the connection to a known leader, however short `cluster-wait` is.
+const PASSING_TIME: Duration = Duration::from_secs(1);
 /// Separates the local address of a passed client from the user in its certificate.
 const BEFORE_USER: &str = " certificate=";
 const USER_BYTES_MAX: usize = 180;
@@ -84,7 +86,8 @@ async fn serve_at_leader<IO>(
     let Some(local) = local_with_user(&client) else { return };
     let peer = client.peer.clone();
     let passed = PassedClient { has_tls, peer, local, may_detour: false };
-    let until = Instant::now() + server.config().value(setting::CLUSTER_WAIT);
+    let least_time = if cluster.leader_elsewhere().is_some() { PASSING_TIME } else { Duration::ZERO };
+    let until = Instant::now() + server.config().value(setting::CLUSTER_WAIT).max(least_time);
     let found = tokio::select! {
         biased;
         () = client.calls(call::KILL | call::DRAIN) => return,
