@@ -139,3 +139,25 @@ fn a_repair_restores_the_mark_of_a_lost_manifest() {
         assert_eq!(state(&env, "db").1.mark, Some(Mark::of(need)));
     }
 }
+
+#[test]
+fn a_damaged_explanation_stops_neither_a_tool_nor_a_repair() {
+    let env = TestEnv::below();
+    let engine = open(&env, "db", None).unwrap();
+    engine.require(LATEST).unwrap();
+    engine.put("key", "value").unwrap();
+    engine.flush().unwrap();
+    engine.close().unwrap();
+
+    env.put(Path::new("db/COLD"), b"damaged".to_vec());
+    assert_eq!(ColdStorage::of_in(&env, "db").unwrap(), None);
+    assert!(!repair_in(&env, "db", RepairOptions::default()).unwrap().needed);
+
+    // Without the MANIFEST, nothing shows that there are no cold tables.
+    env.put(Path::new("db/CURRENT"), b"damaged".to_vec());
+    let refusal = repair_in(&env, "db", RepairOptions::default()).unwrap_err();
+    assert!(refusal.to_string().ends_with("remove the file"), "{refusal}");
+    env.forget(Path::new("db/COLD"));
+    repair_in(&env, "db", RepairOptions::default()).unwrap();
+    assert!(open(&env, "db", None).unwrap().get("key").unwrap().is_some());
+}

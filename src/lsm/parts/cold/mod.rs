@@ -22,8 +22,10 @@ pub mod format;
 
 use super::file_names::{COLD, CURRENT, FileType};
 use super::gate;
-use crate::base::{Error, Result};
+use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Env, StdEnv, read_file, write_file_atomic};
+use crate::log::KeyRing;
+use crate::lsm::data::manifest::{read_current, read_manifest};
 use format::Mark;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -72,7 +74,7 @@ impl ColdStorage {
     /// `None` if it never had a cold directory.
     ///
     /// # Errors
-    /// [`Corruption`](crate::ErrorKind::Corruption) if the file `COLD` is damaged, or an I/O error.
+    /// [`Corruption`](crate::ErrorKind::Corruption) if the file `COLD` is damaged and may name a directory with tables, or an I/O error.
     pub fn of(path: impl AsRef<Path>) -> Result<Option<ColdStorage>> {
         ColdStorage::of_in(&StdEnv, path)
     }
@@ -82,14 +84,7 @@ impl ColdStorage {
     /// # Errors
     /// As [`of`](Self::of).
     pub fn of_in<E: Env>(env: &E, path: impl AsRef<Path>) -> Result<Option<ColdStorage>> {
-        match Said::read(env, path.as_ref())? {
-            Said::Nothing => Ok(None),
-            Said::Mark(mark) => Ok(Some(ColdStorage { dir: mark.other, levels: mark.levels })),
-            Said::Damage(what) => {
-                let what = format_args!("{what}; opening the engine with Options::cold writes it again");
-                Err(Error::corruption(&path.as_ref().join(COLD), 0, what))
-            }
-        }
+        last_used(env, path.as_ref(), None)
     }
 
     /// Checks every field against its range.
@@ -249,9 +244,41 @@ impl<E: Env> Pair<E> {
     }
 }
 
+/// Returns the cold storage with which the engine in `dir` was last opened.
+fn last_used<E: Env>(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<Option<ColdStorage>> {
+    match Said::read(env, dir)? {
+        Said::Nothing => Ok(None),
+        Said::Mark(mark) => Ok(Some(ColdStorage { dir: mark.other, levels: mark.levels })),
+        // The file may only have explained a mark.
+        Said::Damage(_) if has_no_cold_table(env, dir, keys)? => Ok(None),
+        Said::Damage(what) => {
+            let what = format_args!(
+                "{what}; opening the engine with Options::cold writes it again. If it has no cold directory, remove the file"
+            );
+            Err(Error::corruption(&dir.join(COLD), 0, what))
+        }
+    }
+}
+
+/// Returns whether the MANIFEST in force can be decoded, and has never named a cold table.
+fn has_no_cold_table<E: Env>(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<bool> {
+    let edits = match read_current(env, dir).and_then(|number| read_manifest(env, dir, number, keys)) {
+        Ok((edits, _)) => edits,
+        Err(error) if *error.kind() == ErrorKind::Io => return Err(error),
+        Err(_) => return Ok(false),
+    };
+    let mut tables = edits.iter().flat_map(|edit| &edit.trees).flat_map(|tree| &tree.added);
+    Ok(tables.all(|(_, table)| !table.is_cold))
+}
+
 /// Returns the cold storage of the engine in `dir`: the given one, or else the one with which it was last opened.
-pub(in crate::lsm) fn known<E: Env>(env: &E, dir: &Path, given: Option<&ColdStorage>) -> Result<Option<ColdStorage>> {
-    let Some(cold) = given.cloned().map_or_else(|| ColdStorage::of_in(env, dir), |given| Ok(Some(given)))? else {
+pub(in crate::lsm) fn known<E: Env>(
+    env: &E,
+    dir: &Path,
+    given: Option<&ColdStorage>,
+    keys: Option<&KeyRing>,
+) -> Result<Option<ColdStorage>> {
+    let Some(cold) = given.cloned().map_or_else(|| last_used(env, dir, keys), |given| Ok(Some(given)))? else {
         return Ok(None);
     };
     match (Said::read(env, dir)?, Said::read(env, &cold.dir)?) {
@@ -270,7 +297,7 @@ pub(in crate::lsm) fn find<E: Env>(
     if named == 0 {
         return Ok(None);
     }
-    match known(env, dir, given)? {
+    match known(env, dir, given, None)? {
         Some(cold) if is_in_use(env, &cold.dir)? => Ok(Some(cold.dir)),
         cold => Err(missing(env, dir, cold.as_ref().map(|cold| &*cold.dir), named)),
     }

@@ -22,7 +22,7 @@ impl<'a, E: Env> Dirs<'a, E> {
     /// Locks `main` and its cold directory: the one in the options, or else the last one known.
     pub(super) fn lock(env: &E, main: &'a Path, options: &Options) -> Result<Dirs<'a, E>> {
         let mut locks = vec![lock(env, main, options)?];
-        let cold = cold::known(env, main, options.cold.as_ref())?;
+        let cold = cold::known(env, main, options.cold.as_ref(), options.encryption.as_ref())?;
         let mut cold_tables = BTreeSet::new();
         if let Some(ColdStorage { dir, .. }) = &cold {
             let entries = env.disk().list(dir).map_err(|error| match error.kind() {
