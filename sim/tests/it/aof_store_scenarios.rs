@@ -4,18 +4,22 @@
 //! delete of the archive. The test notes each acknowledged record. It must exist afterwards, once, under its id.
 #![allow(clippy::disallowed_types, reason = "the storyteller is shared between fibers of one OS thread")]
 
-use super::support::{calmly, finished, noting, run_once};
+use super::support::{calmly, finished, noting, run_once, shuffled};
 use aidb::aof::archive::ArchiveStorage;
 use aidb::aof::{Aof, AofConfig, ArchiveConfig, CursorStart, FlushStrategy, Retention, SegmentStatus};
 use aidb::env::{Disk, DiskFile, Env, EnvJoin, OpenMode, read_file};
 use aidb::log::{KeyRing, LogError, Visibility};
 use aidb::{ErrorKind, Result};
+use aidb_sim::host::block_on;
 use aidb_sim::story::{at_each, crash_at_each, files, flip, healed, process, told, world};
 use aidb_sim::test_scale::{sampled, scaled};
-use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, SimArchive, SimEnv};
+use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, Rate, SimArchive, SimEnv};
+use futures_core::Stream;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -610,4 +614,30 @@ fn segments_go_their_way_from_active_to_gone() {
         assert!(SimArchive.objects().is_empty(), "what is truncated is removed");
         log.close()
     });
+}
+
+#[test]
+fn a_stream_gets_the_records_that_a_close_makes_visible() {
+    for seed in 0..scaled(60, 2000) {
+        let mut config = shuffled(seed, 2);
+        config.faults.behind = Rate::one_in(4);
+        config.faults.behind_ns_max = 5_000_000;
+
+        let outcome = run_once(&config, |env| {
+            let (log, _) = Aof::open(env.clone(), DIR, small())?;
+            log.append(b"last")?;
+            let mut stream = log.cursor(CursorStart::First)?.follow(true).into_stream();
+            let closer = env.spawn_local("closer", move || log.close().expect("the disk is sound"));
+
+            let mut records = 0;
+            while let Some(record) = block_on(poll_fn(|context| Pin::new(&mut stream).poll_next(context))) {
+                assert_eq!(record?.bytes, &b"last"[..]);
+                records += 1;
+            }
+            assert_eq!(records, 1);
+            closer.join();
+            Ok(())
+        });
+        assert_eq!(outcome.violation, None, "seed {seed}");
+    }
 }

@@ -29,7 +29,11 @@ impl<E: Env> CursorStream<E> {
         match self.cursor.prepare()? {
             Next::Nothing(seen) if self.cursor.follow => match self.cursor.chain.is_open() {
                 Ok(true) => Ok(Next::Nothing(seen)),
-                Ok(false) => Ok(Next::Ended),
+                // The close may have made its last records visible since the look.
+                Ok(false) => match self.cursor.prepare()? {
+                    Next::Nothing(_) => Ok(Next::Ended),
+                    next => Ok(next),
+                },
                 Err(error) => Err(self.cursor.failed(error)),
             },
             Next::Nothing(_) | Next::Ended => Ok(Next::Ended),
