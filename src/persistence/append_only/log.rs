@@ -467,8 +467,12 @@ impl<E: Env> CommandLog<E> {
         self.earlier_bytes.store(len(disk, &to)?.unwrap_or(0), Ordering::Relaxed);
         self.env.reached("cmdlog.manifest_replaced");
 
-        // If a file cannot be removed, the next open tries again.
-        next.history.retain(|part| remove(&self.env, &dir.join(&part.name)).is_err());
+        // The manifest names a file until its removal is durable, so that the next open tries again.
+        let mut left = next.history.clone();
+        left.retain(|part| remove(&self.env, &dir.join(&part.name)).is_err());
+        if disk.sync_dir(&dir).is_ok() {
+            next.history = left;
+        }
         *manifest = next;
         write_manifest(&self.env, &self.paths, &manifest)?;
         self.writing.lock().outdated.take_if(|number| *number < switched.number);
