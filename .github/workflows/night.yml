@@ -10,7 +10,7 @@ jobs:
   check:
     strategy:
       fail-fast: false
-      matrix: { check: [fuzz, sweep, newest] }
+      matrix: { check: [fuzz, sweep] }
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
@@ -26,3 +26,14 @@ jobs:
             failures
             fuzz/artifacts
           if-no-files-found: ignore
+
+  newest:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    # The tests make network namespaces, and none may be skipped.
+    container: { image: "rust:bookworm", options: --privileged }
+    steps:
+      - uses: actions/checkout@v4
+        with: { persist-credentials: false }
+      - run: git config --global safe.directory "$PWD" && .ci/run packages
+      - run: .ci/night newest
