@@ -13,6 +13,7 @@
 //! | `client.rs` | one client |
 //! | `reader.rs` | cursors, followers, read-only openings |
 //! | `remains.rs` | the remaining files after the last close |
+//! | `sabotage.rs` | damage by hand, which a verification must find |
 //! | `shared.rs` | state that survives an incarnation, beside that of all profiles |
 
 pub mod case;
@@ -21,6 +22,7 @@ mod generate;
 mod process;
 mod reader;
 mod remains;
+mod sabotage;
 mod shared;
 
 /// The path of earlier releases.

@@ -4,7 +4,7 @@ use super::case::{End, Follower, Workload};
 use super::client::Client;
 use super::reader::{self, Reading};
 use super::shared::{Own, Shared, State, latest, retained};
-use super::{Subject, remains};
+use super::{Subject, remains, sabotage};
 use crate::check::aof_history::{History, Stop, Time};
 use crate::check::aof_record::Stamp;
 use crate::check::aof_recovery::{self, Fault, Recovered, Rules};
@@ -52,6 +52,7 @@ impl common::Subject for Subject {
             return true;
         }
 
+        shared.with(|state| state.own.followed.clear());
         let spawn = |(number, &Follower { from, written, pause_us }): (usize, &Follower)| {
             let mine = env.clone();
             let aof = aof.clone();
@@ -71,9 +72,12 @@ impl common::Subject for Subject {
 
         shared.end_opening(|close| {
             // A follower ends only when the log is closed.
-            leave(shared, &aof, close || !followers.is_empty());
+            let is_closed = leave(shared, &aof, close || !followers.is_empty());
             for follower in followers {
                 follower.join();
+            }
+            if is_closed {
+                reader::followed_to_the_end(shared);
             }
             drop(aof);
         })
@@ -100,6 +104,7 @@ impl common::Subject for Subject {
         shared.with(|state| state.finished = true);
         if leave(shared, &aof, true) {
             remains::are_accounted_for(env, shared);
+            sabotage::is_found(env, shared, &aof);
         }
     }
 

@@ -2,8 +2,8 @@
 //!
 //! **Invariant.** Records arrive in order without a gap, and each equals the one appended under its id. A record that is not durable is
 //! returned only on request. A cursor ends only at its bound, or after the last record that was durable when it was created. A record is
-//! reported as truncated only if a client or retention truncated it. After an error a cursor returns no more records.
-//!
+//! reported as truncated only if a client or retention truncated it. After an error a cursor returns no more records. A follower
+//! that ends without an error has returned the last record of the closed log.
 
 use super::case::{Bound, LogPosition};
 use super::client::position;
@@ -203,11 +203,26 @@ impl Reading<'_> {
                 Ok(cursor) => cursor.visibility(self.visibility()).follow(true),
                 Err(error) => return self.refused(&error),
             };
-            if matches!(self.walk(&mut cursor, &start, u64::MAX), Ended::End { .. }) || self.shared.failed() {
+            let ended = self.walk(&mut cursor, &start, u64::MAX);
+            if let Ended::End { next: Some(next), .. } = ended {
+                self.shared.with(|state| state.own.followed.push((self.who.clone(), next)));
+            }
+            if matches!(ended, Ended::End { .. }) || self.shared.failed() {
                 return;
             }
             // Records below it were truncated, or the archive failed: continue with a new cursor.
             self.env.sleep(Duration::from_millis(3));
+        }
+    }
+}
+
+/// Checks that no follower has ended before the last record of the closed log.
+pub(super) fn followed_to_the_end(shared: &Shared) {
+    let durable = shared.with(|state| state.history.durable);
+    for (who, next) in shared.with(|state| std::mem::take(&mut state.own.followed)) {
+        if next < durable {
+            let message = format!("{who} ended before id {next}; the closed log has all records before {durable}");
+            shared.fail_unless_damaged("cursor", message);
         }
     }
 }

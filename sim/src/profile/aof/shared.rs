@@ -52,6 +52,8 @@ pub(super) struct Own {
     pub(super) manifest_always_kept: bool,
     /// Whether objects of the archive may be lost or damaged.
     pub(super) archive_lost: bool,
+    /// The followers of this opening that have ended without an error, each with the id after its last record.
+    pub(super) followed: Vec<(String, u64)>,
 }
 
 impl Own {

@@ -285,6 +285,15 @@ pub(super) fn make_copies(workload: &mut Workload, seed: u64) {
     strew(workload, &mut random, ops);
 }
 
+/// Adds verifications to half of the workloads. They find the files that failed work has left, before the next opening removes them.
+pub(super) fn verify_often(workload: &mut Workload, seed: u64) {
+    let mut random = Salted::new(seed ^ 0x7665_7269_6679);
+    if random.one_in(2) {
+        let count = 4 + random.below(12);
+        strew(workload, &mut random, vec![Op::Verify; count as usize]);
+    }
+}
+
 /// Keeps all data in the last segment of the log, one synced commit after another, in half of the workloads. Damage strikes there.
 pub(super) fn stay_in_log(workload: &mut Workload, seed: u64) {
     let mut random = Salted::new(seed ^ 0x7374_6179);

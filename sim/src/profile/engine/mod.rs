@@ -11,6 +11,7 @@
 //! | `client.rs` | one client |
 //! | `copies.rs`, `look.rs` | checkpoints and backups; reading beside the writer |
 //! | `mend.rs` | repairs of damaged checkpoints |
+//! | `trials.rs` | expiry under merges, the rate of flushes, and space, in a new database |
 //! | `meta.rs` | one log under many options |
 
 pub mod case;
@@ -21,6 +22,7 @@ mod look;
 mod mend;
 pub mod meta;
 mod process;
+mod trials;
 mod twin;
 
 /// The path of earlier releases.
@@ -91,6 +93,11 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
     if generate::make_fading(&mut workload, seed) && roll(seed, "fading", 0).is_multiple_of(2) {
         world.faults.wall_step = Rate::one_in([2, 5, 20][roll(seed, "fading", 1) as usize % 3]);
         world.faults.wall_step_us_max = [20_000, 1_000_000, 60_000_000][roll(seed, "fading", 2) as usize % 3];
+    }
+
+    let faults = &world.faults;
+    if [faults.write_fail, faults.sync_fail, faults.no_space].iter().any(|rate| *rate != Rate(0)) {
+        generate::verify_often(&mut workload, seed);
     }
     Case::new(world, Workload::Engine(workload))
 }

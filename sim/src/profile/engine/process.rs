@@ -5,7 +5,7 @@
 use super::case::Workload;
 use super::client::Client;
 use super::twin::{Change, Opened};
-use super::{Own, Shared, State, Subject, common, copies, meta};
+use super::{Own, Shared, State, Subject, common, copies, meta, trials};
 use crate::check::durability::Content;
 use crate::check::history::{History, Time};
 use crate::check::secrets;
@@ -71,6 +71,7 @@ impl common::Subject for Subject {
         shared.with(|state| meta::note(state, || "the end".into()));
         drop(engine);
         leave(env, shared, opened, true);
+        trials::run(env, shared);
     }
 
     fn survived(state: &mut State, harness: &Harness) -> Option<Violation> {

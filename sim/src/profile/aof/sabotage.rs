@@ -1,0 +1,82 @@
+//! Damage by hand after the last close: half of the runs change one sealed segment or archived object, and verify the closed log.
+//!
+//! **Invariant.** `verify_read_only` names a file or object in which a bit was changed, or whose end was cut off.
+
+use super::process::{self, DIR};
+use super::shared::Shared;
+use crate::chooser::Salted;
+use crate::env::{has_bad_sectors, is_damaged};
+use crate::{SimArchive, SimEnv};
+use aidb::aof::{Aof, SegmentEntry, SegmentStatus};
+use aidb::env::{Disk, DiskFile, Env, OpenMode};
+use aidb::log::format::HEADER_BYTES;
+use aidb::log::names::segment_name;
+use std::path::Path;
+
+/// Headers and trailers lie within so many bytes of the ends. They are small, so they get more than their share of the damage.
+const EDGE_BYTES: u64 = 256;
+
+/// Damages a segment of the closed log, and checks that a verification finds it.
+pub(super) fn is_found(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) {
+    let mut random = Salted::new(shared.with(|state| state.history.next_known() ^ (state.own.openings << 32)));
+    // Earlier damage may hide a segment from the verification.
+    let is_sound = shared.with(|state| state.own.manifest_always_kept && !state.own.archive_lost);
+    if random.one_in(2) || !is_sound || is_damaged() || has_bad_sectors() {
+        return;
+    }
+
+    let mut segments = aof.segments();
+    // Damage at the end of the active segment looks like a torn write.
+    segments.retain(|segment| !matches!(segment.status, SegmentStatus::Active | SegmentStatus::RemoteDeleted));
+    if segments.is_empty() {
+        return;
+    }
+
+    let segment = &segments[random.below(segments.len() as u64) as usize];
+    let damaged = match segment.status {
+        SegmentStatus::Archived | SegmentStatus::LocalDeleted => damage_object(segment, &mut random),
+        _ => damage_file(env, segment, &mut random).ok(),
+    };
+    let Some((name, offset)) = damaged else { return };
+
+    let wrong = match Aof::verify_read_only(env.clone(), DIR, &process::config(shared)) {
+        Ok(report) if report.faults.iter().any(|fault| fault.file.ends_with(&name)) => return,
+        Ok(report) => format!("reports {:?}", report.faults),
+        Err(error) => format!("fails: {error}"),
+    };
+    shared.fail("damage-missed", format!("{name} is damaged at offset {offset}, and the verification {wrong}"));
+}
+
+/// Changes a bit of the segment's object, or cuts it. Returns its key and the offset.
+fn damage_object(segment: &SegmentEntry, random: &mut Salted) -> Option<(String, u64)> {
+    let key = &segment.archived_key;
+    let mut bytes = SimArchive.objects().remove(key)?;
+    let offset = place(random, bytes.len() as u64);
+    if random.one_in(8) {
+        bytes.truncate(offset as usize);
+    } else {
+        bytes[offset as usize] ^= 1 << random.below(8);
+    }
+    SimArchive.plant(key, bytes);
+    Some((key.clone(), offset))
+}
+
+/// Changes a bit of the segment's file. Returns its name and the offset.
+fn damage_file(env: &SimEnv, segment: &SegmentEntry, random: &mut Salted) -> std::io::Result<(String, u64)> {
+    let name = segment_name(segment.number);
+    let offset = place(random, HEADER_BYTES as u64 + segment.end_lsn.0 - segment.base_lsn.0);
+    let file = env.disk().open(&Path::new(DIR).join(&name), OpenMode::ReadWrite)?;
+
+    let mut byte = [0u8];
+    file.read_exact_at(&mut byte, offset)?;
+    byte[0] ^= 1 << random.below(8);
+    file.write_at(&byte, offset)?;
+    Ok((name, offset))
+}
+
+/// Draws an offset below `bytes`: near the start, near the end, or anywhere.
+fn place(random: &mut Salted, bytes: u64) -> u64 {
+    let near = random.below(bytes.min(EDGE_BYTES));
+    let anywhere = random.below(bytes);
+    random.pick(&[near, bytes - 1 - near, anywhere, anywhere])
+}

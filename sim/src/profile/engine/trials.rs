@@ -1,0 +1,302 @@
+//! Trials of promises that the history of concurrent clients cannot judge. After the last opening some runs make one in a new database,
+//! with the options of the run, one client and no faults.
+//!
+//! **Invariants.**
+//! - An operand expires with the value below it, and one that is merged later begins a new value. No flush or compaction changes that, also
+//!   for a snapshot.
+//! - A flush keeps to the rate of background writes while no writer is stalled, also after earlier stalls.
+//! - With leveled compaction, deleted values count as garbage until their space is freed.
+//! - A close trims the log if every commit is in a table.
+
+use super::Shared;
+use super::case::EngineOptions;
+use crate::chooser::Salted;
+use crate::profile::database::state_hash;
+use crate::{Fault, SimEnv};
+use aidb::Result;
+use aidb::env::{Disk, Env};
+use aidb::log::verify::verify;
+use aidb::lsm::{Engine, Options, Snapshot, WriteBatch};
+use std::ops::Range;
+use std::path::Path;
+use std::time::Duration;
+
+/// The directory of the new database.
+const DIR: &str = "/trial";
+/// A disk with less free space gets no trial.
+const FREE_BYTES_MIN: u64 = 64 << 20;
+/// The keys whose values expire.
+const KEYS: [&str; 3] = ["a", "b", "c"];
+/// The number of steps on them.
+const STEPS: u32 = 50;
+/// The length of a large value. The rate is checked after each one.
+const LARGE_BYTES: u64 = 70_000;
+/// The number of large values in the flush that is timed.
+const TIMED_VALUES: u64 = 4;
+
+#[derive(Clone, Copy)]
+enum Kind {
+    Expiry,
+    LargeValues,
+    None,
+}
+
+const KINDS: [(Kind, u64); 3] = [(Kind::Expiry, 3), (Kind::LargeValues, 1), (Kind::None, 20)];
+
+#[derive(Clone, Copy, Debug)]
+enum Action {
+    Put,
+    PutExpiring,
+    Merge,
+    Delete,
+    Sleep,
+    Flush,
+    Compact,
+    Snapshot,
+    Release,
+}
+
+const ACTIONS: [(Action, u64); 9] = [
+    (Action::Put, 1),
+    (Action::PutExpiring, 6),
+    (Action::Merge, 12),
+    (Action::Delete, 1),
+    (Action::Sleep, 4),
+    (Action::Flush, 3),
+    (Action::Compact, 1),
+    (Action::Snapshot, 1),
+    (Action::Release, 1),
+];
+
+/// The earliest and the latest time of a moment, by the engine's clock.
+type Span = (u64, u64);
+
+/// The model of one key.
+#[derive(Clone, Default)]
+struct Held {
+    value: Option<Vec<u8>>,
+    expiry: Option<Span>,
+}
+
+/// The model of each key; `None` if the key was used too close to its expiry.
+type Model = Vec<Option<Held>>;
+
+impl Held {
+    /// Returns what is left at a moment; `None` if the value may or may not have expired.
+    fn at(&self, (from, to): Span) -> Option<Held> {
+        match self.expiry {
+            Some((_, latest)) if latest <= from => Some(Held::default()),
+            Some((earliest, _)) if earliest <= to => None,
+            _ => Some(self.clone()),
+        }
+    }
+
+    fn merged(mut self, operand: &[u8]) -> Held {
+        self.value.get_or_insert_default().extend_from_slice(operand);
+        self
+    }
+}
+
+/// Makes the trial of this run, if it has one.
+pub(super) fn run(env: &SimEnv, shared: &Shared) {
+    let workload = &shared.plan().workload;
+    let salt = shared.with(|state| state_hash(&state.history)) ^ workload.steps.len() as u64;
+    let mut random = Salted::new(salt);
+    let kind = random.choose(&KINDS);
+    if matches!(kind, Kind::None) || shared.failed() || may_lack_space(env) {
+        return;
+    }
+
+    let own = Options { compaction_filter: None, ..workload.options.options(env.incarnation()) };
+    let tried = Engine::open_in(env.clone(), DIR, own).and_then(|engine| {
+        let mut trial = Trial { env, shared, options: &workload.options, engine, random };
+        match kind {
+            Kind::Expiry => trial.expiry()?,
+            Kind::LargeValues => trial.large_values()?,
+            Kind::None => {}
+        }
+        trial.close()
+    });
+    if let Err(error) = tried {
+        shared.complain_beside(|| "the trial in a new database".into(), &error);
+    }
+}
+
+/// Returns whether the disk is small or has been full. An engine gives up some promises then, without an error.
+fn may_lack_space(env: &SimEnv) -> bool {
+    let was_full = env.fired().iter().any(|event| matches!(event.fault, Fault::NoSpace { .. }));
+    was_full || env.disk().free_space(Path::new("/")).unwrap_or(0) < FREE_BYTES_MIN
+}
+
+/// Returns the key of a large value.
+fn large_key(number: u64) -> String {
+    format!("large {number:02}")
+}
+
+/// A trial while it runs.
+struct Trial<'a> {
+    env: &'a SimEnv,
+    shared: &'a Shared,
+    options: &'a EngineOptions,
+    engine: Engine<SimEnv>,
+    random: Salted,
+}
+
+impl Trial<'_> {
+    /// Merges onto values that expire, and reads every key after each step.
+    fn expiry(&mut self) -> Result<()> {
+        let ttl_us: u64 = self.random.pick(&[20_000, 300_000]);
+        let ttl = Duration::from_micros(ttl_us);
+        // The clock shows 0 before the first value that expires.
+        self.engine.put_with_ttl("clock", "begins", ttl)?;
+
+        let mut model: Model = vec![Some(Held::default()); KEYS.len()];
+        let mut view: Option<(Snapshot<SimEnv>, Model)> = None;
+        for step in 0..STEPS {
+            let action = self.random.choose(&ACTIONS);
+            let at = self.random.below(KEYS.len() as u64) as usize;
+            let key = KEYS[at];
+            let value = format!("({step})").repeat(self.random.pick(&[1, 1, 1, 30])).into_bytes();
+            self.env.tell(|| format!("step {step} of the trial: {action:?}, key {key}"));
+
+            let called = self.engine.clock();
+            match action {
+                Action::Put => {
+                    self.engine.put(key, &value)?;
+                    model[at] = Some(Held { value: Some(value), expiry: None });
+                }
+                Action::PutExpiring => {
+                    self.engine.put_with_ttl(key, &value, ttl)?;
+                    let expiry = Some((called + ttl_us, self.engine.clock() + ttl_us));
+                    model[at] = Some(Held { value: Some(value), expiry });
+                }
+                Action::Merge => {
+                    self.engine.merge(key, &value)?;
+                    let span = (called, self.engine.clock());
+                    model[at] = model[at].take().and_then(|held| held.at(span)).map(|held| held.merged(&value));
+                }
+                Action::Delete => {
+                    self.engine.delete(key)?;
+                    model[at] = Some(Held::default());
+                }
+                Action::Sleep => self.env.sleep(ttl * 2 / 3),
+                Action::Flush => self.engine.flush()?,
+                Action::Compact => self.engine.force_compaction()?,
+                Action::Snapshot => {
+                    let snapshot = self.engine.snapshot();
+                    let span = (called, self.engine.clock());
+                    let seen: Model = model.iter().map(|held| held.as_ref()?.at(span)).collect();
+                    view = Some((snapshot, seen));
+                }
+                Action::Release => view = None,
+            }
+
+            for (at, key) in KEYS.into_iter().enumerate() {
+                let called = self.engine.clock();
+                let found = self.engine.get(key)?;
+                let span = (called, self.engine.clock());
+                let due = model[at].as_ref().and_then(|held| held.at(span));
+                self.compare(step, key, found.as_deref(), due.as_ref());
+
+                if let Some((snapshot, seen)) = &view {
+                    let found = snapshot.get(key)?;
+                    self.compare(step, &format!("{key} of the snapshot"), found.as_deref(), seen[at].as_ref());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Judges the value that a read has found, if the model knows it.
+    fn compare(&self, step: u32, key: &str, found: Option<&[u8]>, due: Option<&Held>) {
+        let Some(due) = due else { return };
+        if found != due.value.as_deref() {
+            let found = found.map(String::from_utf8_lossy);
+            let due = due.value.as_deref().map(String::from_utf8_lossy);
+            self.shared
+                .fail("wrong-read", format!("after step {step} of the trial key {key} has {found:?}, not {due:?}"));
+        }
+    }
+
+    /// Writes large values, and deletes them again.
+    fn large_values(&mut self) -> Result<()> {
+        // Each fills a memtable, so that the writer stalls behind a slow flush.
+        let burst = self.options.immutable_memtables_max as u64 + 2;
+        for number in 0..burst {
+            self.write_large(number..number + 1)?;
+        }
+        self.engine.flush()?;
+
+        let count = burst + TIMED_VALUES;
+        self.time_flush(burst..count)?;
+        if self.options.tiered == 1 {
+            return Ok(());
+        }
+        self.weigh_garbage(count)
+    }
+
+    /// Commits one batch of large values that no compression shortens.
+    fn write_large(&mut self, numbers: Range<u64>) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        for number in numbers {
+            let value: Vec<u8> = (0..LARGE_BYTES / 8).flat_map(|_| self.random.bits().to_le_bytes()).collect();
+            batch.put(large_key(number), value);
+        }
+        self.engine.write(batch).map(drop)
+    }
+
+    /// Writes and flushes large values. That takes at least the time of one of them at the engine's rate.
+    fn time_flush(&mut self, numbers: Range<u64>) -> Result<()> {
+        let stops = self.engine.statistics().stall_stops;
+        let begun = self.env.now();
+        self.write_large(numbers)?;
+        self.engine.flush()?;
+        let took = self.env.now().since(begun);
+
+        let rate = self.options.background_bytes_per_second;
+        let is_limited = rate > 0 && self.engine.statistics().stall_stops == stops;
+        if is_limited && took < Duration::from_micros(LARGE_BYTES * 1_000_000 / rate) {
+            let bytes = TIMED_VALUES * LARGE_BYTES;
+            self.shared.fail("rate", format!("a flush of {bytes} bytes takes {took:?}, at {rate} bytes a second"));
+        }
+        Ok(())
+    }
+
+    /// Deletes all `count` large values. At least half of their space is then free or counted as garbage.
+    fn weigh_garbage(&self, count: u64) -> Result<()> {
+        // With all values in one level, the estimate meets no other table.
+        self.engine.force_compaction()?;
+        let mut batch = WriteBatch::new();
+        for number in 0..count {
+            batch.delete(large_key(number));
+        }
+        self.engine.write(batch)?;
+        self.engine.flush()?;
+
+        // A compaction may end between two fields of the statistics, so the best of a few readings counts.
+        let reading = |_| {
+            let statistics = self.engine.statistics();
+            statistics.total_size.saturating_sub(statistics.garbage_bytes)
+        };
+        let live_bytes = (0..4).map(reading).min().unwrap_or(0);
+        if live_bytes > count * LARGE_BYTES / 2 {
+            self.shared
+                .fail("garbage", format!("all keys are deleted, and {live_bytes} bytes do not count as garbage"));
+        }
+        Ok(())
+    }
+
+    /// Flushes and closes the database, and judges what is left of its log.
+    fn close(&self) -> Result<()> {
+        self.engine.flush()?;
+        self.engine.close()?;
+
+        let log = verify(self.env, &Path::new(DIR).join("wal"), false)?;
+        // A log of an eighth of a segment is not worth the syncs.
+        if log.records > 0 && log.bytes > self.options.wal_segment_bytes / 8 {
+            let message = format!("all commits are in tables, and the closed log keeps {} bytes", log.bytes);
+            self.shared.fail("kept", message);
+        }
+        Ok(())
+    }
+}
