@@ -67,6 +67,7 @@ pub use stopped::{Latest, Stopped, find_node};
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cluster_copy_dropped_early", "a node drops its copy of a group while it is still a voter there (D16)"),
     ("cluster_generation_reused", "two copies on a node get the same number"),
+    ("cluster_leader_opens_once", "a leader that could not read its databases never tries again"),
     ("cluster_load_not_flushed", "a cluster begins before the data that was loaded for it is durable"),
     ("cluster_moment_in_batch", "the snapshot of a cut has entries behind it, which were applied with it"),
     ("cluster_moment_not_held", "replies behind a cut leave although other groups have none yet (D15)"),

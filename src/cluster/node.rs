@@ -19,6 +19,7 @@ use crate::base::{Error, Result, report_panic};
 use crate::command::Databases;
 use crate::env::{Disk, Env, EnvJoin, Mutex, Net, NodeId};
 use crate::lsm::{Durability, Engine, Options};
+use crate::planted;
 use crate::raft::{
     self, GroupId, LeadPin, LeaderTerm, Members, NodeConfig, OnConfirmed, ReplicaId, StateMachine, TargetMembership,
 };
@@ -390,6 +391,7 @@ impl<E: Env> Node<E> {
             // Damage that has kept a group from opening may pass, while its leadership stays here.
             let has_unopened = self.groups.iter().any(|group| group.served.load(Ordering::Acquire) == UNREAD);
             let retry = has_unopened.then_some(REOPEN_PAUSE);
+            planted!(self.env, "cluster_leader_opens_once" => let retry = None);
             self.raft.watch().wait(&self.env, retry, || seen.as_ref() != Some(&now()));
 
             let current = now();

@@ -189,6 +189,8 @@ impl Dispatch {
                 self.lengths.remove(&prefix.len());
             }
         }
+
+        debug_assert!(self.by_prefix.len() <= self.subscriptions.len(), "a prefix goes with its last subscription");
         subscription.waker
     }
 

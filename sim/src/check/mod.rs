@@ -42,6 +42,7 @@
 //! | promises | `promise.rs` | `broken-promise` |
 //! | replies | `confirmed.rs` | `unproved-reply`, `unsaved-reply` |
 //! | replicas | `replicas.rs` | `two-leaders`, `replicas-apart` |
+//! | parts of snapshots | `parts.rs` | `part-out-of-turn` |
 //! | liveness | `profile/cluster/drive.rs` | `no-progress` |
 //! | the databases' own | `profile/cluster/process.rs` | `databases-apart` |
 //!
@@ -66,6 +67,8 @@ pub mod locks;
 #[cfg(target_os = "linux")]
 pub(crate) mod metadata;
 pub mod model;
+#[cfg(target_os = "linux")]
+pub(crate) mod parts;
 #[cfg(target_os = "linux")]
 pub mod promise;
 

@@ -7,6 +7,8 @@
 //! | judged | rule | violation |
 //! |---|---|---|
 //! | a write | an acknowledged one took effect once, during its call; a refused one never does | `wrong-outcome` |
+//! | a delete | its keys are gone at the next put of its call | `wrong-outcome` |
+//! | `call_once` | a second call with its key has no effect and the same reply, until the map may forget the key | `wrong-outcome` |
 //! | a transaction | its conditions chose the batch, in the state before its first write | `wrong-outcome` |
 //! | a read | it shows a state from during its call, with the revisions of that | `wrong-read`, `wrong-revision` |
 //! | a time to live | the time never goes back; a key lasts that long, and no call sees it afterwards | `wrong-expiry` |
@@ -18,9 +20,10 @@
 use super::text::Text;
 use aidb::cluster::format::{Write, writes};
 use aidb::raft::Entry;
-use aidb::replicated::format::{USER_KEYS, attached, revision_of, split_number};
+use aidb::replicated::format::{USER_KEYS, attached, revision_of, session_of, split_number};
 use aidb::replicated::{Cached, Change, ChangeKind, Revision};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// A broken rule: the kind of the violation, and its description.
 pub(crate) type Finding = (&'static str, String);
@@ -31,6 +34,8 @@ const DEADLINE: &[u8] = b"d";
 const SCHEDULE: &[u8] = b"e";
 /// The first byte of the group's keys for leases.
 const LEASE: &[u8] = b"w";
+/// The first byte of the group's keys for the replies of `call_once`.
+const ONCE: &[u8] = b"o";
 /// The key of the revision since which the map records revisions.
 const RECORDING: &[u8] = b"u";
 
@@ -109,6 +114,8 @@ pub(crate) struct MapHistory {
     keys: BTreeMap<String, ModelKey>,
     /// The group's keys that store a deadline.
     deadlines: BTreeSet<Vec<u8>>,
+    /// The group's keys for sessions and for the replies of `call_once`.
+    remembered: BTreeSet<Vec<u8>>,
     /// The name of the next put, if it repeats a value.
     repetition: Option<String>,
     /// The puts that calls have begun, by their names; and those that were refused.
@@ -194,6 +201,13 @@ impl MapHistory {
             }
         }
 
+        for stored in &self.deadlines {
+            let key = text(&stored[DEADLINE.len()..]);
+            if !self.keys.contains_key(&key) {
+                return Err(("wrong-expiry", format!("a deadline outlasts its key; {key}")));
+            }
+        }
+
         for (lease, until_ns) in &self.promises {
             let has_ended = !self.leases.contains(lease) || self.expired_leases.contains(lease);
             if has_ended && now_ns < *until_ns {
@@ -271,7 +285,7 @@ impl MapHistory {
         Ok(())
     }
 
-    /// Follows the deadlines and the leases.
+    /// Follows the deadlines, the leases, and the records of calls.
     fn apply_record(&mut self, write: Write<'_>, (before_ms, after_ms): (u64, u64)) -> Result<(), Finding> {
         let lease_of = |key: &[u8]| Some(u64::from_be_bytes(key.strip_prefix(LEASE)?.try_into().ok()?));
         match write {
@@ -301,9 +315,13 @@ impl MapHistory {
                 }
             }
             Write::Put(RECORDING, record) => self.recording = revision_of(record).expect("a revision"),
+            Write::Put(stored, _) if stored.starts_with(ONCE) || session_of(stored).is_some() => {
+                self.remembered.insert(stored.to_vec());
+            }
             Write::Put(stored, _) => self.leases.extend(lease_of(stored)),
             Write::Delete(stored) => {
                 self.deadlines.remove(stored);
+                self.remembered.remove(stored);
                 let Some(lease) = lease_of(stored) else { return Ok(()) };
                 self.leases.remove(&lease);
                 if let Some((key, _)) = self.keys.iter().find(|(_, model)| self.lease_of(model) == Some(lease)) {
@@ -383,6 +401,33 @@ impl MapHistory {
             return Err(("wrong-outcome", format!("the put of {value} was refused, and has taken effect")));
         }
         Ok(())
+    }
+
+    /// Judges a call that has deleted the keys from `from` to below `to`, and then put `value`.
+    pub(crate) fn judge_removal(&self, value: &str, from: &str, to: &str) -> Result<(), Finding> {
+        for (key, model) in &self.writes[self.puts[value]].keys {
+            if (from..to).contains(&key.as_str()) && model.put != value {
+                return Err(("wrong-outcome", format!("a key outlasts its delete; {key}, before the put of {value}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the log has the put of `value`.
+    pub(crate) fn has_put(&self, value: &str) -> bool {
+        self.puts.contains_key(value)
+    }
+
+    /// Returns the most time of the cluster that lies between two committed puts.
+    pub(crate) fn time_between(&self, first: &str, second: &str) -> Duration {
+        let from_ms = self.writes[self.puts[first]].time_ms.0;
+        let to_ms = self.writes[self.puts[second]].time_ms.1;
+        Duration::from_millis(to_ms.saturating_sub(from_ms))
+    }
+
+    /// Returns whether the map has a session, or the reply of a `call_once`.
+    pub(crate) fn remembers_calls(&self) -> bool {
+        !self.remembered.is_empty()
     }
 
     /// Returns whether the call that has put `value` may have seen a state of `key` for which `holds` is true.

@@ -2,6 +2,7 @@
 
 use super::case::{Op, Workload};
 use super::client::Client;
+use super::generate::has_small_parts;
 use super::process::{self, Asked, encode};
 use super::shared::Shared;
 use crate::check::linear::Call;
@@ -59,7 +60,7 @@ pub(super) fn run(world: &WorldConfig, workload: &Workload) -> Run {
 fn outside(env: &SimEnv, shared: &Rc<Shared>, seed: u64) {
     let nodes = 1..=shared.workload.nodes;
     let net = SimNet::new(OUTSIDE, shared.workload.nodes);
-    if roll(seed, "copies", 0).is_multiple_of(3) {
+    if has_small_parts(seed) {
         interrupt_copies(shared.clone(), seed);
     }
 

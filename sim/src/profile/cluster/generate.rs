@@ -4,7 +4,7 @@ use super::case::{Op, Step, Workload};
 use crate::check::linear::Call;
 use crate::chooser::Salted;
 use crate::profile::engine::case::End;
-use crate::{FaultConfig, WorldConfig};
+use crate::{FaultConfig, Rate, WorldConfig, roll};
 use std::collections::BTreeSet;
 
 /// A run with more steps counts as a livelock.
@@ -79,8 +79,17 @@ pub(super) fn workload(seed: u64) -> Workload {
     }
 }
 
+/// Returns whether the run of `seed` cuts snapshots into small parts.
+pub(super) fn has_small_parts(seed: u64) -> bool {
+    roll(seed, "copies", 0).is_multiple_of(3)
+}
+
 /// Builds the world of `seed`, with these planted bugs.
 pub(super) fn world(seed: u64, planted: &BTreeSet<String>) -> WorldConfig {
-    let faults = FaultConfig::survivable_by_nodes(seed);
+    let mut faults = FaultConfig::survivable_by_nodes(seed);
+    // Parts of snapshots are a small share of all frames, so few would arrive twice otherwise.
+    if has_small_parts(seed) && faults.frame_twice != Rate(0) {
+        faults.frame_twice = Rate::one_in(5);
+    }
     WorldConfig { seed, faults, planted: planted.clone(), steps_max: STEPS_MAX, ..WorldConfig::default() }
 }

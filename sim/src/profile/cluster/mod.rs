@@ -81,8 +81,9 @@ const BY_TESTS: [&str; 10] = [
 ];
 
 /// These bugs need a change of the members, or a backup. Profile `node` finds them.
-pub(super) const BY_SERVERS: [&str; 5] = [
+pub(super) const BY_SERVERS: [&str; 6] = [
     "cluster_copy_dropped_early",
+    "cluster_leader_opens_once",
     "cluster_moment_in_batch",
     "cluster_moment_not_held",
     "raft_learner_promoted_early",

@@ -1,12 +1,14 @@
 //! One process of a node: the production code of a cluster, with a simple interface for clients instead of the server.
 //!
 //! The main thread receives frames. It passes frames of other nodes to the node, and starts a thread for each client request.
+#![expect(clippy::disallowed_types, reason = "the lock of a checker must be no switch point")]
 
 use super::case::Workload;
 use super::shared::{Shared, disk};
 use crate::SimEnv;
 use crate::check::confirmed::{Acknowledged, LastWrite};
 use crate::check::linear::Call;
+use crate::check::parts::PartRequests;
 use crate::check::promise::{Durable, Lost};
 use crate::check::replicas::Replicas;
 use crate::net::SimNet;
@@ -26,7 +28,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::{Arc, LazyLock, Weak};
+use std::sync::{Arc, LazyLock, Mutex, Weak};
 
 /// Every command by name.
 static COMMANDS: LazyLock<Registry<CommandFn>> = LazyLock::new(|| Registry::new(command::COMMANDS));
@@ -108,7 +110,8 @@ fn open(env: &SimEnv, shared: &Rc<Shared>, number: u8, dir: &Path) -> Result<Ope
     let member = NodeConfig { number: NodeId(number.into()), nodes: nodes.into(), lanes: WORKERS, log_bytes };
     let promises = shared.promises.clone();
     let acknowledged = shared.acknowledged.clone();
-    let watched = Watched { env: env.clone(), promises, acknowledged, net, log: dir.join("raft") };
+    let watched =
+        Watched { env: env.clone(), promises, acknowledged, parts: Mutex::default(), net, log: dir.join("raft") };
     let node = Arc::new(Node::open(env.clone(), dir, options, groups, member, Arc::new(watched))?);
 
     // These nodes have no metadata that would tell their version.
@@ -322,6 +325,8 @@ struct Watched {
     env: SimEnv,
     promises: Arc<Lost>,
     acknowledged: Arc<Acknowledged>,
+    /// It is never locked across an operation of the environment.
+    parts: Mutex<PartRequests>,
     net: SimNet,
     log: PathBuf,
 }
@@ -340,6 +345,11 @@ impl Net for Watched {
                 self.env.violation("broken-promise", what);
             }
             self.acknowledged.sends(group, &message);
+
+            let verdict = self.parts.lock().expect("the checker does not panic").sends(group, &message);
+            if let Err(what) = verdict {
+                self.env.violation("part-out-of-turn", what);
+            }
         }
         self.net.post(u8::try_from(to.0).expect("the number of a node"), message);
     }

@@ -2,6 +2,7 @@
 
 use super::Action;
 use super::drive::MapRun;
+use super::waits::await_within;
 use crate::check::replicated::{Finding, Lifetime, MapMoment, ModelKey};
 use crate::chooser::Salted;
 use crate::host::world;
@@ -23,9 +24,12 @@ const RANGES: [(&str, &str); 3] = [("a", "b"), ("a/2", "b/2"), ("a/1", "a/2/y")]
 const THEN: &str = "then";
 const OTHERWISE: &str = "otherwise";
 const REPEATED: &str = "repeated";
-const LOCK: &str = "lock";
+pub(super) const LOCK: &str = "lock";
 /// The pause between two looks of a holder at its lease.
 const HOLD_PAUSE: Duration = Duration::from_millis(40);
+
+/// The deadlines of calls, in milliseconds.
+const DEADLINES_MS: [u64; 3] = [5, 100, 1000];
 
 /// So many hundredths of a time on a node's clock pass at least in the world.
 const TRUE_TIME_PERCENT: u64 = 98;
@@ -34,11 +38,13 @@ const TRUE_TIME_PERCENT: u64 = 98;
 #[derive(Clone, Copy)]
 enum ReadKind {
     Plain,
+    WithDeadline,
     ThroughSnapshot,
     Versioned,
 }
 
-const READS: [(ReadKind, u64); 3] = [(ReadKind::Plain, 1), (ReadKind::ThroughSnapshot, 1), (ReadKind::Versioned, 2)];
+const READS: [(ReadKind, u64); 4] =
+    [(ReadKind::Plain, 1), (ReadKind::WithDeadline, 1), (ReadKind::ThroughSnapshot, 1), (ReadKind::Versioned, 2)];
 
 /// The kinds of [`Condition`].
 #[derive(Clone, Copy)]
@@ -82,6 +88,28 @@ pub(super) fn copy_key(data: &mut Data<'_>, argument: &[u8]) -> Result<Vec<u8>> 
 
     data.put(THEN, value)?;
     Ok(found.map(Vec::from).unwrap_or_default())
+}
+
+/// A command: its argument is a value, and a key or the two ends of a range. It deletes those keys, and puts that value.
+pub(super) fn remove_keys(data: &mut Data<'_>, argument: &[u8]) -> Result<Vec<u8>> {
+    let argument = text(argument);
+    let (value, keys) = argument.split_once(' ').expect("a value and keys");
+    let left = if let Some((from, to)) = keys.split_once(' ') {
+        data.delete_range::<&str>(from..to)?;
+        data.range::<&str>(from..to).next().transpose()?.map(|entry| entry.value)
+    } else {
+        data.delete(keys)?;
+        data.get(keys)?
+    };
+    assert_eq!(left, None, "a command sees a key that it has deleted");
+
+    data.put(THEN, value)?;
+    Ok(Vec::new())
+}
+
+/// Returns the end of the range that has only `key`.
+fn end_of(key: &str) -> String {
+    format!("{key}\0")
 }
 
 /// The handles that the clients of one process share.
@@ -238,7 +266,18 @@ impl MapClient {
         for _ in 0..self.run.workload.ballast_bytes / 50_000 {
             batch.delete([b'~'; 50_000]);
         }
-        self.settle(&values, began, self.db().write(batch))
+        self.settle(&values, began, self.write(draws, batch))
+    }
+
+    /// Writes a batch, at times with a deadline.
+    fn write(&self, draws: &mut StepDraws, batch: WriteBatch) -> Result<()> {
+        if !draws.random.one_in(4) {
+            return self.db().write(batch);
+        }
+
+        let time = draws.millis(&DEADLINES_MS);
+        let call = self.db().to_async().with_timeout(time).write(batch);
+        await_within(&self.node.env(), time, "a write outlasts its deadline", call)
     }
 
     /// Puts the value that a key has, as a program does that renews an entry: with a `lease`, with a time to live, or for good.
@@ -284,7 +323,7 @@ impl MapClient {
         }
 
         let began = self.now();
-        self.settle(&values, began, self.db().write(batch))?;
+        self.settle(&values, began, self.write(draws, batch))?;
         if draws.random.one_in(4) {
             return self.put_again(draws, keys[0], None);
         }
@@ -292,18 +331,35 @@ impl MapClient {
     }
 
     fn delete(&self, draws: &mut StepDraws) -> Result<()> {
-        let mut batch = WriteBatch::new();
-        if draws.one_of(&[false, true]) {
-            let (from, to) = draws.one_of(&RANGES);
-            batch.delete_range(from..to);
-        } else {
-            batch.delete(draws.one_of(&KEYS));
-        }
+        let is_range = draws.one_of(&[false, true]);
+        let key = draws.one_of(&KEYS);
+        let end = end_of(key);
+        let (from, to) = if is_range { draws.one_of(&RANGES) } else { (key, end.as_str()) };
         let values = [self.new_value(draws, Lifetime::Lasting)];
-        batch.put(draws.one_of(&KEYS), &values[0]);
 
         let began = self.now();
-        self.settle(&values, began, self.db().write(batch))
+        let outcome = if draws.random.one_in(3) {
+            let keys = if is_range { format!("{from} {to}") } else { key.to_owned() };
+            self.db().call("remove", format!("{} {keys}", values[0])).map(drop)
+        } else {
+            let mut batch = WriteBatch::new();
+            if is_range {
+                batch.delete_range(from..to);
+            } else {
+                batch.delete(key);
+            }
+            batch.put(draws.one_of(&KEYS), &values[0]);
+            self.write(draws, batch)
+        };
+        self.settle(&values, began, outcome)?;
+
+        self.require_removal(&values[0], from, to);
+        Ok(())
+    }
+
+    fn require_removal(&self, value: &str, from: &str, to: &str) {
+        let verdict = self.run.history.borrow().judge_removal(value, from, to);
+        self.insist(verdict);
     }
 
     fn read(&self, draws: &mut StepDraws) -> Result<()> {
@@ -311,6 +367,11 @@ impl MapClient {
         let began = self.now();
         let value = match draws.random.choose(&READS) {
             ReadKind::Plain => self.db().get(key)?,
+            ReadKind::WithDeadline => {
+                let time = draws.millis(&DEADLINES_MS);
+                let call = self.db().to_async().with_timeout(time).get(key);
+                await_within(&self.node.env(), time, "a read outlasts its deadline", call)?
+            }
             ReadKind::ThroughSnapshot => self.db().snapshot()?.get(key)?,
             ReadKind::Versioned => return self.read_versioned(key).map(drop),
         };
@@ -363,7 +424,12 @@ impl MapClient {
         let mut otherwise = WriteBatch::new();
         otherwise.put(OTHERWISE, &values[2]);
         let txn = Txn::new().when(if is_negated { !condition } else { condition });
-        let txn = txn.put(THEN, &values[0]).put(key, &values[1]).otherwise(otherwise);
+        let mut txn = txn.put(THEN, &values[0]);
+        let deleted = if draws.random.one_in(3) { Some(draws.one_of(&KEYS)) } else { None };
+        if let Some(deleted) = deleted {
+            txn = txn.delete(deleted);
+        }
+        let txn = txn.put(key, &values[1]).otherwise(otherwise);
 
         let began = self.now();
         let outcome = match self.db().transact(txn) {
@@ -377,6 +443,11 @@ impl MapClient {
         // Ignore the result: it is the error that is given.
         let _ = self.settle::<()>(unwritten, began, Err(Error::conflict("the other batch was written")));
         self.require_revision(&written[written.len() - 1], began, outcome.revision);
+        if outcome.succeeded
+            && let Some(deleted) = deleted
+        {
+            self.require_removal(&values[1], deleted, &end_of(deleted));
+        }
 
         let history = self.run.history.borrow();
         let holds = |model: Option<&ModelKey>| match (&seen, kind) {
@@ -399,12 +470,47 @@ impl MapClient {
     fn command(&self, draws: &mut StepDraws) -> Result<()> {
         let key = draws.one_of(&KEYS);
         let values = [self.new_value(draws, Lifetime::Lasting)];
+        let argument = format!("{key} {}", values[0]);
+        let is_once = draws.random.one_in(3);
+
         let began = self.now();
-        let seen = text(&self.settle(&values, began, self.db().call("copy", format!("{key} {}", values[0])))?);
+        let outcome = if is_once {
+            self.db().call_once(draws.id.to_string(), "copy", argument)
+        } else {
+            self.db().call("copy", argument)
+        };
+        let seen = text(&self.settle(&values, began, outcome)?);
 
         let shows = |model: Option<&ModelKey>| model.map_or("", |model| &model.value) == seen;
         let is_right = self.run.history.borrow().may_have_seen(&values[0], key, shows);
         self.require(is_right, "wrong-read", || format!("a command sees {seen:?} in {key}"));
+        if is_once { self.command_again(draws, &values[0], &seen) } else { Ok(()) }
+    }
+
+    /// Uses the key of the step's `call_once` again. That call has put `first`, and returned `reply`.
+    fn command_again(&self, draws: &mut StepDraws, first: &str, reply: &str) -> Result<()> {
+        self.node.env().sleep(draws.millis(&[0, 200, 1500]));
+        let values = [self.new_value(draws, Lifetime::Lasting)];
+        let argument = format!("{} {}", draws.one_of(&KEYS), values[0]);
+
+        let began = self.now();
+        let again = match self.db().call_once(draws.id.to_string(), "copy", argument) {
+            Ok(again) => text(&again),
+            Err(error) => return self.settle(&values, began, Err(error)),
+        };
+
+        let has_run = self.run.history.borrow().has_put(&values[0]);
+        if has_run {
+            let passed = self.run.history.borrow().time_between(first, &values[0]);
+            self.require(passed >= self.run.memory, "wrong-outcome", || {
+                format!("call_once runs again after {passed:?}")
+            });
+            return Ok(());
+        }
+
+        let verdict = self.run.history.borrow_mut().judge_refusal(&values[0]);
+        self.insist(verdict);
+        self.require(again == reply, "wrong-outcome", || format!("call_once returns {reply:?}, and then {again:?}"));
         Ok(())
     }
 

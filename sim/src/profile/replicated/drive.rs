@@ -1,7 +1,8 @@
 //! The course of a run of a replicated map: the process of a node, and the state that survives it.
 
 use super::Action;
-use super::client::{MapClient, NodeHandles, PREFIXES, copy_key};
+use super::client::{MapClient, NodeHandles, PREFIXES, copy_key, remove_keys};
+use super::waits::close_beside_waits;
 use crate::check::replicated::{Finding, MapHistory};
 use crate::host::world;
 use crate::profile::cluster::case::{Step, Workload};
@@ -22,6 +23,10 @@ use std::time::Duration;
 /// The pause between two looks at the end of a run. A restless leader hands over after each.
 const LOOK: Duration = Duration::from_millis(100);
 
+/// The times for which a map remembers calls. A run waits for the end of the short one.
+const SHORT_MEMORY: Duration = Duration::from_secs(2);
+const LONG_MEMORY: Duration = Duration::from_secs(24 * 3600);
+
 /// A step that a client has not begun: its number, its pause and its action.
 type OpenStep = (StepId, Duration, Action);
 
@@ -29,6 +34,8 @@ type OpenStep = (StepId, Duration, Action);
 pub(super) struct MapRun {
     pub(super) seed: u64,
     pub(super) workload: Workload,
+    /// The time for which the map remembers sessions and the keys of `call_once`.
+    pub(super) memory: Duration,
     pub(super) history: RefCell<MapHistory>,
     /// The first finding in an entry. The observer cannot end the run itself.
     finding: RefCell<Option<Finding>>,
@@ -51,6 +58,7 @@ impl MapRun {
         MapRun {
             seed,
             workload: workload.clone(),
+            memory: if roll(seed, "memory", 0).is_multiple_of(4) { SHORT_MEMORY } else { LONG_MEMORY },
             history: RefCell::default(),
             finding: RefCell::default(),
             open_steps: RefCell::new(open_steps),
@@ -75,6 +83,12 @@ impl MapRun {
 
     fn has_open_steps(&self) -> bool {
         self.open_steps.borrow().values().any(|steps| !steps.is_empty())
+    }
+
+    /// Returns whether the map has data that must expire before the run ends.
+    fn has_transient_data(&self) -> bool {
+        let history = self.history.borrow();
+        history.has_transient_data() || (self.memory == SHORT_MEMORY && history.remembers_calls())
     }
 }
 
@@ -110,6 +124,8 @@ fn process(node: &SimNode, run: &Rc<MapRun>) -> Result<()> {
     let workload = &run.workload;
     let cluster = Cluster::over(node.net())
         .command("copy", copy_key)
+        .command("remove", remove_keys)
+        .remember(run.memory)
         .timeout(Duration::from_millis(workload.patience_ms.into()))
         .log_bytes(workload.log_bytes);
     let options = Options { memtable_bytes: workload.memtable_bytes, ..Options::default() };
@@ -126,6 +142,12 @@ fn process(node: &SimNode, run: &Rc<MapRun>) -> Result<()> {
         return Err(error);
     }
     node.done();
+
+    if roll(run.seed, "close beside waits", 0).is_multiple_of(4)
+        && let Some(handles) = Rc::into_inner(handles)
+    {
+        close_beside_waits(&env, handles.db, roll(run.seed, "polls", node.number().into()) % 50);
+    }
     Ok(())
 }
 
@@ -156,13 +178,13 @@ fn run_clients(node: &SimNode, run: &Rc<MapRun>, handles: &Rc<NodeHandles>) -> R
     ending.take().map_or(Ok(()), Err)
 }
 
-/// Waits until all leases and times to live have run out, and until the node's watch and cache show that.
+/// Waits until all leases, times to live and short memories have run out, and until the node's watch and cache show that.
 fn finish(node: &SimNode, run: &Rc<MapRun>, handles: &Rc<NodeHandles>) -> Result<()> {
     let env = node.env();
     let client = MapClient { node: node.clone(), run: run.clone(), handles: handles.clone() };
     let is_restless = roll(run.seed, "restless", 0).is_multiple_of(4);
 
-    while run.has_open_steps() || run.history.borrow().has_transient_data() {
+    while run.has_open_steps() || run.has_transient_data() {
         run.insist(&env, Ok(()));
         handles.check_alive()?;
         env.sleep(LOOK);

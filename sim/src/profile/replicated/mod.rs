@@ -4,6 +4,9 @@
 //! leadership on, and some end their node while it holds a lease. At the end every lease and every time to live must run out, in some runs
 //! while the leader keeps changing. Then each node's watch and cache must catch up.
 //!
+//! In some runs the map remembers calls for seconds only, and must have forgotten all at the end. In some the nodes close while they wait
+//! for a lock.
+//!
 //! Programs match [`Profile`](super::Profile) and [`Workload`](super::Workload) exhaustively, so neither gets a further variant. These cases
 //! are those of profile [`cluster`](super::cluster) from [`FIRST_SEED`] on, and `sweep` calls them `replicated`. Their workload has no
 //! groups, and the key of a step is the number of its [`Action`].
@@ -14,6 +17,8 @@
 mod client;
 #[cfg(target_os = "linux")]
 mod drive;
+#[cfg(target_os = "linux")]
+mod waits;
 
 #[cfg(target_os = "linux")]
 pub(super) use drive::run;
@@ -57,13 +62,13 @@ pub enum Action {
     Put,
     /// Puts several keys that expire together.
     PutExpiring,
-    /// Deletes a key or a range, and puts another key.
+    /// Deletes a key or a range, and puts another key, by a batch or by a command.
     Delete,
     /// Reads a key in one of four ways.
     Read,
-    /// Writes one of two keys, by a condition on a third.
+    /// Writes one of two keys, by a condition on a third. At times it deletes a key too.
     Transact,
-    /// Runs a command that reads one key and writes another.
+    /// Runs a command that reads one key and writes another, at times by `call_once`.
     Command,
     /// Takes a lease, attaches keys, and holds it for a while.
     Register,

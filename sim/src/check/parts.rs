@@ -1,0 +1,67 @@
+//! [`PartRequests`]: the order in which a process asks for the parts of snapshots.
+//!
+//! A replica stores only the part that it has asked for last. A late part of another snapshot would mix two states, but few runs have one.
+//! Repeated parts are common, and a replica that takes one asks again for a part that it has stored. So that is judged.
+
+use aidb::raft::GroupId;
+use aidb::raft::wire::format::{Message, MessageKind};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct PartRequests {
+    /// For each group, the places at which the parts of its last snapshot begin, in the order of the requests.
+    asked: BTreeMap<GroupId, Vec<Bytes>>,
+    /// The snapshots that the process has offered, by their indexes. It may pass requests for them on, in any order.
+    offered: BTreeSet<(GroupId, u64)>,
+}
+
+impl PartRequests {
+    /// Judges a message that the process sends.
+    pub(crate) fn sends(&mut self, group: GroupId, message: &Message) -> Result<(), String> {
+        if message.kind == MessageKind::InstallSnapshot {
+            self.offered.insert((group, message.index));
+        }
+        if message.kind != MessageKind::FetchSnapshot || self.offered.contains(&(group, message.index)) {
+            return Ok(());
+        }
+
+        // Each copy begins with an empty place, also after an error.
+        let asked = self.asked.entry(group).or_default();
+        if message.context.is_empty() {
+            asked.clear();
+        }
+
+        // A request without an answer is repeated.
+        if asked.last() == Some(&message.context) {
+            return Ok(());
+        }
+        if asked.contains(&message.context) {
+            let index = message.index;
+            return Err(format!("a replica asks for a part that it has stored; group {}, snapshot {index}", group.0));
+        }
+
+        asked.push(message.context.clone());
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use aidb::env::NodeId;
+
+    fn request(place: &'static str) -> Message {
+        Message { context: place.into(), ..Message::new(MessageKind::FetchSnapshot, NodeId(2), NodeId(1), 1) }
+    }
+
+    #[test]
+    fn a_copy_repeats_its_last_request_or_begins_anew() {
+        let mut requests = PartRequests::default();
+        for place in ["", "a", "a", "b", "", "a", "b"] {
+            requests.sends(GroupId(1), &request(place)).unwrap();
+        }
+        assert!(requests.sends(GroupId(1), &request("a")).is_err());
+    }
+}

@@ -1,0 +1,63 @@
+//! The rule for the waits of a replicated map: a call ends at its deadline, and every wait ends with its node.
+//!
+//! A paused node is late without a fault of its own. So the rule counts the sleeps of the waiting thread, and reads no clock: a pause
+//! lengthens only one of them.
+
+use super::client::LOCK;
+use crate::SimEnv;
+use aidb::env::Env;
+use aidb::replicated::Replicated;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+/// The sleep between two polls.
+const POLL_PAUSE: Duration = Duration::from_millis(10);
+/// A wait may end so much too late.
+const DELAY_MAX: Duration = Duration::from_secs(2);
+/// The time to live of the locks that a closing node waits for.
+const LOCK_TTL: Duration = Duration::from_secs(1);
+
+fn poll_once<F: Future>(future: Pin<&mut F>) -> Poll<F::Output> {
+    future.poll(&mut Context::from_waker(Waker::noop()))
+}
+
+/// Returns the output of `future`. Ends the run with `complaint` unless that comes within `time`.
+pub(super) fn await_within<F: Future>(env: &SimEnv, time: Duration, complaint: &str, future: F) -> F::Output {
+    let mut future = pin!(future);
+    let polls = (time + DELAY_MAX).as_millis() / POLL_PAUSE.as_millis();
+    for _ in 0..=polls {
+        if let Poll::Ready(output) = poll_once(future.as_mut()) {
+            return output;
+        }
+        env.sleep(POLL_PAUSE);
+    }
+    env.violation("endless-wait", format!("{complaint} by more than {DELAY_MAX:?}"))
+}
+
+/// Begins two waits for the lock, and closes the node after so many `polls` of them. The waits and their leases must end then.
+pub(super) fn close_beside_waits(env: &SimEnv, db: Replicated<SimEnv>, polls: u64) {
+    let calls = db.to_async();
+    let mut waits = vec![calls.lock(LOCK, LOCK_TTL), calls.lock(LOCK, LOCK_TTL)];
+    let mut locks = Vec::new();
+    for _ in 0..polls {
+        for mut wait in std::mem::take(&mut waits) {
+            match poll_once(Pin::new(&mut wait)) {
+                Poll::Ready(Ok(lock)) => locks.push(lock),
+                // The other nodes may have closed before.
+                Poll::Ready(Err(_)) => {}
+                Poll::Pending => waits.push(wait),
+            }
+        }
+        env.sleep(POLL_PAUSE);
+    }
+
+    // Ignore the result: the waits must end after a failure too.
+    let _ = db.close();
+    for wait in waits {
+        drop(await_within(env, Duration::ZERO, "a wait for a lock outlasts its node", wait));
+    }
+    for lock in &locks {
+        await_within(env, Duration::ZERO, "the handle of a lease outlasts its node", lock.lease().ended());
+    }
+}
