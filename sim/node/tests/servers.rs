@@ -253,6 +253,15 @@ fn a_server_in_memory_restores_no_backup_over_its_files() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_node_that_waits_for_no_election_still_reaches_its_leader() {
+    let cluster = Topology::Cluster { nodes: 3, groups: 1 };
+    let mut case = case_without_faults(0, cluster, &["cluster-wait 0"], Vec::new(), &[]);
+    case.world.faults.frame_latency_ns_max = 2_000_000;
+    assert_eq!(Profile::Node.run(&case).outcome.violation, None);
+}
+
+#[test]
 fn a_killed_client_writes_nothing() {
     assert_shows("server_killed_client_goes_on", "wrong-rights", |seed, planted| {
         let steps = steps_of([Action::Fence(Obstacle::Locks, "id".to_owned())]);
@@ -294,6 +303,7 @@ fn troubles_of_all_nodes_show_planted_bugs() {
     let cluster = Topology::Cluster { nodes: 3, groups: 1 };
     let mut missed = vec![
         ("repair_trusts_first_error", cluster, Trouble::ReadErrors(true)),
+        ("cluster_leader_opens_once", cluster, Trouble::ReadErrors(false)),
         ("repair_skips_unreadable_range", cluster, Trouble::Rot(false)),
         ("cluster_stall_in_round", cluster, Trouble::Import),
         ("health_hanging_leader_stays", cluster, Trouble::HangingReads),
@@ -404,15 +414,6 @@ fn kept_cases_pass() {
             );
         }
     }
-}
-
-/// All nodes fail their reads for five seconds. One is elected meanwhile, cannot open its databases, and keeps the leadership.
-#[test]
-#[cfg(target_os = "linux")]
-#[ignore = "long: run with --ignored"]
-fn a_leader_opens_its_databases_once_read_errors_have_passed() {
-    let case = Profile::Node.case(1_012_860_024, &Default::default());
-    assert_eq!(Profile::Node.run(&case).outcome.violation, None);
 }
 
 #[test]

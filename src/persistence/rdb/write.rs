@@ -125,8 +125,14 @@ impl Body {
 
     /// Starts a payload of `DUMP`.
     pub fn of_payload(out: &mut Vec<u8>, shape: Shape) -> Body {
+        Body::of_payload_as(out, shape, true)
+    }
+
+    /// As [`of_payload`](Self::of_payload). Only compresses long strings with `compresses`.
+    #[doc(hidden)]
+    pub fn of_payload_as(out: &mut Vec<u8>, shape: Shape, compresses: bool) -> Body {
         out.push(form(&shape, false));
-        Body::begin(out, shape, true, false)
+        Body::begin(out, shape, compresses, false)
     }
 
     fn begin(out: &mut Vec<u8>, shape: Shape, compresses: bool, is_valkey: bool) -> Body {

@@ -2,71 +2,82 @@
 
 use super::model::{Call, Code, Db, ERR, Outcome};
 use super::reply::Reply;
+use std::ops::Range;
 
-fn bits(bytes: &[u8]) -> Vec<bool> {
-    bytes.iter().flat_map(|byte| (0..8).rev().map(move |bit| byte >> bit & 1 == 1)).collect()
+/// Returns a bit. Those beyond the end are 0.
+pub(super) fn bit(bytes: &[u8], at: usize) -> bool {
+    bytes.get(at / 8).is_some_and(|byte| byte & 0x80 >> (at % 8) != 0)
 }
 
-fn bytes(bits: &[bool]) -> Vec<u8> {
-    bits.chunks(8).map(|byte| byte.iter().fold(0, |byte, bit| byte << 1 | u8::from(*bit))).collect()
+/// Sets a bit, and first extends the string to it.
+pub(super) fn set_bit(bytes: &mut Vec<u8>, at: usize, is_set: bool) {
+    bytes.resize(bytes.len().max(at / 8 + 1), 0);
+    if bit(bytes, at) != is_set {
+        bytes[at / 8] ^= 0x80 >> (at % 8);
+    }
 }
 
 pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
     Some(match name {
         "setbit" => set(db, call),
-        "getbit" => db.string(&call.args[1]).and_then(|value| {
-            let at = call.number(2)? as usize;
-            let value = value.map(|value| bits(value)).unwrap_or_default();
-            Ok(Reply::Integer(value.get(at).copied().unwrap_or(false).into()))
-        }),
-        "bitcount" => within(db, call, 2).map(|found| {
-            let backward = call.args.len() > 3
-                && matches!((call.number(2), call.number(3)), (Ok(start), Ok(end)) if end < start && start < 0);
-            Reply::count(if backward { 0 } else { found.iter().filter(|(_, bit)| *bit).count() })
-        }),
+        "getbit" => get(db, call),
+        "bitcount" => count(db, call),
         "bitpos" => position(db, call),
         "bitop" => combine(db, call),
         _ => return None,
     })
 }
 
-/// `SETBIT key offset value`.
-fn set(db: &mut Db, call: Call<'_>) -> Outcome {
+/// `GETBIT key offset`.
+fn get(db: &Db, call: Call<'_>) -> Outcome {
     let at = call.number(2)? as usize;
-    let new = call.number(3)? == 1;
-    let mut all = db.string(&call.args[1])?.map(|value| bits(value)).unwrap_or_default();
-    all.resize(all.len().max((at / 8 + 1) * 8), false);
-    let old = std::mem::replace(&mut all[at], new);
-    db.change(&call.args[1], bytes(&all));
-    Ok(Reply::Integer(old.into()))
+    let is_set = db.string(&call.args[1])?.is_some_and(|bytes| bit(bytes, at));
+    Ok(Reply::Integer(is_set.into()))
 }
 
-/// Returns the bits in the range that the arguments from `at` on specify, each with its position: `[start [end [BYTE|BIT]]]`.
-fn within(db: &Db, call: Call<'_>, at: usize) -> Result<Vec<(usize, bool)>, Code> {
-    let all = db.string(&call.args[1])?.map(|value| bits(value)).unwrap_or_default();
+/// `SETBIT key offset value`.
+fn set(db: &mut Db, call: Call<'_>) -> Outcome {
+    let old = get(db, call)?;
+    let mut bytes = db.string(&call.args[1])?.cloned().unwrap_or_default();
+    set_bit(&mut bytes, call.number(2)? as usize, call.number(3)? == 1);
+    db.change(&call.args[1], bytes);
+    Ok(old)
+}
+
+/// Returns the bits in the range that the arguments from `at` on specify: `[start [end [BYTE|BIT]]]`.
+fn within(bytes: &[u8], call: Call<'_>, at: usize) -> Result<Range<usize>, Code> {
     let unit = if call.word(at + 2) == "bit" { 1 } else { 8 };
-    let positions = (all.len() / unit) as i64;
+    let positions = (bytes.len() * 8 / unit) as i64;
     let position = |at: usize, absent: i64| {
         let position = if at < call.args.len() { call.number(at)? } else { absent };
         // A position before the beginning means the first one.
         Ok::<_, Code>(if position < 0 { (position + positions).max(0) } else { position })
     };
-    let range = position(at, 0)?..=position(at + 1, -1)?;
-    Ok(all.into_iter().enumerate().filter(|(bit, _)| range.contains(&((bit / unit) as i64))).collect())
+
+    let start = position(at, 0)? as usize;
+    let end = (position(at + 1, -1)? + 1).min(positions) as usize;
+    Ok(start * unit..end * unit)
+}
+
+/// `BITCOUNT key [start end [BYTE|BIT]]`.
+fn count(db: &Db, call: Call<'_>) -> Outcome {
+    let Some(bytes) = db.string(&call.args[1])? else { return Ok(Reply::Integer(0)) };
+    if call.args.len() > 3 && call.number(3)? < call.number(2)? && call.number(2)? < 0 {
+        return Ok(Reply::Integer(0));
+    }
+    Ok(Reply::count(within(bytes, call, 2)?.filter(|at| bit(bytes, *at)).count()))
 }
 
 /// `BITPOS key bit [start [end [BYTE|BIT]]]`.
 fn position(db: &Db, call: Call<'_>) -> Outcome {
     let wanted = call.number(2)? == 1;
-    if db.string(&call.args[1])?.is_none() {
-        return Ok(Reply::Integer(if wanted { -1 } else { 0 }));
-    }
-    let range = within(db, call, 3)?;
-    let found = range.iter().find(|(_, bit)| *bit == wanted).map(|(at, _)| *at);
+    let Some(bytes) = db.string(&call.args[1])? else { return Ok(Reply::Integer(if wanted { -1 } else { 0 })) };
+    let range = within(bytes, call, 3)?;
+    let found = range.clone().find(|at| bit(bytes, *at) == wanted);
+
     // A search for a zero continues past the end, unless the command specified the end.
-    let passes_end = !wanted && call.args.len() < 5;
-    let behind = if passes_end { range.last().map(|(at, _)| at + 1) } else { None };
-    Ok(found.or(behind).map_or(Reply::Integer(-1), Reply::count))
+    let passes_end = !wanted && call.args.len() < 5 && !range.is_empty();
+    Ok(found.or(passes_end.then_some(range.end)).map_or(Reply::Integer(-1), Reply::count))
 }
 
 /// `BITOP AND|OR|XOR|NOT destination (key)+`.

@@ -32,6 +32,11 @@ collection!(Hash);
 pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
     let work: fn(&mut Hash, Call<'_>) -> Outcome = match name {
         "hset" => set,
+        "hmset" => |hash, call| set(hash, call).map(|_| Reply::ok()),
+        "hgetdel" => |hash, call| {
+            let removed = call.args[4..].iter().map(|name| Reply::maybe(hash.remove(name).map(|field| field.value)));
+            Ok(Reply::Array(removed.collect()))
+        },
         "hsetnx" => |hash, call| if hash.contains_key(&call.args[2]) { Ok(Reply::Integer(0)) } else { set(hash, call) },
         "hdel" => {
             |hash, call| Ok(Reply::count(call.args[2..].iter().filter(|field| hash.remove(*field).is_some()).count()))
@@ -58,9 +63,10 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
                 if field.expiry.take().is_some() { 1 } else { -1 }
             })
         },
-        "hpttl" | "hpexpiretime" => |hash, call| {
-            let base = if call.word(0) == "hpttl" { call.now_ms } else { 0 };
-            let told = |field: &Field| field.expiry.map_or(-1, |expiry| (expiry - base) as i64);
+        "httl" | "hpttl" | "hexpiretime" | "hpexpiretime" => |hash, call| {
+            let base = if call.word(0).ends_with("ttl") { call.now_ms } else { 0 };
+            let unit_ms = if call.word(0).starts_with("hp") { 1 } else { 1000 };
+            let told = |field: &Field| field.expiry.map_or(-1, |expiry| (expiry - base).div_ceil(unit_ms) as i64);
             each(call, 2, |name| hash.get(name).map_or(-2, told))
         },
         _ => return None,

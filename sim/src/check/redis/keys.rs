@@ -15,6 +15,8 @@ pub(super) fn run(model: &mut Model, at: usize, name: &str, call: Call<'_>) -> O
             let expiry = db.entry_mut(&args[1]).and_then(|entry| entry.expiry.take());
             Ok(Reply::Integer(expiry.is_some().into()))
         }
+        "ttl" => Ok(Reply::Integer(time(db, &args[1]).map_or_else(|code| code, |at| seconds(at - call.now_ms)))),
+        "expiretime" => Ok(Reply::Integer(time(db, &args[1]).map_or_else(|code| code, seconds))),
         "pttl" => Ok(Reply::Integer(time(db, &args[1]).map_or_else(|code| code, |at| (at - call.now_ms) as i64))),
         "pexpiretime" => Ok(Reply::Integer(time(db, &args[1]).map_or_else(|code| code, |at| at as i64))),
         "rename" | "renamenx" => rename(db, name == "renamenx", call),
@@ -54,6 +56,11 @@ fn kind(value: &Value) -> &'static str {
 /// Returns when a key expires, or the reply if it does not.
 fn time(db: &Db, key: &[u8]) -> Result<u64, i64> {
     db.keys.get(key).ok_or(-2).and_then(|entry| entry.expiry.ok_or(-1))
+}
+
+/// Rounds milliseconds to the nearest second.
+fn seconds(ms: u64) -> i64 {
+    ((ms + 500) / 1000) as i64
 }
 
 /// `PEXPIRE key milliseconds [NX|XX|GT|LT]`.

@@ -43,6 +43,9 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
             list.insert(at + usize::from(call.word(2) == "after"), args[4].clone());
             Ok(Reply::count(list.len()))
         }),
+        "lpos" => db.collection(key, |list: &mut List| positions(list, call)),
+        "lmpop" => pop_many(db, 1, call),
+        "blmpop" => pop_many(db, 2, call),
         "lmove" | "blmove" => lmove(db, call),
         "blpop" | "brpop" => first(db, name == "blpop", call),
         _ => return None,
@@ -74,6 +77,40 @@ fn first(db: &mut Db, left: bool, call: Call<'_>) -> Outcome {
         }
     }
     Ok(Reply::Null)
+}
+
+/// `LMPOP numkeys (key)+ LEFT|RIGHT [COUNT count]`, with `numkeys` at `at`.
+fn pop_many(db: &mut Db, at: usize, call: Call<'_>) -> Outcome {
+    let (keys, end) = call.counted_keys(at)?;
+    let left = call.word(end) == "left";
+    let count = call.option("count", end)?.unwrap_or(1);
+
+    for key in keys {
+        let popped: List =
+            db.collection(key, |list: &mut List| Ok((0..count).map_while(|_| pop(list, left)).collect()))?;
+        if !popped.is_empty() {
+            return Ok(Reply::Array(vec![Reply::Bulk(key.clone()), Reply::bulks(popped)]));
+        }
+    }
+    Ok(Reply::Null)
+}
+
+/// `LPOS key element [RANK rank] [COUNT count] [MAXLEN len]`. 0 stands for no limit.
+fn positions(list: &List, call: Call<'_>) -> Outcome {
+    let limit = |number: i64| if number == 0 { usize::MAX } else { number as usize };
+    let rank = call.option("rank", 3)?.unwrap_or(1);
+    let mut compared: Vec<usize> = (0..list.len()).collect();
+    if rank < 0 {
+        compared.reverse();
+    }
+    compared.truncate(limit(call.option("maxlen", 3)?.unwrap_or(0)));
+
+    let matches = compared.into_iter().filter(|at| list[*at] == call.args[2]);
+    let mut found = matches.skip(rank.unsigned_abs() as usize - 1).map(Reply::count);
+    Ok(match call.option("count", 3)? {
+        Some(count) => Reply::Array(found.take(limit(count)).collect()),
+        None => found.next().unwrap_or(Reply::Null),
+    })
 }
 
 fn index(list: &List, index: i64) -> Option<usize> {

@@ -1,5 +1,6 @@
 //! A model of the data commands that shares no code with the product. `check/server` puts it behind whole servers.
 
+mod bitfield;
 mod bits;
 mod geo;
 pub mod hash;
@@ -12,3 +13,4 @@ pub mod sketch;
 pub mod stream;
 mod string;
 mod zset;
+mod zset_algebra;

@@ -5,7 +5,7 @@
 
 use super::reply::Reply;
 use super::stream::Stream;
-use super::{bits, geo, hash, keys, list, set, sketch, stream, string, zset};
+use super::{bitfield, bits, geo, hash, keys, list, set, sketch, stream, string, zset, zset_algebra};
 use crate::check::text::{ByText, Text, texts};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -94,6 +94,22 @@ impl Call<'_> {
     pub(super) fn number(&self, at: usize) -> Result<i64, Code> {
         number(&self.args[at])
     }
+
+    /// Returns the position of the first argument from `from` on that is this option.
+    pub(super) fn find(&self, option: &str, from: usize) -> Option<usize> {
+        (from..self.args.len()).find(|at| self.args[*at] == option.as_bytes())
+    }
+
+    /// Reads the number after an option from position `from` on; `None` without the option.
+    pub(super) fn option(&self, option: &str, from: usize) -> Result<Option<i64>, Code> {
+        self.find(option, from).map(|at| self.number(at + 1)).transpose()
+    }
+
+    /// Returns the keys that the argument at `at` counts, and the position after them.
+    pub(super) fn counted_keys(&self, at: usize) -> Result<(&[Vec<u8>], usize), Code> {
+        let end = at + 1 + self.number(at)? as usize;
+        Ok((self.args.get(at + 1..end).ok_or(ERR)?, end))
+    }
 }
 
 /// Reads a number as Redis writes it.
@@ -180,6 +196,8 @@ pub fn run(model: &mut Model, db: usize, call: Call<'_>) -> Reply {
         .or_else(|| hash::run(&mut model[db], &name, call))
         .or_else(|| set::run(&mut model[db], &name, call))
         .or_else(|| zset::run(&mut model[db], &name, call))
+        .or_else(|| zset_algebra::run(&mut model[db], &name, call))
+        .or_else(|| bitfield::run(&mut model[db], &name, call))
         .or_else(|| bits::run(&mut model[db], &name, call))
         .or_else(|| stream::run(&mut model[db], &name, call))
         .or_else(|| geo::run(&mut model[db], &name, call))
@@ -201,6 +219,8 @@ pub fn expire(model: &mut Model, now_ms: u64) {
     }
 }
 
+const ALGEBRA: &[&str] = &["WEIGHTS", "AGGREGATE", "SUM", "MIN", "MAX", "WITHSCORES"];
+
 /// The commands of the model, each with the options that it knows.
 const KNOWN: &[(&str, &[&str])] = &[
     // Strings.
@@ -214,6 +234,7 @@ const KNOWN: &[(&str, &[&str])] = &[
     ("incrby", &[]),
     ("incr", &[]),
     ("decr", &[]),
+    ("decrby", &[]),
     ("getrange", &[]),
     ("setrange", &[]),
     ("mget", &[]),
@@ -237,9 +258,14 @@ const KNOWN: &[(&str, &[&str])] = &[
     ("blmove", &["LEFT", "RIGHT"]),
     ("blpop", &[]),
     ("brpop", &[]),
+    ("lmpop", &["LEFT", "RIGHT", "COUNT"]),
+    ("blmpop", &["LEFT", "RIGHT", "COUNT"]),
+    ("lpos", &["RANK", "COUNT", "MAXLEN"]),
     // Hashes.
     ("hset", &[]),
+    ("hmset", &[]),
     ("hsetnx", &[]),
+    ("hgetdel", &["FIELDS"]),
     ("hdel", &[]),
     ("hget", &[]),
     ("hmget", &[]),
@@ -252,7 +278,9 @@ const KNOWN: &[(&str, &[&str])] = &[
     ("hincrby", &[]),
     ("hpexpire", &["NX", "XX", "GT", "LT", "FIELDS"]),
     ("hpersist", &["FIELDS"]),
+    ("httl", &["FIELDS"]),
     ("hpttl", &["FIELDS"]),
+    ("hexpiretime", &["FIELDS"]),
     ("hpexpiretime", &["FIELDS"]),
     // Sets.
     ("sadd", &[]),
@@ -265,6 +293,7 @@ const KNOWN: &[(&str, &[&str])] = &[
     ("spop", &[]),
     ("smove", &[]),
     ("sinter", &[]),
+    ("sintercard", &["LIMIT"]),
     ("sunion", &[]),
     ("sdiff", &[]),
     ("sinterstore", &[]),
@@ -283,15 +312,31 @@ const KNOWN: &[(&str, &[&str])] = &[
     ("zcount", &[]),
     ("zrank", &[]),
     ("zrevrank", &[]),
-    ("zrange", &["WITHSCORES"]),
+    ("zrange", &["BYSCORE", "REV", "LIMIT", "WITHSCORES"]),
     ("zrevrange", &["WITHSCORES"]),
-    ("zrangebyscore", &["WITHSCORES"]),
+    ("zrangebyscore", &["LIMIT", "WITHSCORES"]),
+    ("zrevrangebyscore", &["LIMIT", "WITHSCORES"]),
+    ("zrangestore", &["BYSCORE", "REV", "LIMIT"]),
+    ("zremrangebyrank", &[]),
+    ("zremrangebyscore", &[]),
+    ("zmscore", &[]),
+    ("zmpop", &["MIN", "MAX", "COUNT"]),
+    ("bzmpop", &["MIN", "MAX", "COUNT"]),
+    ("zunion", ALGEBRA),
+    ("zinter", ALGEBRA),
+    ("zdiff", ALGEBRA),
+    ("zunionstore", ALGEBRA),
+    ("zinterstore", ALGEBRA),
+    ("zdiffstore", &[]),
+    ("zintercard", &["LIMIT"]),
     // Bits.
     ("setbit", &[]),
     ("getbit", &[]),
     ("bitcount", &["BYTE", "BIT"]),
     ("bitpos", &["BYTE", "BIT"]),
     ("bitop", &["AND", "OR", "XOR", "NOT"]),
+    ("bitfield", &["GET", "SET", "INCRBY", "OVERFLOW", "WRAP", "SAT", "FAIL"]),
+    ("bitfield_ro", &["GET"]),
     // Streams.
     ("xadd", &["NOMKSTREAM", "MAXLEN", "MINID"]),
     ("xlen", &[]),
@@ -322,7 +367,9 @@ const KNOWN: &[(&str, &[&str])] = &[
     ("type", &[]),
     ("pexpire", &["NX", "XX", "GT", "LT"]),
     ("persist", &[]),
+    ("ttl", &[]),
     ("pttl", &[]),
+    ("expiretime", &[]),
     ("pexpiretime", &[]),
     ("rename", &[]),
     ("renamenx", &[]),
@@ -362,10 +409,25 @@ impl TimeForm {
     }
 }
 
+/// Returns the request with the same effect and reply that the model knows in place of this one.
+fn usual_form(args: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+    let usual: Vec<&[u8]> = match words[..] {
+        [b"substr", key, start, end] => vec![b"getrange", key, start, end],
+        [b"setnx", key, value] => vec![b"msetnx", key, value],
+        [b"setex", key, time, value] => vec![b"set", key, value, b"EX", time],
+        [b"psetex", key, time, value] => vec![b"set", key, value, b"PX", time],
+        [b"rpoplpush", from, to] | [b"brpoplpush", from, to, _] => vec![b"lmove", from, to, b"RIGHT", b"LEFT"],
+        [b"touch", ..] => [&[&b"exists"[..]], &words[1..]].concat(),
+        _ => return args.to_vec(),
+    };
+    usual.into_iter().map(<[u8]>::to_vec).collect()
+}
+
 /// Returns a valid request as the model takes it, with times in milliseconds from now; `None` if the model lacks its command or an option.
 /// The name must be in lower case, and the options in capitals.
 pub(crate) fn known_form(args: &[Vec<u8>], now_ms: u64) -> Option<Vec<Vec<u8>>> {
-    let mut args = args.to_vec();
+    let mut args = usual_form(args);
     for at in 0..args.len() {
         let Some(form) = TimeForm::of(&args[at]) else { continue };
         // The time follows an option, or the key of a command.

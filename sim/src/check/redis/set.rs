@@ -31,6 +31,7 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
         "sinter" | "sunion" | "sdiff" => {
             return Some(combine(db, name, &call.args[1..]).map(|set| Reply::bulks(set).in_any_order()));
         }
+        "sintercard" => return Some(count_common(db, call)),
         "sinterstore" | "sunionstore" | "sdiffstore" => return Some(store(db, name, call)),
         _ => return None,
     };
@@ -78,6 +79,13 @@ fn combine(db: &mut Db, name: &str, keys: &[Vec<u8>]) -> Result<Set, Code> {
         _ => all.difference(&set).cloned().collect(),
     });
     Ok(all.unwrap_or_default())
+}
+
+/// `SINTERCARD numkeys (key)+ [LIMIT limit]`.
+fn count_common(db: &mut Db, call: Call<'_>) -> Outcome {
+    let (keys, options) = call.counted_keys(1)?;
+    let limit = call.option("limit", options)?.filter(|limit| *limit > 0).map_or(usize::MAX, |limit| limit as usize);
+    Ok(Reply::count(combine(db, "sinter", keys)?.len().min(limit)))
 }
 
 /// `SINTERSTORE destination key ..` and its like.

@@ -41,6 +41,7 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
         }),
         "strlen" => db.string(&args[1]).map(|old| Reply::count(old.map_or(0, Vec::len))),
         "incrby" => call.number(2).and_then(|by| add(db, &args[1], by)),
+        "decrby" => call.number(2).and_then(|by| add(db, &args[1], -by)),
         "incr" => add(db, &args[1], 1),
         "decr" => add(db, &args[1], -1),
         "getrange" => getrange(db, call),

@@ -9,10 +9,11 @@ pub(super) type Zset = BTreeMap<Vec<u8>, f64>;
 collection!(Zset);
 
 pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
-    if ["bzpopmin", "bzpopmax"].contains(&name) {
-        return Some(first(db, name == "bzpopmax", call));
-    }
     let work: fn(&mut Zset, Call<'_>) -> Outcome = match name {
+        "bzpopmin" | "bzpopmax" => return Some(first(db, name == "bzpopmax", call)),
+        "zmpop" => return Some(pop_many(db, 1, call)),
+        "bzmpop" => return Some(pop_many(db, 2, call)),
+        "zrangestore" => return Some(store_range(db, call)),
         "zadd" => add,
         "zincrby" => |zset, call| {
             let new = zset.get(&call.args[3]).unwrap_or(&0.0) + score(&call.args[2])?;
@@ -26,25 +27,29 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
         "zpopmax" => |zset, call| pops(zset, true, call),
         "zcard" => |zset, _| Ok(Reply::count(zset.len())),
         "zscore" => |zset, call| Ok(zset.get(&call.args[2]).map_or(Reply::Null, |score| told(*score))),
-        "zcount" => |zset, call| {
-            let inside = within(call)?;
-            Ok(Reply::count(zset.values().filter(|score| inside(**score)).count()))
+        "zmscore" => |zset, call| {
+            let scores = call.args[2..].iter().map(|member| zset.get(member).map_or(Reply::Null, |score| told(*score)));
+            Ok(Reply::Array(scores.collect()))
         },
+        "zcount" => |zset, call| Ok(Reply::count(range(zset, 2, call)?.len())),
         "zrank" => |zset, call| Ok(rank(&sorted(zset), &call.args[2])),
         "zrevrank" => |zset, call| Ok(rank(&reversed(zset), &call.args[2])),
-        "zrange" => |zset, call| by_rank(&sorted(zset), call),
-        "zrevrange" => |zset, call| by_rank(&reversed(zset), call),
-        "zrangebyscore" => |zset, call| {
-            let inside = within(call)?;
-            let found: Vec<_> = sorted(zset).into_iter().filter(|(_, score)| inside(*score)).collect();
-            Ok(tell(&found, call))
+        "zrange" | "zrevrange" | "zrangebyscore" | "zrevrangebyscore" => {
+            |zset, call| Ok(tell(&range(zset, 2, call)?, call))
+        }
+        "zremrangebyrank" | "zremrangebyscore" => |zset, call| {
+            let found = range(zset, 2, call)?;
+            for (member, _) in &found {
+                zset.remove(member);
+            }
+            Ok(Reply::count(found.len()))
         },
         _ => return None,
     };
     Some(db.collection(&call.args[1], |zset: &mut Zset| work(zset, call)))
 }
 
-fn score(bytes: &[u8]) -> Result<f64, Code> {
+pub(super) fn score(bytes: &[u8]) -> Result<f64, Code> {
     std::str::from_utf8(bytes).ok().and_then(|text| text.parse().ok()).ok_or(ERR)
 }
 
@@ -77,7 +82,7 @@ fn add(zset: &mut Zset, call: Call<'_>) -> Outcome {
     Ok(Reply::Integer(if has("ch") { added + changed } else { added }))
 }
 
-fn sorted(zset: &Zset) -> Vec<(Vec<u8>, f64)> {
+pub(super) fn sorted(zset: &Zset) -> Vec<(Vec<u8>, f64)> {
     let mut all: Vec<(Vec<u8>, f64)> = zset.iter().map(|(member, score)| (member.clone(), *score)).collect();
     all.sort_by(|(a, x), (b, y)| x.total_cmp(y).then_with(|| a.cmp(b)));
     all
@@ -113,35 +118,82 @@ fn first(db: &mut Db, highest: bool, call: Call<'_>) -> Outcome {
     Ok(Reply::Null)
 }
 
+/// `ZMPOP numkeys (key)+ MIN|MAX [COUNT count]`, with `numkeys` at `at`.
+fn pop_many(db: &mut Db, at: usize, call: Call<'_>) -> Outcome {
+    let (keys, end) = call.counted_keys(at)?;
+    let highest = call.word(end) == "max";
+    let count = call.option("count", end)?.unwrap_or(1) as usize;
+
+    for key in keys {
+        let popped = db.collection(key, |zset: &mut Zset| Ok(pop(zset, highest, count)))?;
+        if !popped.is_empty() {
+            let pairs = popped.into_iter().map(|(member, score)| Reply::Array(vec![Reply::Bulk(member), told(score)]));
+            return Ok(Reply::Array(vec![Reply::Bulk(key.clone()), Reply::Array(pairs.collect())]));
+        }
+    }
+    Ok(Reply::Null)
+}
+
 fn rank(all: &[(Vec<u8>, f64)], member: &[u8]) -> Reply {
     all.iter().position(|(other, _)| other == member).map_or(Reply::Null, Reply::count)
 }
 
-/// Returns members, and their scores if the last argument requests them.
-fn tell(all: &[(Vec<u8>, f64)], call: Call<'_>) -> Reply {
-    let scores = call.word(call.args.len() - 1) == "withscores";
+/// Returns members, and their scores if the request asks for them.
+pub(super) fn tell(all: &[(Vec<u8>, f64)], call: Call<'_>) -> Reply {
+    let scores = call.find("withscores", 3).is_some();
     let pair = |(member, score): &(Vec<u8>, f64)| {
         [Some(Reply::Bulk(member.clone())), scores.then(|| told(*score))].into_iter().flatten().collect::<Vec<_>>()
     };
     Reply::Array(all.iter().flat_map(pair).collect())
 }
 
-fn by_rank(all: &[(Vec<u8>, f64)], call: Call<'_>) -> Outcome {
-    let from_end = |at: i64| if at < 0 { at + all.len() as i64 } else { at };
-    let start = from_end(call.number(2)?);
-    let stop = from_end(call.number(3)?);
-    let found: Vec<_> =
-        (0..).zip(all).filter(|(at, _)| (start..=stop).contains(at)).map(|(_, one)| one.clone()).collect();
-    Ok(tell(&found, call))
+/// Returns the members between the bounds at `at`. The name of the command and the options after the bounds say what those mean.
+fn range(zset: &Zset, at: usize, call: Call<'_>) -> Result<Vec<(Vec<u8>, f64)>, Code> {
+    let name = call.word(0);
+    let options = at + 2;
+    let is_reversed = name.starts_with("zrev") || call.find("rev", options).is_some();
+    let is_by_score = name.ends_with("byscore") || name == "zcount" || call.find("byscore", options).is_some();
+    let mut all = if is_reversed { reversed(zset) } else { sorted(zset) };
+
+    if !is_by_score {
+        let len = all.len() as i64;
+        let from_end = |rank: i64| if rank < 0 { rank + len } else { rank };
+        let ranks = from_end(call.number(at)?)..=from_end(call.number(at + 1)?);
+        return Ok((0..).zip(all).filter(|(rank, _)| ranks.contains(rank)).map(|(_, one)| one).collect());
+    }
+
+    let inside = if is_reversed { within(at + 1, at, call)? } else { within(at, at + 1, call)? };
+    all.retain(|(_, score)| inside(*score));
+    let Some(limit) = call.find("limit", options) else { return Ok(all) };
+    // A negative offset skips all, and a negative count takes all.
+    let skipped = call.number(limit + 1)? as usize;
+    let taken = call.number(limit + 2)? as usize;
+    Ok(all.into_iter().skip(skipped).take(taken).collect())
 }
 
-/// Parses the bounds that follow the key; `(` excludes a bound.
-fn within(call: Call<'_>) -> Result<impl Fn(f64) -> bool, Code> {
+/// Parses the bounds of scores at these positions; `(` excludes a bound.
+fn within(low_at: usize, high_at: usize, call: Call<'_>) -> Result<impl Fn(f64) -> bool, Code> {
     let bound = |at: usize| match call.args[at].strip_prefix(b"(") {
         Some(rest) => Ok::<_, Code>((score(rest)?, true)),
         None => Ok((score(&call.args[at])?, false)),
     };
-    let (low, above) = bound(2)?;
-    let (high, below) = bound(3)?;
+    let (low, above) = bound(low_at)?;
+    let (high, below) = bound(high_at)?;
     Ok(move |score: f64| (score > low || score == low && !above) && (score < high || score == high && !below))
+}
+
+/// `ZRANGESTORE destination source min max [BYSCORE] [REV] [LIMIT offset count]`.
+fn store_range(db: &mut Db, call: Call<'_>) -> Outcome {
+    let found = db.collection(&call.args[2], |zset: &mut Zset| range(zset, 3, call))?;
+    Ok(store(db, &call.args[1], found.into_iter().collect()))
+}
+
+/// Replaces a key, and replies with the number of members.
+pub(super) fn store(db: &mut Db, key: &[u8], zset: Zset) -> Reply {
+    let count = zset.len();
+    db.keys.remove(key);
+    if count > 0 {
+        db.insert(key, Value::Zset(zset), None);
+    }
+    Reply::count(count)
 }

@@ -5,15 +5,13 @@
 
 use crate::check::redis::hash::Field;
 use crate::check::redis::model::{Entry, Value};
-use crate::check::redis::reply::Reply;
 use crate::check::redis::sketch;
 use crate::check::redis::stream::{Group, Pending, Stream};
 use aidb::base::hash::hash64;
-use aidb::command::db::{DatabaseSnapshot, find_command};
-use aidb::command::{Ctx, Failure};
+use aidb::command::db::DatabaseSnapshot;
+use aidb::command::{Ctx, Failure, dump};
 use aidb::persistence::rdb;
 use aidb::persistence::value::{Kind, Piece};
-use aidb::resp::{Encoder, Protocol};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -104,12 +102,7 @@ impl KeyValue {
         known: Option<&Rc<KeyValue>>,
     ) -> Result<Option<Rc<KeyValue>>, Failure> {
         let Some(expiry) = ctx.header(key)?.map(|header| header.expiry) else { return Ok(None) };
-
-        let request = [b"dump", key];
-        let (dump, _) = find_command(&request).expect("a command");
-        let mut out = Encoder::new(Protocol::Resp2);
-        dump(ctx, &request, &mut out)?;
-        let Some(Reply::Bulk(payload)) = Reply::read(&mut out.bytes()) else { return Ok(None) };
+        let Some(payload) = dump::payload_of(ctx, key, false)? else { return Ok(None) };
 
         match known {
             Some(known) if known.is_dumped_as(&payload, expiry) => Ok(Some(known.clone())),

@@ -131,6 +131,8 @@ pub(crate) struct ServerModel {
     queueings: BTreeMap<u32, u32>,
     /// By fiber: the port of its client.
     ports: BTreeMap<u32, u16>,
+    /// The ports of clients for which a `CLIENT KILL` was sent.
+    killed_ports: BTreeSet<u16>,
     /// By the port of the client.
     sessions: BTreeMap<u16, session::SessionModel>,
     waiters: Vec<Rc<waiters::Waiter>>,

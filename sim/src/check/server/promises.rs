@@ -224,6 +224,10 @@ impl ServerModel {
 
     /// Records that `writes` must survive a power loss. They have reached the disk by its operation `disk_seq`.
     fn promise_durable(&mut self, place: Place, writes: &WriteSet, disk_seq: u64) {
+        if !self.has_log(place.node) {
+            // An operator is switching the log on or off, and the next start will not read it.
+            return;
+        }
         let copy = self.copy(place);
         if writes.without(&copy.durable).is_empty() {
             return;

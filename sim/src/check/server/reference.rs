@@ -188,7 +188,8 @@ impl Reference {
         for key in keys {
             let Some(value) = self.held.get(key).cloned() else { continue };
             count("DUMP and RESTORE change nothing", true);
-            self.store(key, Some(&value));
+            let (dumped, _) = self.execute(key.0, 0, &[b"dump", &key.1], Protocol::Resp2);
+            self.restore(key, &value, dumped.bytes().unwrap_or_default());
             self.read_back(key);
             if hash(key, self.held.get(key), 0) != hash(key, Some(&value), 0) {
                 return Some(format!("DUMP and RESTORE change the key {}", key.1.escape_ascii()));
@@ -252,22 +253,24 @@ impl Reference {
             (None, None) => true,
             _ => false,
         };
-        if !is_current {
-            self.store(key, value);
+        if is_current {
+            return;
+        }
+
+        if let Some(value) = value {
+            self.restore(key, value, &value.payload);
+        } else {
+            self.execute(key.0, 0, &[b"del", &key.1], Protocol::Resp2);
         }
     }
 
-    /// Writes a value to the databases by `RESTORE`, or removes the key.
-    fn store(&mut self, (db, name): &DbKey, value: Option<&Rc<KeyValue>>) {
-        let expiry = value.and_then(|value| value.entry.expiry).unwrap_or(0).to_string();
-        let request: &[&[u8]] = match value {
-            Some(value) => &[b"restore", name, expiry.as_bytes(), &value.payload, b"replace", b"absttl"],
-            None => &[b"del", name],
-        };
+    /// Writes a value to the databases, from its `payload`.
+    fn restore(&mut self, (db, name): &DbKey, value: &KeyValue, payload: &[u8]) {
+        let expiry = value.entry.expiry.unwrap_or(0).to_string();
+        let request: [&[u8]; 6] = [b"restore", name, expiry.as_bytes(), payload, b"replace", b"absttl"];
         // At time 0 nothing has expired, so the reference gets due keys too.
-        let (reply, _) = self.execute(*db, 0, request, Protocol::Resp2);
-        let entry = value.map(|value| &value.entry);
-        assert!(reply.error().is_none(), "RESTORE refuses a payload of DUMP: {reply}; {entry:?}");
+        let (reply, _) = self.execute(*db, 0, &request, Protocol::Resp2);
+        assert!(reply.error().is_none(), "RESTORE refuses a payload of DUMP: {reply}; {:?}", value.entry);
     }
 
     /// Returns the new values of those `keys` that have changed.
@@ -303,7 +306,10 @@ impl Reference {
     ) -> Option<String> {
         let args = model::known_form(call.args, call.now_ms)?;
         let mut expected = model_of(before, keys, spec, call.now_ms)?;
-        let found = model_of(&self.held, keys, spec, call.now_ms)?;
+        let Some(found) = model_of(&self.held, keys, spec, call.now_ms) else {
+            return (spec.group.name == "hyperloglog").then(|| "it leaves a sketch that cannot be read".to_owned());
+        };
+        count("a command agrees with the independent model", true);
 
         // The model replies only in the forms of RESP2.
         let reply = model::run(&mut expected, db, Call { args: &args, ..call });

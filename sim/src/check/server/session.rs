@@ -163,10 +163,15 @@ impl ServerModel {
         self.sessions.get(&port).is_none_or(|session| session.requests.is_empty() && session.unread.is_empty())
     }
 
-    /// Returns whether a session has logged in, and so may lack rights.
+    /// Records that the client at `port` is about to be killed.
+    pub(crate) fn note_kill(&mut self, port: u16) {
+        self.killed_ports.insert(port);
+    }
+
+    /// Returns whether a session may lack rights, since it has logged in or was killed.
     pub(super) fn is_restricted(&self, place: Place) -> bool {
         let Some(port) = self.ports.get(&place.fiber) else { return false };
-        self.sessions.get(port).is_some_and(|session| session.user.is_some())
+        self.killed_ports.contains(port) || self.sessions.get(port).is_some_and(|session| session.user.is_some())
     }
 
     /// Judges the bytes that the client at `port` has received.

@@ -202,8 +202,15 @@ impl Command {
         }
 
         println!();
-        for share in &plan.shares {
-            println!("{:8} {:>8} seeds, {} violations", share.profile.name(), share.done, share.violations);
+        for (at, share) in plan.shares.iter().enumerate() {
+            let is_replicated = share.profile == Profile::Cluster && share.seeds.start >= replicated::FIRST_SEED;
+            let name = if is_replicated { "replicated" } else { share.profile.name() };
+            println!("{name:8} {:>8} seeds, {} violations", share.done, share.violations);
+
+            // The shares of one profile have their coverage in common.
+            if plan.shares[..at].iter().any(|earlier| earlier.profile == share.profile) {
+                continue;
+            }
             let Some(Coverage { operations, unjudged, marks, rules }) = plan.coverage.get(&share.profile) else {
                 continue;
             };

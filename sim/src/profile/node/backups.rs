@@ -203,6 +203,9 @@ impl Client {
 /// Judges the saved files and the targets.
 pub(super) fn judge(harness: &mut Harness, shared: &Shared) {
     let env = harness.env();
+    // The body of a run cannot start the thread that reads a large file.
+    world().machines.borrow_mut().get(env.process().node).limits.insert("rdb.parallel_bytes", u64::MAX);
+
     let files = shared.with(|state| std::mem::take(&mut state.backups));
     let targets = shared.with(|state| std::mem::take(&mut state.targets));
 

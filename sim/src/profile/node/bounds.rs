@@ -16,6 +16,7 @@ use super::shared::world;
 use super::supervisor::setting;
 use crate::check::server::Judged;
 use crate::disk::DATA_DIR;
+use crate::excuses::{DISK, Nodes, applies, since};
 use crate::profile::steps::StepId;
 use aidb::env::Env;
 use std::time::Duration;
@@ -41,6 +42,22 @@ fn log_part(name: &str) -> Option<(&str, u64)> {
     let mut pieces = name.rsplit('.').skip(1);
     let kind = pieces.next().filter(|kind| ["base", "incr"].contains(kind))?;
     Some((kind, pieces.next()?.parse().ok()?))
+}
+
+/// Judges a log that has begun a new increment. A power loss would leave a hole if an earlier one were not synced.
+pub(super) fn judge_former_increments(node: u8) -> Judged {
+    if !applies("an increment is synced before the next one", DISK, Nodes::One(node), since(0)) {
+        return Ok(());
+    }
+    let number_of = |path: &str| log_part(path).filter(|(kind, _)| *kind == "incr").map(|(_, number)| number);
+
+    let world = world();
+    let disk = world.disks[usize::from(node)].borrow();
+    let newest = disk.file_paths().iter().filter_map(|path| number_of(path)).max();
+    if disk.has_unsynced(disk.seq, |path| number_of(path).is_some_and(|number| Some(number) < newest)) {
+        return Err(("lost-write", format!("a log goes on behind an increment that is not synced; node {node}")));
+    }
+    Ok(())
 }
 
 impl Client {

@@ -11,6 +11,7 @@ use crate::check::redis::reply::Reply;
 use crate::check::server::errors::{cause_in, code, is_failure, is_whole};
 use crate::excuses::{ABRUPT, Cause, DISK, Nodes, applies, count, is_excused, lately, since};
 use crate::host::{self, Stream, name_of};
+use crate::roll;
 use crate::scheduler::NODES_MAX;
 use aidb::base::template::Template;
 use aidb::command::{Failure, refusals};
@@ -41,6 +42,10 @@ const REFUSALS: [&str; 11] = [
     "UNBLOCKED",
 ];
 
+/// One connection in so many sends its requests as lines, up to this length.
+const INLINE_ONE_IN: u64 = 16;
+const INLINE_BYTES_MAX: usize = 4000;
+
 /// The beginning of the outcome of a request that has found no connection.
 pub(super) const NO_CONNECTION: &str = "no connection";
 
@@ -68,6 +73,17 @@ pub(super) fn encode(commands: &[Command]) -> Vec<u8> {
         }
     }
     out.bytes().to_vec()
+}
+
+/// Writes a command as a line, as one types it, unless it needs quotes or is long.
+fn encode_inline(words: &Command) -> Vec<u8> {
+    let is_plain =
+        |word: &String| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"'".contains(&byte));
+    let line = format!("{}\r\n", words.join(" "));
+    if line.len() <= INLINE_BYTES_MAX && words.iter().all(is_plain) {
+        return line.into();
+    }
+    encode(std::slice::from_ref(words))
 }
 
 /// Puts commands between `MULTI` and `EXEC`.
@@ -182,7 +198,10 @@ impl Connection {
                 shared.with(|state| state.model.note_request(self.port(), bytes_of(words)));
             }
         }
-        self.write_bytes(&encode(commands), deadline_ns)
+
+        let is_inline = roll(world().seed(), "inline", self.port().into()).is_multiple_of(INLINE_ONE_IN);
+        let bytes = if is_inline { commands.iter().flat_map(encode_inline).collect() } else { encode(commands) };
+        self.write_bytes(&bytes, deadline_ns)
     }
 
     pub(super) fn port(&self) -> u16 {

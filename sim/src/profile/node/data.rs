@@ -8,6 +8,7 @@ use crate::check::cut::Increment;
 use crate::check::linear::Call;
 use crate::check::redis::reply::Reply;
 use crate::check::server::SCRIPT;
+use crate::excuses::count;
 use crate::profile::steps::StepId;
 use aidb::env::Env;
 use std::collections::BTreeSet;
@@ -25,7 +26,14 @@ pub(super) fn counter_key(counter: u8) -> String {
 
 /// Returns a text of about so many `bytes`, which compresses badly.
 pub(super) fn noise(salt: u32, bytes: u32) -> String {
-    (0..bytes.div_ceil(16)).map(|at| format!("{:016x}", crate::roll(salt.into(), "ballast", at.into()))).collect()
+    let random = (0..bytes.div_ceil(8)).flat_map(|at| crate::roll(salt.into(), "ballast", at.into()).to_le_bytes());
+    random.map(|byte| char::from(b'(' + byte % 87)).collect()
+}
+
+/// Returns whether a request changes how many replies its connection gets.
+fn has_other_replies(request: &str) -> bool {
+    let request = request.to_lowercase();
+    ["monitor", "client reply", "client tracking on"].iter().any(|name| request.starts_with(name))
 }
 
 /// Reads a number from a reply.
@@ -158,7 +166,7 @@ impl Client {
         self.ask(node, &[vec!["SET".to_owned(), key, noise(step, bytes)]]);
     }
 
-    /// Sends requests whose replies may have any form, and waits until the last one is answered.
+    /// Sends requests whose replies may have any content, and checks that each gets one whole reply.
     pub(super) fn send_unjudged(&mut self, node: u8, requests: &[String]) {
         const LAST: &str = "the-last-request";
         let until = deadline(self.patience_ms);
@@ -172,9 +180,18 @@ impl Client {
 
         let last_reply = format!("{LAST}\r\n");
         while let Ok(input) = connection.fill(until) {
-            if input.ends_with(last_reply.as_bytes()) {
-                break;
+            if !input.ends_with(last_reply.as_bytes()) {
+                continue;
             }
+
+            let mut rest = input;
+            let replies = std::iter::from_fn(|| Reply::read(&mut rest)).count();
+            let is_regular = !requests.iter().any(|request| has_other_replies(request));
+            if count("each request has one whole reply", is_regular) && replies != commands.len() {
+                let why = format!("requests and replies do not match; {replies} for {}; PING", requests.join("; "));
+                self.env.violation("wrong-reply", why);
+            }
+            break;
         }
     }
 }

@@ -237,7 +237,9 @@ fn act(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
         Action::RollBack => client.roll_back(at),
         Action::Move(name_delay_ms) => client.relocate(node, *name_delay_ms),
         Action::StepClock(seconds) => client.step_clock(node, *seconds),
-        Action::Save(in_background) => client.save(node, *in_background),
+        Action::Save(in_background) => {
+            let _ = client.save(node, *in_background);
+        }
         Action::Backup(free_bytes) => {
             let _ = client.back_up(node, *free_bytes);
         }

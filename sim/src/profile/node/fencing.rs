@@ -95,6 +95,7 @@ impl Client {
         }
 
         self.tell(node, || format!("kills the client with {filter} {value}, which has sent {write}"));
+        self.shared.with(|state| state.model.note_kill(victim.port()));
         send(&killer, &[&format!("CLIENT KILL {filter} {value}")], until)?;
         if killer.read(until).ok()? == Reply::Integer(1) {
             self.shared.node(node, |of| of.fenced_keys.push(key));

@@ -1,9 +1,13 @@
-//! The focus of a cluster. Half of the seeds mix everything. The others repeat one kind of operation beside the application that it endangers,
-//! since a mix rarely brings both together within milliseconds.
+//! The focus of a seed. Most seeds mix everything. The others repeat one kind of operation beside the application that it endangers, since
+//! a mix rarely brings both together within milliseconds.
 
 use super::case::{FOLLOWER, MASTER};
-use super::kinds::OperationKind::{self, Crash, Cut, Forget, Join, Save, StepClock, Stop, Wipe};
-use super::kinds::RequestKind::{self, Ballast, Calls, Change, Count, Lease, Listen, Pop, Probe, Push, Talk, Tune};
+use super::kinds::OperationKind::{
+    self, Arrange, Crash, Cut, Failover, Forget, Join, Save, SavingOrder, StepClock, Stop, Wipe,
+};
+use super::kinds::RequestKind::{
+    self, Ballast, Calls, Change, Count, Extend, Fence, Lease, Listen, Pop, Probe, Push, Talk, Tune,
+};
 
 /// The groups of slots in a cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,6 +38,8 @@ pub(super) struct Focus {
     pub(super) overlaps: bool,
     /// Whether its only strike kills the leader while that sends a copy.
     pub(super) interrupts_copy: bool,
+    /// Whether the servers always have a target for backups.
+    pub(super) has_backups: bool,
 }
 
 const ANY: Focus = Focus {
@@ -45,6 +51,7 @@ const ANY: Focus = Focus {
     role: None,
     overlaps: true,
     interrupts_copy: false,
+    has_backups: false,
 };
 
 /// Upgrades and departures beside workers that wait for jobs.
@@ -95,5 +102,32 @@ const MOVES: Focus =
 const COPIES: Focus =
     Focus { groups: ONE_GROUP, requests: &[(Talk, 1)], operations: &[(Join, 1)], interrupts_copy: true, ..ANY };
 
-pub(super) const ALL: [&Focus; 10] =
+/// Handovers of a master whose replicas lag.
+const FAILOVERS: Focus =
+    Focus { requests: &[(Extend, 2), (Calls, 1)], operations: &[(Failover, 1)], role: Some(MASTER), ..ANY };
+
+/// Replicas that lose their links, and go on or take a copy.
+const RESYNCS: Focus = Focus {
+    requests: &[(Extend, 2), (Lease, 2), (Ballast, 1)],
+    operations: &[(Crash, 3), (Cut, 2), (Stop, 2), (SavingOrder, 2), (Arrange, 1)],
+    ..ANY
+};
+
+/// Snapshots and rewrites, which crashes and stops interrupt.
+const SAVES: Focus = Focus {
+    requests: &[(Calls, 2), (Extend, 2), (Ballast, 1)],
+    operations: &[(SavingOrder, 4), (Save, 1), (Stop, 1), (Crash, 2)],
+    ..ANY
+};
+
+/// Backups of one server between its restarts.
+const RESTARTS: Focus = Focus { operations: &[(Save, 2), (Stop, 2), (Crash, 1)], has_backups: true, ..SAVES };
+
+/// Clients that are killed beside others that wait.
+const FENCES: Focus =
+    Focus { is_gentle: true, requests: &[(Fence, 2), (Push, 1), (Pop, 1)], operations: &[(SavingOrder, 1)], ..ANY };
+
+pub(super) const OF_ONE_SERVER: [&Focus; 4] = [&SAVES, &RESTARTS, &SAVES, &FENCES];
+pub(super) const OF_REPLICAS: [&Focus; 2] = [&FAILOVERS, &RESYNCS];
+pub(super) const OF_CLUSTERS: [&Focus; 10] =
     [&COPIES, &HANDOVERS, &FORWARDERS, &BACKUPS, &CUT_LEADERS, &METADATA, &CLOCKS, &LOST_DISKS, &DEPARTURES, &MOVES];

@@ -143,7 +143,8 @@ pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (
     };
 
     let is_cluster = generator.topology.is_cluster();
-    if generator.one_in(if is_cluster { 3 } else { 6 }) {
+    let needs_backups = generator.focus.is_some_and(|focus| focus.has_backups);
+    if needs_backups || generator.one_in(if is_cluster { 3 } else { 6 }) {
         generator.add_backups(&mut workload);
     }
     if let Some(turn) = production::turn_of(seed) {
@@ -163,13 +164,15 @@ pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (
     (world, workload)
 }
 
-/// Returns the focus of a cluster's seed. Every second one has a focus, and those take turns.
-fn focus_of(seed: u64) -> Option<&'static Focus> {
+/// Returns the focus of a seed. Every second cluster has one, and those take turns. Other servers draw theirs.
+fn focus_of(kind: TopologyKind, seed: u64, random: &mut Salted) -> Option<&'static Focus> {
     let turn = (seed / CLUSTER_ONE_IN) as usize;
-    if turn.is_multiple_of(2) {
-        return None;
+    match kind {
+        TopologyKind::Cluster if turn.is_multiple_of(2) => None,
+        TopologyKind::Cluster => Some(focus::OF_CLUSTERS[turn / 2 % focus::OF_CLUSTERS.len()]),
+        TopologyKind::Replicas => random.one_in(3).then(|| random.pick(&focus::OF_REPLICAS)),
+        TopologyKind::Single => random.one_in(5).then(|| random.pick(&focus::OF_ONE_SERVER)),
     }
-    Some(focus::ALL[turn / 2 % focus::ALL.len()])
 }
 
 fn cluster(random: &mut Salted, focus: Option<&Focus>) -> Topology {
@@ -215,7 +218,7 @@ impl Generator {
         let mut random = Salted::new(seed ^ 0x6e6f_6465);
         let kind = TopologyKind::of(profile, seed);
         let is_production = production::turn_of(seed).is_some();
-        let focus = if kind == TopologyKind::Cluster && !is_production { focus_of(seed) } else { None };
+        let focus = if is_production { None } else { focus_of(kind, seed, &mut random) };
         let topology = match kind {
             TopologyKind::Single => Topology::Single,
             TopologyKind::Replicas => Topology::Replicas(random.pick(&[2, 2, 3])),
@@ -223,8 +226,12 @@ impl Generator {
             TopologyKind::Cluster => cluster(&mut random, focus),
         };
 
-        let is_gentle_by_chance = if is_production { !random.one_in(4) } else { random.one_in(4) };
-        let is_gentle = focus.map_or(is_gentle_by_chance, |focus| focus.is_gentle);
+        let is_gentle = match (production::turn_of(seed), focus) {
+            // Each trouble has further faults in every fourth of its runs.
+            (Some(turn), _) => turn / IN_PRODUCTION.len() as u64 % 4 != 3,
+            (None, Some(focus)) => focus.is_gentle,
+            (None, None) => random.one_in(4),
+        };
 
         let is_divided = topology.is_cluster() && !topology.has_one_group();
         let draw_seed = random.bits();
@@ -565,7 +572,8 @@ impl Generator {
     fn operations(&mut self, length_ms: u32, clients: u32) -> Vec<(u8, Op)> {
         let kinds = self.operation_kinds();
         let operators = if self.is_gentle { 1 } else { self.one_of(&[1, 1, 2]) };
-        let count = u32::from(self.topology.is_cluster()) + self.below(6);
+        let least = u32::from(self.topology.is_cluster() || self.focus.is_some());
+        let count = least + self.below(6);
 
         let mut ops = self.further_upgrades(clients as u8);
         for _ in 0..count {
@@ -649,7 +657,7 @@ impl Generator {
 
     /// Returns a failover or a shutdown, mostly in a drawn form.
     fn hand_over(&mut self, kind: OperationKind, plain: Action) -> Vec<Action> {
-        let operation = if kind == OperationKind::Failover && !self.one_in(4) {
+        let operation = if kind == OperationKind::Failover && !self.one_in(8) {
             orders::draw_of("failover", &mut self.random)
         } else if kind == OperationKind::Stop && self.focus.is_none() && self.one_in(2) {
             orders::draw_of("shutdown", &mut self.random)

@@ -103,6 +103,8 @@ const LISTS: Habit = &[
     &[Text("lpop"), OneOfTwoKeys("list"), COUNT],
     &[Text("lset"), OneOfTwoKeys("list"), COUNT, Text("x")],
     &[Text("lrem"), OneOfTwoKeys("list"), Text("1"), MEMBER],
+    &[Text("lrem"), OneOfTwoKeys("list"), Count("-"), Text("x")],
+    &[Text("lpos"), OneOfTwoKeys("list"), Text("x RANK -1 COUNT"), COUNT],
     &[Text("ltrim"), OneOfTwoKeys("list"), COUNT, Text("200")],
     &[Text("linsert"), OneOfTwoKeys("list"), Text("BEFORE"), MEMBER, Text("x")],
 ];
@@ -124,6 +126,7 @@ const STREAMS: Habit = &[
     &[Text("xack"), OneOfTwoKeys("stre"), Text("g"), Repeated(&[Element("9-")])],
     &[Text("xpending"), OneOfTwoKeys("stre"), Text("g - +"), COUNT],
     &[Text("xdel"), OneOfTwoKeys("stre"), Count("9-"), Count("9-")],
+    &[Text("xclaim"), OneOfTwoKeys("stre"), Text("g"), Consumer, Text("0"), Count("9-"), Count("9-")],
     &[Text("xautoclaim"), OneOfTwoKeys("stre"), Text("g"), Consumer, Text("0 0")],
 ];
 

@@ -134,7 +134,7 @@ impl Client {
     }
 
     /// Repeats `attempt` until it succeeds; a violation if that takes longer than [`HEALED`].
-    fn persist<T>(&mut self, mut attempt: impl FnMut(&mut Client) -> Result<T, String>) -> T {
+    pub(super) fn persist<T>(&mut self, mut attempt: impl FnMut(&mut Client) -> Result<T, String>) -> T {
         self.persist_as(|client| attempt(client).map_err(|why| ("no-progress", why)))
     }
 
@@ -178,6 +178,7 @@ impl Client {
         self.check_metadata();
         self.check_subscribers(subscribers);
         self.check_backups();
+        self.drill();
         for node in self.shared.members() {
             self.persist_as(|client| client.check_bounds(node));
         }

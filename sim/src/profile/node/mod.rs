@@ -28,7 +28,7 @@
 //! | `bounds.rs` | servers that are never idle, and data that comes and goes |
 //! | `troubles.rs` | troubles that strike all nodes at once, or that pass |
 //! | `strangers.rs` | strangers at the links of a cluster |
-//! | `healing.rs` | the checks after the last fault |
+//! | `healing.rs`, `drills.rs` | the checks after the last fault; the functions that an operator tries then |
 //! | `drive.rs` | the run |
 //!
 //! | checker | file | kinds of violation |
@@ -56,6 +56,7 @@ mod damage;
 mod data;
 mod disks;
 mod draw;
+mod drills;
 mod drive;
 mod fencing;
 mod focus;

@@ -7,7 +7,7 @@ use super::client::Client;
 use super::shared::{Shared, now_ns, world};
 use super::talk;
 use super::troubles::judge_giving_up;
-use super::{fencing, orders, releases, restores};
+use super::{bounds, fencing, orders, releases, restores};
 use crate::check::server::{Content, Judged, Place, read_content};
 use crate::excuses::{Cause, Lasts, Nodes, excuse};
 use crate::scheduler::Process;
@@ -275,6 +275,9 @@ fn read(snapshot: &dyn Fn() -> aidb::Result<DatabaseSnapshot>) -> Result<Option<
 fn reach(shared: &Shared, outside: &SimEnv, node: u8, mark: &'static str) {
     report(judge_giving_up(shared, node, mark));
     report(judge_mark(shared, node, mark));
+    if mark == "cmd.log_switched" {
+        report(bounds::judge_former_increments(node));
+    }
 
     let visit = shared.with(|state| {
         let visits = state.visits.entry(mark).or_insert(0);

@@ -355,22 +355,22 @@ impl Client {
         world().core.borrow_mut().faults.clocks[usize::from(node)].ahead_us += i64::from(seconds) * 1_000_000;
     }
 
-    /// Asks a node to save, and keeps the file if it is new.
-    pub(super) fn save(&mut self, node: u8, in_background: bool) {
+    /// Asks a node to save, and keeps the file if it is new. Fails unless the request succeeds.
+    pub(super) fn save(&mut self, node: u8, in_background: bool) -> Result<(), String> {
         let requested = self.shared.with(|state| state.tick());
         let before = saved_file(node);
         let outcome = self.send((node, PORT), &[command(if in_background { "BGSAVE" } else { "SAVE" })]).remove(0);
 
-        let Some(file) = saved_file(node) else { return };
-        if before.as_ref() == Some(&file) {
-            return;
+        if let Some(file) = saved_file(node)
+            && before.as_ref() != Some(&file)
+        {
+            // A replica may lag, and with one group another node may have written the file.
+            let topology = self.shared.topology();
+            let is_own = !topology.has_replicas() && !topology.has_one_group();
+            let began = if is_own && outcome.is_done() && !in_background { requested } else { 0 };
+            self.shared.with(|state| state.backups.push((began, file)));
         }
-
-        // A replica may lag, and with one group another node may have written the file.
-        let topology = self.shared.topology();
-        let is_current = outcome.is_done() && !in_background && !topology.has_replicas() && !topology.has_one_group();
-        let began = if is_current { requested } else { 0 };
-        self.shared.with(|state| state.backups.push((began, file)));
+        if outcome.is_done() { Ok(()) } else { Err(format!("no save succeeds; node {node}, {outcome:?}")) }
     }
 
     pub(super) fn reload(&mut self, node: u8, goes_back: bool) {

@@ -23,15 +23,19 @@ use crate::profile::steps::StepId;
 const SEEDS_PER_TURN: u64 = 10;
 const REMAINDER: u64 = 4;
 /// The number of pages in a turnover: more than the garbage that may stay, and more than the least budget of memory.
-const BEYOND_GARBAGE: u8 = 60;
+const BEYOND_GARBAGE: u8 = 70;
 const BEYOND_BUDGET: u8 = 150;
+const REMOVALS: [Removal; 4] = [Removal::Delete, Removal::Delete, Removal::Overwrite, Removal::Expire];
 /// The settings that keep the data of a server in memory.
 const OF_MEMORY: [&str; 5] = ["engine", "appendonly", "save", "maxmemory", "maxmemory-policy"];
 
 /// The kinds of [`Trouble`].
 #[derive(Clone, Copy)]
 enum TroubleKind {
-    Turnover,
+    /// Turnovers: of strings that are single entries, of those with pieces, and of more data than the budget of memory.
+    ShortStrings,
+    LongStrings,
+    FullCaches,
     ReadErrors,
     ReadErrorsAtStart,
     Unreadable,
@@ -52,14 +56,16 @@ enum TroubleKind {
 /// Lists the kinds that suit a topology, each as often as its weight.
 fn kinds(topology: Topology) -> &'static [TroubleKind] {
     use TroubleKind::{
-        DamagedFile, FormerRelease, FullDisks, GarbledReads, HangingReads, HangingSyncs, Import, LostVolume,
-        ReadErrors, ReadErrorsAtStart, RestoredMaster, Rot, ScaleDown, Turnover, TwoDamaged, Unreadable,
+        DamagedFile, FormerRelease, FullCaches, FullDisks, GarbledReads, HangingReads, HangingSyncs, Import,
+        LongStrings, LostVolume, ReadErrors, ReadErrorsAtStart, RestoredMaster, Rot, ScaleDown, ShortStrings,
+        TwoDamaged, Unreadable,
     };
     match topology {
         Topology::Single => &[
-            Turnover,
+            ShortStrings,
             LostVolume,
             DamagedFile,
+            FullCaches,
             Unreadable,
             ReadErrors,
             DamagedFile,
@@ -72,7 +78,7 @@ fn kinds(topology: Topology) -> &'static [TroubleKind] {
             RestoredMaster,
             DamagedFile,
             LostVolume,
-            Turnover,
+            LongStrings,
             ReadErrorsAtStart,
             DamagedFile,
             Unreadable,
@@ -88,7 +94,7 @@ fn kinds(topology: Topology) -> &'static [TroubleKind] {
             HangingReads,
             TwoDamaged,
             Rot,
-            Turnover,
+            ShortStrings,
             DamagedFile,
             Unreadable,
             GarbledReads,
@@ -110,18 +116,14 @@ pub(super) fn turn_of(seed: u64) -> Option<u64> {
 /// Draws a trouble for a topology.
 pub(super) fn draw(topology: Topology, random: &mut Salted) -> Trouble {
     let kind = random.pick(kinds(topology));
-    draw_of(kind, topology, random)
+    draw_of(kind, random)
 }
 
-fn draw_of(kind: TroubleKind, topology: Topology, random: &mut Salted) -> Trouble {
+fn draw_of(kind: TroubleKind, random: &mut Salted) -> Trouble {
     match kind {
-        TroubleKind::Turnover => {
-            let exceeds_budget = topology == Topology::Single && random.one_in(2);
-            let removal = random.pick(&[Removal::Delete, Removal::Delete, Removal::Overwrite, Removal::Expire]);
-            let pages = if exceeds_budget { BEYOND_BUDGET } else { BEYOND_GARBAGE };
-            // A long string has pieces, which one range delete removes. Shorter ones are entries of their own.
-            Trouble::Turnover(pages, random.pick(&[1, 4, 4]), removal)
-        }
+        TroubleKind::ShortStrings => Trouble::Turnover(BEYOND_GARBAGE, 4, random.pick(&REMOVALS)),
+        TroubleKind::LongStrings => Trouble::Turnover(BEYOND_GARBAGE, 1, random.pick(&REMOVALS)),
+        TroubleKind::FullCaches => Trouble::Turnover(BEYOND_BUDGET, 4, random.pick(&REMOVALS)),
         TroubleKind::ReadErrors => Trouble::ReadErrors(false),
         TroubleKind::ReadErrorsAtStart => Trouble::ReadErrors(true),
         TroubleKind::Unreadable => Trouble::Unreadable,
@@ -143,7 +145,7 @@ fn draw_of(kind: TroubleKind, topology: Topology, random: &mut Salted) -> Troubl
 /// Puts the trouble of this `turn` in place of the operators' steps.
 pub(super) fn stage(workload: &mut Workload, turn: u64, random: &mut Salted) {
     let kinds = kinds(workload.topology);
-    let trouble = draw_of(kinds[turn as usize % kinds.len()], workload.topology, random);
+    let trouble = draw_of(kinds[turn as usize % kinds.len()], random);
     workload.flags.extend(SMALL_ENGINE.map(Flag::for_all));
     workload.flags.push(Flag::for_all(HTTP_FLAG));
     add_flags(workload, trouble, random);
@@ -162,7 +164,7 @@ pub(super) fn stage(workload: &mut Workload, turn: u64, random: &mut Salted) {
 pub(super) fn add_flags(workload: &mut Workload, trouble: Trouble, random: &mut Salted) {
     let needs_tables = match trouble {
         Trouble::ReadErrors(_) | Trouble::GarbledReads(_) | Trouble::HangingReads => true,
-        Trouble::Turnover(..) => !random.one_in(4),
+        Trouble::Turnover(pages, ..) => pages == BEYOND_BUDGET || !random.one_in(4),
         _ => false,
     };
     if matches!(trouble, Trouble::Turnover(..)) {
@@ -174,7 +176,7 @@ pub(super) fn add_flags(workload: &mut Workload, trouble: Trouble, random: &mut 
     }
 
     match trouble {
-        Trouble::Turnover(BEYOND_BUDGET, ..) if needs_tables => {
+        Trouble::Turnover(BEYOND_BUDGET, ..) => {
             // Only the budget limits the cache.
             workload.flags.retain(|flag| flag.name() != "block-cache-bytes");
             workload.flags.push(Flag::for_all(BUDGET_FLAG));

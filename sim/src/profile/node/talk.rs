@@ -380,6 +380,10 @@ impl Talker<'_> {
     fn transaction(&mut self, connection: u8) {
         let mut requests = vec!["multi".to_owned()];
         requests.extend(self.requests(true));
+        // A listing has to show the earlier writes of its own transaction, and no others.
+        if self.draw.random.one_in(4) {
+            requests.push("keys *".to_owned());
+        }
         // A script may make the transaction start again, after it has changed the session.
         if let Some(select) = self.selection(4) {
             requests.extend([select, self.script()]);

@@ -199,7 +199,7 @@ pub fn reload_if<E: Env>(
 /// Reads a file beside the current databases.
 fn read_whole<E: Env>(env: &E, loader: &mut dyn Content, path: &Path, progress: Progress<'_>) -> Result<()> {
     let (file, end) = open(env, path)?;
-    if end < PARALLEL_BYTES_MIN {
+    if end < env.limit("rdb.parallel_bytes", PARALLEL_BYTES_MIN) {
         read_opened(&file, path, end, loader, progress)?;
         return Ok(());
     }

@@ -28,19 +28,19 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
 ];
 
 /// A value that is being converted to a payload.
-#[derive(Default)]
 struct Payload {
     out: Vec<u8>,
+    compresses: bool,
     body: Option<rdb::Body>,
 }
 
 impl Receiver for Payload {
     fn begin(&mut self, shape: Shape) {
-        self.body = Some(rdb::Body::of_payload(&mut self.out, shape));
+        self.body = Some(rdb::Body::of_payload_as(&mut self.out, shape, self.compresses));
     }
 
     fn field(&mut self, field: Field<'_>) -> Result<()> {
-        field.put(&mut self.out, None, true);
+        field.put(&mut self.out, None, self.compresses);
         Ok(())
     }
 
@@ -52,10 +52,14 @@ impl Receiver for Payload {
     }
 }
 
-/// Returns the payload of a key; `None` if there is no such key.
-fn payload_of(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
+/// Returns the payload of a key; `None` if there is no such key. The simulator reads all data this way, and saves the compression.
+///
+/// # Errors
+/// The store fails.
+#[doc(hidden)]
+pub fn payload_of(ctx: &mut Ctx<'_>, key: &[u8], compresses: bool) -> Result<Option<Vec<u8>>, Failure> {
     let Some(header) = ctx.header(key)? else { return Ok(None) };
-    let mut payload = Payload::default();
+    let mut payload = Payload { out: Vec::new(), compresses, body: None };
     export(ctx, key, header.kind, &mut payload)?;
     if payload.out.is_empty() {
         // The last fields of the hash have just expired.
@@ -69,7 +73,7 @@ fn payload_of(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Failure>
 }
 
 fn dump(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    match payload_of(ctx, args[1])? {
+    match payload_of(ctx, args[1], true)? {
         Some(payload) => out.bulk(&payload),
         None => out.null(),
     }
@@ -193,7 +197,7 @@ fn log_restored(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u6
     }
 
     if ctx.header(key)?.is_none_or(|header| header.fields.is_none()) {
-        if let Some(payload) = payload_of(ctx, key)? {
+        if let Some(payload) = payload_of(ctx, key, true)? {
             log(ctx, &payload);
         }
         return Ok(());

@@ -1,0 +1,113 @@
+//! Drills: after the last fault, an operator tries functions that may fail at any earlier time. Now they have to work.
+//!
+//! A server outside a cluster gets one drill. A cluster gets all, since it has few seeds.
+
+use super::case::MASTER;
+use super::client::{Client, command, count_field, field};
+use super::disks::SECOND;
+use super::settings;
+use super::shared::world;
+use super::supervisor::setting;
+use crate::check::redis::reply::Reply;
+use crate::chooser::Salted;
+use crate::excuses::count;
+use crate::roll;
+use aidb::env::Env;
+
+/// A function that an operator tries.
+#[derive(Clone, Copy)]
+enum Drill {
+    Save,
+    Rewrite,
+    Setting,
+    IdleTime,
+    LuaLibraries,
+}
+
+const DRILLS: [Drill; 5] = [Drill::Save, Drill::Rewrite, Drill::Setting, Drill::IdleTime, Drill::LuaLibraries];
+
+/// Passes a nested value through each format of Lua, and returns its leaves from each.
+const ROUND_TRIPS: &str = "local value = {1, 'a', {2, 3}, {name = -4.5}} \
+    local function leaves(copy) return copy[1] .. copy[2] .. copy[3][2] .. copy[4].name end \
+    return {leaves(cmsgpack.unpack(cmsgpack.pack(value))), leaves(cjson.decode(cjson.encode(value)))}";
+const LEAVES: &str = "1a3-4.5";
+
+impl Client {
+    /// Runs the drills of this seed at one node.
+    pub(super) fn drill(&mut self) {
+        let mut random = Salted::new(roll(world().seed(), "drill", 0));
+        let node = random.pick(&self.shared.members());
+        let drills = if self.shared.topology().is_cluster() { DRILLS.to_vec() } else { vec![random.pick(&DRILLS)] };
+
+        for drill in drills {
+            match drill {
+                Drill::Save => self.persist(|client| client.save(node, false)),
+                Drill::Rewrite => self.rewrite_log(node),
+                Drill::Setting => {
+                    let drawn = settings::draw(&mut random, true);
+                    let name = drawn.split(' ').next().unwrap_or_default();
+                    self.persist(|client| client.set_again(node, name));
+                }
+                Drill::IdleTime => self.check_idle_time(),
+                Drill::LuaLibraries => self.check_round_trips(),
+            }
+        }
+    }
+
+    /// Checks that `BGREWRITEAOF` leads to a rewrite, if the node has an append-only file.
+    fn rewrite_log(&mut self, node: u8) {
+        let before = self.ask_node(node, "INFO persistence").text().unwrap_or_default();
+        if setting(&self.shared, node, "engine") != "memory" || field(&before, "aof_enabled") != "1" {
+            return;
+        }
+
+        self.persist(|client| {
+            let outcome = client.ask_node(node, "BGREWRITEAOF");
+            let after = client.ask_node(node, "INFO persistence").text().unwrap_or_default();
+            if count_field(&after, "aof_rewrites") > count_field(&before, "aof_rewrites") {
+                return Ok(());
+            }
+            Err(format!("no rewrite begins; node {node}, {outcome:?}"))
+        });
+    }
+
+    /// Sets a setting to the value that the node shows.
+    fn set_again(&mut self, node: u8, name: &str) -> Result<(), String> {
+        let shown = self.ask_node(node, format!("CONFIG GET {name}")).reply().unwrap_or(Reply::Null);
+        let Some(value) = shown.elements().get(1).and_then(Reply::bytes) else {
+            return Err(format!("a setting is not shown; {name} at node {node}"));
+        };
+
+        let request = ["CONFIG", "SET", name, &String::from_utf8_lossy(value)].map(str::to_owned).to_vec();
+        let outcome = self.send(self.own_port(node), &[request]).remove(0);
+        if outcome.is_done() {
+            return Ok(());
+        }
+        Err(format!("a setting refuses its own value; {name} at node {node}, {outcome:?}"))
+    }
+
+    /// Checks that a read ends the idle time of a key.
+    fn check_idle_time(&mut self) {
+        let master = self.shared.pick(MASTER);
+        self.route_one(master, command("SET drill 1"));
+        self.env.sleep(3 * SECOND);
+
+        let mut outcomes = self.route(master, &["GET drill", "OBJECT IDLETIME drill"].map(command));
+        // A server that counts uses has no idle times.
+        let Some(Reply::Integer(seconds)) = outcomes.remove(1).reply() else { return };
+        if count("a read ends the idle time of a key", outcomes[0].is_done()) && seconds > 1 {
+            self.env.violation("wrong-reply", format!("a key is idle after its read; for {seconds} s"));
+        }
+    }
+
+    fn check_round_trips(&mut self) {
+        let request = ["EVAL", ROUND_TRIPS, "1", "drill"].map(str::to_owned).to_vec();
+        self.persist(|client| {
+            let outcome = client.route_one(client.shared.pick(MASTER), request.clone());
+            if outcome.clone().reply() == Some(Reply::bulks([LEAVES; 2])) {
+                return Ok(());
+            }
+            Err(format!("a value does not pass the formats of Lua; {outcome:?}"))
+        });
+    }
+}
