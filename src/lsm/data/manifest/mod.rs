@@ -10,6 +10,7 @@
 //! - A MANIFEST and its directory entry are durable before `CURRENT` names it. The older one is removed afterwards.
 //! - An open without space for a new MANIFEST inherits the old one. The first edit then begins a new one.
 
+pub(in crate::lsm) mod cold_tables;
 pub mod format;
 
 use self::format::{VersionEdit, decode_current, decode_file, encode_current, encode_file, key_header, put_record};

@@ -22,10 +22,8 @@ pub mod format;
 
 use super::file_names::{COLD, CURRENT, FileType};
 use super::gate;
-use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, Env, StdEnv, read_file, write_file_atomic};
-use crate::log::KeyRing;
-use crate::lsm::data::manifest::{read_current, read_manifest};
+use crate::base::{Error, Result};
+use crate::env::{Disk, Env, read_file, write_file_atomic};
 use format::Mark;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -68,23 +66,6 @@ impl ColdStorage {
     /// Returns the default options, which store the last level in `dir`.
     pub fn at(dir: impl Into<PathBuf>) -> ColdStorage {
         ColdStorage { dir: dir.into(), levels: 1 }
-    }
-
-    /// Returns the cold storage with which the engine in directory `path` was last opened, for tools that know only this path. Returns
-    /// `None` if it never had a cold directory.
-    ///
-    /// # Errors
-    /// [`Corruption`](crate::ErrorKind::Corruption) if the file `COLD` is damaged and may name a directory with tables, or an I/O error.
-    pub fn of(path: impl AsRef<Path>) -> Result<Option<ColdStorage>> {
-        ColdStorage::of_in(&StdEnv, path)
-    }
-
-    /// As [`of`](Self::of), in directory `path` of `env`.
-    ///
-    /// # Errors
-    /// As [`of`](Self::of).
-    pub fn of_in<E: Env>(env: &E, path: impl AsRef<Path>) -> Result<Option<ColdStorage>> {
-        last_used(env, path.as_ref(), None)
     }
 
     /// Checks every field against its range.
@@ -245,12 +226,10 @@ impl<E: Env> Pair<E> {
 }
 
 /// Returns the cold storage with which the engine in `dir` was last opened.
-fn last_used<E: Env>(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<Option<ColdStorage>> {
+pub(in crate::lsm) fn last_used<E: Env>(env: &E, dir: &Path) -> Result<Option<ColdStorage>> {
     match Said::read(env, dir)? {
         Said::Nothing => Ok(None),
         Said::Mark(mark) => Ok(Some(ColdStorage { dir: mark.other, levels: mark.levels })),
-        // The file may only have explained a mark.
-        Said::Damage(_) if has_no_cold_table(env, dir, keys)? => Ok(None),
         Said::Damage(what) => {
             let what = format_args!(
                 "{what}; opening the engine with Options::cold writes it again. If it has no cold directory, remove the file"
@@ -260,25 +239,9 @@ fn last_used<E: Env>(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<Opti
     }
 }
 
-/// Returns whether the MANIFEST in force can be decoded, and has never named a cold table.
-fn has_no_cold_table<E: Env>(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<bool> {
-    let edits = match read_current(env, dir).and_then(|number| read_manifest(env, dir, number, keys)) {
-        Ok((edits, _)) => edits,
-        Err(error) if *error.kind() == ErrorKind::Io => return Err(error),
-        Err(_) => return Ok(false),
-    };
-    let mut tables = edits.iter().flat_map(|edit| &edit.trees).flat_map(|tree| &tree.added);
-    Ok(tables.all(|(_, table)| !table.is_cold))
-}
-
 /// Returns the cold storage of the engine in `dir`: the given one, or else the one with which it was last opened.
-pub(in crate::lsm) fn known<E: Env>(
-    env: &E,
-    dir: &Path,
-    given: Option<&ColdStorage>,
-    keys: Option<&KeyRing>,
-) -> Result<Option<ColdStorage>> {
-    let Some(cold) = given.cloned().map_or_else(|| last_used(env, dir, keys), |given| Ok(Some(given)))? else {
+pub(in crate::lsm) fn known<E: Env>(env: &E, dir: &Path, given: Option<&ColdStorage>) -> Result<Option<ColdStorage>> {
+    let Some(cold) = given.cloned().map_or_else(|| last_used(env, dir), |given| Ok(Some(given)))? else {
         return Ok(None);
     };
     match (Said::read(env, dir)?, Said::read(env, &cold.dir)?) {
@@ -297,7 +260,7 @@ pub(in crate::lsm) fn find<E: Env>(
     if named == 0 {
         return Ok(None);
     }
-    match known(env, dir, given, None)? {
+    match known(env, dir, given)? {
         Some(cold) if is_in_use(env, &cold.dir)? => Ok(Some(cold.dir)),
         cold => Err(missing(env, dir, cold.as_ref().map(|cold| &*cold.dir), named)),
     }

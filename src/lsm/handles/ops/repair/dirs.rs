@@ -3,6 +3,7 @@
 use crate::base::{Error, Result};
 use crate::env::{DirEntry, Disk, Env};
 use crate::lsm::core::recovery::lock;
+use crate::lsm::data::manifest::cold_tables::despite_damage;
 use crate::lsm::parts::cold::{self, ColdStorage};
 use crate::lsm::parts::file_names::{FileType, table_path};
 use crate::lsm::parts::options::Options;
@@ -22,7 +23,8 @@ impl<'a, E: Env> Dirs<'a, E> {
     /// Locks `main` and its cold directory: the one in the options, or else the last one known.
     pub(super) fn lock(env: &E, main: &'a Path, options: &Options) -> Result<Dirs<'a, E>> {
         let mut locks = vec![lock(env, main, options)?];
-        let cold = cold::known(env, main, options.cold.as_ref(), options.encryption.as_ref())?;
+        let known = cold::known(env, main, options.cold.as_ref());
+        let cold = despite_damage(env, main, options.encryption.as_ref(), known)?;
         let mut cold_tables = BTreeSet::new();
         if let Some(ColdStorage { dir, .. }) = &cold {
             let entries = env.disk().list(dir).map_err(|error| match error.kind() {

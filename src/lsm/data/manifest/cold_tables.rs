@@ -1,0 +1,52 @@
+//! Finds the cold directory of an engine for tools. If the file `COLD` is damaged, the MANIFEST says whether one is needed.
+
+use super::{read_current, read_manifest};
+use crate::base::{ErrorKind, Result};
+use crate::env::{Env, StdEnv};
+use crate::log::KeyRing;
+use crate::lsm::parts::cold::{ColdStorage, last_used};
+use std::path::Path;
+
+impl ColdStorage {
+    /// Returns the cold storage with which the engine in directory `path` was last opened, for tools that know only this path. Returns
+    /// `None` if it never had a cold directory.
+    ///
+    /// # Errors
+    /// [`Corruption`](crate::ErrorKind::Corruption) if the file `COLD` is damaged and may name a directory with tables, or an I/O error.
+    pub fn of(path: impl AsRef<Path>) -> Result<Option<ColdStorage>> {
+        ColdStorage::of_in(&StdEnv, path)
+    }
+
+    /// As [`of`](Self::of), in directory `path` of `env`.
+    ///
+    /// # Errors
+    /// As [`of`](Self::of).
+    pub fn of_in<E: Env>(env: &E, path: impl AsRef<Path>) -> Result<Option<ColdStorage>> {
+        let dir = path.as_ref();
+        despite_damage(env, dir, None, last_used(env, dir))
+    }
+}
+
+/// Returns the cold storage that was `found` for `dir`. Damage counts as none if no table is cold: the file may only have explained a mark.
+pub(in crate::lsm) fn despite_damage<E: Env>(
+    env: &E,
+    dir: &Path,
+    keys: Option<&KeyRing>,
+    found: Result<Option<ColdStorage>>,
+) -> Result<Option<ColdStorage>> {
+    match found {
+        Err(error) if error.is_corruption() && has_no_cold_table(env, dir, keys)? => Ok(None),
+        found => found,
+    }
+}
+
+/// Returns whether the MANIFEST in force can be decoded, and has never named a cold table.
+fn has_no_cold_table<E: Env>(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<bool> {
+    let edits = match read_current(env, dir).and_then(|number| read_manifest(env, dir, number, keys)) {
+        Ok((edits, _)) => edits,
+        Err(error) if *error.kind() == ErrorKind::Io => return Err(error),
+        Err(_) => return Ok(false),
+    };
+    let mut tables = edits.iter().flat_map(|edit| &edit.trees).flat_map(|tree| &tree.added);
+    Ok(tables.all(|(_, table)| !table.is_cold))
+}
