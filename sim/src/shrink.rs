@@ -60,6 +60,12 @@ pub fn shrink_for(case: &Case, time_max: Duration) -> Result<(Case, u64), String
     shrink_within(case, Bounds { runs_max: u64::MAX, time_max, common: Violation::signature })
 }
 
+/// Like [`shrink`], and ends after `time_max` at the latest.
+#[cfg(feature = "cli")]
+pub(crate) fn shrink_in_time(case: &Case, runs_max: u64, time_max: Duration) -> Result<(Case, u64), String> {
+    shrink_within(case, Bounds { time_max, ..Bounds::runs(runs_max) })
+}
+
 fn shrink_within(case: &Case, bounds: Bounds) -> Result<(Case, u64), String> {
     Ok(Shrinker::new(case, bounds)?.exhaust(|shrinker| {
         shrinker.conditions();

@@ -3,9 +3,10 @@
 use super::{Common, case_of, report};
 use crate::FaultPlan;
 use crate::case::Case;
-use crate::shrink::{Size, shrink};
+use crate::shrink::{Size, shrink_in_time};
 use clap::Args;
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// Shrink a failing case: faults, operations, clients, magnitudes, preemptions
 #[derive(Args)]
@@ -18,6 +19,9 @@ pub(crate) struct Command {
     /// Maximum number of runs
     #[arg(long, default_value_t = 20_000)]
     runs: u64,
+    /// Keep the smallest case that is found within this time
+    #[arg(long, value_parser = super::duration, default_value = "5m")]
+    time: Duration,
     #[command(flatten)]
     common: Common,
 }
@@ -26,7 +30,7 @@ impl Command {
     pub(crate) fn run(self) -> Result<bool, String> {
         let case = case_of(&self.case, &self.common)?;
         let before = Size::of(&case);
-        let (mut small, runs) = shrink(&case, self.runs)?;
+        let (mut small, runs) = shrink_in_time(&case, self.runs, self.time)?;
         if case.bites.is_empty() {
             small.bites = small.world.planted.iter().cloned().collect();
         }

@@ -30,7 +30,7 @@ const _: fn(u32) -> Blow = Blow::Hold;
 const _: [Obstacle; 4] = [Obstacle::Locks, Obstacle::Pause, Obstacle::EmptyList, Obstacle::Pipeline];
 const _: [Removal; 3] = [Removal::Delete, Removal::Overwrite, Removal::Expire];
 const _: fn(u32, Harm, u16) -> Trouble = Trouble::DamagedFile;
-const _: fn(u8, Removal) -> Trouble = Trouble::Turnover;
+const _: fn(u8, u8, Removal) -> Trouble = Trouble::Turnover;
 const _: [fn(bool) -> Trouble; 5] =
     [Trouble::ReadErrors, Trouble::GarbledReads, Trouble::Rot, Trouble::TwoDamaged, Trouble::FormerRelease];
 const _: [Trouble; 8] = {

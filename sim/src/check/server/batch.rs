@@ -434,7 +434,13 @@ impl ServerModel {
         if expected.reply.is_none() {
             self.counts.unjudged += 1;
         }
-        if let Some(why) = expected.objection {
+        // While the node was a master, the reference may have dropped expired fields that its new master deletes only now.
+        let is_relayed_removal = *now_us == 0 && spec.name == "hdel" && !self.copy(place).own.is_empty();
+        let has_removed_more =
+            matches!((reply, &expected.reply), (Reply::Integer(given), Some(Reply::Integer(own))) if given > own);
+        if let Some(why) = expected.objection
+            && !(is_relayed_removal && has_removed_more)
+        {
             return Err(("wrong-reply", format!("{} is wrong; {}: {why}", spec.name, show(args))));
         }
 

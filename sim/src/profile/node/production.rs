@@ -170,6 +170,8 @@ pub(super) fn add_flags(workload: &mut Workload, trouble: Trouble, random: &mut 
     if matches!(trouble, Trouble::Turnover(..)) {
         // Its megabytes would take minutes in short writes.
         workload.segment_bytes_max = None;
+        // As in production, small writes do not fill a memtable while space has to come back.
+        workload.flags.push(Flag::for_all("memtable-bytes 262144"));
     }
     if needs_tables {
         workload.flags.retain(|flag| !OF_MEMORY.contains(&flag.name()));
