@@ -4,8 +4,8 @@
 use super::support::{Db, calmly, run_once, verified};
 use aidb::aof::{Aof, AofConfig};
 use aidb::base::{ErrorKind, Result};
-use aidb::env::Env;
-use aidb::lsm::{CompactionStyle, Durability, Engine, KeyspaceOptions, Options, Statistics};
+use aidb::env::{Disk, Env};
+use aidb::lsm::{CompactionStyle, Compression, Durability, Engine, KeyspaceOptions, Options, Statistics};
 use aidb_sim::test_scale::sampled;
 use aidb_sim::{Fault, FaultEvent, SimEnv, story};
 use std::time::Duration;
@@ -108,6 +108,41 @@ fn tables_go_unread_when_a_range_delete_covers_them() {
         assert_eq!(db.iter().count(), 21);
         Ok(())
     });
+}
+
+#[test]
+fn separated_values_go_when_short_ranges_cover_them() {
+    let options = Options {
+        compression: Compression::None,
+        table_bytes: 1 << 20,
+        separated_value_bytes_min: Some(10_000),
+        ..options()
+    };
+    for is_flushed in [false, true] {
+        with_engine(options.clone(), move |env, db| {
+            // The references to the large values take a hundredth of the table.
+            for number in 0..KEYS {
+                db.put(key(number), "x".repeat(900))?;
+            }
+            for number in 0..100 {
+                db.put(format!("page {number:02} a"), "x".repeat(30_000))?;
+            }
+            db.force_compaction()?;
+
+            for number in 0..100 {
+                db.delete_range(format!("page {number:02} a")..format!("page {number:02} z"))?;
+            }
+            if is_flushed {
+                db.flush()?;
+            }
+            env.sleep(HOUR);
+
+            let files = env.disk().list("/db".as_ref()).expect("the disk is sound");
+            let of_values = files.iter().filter(|file| file.name.to_string_lossy().ends_with(".val"));
+            assert_eq!(of_values.count(), 0, "{}", db.statistics());
+            Ok(())
+        });
+    }
 }
 
 /// The capacity of the full disk.

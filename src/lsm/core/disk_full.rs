@@ -257,7 +257,7 @@ impl SpaceCheck {
         }
 
         let mut hidden = Hidden::under(version, 0);
-        hidden.note_ranges_of(memtable);
+        hidden.note_ranges_of(memtable, self.reads_entries);
         let under_ranges = hidden.take();
         if under_ranges >= freed_bytes_min {
             return true;

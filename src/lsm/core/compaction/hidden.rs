@@ -13,16 +13,20 @@
 //! 2. Of the other keys that may have an older version, few are read: about 150 of 100,000. An average would be far off in a table with
 //!    counters and documents.
 //!
-//! Range tombstones are measured by the indexes in memory.
+//! Range tombstones are measured by the indexes in memory. Those do not show where the separated values of a table lie, so a sample of the
+//! short ranges is read.
 
 use super::delete_only::by_age;
+use crate::base::Result;
 use crate::base::hash::hash64;
-use crate::base::key::ValueKind;
+use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::env::Env;
+use crate::lsm::data::internal_iterator::InternalIterator;
 use crate::lsm::data::memtable::AnyMemtable;
 use crate::lsm::data::ranges::format::Fragment;
 use crate::lsm::data::ranges::{Edge, Fragments};
 use crate::lsm::data::table::Table;
+use crate::lsm::data::values::reference_of;
 use crate::lsm::versions::version::{Version, overlapping};
 use std::mem::take;
 use std::sync::Arc;
@@ -36,6 +40,9 @@ const LOOKUPS_EACH: u64 = 1024;
 const READS_EACH: u64 = 16;
 /// The most range tombstones that are measured for one table.
 const RANGES_MAX: usize = 4096;
+/// A range is short if it takes so many bytes of a table at most. So many of its entries are read.
+const SHORT_RANGE_BYTES: u64 = 16 << 10;
+const SHORT_RANGE_ENTRIES: usize = 1024;
 
 /// Chooses fewer keys the more it has seen.
 #[derive(Default)]
@@ -71,6 +78,7 @@ pub(in crate::lsm) struct Hidden<'v, E: Env> {
     older: Vec<&'v [Arc<Table<E>>]>,
     deletes: Samples,
     puts: Samples,
+    short_ranges: Sampler,
     bytes: u64,
     /// The number of keys that were read.
     pub(in crate::lsm) reads: u64,
@@ -80,7 +88,14 @@ impl<'v, E: Env> Hidden<'v, E> {
     /// Starts a sum with the tables of `version` from `level` on as the older ones.
     pub(in crate::lsm) fn under(version: &'v Version<E>, level: usize) -> Hidden<'v, E> {
         let older = by_age(version).into_iter().filter(|(of, _)| *of >= level).map(|(_, tables)| tables).collect();
-        Hidden { older, deletes: Samples::default(), puts: Samples::default(), bytes: 0, reads: 0 }
+        Hidden {
+            older,
+            deletes: Samples::default(),
+            puts: Samples::default(),
+            short_ranges: Sampler::default(),
+            bytes: 0,
+            reads: 0,
+        }
     }
 
     /// Adds the bytes that an entry of `key` hides.
@@ -141,19 +156,40 @@ impl<'v, E: Env> Hidden<'v, E> {
 
     /// Adds the bytes that range tombstones hide.
     pub(in crate::lsm) fn note_ranges(&mut self, ranges: &[Fragment]) {
-        let each = ranges.len() / RANGES_MAX + 1;
-        for Fragment { begin, end, .. } in ranges.iter().step_by(each) {
-            for table in self.older.iter().flat_map(|tables| overlapping(tables, begin, Edge::of_end(end))) {
-                self.bytes += each as u64 * with_values(table, table.bytes_across(begin, end));
-            }
-        }
+        self.measure_ranges(ranges, true);
     }
 
-    /// Adds the bytes that the range tombstones of `memtable` hide.
-    pub(in crate::lsm) fn note_ranges_of(&mut self, memtable: &AnyMemtable) {
+    /// Adds the bytes that the range tombstones of `memtable` hide. Unless it `may_read`, separated values count as spread evenly.
+    pub(in crate::lsm) fn note_ranges_of(&mut self, memtable: &AnyMemtable, may_read: bool) {
         let sets = memtable.ranges();
         let (ranges, _) = Fragments::of_all(sets.iter().map(|set| &**set)).take_before(None);
-        self.note_ranges(&ranges);
+        self.measure_ranges(&ranges, may_read);
+    }
+
+    fn measure_ranges(&mut self, ranges: &[Fragment], may_read: bool) {
+        let each = ranges.len() / RANGES_MAX + 1;
+        for Fragment { begin, end, .. } in ranges.iter().step_by(each) {
+            let mut with_separated = Vec::new();
+            for table in self.older.iter().flat_map(|tables| overlapping(tables, begin, Edge::of_end(end))) {
+                let info = table.info();
+                let in_table = table.bytes_across(begin, end);
+                if may_read && in_table <= SHORT_RANGE_BYTES && !info.values.is_empty() && !info.is_cold {
+                    self.bytes += each as u64 * in_table;
+                    with_separated.push(table);
+                } else {
+                    self.bytes += each as u64 * with_values(table, in_table);
+                }
+            }
+
+            if !with_separated.is_empty()
+                && let Some(ranges) = self.short_ranges.offer(each as u64, READS_EACH)
+            {
+                self.reads += with_separated.len() as u64;
+                // An error counts as no values: it is for readers to report.
+                let separated = with_separated.iter().map(|table| separated_bytes(table, begin, end).unwrap_or(0));
+                self.bytes += ranges * separated.sum::<u64>();
+            }
+        }
     }
 
     /// Adds the bytes that the entries of `memtable` hide.
@@ -174,12 +210,31 @@ impl<'v, E: Env> Hidden<'v, E> {
     pub(in crate::lsm) fn take(&mut self) -> u64 {
         self.deletes = Samples::default();
         self.puts = Samples::default();
+        self.short_ranges = Sampler::default();
         take(&mut self.bytes)
     }
 }
 
 fn average_bytes<E: Env>(table: &Table<E>) -> u64 {
     table.info().bytes_with_values() / table.info().entries.max(1)
+}
+
+/// Returns the bytes of the separated values of `table` from `begin` to below `end`, which is empty for no limit.
+fn separated_bytes<E: Env>(table: &Arc<Table<E>>, begin: &[u8], end: &[u8]) -> Result<u64> {
+    let mut bytes = 0;
+    let mut iter = table.iter(false);
+    iter.seek(begin, Tag::seek(SeqNum::MAX))?;
+
+    for _ in 0..SHORT_RANGE_ENTRIES {
+        if !iter.valid() || (!end.is_empty() && iter.key() >= end) {
+            break;
+        }
+        if iter.tag().kind().is_ref() {
+            bytes += reference_of(iter.tag(), iter.value()).map_or(0, |to| to.bytes);
+        }
+        iter.next()?;
+    }
+    Ok(bytes)
 }
 
 /// Adds their share of the table's value files to `bytes` of a table.
