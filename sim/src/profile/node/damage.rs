@@ -67,13 +67,17 @@ fn fit(file: &FileContent, source: Source, harm: Harm, thousandths: u16) -> Opti
     }
 }
 
-/// Puts the sound file back, after a server has ended with an error. A file that the server has changed since stays as it is.
+/// Puts the sound file back, after a server has ended with an error. A file that has changed since keeps its bytes.
 pub(super) fn put_back(shared: &Shared, node: u8) {
     let Some(DamagedFile { path, sound, damaged }) = shared.node(node, |of| of.damaged_file.take()) else { return };
     let world = world();
     let mut disk = world.disks[usize::from(node)].borrow_mut();
-    if disk.content(path.as_ref()) == Some(damaged) {
+    let Some(present) = disk.content(path.as_ref()) else { return };
+    if present == damaged {
         disk.mend(&path, &sound);
+    } else if damaged == sound {
+        // The bytes were only unreadable. A power loss may have taken the last ones since.
+        disk.mend(&path, &present);
     }
 }
 

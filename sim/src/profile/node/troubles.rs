@@ -3,7 +3,7 @@
 //! **Invariant:** a node gives up data only after it has read the damage twice, with a pause, and while a peer holds better data.
 //! [`judge_giving_up`] checks that in every run, against what the disks really have.
 
-use super::case::{MASTER, Stop, Trouble};
+use super::case::{ALL_NODES, MASTER, Stop, Trouble};
 use super::client::{Client, command, count_field};
 use super::disks::{BALLAST_BYTES, SECOND, SHORT_PATIENCE_MS};
 use super::operator::LOOK;
@@ -116,6 +116,9 @@ impl Client {
         }
         if restarts {
             self.kill(None, false);
+        } else if self.shared.topology().is_cluster() && roll(world().seed(), "election", 0).is_multiple_of(2) {
+            // The next leader has to open its databases meanwhile.
+            self.cut(self.shared.pick(MASTER), &Vec::from_iter(ALL_NODES), 2500, true);
         }
         self.env.sleep(5 * SECOND);
     }
