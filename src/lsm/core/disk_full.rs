@@ -269,6 +269,6 @@ impl SpaceCheck {
         hidden.note_entries_of(memtable);
         self.reads += hidden.reads;
         let gain = if self.is_idle { 1 } else { GAIN_MIN };
-        under_ranges + hidden.take() >= freed_bytes_min * gain
+        under_ranges + hidden.take() >= self.worth_bytes.max(memtable.bytes() as u64 * gain)
     }
 }
