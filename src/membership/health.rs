@@ -9,6 +9,8 @@
 //! | slow | the time of its syncs beside that of the fastest other voter |
 //!
 //! **Invariant:** while all nodes are ready, the cluster serves without any one of them. **Tripped by** `health_ready_without_copies`.
+//!
+//! **Invariant:** a write stall at all nodes leaves one ready for reads. **Tripped by** `health_all_lag_unready`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -106,6 +108,12 @@ impl<P: Platform> Membership<P> {
         self.has_caught_up.load(Ordering::Relaxed)
     }
 
+    /// Returns whether this node has fallen behind, and no other has better data. A write stall at all nodes leads there.
+    pub fn lags_with_others(&self) -> bool {
+        planted!(P::current(), "health_all_lag_unready" => return false);
+        self.has_fallen_behind.load(Ordering::Relaxed) && !self.has_healthy_peer()
+    }
+
     /// Returns whether each group keeps a majority without this node.
     pub fn may_stop(&self) -> bool {
         // When all disks are full, a node has to stop to get a larger one.
@@ -168,11 +176,13 @@ impl<P: Platform> Membership<P> {
         watch.follow(now, &applied, &leaders);
 
         let mut lack = self.lacking_copies(watch.was_complete);
-        if lack.is_none() && !watch.is_close {
+        let is_behind = lack.is_none() && !watch.is_close;
+        if is_behind {
             lack = Some(format!("it is {behind} entries behind, or reaches no leader"));
         }
         watch.was_complete |= lack.is_none();
         self.has_caught_up.store(lack.is_none(), Ordering::Relaxed);
+        self.has_fallen_behind.store(is_behind && watch.was_complete, Ordering::Relaxed);
         planted!(env, "health_ready_without_copies" => let lack = None);
         let stall = stall(raft.round_age()).or(hanging);
         planted!(env, "health_stall_unnoticed" => let stall = None);

@@ -112,6 +112,8 @@ pub struct Membership<P: Platform> {
     pub(super) rivals: Rivals<P>,
     pub(super) repairs: Repairs<P>,
     pub(super) has_caught_up: AtomicBool,
+    /// The node had caught up, and lacks only entries since then.
+    pub(super) has_fallen_behind: AtomicBool,
     /// The clusters before a recovery at this node, until the metadata names them.
     pub(super) former_clusters: Vec<u64>,
 }
@@ -153,6 +155,7 @@ impl<P: Platform> Membership<P> {
             repairs,
             former_clusters: if cluster == 0 { recovery::former_clusters(&dir) } else { Vec::new() },
             has_caught_up: AtomicBool::new(false),
+            has_fallen_behind: AtomicBool::new(false),
             links,
             number,
             groups,

@@ -58,6 +58,7 @@ impl Server {
     /// Returns whether other servers have data that this one lacks, so that clients should read there.
     pub(super) fn lacks_copies(&self, state: HealthState) -> bool {
         match &self.cluster {
+            Some(cluster) if cluster.lags_with_others() => false,
             Some(cluster) => !cluster.has_all_copies() || state == HealthState::Damaged && cluster.has_healthy_peer(),
             None => self.replication.lag().is_some(),
         }

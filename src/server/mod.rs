@@ -164,6 +164,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("server_expiry_untracked", "a client that tracks a key is not told of its expiry"),
     ("server_failover_taken_back", "a failover times out after the replica has become the master"),
     ("health_ready_without_copies", "a node is ready before it has its copies, and the next one is taken away"),
+    ("health_all_lag_unready", "no node is ready for reads when a write stall makes each fall behind"),
     ("health_stall_unnoticed", "a node whose disk hangs stays ready"),
     ("cluster_spares_vote", "nodes without copies vote in the meta group, so their loss costs its majority"),
     ("cluster_stall_in_round", "a node waits for a write stall on the thread that sends its heartbeats"),

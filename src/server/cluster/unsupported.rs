@@ -92,6 +92,7 @@ impl Cluster {
         fn is_led(usize) -> bool;
         fn is_replaced() -> bool;
         fn kept_users(&Config) -> Result<Option<UserSet>, ServerError>;
+        fn lags_with_others() -> bool;
         fn lead(usize) -> Option<LeaderTerm>;
         fn leaderless() -> Vec<usize>;
         fn leads() -> Vec<(usize, LeaderTerm)>;
