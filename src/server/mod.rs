@@ -209,6 +209,7 @@ pub const MARKS: &[&str] = &[
     "cmd.watch_expired",
     "cmd.watch_raised",
     "cmdlog.base_written",
+    "cmdlog.history_removed",
     "cmdlog.manifest_replaced",
     "cmdlog.prepared",
     "cmdlog.truncated",

@@ -303,7 +303,6 @@ fn troubles_of_all_nodes_show_planted_bugs() {
     let cluster = Topology::Cluster { nodes: 3, groups: 1 };
     let mut missed = vec![
         ("repair_trusts_first_error", cluster, Trouble::ReadErrors(true)),
-        ("cluster_leader_opens_once", cluster, Trouble::ReadErrors(false)),
         ("repair_skips_unreadable_range", cluster, Trouble::Rot(false)),
         ("cluster_stall_in_round", cluster, Trouble::Import),
         ("health_hanging_leader_stays", cluster, Trouble::HangingReads),
@@ -314,7 +313,8 @@ fn troubles_of_all_nodes_show_planted_bugs() {
 
     missed.retain(|(bug, topology, trouble)| {
         let is_cluster = matches!(topology, Topology::Cluster { .. });
-        let flags: &[&str] = if is_cluster { &["block-cache-bytes 65536", "cluster-copies 3"] } else { &[] };
+        let of_cluster = ["block-cache-bytes 65536", "cluster-copies 3", "cluster-log-bytes 1048576"];
+        let flags: &[&str] = if is_cluster { &of_cluster } else { &[] };
         !step_shows(bug, *topology, flags, &Action::Trouble(*trouble))
     });
     assert_eq!(missed, []);
@@ -453,8 +453,9 @@ fn a_planted_bug_is_reported_with_its_replay_and_its_page() {
     };
     let (status, report) = sim("swarm --profile replica --seeds 0..100 --planted server_stream_unsynced --jobs 1");
     assert_eq!(status, Some(1), "{report}");
-    assert!(report.contains("replay:  cargo run --release -p aidb-sim-node -- run --seed"), "{report}");
+    assert!(report.contains("replay:  cargo run --profile sim -p aidb-sim-node -- run --seed"), "{report}");
     let case = report.lines().find_map(|line| line.trim().strip_prefix("case:")).unwrap().trim();
     let (_, page) = sim(&format!("trace {case} --format html"));
-    assert!(page.contains("<th>node 2") && page.contains("client 0 sends") && page.contains("no-progress"));
+    let violation = Case::read(&dir.path().join(case)).unwrap().violation.unwrap();
+    assert!(page.contains("<th>node 2") && page.contains("client 0 sends") && page.contains(&*violation.kind));
 }

@@ -41,6 +41,6 @@ pub(super) fn if_needed() -> Result<(), String> {
     };
     let error = command.args(arguments).exec();
     Err(format!(
-        "this profile runs in sim-node, which cannot be started ({error}): use `cargo run --release -p aidb-sim-node`"
+        "this profile runs in sim-node, which cannot be started ({error}): use `cargo run --profile sim -p aidb-sim-node`"
     ))
 }

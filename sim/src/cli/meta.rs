@@ -38,7 +38,7 @@ impl Command {
                 let next = seed + 1;
                 let sets = self.sets;
                 println!(
-                    "  replay: cargo run --release -p aidb-sim -- meta --seeds {seed}..{next} --sets {sets}{bugs}"
+                    "  replay: cargo run --profile sim -p aidb-sim -- meta --seeds {seed}..{next} --sets {sets}{bugs}"
                 );
                 return Ok(false);
             }

@@ -104,9 +104,9 @@ impl Profile {
     /// Returns the command that starts a program for the profile.
     pub(crate) fn command(self) -> &'static str {
         if self.runs_server() {
-            "cargo run --release -p aidb-sim-node --"
+            "cargo run --profile sim -p aidb-sim-node --"
         } else {
-            "cargo run --release -p aidb-sim --"
+            "cargo run --profile sim -p aidb-sim --"
         }
     }
 
@@ -179,7 +179,8 @@ impl FromStr for Profile {
     fn from_str(name: &str) -> Result<Profile, String> {
         Profile::ALL.iter().copied().find(|profile| profile.name() == name).ok_or_else(|| {
             let names: Vec<_> = Profile::ALL.iter().map(|profile| profile.name()).collect();
-            format!("there is no profile '{name}'; available: {}", names.join(", "))
+            let hint = if name == "replicated" { ". Only `sweep` takes this name for a part of `cluster`" } else { "" };
+            format!("there is no profile '{name}'; available: {}{hint}", names.join(", "))
         })
     }
 }

@@ -625,7 +625,7 @@ fn a_stream_gets_the_records_that_a_close_makes_visible() {
 
         let outcome = run_once(&config, |env| {
             let (log, _) = Aof::open(env.clone(), DIR, small())?;
-            log.append(b"last")?;
+            let _ticket = log.append(b"last")?;
             let mut stream = log.cursor(CursorStart::First)?.follow(true).into_stream();
             let closer = env.spawn_local("closer", move || log.close().expect("the disk is sound"));
 

@@ -92,7 +92,7 @@ fn a_sweep_that_is_stopped_says_how_to_go_on() {
     assert!(Command::new("kill").args(["-TERM", &sweep.id().to_string()]).status().unwrap().success());
     out.read_to_string(&mut text).unwrap();
     assert_eq!(sweep.wait().unwrap().code(), Some(0), "{text}");
-    assert!(text.contains("go on: cargo run --release -p aidb-sim -- sweep --profile txn:"), "{text}");
+    assert!(text.contains("go on: cargo run --profile sim -p aidb-sim -- sweep --profile txn:"), "{text}");
 }
 
 #[test]

@@ -470,6 +470,7 @@ impl<E: Env> CommandLog<E> {
         // The manifest names a file until its removal is durable, so that the next open tries again.
         let mut left = next.history.clone();
         left.retain(|part| remove(&self.env, &dir.join(&part.name)).is_err());
+        self.env.reached("cmdlog.history_removed");
         if disk.sync_dir(&dir).is_ok() {
             next.history = left;
         }

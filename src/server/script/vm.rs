@@ -311,7 +311,7 @@ impl Vm {
             run: made.raw_get("run")?,
             load: made.raw_get("load")?,
             was_used: false,
-            collected_bytes: lua.used_memory(),
+            collected_bytes: counted_bytes(&lua),
             lua,
             control,
             host: slot,
@@ -327,7 +327,7 @@ impl Vm {
         let watched = self.control.clone();
         *watched.location.lock() = None;
         self.host.set_hook(&self.lua, HOOK_INSTRUCTIONS, move |lua, now| {
-            watched.held.store(lua.used_memory(), Ordering::Relaxed);
+            watched.held.store(counted_bytes(lua), Ordering::Relaxed);
             if watched.is_over(now) { Err(raise(lua, &watched)) } else { Ok(VmState::Continue) }
         })
     }
@@ -372,7 +372,7 @@ impl Vm {
 
     /// Returns the memory of the state in bytes.
     pub(super) fn held_bytes(&self) -> usize {
-        self.lua.used_memory()
+        counted_bytes(&self.lua)
     }
 
     /// Returns the memory of the state without the garbage that is due to be collected.
@@ -399,4 +399,9 @@ impl Vm {
     pub(super) fn is_reusable(&self) -> bool {
         !self.control.is_tainted.load(Ordering::Relaxed) && self.held_bytes() <= KEPT_BYTES_MAX
     }
+}
+
+/// Returns the memory of a state. It varies with the addresses of the process, so the simulator sets a limit that makes it constant.
+fn counted_bytes(lua: &Lua) -> usize {
+    (lua.used_memory() as u64).min(HostEnv.limit("server.lua_bytes", u64::MAX)) as usize
 }

@@ -2,7 +2,7 @@
 //!
 //! A hash whose last field has expired exists until a command reads it or active expiry removes it.
 
-use super::model::{Call, Code, Db, ERR, Outcome, Value, collection, number};
+use super::model::{Call, Code, Db, ERR, Outcome, Value, collection, number, sample};
 use super::reply::Reply;
 use crate::check::text::Text;
 use std::collections::BTreeMap;
@@ -49,6 +49,7 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
         "hkeys" => |hash, _| Ok(Reply::bulks(hash.keys()).in_any_order()),
         "hvals" => |hash, _| Ok(Reply::bulks(hash.values().map(|field| &field.value)).in_any_order()),
         "hgetall" => all,
+        "hrandfield" => |hash, call| sample(hash.len(), call),
         "hincrby" => |hash, call| {
             let old = hash.get(&call.args[2]);
             let new = old.map_or(Ok(0), |old| number(&old.value))?.checked_add(call.number(3)?).ok_or(ERR)?;

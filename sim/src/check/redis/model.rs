@@ -118,6 +118,20 @@ pub(super) fn number(bytes: &[u8]) -> Result<i64, Code> {
     text.parse::<i64>().ok().filter(|number| number.to_string() == text).ok_or(ERR)
 }
 
+/// Judges the size of a random sample from `len` members: `key [count [option]]`. The option adds a value to each member. A negative count
+/// allows repeats.
+pub(super) fn sample(len: usize, call: Call<'_>) -> Outcome {
+    if call.args.len() == 2 {
+        return Ok(if len == 0 { Reply::Null } else { Reply::maybe(call.given.bytes().or(Some(b"a member"))) });
+    }
+
+    let count = call.number(2)?;
+    let members = if count < 0 && len > 0 { count.unsigned_abs() as usize } else { len.min(count as usize) };
+    let elements = members * (call.args.len() - 2);
+    let is_right = matches!(call.given, Reply::Array(given) if given.len() == elements);
+    Ok(if is_right { call.given.clone() } else { Reply::bulks(vec!["a member or its value"; elements]) })
+}
+
 /// A value of several elements. It is removed with its last element.
 pub(super) trait Collection: Default {
     /// Returns the collection in a value; `None` if the value has another type.
@@ -276,6 +290,7 @@ const KNOWN: &[(&str, &[&str])] = &[
     ("hvals", &[]),
     ("hgetall", &[]),
     ("hincrby", &[]),
+    ("hrandfield", &["WITHVALUES"]),
     ("hpexpire", &["NX", "XX", "GT", "LT", "FIELDS"]),
     ("hpersist", &["FIELDS"]),
     ("httl", &["FIELDS"]),
@@ -320,6 +335,7 @@ const KNOWN: &[(&str, &[&str])] = &[
     ("zremrangebyrank", &[]),
     ("zremrangebyscore", &[]),
     ("zmscore", &[]),
+    ("zrandmember", &["WITHSCORES"]),
     ("zmpop", &["MIN", "MAX", "COUNT"]),
     ("bzmpop", &["MIN", "MAX", "COUNT"]),
     ("zunion", ALGEBRA),

@@ -1,6 +1,6 @@
 //! Sets in the model: one ordered set each. Where the result is random, the model follows the product's reply if it is legal.
 
-use super::model::{Call, Code, Db, Outcome, Value, collection};
+use super::model::{Call, Code, Db, Outcome, Value, collection, sample};
 use super::reply::Reply;
 use std::collections::BTreeSet;
 
@@ -44,6 +44,10 @@ fn pick(set: &mut Set, call: Call<'_>) -> Outcome {
         let picked = call.given.bytes().filter(|member| set.contains(*member));
         return Ok(Reply::maybe(picked.or(set.first().map(Vec::as_slice))));
     }
+    if call.number(2)? < 0 {
+        return sample(set.len(), call);
+    }
+
     let count = set.len().min(call.number(2)? as usize);
     let picked: Set = call.given.elements().iter().filter_map(Reply::bytes).map(<[u8]>::to_vec).collect();
     if picked.len() == count && call.given.elements().len() == count && picked.is_subset(set) {

@@ -1,6 +1,6 @@
 //! Sorted sets in the model: one map from member to score each, sorted on demand.
 
-use super::model::{Call, Code, Db, ERR, Outcome, Value, collection};
+use super::model::{Call, Code, Db, ERR, Outcome, Value, collection, sample};
 use super::reply::Reply;
 use std::collections::BTreeMap;
 
@@ -25,6 +25,7 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
         }
         "zpopmin" => |zset, call| pops(zset, false, call),
         "zpopmax" => |zset, call| pops(zset, true, call),
+        "zrandmember" => |zset, call| sample(zset.len(), call),
         "zcard" => |zset, _| Ok(Reply::count(zset.len())),
         "zscore" => |zset, call| Ok(zset.get(&call.args[2]).map_or(Reply::Null, |score| told(*score))),
         "zmscore" => |zset, call| {

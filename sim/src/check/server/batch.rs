@@ -18,7 +18,7 @@ use crate::check::redis::model::Call;
 use crate::check::redis::reply::Reply;
 use crate::excuses::count;
 use aidb::command::db::{Class, ObservedCommand, ObservedCommit};
-use aidb::command::registry::{EXCLUSIVE, READONLY, Spec, WHOLE, WRITE};
+use aidb::command::registry::{BLOCKING, EXCLUSIVE, READONLY, Spec, WHOLE, WRITE};
 use aidb::resp::Protocol;
 use std::rc::Rc;
 
@@ -415,6 +415,12 @@ impl ServerModel {
             return self.judge_script(place, draft, command, spec, calls);
         }
 
+        // Redis would wait in such a command, when it loads the log or follows the stream.
+        let is_logged = *now_us == 0 && command.served.is_none();
+        ensure(!(is_logged && spec.has(BLOCKING)), "copy-apart", || {
+            format!("a log has a blocking command; {}", show(args))
+        })?;
+
         if spec.name == "function|load" && !self.is_cluster {
             draft.put(LIBRARY, args.last().map(|code| KeyValue::library(code)));
         }
@@ -435,7 +441,7 @@ impl ServerModel {
             self.counts.unjudged += 1;
         }
         // While the node was a master, the reference may have dropped expired fields that its new master deletes only now.
-        let is_relayed_removal = *now_us == 0 && spec.name == "hdel" && !self.copy(place).own.is_empty();
+        let is_relayed_removal = is_logged && spec.name == "hdel" && !self.copy(place).own.is_empty();
         let has_removed_more =
             matches!((reply, &expected.reply), (Reply::Integer(given), Some(Reply::Integer(own))) if given > own);
         if let Some(why) = expected.objection

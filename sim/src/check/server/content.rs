@@ -86,6 +86,12 @@ impl KeyValue {
         self.entry.expiry.is_none() && self.expiring.is_empty()
     }
 
+    /// Returns the first time after `ms` at which the key or one of its fields expires.
+    pub(super) fn next_expiry_after(&self, ms: u64) -> Option<u64> {
+        let times = self.expiring.iter().map(|(at_ms, _)| *at_ms).chain(self.entry.expiry);
+        times.filter(|at_ms| *at_ms > ms).min()
+    }
+
     /// Returns whether the key has this payload and this expiry time.
     pub(super) fn is_dumped_as(&self, payload: &[u8], expiry: Option<u64>) -> bool {
         self.payload == payload && self.entry.expiry == expiry

@@ -6,6 +6,8 @@
 //! **Invariant.** A copy has the content after a prefix of a branch, with any choice among the writes that overlap its end.
 
 use super::content::{Content, DbKey, KeyValue, difference, differing, hash, hash_content, is_modified, put};
+use std::cell::RefCell;
+use std::ops::Range;
 use std::rc::Rc;
 
 const WORD_BITS: usize = u64::BITS as usize;
@@ -105,6 +107,28 @@ struct BatchWrite {
     is_stored: Option<bool>,
     /// The writes without an answer when it began, with itself.
     overlapping: Vec<usize>,
+    /// The last result of [`unit_deltas`](Self::unit_deltas), and the horizons for which it holds.
+    known_deltas: RefCell<(Range<u64>, Rc<[u64]>)>,
+}
+
+impl BatchWrite {
+    /// Returns the [`total_delta`] of each of its units. Each batch of a replica needs those of all writes.
+    fn unit_deltas(&self, horizon_ms: u64) -> Rc<[u64]> {
+        let (horizons, deltas) = &mut *self.known_deltas.borrow_mut();
+        if !horizons.contains(&horizon_ms) {
+            let units = self.changes.chunk_by(|one, next| one.unit == next.unit);
+            *deltas = units.map(|unit| total_delta(unit, horizon_ms)).collect();
+
+            let values = self.changes.iter().flat_map(|change| change.before.iter().chain(&change.after));
+            let next_expiry_ms = values.filter_map(|value| value.next_expiry_after(horizon_ms)).min();
+            *horizons = horizon_ms..next_expiry_ms.unwrap_or(u64::MAX);
+        }
+        deltas.clone()
+    }
+
+    fn delta(&self, horizon_ms: u64) -> u64 {
+        self.unit_deltas(horizon_ms).iter().fold(0, |total, delta| total ^ delta)
+    }
 }
 
 /// See the module.
@@ -154,7 +178,7 @@ impl WriteHistory {
         let overlapping = unanswered.chain([number]).collect();
 
         own.push(number);
-        self.writes.push(BatchWrite { changes, is_stored: None, overlapping });
+        self.writes.push(BatchWrite { changes, is_stored: None, overlapping, known_deltas: RefCell::default() });
         number
     }
 
@@ -196,55 +220,64 @@ impl WriteHistory {
 
             for number in &branch.writes {
                 let write = &self.writes[*number];
-                if write.is_stored == Some(true) {
-                    prefix.gap ^= total_delta(&write.changes, horizon_ms);
+                let is_stored = write.is_stored == Some(true);
+                if is_stored && write.overlapping.len() == 1 {
+                    self.pass_sole_write(*number, &mut prefix, horizon_ms, &mut found);
+                    continue;
+                }
+
+                if is_stored {
+                    prefix.gap ^= write.delta(horizon_ms);
                     prefix.has.insert(*number);
                 }
-                self.try_choices(&write.overlapping, &prefix, self.splits_batches, horizon_ms, &mut found);
+                self.try_choices(&write.overlapping, &prefix, horizon_ms, &mut found);
             }
         }
 
         explained.ok_or_else(|| self.compare_with_nearest(group, content, horizon_ms))
     }
 
-    /// Tries each choice among the `open` writes, and reports those that close the gap of a candidate.
-    ///
-    /// With `may_split`, one of the writes may end between two of its units.
-    fn try_choices(
+    /// Adds a stored write that has overlapped no other to a `prefix`, and reports the states on the way that close its gap.
+    fn pass_sole_write(
         &self,
-        open: &[usize],
-        candidate: &Candidate,
-        may_split: bool,
+        number: usize,
+        prefix: &mut Candidate,
         horizon_ms: u64,
         found: &mut dyn FnMut(&WriteSet),
     ) {
-        let Some((&number, others)) = open.split_first() else {
-            if candidate.gap == 0 {
-                found(&candidate.has);
+        for (earlier_units, delta) in self.writes[number].unit_deltas(horizon_ms).iter().enumerate() {
+            if self.splits_batches && earlier_units > 0 && prefix.gap == 0 {
+                found(&prefix.has);
             }
-            return;
-        };
-        let changes = &self.writes[number].changes;
-
-        // Without the write.
-        let mut candidate = candidate.clone();
-        if candidate.has.has(number) {
-            candidate.gap ^= total_delta(changes, horizon_ms);
-            candidate.has = candidate.has.without(&WriteSet::of_one(number));
-        }
-        self.try_choices(others, &candidate, may_split, horizon_ms, found);
-
-        // With its first units.
-        for (earlier_units, unit) in changes.chunk_by(|one, next| one.unit == next.unit).enumerate() {
-            if may_split && earlier_units > 0 {
-                self.try_choices(others, &candidate, false, horizon_ms, found);
-            }
-            candidate.gap ^= total_delta(unit, horizon_ms);
+            prefix.gap ^= delta;
         }
 
-        // With all of it.
-        candidate.has.insert(number);
-        self.try_choices(others, &candidate, may_split, horizon_ms, found);
+        prefix.has.insert(number);
+        if prefix.gap == 0 {
+            found(&prefix.has);
+        }
+    }
+
+    /// Tries each choice among the `open` writes, and reports those that close the gap of a `prefix`.
+    fn try_choices(&self, open: &[usize], prefix: &Candidate, horizon_ms: u64, found: &mut dyn FnMut(&WriteSet)) {
+        let mut without_open = prefix.clone();
+        let mut choices = Vec::new();
+        for &number in open {
+            let write = &self.writes[number];
+            if prefix.has.has(number) {
+                without_open.gap ^= write.delta(horizon_ms);
+                without_open.has = without_open.has.without(&WriteSet::of_one(number));
+            }
+            choices.push((number, write.unit_deltas(horizon_ms)));
+        }
+
+        choose(&choices, without_open.gap, self.splits_batches, &mut Vec::new(), &mut |chosen| {
+            let mut has = without_open.has.clone();
+            for number in chosen {
+                has.insert(*number);
+            }
+            found(&has);
+        });
     }
 
     /// Describes how a content differs from the latest state that has the fewest other keys.
@@ -301,4 +334,37 @@ impl WriteHistory {
         // The library shows as database -1.
         Err(format!("database {}, key {} lacks {request}", *db as isize, name.escape_ascii()))
     }
+}
+
+/// Reports each set of the `open` writes whose deltas close a `gap`, with those `chosen` before. With `may_split`, one more write may end
+/// between two of its units.
+fn choose(
+    open: &[(usize, Rc<[u64]>)],
+    mut gap: u64,
+    may_split: bool,
+    chosen: &mut Vec<usize>,
+    found: &mut dyn FnMut(&[usize]),
+) {
+    let Some(((number, unit_deltas), others)) = open.split_first() else {
+        if gap == 0 {
+            found(chosen);
+        }
+        return;
+    };
+
+    // Without the write.
+    choose(others, gap, may_split, chosen, found);
+
+    // With its first units.
+    for (earlier_units, delta) in unit_deltas.iter().enumerate() {
+        if may_split && earlier_units > 0 {
+            choose(others, gap, false, chosen, found);
+        }
+        gap ^= delta;
+    }
+
+    // With all of it.
+    chosen.push(*number);
+    choose(others, gap, may_split, chosen, found);
+    chosen.pop();
 }

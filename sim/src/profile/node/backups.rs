@@ -15,6 +15,7 @@ use super::shared::{Shared, State, world};
 use crate::check::cut::{self, Backup};
 use crate::check::evidence::Time;
 use crate::check::server::{Judged, read_content};
+use crate::excuses::{Cause, Lasts, Nodes, excuse};
 use crate::{Harness, SimEnv};
 use aidb::command::db::find_command;
 use aidb::command::refusals::UNREADY_BY_MAXMEMORY;
@@ -137,6 +138,10 @@ impl Client {
 
         match fault {
             TargetFault::Rot(salt) => {
+                if !self.shared.with(|state| state.model.serves(node, 0)) && !self.shared.topology().is_cluster() {
+                    // Its present start may be restoring that backup.
+                    excuse(Cause::Damage, Nodes::One(node), Lasts::UntilRestart);
+                }
                 disk().rot_below("/backups/pieces/0", salt.into());
                 // Ignore the result: the copy of the target is judged at the end.
                 let _ = self.back_up(node, None);

@@ -29,6 +29,8 @@ const BUDGET_BYTES: u64 = 4 << 20;
 /// The garbage that may stay: so many memtables, and so many bytes in any case.
 const GARBAGE_MEMTABLES: u64 = 4;
 const GARBAGE_BYTES_MIN: u64 = 1 << 20;
+/// Deletes in a memtable may hide so many bytes more, until they are worth a flush.
+const UNFLUSHED_BYTES: u64 = 1 << 20;
 /// Covers indexes, filters and empty structures.
 const SLACK_BYTES: u64 = 256 << 10;
 /// The size of a memtable if no flag sets it.
@@ -143,7 +145,7 @@ impl Client {
 
         let live_bytes = self.shared.with(|state| state.model.live_bytes());
         let memtable_bytes = setting(&self.shared, node, "memtable-bytes").parse().unwrap_or(MEMTABLE_BYTES);
-        let garbage_bytes = GARBAGE_BYTES_MIN.max(GARBAGE_MEMTABLES * memtable_bytes);
+        let garbage_bytes = GARBAGE_BYTES_MIN.max(GARBAGE_MEMTABLES * memtable_bytes) + UNFLUSHED_BYTES;
         if disk_bytes > live_bytes * 3 / 2 + garbage_bytes + SLACK_BYTES {
             let why =
                 format!("space does not come back; node {node} has {disk_bytes} bytes for {live_bytes} live ones");

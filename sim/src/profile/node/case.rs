@@ -391,7 +391,7 @@ pub struct Workload {
     pub topology: Topology,
     /// Whether nodes are on machines of their own, and know each other by name. A cluster has a secret then.
     pub has_names: bool,
-    /// The initial nodes of a cluster that use the protocol of the last release until an operator stops them, as during an upgrade.
+    /// The initial nodes of a cluster that use the protocol of an earlier release until an operator stops them, as during an upgrade.
     pub old_nodes: Vec<u8>,
     /// Settings beside those of the topology.
     pub flags: Vec<Flag>,

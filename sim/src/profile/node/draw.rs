@@ -351,6 +351,12 @@ impl Draw {
             ("start" | "stop" | "end" | "index" | "min" | "max" | "increment", _) if self.random.one_in(3) => {
                 format!("-{}", number + 1)
             }
+            // The model knows the counts of streams only as positive numbers.
+            ("count" | "rank", Kind::Integer)
+                if (self.is_odd || spec.group.name != "stream") && self.random.one_in(5) =>
+            {
+                format!("-{}", number % 8 + 1)
+            }
             ("start" | "stop" | "end" | "index" | "min" | "max" | "offset", _) => number.to_string(),
             (_, Kind::Integer) => (1 + self.random.pick(&[number, number % 8])).to_string(),
             (_, Kind::Double) => (number as f64 / 2.0).to_string(),

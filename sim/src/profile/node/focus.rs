@@ -108,8 +108,8 @@ const FAILOVERS: Focus =
 
 /// Replicas that lose their links, and go on or take a copy.
 const RESYNCS: Focus = Focus {
-    requests: &[(Extend, 2), (Lease, 2), (Ballast, 1)],
-    operations: &[(Crash, 3), (Cut, 2), (Stop, 2), (SavingOrder, 2), (Arrange, 1)],
+    requests: &[(Extend, 2), (Lease, 2), (Change, 2), (Ballast, 1)],
+    operations: &[(Crash, 3), (Cut, 2), (Stop, 2), (SavingOrder, 2), (Arrange, 2), (Wipe, 2)],
     ..ANY
 };
 

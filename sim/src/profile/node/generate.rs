@@ -367,6 +367,14 @@ impl Generator {
             }
         }
 
+        // A disk fails while a copy of the data is written.
+        if self.focus.is_some() && !is_cluster && count > 0 {
+            for mark in ["server.saving", "cmdlog.prepared", "server.copy_begun"] {
+                let visit = 1 + self.below(3);
+                strikes.push(Strike { mark: mark.to_owned(), visit, node: None, blow: self.disk_error() });
+            }
+        }
+
         // A disk fails while clients write. Faults at a rate mostly meet the start of a server.
         for mark in ["server.replying", "server.replying", "server.syncing"] {
             let visit = 1 + self.below(100);

@@ -169,6 +169,8 @@ const PACKED_ORDERS: Habit = &[
     &[Text("ltrim"), Key("list0"), COUNT, Text("90")],
     &[Text("lset"), Key("list0"), COUNT, SHORT_TEXT],
     &[Text("lpush"), Key("list0"), SHORT_TEXT],
+    &[Text("lpush"), Key("list0"), Text("x"), SHORT_TEXT, Text("x"), SHORT_TEXT],
+    &[Text("lrem"), Key("list0"), Count("-"), Text("x")],
     &[Text("lmove"), Key("list0"), Key("list0"), Text("LEFT RIGHT")],
     &[Text("zadd"), Key("sort0"), Repeated(&[NUMBER, Joined(&[Field, Text("-with-a-longer-name")])])],
     &[Text("zincrby"), Key("sort0"), COUNT, Joined(&[Field, Text("-with-a-longer-name")])],

@@ -298,7 +298,8 @@ impl Client {
         if offsets.iter().all(|offset| offset.is_some() && *offset == offsets[0]) {
             return Ok(());
         }
-        Err(format!("replicas stay behind their master; the offsets are {offsets:?}"))
+        let shown: Vec<&str> = offsets.iter().map(|offset| offset.as_deref().unwrap_or("unknown")).collect();
+        Err(format!("replicas stay behind their master; the offsets are {}", shown.join(", ")))
     }
 
     /// Returns whether all nodes that a forgotten one knows are gone too, so that none can tell it.

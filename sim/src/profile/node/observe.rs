@@ -155,6 +155,7 @@ fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
     match event {
         Observed::Reached(mark) => SimEnv::RUNNING.reached(mark),
         Observed::Shown(occasion, snapshot) => {
+            report(releases::judge_forms(&shared, place.node, snapshot));
             let content = read(snapshot);
             match (occasion, &content) {
                 (Occasion::Start, Ok(Some(content))) => report(restores::judge_start(&shared, place.node, content)),

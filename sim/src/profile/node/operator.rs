@@ -469,6 +469,10 @@ impl Client {
         let mut are_all_told = true;
         for node in order {
             are_all_told &= self.assign_role(*node);
+            // Until the last node is told there may be two masters. Both take writes, and the new one takes more.
+            for writer in order.iter().chain(&order[..1]) {
+                self.ask_node(*writer, format!("INCR written-at-{writer}"));
+            }
         }
 
         // A node that has missed its role, or has got those of two operators, keeps a wrong one until the faults end.

@@ -269,6 +269,10 @@ impl Client {
         let begins_log = name == "appendonly" && value == "yes";
         let is_in_force = outcome.is_done() && (!begins_log || self.await_log(node));
         if is_in_force && self.shared.still_runs(node, starts) {
+            if begins_log && !self.shared.with(|state| state.model.has_log(node)) {
+                // The next start reads the log, so snapshots no longer keep the writes of the meantime.
+                self.shared.with(|state| state.model.excuse_disk(node));
+            }
             self.note_setting(node, name, value);
         }
         self.shared.node(node, |of| of.is_changing_durability = false);

@@ -23,7 +23,7 @@ use crate::profile::steps::StepId;
 const SEEDS_PER_TURN: u64 = 10;
 const REMAINDER: u64 = 4;
 /// The number of pages in a turnover: more than the garbage that may stay, and more than the least budget of memory.
-const BEYOND_GARBAGE: u8 = 70;
+const BEYOND_GARBAGE: u8 = 100;
 const BEYOND_BUDGET: u8 = 150;
 const REMOVALS: [Removal; 4] = [Removal::Delete, Removal::Delete, Removal::Overwrite, Removal::Expire];
 /// The settings that keep the data of a server in memory.
@@ -183,6 +183,8 @@ pub(super) fn add_flags(workload: &mut Workload, trouble: Trouble, random: &mut 
             workload.flags.retain(|flag| flag.name() != "block-cache-bytes");
             workload.flags.push(Flag::for_all(BUDGET_FLAG));
         }
+        // With their whole log, the two would need no other node.
+        Trouble::TwoDamaged(_) => workload.flags.push(Flag::for_all("cluster-log-bytes 1048576")),
         Trouble::LostVolume => workload.flags.extend([TARGET_FLAG, RESTORE_FLAG].map(Flag::for_all)),
         _ => {}
     }

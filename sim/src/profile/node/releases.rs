@@ -12,23 +12,31 @@ use super::case::Stop;
 use super::client::Client;
 use super::shared::{Origin, Shared, world};
 use super::supervisor::{add_node, setting};
+use crate::check::server::Judged;
 use crate::excuses::{Cause, Lasts, Nodes, excuse};
+use crate::roll;
 use crate::scheduler::NODES_MAX;
 use aidb::Release;
+use aidb::command::db::DatabaseSnapshot;
+use aidb::command::format::{Header, Kind};
 use aidb::lsm::GateEvent;
 
-/// The version of the protocol with which a cluster begins its upgrade.
-const OLDEST_VERSION: u32 = 5;
+/// The versions of the protocol with which a cluster begins its upgrade. Half of the seeds have that of the last release.
+const OLD_VERSIONS: [u32; 4] = [5, Release::V0_1_0.protocol(), Release::V0_1_1.protocol(), Release::V0_1_1.protocol()];
 /// The release to which an operator goes back. It lacks most features.
 const FORMER: Release = Release::V0_1_0;
 /// The limit by which a node learns the version to pose with.
 const VERSION_LIMIT: &str = "cluster_version";
 
+fn old_version() -> u32 {
+    OLD_VERSIONS[roll(world().seed(), "old version", 0) as usize % OLD_VERSIONS.len()]
+}
+
 /// Gives the next process of `node` the version of its release.
 pub(super) fn install(shared: &Shared, node: u8) {
     let version = shared.node(node, |of| {
         if of.is_old {
-            OLDEST_VERSION
+            old_version()
         } else if of.has_gone_back {
             FORMER.protocol()
         } else {
@@ -60,17 +68,50 @@ pub(super) fn on_gate_event(shared: &Shared, node: u8, event: GateEvent) {
     }
 }
 
+/// Judges the records of a node under `compatible-with`. A command that forgets to ask the gate causes no event.
+pub(super) fn judge_forms(shared: &Shared, node: u8, snapshot: &dyn Fn() -> aidb::Result<DatabaseSnapshot>) -> Judged {
+    let Ok(limit) = setting(shared, node, "compatible-with").parse::<Release>() else { return Ok(()) };
+    if setting(shared, node, "engine") == "memory" {
+        return Ok(());
+    }
+    // The model judges a content that cannot be read.
+    let Ok(snapshot) = snapshot() else { return Ok(()) };
+
+    let mut judged = Ok(());
+    for db in 0..snapshot.sizes().count() {
+        let _ = snapshot.visit(db, &mut |ctx, key| {
+            if let Some(release) = ctx.header(key)?.map(first_reader).filter(|release| *release > limit) {
+                let why =
+                    format!("a record needs a later release; {} needs {release}, not {limit}", key.escape_ascii());
+                judged = Err(("old-node-misreads", why));
+            }
+            Ok(())
+        });
+    }
+    judged
+}
+
+/// Returns the first release that reads a record, as far as its header shows that.
+fn first_reader(header: Header) -> Release {
+    match (header.kind, header.split) {
+        // The items of such a collection have patches.
+        (Kind::List | Kind::Set | Kind::Zset | Kind::Hash, Some((_, 0))) => Release::V0_2_0,
+        (Kind::Json | Kind::Bloom, _) => Release::V0_1_1,
+        _ => Release::V0_1_0,
+    }
+}
+
 /// Judges the `version` of a cluster that has a member at `address`. The harm of a wrong one would need a write in a later form.
 #[cfg(target_os = "linux")]
-pub(super) fn judge_version(shared: &Shared, version: u32, address: &str) -> crate::check::server::Judged {
+pub(super) fn judge_version(shared: &Shared, version: u32, address: &str) -> Judged {
     let host = address.split(':').next().unwrap_or(address);
     let mut old_nodes = shared.nodes_where(|of| of.is_old && !of.is_replaced).into_iter();
     let Some(node) = old_nodes.find(|node| super::supervisor::host_of(shared, *node) == host) else { return Ok(()) };
 
     crate::excuses::count("a cluster has the version of its oldest node", true);
-    if version > OLDEST_VERSION {
-        let why =
-            format!("a cluster has a later version than a member; {version}, and node {node} has {OLDEST_VERSION}");
+    let own = old_version();
+    if version > own {
+        let why = format!("a cluster has a later version than a member; {version}, and node {node} has {own}");
         return Err(("old-node-misreads", why));
     }
     Ok(())

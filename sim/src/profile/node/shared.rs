@@ -41,7 +41,7 @@ pub(super) struct NodeState {
     pub(super) starts: u64,
     /// The time of its last start.
     pub(super) started_ns: u64,
-    /// Whether its next process uses the protocol of the last release.
+    /// Whether its next process uses the protocol of an earlier release.
     pub(super) is_old: bool,
     /// An operator has taken it back to the former release: for its present process, and for any.
     pub(super) has_gone_back: bool,

@@ -38,6 +38,8 @@ const LOW_LIMITS: [(&str, u64); 5] = [
     ("cmd.scan_tombstones", 2),
     ("server.expiry_step", 1),
 ];
+/// Each state of Lua has more memory than this. Its real size depends on addresses, and would make evictions differ between runs.
+const LUA_BYTES: (&str, u64) = ("server.lua_bytes", 16 << 10);
 /// With these limits, the copy of a group has many parts, which are sent one by one.
 const SMALL_PARTS: [(&str, u64); 2] = [("cluster.part_bytes", 300), ("cluster.parts_at_once", 1)];
 
@@ -90,6 +92,7 @@ fn set_limits(shared: &Shared, node: u8) {
     let mut machines = world.machines.borrow_mut();
     let limits = &mut machines.get(node).limits;
 
+    limits.extend([LUA_BYTES]);
     if let Topology::Cluster { groups: groups @ 2.., .. } = shared.topology() {
         limits.insert("cluster_groups", groups.into());
     }
@@ -237,10 +240,23 @@ fn run_process(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
     shared.with(|state| state.model.end_node(node, is_orderly));
     #[cfg(target_os = "linux")]
     shared.with(|state| state.leases.forget(node));
+    if is_orderly && roll(world().seed(), "begins log", shared.starts(node)).is_multiple_of(2) {
+        switch_log_on(shared, node);
+    }
+
     match status {
         Some(Ok(())) => ended(env, shared, node),
         Some(Err(why)) => failed(env, shared, node, why),
         None => killed(env, shared, node, exit),
+    }
+}
+
+/// Gives a server that has only had snapshots an append-only file from its next start on. That start must load the snapshot.
+fn switch_log_on(shared: &Shared, node: u8) {
+    let paths = world().disks[usize::from(node)].borrow().file_paths();
+    let has_had_log = paths.iter().any(|path| path.contains(".aof"));
+    if !has_had_log && !shared.with(|state| state.model.has_log(node)) {
+        shared.node(node, |of| of.changed_settings.insert("appendonly".to_owned(), "yes".to_owned()));
     }
 }
 

@@ -3,6 +3,7 @@
 //! **Invariant:** a node gives up data only after it has read the damage twice, with a pause, and while a peer holds better data.
 //! [`judge_giving_up`] checks that in every run, against what the disks really have.
 
+use super::backups::HTTP_FLAG;
 use super::case::{ALL_NODES, MASTER, Stop, Trouble};
 use super::client::{Client, command, count_field};
 use super::disks::{BALLAST_BYTES, SECOND, SHORT_PATIENCE_MS};
@@ -138,6 +139,11 @@ impl Client {
         for more in 0..4 {
             self.ballast((step + more, master), BALLAST_BYTES);
         }
+        for node in &members {
+            // These may fail, and must then leave the earlier files as they are.
+            let _ = self.save(*node, false);
+            self.ask_node(*node, "BGREWRITEAOF");
+        }
         self.write_for(master, 2000);
         set_quota(None);
         self.env.tell(|| "all disks have space again".to_owned());
@@ -246,7 +252,10 @@ impl Client {
         if self.is_calm("a write stall causes no election") && has_elected {
             self.env.violation("no-progress", "a write stall causes an election");
         }
-        if self.is_calm("a write stall leaves nodes ready") && unready_rounds > 1 {
+
+        // A shrunk case may lack the port of the probes.
+        let has_probes = self.shared.workload().has_flag(HTTP_FLAG);
+        if has_probes && self.is_calm("a write stall leaves nodes ready") && unready_rounds > 1 {
             self.env.violation("no-progress", "a write stall makes all nodes unready");
         }
     }
