@@ -183,6 +183,7 @@ pub const HANDLER_PLANTED_BUGS: &[(&str, &str)] = &[
     ("cmd_list_end_stale", "the end of a list that is kept in memory has an element that was replaced"),
     ("cmd_open_page_stale", "a page of a sorted set that is kept in memory for its end does not get new entries"),
     ("cmd_page_copied_short", "a worn page of a sorted set is copied without its first entry"),
+    ("cmd_patches_skip_gate", "a collection gets patches without asking the gate, and without its mark"),
     ("cmd_result_before_expiry", "a stored result is logged before the expiry of the key that it replaces"),
     ("cmd_sample_stale", "a random draw takes a member that was kept in memory and has left the set since"),
     ("cmd_stretch_miscounted", "an element that is pushed into an uneven stretch of a list is not counted there"),

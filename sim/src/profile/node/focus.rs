@@ -40,6 +40,8 @@ pub(super) struct Focus {
     pub(super) interrupts_copy: bool,
     /// Whether the servers always have a target for backups.
     pub(super) has_backups: bool,
+    /// Whether the data is on disk under `compatible-with`. Low limits make small values candidates for later forms.
+    pub(super) keeps_way_back: bool,
 }
 
 const ANY: Focus = Focus {
@@ -52,6 +54,7 @@ const ANY: Focus = Focus {
     overlaps: true,
     interrupts_copy: false,
     has_backups: false,
+    keeps_way_back: false,
 };
 
 /// Upgrades and departures beside workers that wait for jobs.
@@ -127,7 +130,10 @@ const RESTARTS: Focus = Focus { operations: &[(Save, 2), (Stop, 2), (Crash, 1)],
 const FENCES: Focus =
     Focus { is_gentle: true, requests: &[(Fence, 2), (Push, 1), (Pop, 1)], operations: &[(SavingOrder, 1)], ..ANY };
 
-pub(super) const OF_ONE_SERVER: [&Focus; 4] = [&SAVES, &RESTARTS, &SAVES, &FENCES];
+/// Edits of all types between restarts, at a server that may have to go back.
+const WAY_BACK: Focus = Focus { requests: &[(Talk, 1)], operations: &[(Stop, 1)], keeps_way_back: true, ..ANY };
+
+pub(super) const OF_ONE_SERVER: [&Focus; 5] = [&SAVES, &RESTARTS, &SAVES, &FENCES, &WAY_BACK];
 pub(super) const OF_REPLICAS: [&Focus; 2] = [&FAILOVERS, &RESYNCS];
 pub(super) const OF_CLUSTERS: [&Focus; 10] =
     [&COPIES, &HANDOVERS, &FORWARDERS, &BACKUPS, &CUT_LEADERS, &METADATA, &CLOCKS, &LOST_DISKS, &DEPARTURES, &MOVES];

@@ -266,6 +266,10 @@ impl Generator {
         self.random.below(count.max(1).into()) as u32
     }
 
+    fn keeps_way_back(&self) -> bool {
+        self.focus.is_some_and(|focus| focus.keeps_way_back)
+    }
+
     fn node(&mut self) -> u8 {
         1 + self.below(NODE_NUMBERS) as u8
     }
@@ -786,7 +790,7 @@ impl Generator {
             flags.push(Flag::for_all(&settings::draw(&mut self.random, false)));
         }
         flags.extend(self.one_of(&[None, None, None, Some("tracking-table-max-keys 1")]).map(Flag::for_all));
-        if self.one_in(COMPATIBLE_ONE_IN) {
+        if self.one_in(COMPATIBLE_ONE_IN) || self.keeps_way_back() {
             flags.push(Flag::for_all(self.one_of(&COMPATIBLE_FLAGS)));
         }
 
@@ -844,8 +848,10 @@ impl Generator {
 
     /// Draws the settings of one server outside a cluster.
     fn own_flags(&mut self) -> Vec<String> {
-        let is_cache = self.topics.contains(&Topic::Ballast) && !self.one_in(4);
-        let storage = if is_cache {
+        let is_cache = self.topics.contains(&Topic::Ballast) && !self.one_in(4) && !self.keeps_way_back();
+        let storage = if self.keeps_way_back() {
+            ON_DISK
+        } else if is_cache {
             self.one_of(&[IN_MEMORY_WITH_LOG, IN_MEMORY_WITH_BOTH])
         } else {
             self.one_of(&[IN_MEMORY_WITH_LOG, IN_MEMORY_WITH_BOTH, IN_MEMORY_WITH_SNAPSHOTS, ON_DISK, ON_DISK])
@@ -873,7 +879,8 @@ impl Generator {
 
         // An append-only file has no checksums, so its disk keeps a prefix of the appended bytes.
         let grows_in_order = !self.topology.is_cluster();
-        FaultConfig { frame_latency_ns_max: self.latency_ns_max, grows_in_order, ..faults }
+        let low_limits = faults.low_limits || self.keeps_way_back();
+        FaultConfig { frame_latency_ns_max: self.latency_ns_max, grows_in_order, low_limits, ..faults }
     }
 
     /// Draws a world that only delays disks and threads.

@@ -7,6 +7,7 @@
 //! and `gate_old_node_admitted`. No node is refused that has been a member with its release all along. **Tripped by**
 //! `gate_ignores_old_nodes`. The version of a cluster stays at that of a node which was never upgraded. **Tripped by**
 //! `gate_version_of_newest_node`. Under `compatible-with`, no data needs a later release, and no directory has a mark that it would refuse.
+//! **Tripped by** `cmd_patches_skip_gate`.
 
 use super::case::Stop;
 use super::client::Client;

@@ -23,6 +23,7 @@ use crate::command::db::features::Feature;
 use crate::command::db::{Ctx, RecordPayload, Report, StoredValue};
 use crate::command::model::format::{Header, Kind};
 use crate::command::{Failure, Outcome};
+use crate::planted;
 use std::cell::Cell;
 use std::ops::Range;
 
@@ -256,6 +257,7 @@ impl PackedItems {
         };
         let changed_bytes: usize = self.changes.iter().map(|change| change.stored_bytes()).sum();
         let is_small_change = changed_bytes <= SMALL_CHANGE_BYTES.max(self.bytes.len() / 4);
+        planted!(ctx, "cmd_patches_skip_gate" => return is_long && is_small_change);
         is_long && is_small_change && Feature::EDITED_COLLECTIONS.is_usable(ctx)
     }
 
@@ -291,6 +293,7 @@ impl PackedItems {
     }
 
     fn mark(&self, ctx: &mut Ctx<'_>) -> Outcome {
+        planted!(ctx, "cmd_patches_skip_gate" => return Ok(()));
         if self.is_marked { Ok(()) } else { Feature::EDITED_COLLECTIONS.mark(ctx) }
     }
 }
