@@ -331,7 +331,8 @@ fn old_nodes_show_planted_bugs_of_the_gate() {
         ("gate_mark_not_written", "old-node-misreads", vec![], vec![long_string.clone(), go_back.clone()]),
         ("gate_follower_unmarked", "old-node-misreads", vec![], vec![long_string.clone(), go_back.clone()]),
         ("gate_old_node_admitted", "old-node-misreads", vec![], vec![stay_away, long_string.clone(), go_back]),
-        ("gate_version_of_newest_node", "old-node-misreads", vec![3], vec![]),
+        // Node 3 leads the meta group, and an old leader knows no later version.
+        ("gate_version_of_newest_node", "old-node-misreads", vec![2], vec![]),
         ("gate_ignores_old_nodes", "false-refusal", vec![3], vec![long_string]),
     ];
 
