@@ -71,7 +71,10 @@ impl common::Subject for Subject {
         shared.with(|state| meta::note(state, || "the end".into()));
         drop(engine);
         leave(env, shared, opened, true);
-        trials::run(env, shared);
+        // A trial is no part of the log, so a comparison of logs could not reduce what it finds.
+        if shared.with(|state| state.own.answers.is_none()) {
+            trials::run(env, shared);
+        }
     }
 
     fn survived(state: &mut State, harness: &Harness) -> Option<Violation> {
