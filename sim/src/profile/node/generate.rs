@@ -319,17 +319,19 @@ impl Generator {
     fn steps(&mut self, requests: Vec<(u8, Op)>, operations: Vec<(u8, Op)>) -> Vec<Step> {
         let count = requests.len();
         let parts = operations.len() + 1;
+        let places: Vec<usize> = (1..parts).map(|part| count * part / parts + part - 1).collect();
         let mut ops = requests;
-        // The last one goes first, so that the places of the others stay.
-        for (at, operation) in operations.into_iter().enumerate().rev() {
-            ops.insert(count * (at + 1) / parts, operation);
+        for (place, operation) in places.iter().zip(operations) {
+            ops.insert(*place, operation);
         }
 
         let mut steps: Vec<Step> = (0..).zip(ops).map(|(id, (client, op))| Step::Client { id, client, op }).collect();
         if !self.is_gentle && self.one_in(4) {
             let end = End { close: self.one_in(3), power_loss: self.one_in(2) };
             let at = self.below(steps.len() as u32) as usize;
-            steps.insert(at, Step::Reopen(end));
+            // Half of the restarts follow an operation at once, when its effect may not be durable yet.
+            let operation = places.iter().find(|place| **place >= at).filter(|_| at.is_multiple_of(2));
+            steps.insert(operation.map_or(at, |place| place + 1), Step::Reopen(end));
         }
         steps
     }
