@@ -163,6 +163,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("server_clock_before_locks", "a command sees a time from before it had its locks"),
     ("server_expiry_untracked", "a client that tracks a key is not told of its expiry"),
     ("server_failover_taken_back", "a failover times out after the replica has become the master"),
+    ("server_promotion_unsynced", "a power loss after a failover makes the new master follow the old one again"),
     ("health_ready_without_copies", "a node is ready before it has its copies, and the next one is taken away"),
     ("health_all_lag_unready", "no node is ready for reads when a write stall makes each fall behind"),
     ("health_stall_unnoticed", "a node whose disk hangs stays ready"),

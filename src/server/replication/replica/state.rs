@@ -1,4 +1,6 @@
 //! [`ReplicaState`]: the master that this server follows, and the links to it.
+//!
+//! **Invariant:** a replica that has become a master is still one after a power loss. **Tripped by** `server_promotion_unsynced`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,12 +12,13 @@ use super::status::{LinkMember, LinkPhase, LinkState, LinkStatus};
 use crate::command::Failure;
 use crate::command::registry::{STALE, WRITE};
 use crate::env::{Env, Mono};
+use crate::planted;
 use crate::replication::ReplicationId;
 use crate::server::clients::call;
 use crate::server::config::value::Master;
 use crate::server::config::{Config, setting};
 use crate::server::error::{ReplyError, ServerError};
-use crate::server::host::Mutex;
+use crate::server::host::{Mutex, run_blocking};
 use crate::server::metrics::figures::FigureList;
 use crate::server::metrics::figures::FigureValue::Status;
 use crate::server::replication::Replication;
@@ -314,6 +317,9 @@ impl Replication {
         await_log();
         let term = databases.follow(master.clone(), id).map_err(|error| Failure::Store(error).text().into_owned())?;
         await_log();
+        if master.is_none() {
+            self.sync_promotion();
+        }
 
         log_master(master.as_ref());
         self.settings.set(setting::REPLICAOF, &master);
@@ -322,6 +328,14 @@ impl Replication {
             self.unblock_writers();
         }
         Ok(true)
+    }
+
+    /// Makes it durable that the data names no master. Else a power loss could leave two servers that follow each other.
+    fn sync_promotion(&self) {
+        planted!(self.env, "server_promotion_unsynced" => return);
+        if let Err(error) = run_blocking(|| self.backend.sync()) {
+            tracing::warn!("this server may follow its former master again after a power loss: {error}");
+        }
     }
 
     /// Follows the master of the settings, or the one that the data names if there is no settings file. Called once the data is loaded.
