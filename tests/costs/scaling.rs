@@ -253,12 +253,14 @@ fn tables_follow_the_data_and_not_the_flushes() {
             db.flush().unwrap();
         }
 
+        // A level keeps too few small tables for a merge, and one for each doubling of the data.
+        let files_max = 2 * options().l0_compaction_files as u64 + u64::from(300_u32.ilog2());
         let are_few = (0..6000).any(|_| {
             std::thread::sleep(Duration::from_millis(10));
-            db.statistics().sstable_count < 50
+            db.statistics().levels.iter().all(|level| level.files <= files_max)
         });
         let all = db.statistics();
-        assert!(are_few, "{} tables", all.sstable_count);
+        assert!(are_few, "{all}");
         assert!(all.compaction_bytes_written < 10 * all.flush_bytes, "{all:?}");
         assert_eq!(db.iter().count(), 300);
     }
