@@ -447,6 +447,12 @@ impl<E: Env> CommandLog<E> {
             next.history.push(part.clone());
         }
 
+        // An interrupted rewrite may have left a base of the other kind under this number.
+        let other = self.paths.base(number, if is_snapshot { "aof" } else { "rdb" });
+        if len(disk, &dir.join(&other.name))?.is_some() {
+            next.history.push(other);
+        }
+
         for part in &manifest.increments {
             let kept = part.number >= switched.number;
             if kept { &mut next.increments } else { &mut next.history }.push(part.clone());

@@ -276,6 +276,20 @@ fn writing_anew_keeps_the_data_at_every_step() {
 }
 
 #[test]
+fn a_rewrite_removes_the_base_of_an_interrupted_one_of_the_other_kind() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_, log) = open(dir.path());
+    let left = dir.path().join("appendonlydir/appendonly.aof.1.base.rdb");
+    fs::write(&left, "complete, but in no manifest").unwrap();
+
+    let switched = log.switch(log.prepare().unwrap()).unwrap();
+    fs::write(&switched.base, bytes_of("SET a 1")).unwrap();
+    log.finish(switched, false).unwrap();
+    assert!(!left.exists());
+    assert_eq!(value(&load(dir.path(), false).unwrap().0, "a").as_deref(), Some("1"));
+}
+
+#[test]
 fn a_log_that_begins_late_is_named_with_its_base() {
     let dir = tempfile::tempdir().unwrap();
     let (_, log) = open(dir.path());
