@@ -330,8 +330,11 @@ impl Generator {
             let end = End { close: self.one_in(3), power_loss: self.one_in(2) };
             let at = self.below(steps.len() as u32) as usize;
             // Half of the restarts follow an operation at once, when its effect may not be durable yet.
-            let operation = places.iter().find(|place| **place >= at).filter(|_| at.is_multiple_of(2));
-            steps.insert(operation.map_or(at, |place| place + 1), Step::Reopen(end));
+            let at = match places.iter().find(|place| **place >= at) {
+                Some(operation) if at.is_multiple_of(2) => operation + 1,
+                _ => at,
+            };
+            steps.insert(at, Step::Reopen(end));
         }
         steps
     }
