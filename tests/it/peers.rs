@@ -321,7 +321,7 @@ fn a_write_that_aikv_lacks_stops_the_link_by_name() {
             ask(master, &request).expect("it has succeeded before");
             send_all(master, "SET later 1");
             let replica = &mut connect(aikv.address(), "resp3");
-            until(name, || info(replica, "replication", "master_link_error").contains(name));
+            until(name, || info(replica, "replication", "master_link_error").to_lowercase().contains(name));
             assert_eq!(info(replica, "replication", "master_link_status"), "down");
             assert_eq!(ask(replica, &["EXISTS", "later"]), Ok(Value::Int(0)));
         }
