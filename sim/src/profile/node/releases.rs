@@ -24,7 +24,7 @@ use aidb::lsm::GateEvent;
 
 /// The versions of the protocol with which a cluster begins its upgrade. Half of the seeds have that of the last release.
 const OLD_VERSIONS: [u32; 4] = [5, Release::V0_1_0.protocol(), Release::V0_1_1.protocol(), Release::V0_1_1.protocol()];
-/// The release to which an operator goes back. It lacks most features.
+/// The release to which an operator goes back, unless the settings name one. It lacks most features.
 const FORMER: Release = Release::V0_1_0;
 /// The limit by which a node learns the version to pose with.
 const VERSION_LIMIT: &str = "cluster_version";
@@ -35,11 +35,13 @@ fn old_version() -> u32 {
 
 /// Gives the next process of `node` the version of its release.
 pub(super) fn install(shared: &Shared, node: u8) {
+    // Under `compatible-with` the data has no mark that would stop an earlier release than that one.
+    let former = setting(shared, node, "compatible-with").parse().unwrap_or(FORMER);
     let version = shared.node(node, |of| {
         if of.is_old {
             old_version()
         } else if of.has_gone_back {
-            FORMER.protocol()
+            former.protocol()
         } else {
             Release::CURRENT.protocol()
         }
