@@ -374,7 +374,7 @@ impl Drop for ExampleNode {
 
 #[test]
 #[ignore = "needs RELEASED_EXAMPLE, the example `replicated` as the release d9d3cbf builds it"]
-fn nodes_of_the_last_release_are_upgraded_one_by_one() {
+fn nodes_of_an_earlier_release_are_upgraded_one_by_one() {
     let program = std::env::var_os("RELEASED_EXAMPLE").expect("RELEASED_EXAMPLE is set");
     let site = Site::new(14);
     let start = |node: usize| {
@@ -420,7 +420,7 @@ fn nodes_of_the_last_release_are_upgraded_one_by_one() {
 }
 
 #[test]
-fn a_directory_of_the_last_release_keeps_its_keys_and_replies() {
+fn a_directory_of_an_earlier_release_keeps_its_keys_and_replies() {
     // The example `replicated` has left it, as one node that was killed after two guests.
     let site = Site::new(15);
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/formats/v7/replicated.tar.gz");
