@@ -112,6 +112,25 @@ pub trait Env: Clone + Send + Sync + 'static {
     /// The operating system cannot start another thread.
     fn spawn(&self, name: &'static str, body: impl FnOnce() + Send + 'static) -> io::Result<Self::Join>;
 
+    /// Runs `job` on another thread, on behalf of an async task. By default every job gets a new thread.
+    ///
+    /// A job must start without waiting for other jobs, because they may be waiting for it.
+    ///
+    /// # Errors
+    /// No thread could be started. The job has been dropped.
+    fn spawn_blocking(&self, job: Box<dyn FnOnce() + Send>) -> io::Result<()> {
+        self.spawn("aidb-blocking", job).map(drop)
+    }
+
+    /// Returns whether the caller may use this environment's locks, clocks and disk.
+    ///
+    /// This is false only in an async task under simulation, which cannot be suspended. Such a task has to pass all
+    /// work to [`spawn_blocking`](Env::spawn_blocking).
+    #[inline(always)]
+    fn may_block(&self) -> bool {
+        true
+    }
+
     /// Marks a point where the simulator may switch threads although nothing blocks.
     #[inline(always)]
     fn yield_point(&self) {}
