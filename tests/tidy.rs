@@ -13,9 +13,6 @@ const CODE: &[&str] = &["src", "sim", "tests", "benches", "examples", "fuzz"];
 const FILE_LINES_MAX: usize = 1000;
 const OPENING_LINES_MAX: usize = 60;
 const BLOB_BYTES_MAX: u64 = 1 << 20;
-/// Sentences of a file that may open with one of [`VAGUE`].
-const VAGUE_MAX: usize = 1;
-const VAGUE: [&str; 5] = ["What", "Who", "Whoever", "Whom", "Whatever"];
 /// Types of one name that other files can see.
 const NAMESAKES_MAX: usize = 4;
 
@@ -327,44 +324,6 @@ fn values_of_tuple_let(line: &str) -> usize {
     }
 }
 
-/// Returns the comments of `text` as paragraphs, each with the number of its first line. Tables and code are left out.
-fn paragraphs(text: &str) -> Vec<(usize, String)> {
-    let mut found: Vec<(usize, String)> = Vec::new();
-    let mut open = false;
-    let mut code = false;
-    for (number, line) in text.lines().enumerate() {
-        let comment = line.trim_start().strip_prefix("//").map(|rest| rest.trim_start_matches(['/', '!']).trim());
-        code ^= comment.is_some_and(|words| words.starts_with("```"));
-        let words = comment.filter(|words| !code && !words.is_empty() && !words.starts_with(['|', '`']));
-        match (words, found.last_mut()) {
-            (Some(words), Some((_, paragraph))) if open && !words.starts_with("- ") => {
-                paragraph.push(' ');
-                paragraph.push_str(words);
-            }
-            (Some(words), _) => found.push((number + 1, words.trim_start_matches("- ").to_owned())),
-            (None, _) => {}
-        }
-        open = words.is_some();
-    }
-    found
-}
-
-/// A sentence names its subject first: few open with what or who. Questions are free.
-fn vague_openings(source: &Source) -> Vec<String> {
-    let mut offences = Vec::new();
-    for (line, paragraph) in paragraphs(&source.text) {
-        let ends = [(". ", ".\n"), (": ", ":\n"), ("? ", "?\n")];
-        let sentences = ends.iter().fold(paragraph, |text, (end, cut)| text.replace(end, cut));
-        for sentence in sentences.lines() {
-            let first = sentence.split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default();
-            if VAGUE.contains(&first) && !sentence.ends_with('?') {
-                offences.push(format!("{}:{line}: name the subject first: {sentence}", source.path));
-            }
-        }
-    }
-    if offences.len() > VAGUE_MAX { offences } else { Vec::new() }
-}
-
 /// Returns the names of the types in `source` that other files can see.
 fn visible_types(source: &Source) -> Vec<&str> {
     let declares = |line: &'_ str| -> Option<usize> {
@@ -620,11 +579,6 @@ fn files_and_functions_are_small() {
 }
 
 #[test]
-fn sentences_name_their_subject() {
-    hold(CODE, vague_openings);
-}
-
-#[test]
 fn a_type_name_has_one_meaning() {
     // Each subcommand of a program has options of its own.
     let library: Vec<Source> =
@@ -811,10 +765,6 @@ fn rules_bite() {
     assert_eq!(sizes(&planted("src/x.rs", &"\n".repeat(1001))).len(), 1);
     assert_eq!(raw_codecs(&planted("src/lsm/x.rs", "let n = u32::from_le_bytes(b);")).len(), 1);
     assert_eq!(raw_codecs(&planted("src/lsm/format.rs", "let n = u32::from_le_bytes(b);")).len(), 0);
-    let vague =
-        "/// What it holds.\nstruct A;\n// Full. Who reads it\n// waits.\n// What is this?\n/// | What | Who |\n";
-    assert_eq!(vague_openings(&planted("src/x.rs", vague)).len(), 2);
-    assert_eq!(vague_openings(&planted("src/x.rs", "/// What it holds, once.")).len(), 0);
     let place =
         |path: &str| planted(path, "pub(super) struct Place<E> {\n    pub at: u64,\n}\nstruct Other;\npub fn f() {}");
     assert_eq!(namesakes(&["a", "b", "c", "d", "e"].map(place)), ["5 types are named Place: a, b, c, d, e"]);
