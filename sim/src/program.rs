@@ -1,6 +1,10 @@
 //! [`Program`]: the server that simulated worlds run. The crate `aidb-sim-node` compiles and installs it.
 
+#[cfg(feature = "replicated")]
 use aidb::command::registry::Spec;
+#[cfg(not(feature = "replicated"))]
+use optional::Spec;
+#[cfg(feature = "profiles")]
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
@@ -34,8 +38,37 @@ impl Program {
 }
 
 /// Returns the commands of the server by name.
+#[cfg(feature = "profiles")]
 pub(crate) fn specs() -> &'static BTreeMap<&'static str, &'static Spec> {
     static SPECS: OnceLock<BTreeMap<&str, &Spec>> = OnceLock::new();
     let program = || Program::installed().expect("this profile runs in the program sim-node");
     SPECS.get_or_init(|| (program().commands)().into_iter().map(|spec| (spec.name, spec)).collect())
+}
+
+/// Names `aidb`'s `Spec` if the application enables `aidb/command`, and an empty type otherwise.
+///
+/// [`Program`] is public API in every configuration, and `cfg` cannot test a dependency's features.
+#[cfg(not(feature = "replicated"))]
+#[allow(unreachable_pub, unused_imports, reason = "which items are used depends on the features of `aidb`")]
+mod optional {
+    pub(super) type Spec = <() as Resolve>::Spec;
+
+    pub trait Resolve {
+        type Spec;
+    }
+
+    mod command {
+        pub mod registry {
+            pub enum Spec {}
+        }
+    }
+
+    const _: () = {
+        // Shadows the module above if `aidb::command` exists.
+        use aidb::*;
+
+        impl Resolve for () {
+            type Spec = command::registry::Spec;
+        }
+    };
 }
