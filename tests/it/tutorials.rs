@@ -186,6 +186,7 @@ pages! {
     replication: "server/replication.md",
     sizing: "server/sizing.md",
     tls: "server/tls.md",
+    tuning: "server/tuning.md",
     #[cfg(target_os = "linux")] backups: "server/backups.md",
     #[cfg(target_os = "linux")]
     #[ignore = "long: run with --ignored"]
