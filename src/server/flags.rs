@@ -38,9 +38,9 @@ Example: aikv --port 6380 --dir /var/lib/aikv --appendfsync always
   --dir DIR             data directory [data]
   --engine NAME         storage engine: aidb (on disk) or memory [aidb]
   --appendfsync WHEN    when to sync writes: always, everysec or no [everysec]
-  --maxmemory SIZE      memory limit, such as 2gb; on disk it limits the caches
+  --maxmemory SIZE      memory budget or dataset limit, such as 2gb
   --http-port PORT      port for metrics, health checks and a status page
-  --cluster-nodes LIST  initial nodes of a cluster, as HOST:PORT,...
+  --cluster-nodes LIST  initial cluster members, as HOST:PORT,...
 
 --help lists every setting. --version prints the version.
 ";

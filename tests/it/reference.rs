@@ -17,15 +17,16 @@ const REWRITE: &str = "AIDB_REWRITE_GOLDEN=1 cargo test --test it reference::";
 
 const COMMANDS_OPENING: &str = "# Commands
 
-These are all commands of `aikv`. [Compatibility](compatibility.md) says how they differ from those of Redis. `COMMAND DOCS name` also
-gives the cost of a command.
+This page lists every command that `aikv` supports. See [Compatibility](compatibility.md) for differences from Redis,
+and run `COMMAND DOCS name` for a command's time complexity.
 ";
 
 const SETTINGS_OPENING: &str = "# Settings
 
-Give a setting as a flag (`--port 6380`), in a `redis.conf`, or in its section of a TOML file, where `dir` is `data_dir`. See
-[Start and configure](configuration.md). `CONFIG SET` changes the live ones. Sizes take the units `k`, `m`, `g` (powers of 1000) and `kb`,
-`mb`, `gb` (powers of 1024).
+You can pass any setting as a flag (`--port 6380`), or put it in a `redis.conf` or in the TOML section shown below (in
+TOML, `dir` is called `data_dir`). See [Start and configure](configuration.md) for examples. Settings marked *live* can
+be changed at runtime with `CONFIG SET`. Sizes accept the suffixes `k`, `m`, `g` (powers of 1000) and `kb`, `mb`, `gb`
+(powers of 1024).
 ";
 
 /// Compares a page of the manual with `text`, or writes it.
@@ -164,10 +165,10 @@ fn the_page_of_settings_is_current() {
     }
 
     for (effect, opening) in [
-        (Effect::Fixed, "## Missing features\n\nThese settings accept only their default:"),
+        (Effect::Fixed, "## Unsupported features\n\nThese settings accept only their default:"),
         (
             Effect::Kept,
-            "## Without effect\n\nThese settings of Redis and Valkey are accepted, and do nothing. The log says so when one is changed:",
+            "## Ignored settings\n\nThese Redis and Valkey settings are accepted but have no effect. Changing one logs a warning:",
         ),
     ] {
         let chosen = PARAMETERS.iter().filter(|parameter| parameter.effect == effect);

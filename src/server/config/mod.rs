@@ -114,13 +114,13 @@ pub enum DebugCommand {
     Yes,
 }
 
-/// The place of the data.
+/// The storage engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EngineKind {
     /// On disk, in the LSM engine.
     #[default]
     Aidb,
-    /// In memory only: lost when the process ends.
+    /// In memory. Data survives a restart only through an AOF or RDB file.
     Memory,
 }
 
@@ -172,7 +172,7 @@ pub struct Config {
     pub port: u16,
     /// Whether clients from other machines are refused while no password is set.
     pub protected_mode: bool,
-    /// The most clients at a time.
+    /// Maximum number of connected clients.
     pub maxclients: usize,
     /// Password of the user `default`.
     pub requirepass: Secret,
@@ -180,25 +180,25 @@ pub struct Config {
     pub timeout_seconds: u64,
     /// Seconds between keep-alive probes; 0 disables them.
     pub tcp_keepalive_seconds: u64,
-    /// Connections that wait in the system's queue to be accepted.
+    /// Maximum number of connections waiting to be accepted.
     pub tcp_backlog: u32,
     /// Threads that execute commands; 0 creates one for each core.
     pub threads: usize,
-    /// The place of the data.
+    /// The storage engine.
     pub engine: EngineKind,
-    /// Directory of the data.
+    /// Data directory.
     pub data_dir: PathBuf,
     /// Name of the RDB file in that directory.
     pub dbfilename: String,
     /// When data in memory is saved to that file.
     pub save_points: Vec<SavePoint>,
-    /// Number of databases that `SELECT` reaches.
+    /// Number of databases available to `SELECT`.
     pub databases: usize,
     /// When a write is synced.
     pub appendfsync: AppendFsync,
-    /// The longest argument in bytes.
+    /// Maximum argument size in bytes.
     pub proto_max_bulk_len: i64,
-    /// The most bytes of unexecuted input from one client.
+    /// Maximum query buffer size per client, in bytes.
     pub query_buffer_bytes_max: u64,
     /// The clients that may use `DEBUG`.
     pub debug_command: DebugCommand,
@@ -210,9 +210,9 @@ pub struct Config {
     pub slowlog_entries_max: usize,
     /// Verbosity of the log: `debug`, `verbose`, `notice` or `warning`.
     pub loglevel: String,
-    /// The size of an engine's memtable in bytes.
+    /// Memtable size in bytes.
     pub memtable_bytes: usize,
-    /// The size of the engine's block cache in bytes.
+    /// Block cache size in bytes.
     pub block_cache_bytes: usize,
     /// The file with the encryption keys; an empty path disables encryption.
     pub key_file: PathBuf,

@@ -1,6 +1,7 @@
-//! The settings with an effect, each declared once: its type, section, name, accepted values, time of effect, default and help.
+//! Declares every supported setting: its type, TOML section, name, accepted values, whether it can change at runtime,
+//! its default and its help text. `--help`, the man page and `docs/server/settings.md` are generated from this table.
 //!
-//! `in field` names the field of [`Config`] that has the value. Read any setting with [`Config::value`].
+//! `in field` names the [`Config`] field that stores the value. Read any setting with [`Config::value`].
 
 use crate::base::release::Release;
 use std::net::IpAddr;
@@ -33,7 +34,7 @@ macro_rules! settings {
             help: concat!($help, " [", $default, "]"),
         });)*
 
-        /// All of them, in the order of `--help`.
+        /// All settings, in `--help` order.
         pub(super) const ALL: &[Parameter] = &[$(*$id.parameter),*];
 
         impl Default for Config {
@@ -58,7 +59,7 @@ macro_rules! settings {
                 Ok(())
             }
 
-            /// Returns the value of a setting that has a field. Programs may have assigned to it.
+            /// Returns the value of a setting that has a field. Applications may have set the field directly.
             pub(super) fn field(&self, name: &str) -> Option<String> {
                 $($(if name == $name {
                     return Some(self.$field.show());
@@ -79,9 +80,9 @@ settings! {
     REQUIREPASS in requirepass: Secret = server "requirepass", Text, Live, "",
         "password of the default user";
     REQUIREPASS_FILE: String = server "requirepass-file", Text, AtStart, "",
-        "file whose only line is the password of the default user";
+        "file containing the default user's password on a single line";
     HTTP_PORT: u16 = server "http-port", number(0, 65535), Live, "0",
-        "TCP port for metrics, health checks and a status page, without a password; 0 = none";
+        "unauthenticated HTTP port for metrics, health checks and the status page; 0 = disabled";
     HTTP_BIND: Vec<String> = server "http-bind", Text, Live, "",
         "addresses on which http-port listens; empty = same as bind";
     MAXCLIENTS in maxclients: usize = server "maxclients", number(1, u32::MAX as i64), Live, "10000",
@@ -101,7 +102,7 @@ settings! {
     LOGLEVEL in loglevel: String = server "loglevel", Word(&["debug", "verbose", "notice", "warning", "nothing"]), Live, "notice",
         "log verbosity: debug, verbose, notice, warning or nothing";
     ACLFILE: String = compat "aclfile", Text, AtStart, "",
-        "file of users for ACL LOAD and ACL SAVE; a bare name is relative to dir";
+        "ACL file, read at startup and by ACL LOAD and written by ACL SAVE; a bare name is relative to dir";
     ACL_PUBSUB_DEFAULT: DefaultChannels = compat "acl-pubsub-default", Word(DefaultChannels::WORDS), Live, "resetchannels",
         "channel permissions of new users: allchannels or resetchannels (none)";
     ACLLOG_MAX_LEN: usize = compat "acllog-max-len", number(0, ANY), Live, "128",
@@ -111,7 +112,7 @@ settings! {
     LOGFILE: String = compat "logfile", Text, AtStart, "",
         "log file; empty = standard error";
     LOG_FORMAT: LogFormat = compat "log-format", Word(LogFormat::WORDS), Live, "legacy",
-        "form of the lines of the log: legacy (plain text), logfmt or json";
+        "log format: legacy (plain text), logfmt or json";
     PIDFILE: String = compat "pidfile", Text, AtStart, "",
         "file that holds the process ID while the server runs";
     SUPERVISED: Supervisor = compat "supervised", Word(Supervisor::WORDS), AtStart, "no",
@@ -119,39 +120,39 @@ settings! {
     UNIXSOCKET: String = compat "unixsocket", Text, AtStart, "",
         "path of a Unix socket to listen on";
     UNIXSOCKETPERM: FileMode = compat "unixsocketperm", Text, AtStart, "0",
-        "permissions of the Unix socket in octal, such as 770; 0 = by the umask";
+        "Unix socket permissions in octal, such as 770; 0 = use the umask";
     UNIXSOCKETGROUP: String = compat "unixsocketgroup", Text, AtStart, "",
         "group that owns the Unix socket, by name or ID";
     CLUSTER_NODES: String = cluster "cluster-nodes", Text, AtStart, "",
-        "initial nodes of a cluster (1, or 3 to 7) as HOST:PORT,...; the same on each node";
+        "initial cluster members (1, or 3 to 7) as HOST:PORT,...; must be the same on every node";
     CLUSTER_LOAD: String = cluster "cluster-load", Text, AtStart, "",
-        "initial data of a new cluster: a server's directory, an RDB file, an AOF directory or a backup-target";
+        "data to load into a new cluster: a data directory, an RDB file, an AOF directory or a backup-target";
     CLUSTER_LOAD_BACKUP: u64 = cluster "cluster-load-backup", number(0, ANY), AtStart, "0",
-        "number of the backup that cluster-load restores, 0 = the newest";
+        "backup number for cluster-load to restore, 0 = latest";
     CLUSTER_RECOVER: bool = cluster "cluster-recover", Flag, AtStart, "no",
-        "found the cluster anew with this node's data, after a majority is lost for ever";
+        "recover from permanent quorum loss by bootstrapping a new cluster from this node's data";
     CLUSTER_RECOVER_WITH: String = cluster "cluster-recover-with", Text, AtStart, "",
-        "directories of further stopped nodes for cluster-recover, as DIR,...";
+        "data directories of other stopped nodes to include in cluster-recover, as DIR,...";
     CLUSTER_JOIN: String = cluster "cluster-join", Text, AtStart, "",
-        "join the cluster of the node at HOST:PORT";
+        "join an existing cluster through the node at HOST:PORT";
     CLUSTER_REJOIN: bool = cluster "cluster-rejoin", Flag, AtStart, "no",
-        "a removed node that starts on its old directory joins as a new one, and deletes its old data";
+        "if this node was removed from the cluster, delete its old data and rejoin as a new node";
     CLUSTER_ENABLED: bool = compat "cluster-enabled", Flag, AtStart, "no",
         "wait for `redis-cli --cluster create` or `add-node`, unless cluster-nodes or cluster-join is set";
     CLUSTER_COPIES: u64 = cluster "cluster-copies", number(3, 16), Live, "3",
-        "copies of each key, cluster-wide; if unset, at least the number of cluster-nodes";
+        "cluster-wide replication factor; if unset, at least the number of cluster-nodes";
     CLUSTER_REPLACE_AFTER: u64 = cluster "cluster-replace-after", number(0, MAX), Live, "1800",
-        "seconds before an unreachable node's copies are rebuilt elsewhere, cluster-wide; 0 = never";
+        "seconds before an unreachable node's replicas are rebuilt elsewhere, cluster-wide; 0 = never";
     AVAILABILITY_ZONE: String = compat "availability-zone", Text, Live, "",
-        "failure domain of this node; the copies of a key are spread over zones";
+        "this node's failure domain; replicas are spread across zones";
     CLUSTER_KEYSPACE_EVENTS: EventReach = cluster "cluster-keyspace-events", Word(EventReach::WORDS), Live, "own",
-        "send this node's keyspace events to its own clients (own) or to those of every node (all)";
+        "send this node's keyspace notifications to its own clients (own) or to clients on all nodes (all)";
     CLUSTER_IGNORE_USERS: bool = cluster "cluster-ignore-users", Flag, AtStart, "no",
         "authenticate with this node's settings instead of the cluster's users, to reset a lost password";
     CLUSTER_LOG_BYTES: u64 = cluster "cluster-log-bytes", bytes(1 << 20, 1 << 40), AtStart, "1gb",
         "size of the Raft log kept for lagging nodes; a node further behind gets a snapshot";
     CLUSTER_SECRET_FILE: String = cluster "cluster-secret-file", Text, AtStart, "",
-        "file with the secret that all nodes share; required across machines";
+        "file containing the shared cluster secret; required if the cluster spans machines";
     CLUSTER_GROUPS: Groups = cluster "cluster-groups", Word(Groups::WORDS), AtStart, "32",
         "number of Raft groups: 32 for Redis Cluster clients, 1 to appear as a single server";
     CLUSTER_WAIT: Duration = cluster "cluster-wait", number(0, 3600), Live, "5",
@@ -159,7 +160,7 @@ settings! {
     CLUSTER_SENTINEL_PORT: u16 = cluster "cluster-sentinel-port", number(0, 65535), AtStart, "0",
         "port for node administration and Sentinel clients, with cluster-groups 1; 0 = port + 20000";
     CLUSTER_PORT: u16 = compat "cluster-port", number(0, 65535), AtStart, "0",
-        "port for traffic between nodes, 0 = as in cluster-nodes";
+        "cluster bus port for inter-node traffic, 0 = as in cluster-nodes";
     CLUSTER_ANNOUNCE_IP: String = compat "cluster-announce-ip", Text, Live, "",
         "IP address advertised to clients";
     CLUSTER_ANNOUNCE_HOSTNAME: String = compat "cluster-announce-hostname", Text, Live, "",
@@ -169,9 +170,9 @@ settings! {
     CLUSTER_ANNOUNCE_TLS_PORT: u16 = compat "cluster-announce-tls-port", number(0, 65535), Live, "0",
         "TLS port advertised to clients, 0 = tls-port";
     CLUSTER_ANNOUNCE_BUS_PORT: u16 = compat "cluster-announce-bus-port", number(0, 65535), Live, "0",
-        "port for traffic between nodes, as advertised in CLUSTER NODES";
+        "cluster bus port advertised in CLUSTER NODES";
     CLUSTER_PREFERRED_ENDPOINT_TYPE: EndpointType = compat "cluster-preferred-endpoint-type", Word(EndpointType::WORDS), Live, "ip",
-        "address in redirections: ip, hostname or unknown-endpoint; if unset, as in cluster-nodes";
+        "address type in redirects: ip, hostname or unknown-endpoint; if unset, as in cluster-nodes";
     ENGINE in engine: EngineKind = storage "engine", Word(EngineKind::WORDS), AtStart, "aidb",
         "storage engine: aidb (on disk) or memory";
     DIR in data_dir: PathBuf = storage "dir", Text, AtStart, "data",
@@ -181,39 +182,39 @@ settings! {
     APPENDFSYNC in appendfsync: AppendFsync = storage "appendfsync", Word(AppendFsync::WORDS), Live, "everysec",
         "when to sync writes: always, everysec or no";
     MEMTABLE_BYTES in memtable_bytes: usize = storage "memtable-bytes", bytes(64 << 10, 4 << 30), AtStart, "64mb",
-        "size at which a memtable is flushed to disk; less under maxmemory or in a small container";
+        "memtable (write buffer) size that triggers a flush; capped at an eighth of the memory budget";
     BLOCK_CACHE_BYTES in block_cache_bytes: usize = storage "block-cache-bytes", bytes(0, 1 << 40), AtStart, "256mb",
-        "size of the block cache, or less as for memtable-bytes; up to half of it caches hot keys";
+        "block cache size, limited by the memory budget; up to half is used to cache hot keys";
     KEY_FILE in key_file: PathBuf = storage "key-file", Text, AtStart, "",
-        "file of keys that encrypt data on disk; the last key encrypts new files";
+        "key file for encryption at rest; new files use the last key";
     DATA_UMASK: FileMode = storage "data-umask", Text, AtStart, "77",
-        "rights that new files of data and backups lack, in octal; if it is not set, an inherited umask such as 027 holds";
+        "umask for data and backup files, in octal; if unset, a restrictive inherited umask such as 027 is kept";
     COMPATIBLE_WITH: Option<Release> = storage "compatible-with", Text, AtStart, "",
-        "earlier release that must still open the data, such as 0.1.1; commands that need a later one are refused; empty = none";
+        "allow a downgrade to this release, such as 0.1.1, and reject commands that need a newer one; empty = off";
     SCRUB_EVERY: Period = storage "scrub-every", Text, Live, "7d",
-        "time in which all files are read once, to find damage; such as 7d or 12h; 0 = never";
+        "interval over which all files are checked for corruption, such as 7d or 12h; 0 = never";
     BACKUP_TARGET: String = storage "backup-target", Text, AtStart, "",
-        "backup destination: a directory or s3://BUCKET/PREFIX; the same on all nodes of a cluster";
+        "backup destination: a directory or s3://BUCKET/PREFIX; must be the same on every cluster node";
     BACKUP_EVERY: Period = storage "backup-every", Text, Live, "0",
         "interval between backups, such as 1d, 6h, 30m or 90s; 0 = only on BACKUP";
     BACKUP_AT: TimeOfDay = storage "backup-at", Text, Live, "00:00",
-        "time of day in UTC from which backup-every counts";
+        "time of day (UTC) that the backup schedule is aligned to";
     BACKUP_KEEP: Keep = storage "backup-keep", Text, Live, "7",
-        "the newest so many backups stay, and one of each of so many periods of the schedule; or ages, as 24h 7d 4w 12mo; 0 = all";
+        "backup retention: N (the latest N, plus one each from N intervals) or ages like 24h 7d 4w 12mo; 0 = all";
     BACKUP_RESTORE_IF_EMPTY: bool = storage "backup-restore-if-empty", Flag, AtStart, "no",
-        "a server or cluster that starts without data restores the newest backup of backup-target";
+        "restore the latest backup from backup-target when a server or cluster starts without data";
     APPENDONLY: bool = storage "appendonly", Flag, Live, "no",
         "keep an append-only file (AOF) with the memory engine; the aidb engine always logs writes";
     APPENDDIRNAME: String = compat "appenddirname", Text, AtStart, "appendonlydir",
         "name of the AOF directory within dir";
     APPENDFILENAME: String = compat "appendfilename", Text, AtStart, "appendonly.aof",
-        "prefix of the AOF's file names";
+        "prefix for AOF file names";
     AOF_LOAD_TRUNCATED: bool = compat "aof-load-truncated", Flag, Live, "yes",
         "load an AOF even if its last command is incomplete";
     AOF_USE_RDB_PREAMBLE: bool = compat "aof-use-rdb-preamble", Flag, Live, "yes",
         "write the base of a rewritten AOF as RDB instead of commands";
     AUTO_AOF_REWRITE_PERCENTAGE: u64 = compat "auto-aof-rewrite-percentage", number(0, MAX), Live, "100",
-        "growth of the AOF in percent that triggers a rewrite, 0 = never";
+        "AOF growth, in percent, that triggers a rewrite; 0 = never";
     AOF_TIMESTAMP_ENABLED: bool = compat "aof-timestamp-enabled", Flag, Live, "no",
         "add Unix timestamps to the AOF as `#TS:` lines";
     NO_APPENDFSYNC_ON_REWRITE: bool = compat "no-appendfsync-on-rewrite", Flag, Live, "no",
@@ -221,7 +222,7 @@ settings! {
     AUTO_AOF_REWRITE_MIN_SIZE: u64 = compat "auto-aof-rewrite-min-size", bytes(0, ANY), Live, "64mb",
         "minimum AOF size for an automatic rewrite";
     SAVE in save_points: Vec<SavePoint> = storage "save", Text, Live, "",
-        "save points of the memory engine, as pairs of seconds and changes: `3600 1 60 10000`";
+        "RDB save points for the memory engine, as pairs of seconds and changes: `3600 1 60 10000`";
     RDBCOMPRESSION: bool = compat "rdbcompression", Flag, Live, "yes",
         "compress long strings in RDB files";
     RDBCHECKSUM: bool = compat "rdbchecksum", Flag, Live, "yes",
@@ -233,21 +234,21 @@ settings! {
     SHUTDOWN_ON_SIGINT: String = compat "shutdown-on-sigint", Text, Live, "default",
         "SHUTDOWN options for SIGINT: default, or any of save, nosave, now, force";
     MAXMEMORY: u64 = compat "maxmemory", bytes(0, ANY), Live, "0",
-        "limit on data (memory engine) or on caches (aidb engine), such as 100mb; 0 = no limit";
+        "total memory budget (aidb engine; 0 = automatic) or dataset limit (memory engine; 0 = none), such as 2gb";
     MAXMEMORY_POLICY: String = compat "maxmemory-policy", Word(&["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl", "allkeys-lru", "allkeys-lfu", "allkeys-random", "noeviction"]), Live, "noeviction",
-        "keys that the memory engine evicts at maxmemory; noeviction refuses writes instead";
+        "eviction policy for the memory engine at maxmemory; noeviction rejects writes instead";
     MAXMEMORY_SAMPLES: usize = compat "maxmemory-samples", number(1, 64), Live, "5",
         "number of keys sampled per eviction";
     LFU_LOG_FACTOR: u32 = compat "lfu-log-factor", number(0, MAX), Live, "10",
-        "damping of the LFU counter: a higher factor needs more accesses per increment";
+        "LFU counter logarithm factor; higher values need more accesses per increment";
     LFU_DECAY_TIME: u32 = compat "lfu-decay-time", number(0, MAX), Live, "1",
         "idle minutes per decrement of the LFU counter, 0 = no decay";
     NOTIFY_KEYSPACE_EVENTS in events: EventClasses = compat "notify-keyspace-events", Text, Live, "",
-        "classes of keyspace events to publish, such as KEA; empty = none";
+        "keyspace notification classes to publish, such as KEA; empty = none";
     SLOWLOG_LOG_SLOWER_THAN in slowlog_slower_than: i64 = compat "slowlog-log-slower-than", number(-1, ANY), Live, "10000",
-        "minimum duration in microseconds of a command in SLOWLOG, -1 = off";
+        "SLOWLOG threshold in microseconds, -1 = off";
     LATENCY_MONITOR_THRESHOLD: u64 = compat "latency-monitor-threshold", number(0, ANY), Live, "0",
-        "minimum duration in milliseconds of an event in LATENCY, 0 = off";
+        "LATENCY monitor threshold in milliseconds, 0 = off";
     LATENCY_TRACKING: bool = compat "latency-tracking", Flag, Live, "yes",
         "record command latencies for LATENCY HISTOGRAM";
     LATENCY_TRACKING_INFO_PERCENTILES: String = compat "latency-tracking-info-percentiles", Text, Live, "50 99 99.9",
@@ -261,63 +262,63 @@ settings! {
     SLOWLOG_MAX_LEN in slowlog_entries_max: usize = compat "slowlog-max-len", number(0, ANY), Live, "128",
         "maximum number of entries in SLOWLOG";
     COMMANDLOG_REQUEST_LARGER_THAN: i64 = compat "commandlog-request-larger-than", number(-1, ANY), Live, "1048576",
-        "minimum bytes of a large request in COMMANDLOG, -1 = off";
+        "COMMANDLOG threshold for large requests in bytes, -1 = off";
     COMMANDLOG_LARGE_REQUEST_MAX_LEN: usize = compat "commandlog-large-request-max-len", number(0, ANY), Live, "128",
         "maximum number of large requests in COMMANDLOG";
     COMMANDLOG_REPLY_LARGER_THAN: i64 = compat "commandlog-reply-larger-than", number(-1, ANY), Live, "1048576",
-        "minimum bytes of a large reply in COMMANDLOG, -1 = off";
+        "COMMANDLOG threshold for large replies in bytes, -1 = off";
     COMMANDLOG_LARGE_REPLY_MAX_LEN: usize = compat "commandlog-large-reply-max-len", number(0, ANY), Live, "128",
         "maximum number of large replies in COMMANDLOG";
     BUSY_REPLY_THRESHOLD: u64 = compat "busy-reply-threshold", number(0, ANY), Live, "5000",
-        "milliseconds that a client waits for a script's keys before it gets BUSY";
+        "milliseconds a script can run before clients waiting for its keys get BUSY";
     HASH_MAX_LISTPACK_ENTRIES: u64 = compat "hash-max-listpack-entries", bytes(0, ANY), Live, "512",
-        "maximum fields of a hash that is stored as listpack";
+        "maximum number of fields in a listpack-encoded hash";
     HASH_MAX_LISTPACK_VALUE: u64 = compat "hash-max-listpack-value", bytes(0, ANY), Live, "64",
-        "maximum size of a field or value in a hash stored as listpack";
+        "maximum field or value size in a listpack-encoded hash";
     SET_MAX_INTSET_ENTRIES: u64 = compat "set-max-intset-entries", bytes(0, ANY), Live, "512",
-        "maximum members of an integer set that is stored as intset";
+        "maximum number of members in an intset-encoded set";
     SET_MAX_LISTPACK_ENTRIES: u64 = compat "set-max-listpack-entries", bytes(0, ANY), Live, "128",
-        "maximum members of a set that is stored as listpack";
+        "maximum number of members in a listpack-encoded set";
     SET_MAX_LISTPACK_VALUE: u64 = compat "set-max-listpack-value", bytes(0, ANY), Live, "64",
-        "maximum size of a member in a set stored as listpack";
+        "maximum member size in a listpack-encoded set";
     ZSET_MAX_LISTPACK_ENTRIES: u64 = compat "zset-max-listpack-entries", bytes(0, ANY), Live, "128",
-        "maximum members of a sorted set that is stored as listpack";
+        "maximum number of members in a listpack-encoded sorted set";
     ZSET_MAX_LISTPACK_VALUE: u64 = compat "zset-max-listpack-value", bytes(0, ANY), Live, "64",
-        "maximum size of a member in a sorted set stored as listpack";
+        "maximum member size in a listpack-encoded sorted set";
     STREAM_NODE_MAX_ENTRIES: u64 = compat "stream-node-max-entries", bytes(0, ANY), Live, "100",
-        "entries that XADD and XTRIM with ~ trim as one unit, 0 = any number";
+        "granularity of approximate (~) stream trimming in entries, 0 = no limit";
     STREAM_NODE_MAX_BYTES: u64 = compat "stream-node-max-bytes", bytes(0, ANY), Live, "4096",
-        "bytes that XADD and XTRIM with ~ trim as one unit, 0 = any size";
+        "granularity of approximate (~) stream trimming in bytes, 0 = no limit";
     BF_ERROR_RATE: ErrorRate = compat "bf-error-rate", Text, Live, "0.01",
-        "rate of false positives of a Bloom filter that BF.ADD creates; at most 0.25 takes effect";
+        "false positive rate for Bloom filters created by BF.ADD, capped at 0.25";
     BF_INITIAL_SIZE: u64 = compat "bf-initial-size", number(1, 1 << 30), Live, "100",
-        "capacity of a Bloom filter that BF.ADD creates";
+        "initial capacity of Bloom filters created by BF.ADD";
     BF_EXPANSION_FACTOR: u32 = compat "bf-expansion-factor", number(0, 1 << 15), Live, "2",
-        "growth from one layer of a new Bloom filter to the next, 0 = no growth";
+        "default growth factor between Bloom filter layers, 0 = non-scaling";
     LEAVE_OUT_TYPES: ForeignTypes = compat "leave-out-types", Text, Live, "",
-        "types of Redis whose keys a load or a replica skips, as TYPE names them, such as \"TSDB-TYPE vectorset\"";
+        "unsupported types to skip when loading or replicating, by TYPE name, such as \"TSDB-TYPE vectorset\"";
     DISABLE_THP: bool = compat "disable-thp", Flag, Live, "no",
-        "never use transparent huge pages; otherwise they serve 256 MiB of data or more, unless maxmemory is set";
+        "disable transparent huge pages, which are used for datasets of 256 MiB or more if maxmemory is unset";
     DBFILENAME in dbfilename: String = compat "dbfilename", Text, Live, "dump.rdb",
         "name of the RDB file within dir; the memory engine loads it at startup";
     REPLICAOF: Option<Master> = compat "replicaof", Text, AtStart, "",
         "host and port of the master to replicate";
     MASTERAUTH: String = compat "masterauth", Text, Live, "",
-        "password with which a replica logs in to its master";
+        "password for authenticating to the master";
     MASTERAUTH_FILE: String = compat "masterauth-file", Text, AtStart, "",
-        "file whose only line is the password for the master";
+        "file containing the masterauth password on a single line";
     MASTERUSER: String = compat "masteruser", Text, Live, "",
-        "user as which a replica logs in to its master; empty = default";
+        "user name for authenticating to the master; empty = default";
     REPL_TIMEOUT: Duration = compat "repl-timeout", number(1, MAX), Live, "60",
         "seconds without traffic before a replication link times out";
     REPL_PING_REPLICA_PERIOD: u64 = compat "repl-ping-replica-period", number(1, MAX), Live, "10",
         "seconds between a master's pings to its replicas";
     REPL_BACKLOG_SIZE: u64 = compat "repl-backlog-size", bytes(1, ANY), Live, "1mb",
-        "size of the backlog in memory, from which reconnecting replicas catch up";
+        "in-memory replication backlog size, for partial resyncs";
     REPL_BACKLOG_DISK_SIZE: u64 = compat "repl-backlog-disk-size", bytes(0, ANY), Live, "1gb",
-        "size of the backlog on disk, capped at a quarter of the free space; 0 = none";
+        "on-disk replication backlog size, capped at a quarter of the free space; 0 = none";
     REPL_DISKLESS_LOAD: DisklessLoad = compat "repl-diskless-load", Word(DisklessLoad::WORDS), Live, "disabled",
-        "flush-before-load: a replica deletes its data before a full copy; otherwise it needs space for both";
+        "flush-before-load deletes a replica's data before a full resync; other modes need space for both datasets";
     REPL_BACKLOG_TTL: u64 = compat "repl-backlog-ttl", number(0, ANY), Live, "3600",
         "seconds to keep the backlog after the last replica disconnects, 0 = forever";
     MIN_REPLICAS_TO_WRITE: u64 = compat "min-replicas-to-write", number(0, MAX), Live, "0",
@@ -339,7 +340,7 @@ settings! {
     ENABLE_PROTECTED_CONFIGS: DebugCommand = compat "enable-protected-configs", Word(DebugCommand::WORDS), AtStart, "no",
         "allow CONFIG SET dbfilename: no, local (clients on this machine) or yes; enforced only if set";
     SOCKET_MARK_ID: u32 = compat "socket-mark-id", number(0, u32::MAX as i64), AtStart, "0",
-        "firewall mark of the server's packets on Linux, 0 = none";
+        "firewall mark (SO_MARK) for the server's packets on Linux, 0 = none";
     BIND_SOURCE_ADDR: Option<IpAddr> = compat "bind-source-addr", Text, Live, "",
         "source address of a replica's connection to its master";
     SYSLOG_ENABLED: bool = compat "syslog-enabled", Flag, AtStart, "no",
@@ -363,7 +364,7 @@ settings! {
     TLS_AUTH_CLIENTS: ClientAuth = compat "tls-auth-clients", Word(ClientAuth::WORDS), Live, "yes",
         "require client certificates: yes, no, or optional (verified if presented)";
     TLS_AUTH_CLIENTS_USER: String = compat "tls-auth-clients-user", Text, Live, "off",
-        "the field of a client's certificate that names its user: CN, URI or off";
+        "client certificate field to use as the ACL user name: CN, URI or off";
     TLS_AUTO_RELOAD_INTERVAL: Duration = compat "tls-auto-reload-interval", number(0, MAX), Live, "60",
         "seconds between checks for renewed certificates, 0 = only on CONFIG SET";
     TLS_REPLICATION: bool = compat "tls-replication", Flag, Live, "no",
@@ -379,14 +380,14 @@ settings! {
     TLS_CIPHERSUITES: String = compat "tls-ciphersuites", Text, Live, "",
         "allowed TLS 1.3 cipher suites, in OpenSSL syntax; empty = all";
     TLS_PREFER_SERVER_CIPHERS: bool = compat "tls-prefer-server-ciphers", Flag, Live, "no",
-        "choose the cipher by the server's order instead of the client's";
+        "prefer the server's cipher order over the client's";
     TLS_SESSION_CACHING: bool = compat "tls-session-caching", Flag, Live, "yes",
         "let clients resume TLS sessions";
     TLS_SESSION_CACHE_SIZE: usize = compat "tls-session-cache-size", number(0, MAX), Live, "20480",
         "maximum number of cached TLS sessions";
 }
 
-/// Settings that limit the small values in the sense of `OBJECT ENCODING`.
+/// Size thresholds for the compact encodings that `OBJECT ENCODING` reports.
 pub(crate) const LIMITS: &[(Setting<u64>, Limit)] = &[
     (HASH_MAX_LISTPACK_ENTRIES, Limit::HashFields),
     (HASH_MAX_LISTPACK_VALUE, Limit::HashBytes),
@@ -398,7 +399,7 @@ pub(crate) const LIMITS: &[(Setting<u64>, Limit)] = &[
     (STREAM_NODE_MAX_ENTRIES, Limit::StreamNode),
 ];
 
-/// Passes the settings for data of Redis modules to the databases.
+/// Applies `leave-out-types` and the Bloom filter defaults to the databases.
 pub(crate) fn adopt_for_modules(config: &Config, settings: &ModuleSettings) {
     settings.leave_out(config.value(LEAVE_OUT_TYPES));
     settings.set_bloom_defaults(BloomDefaults {
