@@ -107,10 +107,10 @@ pub use base::{Error, ErrorKind, Result};
 pub use log::KeyRing;
 pub use lsm::ops::{backup, repair::repair};
 pub use lsm::{
-    CheckpointReport, ColdStorage, CommitInfo, CompactionStyle, Compression, Cursor, DB, DbIterator, Durability,
-    Engine, Entry, IntegrityReport, Keyspace, KeyspaceOptions, MemtableKind, MergeOperator, Options, ReadOnly,
-    RepairOptions, RepairReport, Savepoint, Snapshot, Statistics, Transaction, TransactionOptions, Value, WriteBatch,
-    WriteOptions,
+    Builder, CheckpointReport, ColdStorage, CommitInfo, CompactionStyle, Compression, Cursor, DB, DbIterator,
+    Durability, Engine, Entry, IntegrityReport, Keyspace, KeyspaceOptions, MemtableKind, MergeOperator, Options,
+    ReadOnly, RepairOptions, RepairReport, Savepoint, Snapshot, Statistics, Transaction, TransactionOptions, Value,
+    WriteBatch, WriteOptions,
 };
 #[cfg(feature = "async")]
 pub use storage_engine::{CompactionConfig, LSMStorageEngine};

@@ -31,6 +31,7 @@ fn engine(dir: &Path, key: &[u8]) -> Result<()> {
     db.ingest([(key, key)])?;
     let _ = (db.get(key), db.contains_key(key), db.ttl(key), db.iter(), db.snapshot(), db.statistics());
     db.keyspace("", KeyspaceOptions::default())?.force_compaction()?;
+    db.find_keyspace("");
     db.drop_keyspace("")?;
     db.compact_range(key..)?;
     db.compact_in_steps(&mut |_| true)?;

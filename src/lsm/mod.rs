@@ -18,7 +18,7 @@
 //! 1. A failed write or sync of the log or MANIFEST poisons the engine (`state`).
 //! 2. An engine writes a new MANIFEST before it deletes any file or logs any commit (`recovery`).
 //! 3. File numbers are never reused (`recovery`).
-//! 4. The log keeps its own rules of order (`aof`).
+//! 4. The log keeps its own ordering rules (`log`).
 //! 5. The recovered state is a prefix in commit order (`flush`, `recovery`).
 //! 6. A reader never sees half a batch (`commit`, `pipeline`).
 //!
@@ -38,6 +38,7 @@ pub use self::core::integrity::IntegrityReport;
 pub use self::core::scrub::ScrubStatus;
 pub use self::core::stats::{KeyStatistics, LevelStatistics, Statistics};
 pub use self::data::batch::WriteBatch;
+pub use self::handles::builder::Builder;
 pub use self::handles::db::{CommitInfo, DB, Engine};
 pub use self::handles::keyspace::Keyspace;
 pub use self::handles::ops::checkpoint::CheckpointReport;

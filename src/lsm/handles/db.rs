@@ -19,7 +19,8 @@ use crate::lsm::core::recovery;
 use crate::lsm::core::state::Core;
 use crate::lsm::core::stats::Statistics;
 use crate::lsm::data::batch::WriteBatch;
-use crate::lsm::parts::options::{Durability, Options, WriteOptions};
+use crate::lsm::parts::declarations::Declarations;
+use crate::lsm::parts::options::{Durability, KeyspaceOptions, Options, WriteOptions};
 use crate::lsm::parts::value::Value;
 use crate::lsm::versions::db_iter::{Bounds, DbIterator};
 use crate::lsm::versions::tree::TreeState;
@@ -81,24 +82,42 @@ impl<E: Env> Engine<E> {
     /// # Errors
     /// As [`Engine::open`].
     pub fn open_in(env: E, path: impl AsRef<Path>, options: Options) -> Result<Engine<E>> {
-        Self::open_dir(env, path.as_ref(), options, false)
+        Self::open_dir(env, path.as_ref(), options, Declarations::default(), false)
     }
 
     /// Opens the engine of a node, whose cluster may have nodes of an earlier release.
     #[cfg(all(feature = "cluster", target_os = "linux"))]
     pub(crate) fn open_among_peers(env: E, path: &Path, options: Options) -> Result<Engine<E>> {
-        Self::open_dir(env, path, options, true)
+        Self::open_dir(env, path, options, Declarations::default(), true)
     }
 
     #[inline(never)]
-    fn open_dir(env: E, path: &Path, options: Options, has_older_peers: bool) -> Result<Engine<E>> {
+    pub(super) fn open_dir(
+        env: E,
+        path: &Path,
+        options: Options,
+        declarations: Declarations,
+        has_older_peers: bool,
+    ) -> Result<Engine<E>> {
+        declarations.validate(&options)?;
         let core = Arc::new(recovery::open(env, path, options)?);
         core.memory.set_has_older_peers(has_older_peers);
         core.fit_cache();
 
         // From this point on, dropping the handle stops the started threads.
-        let engine = Engine(Arc::new(EngineHandle::new(Arc::clone(&core))));
+        let engine = Engine(Arc::new(EngineHandle::new(Arc::clone(&core), declarations)));
+
+        // Existing keyspaces get their declared options before a flush or compaction can start.
+        let (existing, missing): (Vec<&str>, Vec<&str>) =
+            engine.0.declarations.names().partition(|name| engine.find_keyspace(name).is_some());
+        for name in existing {
+            engine.keyspace(name, KeyspaceOptions::default())?;
+        }
         core.start_threads()?;
+        for name in missing {
+            engine.keyspace(name, KeyspaceOptions::default())?;
+        }
+
         engine.set_scrub_every(core.options.scrub_every)?;
         if !core.options.wal {
             // Flush the data of the existing log to tables, after which the log is not needed.

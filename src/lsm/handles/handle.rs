@@ -11,6 +11,7 @@ use crate::base::{ErrorKind, Result, while_dropping};
 use crate::env::{Disk, Env, EnvCondvar, EnvJoin};
 use crate::lsm::core::state::Core;
 use crate::lsm::data::manifest::format::VersionEdit;
+use crate::lsm::parts::declarations::Declarations;
 use crate::lsm::parts::options::Options;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -23,14 +24,15 @@ const BETWEEN_LOOKS: Duration = Duration::from_millis(5);
 /// Closes the engine when it is dropped; see the module documentation.
 pub(in crate::lsm) struct EngineHandle<E: Env> {
     pub(in crate::lsm) core: Arc<Core<E>>,
+    pub(super) declarations: Declarations,
     /// The engine opened in this process, if it is a forked child.
     child: OnceLock<Engine<E>>,
     has_waited: AtomicBool,
 }
 
 impl<E: Env> EngineHandle<E> {
-    pub(in crate::lsm) fn new(core: Arc<Core<E>>) -> EngineHandle<E> {
-        EngineHandle { core, child: OnceLock::new(), has_waited: AtomicBool::new(false) }
+    pub(in crate::lsm) fn new(core: Arc<Core<E>>, declarations: Declarations) -> EngineHandle<E> {
+        EngineHandle { core, declarations, child: OnceLock::new(), has_waited: AtomicBool::new(false) }
     }
 
     /// Returns the engine of a forked child, and opens it if the directory is free. Returns `None` while the parent has the directory.
@@ -46,7 +48,7 @@ impl<E: Env> EngineHandle<E> {
         let mut looks = if self.has_waited.swap(true, Ordering::Relaxed) { 1 } else { LOOKS };
         while self.child.get().is_none() {
             let options = Options { error_if_exists: false, ..core.options.clone() };
-            match Engine::open_in(core.env.clone(), &core.dir, options) {
+            match Engine::open_dir(core.env.clone(), &core.dir, options, self.declarations.clone(), false) {
                 Ok(engine) => {
                     let _ = self.child.set(engine);
                 }

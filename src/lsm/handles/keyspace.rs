@@ -7,7 +7,6 @@
 use super::db::Engine;
 use super::reader::TreeReader;
 use crate::base::key::ValueKind;
-use crate::base::limits::KEYSPACE_NAME_BYTES_MAX;
 use crate::base::{Error, Result};
 use crate::env::{Env, StdEnv};
 use crate::lsm::core::commit::{Leader, LeaderMemtable};
@@ -22,6 +21,7 @@ use crate::lsm::data::manifest::format::{TreeEdit, VersionEdit};
 use crate::lsm::data::ranges::span_of;
 use crate::lsm::data::ttl;
 use crate::lsm::parts::counters::LevelStatistics;
+use crate::lsm::parts::declarations::check_keyspace_name;
 use crate::lsm::parts::options::KeyspaceOptions;
 use crate::lsm::parts::value::Value;
 use crate::lsm::versions::db_iter::{Bounds, DbIterator};
@@ -244,7 +244,8 @@ impl<E: Env> Keyspace<E> {
 impl<E: Env> Engine<E> {
     /// Returns the keyspace `name`, creating it if there is none.
     ///
-    /// `options` apply to everything that this process writes to it from now on.
+    /// The fields that are set in `options` apply to all handles of the keyspace from now on. The others keep the value
+    /// from an earlier call or from [`Builder::keyspace`](crate::Builder::keyspace), or else follow the database.
     ///
     /// # Errors
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the name is empty or over 255 bytes, an option is out of range, or the
@@ -254,14 +255,16 @@ impl<E: Env> Engine<E> {
     /// A new keyspace is on disk when the call returns.
     #[inline(never)]
     pub fn keyspace(&self, name: &str, options: KeyspaceOptions) -> Result<Keyspace<E>> {
-        if !(1..=KEYSPACE_NAME_BYTES_MAX).contains(&name.len()) {
-            let len = name.len();
-            return Err(Error::invalid_argument(format_args!(
-                "the name of a keyspace has {len} bytes, must have 1 to {KEYSPACE_NAME_BYTES_MAX}"
-            )));
-        }
+        check_keyspace_name(name)?;
+        Keyspace::open(self.here(), name, options)
+    }
 
-        Keyspace::open(self.here(), name, &options)
+    /// Returns the keyspace `name` if it exists. This creates nothing and changes no options.
+    #[inline(never)]
+    pub fn find_keyspace(&self, name: &str) -> Option<Keyspace<E>> {
+        let engine = self.here();
+        let tree = find(&engine.own().state.lock(), name)?;
+        Some(Keyspace { engine: engine.clone(), tree })
     }
 
     /// Returns the names of all keyspaces except the default one, in the order of their creation.
@@ -293,7 +296,7 @@ fn find<E: Env>(state: &State<E>, name: &str) -> Option<Arc<Tree<E>>> {
 
 /// The beginning and the end of a keyspace.
 impl<E: Env> Keyspace<E> {
-    fn open(engine: &Engine<E>, name: &str, options: &KeyspaceOptions) -> Result<Keyspace<E>> {
+    fn open(engine: &Engine<E>, name: &str, options: KeyspaceOptions) -> Result<Keyspace<E>> {
         let core = engine.own();
         options.over(&core.options).validate()?;
         core.check_caller()?;
@@ -302,6 +305,8 @@ impl<E: Env> Keyspace<E> {
         let tree = core.run_as_leader(|leader| -> Result<_> {
             core.check_running()?;
             let there = find(&core.state.lock(), name);
+            let supplied = there.as_ref().and_then(|tree| leader.memtables.overrides(tree.id));
+            let options = options.or(supplied.or(engine.0.declarations.options(name)));
             let tree = match there {
                 Some(tree) => {
                     tree.check_operator(options.over(&core.options).merge_operator.as_deref())?;
@@ -309,7 +314,7 @@ impl<E: Env> Keyspace<E> {
                 }
                 None => Self::create(core, leader, name)?,
             };
-            leader.memtables.configure(core, tree.id, options.clone());
+            leader.memtables.configure(core, tree.id, options);
             Ok(tree)
         })?;
         Ok(Keyspace { engine: engine.clone(), tree })

@@ -2,6 +2,7 @@
 //!
 //! | module | content |
 //! |---|---|
+//! | `builder` | the settings for opening a database |
 //! | `db`, `handle`, `keyspace`, `snapshot` | the engine, its keyspaces, and views of them |
 //! | `txn` | transactions |
 //! | `reader` | the reads that these share |
@@ -12,6 +13,7 @@
 //! | `in_memory` | databases in memory |
 //! | `ops` | operations on the whole directory: checkpoints, backups, reading beside the writer, ingest, repair |
 
+pub(super) mod builder;
 pub mod db;
 pub(super) mod ends;
 mod features;

@@ -20,7 +20,10 @@ const LEVEL_BYTES_MIN: u64 = 32 << 20;
 /// The most memory for whole indexes and filters below level 0, so that the data also opens under a much smaller budget.
 const WHOLE_BYTES_MAX: u64 = 16 << 20;
 
-/// See the module.
+/// Memtables grow with the budget only up to this size, which bounds the log replay at open.
+const GROWN_MEMTABLE_BYTES_MAX: usize = 256 << 20;
+
+/// A memory budget, divided into shares.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::lsm) struct Budget {
     pub(in crate::lsm) bytes: u64,
@@ -92,6 +95,22 @@ impl Budget {
 }
 
 impl Options {
+    /// Returns these options under a budget of `bytes`, with the sizes that are at their defaults grown to use it.
+    pub(in crate::lsm) fn sized_for(mut self, bytes: usize) -> Options {
+        let default = Options::default();
+        self.memory_bytes = Some(bytes);
+        if self.block_cache_bytes == default.block_cache_bytes {
+            self.block_cache_bytes = bytes;
+        }
+
+        if self.memtable_bytes == default.memtable_bytes && self.level_bytes_base == default.level_bytes_base {
+            let share = Budget::new(bytes as u64, &self).active_memtable_bytes() as usize;
+            self.memtable_bytes = share.clamp(default.memtable_bytes, GROWN_MEMTABLE_BYTES_MAX);
+            self.level_bytes_base = (self.memtable_bytes * default.l0_compaction_files) as u64;
+        }
+        self
+    }
+
     /// Returns these options with the sizes that the budget allows. Tables and levels shrink with the memtables, so that each compaction
     /// needs little space on the disk.
     pub(in crate::lsm) fn within_budget(self) -> Options {

@@ -2,7 +2,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `options`, `merge`, `compaction_filter`, `events` | the settings of users, and their code that the engine calls |
+//! | `options`, `declarations`, `merge`, `compaction_filter`, `events` | the settings of users, and their code that the engine calls |
 //! | `file_names`, `file_writer`, `crypt` | names of files, their buffer, their encryption |
 //! | `cold`, `reserve`, `set_aside` | a second directory; space for a full device; files that wait for a repair |
 //! | `budget`, `cache`, `value` | the shares of the memory; blocks in memory; the values that reads return |
@@ -17,6 +17,7 @@ pub(super) mod compaction_filter;
 pub(super) mod counters;
 pub mod crypt;
 pub(super) mod damage;
+pub(super) mod declarations;
 pub(super) mod device_watch;
 pub(super) mod events;
 pub(crate) mod file_names;

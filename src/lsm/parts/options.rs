@@ -144,7 +144,7 @@ pub struct Options {
     ///
     /// ```
     /// use aidb::Compression::{Lz4, None, Zstd};
-    /// // What is written often costs no time, what lies long little space.
+    /// // Leave L0 uncompressed for speed, and use zstd on the last level to save space.
     /// let options = aidb::Options { compression_per_level: vec![None, Lz4, Lz4, Lz4, Lz4, Lz4, Zstd], ..Default::default() };
     /// options.validate().unwrap();
     /// ```
@@ -206,7 +206,8 @@ pub struct Options {
     /// The operator for [merges](crate::lsm::Engine::merge). Default none: merges are refused. Its name is stored with the first merge, and
     /// another operator is refused from then on.
     pub merge_operator: Option<Arc<dyn MergeOperator>>,
-    /// Filters values during compactions. Default none.
+    /// Filters values during compactions. Default none. A named keyspace can override the filter, so it is not
+    /// filtered until the application has declared or opened it.
     pub compaction_filter: Option<Arc<dyn CompactionFilter>>,
     /// A directory on a larger, slower disk for the tables of the last levels. Default none: all tables are in the engine's own directory.
     /// If an engine has tables there, it cannot be opened without this directory, or with another one.
@@ -365,7 +366,8 @@ impl Options {
 
 /// Options of one keyspace; `None` uses the engine's [`Options`].
 ///
-/// These options are not stored either. They apply to data written after [`Engine::keyspace`](crate::lsm::Engine::keyspace).
+/// These options are not stored. Declare them with [`Builder::keyspace`](crate::Builder::keyspace), so that they are in
+/// force from the moment the database opens.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceOptions {
     /// Overrides [`Options::memtable_bytes`]; each keyspace has its own memtables.
@@ -385,6 +387,20 @@ pub struct KeyspaceOptions {
 }
 
 impl KeyspaceOptions {
+    /// Returns these overrides, with the unset ones taken from `earlier`.
+    pub(in crate::lsm) fn or(self, earlier: Option<&KeyspaceOptions>) -> KeyspaceOptions {
+        let Some(earlier) = earlier.cloned() else { return self };
+        KeyspaceOptions {
+            memtable_bytes: self.memtable_bytes.or(earlier.memtable_bytes),
+            block_bytes: self.block_bytes.or(earlier.block_bytes),
+            compression: self.compression.or(earlier.compression),
+            filter_bits_per_key: self.filter_bits_per_key.or(earlier.filter_bits_per_key),
+            merge_operator: self.merge_operator.or(earlier.merge_operator),
+            compaction_filter: self.compaction_filter.or(earlier.compaction_filter),
+            separated_value_bytes_min: self.separated_value_bytes_min.or(earlier.separated_value_bytes_min),
+        }
+    }
+
     /// Returns `base` with these overrides.
     pub(in crate::lsm) fn over(&self, base: &Options) -> Options {
         Options {

@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "these tests damage real files and use real threads")]
 
 mod budget;
+mod builder;
 mod callbacks;
 mod cold;
 mod compact_range;

@@ -49,7 +49,7 @@ pub(in crate::lsm) struct Tree<E: Env> {
 }
 
 impl<E: Env> Tree<E> {
-    /// Makes a tree and its state from the result of opening.
+    /// Makes a tree and its state from the result of opening. `options` are those of the database.
     pub(in crate::lsm) fn open(id: u32, name: String, options: Options, found: RecoveredTree<E>) -> TreeState<E> {
         let RecoveredTree { version, flushed, merge_operator, memtable, immutables } = found;
         let version = Arc::new(version);
@@ -61,7 +61,7 @@ impl<E: Env> Tree<E> {
         let tree = Arc::new(Tree {
             id,
             name,
-            options: RwLock::<E, _>::new(Arc::new(options)),
+            options: RwLock::<E, _>::new(Arc::new(provisional_options(id, options))),
             super_version: SwapCell::new(super_version),
             dropped: AtomicBool::new(false),
             ingests: AtomicU64::new(0),
@@ -210,6 +210,14 @@ impl<E: Env> Tree<E> {
     fn gone(&self) -> Error {
         Error::invalid_argument(format_args!("keyspace {:?} was dropped", self.name))
     }
+}
+
+/// Returns the options that `keyspace` has until the application supplies its own.
+///
+/// **Invariant:** a named keyspace is not filtered before then, because it may override the database's filter.
+/// **Checked by** `a_keyspace_is_not_filtered_before_its_options_are_supplied`.
+pub(in crate::lsm) fn provisional_options(keyspace: u32, database: Options) -> Options {
+    if keyspace == DEFAULT_KEYSPACE { database } else { Options { compaction_filter: None, ..database } }
 }
 
 /// The state of a tree found by opening.

@@ -17,7 +17,7 @@ use crate::lsm::data::batch::format::Operation;
 use crate::lsm::data::memtable::{AnyMemtable, PREFETCHED_TOGETHER_MAX, SortedBatch};
 use crate::lsm::parts::budget::Budget;
 use crate::lsm::parts::options::KeyspaceOptions;
-use crate::lsm::versions::tree::{ActiveMemtable, CommitPosition, Tree, TreeState};
+use crate::lsm::versions::tree::{ActiveMemtable, CommitPosition, Tree, TreeState, provisional_options};
 use crate::planted;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -48,18 +48,21 @@ pub(in crate::lsm) struct LeaderMemtable<E: Env> {
     memtable: ActiveMemtable,
     /// Bytes at which it is full.
     bytes_max: usize,
-    overrides: KeyspaceOptions,
+    /// `None` until the application has supplied the options of the keyspace.
+    overrides: Option<KeyspaceOptions>,
 }
 
 impl<E: Env> LeaderMemtable<E> {
     pub(in crate::lsm) fn new(state: &TreeState<E>) -> LeaderMemtable<E> {
         let bytes_max = state.tree.options().memtable_bytes;
-        let overrides = KeyspaceOptions::default();
-        LeaderMemtable { tree: Arc::clone(&state.tree), memtable: state.memtable.clone(), bytes_max, overrides }
+        LeaderMemtable { tree: Arc::clone(&state.tree), memtable: state.memtable.clone(), bytes_max, overrides: None }
     }
 
-    fn configure(&mut self, core: &Core<E>, overrides: KeyspaceOptions) {
-        self.tree.configure(core.options_with(&overrides));
+    fn configure(&mut self, core: &Core<E>, overrides: Option<KeyspaceOptions>) {
+        self.tree.configure(match &overrides {
+            Some(overrides) => core.options_with(overrides),
+            None => provisional_options(self.tree.id, core.options_with(&KeyspaceOptions::default())),
+        });
         self.bytes_max = self.tree.options().memtable_bytes;
         self.overrides = overrides;
     }
@@ -93,7 +96,12 @@ impl<E: Env> LeaderMemtables<E> {
     /// Gives `keyspace` its options, for data written from now on.
     pub(in crate::lsm) fn configure(&mut self, core: &Core<E>, keyspace: u32, overrides: KeyspaceOptions) {
         let writing = self.by_keyspace.get_mut(&keyspace).expect("the leader writes what is there");
-        writing.configure(core, overrides);
+        writing.configure(core, Some(overrides));
+    }
+
+    /// Returns the options that the application has supplied for `keyspace`.
+    pub(in crate::lsm) fn overrides(&self, keyspace: u32) -> Option<&KeyspaceOptions> {
+        self.by_keyspace.get(&keyspace)?.overrides.as_ref()
     }
 
     /// Gives all keyspaces their options under a new budget. Returns those whose memtable is now too large.

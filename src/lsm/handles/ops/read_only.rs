@@ -33,6 +33,7 @@ use crate::lsm::handles::db::Engine;
 use crate::lsm::parts::cache::BlockCache;
 use crate::lsm::parts::cold;
 use crate::lsm::parts::counters::Counters;
+use crate::lsm::parts::declarations::Declarations;
 use crate::lsm::parts::file_names::{WAL_DIR, manifest_name};
 use crate::lsm::parts::options::Options;
 use crate::lsm::parts::value::Value;
@@ -79,6 +80,7 @@ struct Inner<E: Env> {
     env: E,
     dir: PathBuf,
     options: Options,
+    declarations: Declarations,
     cache: BlockCache,
     counters: Counters,
     seen: RwLock<E, Arc<Seen<E>>>,
@@ -167,20 +169,34 @@ impl<E: Env> Engine<E> {
     /// # Errors
     /// As [`open_read_only`](Engine::open_read_only).
     pub fn open_read_only_in(env: E, path: impl AsRef<Path>, options: Options) -> Result<ReadOnly<E>> {
-        Self::open_dir_read_only(env, path.as_ref(), options)
+        Self::open_dir_read_only(env, path.as_ref(), options, Declarations::default())
     }
 
     #[inline(never)]
-    fn open_dir_read_only(env: E, path: &Path, options: Options) -> Result<ReadOnly<E>> {
+    pub(in crate::lsm) fn open_dir_read_only(
+        env: E,
+        path: &Path,
+        options: Options,
+        declarations: Declarations,
+    ) -> Result<ReadOnly<E>> {
         options.validate()?;
+        declarations.validate(&options)?;
         let options = Options { create_if_missing: false, error_if_exists: false, ..options }.within_budget();
         let cache = BlockCache::new(options.first_cache_bytes());
         let dir = env.disk().absolute(path);
-        let look = ScanContext { env: &env, dir: &dir, options: &options, cache: &cache, known: None };
+        let look = ScanContext {
+            env: &env,
+            dir: &dir,
+            options: &options,
+            declarations: &declarations,
+            cache: &cache,
+            known: None,
+        };
         let (seen, end) = look.settled()?;
         let inner = Inner {
             dir,
             options,
+            declarations,
             cache,
             counters: Counters::default(),
             seen: RwLock::<E, _>::new(Arc::new(seen)),
@@ -202,10 +218,10 @@ impl<E: Env> ReadOnly<E> {
     /// As [`Engine::open_read_only`]. The view then keeps its previous state.
     #[inline(never)]
     pub fn refresh(&self) -> Result<SeqNum> {
-        let Inner { env, dir, options, cache, .. } = &*self.inner;
+        let Inner { env, dir, options, declarations, cache, .. } = &*self.inner;
         let mut last_end = self.inner.looking.lock();
         let known = self.seen();
-        let look = ScanContext { env, dir, options, cache, known: Some(&known) };
+        let look = ScanContext { env, dir, options, declarations, cache, known: Some(&known) };
         let (seen, end) =
             last_end.take().and_then(|end| look.continued(&known, end)).map_or_else(|| look.settled(), Ok)?;
         *last_end = end;
@@ -412,6 +428,7 @@ struct ScanContext<'a, E: Env> {
     env: &'a E,
     dir: &'a Path,
     options: &'a Options,
+    declarations: &'a Declarations,
     cache: &'a BlockCache,
     /// Tables that a previous scan opened.
     known: Option<&'a Seen<E>>,
@@ -515,6 +532,12 @@ impl<E: Env> ScanContext<'_, E> {
         let log = replay(self.env, self.dir, self.options, &durable, &mut replayed)?;
         let trees = replayed.join(self.env, std::mem::take(&mut durable.trees), versions, self.options);
         let trees: BTreeMap<_, _> = trees.into_iter().map(|(keyspace, state)| (keyspace, state.tree)).collect();
+        for tree in trees.values() {
+            if let Some(declared) = self.declarations.options(&tree.name) {
+                tree.check_operator(declared.merge_operator.as_deref())?;
+                tree.configure(declared.over(self.options));
+            }
+        }
         let named = trees.values().filter(|tree| tree.id != DEFAULT_KEYSPACE);
         let names = Arc::new(named.map(|tree| (tree.name.clone(), tree.id)).collect());
 

@@ -1,0 +1,46 @@
+//! [`Declarations`]: the keyspace settings that an application supplies before the database opens.
+
+use super::options::{KeyspaceOptions, Options};
+use crate::base::limits::KEYSPACE_NAME_BYTES_MAX;
+use crate::base::{Error, Result};
+use std::collections::BTreeMap;
+
+/// The keyspaces declared on a [`Builder`](crate::Builder), by name.
+#[derive(Clone, Debug, Default)]
+pub(in crate::lsm) struct Declarations {
+    keyspaces: BTreeMap<String, KeyspaceOptions>,
+}
+
+impl Declarations {
+    pub(in crate::lsm) fn add(&mut self, name: &str, options: KeyspaceOptions) {
+        let options = options.or(self.options(name));
+        self.keyspaces.insert(name.to_owned(), options);
+    }
+
+    pub(in crate::lsm) fn options(&self, name: &str) -> Option<&KeyspaceOptions> {
+        self.keyspaces.get(name)
+    }
+
+    pub(in crate::lsm) fn names(&self) -> impl Iterator<Item = &str> {
+        self.keyspaces.keys().map(String::as_str)
+    }
+
+    /// Checks all names and options, so that a mistake is reported before the directory is touched.
+    pub(in crate::lsm) fn validate(&self, base: &Options) -> Result<()> {
+        for (name, options) in &self.keyspaces {
+            check_keyspace_name(name)?;
+            options.over(base).validate()?;
+        }
+        Ok(())
+    }
+}
+
+pub(in crate::lsm) fn check_keyspace_name(name: &str) -> Result<()> {
+    let len = name.len();
+    if (1..=KEYSPACE_NAME_BYTES_MAX).contains(&len) {
+        return Ok(());
+    }
+    Err(Error::invalid_argument(format_args!(
+        "the name of a keyspace has {len} bytes, must have 1 to {KEYSPACE_NAME_BYTES_MAX}"
+    )))
+}
