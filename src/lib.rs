@@ -112,6 +112,7 @@ pub use lsm::{
     ReadOnly, RepairOptions, RepairReport, Savepoint, Snapshot, Statistics, Transaction, TransactionOptions, Value,
     WriteBatch, WriteOptions,
 };
+pub use lsm::{CompactionPause, Keys, KeyspaceStatistics};
 #[cfg(feature = "async")]
 pub use storage_engine::{CompactionConfig, LSMStorageEngine};
 

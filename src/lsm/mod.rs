@@ -44,6 +44,8 @@ pub use self::handles::keyspace::Keyspace;
 pub use self::handles::ops::checkpoint::CheckpointReport;
 pub use self::handles::ops::read_only::ReadOnly;
 pub use self::handles::ops::repair::{Lost, RepairOptions, RepairReport, repair_in};
+pub use self::handles::pause::CompactionPause;
+pub use self::handles::sizes::KeyspaceStatistics;
 pub use self::handles::snapshot::Snapshot;
 pub use self::handles::txn::{Savepoint, Transaction, TransactionOptions};
 #[doc(hidden)]
@@ -59,7 +61,7 @@ pub use self::parts::options::{
 };
 pub use self::parts::timings::Latencies;
 pub use self::parts::value::Value;
-pub use self::versions::db_iter::{Cursor, DbIterator, Entry};
+pub use self::versions::db_iter::{Cursor, DbIterator, Entry, Keys};
 #[doc(hidden)]
 pub use self::{
     handles::repair_by_copy::DamagedTable, parts::damage::WAY_OUT, parts::damage::WAY_OUT_BY_FAILOVER,

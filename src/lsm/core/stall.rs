@@ -100,7 +100,7 @@ impl<E: Env> Core<E> {
     /// Returns true if `keyspace` may have another full memtable.
     pub(in crate::lsm) fn has_room(&self, state: &State<E>, keyspace: u32) -> bool {
         let tree = state.trees.get(&keyspace).expect("only a leader drops a keyspace");
-        !self.awaits_flush(state, tree) && self.takes_more_runs(tree)
+        !self.awaits_flush(state, tree) && self.takes_more_runs(state, tree)
     }
 
     /// Returns true if the full memtables leave no room for the active one of `tree`, by their number or by the budget.
@@ -115,9 +115,20 @@ impl<E: Env> Core<E> {
         full_bytes > 0 && full_bytes + tree.memtable.entries.bytes() as u64 > budget.full_memtable_bytes()
     }
 
-    /// Returns true if level 0 of `tree` may grow. It has no limit while a damaged engine waits for a copy.
-    pub(super) fn takes_more_runs(&self, tree: &TreeState<E>) -> bool {
-        tree.version.runs().len() < self.options.l0_stall_files || self.cache.damage().awaits_copy()
+    /// Returns true if level 0 of `tree` may grow.
+    pub(super) fn takes_more_runs(&self, state: &State<E>, tree: &TreeState<E>) -> bool {
+        tree.version.runs().len() < self.options.l0_stall_files || self.ignores_compaction_debt(state)
+    }
+
+    /// Returns true if writers must not wait for compactions, which are paused or blocked until corruption is repaired.
+    fn ignores_compaction_debt(&self, state: &State<E>) -> bool {
+        state.compactions.is_paused() || self.cache.damage().awaits_copy()
+    }
+
+    /// Derives the write rate limits from `state`.
+    pub(super) fn update_write_limits(&self, state: &State<E>) {
+        let pressure = if self.ignores_compaction_debt(state) { 0.0 } else { state.index.pressure() };
+        self.stall.set_limits(pressure, !state.index.crowded.is_empty());
     }
 
     /// Returns the failure that keeps background work from making room in `keyspace`.

@@ -361,8 +361,7 @@ impl<E: Env> Core<E> {
         }
         index.update(id, trees.get(&id), options);
         self.memory.set_sizes(index.sizes);
-        let pressure = if self.cache.damage().awaits_copy() { 0.0 } else { index.pressure() };
-        self.stall.set_limits(pressure, !index.crowded.is_empty());
+        self.update_write_limits(state);
     }
 
     /// Returns an unused file number, and protects its file from removal as an orphan.

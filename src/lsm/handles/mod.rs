@@ -9,6 +9,7 @@
 //! | `multi_get`, `ends`, `lifetime` | gets of many keys; first and last entry; remaining time of a value |
 //! | `repair_by_copy` | the damage that is known, the scrub, and tables that a copy has replaced |
 //! | `resources` | the budget of memory, and the space on the disk |
+//! | `sizes`, `pause` | size estimates and keyspace statistics; pausing compactions |
 //! | `features` | the releases that the data needs |
 //! | `in_memory` | databases in memory |
 //! | `ops` | operations on the whole directory: checkpoints, backups, reading beside the writer, ingest, repair |
@@ -23,8 +24,10 @@ pub mod keyspace;
 pub(super) mod lifetime;
 pub(super) mod multi_get;
 pub mod ops;
+pub(super) mod pause;
 mod reader;
 pub(super) mod repair_by_copy;
 mod resources;
+pub(super) mod sizes;
 pub mod snapshot;
 pub mod txn;

@@ -129,6 +129,19 @@ impl<'a, E: Env> TreeReader<'a, E> {
         open(current, ReadPoint { seq, time: self.time() })
     }
 
+    /// Estimates the number of keys.
+    pub(super) fn approximate_len(&self) -> Result<u64> {
+        self.check_open()?;
+        let (current, seq) = self.current();
+        current.approximate_len(ReadPoint { seq, time: self.time() }, &self.core.counters)
+    }
+
+    /// Estimates the stored size of the entries within `bounds`.
+    pub(super) fn approximate_bytes(&self, bounds: &Bounds) -> Result<u64> {
+        self.check_open()?;
+        self.current().0.approximate_bytes(bounds)
+    }
+
     /// Fails if the engine was closed, or the keyspace dropped.
     #[inline]
     fn check_open(&self) -> Result<()> {

@@ -14,8 +14,10 @@
 //! key ranges that it has read.
 
 mod cursor;
+mod keys;
 
 pub use cursor::Cursor;
+pub use keys::Keys;
 
 use super::skip_ranges::SkipRangeReader;
 use crate::base::key::{SeqNum, Tag};
@@ -40,6 +42,13 @@ pub struct Entry {
     pub key: Vec<u8>,
     /// The value.
     pub value: Value,
+}
+
+impl Entry {
+    #[inline]
+    fn at(cursor: &Cursor) -> Result<Entry> {
+        Ok(Entry { key: cursor.key().to_vec(), value: cursor.value_owned()? })
+    }
 }
 
 /// A key range: from `low` up to, but not including, `high`.
@@ -123,11 +132,15 @@ pub(in crate::lsm) struct ReadView {
     pub(in crate::lsm) merger: Merger,
     /// Key ranges in which earlier readers have found nothing.
     pub(in crate::lsm) notes: Option<SkipRangeReader>,
+    /// Blocks and blobs that are read from disk are added to the block cache.
+    pub(in crate::lsm) fill_cache: bool,
+    /// The reader never asks for a value, so merge operands need not be merged.
+    pub(in crate::lsm) keys_only: bool,
 }
 
 impl ReadView {
     pub(in crate::lsm) fn at(ReadPoint { seq, time }: ReadPoint, merger: Merger) -> ReadView {
-        ReadView { seq, time, own: false, recorder: None, merger, notes: None }
+        ReadView { seq, time, own: false, recorder: None, merger, notes: None, fill_cache: true, keys_only: false }
     }
 
     #[inline]
@@ -143,15 +156,15 @@ impl ReadView {
 
 /// Makes cursors over everything that an iterator reads.
 pub(in crate::lsm) trait Source: Send + Sync {
-    /// Entries that range tombstones hide from a reader at `seq` are omitted. Entries outside of `bounds` may be omitted.
-    fn open(&self, seq: SeqNum, bounds: &Bounds) -> Result<MergingIterator>;
+    /// Entries that range tombstones hide from `view` are omitted. Entries outside of `bounds` may be omitted.
+    fn open(&self, view: &ReadView, bounds: &Bounds) -> Result<MergingIterator>;
 }
 
 /// The source for an iterator of a closed engine or a dropped keyspace.
 struct FailedSource(Error);
 
 impl Source for FailedSource {
-    fn open(&self, _seq: SeqNum, _bounds: &Bounds) -> Result<MergingIterator> {
+    fn open(&self, _view: &ReadView, _bounds: &Bounds) -> Result<MergingIterator> {
         Err(self.0.clone())
     }
 }
@@ -195,6 +208,16 @@ impl DbIterator {
         )
     }
 
+    /// Keeps the scan from filling the block cache, so that an export or a migration does not evict hot data.
+    ///
+    /// Blocks that are already cached are still used. Call this before the first step or seek, because an end of the
+    /// iterator that has already moved keeps caching.
+    #[must_use]
+    pub fn without_caching(mut self) -> DbIterator {
+        self.view.fill_cache = false;
+        self
+    }
+
     /// Turns this iterator into a cursor over the same entries, which has no position until a seek.
     ///
     /// # Errors
@@ -210,7 +233,7 @@ impl DbIterator {
         use crate::base::key::ValueKind;
         use crate::lsm::data::internal_iterator::InternalIterator;
 
-        let mut entries = self.source.open(self.view.seq, &self.bounds)?;
+        let mut entries = self.source.open(&self.view, &self.bounds)?;
         let mut key = Vec::new();
         entries.seek(&self.bounds.low, self.view.newest())?;
         while live_max > 0 && entries.valid() && self.bounds.contains_below_high(entries.key()) {
@@ -266,18 +289,19 @@ impl DbIterator {
     }
 
     fn open_cursor(&self) -> Result<Cursor> {
-        Ok(Cursor::new(self.source.open(self.view.seq, &self.bounds)?, self.view.clone(), self.bounds.clone()))
+        Ok(Cursor::new(self.source.open(&self.view, &self.bounds)?, self.view.clone(), self.bounds.clone()))
     }
 
     fn end_mut(&mut self, at_front: bool) -> &mut End {
         if at_front { &mut self.front } else { &mut self.back }
     }
 
-    fn step(&mut self, at_front: bool) -> Option<Result<Entry>> {
+    /// Advances one end, and returns what `read` takes from its entry.
+    fn step<T>(&mut self, at_front: bool, read: impl FnOnce(&Cursor) -> Result<T>) -> Option<Result<T>> {
         if self.ended || self.failed {
             return None;
         }
-        match self.try_step(at_front) {
+        match self.try_step(at_front, read) {
             Ok(Some(entry)) => Some(Ok(entry)),
             Ok(None) => {
                 self.ended = true;
@@ -290,7 +314,7 @@ impl DbIterator {
         }
     }
 
-    fn try_step(&mut self, at_front: bool) -> Result<Option<Entry>> {
+    fn try_step<T>(&mut self, at_front: bool, read: impl FnOnce(&Cursor) -> Result<T>) -> Result<Option<T>> {
         let new = if self.end_mut(at_front).cursor.is_none() { Some(self.open_cursor()?) } else { None };
         let (end, other) = if at_front { (&mut self.front, &self.back) } else { (&mut self.back, &self.front) };
         match (&mut end.cursor, new) {
@@ -314,7 +338,7 @@ impl DbIterator {
         if !cursor.valid() || other.passed(cursor.key(), !at_front) {
             return Ok(None);
         }
-        Ok(Some(Entry { key: cursor.key().to_vec(), value: cursor.value_owned()? }))
+        read(cursor).map(Some)
     }
 }
 
@@ -337,13 +361,13 @@ impl Iterator for DbIterator {
     type Item = Result<Entry>;
 
     fn next(&mut self) -> Option<Result<Entry>> {
-        self.step(true)
+        self.step(true, Entry::at)
     }
 }
 
 impl DoubleEndedIterator for DbIterator {
     fn next_back(&mut self) -> Option<Result<Entry>> {
-        self.step(false)
+        self.step(false, Entry::at)
     }
 }
 

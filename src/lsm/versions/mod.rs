@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `version` | the tables and memtables in use |
 //! | `tree` | the changing state of one keyspace |
+//! | `estimate` | estimates of the key count and of the size of a key range |
 //! | `read_debt` | the work that readers have wasted on a version |
 //! | `db_iter`, `skip_ranges` | cursors over visible entries; key ranges without live keys |
 
 pub mod db_iter;
+mod estimate;
 pub(super) mod read_debt;
 pub(super) mod skip_ranges;
 pub(super) mod tree;

@@ -517,10 +517,10 @@ impl<E: Env> SuperVersion<E> {
         match tag.kind() {
             ValueKind::Put => return Ok(Some(value)),
             ValueKind::PutTtl => return Ok(ttl::alive(&value, view.time)),
-            ValueKind::PutRef => return self.version.values.load(key, &value).map(Some),
+            ValueKind::PutRef => return self.version.values.load(key, &value, true).map(Some),
             ValueKind::PutTtlRef => {
                 let reference = ttl::alive(&value, view.time);
-                return reference.map(|reference| self.version.values.load(key, &reference)).transpose();
+                return reference.map(|reference| self.version.values.load(key, &reference, true)).transpose();
             }
             ValueKind::Merge | ValueKind::TimedMerge => {}
             ValueKind::Delete | ValueKind::RangeDelete | ValueKind::Expired => return Ok(None),
@@ -532,7 +532,7 @@ impl<E: Env> SuperVersion<E> {
     /// Returns a cursor on `key`, which is not valid if the key has no value.
     fn cursor_at(&self, key: &[u8], view: &ReadView) -> Result<Cursor> {
         let bounds = Bounds::of_key(key);
-        let mut cursor = Cursor::new(self.merged(view.seq, Vec::new(), &bounds), view.clone(), bounds);
+        let mut cursor = Cursor::new(self.merged(view, Vec::new(), &bounds), view.clone(), bounds);
         cursor.seek(key)?;
         Ok(cursor)
     }
@@ -558,9 +558,9 @@ impl<E: Env> SuperVersion<E> {
     }
 
     /// Returns the cursors of [`cursors`](Self::cursors) merged into one, which follows references to values.
-    pub(in crate::lsm) fn merged(&self, seq: SeqNum, first: Vec<Covering>, bounds: &Bounds) -> MergingIterator {
+    pub(in crate::lsm) fn merged(&self, view: &ReadView, first: Vec<Covering>, bounds: &Bounds) -> MergingIterator {
         let values = Arc::clone(&self.version.values) as Arc<dyn ValueLoader>;
-        MergingIterator::new(self.cursors(seq, first, bounds.limits())).with_values(values)
+        MergingIterator::new(self.cursors(view, first, bounds.limits())).with_values(values)
     }
 }
 
@@ -597,16 +597,17 @@ impl<E: Env> SuperVersion<E> {
 pub(in crate::lsm) struct SuperSource<E: Env>(pub(in crate::lsm) Arc<SuperVersion<E>>);
 
 impl<E: Env> Source for SuperSource<E> {
-    fn open(&self, seq: SeqNum, bounds: &Bounds) -> Result<MergingIterator> {
-        Ok(self.0.merged(seq, Vec::new(), bounds))
+    fn open(&self, view: &ReadView, bounds: &Bounds) -> Result<MergingIterator> {
+        Ok(self.0.merged(view, Vec::new(), bounds))
     }
 }
 
 impl<E: Env> SuperVersion<E> {
-    /// Returns cursors over all sources within `limits`, newest first. They omit entries that range tombstones hide from a reader at `seq`.
+    /// Returns cursors over all sources within `limits`, newest first. They omit entries that range tombstones hide from `view`.
     /// The sources `first` come before them, each with its own range tombstones.
-    fn cursors(&self, seq: SeqNum, first: Vec<Covering>, limits: Limits) -> Vec<Box<dyn InternalIterator>> {
+    fn cursors(&self, view: &ReadView, first: Vec<Covering>, limits: Limits) -> Vec<Box<dyn InternalIterator>> {
         let SuperVersion { memtable, immutables, version } = self;
+        let ReadView { seq, fill_cache, .. } = *view;
         let mut sources = first;
         let limits = Arc::new(limits);
         // An empty memtable can be omitted, because later entries have sequence numbers that the reader does not see.
@@ -626,10 +627,10 @@ impl<E: Env> SuperVersion<E> {
 
         for sorted in &version.sorted {
             let cursor: Box<dyn InternalIterator> = match &sorted[..] {
-                [table] => Box::new(table.iter(true).within(Some(Arc::clone(&limits)))),
+                [table] => Box::new(table.iter(fill_cache).within(Some(Arc::clone(&limits)))),
                 _ => Box::new(LevelIterator {
                     limits: Some(Arc::clone(&limits)),
-                    ..LevelIterator::new(Arc::clone(sorted), true)
+                    ..LevelIterator::new(Arc::clone(sorted), fill_cache)
                 }),
             };
             sources.push((cursor, layer(sorted), None));

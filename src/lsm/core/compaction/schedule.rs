@@ -21,11 +21,13 @@ pub(in crate::lsm) enum HeldOffBy {
 pub(in crate::lsm) struct CompactionSchedule<E: Env> {
     running: RunningCompactions<E>,
     held_off_by: Option<HeldOffBy>,
+    /// The number of live [`CompactionPause`](crate::CompactionPause) guards.
+    pauses: usize,
 }
 
 impl<E: Env> Default for CompactionSchedule<E> {
     fn default() -> CompactionSchedule<E> {
-        CompactionSchedule { running: RunningCompactions::default(), held_off_by: None }
+        CompactionSchedule { running: RunningCompactions::default(), held_off_by: None, pauses: 0 }
     }
 }
 
@@ -43,9 +45,14 @@ impl<E: Env> CompactionSchedule<E> {
         self.held_off_by.is_some()
     }
 
+    pub(in crate::lsm) fn is_paused(&self) -> bool {
+        self.pauses > 0
+    }
+
     /// Returns true if a background thread may start a compaction.
     pub(super) fn allows_background(&self, has_stopped_writers: bool) -> bool {
         match self.held_off_by {
+            _ if self.is_paused() => false,
             None => true,
             Some(HeldOffBy::Ingest) => has_stopped_writers,
             Some(HeldOffBy::Manual) => false,
@@ -73,6 +80,30 @@ impl<E: Env> CompactionSchedule<E> {
 }
 
 impl<E: Env> Core<E> {
+    /// Keeps background compactions from starting, and releases the writers that are waiting for one.
+    pub(in crate::lsm) fn begin_pause(&self) {
+        let mut state = self.state.lock();
+        state.compactions.pauses += 1;
+        self.update_write_limits(&state);
+        self.progress.notify_all();
+    }
+
+    /// Undoes one [`begin_pause`](Self::begin_pause).
+    pub(in crate::lsm) fn end_pause(&self) {
+        let mut state = self.state.lock();
+        state.compactions.pauses -= 1;
+        self.update_write_limits(&state);
+        self.work.notify_all();
+    }
+
+    /// Waits until no compaction is running, or the engine stops.
+    pub(in crate::lsm) fn wait_for_running_compactions(&self) {
+        let mut state = self.state.lock();
+        while state.compactions.is_running() && !self.stopping() {
+            self.progress.wait(&mut state);
+        }
+    }
+
     /// Prevents new compactions, and waits until none runs.
     pub(in crate::lsm) fn hold_off_compactions(&self, by: HeldOffBy) -> Result<()> {
         let mut state = self.state.lock();

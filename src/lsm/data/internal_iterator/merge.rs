@@ -90,8 +90,11 @@ impl MergingIterator {
     }
 
     /// Returns the value of `key` to which `reference` leads. The reference comes from an entry of that key.
-    pub(in crate::lsm) fn load(&self, key: &[u8], reference: &[u8]) -> Result<Value> {
-        self.values.as_ref().expect("whoever reads tables knows where their values lie").load(key, reference)
+    pub(in crate::lsm) fn load(&self, key: &[u8], reference: &[u8], fill_cache: bool) -> Result<Value> {
+        self.values
+            .as_ref()
+            .expect("whoever reads tables knows where their values lie")
+            .load(key, reference, fill_cache)
     }
 
     /// Returns true if range tombstones may hide some entries.

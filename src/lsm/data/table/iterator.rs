@@ -5,7 +5,7 @@
 //!
 //! **Read-ahead.** After two consecutive moves to the neighbouring block in one direction, an uncached block is read together with the
 //! following ones. Read-ahead starts at 16 KiB and doubles up to 256 KiB, or less under a small budget of memory. It ends with the
-//! partition. Without `fill_cache` (compaction), forward reads use the maximum at once.
+//! partition. Without `fill_cache` and limits (compaction), forward reads use the maximum at once.
 //! The blocks are checked and offered to the cache one by one, as the cursor reaches them. A scan therefore does not evict
 //! frequently read blocks for blocks that it reads once.
 //!
@@ -88,7 +88,11 @@ impl<E: Env> TableIterator<E> {
 
     /// Lets the cursor omit entries outside `limits`.
     pub(in crate::lsm) fn within(self, limits: Option<Arc<Limits>>) -> TableIterator<E> {
-        TableIterator { limits, ..self }
+        match limits {
+            // A user's scan may be short or run backward, so its read-ahead adapts even if it bypasses the cache.
+            Some(_) => TableIterator { limits, ahead_bytes: AHEAD_BYTES_MIN, moves: 0, ..self },
+            None => self,
+        }
     }
 
     /// Loads the partition that lists block `at`. Each method that takes the number of a block needs this before.
@@ -194,7 +198,7 @@ impl<E: Env> TableIterator<E> {
         if at == self.block_at && !self.block.is_empty() {
             return Ok(());
         }
-        if self.fill_cache {
+        if self.fill_cache || self.limits.is_some() {
             self.note_move(at);
         }
 

@@ -62,6 +62,13 @@ pub(in crate::lsm) struct EntryPlace {
     tag: Tag,
 }
 
+/// An entry that represents its block in an estimate.
+pub(in crate::lsm) struct SampledEntry {
+    pub(in crate::lsm) key: Vec<u8>,
+    pub(in crate::lsm) seq: SeqNum,
+    pub(in crate::lsm) block_entries: usize,
+}
+
 impl<E: Env> Table<E> {
     /// Returns the newest entry of `key` with a sequence number of at most `seq`, tombstones included.
     ///
@@ -171,6 +178,21 @@ impl<E: Env> Table<E> {
         let in_table = raw_bytes * place.block.bytes / block.len() as u64;
         let apart = if tag.kind().is_ref() { reference_of(tag, &value).map_or(0, |to| to.bytes) } else { 0 };
         Ok(Some(in_table + apart))
+    }
+
+    /// Returns the entry of block `at` that the number `random` selects.
+    pub(in crate::lsm) fn sample(&self, at: usize, random: u64) -> Result<SampledEntry> {
+        let handle = match self.resident() {
+            Resident::Whole(whole) => whole.block(at),
+            Resident::Top(top) => self.partition(top, top.partition_of_block(at), true)?.block(at),
+        };
+        let bytes = self.block(handle, true)?;
+        let damaged = |damage| self.damaged(handle.offset, damage);
+        let block = Block::decode(&bytes).map_err(damaged)?;
+
+        let mut key = Vec::new();
+        let (tag, _) = block.read(random as usize % block.len(), &mut key).map_err(damaged)?;
+        Ok(SampledEntry { key, seq: self.given().unwrap_or(tag.seq()), block_entries: block.len() })
     }
 
     /// Starts the next read that a lookup of `key` needs, and returns false while the lookup would wait for it. Returns `None` if the

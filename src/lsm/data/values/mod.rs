@@ -99,7 +99,7 @@ pub(in crate::lsm) fn split_stored(tag: Tag, stored: &[u8]) -> Result<(&[u8], Re
 /// Loads separated values, for a cursor.
 pub(in crate::lsm) trait ValueLoader: Send + Sync {
     /// Returns the value of `key` behind the encoded `reference`.
-    fn load(&self, key: &[u8], reference: &[u8]) -> Result<Value>;
+    fn load(&self, key: &[u8], reference: &[u8], fill_cache: bool) -> Result<Value>;
 }
 
 /// A file and its referenced part.
@@ -274,8 +274,8 @@ impl<E: Env> ValueFiles<E> {
 }
 
 impl<E: Env> ValueLoader for ValueFiles<E> {
-    fn load(&self, key: &[u8], reference: &[u8]) -> Result<Value> {
+    fn load(&self, key: &[u8], reference: &[u8], fill_cache: bool) -> Result<Value> {
         let reference = Reference::decode(reference).map_err(|damage| self.missing(0, damage))?;
-        self.get(key, reference, true)
+        self.get(key, reference, fill_cache)
     }
 }

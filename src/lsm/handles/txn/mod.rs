@@ -811,7 +811,7 @@ struct MergedSource<E: Env> {
 }
 
 impl<E: Env> Source for MergedSource<E> {
-    fn open(&self, seq: SeqNum, bounds: &Bounds) -> Result<MergingIterator> {
+    fn open(&self, view: &ReadView, bounds: &Bounds) -> Result<MergingIterator> {
         let own = OwnWrites::new(self.writes.clone());
         let mut first: Vec<Covering> = vec![(Box::new(own), Vec::new(), None)];
         if let Some(tombstones) = &self.tombstones {
@@ -819,6 +819,6 @@ impl<E: Env> Source for MergedSource<E> {
             let layer = Layer { sets: vec![Arc::clone(tombstones)], seq: OWN };
             first.push((Box::new(MergingIterator::new(Vec::new())), vec![layer], None));
         }
-        Ok(self.current.merged(seq, first, bounds))
+        Ok(self.current.merged(view, first, bounds))
     }
 }

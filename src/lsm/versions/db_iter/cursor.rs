@@ -125,6 +125,11 @@ impl Cursor {
         }
     }
 
+    /// Stops computing merged values, for a caller that reads only keys from now on.
+    pub(super) fn skip_values(&mut self) {
+        self.view.keys_only = true;
+    }
+
     /// Returns true if the cursor is on an entry.
     pub fn valid(&self) -> bool {
         self.valid
@@ -172,7 +177,7 @@ impl Cursor {
         if let Some(value) = self.loaded.get() {
             return Ok(value);
         }
-        let value = self.iter.load(self.key(), self.stored_value())?;
+        let value = self.iter.load(self.key(), self.stored_value(), self.view.fill_cache)?;
         Ok(self.loaded.get_or_init(|| value))
     }
 
@@ -572,9 +577,17 @@ impl Cursor {
     /// Returns the value of the current entry, which is the base of a merge.
     fn base(&self) -> Result<Option<Value>> {
         match self.stored() {
-            Some(reference) if self.iter.tag().kind().is_ref() => self.iter.load(&self.key, &reference).map(Some),
+            Some(reference) if self.iter.tag().kind().is_ref() => self.load_base(&reference).map(Some),
             value => Ok(value),
         }
+    }
+
+    /// Reads the base of a merge from its blob file, unless only keys are wanted.
+    fn load_base(&self, reference: &[u8]) -> Result<Value> {
+        if self.view.keys_only {
+            return Ok(Value::default());
+        }
+        self.iter.load(&self.key, reference, self.view.fill_cache)
     }
 
     /// Returns the value of the current entry, or the reference to it.
@@ -590,7 +603,9 @@ impl Cursor {
     #[cold]
     fn merge(&mut self, base: Option<Value>) -> Result<()> {
         let operands: Vec<Value> = self.operands.drain(..).map(|operand| operand.value).collect();
-        self.value = self.view.merger.full(&self.key, base.as_deref(), &operands)?;
+        if !self.view.keys_only {
+            self.value = self.view.merger.full(&self.key, base.as_deref(), &operands)?;
+        }
         self.valid = true;
         Ok(())
     }
@@ -725,7 +740,7 @@ impl Cursor {
     fn merge_backward(&mut self, is_base: bool) -> Result<()> {
         let mut base = if is_base { Some(std::mem::take(&mut self.value)) } else { None };
         if std::mem::take(&mut self.is_ref) {
-            base = base.map(|reference| self.iter.load(&self.key, &reference)).transpose()?;
+            base = base.map(|reference| self.load_base(&reference)).transpose()?;
         }
         self.merge(base)
     }
