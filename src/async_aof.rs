@@ -56,7 +56,7 @@ impl FilesystemArchiveStorage {
     /// Errors of the disk.
     pub async fn new(fs: Arc<AsyncFileSystem>, name: &str) -> Result<FilesystemArchiveStorage> {
         let root = fs.dir.join(name);
-        let opened = blocking(move || archive::FilesystemArchiveStorage::new(StdEnv, root)).await?;
+        let opened = blocking(&StdEnv, move || archive::FilesystemArchiveStorage::new(StdEnv, root)).await?;
         Ok(FilesystemArchiveStorage { storage: Arc::new(opened) })
     }
 }
@@ -224,7 +224,8 @@ impl Aof {
         config: AofConfig,
     ) -> Result<Aof> {
         let config = config.over(archive.storage.clone());
-        let log = Offloaded::open(&fs.dir.clone(), move || Ok(aof::Aof::open(StdEnv, fs.dir, config)?.0)).await?;
+        let log =
+            Offloaded::open(StdEnv, &fs.dir.clone(), move || Ok(aof::Aof::open(StdEnv, fs.dir, config)?.0)).await?;
         Ok(Aof { log: Arc::new(log) })
     }
 

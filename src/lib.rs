@@ -1,54 +1,73 @@
-//! AiDb: an embedded key-value store, and a Redis-compatible server on top of it. Every simulated failure can be replayed.
+//! An embedded key-value store with typed maps, serializable transactions and an async API, tested by deterministic
+//! simulation.
 //!
-//! | to | use |
+//! ```
+//! use aidb::{DB, Json, MapDef};
+//!
+//! #[derive(serde::Serialize, serde::Deserialize)]
+//! struct User {
+//!     name: String,
+//! }
+//!
+//! const USERS: MapDef<u64, User, Json> = MapDef::new("users");
+//!
+//! #[tokio::main]
+//! async fn main() -> aidb::Result<()> {
+//! #   let path = &tempfile::tempdir().unwrap();
+//!     let db = DB::builder(path).memory(256 << 20).open_async().await?;
+//!     let users = db.map(USERS).await?;
+//!
+//!     users.put(&7, &User { name: "Ada".into() }).await?; // on disk when this returns
+//!     for (id, user) in users.iter().next_page(50).await? {
+//!         println!("{id}: {}", user.name);
+//!     }
+//!     db.close().await
+//! }
+//! ```
+//!
+//! The blocking API has the same shape: call [`open`](Builder::open) instead, and scans become iterators.
+//!
+//! | To | Use |
 //! |---|---|
-//! | keep an ordered map of byte strings on disk | [`DB`], [`Options`], [`WriteBatch`], [`Snapshot`], [`Transaction`] |
-//! | keep a log of records on disk | [`aof::Aof`] |
-//! | share one durable map between several processes, on Linux | `replicated::Replicated` |
-//! | call the engine, or the log, from tasks of tokio | `LSMStorageEngine`, `async_aof::Aof` |
-//! | test your program with simulated crashes, torn writes and full disks | the crate `aidb-sim`, beside this one in the repository |
-//! | run the engine in another environment than the operating system | [`Engine`], [`Env`](env::Env) |
-//! | run the server | the program `aikv`, module `server` |
+//! | Open a database | [`DB::builder`] |
+//! | Store your own types | [`MapDef`], then [`AsyncMap`] or [`Map`] |
+//! | Read, decide and write atomically | [`AsyncDb::try_transact`] or [`Engine::try_transact`] |
+//! | Write several entries atomically | [`WriteBatch::map`] |
+//! | Read several maps at one point in time | [`AsyncDb::snapshot`] or [`Engine::snapshot`] |
+//! | Understand ordering and cancellation | [`async_db`] |
+//! | Store bytes, or use a merge operator | [`AsyncKeyspace`] or [`Keyspace`] |
+//! | Append to a durable log of records | [`aof::Aof`] |
+//! | Share a map between machines, on Linux | `replicated::Replicated` |
+//! | Crash-test your application | the `aidb-sim` crate, which implements [`Env`](env::Env) |
+//! | Serve Redis clients | the `aikv` binary, or the `server` module |
 //!
 //! # Guarantees
-//! Writes acknowledged at [`Durability::Sync`] survive a power loss, at [`Durability::Os`] the death of the process. Recovery restores a
-//! prefix in commit order, with every batch whole or absent. A snapshot or iterator sees one point in time. Damage is reported as
-//! [`ErrorKind::Corruption`] with file and offset, and is never returned as data. After a failed write or sync of the log, no write is
-//! acknowledged until the directory is opened again.
+//! By default an acknowledged write survives a power loss; [`Durability`] has the faster levels. Recovery restores a
+//! prefix of the commits, each of them whole. A snapshot or scan sees one point in time. Corrupt data is never returned,
+//! but reported as [`ErrorKind::Corruption`] with its file and offset. After a failed write or sync of the log, no
+//! write is acknowledged until the database is reopened.
 //!
 //! # Features
-//! | feature | default | adds |
-//! |---|---|---|
-//! | `server` | yes | the module `server`, and the programs `aikv` and `aidb`; includes `async`, `command`, `json` and `replicated` |
-//! | `jemalloc` | yes | the allocator of `aikv`, on Linux; the library never chooses one |
-//! | `zstd` | yes | compression with the C library; without it such data is still read |
-//! | `async` | with `server` | `LSMStorageEngine` and `async_aof`, for programs on tokio |
-//! | `command` | with `server` | `persistence`, which reads and writes the files of Redis; the server's data commands |
-//! | `json` | with `server` | the commands on JSON documents |
-//! | `replicated` | with `server` | the module `replicated`, on Linux; needs tokio and a C compiler |
-//! | `cluster` | with `replicated` | Raft without a network, on Linux |
-//! | `s3` | no | an archive of the log in S3, `aof::archive::s3` |
+//! Most applications want `default-features = false` and one codec. Without any features, the crate needs no tokio, serde
+//! or C compiler.
 //!
-//! With `default-features = false` the crate needs neither tokio nor a C compiler.
+//! | Feature | Default | Adds |
+//! |---|---|---|
+//! | `serde-json` | yes | the `Json` codec |
+//! | `postcard` | yes | the `Postcard` codec |
+//! | `zstd` | yes | zstd compression through the C library; existing zstd data is readable without it |
+//! | `server` | yes | the `server` module and both binaries; includes `async`, `command`, `json` and `replicated` |
+//! | `jemalloc` | yes | the allocator of `aikv` on Linux; the library never sets an allocator |
+//! | `async` | with `server` | `async_aof` and `LSMStorageEngine`; [`AsyncDb`] does not need it |
+//! | `command` | with `server` | the server's data commands, and `persistence` for Redis RDB and AOF files |
+//! | `json` | with `server` | the server's `JSON.*` commands (not the codec) |
+//! | `replicated` | with `server` | the `replicated` module, on Linux; needs tokio and a C compiler |
+//! | `cluster` | with `replicated` | Raft without networking, on Linux |
+//! | `s3` | no | `aof::archive::s3`, which archives the record log to S3 |
 //!
 //! # Stability
-//! Every public path of a release keeps compiling. Items that this documentation hides are public for the simulator and the fuzz targets.
-//! Hidden items added after 0.1.0 are the exception: they may change in any release.
-//!
-//! # Example
-//! ```
-//! # let dir = tempfile::tempdir()?;
-//! let db = aidb::DB::open(dir.path(), aidb::Options::default())?;
-//! let mut batch = aidb::WriteBatch::new();
-//! batch.put("apple", "red");
-//! batch.put("pear", "green");
-//! db.write(batch)?;
-//! let before = db.snapshot();
-//! db.delete("apple")?;
-//! assert_eq!(db.get("apple")?, None);
-//! assert_eq!(before.get("apple")?.unwrap(), b"red");
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! ```
+//! Every public path of a release keeps compiling. Items hidden from this documentation exist for the simulator and the
+//! fuzz targets, and those added after 0.1.0 may change in any release.
 
 #![allow(
     clippy::disallowed_macros,
@@ -58,9 +77,9 @@
 pub mod aof;
 #[cfg(feature = "async")]
 pub mod async_aof;
+pub mod async_db;
 #[doc(hidden)]
 pub mod base;
-#[cfg(feature = "async")]
 mod blocking;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 #[doc(hidden)]
@@ -100,7 +119,9 @@ pub mod runtime;
 pub mod server;
 #[cfg(feature = "async")]
 pub mod storage_engine;
+pub mod typed;
 
+pub use async_db::{AsyncDb, AsyncKeyspace, AsyncMap};
 pub use base::key::SeqNum;
 pub use base::release::Release;
 pub use base::{Error, ErrorKind, Result};
@@ -109,12 +130,17 @@ pub use lsm::ops::{backup, repair::repair};
 pub use lsm::{
     Builder, CheckpointReport, ColdStorage, CommitInfo, CompactionStyle, Compression, Cursor, DB, DbIterator,
     Durability, Engine, Entry, IntegrityReport, Keyspace, KeyspaceOptions, MemtableKind, MergeOperator, Options,
-    ReadOnly, RepairOptions, RepairReport, Savepoint, Snapshot, Statistics, Transaction, TransactionOptions, Value,
-    WriteBatch, WriteOptions,
+    ReadOnly, Readable, RepairOptions, RepairReport, Savepoint, Snapshot, Statistics, Transaction, TransactionOptions,
+    Value, WriteBatch, WriteOptions,
 };
 pub use lsm::{CompactionPause, Keys, KeyspaceStatistics};
 #[cfg(feature = "async")]
 pub use storage_engine::{CompactionConfig, LSMStorageEngine};
+#[cfg(feature = "serde-json")]
+pub use typed::Json;
+#[cfg(feature = "postcard")]
+pub use typed::Postcard;
+pub use typed::{Map, MapDef, Plain};
 
 // The server of this crate runs on the operating system; see `runtime`.
 #[cfg(feature = "server")]
@@ -124,6 +150,9 @@ use {env::StdEnv as HostEnv, runtime::Tokio as Host};
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 #[doc = include_str!("../docs/library/getting-started.md")]
+#[doc = include_str!("../docs/library/maps.md")]
+#[doc = include_str!("../docs/library/async.md")]
+#[doc = include_str!("../docs/library/keyspaces.md")]
 #[doc = include_str!("../docs/library/transactions.md")]
 #[doc = include_str!("../docs/library/backups.md")]
 #[doc = include_str!("../docs/library/record-log.md")]

@@ -8,7 +8,7 @@
 
 use crate::aof::{Aof, AofConfig, CursorStart};
 use crate::env::StdEnv;
-use crate::{DB, Durability, KeyspaceOptions, Options, Result, TransactionOptions, WriteBatch};
+use crate::{DB, Durability, KeyspaceOptions, Options, Result, TransactionOptions, WriteBatch, WriteOptions};
 use std::path::Path;
 use std::time::Duration;
 
@@ -32,6 +32,9 @@ fn engine(dir: &Path, key: &[u8]) -> Result<()> {
     let _ = (db.get(key), db.contains_key(key), db.ttl(key), db.iter(), db.snapshot(), db.statistics());
     db.keyspace("", KeyspaceOptions::default())?.force_compaction()?;
     db.find_keyspace("");
+    db.catalog()?.start_flush();
+    db.default_keyspace().reader_at(None)?.get_cached(key);
+    db.finish_write(db.begin_write(WriteBatch::new(), WriteOptions::default())?)?;
     db.drop_keyspace("")?;
     db.compact_range(key..)?;
     db.compact_in_steps(&mut |_| true)?;

@@ -1,16 +1,14 @@
-//! [`LSMStorageEngine`]: the engine behind `async` calls, for programs on tokio.
+//! [`LSMStorageEngine`]: a minimal async interface to the default keyspace.
 //!
-//! A thin layer: each call runs on tokio's threads for blocking work. So a sync or a read of the disk never blocks the tasks of a runtime
-//! thread. All other functions (snapshots, transactions, cursors) are available through [`db`](LSMStorageEngine::db).
-//!
-//! Writes take effect in the order in which their futures were first polled. A write whose future is dropped after that is still
-//! completed, before every later one. Calls need a tokio runtime and panic without one.
+//! It is a thin wrapper around [`AsyncDb`], which new code should use directly. Writes take effect in the order in which
+//! their futures were first polled. Unlike in `AsyncDb`, a write whose future is dropped after that is always completed,
+//! however many such writes are queued.
 
+use crate::async_db::{AsyncDb, AsyncKeyspace};
 use crate::base::Result;
-use crate::blocking::Offloaded;
-use crate::lsm::{DB, IntegrityReport, Options, Statistics, WriteBatch};
+use crate::blocking::OnCancel;
+use crate::lsm::{DB, IntegrityReport, Options, Statistics, WriteBatch, WriteOptions};
 use std::path::PathBuf;
-use std::sync::Arc;
 
 /// The thresholds for compaction, for programs that need no other [`Options`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +42,8 @@ impl Default for CompactionConfig {
 /// ```
 #[derive(Clone, Debug)]
 pub struct LSMStorageEngine {
-    db: Arc<Offloaded<DB>>,
+    db: AsyncDb,
+    keyspace: AsyncKeyspace,
 }
 
 impl LSMStorageEngine {
@@ -87,14 +86,14 @@ impl LSMStorageEngine {
     /// # Errors
     /// As [`DB::open`].
     pub async fn open_with(path: impl Into<PathBuf>, options: Options) -> Result<LSMStorageEngine> {
-        let path = path.into();
-        let db = Offloaded::open(&path.clone(), move || DB::open(path, options)).await?;
-        Ok(LSMStorageEngine { db: Arc::new(db) })
+        let builder = DB::builder(path.into()).options(options);
+        let db = builder.open_async().await?;
+        Ok(LSMStorageEngine { keyspace: db.default_keyspace(), db })
     }
 
     /// Returns the underlying database, for all other functions. Its calls block, and this one waits for writes whose futures were dropped.
     pub fn db(&self) -> &DB {
-        self.db.target()
+        self.db.engine.target()
     }
 
     /// Sets `key` to `value`.
@@ -116,7 +115,7 @@ impl LSMStorageEngine {
     /// As [`DB::get`].
     pub async fn get(&self, key: impl Into<Vec<u8>>) -> Result<Option<Vec<u8>>> {
         let key = key.into();
-        self.db.call(move |db| Ok(db.get(key)?.map(|value| value.to_vec()))).await
+        Ok(self.keyspace.get(key).await?.map(|value| value.to_vec()))
     }
 
     /// Removes `key`, whether it exists or not.
@@ -138,7 +137,7 @@ impl LSMStorageEngine {
     pub async fn scan(&self, prefix: impl Into<Vec<u8>>) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         let prefix = prefix.into();
         self.db
-            .call(move |db| {
+            .run(move |db| {
                 db.prefix(prefix).map(|entry| entry.map(|entry| (entry.key, entry.value.to_vec()))).collect()
             })
             .await
@@ -149,7 +148,7 @@ impl LSMStorageEngine {
     /// # Errors
     /// Never fails at present; future errors would come from the disk.
     pub async fn get_stats(&self) -> Result<Statistics> {
-        self.db.call(|db| Ok(db.statistics())).await
+        self.db.run(|db| Ok(db.statistics())).await
     }
 
     /// Flushes, then compacts every table down to the last level in use.
@@ -157,7 +156,7 @@ impl LSMStorageEngine {
     /// # Errors
     /// As [`DB::force_compaction`].
     pub async fn force_compaction(&self) -> Result<()> {
-        self.after_writes(DB::force_compaction).await
+        self.db.after_writes(DB::force_compaction).await
     }
 
     /// Frees the log's space; see [`DB::cleanup_wal`].
@@ -165,7 +164,7 @@ impl LSMStorageEngine {
     /// # Errors
     /// As [`DB::flush`].
     pub async fn cleanup_wal(&self) -> Result<u64> {
-        self.after_writes(DB::cleanup_wal).await
+        self.db.after_writes(DB::cleanup_wal).await
     }
 
     /// Reads every table and compares it with the expected content.
@@ -173,7 +172,7 @@ impl LSMStorageEngine {
     /// # Errors
     /// As [`DB::validate_integrity`].
     pub async fn validate_integrity(&self) -> Result<IntegrityReport> {
-        self.db.call(DB::validate_integrity).await
+        self.db.run(DB::validate_integrity).await
     }
 
     /// Closes the database for all clones.
@@ -181,22 +180,13 @@ impl LSMStorageEngine {
     /// # Errors
     /// As [`DB::close`].
     pub async fn close(&self) -> Result<()> {
-        self.db.in_order(DB::close).await
+        self.db.close().await
     }
 
-    async fn write(&self, fill: impl FnOnce(&mut WriteBatch) + Send + 'static) -> Result<()> {
-        let apply = move |db: &DB| {
-            let mut batch = WriteBatch::new();
-            fill(&mut batch);
-            db.begin_write(batch)
-        };
-        self.db.write(apply, DB::finish_write).await
-    }
-
-    /// Runs a long call after all earlier writes. Later writes do not wait for it.
-    async fn after_writes<T: Send + 'static>(&self, call: fn(&DB) -> Result<T>) -> Result<T> {
-        self.db.in_order(|_| Ok(())).await?;
-        self.db.call(call).await
+    async fn write(&self, fill: impl FnOnce(&mut WriteBatch)) -> Result<()> {
+        let mut batch = WriteBatch::new();
+        fill(&mut batch);
+        self.db.commit(batch, WriteOptions::default(), OnCancel::Run).await.map(drop)
     }
 }
 

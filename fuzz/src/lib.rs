@@ -51,6 +51,7 @@ pub mod table;
 pub mod texts;
 #[cfg(feature = "server")]
 pub mod tls;
+pub mod typed;
 pub mod values;
 pub mod wal;
 
@@ -71,6 +72,7 @@ pub const TARGETS: &[(&str, Check)] = &[
     ("sst_index", table::index),
     ("sst_footer", table::footer),
     ("sst_table", table::table),
+    ("typed_key", typed::key),
     ("value_file", values::file),
     ("manifest", manifest::manifest),
     #[cfg(feature = "json")]

@@ -65,6 +65,8 @@ pub enum ErrorKind {
     Panicked,
     /// A write of a replicated map has got no answer. It may have taken effect, or still may.
     Unknown,
+    /// A key or value in a typed map does not decode as the map's type. The stored bytes are intact.
+    Decode,
 }
 
 /// A failure; [`Error::kind`] returns the part for decisions.
@@ -287,6 +289,31 @@ impl fmt::Display for Error {
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}: {}", self.0.kind, self.0.message)
+    }
+}
+
+/// Wraps the error with the closest [`io::ErrorKind`]. [`io::Error::downcast`] returns the original.
+impl From<Error> for io::Error {
+    fn from(error: Error) -> io::Error {
+        let kind = match error.kind() {
+            ErrorKind::Io => {
+                let source = error.0.source.as_deref().and_then(|source| source.downcast_ref::<io::Error>());
+                source.map_or(io::ErrorKind::Other, io::Error::kind)
+            }
+            ErrorKind::Corruption { .. } | ErrorKind::Persistence { .. } | ErrorKind::Decode => {
+                io::ErrorKind::InvalidData
+            }
+            ErrorKind::Deadlock => io::ErrorKind::Deadlock,
+            ErrorKind::TimedOut => io::ErrorKind::TimedOut,
+            ErrorKind::InvalidArgument => io::ErrorKind::InvalidInput,
+            ErrorKind::Locked => io::ErrorKind::ResourceBusy,
+            ErrorKind::ReadOnly | ErrorKind::Key => io::ErrorKind::PermissionDenied,
+            ErrorKind::NoSpace => io::ErrorKind::StorageFull,
+            ErrorKind::WouldBlock => io::ErrorKind::WouldBlock,
+            ErrorKind::NotFound => io::ErrorKind::NotFound,
+            _ => io::ErrorKind::Other,
+        };
+        io::Error::new(kind, error)
     }
 }
 

@@ -3,6 +3,7 @@
 //! A panic ends only its own thread, and other threads that wait for it would block for ever. So each thread and each leader that others
 //! depend on runs under [`report_panic`], which turns a panic into an error for the waiting threads.
 
+use super::{Error, Result};
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
@@ -12,6 +13,18 @@ pub(crate) fn report_panic<T>(body: impl FnOnce() -> T, died: impl FnOnce(&str))
     catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|payload| {
         died(message(&*payload));
         resume_unwind(payload)
+    })
+}
+
+/// Turns a panic of `body` into an error that names `who`.
+///
+/// An unwind without a message continues, because it is control flow: the simulator kills its threads that way.
+pub(crate) fn catch_panic<T>(who: &str, body: impl FnOnce() -> T) -> Result<T> {
+    catch_unwind(AssertUnwindSafe(body)).map_err(|payload| {
+        if !payload.is::<&str>() && !payload.is::<String>() {
+            resume_unwind(payload);
+        }
+        Error::panicked(who, message(&*payload))
     })
 }
 

@@ -13,6 +13,7 @@
 //! happens inside [`Disk`] and [`DiskFile`], so higher layers do not map files. A page fault cannot be injected, and a bad sector or a
 //! truncated file would end the process (SIGBUS).
 
+mod blocking_pool;
 #[cfg(target_os = "linux")]
 mod condvar;
 mod disk;

@@ -103,6 +103,10 @@ impl Env for StdEnv {
         std::thread::Builder::new().name(name.into()).spawn(body).map(StdJoin)
     }
 
+    fn spawn_blocking(&self, job: Box<dyn FnOnce() + Send>) -> io::Result<()> {
+        super::blocking_pool::spawn(job)
+    }
+
     fn relax(&self) {
         std::thread::yield_now();
     }

@@ -39,12 +39,15 @@ pub use self::core::scrub::ScrubStatus;
 pub use self::core::stats::{KeyStatistics, LevelStatistics, Statistics};
 pub use self::data::batch::WriteBatch;
 pub use self::handles::builder::Builder;
+pub use self::handles::byte_range::ByteRange;
 pub use self::handles::db::{CommitInfo, DB, Engine};
 pub use self::handles::keyspace::Keyspace;
 pub use self::handles::ops::checkpoint::CheckpointReport;
 pub use self::handles::ops::read_only::ReadOnly;
 pub use self::handles::ops::repair::{Lost, RepairOptions, RepairReport, repair_in};
 pub use self::handles::pause::CompactionPause;
+pub use self::handles::readable::{Readable, Scoped};
+pub(crate) use self::handles::reader::TreeReader;
 pub use self::handles::sizes::KeyspaceStatistics;
 pub use self::handles::snapshot::Snapshot;
 pub use self::handles::txn::{Savepoint, Transaction, TransactionOptions};
@@ -62,6 +65,7 @@ pub use self::parts::options::{
 pub use self::parts::timings::Latencies;
 pub use self::parts::value::Value;
 pub use self::versions::db_iter::{Cursor, DbIterator, Entry, Keys};
+pub(crate) use self::versions::tree::CATALOG_KEYSPACE;
 #[doc(hidden)]
 pub use self::{
     handles::repair_by_copy::DamagedTable, parts::damage::WAY_OUT, parts::damage::WAY_OUT_BY_FAILOVER,

@@ -124,6 +124,14 @@ impl<E: Env> Core<E> {
         Ok(VisibleCommit { info, durability, begun })
     }
 
+    /// Commits an empty batch, which only makes earlier commits durable, without waiting for its sync.
+    pub(in crate::lsm) fn begin_empty_commit(&self, commit: PendingCommit<E>) -> Result<VisibleCommit> {
+        let durability = commit.durability;
+        self.options.check_durability(durability)?;
+        let info = self.commit(PendingCommit { durability: durability.min(Durability::Os), ..commit })?;
+        Ok(VisibleCommit { info, durability, begun: None })
+    }
+
     /// Waits until `commit` is as durable as requested.
     #[inline]
     pub(in crate::lsm) fn finish_commit(&self, commit: VisibleCommit) -> Result<CommitInfo> {

@@ -12,7 +12,7 @@ use crate::base::Result;
 use crate::base::key::SeqNum;
 use crate::env::{Env, StdEnv};
 use crate::log::Lsn;
-use crate::lsm::core::commit::{Batch, PendingCommit};
+use crate::lsm::core::commit::{Batch, PendingCommit, VisibleCommit};
 use crate::lsm::core::compaction::ManualCompaction;
 use crate::lsm::core::integrity::{IntegrityCheck, IntegrityReport};
 use crate::lsm::core::recovery;
@@ -519,7 +519,7 @@ impl<E: Env> Engine<E> {
     }
 }
 
-/// A write in two steps, so that one thread can apply many writes before it waits for one sync.
+/// Calls for the command layer.
 #[cfg(feature = "command")]
 impl<E: Env> Engine<E> {
     /// Commits a batch that is not empty, with [`Durability::Os`]. May call `ordered` before the batch is visible: the log then has it, and
@@ -546,17 +546,20 @@ impl<E: Env> Engine<E> {
     }
 }
 
-#[cfg(feature = "async")]
+/// A write in two steps, so that one thread can apply many writes and then wait for one sync.
 impl<E: Env> Engine<E> {
-    /// Makes `batch`, which must not be empty unless it is invalid, visible to readers.
-    pub(crate) fn begin_write(&self, batch: WriteBatch) -> Result<crate::lsm::core::commit::VisibleCommit> {
+    /// Makes `batch` visible to readers.
+    #[inline(never)]
+    pub(crate) fn begin_write(&self, batch: WriteBatch, options: WriteOptions) -> Result<VisibleCommit> {
         let core = self.core();
-        let commit = PendingCommit { batch: Batch::Small(batch), durability: core.options.durability, check: None };
-        core.begin_commit(commit, None)
+        let durability = options.durability.unwrap_or(core.options.durability);
+        let commit = PendingCommit { batch: Batch::Small(batch), durability, check: None };
+        if commit.batch.is_empty() { core.begin_empty_commit(commit) } else { core.begin_commit(commit, None) }
     }
 
-    /// Waits until the write is as durable as the options demand.
-    pub(crate) fn finish_write(&self, commit: crate::lsm::core::commit::VisibleCommit) -> Result<()> {
-        self.core().finish_commit(commit).map(drop)
+    /// Waits until the write is as durable as requested.
+    #[inline(never)]
+    pub(crate) fn finish_write(&self, commit: VisibleCommit) -> Result<CommitInfo> {
+        self.core().finish_commit(commit)
     }
 }

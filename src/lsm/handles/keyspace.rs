@@ -6,6 +6,7 @@
 
 use super::db::Engine;
 use super::reader::TreeReader;
+use super::snapshot::Snapshot;
 use crate::base::key::ValueKind;
 use crate::base::{Error, Result};
 use crate::env::{Env, StdEnv};
@@ -25,7 +26,7 @@ use crate::lsm::parts::declarations::check_keyspace_name;
 use crate::lsm::parts::options::KeyspaceOptions;
 use crate::lsm::parts::value::Value;
 use crate::lsm::versions::db_iter::{Bounds, DbIterator};
-use crate::lsm::versions::tree::{ActiveMemtable, RecoveredTree, Tree, TreeState};
+use crate::lsm::versions::tree::{ActiveMemtable, CATALOG_KEYSPACE, RecoveredTree, Tree, TreeState};
 use crate::lsm::versions::version::Version;
 use std::collections::VecDeque;
 use std::ops::RangeBounds;
@@ -89,6 +90,29 @@ impl<E: Env> Keyspace<E> {
 
     pub(super) fn reader(&self) -> TreeReader<'_, E> {
         TreeReader::new(self.core(), &self.tree, None)
+    }
+
+    /// Returns a reader of this keyspace as `snapshot` sees it, or of its current state.
+    #[inline]
+    pub(crate) fn reader_at<'a>(&'a self, snapshot: Option<&'a Snapshot<E>>) -> Result<TreeReader<'a, E>> {
+        match snapshot {
+            Some(snapshot) => snapshot.check_engine(self)?,
+            // Unlike the others, the default keyspace follows the engine into a forked child.
+            None if self.id() == DEFAULT_KEYSPACE => return Ok(self.engine.reader()),
+            None => {}
+        }
+        Ok(TreeReader::new(self.core(), &self.tree, snapshot))
+    }
+
+    /// Starts a flush without waiting for it, so that a rare write does not keep the log from being trimmed.
+    #[inline(never)]
+    pub(crate) fn start_flush(&self) {
+        let core = self.core();
+        core.run_as_leader(|leader| {
+            if core.check_running().is_ok() {
+                leader.switch_without_waiting(core, &[self.id()]);
+            }
+        });
     }
 
     fn write(&self, batch: WriteBatch) -> Result<()> {
@@ -267,10 +291,27 @@ impl<E: Env> Engine<E> {
         Some(Keyspace { engine: engine.clone(), tree })
     }
 
-    /// Returns the names of all keyspaces except the default one, in the order of their creation.
+    pub(crate) fn default_keyspace(&self) -> Keyspace<E> {
+        let engine = self.here().clone();
+        Keyspace { tree: Arc::clone(&engine.own().tree), engine }
+    }
+
+    /// Returns the catalog of typed maps, creating it if necessary.
+    #[inline(never)]
+    pub(crate) fn catalog(&self) -> Result<Keyspace<E>> {
+        let core = self.core();
+        let tree = core.run_as_leader(|leader| {
+            core.check_running()?;
+            let there = find(&core.state.lock(), CATALOG_KEYSPACE);
+            there.map_or_else(|| Keyspace::create(core, leader, CATALOG_KEYSPACE), Ok)
+        })?;
+        Ok(Keyspace { engine: self.here().clone(), tree })
+    }
+
+    /// Returns the names of all maps and keyspaces except the default one, in the order of their creation.
     pub fn keyspaces(&self) -> Vec<String> {
         let state = self.core().state.lock();
-        let named = state.trees.values().filter(|state| state.tree.id != DEFAULT_KEYSPACE);
+        let named = state.trees.values().filter(|state| state.tree.is_listed());
         named.map(|state| state.tree.name.clone()).collect()
     }
 

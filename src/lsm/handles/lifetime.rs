@@ -2,6 +2,7 @@
 
 use super::db::Engine;
 use super::keyspace::Keyspace;
+use super::snapshot::Snapshot;
 use crate::base::Result;
 use crate::env::Env;
 use std::time::Duration;
@@ -34,6 +35,18 @@ impl<E: Env> Keyspace<E> {
     ///
     /// # Errors
     /// As [`Keyspace::get`].
+    pub fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
+        self.reader().ttl(key.as_ref())
+    }
+}
+
+impl<E: Env> Snapshot<E> {
+    /// Returns the time from now until the value of `key` expires; see [`Engine::ttl`].
+    ///
+    /// A value that has expired but is still visible here has zero time left.
+    ///
+    /// # Errors
+    /// Those of [`get`](Self::get).
     pub fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
         self.reader().ttl(key.as_ref())
     }

@@ -5,7 +5,8 @@
 //! | `builder` | the settings for opening a database |
 //! | `db`, `handle`, `keyspace`, `snapshot` | the engine, its keyspaces, and views of them |
 //! | `txn` | transactions |
-//! | `reader` | the reads that these share |
+//! | `reader`, `readable`, `byte_range` | the reads that these share, and their public traits |
+//! | `clear` | deleting a prefix or a whole keyspace |
 //! | `multi_get`, `ends`, `lifetime` | gets of many keys; first and last entry; remaining time of a value |
 //! | `repair_by_copy` | the damage that is known, the scrub, and tables that a copy has replaced |
 //! | `resources` | the budget of memory, and the space on the disk |
@@ -15,6 +16,8 @@
 //! | `ops` | operations on the whole directory: checkpoints, backups, reading beside the writer, ingest, repair |
 
 pub(super) mod builder;
+pub(super) mod byte_range;
+mod clear;
 pub mod db;
 pub(super) mod ends;
 mod features;
@@ -25,7 +28,8 @@ pub(super) mod lifetime;
 pub(super) mod multi_get;
 pub mod ops;
 pub(super) mod pause;
-mod reader;
+pub(super) mod readable;
+pub(super) mod reader;
 pub(super) mod repair_by_copy;
 mod resources;
 pub(super) mod sizes;

@@ -8,6 +8,7 @@ use crate::base::key::{SeqNum, ValueKind};
 use crate::env::Env;
 use crate::lsm::core::state::Core;
 use crate::lsm::data::ttl::ReadPoint;
+use crate::lsm::data::ttl::format::time_left;
 use crate::lsm::parts::swap_cell::SwapGuard;
 use crate::lsm::parts::timings::Timed;
 use crate::lsm::parts::value::Value;
@@ -19,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A keyspace, and the moment at which it is read.
-pub(super) struct TreeReader<'a, E: Env> {
+pub(crate) struct TreeReader<'a, E: Env> {
     core: &'a Core<E>,
     tree: &'a Tree<E>,
     /// `None` reads the newest commits.
@@ -34,7 +35,7 @@ impl<'a, E: Env> TreeReader<'a, E> {
 
     /// Returns the value of `key`.
     #[inline(never)]
-    pub(super) fn get(&self, key: &[u8]) -> Result<Option<Value>> {
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Value>> {
         let core = self.core;
         let begun = core.timings.begin_get(&core.env);
         let value = self.look_up(key);
@@ -44,13 +45,9 @@ impl<'a, E: Env> TreeReader<'a, E> {
 
     #[inline]
     fn look_up(&self, key: &[u8]) -> Result<Option<Value>> {
-        let TreeReader { core, tree, snapshot } = *self;
+        let core = self.core;
         self.check_open()?;
-        let (current, seq) = match snapshot {
-            Some(snapshot) => (SwapGuard::Counted(snapshot.current(tree)), snapshot.at().seq),
-            None => self.newest(|| tree.load(&core.env)),
-        };
-        core.report_debt(tree, &current.version);
+        let (current, seq) = self.borrow_current();
 
         match current.get(key, seq, &core.counters)? {
             None => Ok(None),
@@ -60,23 +57,45 @@ impl<'a, E: Env> TreeReader<'a, E> {
         }
     }
 
-    /// Returns the values of `keys`; see [`multi_get`](super::multi_get).
-    pub(super) fn get_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<Value>>> {
-        let TreeReader { core, tree, snapshot } = *self;
-        self.check_open()?;
-        planted!(core.env, "multi_get_not_at_once" => return keys.iter().map(|key| self.get(key.as_ref())).collect());
+    /// Returns the value of `key`, or `None` if the memtables and the block cache cannot answer.
+    #[inline(never)]
+    pub(crate) fn get_cached(&self, key: &[u8]) -> Option<Option<Value>> {
+        let core = self.core;
+        self.check_open().ok()?;
+        let begun = core.timings.begin_uncounted_get(&core.env);
+        let (current, seq) = self.borrow_current();
+        let value = current.get_cached(key, seq, &core.counters, || self.time())?;
 
+        core.timings.count_get(&core.env);
+        core.timings.end(&core.env, Timed::Get, begun);
+        Some(value)
+    }
+
+    /// Like [`current`](Self::current) for a point lookup, which only borrows the super-version.
+    #[inline(always)]
+    fn borrow_current(&self) -> (SwapGuard<'a, E, SuperVersion<E>>, SeqNum) {
+        let TreeReader { core, tree, snapshot } = *self;
         let (current, seq) = match snapshot {
             Some(snapshot) => (SwapGuard::Counted(snapshot.current(tree)), snapshot.at().seq),
             None => self.newest(|| tree.load(&core.env)),
         };
         core.report_debt(tree, &current.version);
+        (current, seq)
+    }
+
+    /// Returns the values of `keys`; see [`multi_get`](super::multi_get).
+    pub(crate) fn get_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<Value>>> {
+        let core = self.core;
+        self.check_open()?;
+        planted!(core.env, "multi_get_not_at_once" => return keys.iter().map(|key| self.get(key.as_ref())).collect());
+
+        let (current, seq) = self.borrow_current();
         current.get_many(keys, seq, &core.counters, || self.view_at(seq))
     }
 
     /// Returns true if `key` has a value.
     #[inline(never)]
-    pub(super) fn contains(&self, key: &[u8]) -> Result<bool> {
+    pub(crate) fn contains(&self, key: &[u8]) -> Result<bool> {
         self.check_open()?;
         let (current, seq) = self.current();
         self.core.report_debt(self.tree, &current.version);
@@ -96,15 +115,16 @@ impl<'a, E: Env> TreeReader<'a, E> {
 
     /// Returns the time from now until the [`expiry`](Self::expiry) of `key`.
     #[inline(never)]
-    pub(super) fn ttl(&self, key: &[u8]) -> Result<Option<Duration>> {
+    pub(crate) fn ttl(&self, key: &[u8]) -> Result<Option<Duration>> {
         let Some(expiry) = self.expiry(key)? else { return Ok(None) };
-        let left = expiry.saturating_sub(self.core.clock.now(&self.core.env));
-        Ok((left > 0).then(|| Duration::from_micros(left)))
+        let now = self.core.clock.now(&self.core.env);
+        let seen_at = self.snapshot.map_or(now, |snapshot| snapshot.at().time);
+        Ok((expiry > seen_at).then(|| time_left(expiry, now)))
     }
 
     /// Returns an iterator over the entries within `bounds`.
     #[inline(never)]
-    pub(super) fn iter(&self, bounds: Bounds) -> DbIterator {
+    pub(crate) fn iter(&self, bounds: Bounds) -> DbIterator {
         let TreeReader { core, tree, snapshot } = *self;
         if let Err(error) = self.check_open() {
             return DbIterator::failed(error, bounds);
@@ -130,14 +150,14 @@ impl<'a, E: Env> TreeReader<'a, E> {
     }
 
     /// Estimates the number of keys.
-    pub(super) fn approximate_len(&self) -> Result<u64> {
+    pub(crate) fn approximate_len(&self) -> Result<u64> {
         self.check_open()?;
         let (current, seq) = self.current();
         current.approximate_len(ReadPoint { seq, time: self.time() }, &self.core.counters)
     }
 
     /// Estimates the stored size of the entries within `bounds`.
-    pub(super) fn approximate_bytes(&self, bounds: &Bounds) -> Result<u64> {
+    pub(crate) fn approximate_bytes(&self, bounds: &Bounds) -> Result<u64> {
         self.check_open()?;
         self.current().0.approximate_bytes(bounds)
     }

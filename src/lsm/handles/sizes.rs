@@ -1,5 +1,6 @@
 //! The size of a keyspace: its estimated key count, the bytes in a key range, and [`KeyspaceStatistics`].
 
+use super::byte_range::ByteRange;
 use super::db::Engine;
 use super::keyspace::Keyspace;
 use crate::base::Result;
@@ -9,7 +10,6 @@ use crate::lsm::core::compaction::{garbage, picker};
 use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::parts::counters::LevelStatistics;
 use crate::lsm::versions::db_iter::Bounds;
-use std::ops::RangeBounds;
 
 /// The memory and disk usage of one keyspace, returned by [`Keyspace::statistics`].
 ///
@@ -64,8 +64,8 @@ impl<E: Env> Engine<E> {
     ///
     /// # Errors
     /// The database is closed.
-    pub fn approximate_bytes<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Result<u64> {
-        self.reader().approximate_bytes(&Bounds::from_range(&range))
+    pub fn approximate_bytes(&self, range: impl ByteRange) -> Result<u64> {
+        self.reader().approximate_bytes(&Bounds::from_range::<&[u8]>(&range.byte_bounds()))
     }
 }
 
@@ -82,8 +82,8 @@ impl<E: Env> Keyspace<E> {
     ///
     /// # Errors
     /// The database is closed, or the keyspace was dropped.
-    pub fn approximate_bytes<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Result<u64> {
-        self.reader().approximate_bytes(&Bounds::from_range(&range))
+    pub fn approximate_bytes(&self, range: impl ByteRange) -> Result<u64> {
+        self.reader().approximate_bytes(&Bounds::from_range::<&[u8]>(&range.byte_bounds()))
     }
 
     /// Returns the keyspace's memory and disk usage, without any I/O.

@@ -61,7 +61,7 @@ impl<E: Env> Snapshot<E> {
         self.at
     }
 
-    fn reader(&self) -> TreeReader<'_, E> {
+    pub(super) fn reader(&self) -> TreeReader<'_, E> {
         TreeReader::new(self.engine.own(), &self.tree, Some(self))
     }
 
@@ -70,12 +70,17 @@ impl<E: Env> Snapshot<E> {
     /// # Errors
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace belongs to another engine.
     pub fn of(&self, keyspace: &Keyspace<E>) -> Result<Snapshot<E>> {
-        if !Arc::ptr_eq(keyspace.identity(), &self.engine.own().identity) {
-            return Err(Error::invalid_argument("a snapshot of one engine, asked for a keyspace of another"));
-        }
+        self.check_engine(keyspace)?;
         let mut snapshot = self.clone();
         snapshot.tree = Arc::clone(keyspace.tree());
         Ok(snapshot)
+    }
+
+    pub(super) fn check_engine(&self, keyspace: &Keyspace<E>) -> Result<()> {
+        if !Arc::ptr_eq(keyspace.identity(), &self.engine.own().identity) {
+            return Err(Error::invalid_argument("a snapshot of one engine, asked for a keyspace of another"));
+        }
+        Ok(())
     }
 
     /// Returns the sequence number of the newest visible commit.

@@ -171,6 +171,13 @@ impl BlockCache {
         found?.into_block()
     }
 
+    /// Like [`get_on`](Self::get_on), but does not count a miss, because the caller then repeats the lookup.
+    pub(in crate::lsm) fn get_if_cached(&self, lane: usize, file_no: u64, offset: u64) -> Option<Bytes> {
+        let found = self.0.cache.as_ref()?.get(&(file_no, offset))?;
+        self.0.hits.add(lane, 1);
+        found.into_block()
+    }
+
     /// Returns the block if it is cached, without counting the lookup or refreshing the entry.
     pub fn peek(&self, file_no: u64, offset: u64) -> Option<Bytes> {
         self.0.cache.as_ref()?.peek(&(file_no, offset))?.into_block()

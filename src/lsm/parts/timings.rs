@@ -81,6 +81,18 @@ impl<E: Env> Timings<E> {
         if count.is_multiple_of(GETS_A_SAMPLE) { Some(env.now()) } else { None }
     }
 
+    /// Like [`begin_get`](Self::begin_get) for a get that may be abandoned, and so is [counted](Self::count_get) later.
+    #[inline]
+    pub(in crate::lsm) fn begin_uncounted_get(&self, env: &E) -> Option<Mono> {
+        let count = self.gets.0[env.lane() % SHARDS].0.load(Ordering::Relaxed);
+        if count.is_multiple_of(GETS_A_SAMPLE) { Some(env.now()) } else { None }
+    }
+
+    #[inline]
+    pub(in crate::lsm) fn count_get(&self, env: &E) {
+        self.gets.count(env);
+    }
+
     /// Counts a commit; returns its start time if it should be timed.
     #[inline]
     pub(in crate::lsm) fn begin_commit(&self, env: &E) -> Option<Mono> {

@@ -7,6 +7,9 @@ use crate::lsm::{Builder, CompactionFilter, DB, KeyspaceOptions, Options, Verdic
 use std::sync::Arc;
 use tempfile::TempDir;
 
+/// An operand of [`AddI64`].
+const ONE: [u8; 8] = [1, 0, 0, 0, 0, 0, 0, 0];
+
 struct Always(Verdict);
 
 impl CompactionFilter for Always {
@@ -71,9 +74,9 @@ fn a_second_handle_keeps_the_options_of_the_first() {
     db.keyspace("ledger", counters()).unwrap();
     db.keyspace("ledger", KeyspaceOptions::default()).unwrap();
 
-    ledger.merge("sum", 2i64.to_le_bytes()).unwrap();
+    ledger.merge("sum", ONE).unwrap();
     assert_eq!(survivors(&db), 101);
-    assert_eq!(ledger.get("sum").unwrap().unwrap(), 2i64.to_le_bytes());
+    assert_eq!(ledger.get("sum").unwrap().unwrap(), ONE);
 }
 
 #[test]
@@ -84,9 +87,9 @@ fn declarations_cover_read_only_opens_and_recreated_keyspaces() {
     let reader = builder.keyspace("absent", counters()).open_read_only().unwrap();
 
     assert!(db.drop_keyspace("visits").unwrap());
-    db.keyspace("visits", KeyspaceOptions::default()).unwrap().merge("home", 3i64.to_le_bytes()).unwrap();
+    db.keyspace("visits", KeyspaceOptions::default()).unwrap().merge("home", ONE).unwrap();
     reader.refresh().unwrap();
-    assert_eq!(reader.keyspace("visits").unwrap().get("home").unwrap().unwrap(), 3i64.to_le_bytes());
+    assert_eq!(reader.keyspace("visits").unwrap().get("home").unwrap().unwrap(), ONE);
     assert!(db.find_keyspace("absent").is_none());
 }
 

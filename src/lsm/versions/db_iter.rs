@@ -15,9 +15,11 @@
 
 mod cursor;
 mod keys;
+mod narrow;
 
 pub use cursor::Cursor;
 pub use keys::Keys;
+pub(crate) use narrow::OwnedRange;
 
 use super::skip_ranges::SkipRangeReader;
 use crate::base::key::{SeqNum, Tag};
@@ -297,7 +299,7 @@ impl DbIterator {
     }
 
     /// Advances one end, and returns what `read` takes from its entry.
-    fn step<T>(&mut self, at_front: bool, read: impl FnOnce(&Cursor) -> Result<T>) -> Option<Result<T>> {
+    pub(crate) fn step<T>(&mut self, at_front: bool, read: impl FnOnce(&Cursor) -> Result<T>) -> Option<Result<T>> {
         if self.ended || self.failed {
             return None;
         }

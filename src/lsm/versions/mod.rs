@@ -6,8 +6,10 @@
 //! | `tree` | the changing state of one keyspace |
 //! | `estimate` | estimates of the key count and of the size of a key range |
 //! | `read_debt` | the work that readers have wasted on a version |
+//! | `cached` | point lookups that never read from disk |
 //! | `db_iter`, `skip_ranges` | cursors over visible entries; key ranges without live keys |
 
+mod cached;
 pub mod db_iter;
 mod estimate;
 pub(super) mod read_debt;

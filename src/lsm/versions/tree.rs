@@ -25,6 +25,9 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+/// The internal keyspace that records the formats of typed maps. It is never given options, so it is never filtered.
+pub(crate) const CATALOG_KEYSPACE: &str = "__aidb_maps";
+
 /// A position in the order of commits: the log from `lsn` on holds everything after `seq`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::lsm) struct CommitPosition {
@@ -171,6 +174,11 @@ impl<E: Env> Tree<E> {
             )));
         }
         self.check_operator(options.merge_operator.as_deref())
+    }
+
+    /// Returns true if this is a named keyspace of the application.
+    pub(in crate::lsm) fn is_listed(&self) -> bool {
+        self.id != DEFAULT_KEYSPACE && self.name != CATALOG_KEYSPACE
     }
 
     /// Returns its name for messages.

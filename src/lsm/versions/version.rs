@@ -181,12 +181,21 @@ impl<E: Env> Version<E> {
     }
 
     /// Returns the newest entry of `key` at or below `seq`, or that of a range tombstone over it.
-    pub(in crate::lsm) fn get(&self, key: &[u8], seq: SeqNum, counters: &Counters) -> Result<Option<(Tag, Value)>> {
+    pub(super) fn find<const CACHE_ONLY: bool>(
+        &self,
+        key: &[u8],
+        seq: SeqNum,
+        counters: &Counters,
+    ) -> Result<Option<(Tag, Value)>> {
         let hash = hash64(key, 0);
         for (at, table) in self.covering(key).filter(|(_, table)| table.info().seq_min <= seq) {
+            if CACHE_ONLY {
+                table.check_index_cached(key, seq)?;
+            }
             let place = table.find(key, hash, seq)?;
             let passes = place.is_some();
             let found = match place {
+                Some(place) if CACHE_ONLY => table.get_cached_at(place, key, hash)?,
                 Some(place) => table.get_at(place, key, hash)?,
                 None => None,
             };
@@ -472,14 +481,25 @@ pub(in crate::lsm) struct SuperVersion<E: Env> {
 impl<E: Env> SuperVersion<E> {
     /// Returns the newest entry of `key` at or below `seq`, or that of a range tombstone over it. The first source with either of them
     /// decides.
+    #[inline]
     pub(in crate::lsm) fn get(&self, key: &[u8], seq: SeqNum, counters: &Counters) -> Result<Option<(Tag, Value)>> {
+        self.find::<false>(key, seq, counters)
+    }
+
+    /// Like [`get`](Self::get). With `CACHE_ONLY` it fails instead of reading from disk.
+    pub(super) fn find<const CACHE_ONLY: bool>(
+        &self,
+        key: &[u8],
+        seq: SeqNum,
+        counters: &Counters,
+    ) -> Result<Option<(Tag, Value)>> {
         for memtable in self.memtables() {
             let found = lookup_in_memory(memtable, key, seq);
             if found.is_some() {
                 return Ok(found);
             }
         }
-        self.version.get(key, seq, counters)
+        self.version.find::<CACHE_ONLY>(key, seq, counters)
     }
 
     /// Starts to read the first block or partition that a lookup of `key` needs. Returns false while the lookup would wait for it.

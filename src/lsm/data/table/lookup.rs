@@ -8,9 +8,9 @@ use super::block::Block;
 use super::format::BlockHandle;
 use super::index::Index;
 use super::partition::{TablePartition, TopIndex};
-use crate::base::Result;
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag};
+use crate::base::{Error, ErrorKind, Result};
 use crate::env::{DiskFile, Env};
 use crate::lsm::data::values::reference_of;
 use crate::lsm::parts::value::Value;
@@ -127,6 +127,28 @@ impl<E: Env> Table<E> {
     pub(in crate::lsm) fn get_at(&self, place: EntryPlace, key: &[u8], hash: u64) -> Result<Option<(Tag, Value)>> {
         let bytes = self.block(place.block, true)?;
         self.search(place, &bytes, key, hash)
+    }
+
+    /// Like [`get_at`](Self::get_at), but fails if the block is not cached.
+    #[inline]
+    pub(in crate::lsm) fn get_cached_at(
+        &self,
+        place: EntryPlace,
+        key: &[u8],
+        hash: u64,
+    ) -> Result<Option<(Tag, Value)>> {
+        let bytes = self.cache.get_if_cached(self.lane(), self.info().file_no, place.block.offset);
+        self.search(place, &bytes.ok_or_else(not_cached)?, key, hash)
+    }
+
+    /// Fails if [`find`](Self::find) would have to read a partition, short of an eviction in between.
+    #[inline]
+    pub(in crate::lsm) fn check_index_cached(&self, key: &[u8], seq: SeqNum) -> Result<()> {
+        let Resident::Top(top) = self.resident() else { return Ok(()) };
+        let tag = Tag::seek(if self.given().is_some() { SeqNum(0) } else { seq });
+        let Some(number) = top.index.find(key, tag) else { return Ok(()) };
+        let cached = self.cache.partition::<TablePartition>(None, self.info().file_no, top.index.block(number).offset);
+        cached.map(drop).ok_or_else(not_cached)
     }
 
     /// As [`get_at`](Self::get_at), in the `bytes` of its block.
@@ -268,4 +290,9 @@ impl<E: Env> Table<E> {
         let index = self.resident().index();
         index.find(key, Tag::seek(SeqNum::MAX)).unwrap_or(index.len())
     }
+}
+
+#[cold]
+fn not_cached() -> Error {
+    Error::new(ErrorKind::WouldBlock, "the block is not cached".into())
 }

@@ -60,6 +60,11 @@ pub fn decode(bytes: &[u8]) -> Option<(u64, &[u8])> {
     Some((get_u64(bytes, 0)?, &bytes[EXPIRY_BYTES..]))
 }
 
+/// Returns the time from `now` until a [decoded](decode) `expiry`. An uncommitted value has its whole time to live left.
+pub(in crate::lsm) fn time_left(expiry: u64, now: u64) -> Duration {
+    Duration::from_micros(if expiry & TO_LIVE == 0 { expiry.saturating_sub(now) } else { expiry & !TO_LIVE })
+}
+
 /// Returns true if `bytes` have the form of a log record, with an expiry time.
 pub fn is_committed(bytes: &[u8]) -> bool {
     get_u64(bytes, 0).is_some_and(|expiry| expiry & TO_LIVE == 0)

@@ -181,6 +181,10 @@ impl<E: Env> ValueFile<E> {
         Ok(Value::from_block(&payload, value))
     }
 
+    pub(super) fn is_cached(&self, reference: Reference) -> bool {
+        self.cache.peek(reference.file_no, reference.offset).is_some()
+    }
+
     /// Checks the record of `key` to which `reference` leads. Always reads from the disk.
     ///
     /// # Errors

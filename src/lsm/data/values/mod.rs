@@ -217,6 +217,12 @@ impl<E: Env> ValueFiles<E> {
         self.source(reference)?.get(reference, key, fill_cache)
     }
 
+    /// Returns the value behind an encoded `reference` if it is in the block cache.
+    pub(in crate::lsm) fn get_cached(&self, key: &[u8], reference: &[u8]) -> Option<Value> {
+        let reference = Reference::decode(reference).ok()?;
+        self.file(reference.file_no).filter(|file| file.is_cached(reference))?.get(reference, key, true).ok()
+    }
+
     /// Returns the file to which `reference` leads.
     fn source(&self, reference: Reference) -> Result<&Arc<ValueFile<E>>> {
         let missing = || self.missing(reference.file_no, "a value lies in this file, which is not there");

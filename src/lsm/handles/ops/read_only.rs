@@ -27,6 +27,7 @@ use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::data::manifest::{is_unchanged, read_current};
 use crate::lsm::data::table::{Table, TableInfo};
+use crate::lsm::data::ttl::format::time_left;
 use crate::lsm::data::ttl::{Clock, ReadPoint};
 use crate::lsm::data::values::ValueFile;
 use crate::lsm::handles::db::Engine;
@@ -238,10 +239,25 @@ impl<E: Env> ReadOnly<E> {
     }
 
     /// Returns when the value of `key` expires, in microseconds since 1970.
-    #[cfg(all(feature = "replicated", target_os = "linux"))]
     pub(crate) fn expiry(&self, key: &[u8]) -> Result<Option<u64>> {
         let (current, view) = self.current()?;
         current.get(key, view.seq, &self.inner.counters)?.map_or(Ok(None), |found| current.expiry(key, found, &view))
+    }
+
+    /// Returns the time from now until the value of `key` expires; see [`Engine::ttl`].
+    ///
+    /// A value that has expired but is still visible here has zero time left.
+    ///
+    /// # Errors
+    /// Those of [`get`](Self::get).
+    pub fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
+        let seen = self.seen();
+        let expiry = self.expiry(key.as_ref())?.filter(|expiry| *expiry > seen.at.time);
+        Ok(expiry.map(|expiry| time_left(expiry, seen.clock.now(&self.inner.env))))
+    }
+
+    pub(crate) fn keyspace_id(&self) -> u32 {
+        self.keyspace
     }
 
     fn seen(&self) -> Arc<Seen<E>> {
@@ -275,7 +291,7 @@ impl<E: Env> ReadOnly<E> {
     /// Returns the names of all keyspaces but the default one, in the order of their creation.
     pub fn keyspaces(&self) -> Vec<String> {
         let seen = self.seen();
-        let named = seen.trees.values().filter(|tree| tree.id != DEFAULT_KEYSPACE);
+        let named = seen.trees.values().filter(|tree| tree.is_listed());
         named.map(|tree| tree.name.clone()).collect()
     }
 

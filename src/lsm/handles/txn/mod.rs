@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `write_set` | own writes by key, savepoints |
 //! | `write_view`, `own_hints` | own writes as iterators see them; the dead keys that these skip |
-//! | `retry` | closures that run again after a conflict; updates of one key |
+//! | `retry`, `try_transact` | closures that run again after a conflict; updates of one key |
 //!
 //! The commit checks a transaction with the types of `core::isolation`.
 //!
@@ -27,15 +27,18 @@
 
 mod own_hints;
 mod retry;
+mod try_transact;
 mod write_set;
 mod write_view;
+
+pub(crate) use try_transact::TxnAttempt;
 
 use super::db::Engine;
 use super::keyspace::Keyspace;
 use super::reader::TreeReader;
 use super::snapshot::Snapshot;
 use crate::base::key::{SeqNum, ValueKind};
-use crate::base::{Error, Result};
+use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Env, Mutex, StdEnv};
 use crate::lsm::core::commit::CommitInfo;
 use crate::lsm::core::commit::{Batch, PendingCommit};
@@ -44,6 +47,7 @@ use crate::lsm::core::isolation::locks::Mode;
 use crate::lsm::core::isolation::read_set::{self, ReadSet, Recorded};
 use crate::lsm::core::isolation::recent_commits::Checking;
 use crate::lsm::core::isolation::validation::Validation;
+use crate::lsm::core::state::Core;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::data::batch::format::Operation;
 use crate::lsm::data::internal_iterator::MergingIterator;
@@ -164,6 +168,8 @@ pub struct Transaction<E: Env = StdEnv> {
     savepoints: Vec<u64>,
     /// The transaction's locks; `None` if it is optimistic.
     holdings: Option<HeldLocks<E>>,
+    /// The deadlock that a lock request ran into, so that a retry does not depend on what a closure does with it.
+    deadlock: Option<Error>,
 }
 
 impl<E: Env> Engine<E> {
@@ -192,7 +198,7 @@ impl<E: Env> Engine<E> {
         let writes = WriteSet::default();
         let dead = BTreeMap::new();
         let savepoints = Vec::new();
-        Transaction { engine, snapshot, writes, dead, changes: SeqNum(0), reads, savepoints, holdings }
+        Transaction { engine, snapshot, writes, dead, changes: SeqNum(0), reads, savepoints, holdings, deadlock: None }
     }
 }
 
@@ -529,6 +535,16 @@ impl<E: Env> Transaction<E> {
     /// As [`Engine::write_opt`].
     #[inline(never)]
     pub fn commit_with(self, durability: Durability) -> Result<CommitInfo> {
+        self.commit_then(durability, Core::make_durable)
+    }
+
+    /// Makes the writes visible, if there are any, and then calls `sync` without holding a lock.
+    #[inline(never)]
+    fn commit_then(
+        self,
+        durability: Durability,
+        sync: fn(&Core<E>, CommitInfo, Durability) -> Result<()>,
+    ) -> Result<CommitInfo> {
         let Transaction { engine, snapshot, writes, reads, holdings, .. } = self;
         let core = engine.own();
         let has_locked = holdings.as_ref().is_some_and(|holdings| holdings.reads().next().is_some());
@@ -556,14 +572,43 @@ impl<E: Env> Transaction<E> {
             drop(holdings);
             let info = core.make_visible(PendingCommit { batch: Batch::Small(batch), durability, check }, None)?;
             drop((checking, snapshot));
-            return core.make_durable(info, durability).map(|()| info);
+            return sync(core, info, durability).map(|()| info);
         });
 
         let info = core.make_visible(PendingCommit { batch: Batch::Small(batch), durability, check }, None)?;
         drop((checking, holdings, snapshot));
-        core.make_durable(info, durability)?;
+        sync(core, info, durability)?;
         core.env.reached("txn.commit");
         Ok(info)
+    }
+
+    /// Returns the time from now until the value of `key` expires; see [`Engine::ttl`].
+    ///
+    /// A value that has expired but is still visible here has zero time left.
+    ///
+    /// # Errors
+    /// Those of [`get`](Self::get).
+    pub fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
+        self.ttl_at(self.default_tree(), key.as_ref())
+    }
+
+    /// Like [`ttl`](Self::ttl), in `keyspace`.
+    ///
+    /// # Errors
+    /// Those of [`get_in`](Self::get_in).
+    pub fn ttl_in(&self, keyspace: &Keyspace<E>, key: impl AsRef<[u8]>) -> Result<Option<Duration>> {
+        self.ttl_at(self.tree_of(keyspace)?, key.as_ref())
+    }
+
+    fn ttl_at(&self, tree: &Arc<Tree<E>>, key: &[u8]) -> Result<Option<Duration>> {
+        tree.check_there()?;
+        let expiry = match self.writes.get(tree.id, key) {
+            Some(own) if own.kind == ValueKind::PutTtl => ttl::format::decode(own.value).map(|(expiry, _)| expiry),
+            Some(own) if own.kind != ValueKind::Merge => None,
+            _ if self.writes.is_deleted(tree.id, key) => None,
+            _ => self.get_expiring(tree, key)?.1,
+        };
+        Ok(expiry.map(|expiry| ttl::format::time_left(expiry, self.engine.clock())))
     }
 
     fn default_tree(&self) -> &Arc<Tree<E>> {
@@ -720,7 +765,11 @@ impl<E: Env> Transaction<E> {
         }
         self.check_room(key.len() + LOCK_BYTES)?;
         if let Some(holdings) = &mut self.holdings {
-            holdings.lock(tree, key, mode)?;
+            holdings.lock(tree, key, mode).inspect_err(|error| {
+                if *error.kind() == ErrorKind::Deadlock {
+                    self.deadlock = Some(error.clone());
+                }
+            })?;
         }
         self.note_bytes();
         Ok(())

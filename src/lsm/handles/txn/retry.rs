@@ -12,13 +12,13 @@ use crate::lsm::parts::value::Value;
 use std::time::Duration;
 
 /// Most attempts of [`Engine::transact`].
-const ATTEMPTS_MAX: u32 = 20;
+pub(super) const ATTEMPTS_MAX: u32 = 20;
 /// The longest pause after the first attempt. It doubles with each further attempt, up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_micros(100);
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// Sleeps after the conflict of attempt `attempt`, counted from 1.
-fn pause<E: Env>(env: &E, attempt: u32) {
+pub(super) fn pause<E: Env>(env: &E, attempt: u32) {
     let longest = PAUSE_MIN.saturating_mul(1 << (attempt - 1).min(16)).min(PAUSE_MAX);
     env.sleep(Duration::from_nanos(env.rand_u64() % (1 + longest.as_nanos() as u64)));
 }
@@ -27,6 +27,9 @@ impl<E: Env> Engine<E> {
     /// Runs `body` in a transaction and commits it. After a conflict `body` runs again in a new transaction, up to 20 times in total.
     ///
     /// Because `body` may run several times, it should change nothing but the transaction. If it fails, nothing is written.
+    ///
+    /// **Prefer [`try_transact`](Self::try_transact),** which can roll back with your own error type. Here every `Ok`
+    /// commits, including `Ok(Err(..))`.
     ///
     /// ```
     /// # let dir = tempfile::tempdir()?;

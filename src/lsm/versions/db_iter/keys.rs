@@ -20,11 +20,16 @@ impl DbIterator {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn keys(mut self) -> Keys {
+        self.skip_values();
+        Keys(self)
+    }
+
+    /// Stops computing values, for a caller that reads only keys from now on.
+    pub(crate) fn skip_values(&mut self) {
         self.view.keys_only = true;
         for cursor in self.front.cursor.iter_mut().chain(&mut self.back.cursor) {
             cursor.skip_values();
         }
-        Keys(self)
     }
 }
 

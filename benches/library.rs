@@ -1,0 +1,117 @@
+//! The overhead of the typed and async APIs, as ratios to the blocking calls on bytes in the same run.
+//!
+//! Run it with `cargo bench --bench library`. The two sides of a row alternate, and the fastest round of each counts.
+
+use aidb::env::{Env, StdEnv};
+use aidb::typed::Codec;
+use aidb::{DB, Durability, MapDef, Postcard, Result};
+use std::hint::black_box;
+
+const ENTRIES: u64 = 200_000;
+const CALLS_PER_ROUND: u64 = 5000;
+const ROUNDS: usize = 60;
+
+#[derive(serde::Serialize, serde::Deserialize)]
+struct User {
+    name: String,
+    email: String,
+    visits: u64,
+}
+
+const USERS: MapDef<u64, User, Postcard> = MapDef::new("users");
+
+/// Prints the time per operation of `measured` and `baseline`, each of which performs `operations` of them.
+fn compare(
+    name: &str,
+    operations: u64,
+    mut measured: impl FnMut() -> Result<()>,
+    mut baseline: impl FnMut() -> Result<()>,
+) -> Result<()> {
+    let mut fastest = [f64::MAX; 2];
+    for round in 0..2 * ROUNDS {
+        let start = StdEnv.now();
+        if round % 2 == 0 {
+            measured()?
+        } else {
+            baseline()?
+        }
+        let nanos = StdEnv.now().since(start).as_nanos() as f64 / operations as f64;
+        fastest[round % 2] = fastest[round % 2].min(nanos);
+    }
+    let [measured, baseline] = fastest;
+    println!("{name:<44} {measured:>7.0} ns {baseline:>7.0} ns {:>6.2}x", measured / baseline);
+    Ok(())
+}
+
+/// Returns the IDs for one round, scattered over all entries.
+fn ids() -> impl Iterator<Item = u64> {
+    (0..CALLS_PER_ROUND).map(|number| number * 7919 % ENTRIES)
+}
+
+fn for_ids<T>(mut call: impl FnMut(u64) -> Result<T>) -> Result<()> {
+    for id in ids() {
+        black_box(call(id)?);
+    }
+    Ok(())
+}
+
+fn main() -> std::io::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().build()?;
+    let db = runtime.block_on(DB::builder(&dir).memory(1 << 30).durability(Durability::Buffered).open_async())?;
+    let async_users = runtime.block_on(db.map(USERS))?;
+    let users = async_users.as_ref();
+    let raw = users.raw();
+
+    let user = User { name: "Ada Lovelace".into(), email: "ada.lovelace@example.org".into(), visits: 1815 };
+    for id in 0..ENTRIES {
+        users.put(&id, &user)?;
+    }
+    raw.force_compaction()?;
+
+    let get_and_decode =
+        |id: u64| Ok(raw.get(id.to_be_bytes())?.map(|value| <Postcard as Codec<User>>::decode(&value)));
+    compare(
+        "typed get / raw get and codec",
+        CALLS_PER_ROUND,
+        || for_ids(|id| users.get(&id)),
+        || for_ids(get_and_decode),
+    )?;
+
+    let async_gets = async || {
+        for id in ids() {
+            black_box(async_users.raw().get(id.to_be_bytes()).await?);
+        }
+        Ok(())
+    };
+    let gets = || for_ids(|id| raw.get(id.to_be_bytes()));
+    compare("cached async get / blocking get", CALLS_PER_ROUND, || runtime.block_on(async_gets()), gets)?;
+
+    let stream = async || {
+        let mut scan = async_users.raw().iter();
+        while let Some(entry) = scan.next().await {
+            black_box(entry?);
+        }
+        Ok(())
+    };
+    let iterate = || {
+        for entry in raw.iter() {
+            black_box(entry?);
+        }
+        Ok(())
+    };
+    compare("streamed scan / blocking scan", ENTRIES, || runtime.block_on(stream()), iterate)?;
+
+    // Overwrite every key first, so that the side that runs first does not get an empty memtable.
+    let puts = || for_ids(|id| users.put(&id, &user));
+    for _ in 0..10 {
+        puts()?;
+    }
+    let encode_and_put = |id: u64| {
+        let mut value = Vec::with_capacity(128);
+        Postcard::encode(&user, &mut value).expect("a user can be encoded");
+        raw.put(id.to_be_bytes(), value)
+    };
+    compare("typed put / codec and raw put", CALLS_PER_ROUND, puts, || for_ids(encode_and_put))?;
+    Ok(runtime.block_on(db.close())?)
+}

@@ -1,0 +1,208 @@
+//! [`ChunkedScan`]: moves the entries of a scan from worker threads to a task, one bounded chunk at a time.
+//!
+//! The iterator travels with the chunk, so no thread is held in between. The first chunk is small, because many scans
+//! want only a page. Later ones grow, and the next is read while the task consumes the current one.
+
+use super::AsyncView;
+use crate::base::{Error, Result};
+use crate::blocking::{Deferred, JobFuture, JobQueue};
+use crate::env::Env;
+use crate::lsm::db_iter::Bounds;
+use crate::lsm::{Cursor, DbIterator, Value};
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+const CHUNK_BYTES_MIN: usize = 16 << 10;
+const CHUNK_BYTES_MAX: u64 = 1 << 20;
+const CHUNK_GROWTH: usize = 4;
+/// Counted for each entry in addition to its key and value.
+const ROW_OVERHEAD_BYTES: usize = 32;
+
+/// The settings of a scan, which can change until it starts.
+#[derive(Default)]
+pub(super) struct ScanPlan {
+    pub(super) bounds: Bounds,
+    pub(super) is_reversed: bool,
+    pub(super) keys_only: bool,
+    pub(super) skips_cache: bool,
+}
+
+/// An entry in a chunk.
+pub(super) struct ScanRow<'a> {
+    pub(super) key: &'a [u8],
+    small_value: &'a [u8],
+    large_value: Option<Value>,
+}
+
+impl ScanRow<'_> {
+    #[inline]
+    pub(super) fn value(&self) -> &[u8] {
+        self.large_value.as_deref().unwrap_or(self.small_value)
+    }
+
+    #[inline]
+    pub(super) fn into_value(self) -> Value {
+        self.large_value.unwrap_or_else(|| Value::copy_from_slice(self.small_value))
+    }
+}
+
+/// Consecutive entries. Keys and small values share one buffer, so that they are not allocated on one thread and freed
+/// on another. Large values are not copied.
+#[derive(Default)]
+struct ScanChunk {
+    packed: Vec<u8>,
+    /// The offset of the next row in `packed`.
+    offset: usize,
+    /// The key and value length of each remaining row.
+    lengths: VecDeque<(usize, usize)>,
+    large_values: VecDeque<Value>,
+    /// The error that ended the scan after these rows.
+    error: Option<Error>,
+}
+
+impl ScanChunk {
+    /// Adds the entry at `cursor`, and returns its size.
+    #[inline]
+    fn push(&mut self, cursor: &Cursor, keys_only: bool) -> Result<usize> {
+        let key = cursor.key();
+        let value = if keys_only { &[] } else { cursor.value()? };
+        self.packed.extend_from_slice(key);
+        if value.len() < Value::ZERO_COPY_BYTES_MIN {
+            self.packed.extend_from_slice(value);
+        } else {
+            self.large_values.push_back(cursor.value_owned()?);
+        }
+        self.lengths.push_back((key.len(), value.len()));
+        Ok(key.len() + value.len() + ROW_OVERHEAD_BYTES)
+    }
+
+    #[inline]
+    fn pop(&mut self) -> Option<ScanRow<'_>> {
+        let (key_len, value_len) = self.lengths.pop_front()?;
+        let large_value = if value_len < Value::ZERO_COPY_BYTES_MIN { None } else { self.large_values.pop_front() };
+        let packed_len = if large_value.is_some() { key_len } else { key_len + value_len };
+        let (key, small_value) = self.packed[self.offset..][..packed_len].split_at(key_len);
+        self.offset += packed_len;
+        Some(ScanRow { key, small_value, large_value })
+    }
+}
+
+/// The blocking side of a scan.
+struct ChunkReader {
+    entries: DbIterator,
+    is_reversed: bool,
+    keys_only: bool,
+    chunks_read: u32,
+    chunk_bytes_max: usize,
+}
+
+/// A chunk, and the reader unless the scan has ended.
+type Fetched = (ScanChunk, Option<Box<ChunkReader>>);
+
+impl ChunkReader {
+    /// Refills `chunk`, all of whose rows have been consumed.
+    fn fetch(mut self: Box<Self>, mut chunk: ScanChunk) -> Fetched {
+        let grown = CHUNK_BYTES_MIN.saturating_mul(CHUNK_GROWTH.saturating_pow(self.chunks_read));
+        let mut bytes_left = grown.min(self.chunk_bytes_max);
+        self.chunks_read = self.chunks_read.saturating_add(1);
+        chunk.packed.clear();
+        chunk.offset = 0;
+
+        while bytes_left > 0 {
+            match self.entries.step(!self.is_reversed, |cursor| chunk.push(cursor, self.keys_only)) {
+                Some(Ok(bytes)) => bytes_left = bytes_left.saturating_sub(bytes),
+                Some(Err(error)) => return (ScanChunk { error: Some(error), ..chunk }, None),
+                None => return (chunk, None),
+            }
+        }
+        (chunk, Some(self))
+    }
+}
+
+enum NextChunk<E: Env> {
+    NotStarted(AsyncView<E>, ScanPlan),
+    NotRequested(Deferred<Box<ChunkReader>, E>),
+    Requested(JobFuture<Fetched, E>),
+    Ended,
+}
+
+/// The task's side of a scan.
+pub(super) struct ChunkedScan<E: Env> {
+    chunk: ScanChunk,
+    next: NextChunk<E>,
+    calls: Arc<JobQueue<E>>,
+}
+
+impl<E: Env> ChunkedScan<E> {
+    pub(super) fn new(view: AsyncView<E>, bounds: Bounds) -> ChunkedScan<E> {
+        let calls = Arc::clone(&view.db.engine.calls);
+        let next = NextChunk::NotStarted(view, ScanPlan { bounds, ..ScanPlan::default() });
+        ChunkedScan { chunk: ScanChunk::default(), next, calls }
+    }
+
+    /// Changes the plan, or fails the scan if it has started.
+    pub(super) fn configure(&mut self, change: impl FnOnce(&mut ScanPlan)) {
+        if let NextChunk::NotStarted(_, plan) = &mut self.next {
+            return change(plan);
+        }
+        let error = Error::invalid_argument("a scan was reconfigured after it started; do that before reading from it");
+        self.chunk = ScanChunk { error: Some(error), ..ScanChunk::default() };
+        self.next = NextChunk::Ended;
+    }
+
+    #[inline]
+    pub(super) fn pop(&mut self) -> Option<ScanRow<'_>> {
+        self.chunk.pop()
+    }
+
+    /// Replaces the consumed chunk with the next one. Returns false at the end of the scan.
+    pub(super) fn poll_refill(&mut self, context: &mut Context<'_>) -> Poll<Result<bool>> {
+        if let Some(error) = self.chunk.error.take() {
+            return Poll::Ready(Err(error));
+        }
+        let mut request = match std::mem::replace(&mut self.next, NextChunk::Ended) {
+            NextChunk::NotStarted(view, plan) => Self::start(&view, plan),
+            NextChunk::NotRequested(reader) => self.request(reader.into_inner(), ScanChunk::default()),
+            NextChunk::Requested(request) => request,
+            NextChunk::Ended => return Poll::Ready(Ok(false)),
+        };
+        let Poll::Ready((chunk, reader)) = Pin::new(&mut request).poll(context)? else {
+            self.next = NextChunk::Requested(request);
+            return Poll::Pending;
+        };
+
+        let consumed = std::mem::replace(&mut self.chunk, chunk);
+        let Some(reader) = reader else { return Poll::Ready(Ok(true)) };
+        if reader.chunks_read == 1 {
+            self.next = NextChunk::NotRequested(Deferred::new(&self.calls.env, reader));
+            return Poll::Ready(Ok(true));
+        }
+
+        // With read-ahead a slow consumer would never have to wait, so yield to other tasks once per chunk.
+        self.next = NextChunk::Requested(self.request(reader, consumed));
+        context.waker().wake_by_ref();
+        Poll::Pending
+    }
+
+    fn start(view: &AsyncView<E>, plan: ScanPlan) -> JobFuture<Fetched, E> {
+        let ScanPlan { bounds, is_reversed, keys_only, skips_cache } = plan;
+        let chunk_bytes_max = view.db.env().limit("async.chunk_bytes", CHUNK_BYTES_MAX) as usize;
+        view.read(move |reader| {
+            let mut entries = reader.iter(bounds);
+            if skips_cache {
+                entries = entries.without_caching();
+            }
+            if keys_only {
+                entries.skip_values();
+            }
+            let reader = Box::new(ChunkReader { entries, is_reversed, keys_only, chunks_read: 0, chunk_bytes_max });
+            Ok(reader.fetch(ScanChunk::default()))
+        })
+    }
+
+    fn request(&self, reader: Box<ChunkReader>, buffer: ScanChunk) -> JobFuture<Fetched, E> {
+        self.calls.call(move || Ok(reader.fetch(buffer)))
+    }
+}

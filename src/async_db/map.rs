@@ -1,0 +1,117 @@
+//! [`AsyncMap`]: typed writes to one map.
+
+use super::{AsyncDb, AsyncKeyspace, AsyncMapView, AsyncView};
+use crate::base::Result;
+use crate::env::{Env, StdEnv};
+use crate::typed::{Codec, EncodeKey, EncodeValue, Key, KeyPrefix, KeyRange, KeyWriter, Map, Plain};
+use crate::typed::{encode_value, prefix_range};
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A durable, ordered map from `K` to `V`, for async code. It is cheap to clone, and keeps the database open.
+///
+/// Open it with [`AsyncDb::map`]. Its reads come from [`AsyncMapView`], and batches and transactions reach it through
+/// their `map` methods. Each call fails like the one with the same name on [`Map`].
+pub struct AsyncMap<K, V, C = Plain, E: Env = StdEnv>(Arc<MapHandles<K, V, C, E>>);
+
+struct MapHandles<K, V, C, E: Env> {
+    /// Dropped first, so that it is never the last handle of the keyspace, which a task may not be able to drop.
+    blocking: Map<K, V, C, E>,
+    view: AsyncMapView<K, V, C, E>,
+    raw: AsyncKeyspace<E>,
+}
+
+impl<K, V, C, E: Env> AsyncMap<K, V, C, E> {
+    pub(super) fn new(db: &AsyncDb<E>, blocking: Map<K, V, C, E>) -> Self {
+        let raw = AsyncKeyspace::new(db, blocking.raw().clone());
+        let view = AsyncMapView::new(&blocking, AsyncView::clone(&raw));
+        AsyncMap(Arc::new(MapHandles { blocking, view, raw }))
+    }
+
+    /// Returns the untyped keyspace, which holds the encoded keys and values.
+    pub fn raw(&self) -> &AsyncKeyspace<E> {
+        &self.0.raw
+    }
+}
+
+impl<K: Key, V, C: Codec<V>, E: Env> AsyncMap<K, V, C, E> {
+    /// Sets `key` to `value`, without a time to live. If [cancelled](super#cancellation), it may still be applied.
+    pub async fn put(
+        &self,
+        key: &(impl EncodeKey<K> + ?Sized),
+        value: &(impl EncodeValue<V, C> + ?Sized),
+    ) -> Result<()> {
+        self.raw().put(KeyWriter::of(key), encode_value(self.name(), value)?).await
+    }
+
+    /// Sets `key` to `value` until `ttl` has passed. If [cancelled](super#cancellation), it may still be applied.
+    pub async fn put_with_ttl(
+        &self,
+        key: &(impl EncodeKey<K> + ?Sized),
+        value: &(impl EncodeValue<V, C> + ?Sized),
+        ttl: Duration,
+    ) -> Result<()> {
+        self.raw().put_with_ttl(KeyWriter::of(key), encode_value(self.name(), value)?, ttl).await
+    }
+
+    /// Removes `key`, if it exists. If [cancelled](super#cancellation), it may still be applied.
+    pub async fn delete(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Result<()> {
+        self.raw().delete(KeyWriter::of(key)).await
+    }
+
+    /// Removes every key in `range`. If [cancelled](super#cancellation), it may still be applied.
+    pub async fn delete_range(&self, range: impl KeyRange<K>) -> Result<()> {
+        self.raw().delete_range(range.encode_bounds()).await
+    }
+
+    /// Removes every key that starts with `prefix`. With `String` keys, `"ada"` also matches `"adam"`.
+    ///
+    /// If [cancelled](super#cancellation), it may still be applied.
+    pub async fn delete_prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> Result<()> {
+        self.raw().delete_range(prefix_range(prefix)).await
+    }
+
+    /// Removes every entry. If [cancelled](super#cancellation), it may still be applied.
+    pub async fn clear(&self) -> Result<()> {
+        self.raw().clear().await
+    }
+
+    /// Estimates the number of entries without a scan. Cancelling it has no effect.
+    pub async fn approximate_len(&self) -> Result<u64> {
+        self.raw().approximate_len().await
+    }
+
+    /// Estimates the stored size of the entries in `range`. Cancelling it has no effect.
+    pub async fn approximate_bytes(&self, range: impl KeyRange<K>) -> Result<u64> {
+        self.raw().approximate_bytes(range.encode_bounds()).await
+    }
+}
+
+impl<K, V, C, E: Env> Deref for AsyncMap<K, V, C, E> {
+    type Target = AsyncMapView<K, V, C, E>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0.view
+    }
+}
+
+/// Returns the blocking handle, for use on a thread that may block, such as in [`AsyncDb::run`].
+impl<K, V, C, E: Env> AsRef<Map<K, V, C, E>> for AsyncMap<K, V, C, E> {
+    fn as_ref(&self) -> &Map<K, V, C, E> {
+        &self.0.blocking
+    }
+}
+
+impl<K, V, C, E: Env> Clone for AsyncMap<K, V, C, E> {
+    fn clone(&self) -> Self {
+        AsyncMap(Arc::clone(&self.0))
+    }
+}
+
+impl<K, V, C, E: Env> fmt::Debug for AsyncMap<K, V, C, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.view.fmt(f)
+    }
+}

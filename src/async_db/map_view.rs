@@ -1,0 +1,96 @@
+//! [`AsyncMapView`]: typed reads of one map, now or at a snapshot.
+
+use super::{AsyncView, Scan};
+use crate::base::Result;
+use crate::env::{Env, StdEnv};
+use crate::lsm::ByteRange;
+use crate::typed::{Codec, EncodeKey, Key, KeyPrefix, KeyRange, KeyWriter, Map, MapView, Plain, prefix_range};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The reads of a typed map. An [`AsyncMap`](super::AsyncMap) dereferences to the view of its current state, and
+/// [`AsyncSnapshot::map`](super::AsyncSnapshot::map) returns that of an earlier one.
+///
+/// Each call fails like the blocking one on [`MapView`]. Cancelling any of them has no effect.
+pub struct AsyncMapView<K, V, C = Plain, E: Env = StdEnv>(MapView<K, V, C, AsyncView<E>>);
+
+impl<K, V, C, E: Env> AsyncMapView<K, V, C, E> {
+    pub(super) fn new(map: &Map<K, V, C, E>, raw: AsyncView<E>) -> Self {
+        AsyncMapView(MapView::new(Arc::clone(&map.name), raw))
+    }
+
+    /// Returns the name of the map.
+    pub fn name(&self) -> &str {
+        self.0.name()
+    }
+}
+
+impl<K: Key, V, C: Codec<V>, E: Env> AsyncMapView<K, V, C, E> {
+    /// Returns the value of `key`.
+    pub async fn get(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Result<Option<V>> {
+        let key = KeyWriter::of(key);
+        self.0.decode(&key, self.0.raw().get(&key).await?)
+    }
+
+    /// Returns true if `key` has a value, without decoding it.
+    pub async fn contains_key(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Result<bool> {
+        self.0.raw().contains_key(KeyWriter::of(key)).await
+    }
+
+    /// Returns the time until `key` expires, or `None` if it has no value or no time to live.
+    pub async fn ttl(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Result<Option<Duration>> {
+        self.0.raw().ttl(KeyWriter::of(key)).await
+    }
+
+    /// Scans all entries in key order.
+    pub fn iter(&self) -> Scan<(K, V), E> {
+        self.scan(..)
+    }
+
+    /// Scans the entries whose keys are in `range`.
+    pub fn range(&self, range: impl KeyRange<K>) -> Scan<(K, V), E> {
+        self.scan(range.encode_bounds())
+    }
+
+    /// Scans the entries whose keys start with `prefix`, such as `&(7,)` for `(u64, u64)` keys.
+    pub fn prefix(&self, prefix: &(impl KeyPrefix<K> + ?Sized)) -> Scan<(K, V), E> {
+        self.scan(prefix_range(prefix))
+    }
+
+    /// Scans the entries whose keys are greater than `key`. Use it to continue after a page.
+    pub fn after(&self, key: &(impl EncodeKey<K> + ?Sized)) -> Scan<(K, V), E> {
+        self.iter().after(key)
+    }
+
+    /// Returns the entry with the smallest key.
+    pub async fn first(&self) -> Result<Option<(K, V)>> {
+        self.iter().next().await.transpose()
+    }
+
+    /// Returns the entry with the largest key.
+    pub async fn last(&self) -> Result<Option<(K, V)>> {
+        self.iter().rev().next().await.transpose()
+    }
+
+    /// Returns true if the map has no entries.
+    pub async fn is_empty(&self) -> Result<bool> {
+        self.0.raw().is_empty().await
+    }
+
+    fn scan(&self, range: impl ByteRange) -> Scan<(K, V), E> {
+        self.0.raw().range(range).typed::<K, V, C>(Arc::clone(&self.0.name))
+    }
+}
+
+impl<K, V, C, E: Env> Clone for AsyncMapView<K, V, C, E> {
+    fn clone(&self) -> Self {
+        AsyncMapView(self.0.clone())
+    }
+}
+
+impl<K, V, C, E: Env> fmt::Debug for AsyncMapView<K, V, C, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}

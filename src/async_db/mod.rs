@@ -1,0 +1,41 @@
+//! The database for async code: [`AsyncDb`] and its handles.
+//!
+//! Blocking work runs on threads from the [`Env`](crate::env::Env), so these types work with any executor, and under
+//! the simulator. A `get` that the memtables or the block cache can answer completes without leaving its task.
+//!
+//! # Ordering
+//! Writes take effect in the order in which their futures were first polled, and a transaction takes its place in that
+//! order when its closure returns. A read sees every write that completed before the read was first polled.
+//!
+//! # Durability
+//! A write is as durable as [`Options::durability`](crate::Options::durability) requires when its future completes.
+//! Concurrent writes share syncs. Other tasks can read a write just before it is durable, whereas
+//! [`AsyncDb::try_transact`] waits until everything that it has read is durable too.
+//!
+//! # Cancellation
+//! Any future can be dropped at any point, and one that was never polled does nothing.
+//!
+//! - A cancelled **read** has no effect.
+//! - A cancelled **write** is applied completely, in its place in the order, or not at all. It is skipped only if
+//!   16 MiB of cancelled writes are already queued, which bounds memory when requests time out during a write stall.
+//!
+//! Methods with other rules describe them.
+
+mod chunk;
+mod db;
+mod keyspace;
+mod map;
+mod map_view;
+mod scan;
+mod snapshot;
+#[cfg(test)]
+mod tests;
+mod view;
+
+pub use db::AsyncDb;
+pub use keyspace::AsyncKeyspace;
+pub use map::AsyncMap;
+pub use map_view::AsyncMapView;
+pub use scan::Scan;
+pub use snapshot::AsyncSnapshot;
+pub use view::AsyncView;

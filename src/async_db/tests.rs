@@ -1,0 +1,175 @@
+//! `AsyncDb` on real threads. The simulator's engine profile adds crashes and arbitrary schedules.
+
+use super::*;
+use crate::blocking::tests::{abandon, with_writes_stalled};
+use crate::typed::KeyWriter;
+use crate::{DB, Durability, Error, ErrorKind, MapDef, Options, Result, WriteBatch, WriteOptions};
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
+use tokio::task::JoinSet;
+
+const NAMES: MapDef<u64, String> = MapDef::new("names");
+
+async fn open() -> (AsyncDb, AsyncMap<u64, String>) {
+    let db = DB::builder_in_memory().open_async().await.unwrap();
+    let names = db.map(NAMES).await.unwrap();
+    db.run(DB::flush).await.unwrap();
+    (db, names)
+}
+
+fn poll_once<T>(future: impl Future<Output = T>) -> Poll<T> {
+    pin!(future).poll(&mut Context::from_waker(Waker::noop()))
+}
+
+fn syncs(db: &AsyncDb) -> u64 {
+    db.engine.target_now().statistics().latencies.sync.count
+}
+
+#[tokio::test]
+async fn only_uncached_reads_leave_the_task() {
+    let dir = tempfile::tempdir().unwrap();
+    let builder = DB::builder(&dir).options(Options { separated_value_bytes_min: Some(32), ..Options::default() });
+    let values = [("inline", vec![1]), ("separated", vec![2; 100])];
+    let blocking = builder.clone().open().unwrap();
+    for (key, value) in &values {
+        blocking.put(key, value).unwrap();
+    }
+    blocking.flush().unwrap();
+    blocking.close().unwrap();
+
+    let db = builder.open_async().await.unwrap();
+    let keyspace = db.default_keyspace();
+    for (key, value) in values {
+        assert_eq!(keyspace.as_ref().reader_at(None).unwrap().get_cached(key.as_bytes()), None);
+        assert_eq!(keyspace.get(key).await.unwrap().unwrap().to_vec(), value);
+        assert!(matches!(poll_once(keyspace.get(key)), Poll::Ready(Ok(Some(cached))) if cached.to_vec() == value));
+    }
+    let statistics = db.engine.target_now().statistics();
+    assert_eq!((statistics.read_operations, statistics.cache_misses), (4, 2));
+}
+
+#[tokio::test]
+async fn a_loop_of_cached_reads_lets_other_tasks_run() {
+    let (_db, names) = open().await;
+    let other = tokio::spawn(async {});
+    for _ in 0..3000 {
+        names.get(&1).await.unwrap();
+    }
+    assert!(other.is_finished());
+}
+
+#[tokio::test]
+async fn cancelled_writes_keep_their_order_and_share_a_sync() {
+    let (db, names) = open().await;
+    let before = syncs(&db);
+    with_writes_stalled(&db.engine, || {
+        for number in 0..200 {
+            abandon(names.put(&(number % 2), &number.to_string()));
+        }
+    });
+    names.delete(&0).await.unwrap();
+    assert_eq!(names.iter().next_page(9).await.unwrap(), [(1, "199".into())]);
+    assert!(syncs(&db) - before < 5);
+}
+
+#[tokio::test]
+async fn transactions_on_a_hot_key_all_commit() {
+    let (db, _) = open().await;
+    let counter = db.map(MapDef::<(), u32>::new("counter")).await.unwrap();
+    let increment = async |db: AsyncDb, counter: AsyncMap<(), u32>| {
+        let done = db.try_transact(move |tx| {
+            let count = tx.map(&counter).get(&())?.unwrap_or(0);
+            tx.map(&counter).put(&(), &(count + 1))
+        });
+        done.await.unwrap();
+    };
+    (0..300).map(|_| increment(db.clone(), counter.clone())).collect::<JoinSet<_>>().join_all().await;
+    assert_eq!(counter.get(&()).await.unwrap(), Some(300));
+}
+
+#[tokio::test]
+async fn a_rollback_waits_until_its_reads_are_durable() {
+    let (db, names) = open().await;
+    let before = syncs(&db);
+    let mut batch = WriteBatch::new();
+    batch.map(&names).put(&1, "Ada").unwrap();
+    db.write_opt(batch, WriteOptions { durability: Some(Durability::Buffered) }).await.unwrap();
+
+    let exists = db.try_transact(move |tx| Err::<(), _>(Error::conflict(tx.map(&names).get(&1)?.unwrap())));
+    assert_eq!(exists.await.unwrap_err().kind(), &ErrorKind::Conflict);
+    assert!(syncs(&db) > before);
+}
+
+#[tokio::test]
+async fn a_transaction_that_panics_writes_nothing() {
+    let (db, names) = open().await;
+    let handle = names.clone();
+    let panicked = db.try_transact(move |tx| -> Result<()> {
+        tx.map(&handle).put(&1, "Ada")?;
+        panic!("a bug")
+    });
+    assert_eq!(panicked.await.unwrap_err().kind(), &ErrorKind::Panicked);
+    assert!(names.is_empty().await.unwrap());
+}
+
+#[tokio::test]
+async fn a_scan_keeps_its_snapshot_across_chunks_and_cancellations() {
+    let (db, names) = open().await;
+    let mut expected: Vec<(u64, String)> = (0..1000).map(|id| (id, "x".repeat(id as usize * 7 % 2000))).collect();
+    let mut batch = WriteBatch::new();
+    for (id, name) in &expected {
+        batch.map(&names).put(id, name).unwrap();
+    }
+    db.write(batch).await.unwrap();
+
+    let snapshot = db.snapshot().await.unwrap();
+    let mut scan = names.iter();
+    let mut seen = scan.next_page(1).await.unwrap();
+    names.clear().await.unwrap();
+    while let Some(entry) = scan.next().await {
+        seen.push(entry.unwrap());
+        if let Poll::Ready(page) = poll_once(scan.next_page(100)) {
+            seen.extend(page.unwrap());
+        }
+    }
+    assert_eq!(seen, expected);
+    assert_eq!(scan.rev().next().await.unwrap().unwrap_err().kind(), &ErrorKind::InvalidArgument);
+
+    let mut backward = snapshot.map(&names).iter().rev();
+    expected.reverse();
+    assert_eq!(tokio::spawn(async move { backward.next_page(usize::MAX).await }).await.unwrap().unwrap(), expected);
+}
+
+#[tokio::test]
+async fn a_page_continues_after_an_undecodable_value() {
+    let (_db, names) = open().await;
+    for (id, byte) in [(1u64, b'a'), (2, 0xff), (3, b'c')] {
+        names.raw().put(KeyWriter::of(&id), [byte]).await.unwrap();
+    }
+    let mut scan = names.iter();
+    assert_eq!(scan.next_page(5).await.unwrap_err().kind(), &ErrorKind::Decode);
+    assert_eq!(scan.next_page(5).await.unwrap(), [(1, "a".into()), (3, "c".into())]);
+}
+
+#[tokio::test]
+async fn checkpoint_close_and_drop_include_cancelled_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    let builder = |name: &str| DB::builder(dir.path().join(name));
+    let stored = |name: &str| builder(name).open().unwrap().map(NAMES).unwrap().iter().count();
+    let db = builder("db").open_async().await.unwrap();
+    let names = db.map(NAMES).await.unwrap();
+
+    abandon(names.put(&1, "Ada"));
+    db.checkpoint(dir.path().join("copy")).await.unwrap();
+    abandon(names.put(&2, "Grace"));
+    db.close().await.unwrap();
+    assert_eq!([stored("copy"), stored("db")], [1, 2]);
+    for error in [names.get(&1).await.err(), names.clear().await.err(), names.first().await.err()] {
+        assert_eq!(error.unwrap().kind(), &ErrorKind::Closed);
+    }
+
+    let names = builder("db").open_async().await.unwrap().map(NAMES).await.unwrap();
+    abandon(names.put(&3, "Edsger"));
+    drop(names);
+    assert_eq!(stored("db"), 3);
+}

@@ -1,0 +1,142 @@
+//! [`Offloaded`]: runs the blocking calls of a database or log on worker threads, for tasks of any executor.
+//!
+//! Writes go through one ordered queue and share syncs. Other calls run in parallel on up to [`THREADS_MAX`] threads.
+//!
+//! **Invariants**
+//! - Writes take effect in the order in which they were queued, even if their futures are dropped.
+//! - Dropping the last handle completes the queued writes, so the directory is then free unless a call is still running.
+//! - On the operating system, an open waits until earlier cancelled opens of its path have closed the directory.
+//!
+//! **Checked by** `an_abandoned_write_never_overtakes_a_later_one` and `an_abandoned_open_does_not_keep_the_next_one_out`.
+
+mod coop;
+mod deferred;
+mod queue;
+#[cfg(test)]
+pub(crate) mod tests;
+
+pub(crate) use coop::yield_now;
+pub(crate) use deferred::Deferred;
+pub(crate) use queue::{JobFuture, JobQueue, OnCancel};
+
+use crate::base::Result;
+use crate::env::{Disk, Env, Mutex, StdEnv};
+use coop::YieldBudget;
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+
+/// Maximum number of parallel calls per database, which is enough to fill the queue of an SSD.
+const THREADS_MAX: usize = 32;
+
+/// The queue of opens for each path. Other environments have their own file systems, so they cannot share it.
+static OPENING: Mutex<StdEnv, BTreeMap<PathBuf, Weak<JobQueue<StdEnv>>>> = Mutex::<StdEnv, _>::new(BTreeMap::new());
+
+/// A blocking handle `T` with its job queues.
+pub(crate) struct Offloaded<T: Send + 'static, E: Env = StdEnv> {
+    target: Deferred<T, E>,
+    writes: Arc<JobQueue<E>>,
+    pub(crate) calls: Arc<JobQueue<E>>,
+    budget: YieldBudget,
+}
+
+impl<T: Clone + Send + 'static, E: Env> Offloaded<T, E> {
+    pub(crate) fn new(env: E, target: T) -> Offloaded<T, E> {
+        Offloaded {
+            target: Deferred::new(&env, target),
+            writes: Arc::new(JobQueue::ordered(env.clone())),
+            calls: Arc::new(JobQueue::parallel(env, THREADS_MAX)),
+            budget: YieldBudget::default(),
+        }
+    }
+
+    /// Calls `open`, which locks the directory `path`.
+    pub(crate) async fn open(
+        env: E,
+        path: &Path,
+        open: impl FnOnce() -> Result<T> + Send + 'static,
+    ) -> Result<Offloaded<T, E>> {
+        let is_system = <dyn Any>::is::<StdEnv>(&env);
+        let target = if is_system { open_queue(path).call(open).await? } else { blocking(&env, open).await? };
+        Ok(Offloaded::new(env, target))
+    }
+
+    /// Returns the target for blocking calls, once cancelled writes can no longer overtake them.
+    #[cfg(any(test, feature = "async"))]
+    pub(crate) fn target(&self) -> &T {
+        self.writes.finish_cancelled();
+        &self.target
+    }
+
+    /// Returns the target at once, for calls that do not depend on queued writes.
+    pub(crate) fn target_now(&self) -> &T {
+        &self.target
+    }
+
+    /// Counts a call that completes on its task. Returns true if the task should [`yield_now`] first.
+    #[inline]
+    pub(crate) fn should_yield(&self) -> bool {
+        self.budget.spend(self.calls.env.lane())
+    }
+
+    /// Runs `call` in parallel with others. It is skipped if the future is dropped before it starts.
+    pub(crate) fn call<R: Send + 'static>(
+        &self,
+        call: impl FnOnce(&T) -> Result<R> + Send + 'static,
+    ) -> JobFuture<R, E> {
+        let target = self.target.clone();
+        self.calls.call(move || call(&target))
+    }
+
+    /// Runs `call` after all earlier writes and before all later ones, even if the future is dropped.
+    pub(crate) fn in_order(&self, call: impl FnOnce(&T) -> Result<()> + Send + 'static) -> JobFuture<(), E> {
+        self.write(0, OnCancel::Run, call, |_, ()| Ok(()))
+    }
+
+    /// Runs `apply` in order. `finish` then waits for durability, possibly after later writes have been applied.
+    pub(crate) fn write<A: 'static, R: Send + 'static>(
+        &self,
+        bytes: usize,
+        on_cancel: OnCancel,
+        apply: impl FnOnce(&T) -> Result<A> + Send + 'static,
+        finish: impl FnOnce(&T, A) -> Result<R> + Send + 'static,
+    ) -> JobFuture<R, E> {
+        let target = self.target.clone();
+        let apply = move || Ok((apply(&target)?, target));
+        self.writes.submit(bytes, on_cancel, apply, move |(applied, target)| finish(&target, applied))
+    }
+}
+
+impl<T: Send + 'static, E: Env> Drop for Offloaded<T, E> {
+    fn drop(&mut self) {
+        // Futures borrow a handle, so every write that is still queued has been cancelled.
+        if self.writes.env.may_block() {
+            self.writes.finish_cancelled();
+        }
+    }
+}
+
+impl<T: std::fmt::Debug + Send + 'static, E: Env> std::fmt::Debug for Offloaded<T, E> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.target.fmt(f)
+    }
+}
+
+/// Returns the queue for opens of `path`. Its one worker closes an unclaimed database before it opens the next.
+fn open_queue(path: &Path) -> Arc<JobQueue<StdEnv>> {
+    let path = StdEnv.disk().absolute(path);
+    let mut opening = OPENING.lock();
+    opening.retain(|_, queue| queue.strong_count() > 0);
+    let queue = opening.get(&path).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(JobQueue::parallel(StdEnv, 1)));
+    opening.insert(path, Arc::downgrade(&queue));
+    queue
+}
+
+/// Runs a single call on a worker thread.
+pub(crate) fn blocking<R: Send + 'static, E: Env>(
+    env: &E,
+    call: impl FnOnce() -> Result<R> + Send + 'static,
+) -> JobFuture<R, E> {
+    Arc::new(JobQueue::parallel(env.clone(), 1)).call(call)
+}

@@ -1,0 +1,269 @@
+//! [`JobQueue`]: jobs that async tasks submit and worker threads run.
+//!
+//! A job has two steps, apply and finish. An ordered queue has one worker, which applies a group of jobs and then
+//! finishes them, so that one sync serves the whole group. A parallel queue runs each job on its own. Workers come from
+//! [`Env::spawn_blocking`] and return as soon as the queue is empty.
+//!
+//! Tasks take only the `waiting` lock, which is never held during an `Env` operation or while a job is dropped.
+
+use super::Deferred;
+use crate::base::panics::catch_panic;
+use crate::base::{Error, ErrorKind, Result};
+use crate::env::{Env, Mutex};
+use futures_channel::oneshot;
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
+
+/// Limit on the queued bytes of [`OnCancel::RunIfRoom`] jobs whose futures were dropped. All other queued bytes belong
+/// to a task that is waiting for them.
+const CANCELLED_BYTES_MAX: u64 = 16 << 20;
+/// A worker stops adding jobs to a group at this size.
+const GROUP_BYTES_MAX: usize = 8 << 20;
+/// Approximate memory of a job without its data.
+const JOB_OVERHEAD_BYTES: usize = 512;
+
+/// The fate of a job whose future is dropped before the job has started.
+#[derive(Clone, Copy)]
+pub(crate) enum OnCancel {
+    Skip,
+    Run,
+    /// Run it, unless too many bytes of cancelled jobs are queued.
+    RunIfRoom,
+}
+
+type ApplyStep = Box<dyn FnOnce() -> FinishStep + Send>;
+type FinishStep = Box<dyn FnOnce() -> ReplyStep>;
+type ReplyStep = Box<dyn FnOnce()>;
+
+struct QueuedJob {
+    apply: ApplyStep,
+    bytes: usize,
+    on_cancel: OnCancel,
+    is_cancelled: bool,
+}
+
+#[derive(Default)]
+struct Waiting {
+    jobs: BTreeMap<u64, QueuedJob>,
+    next_id: u64,
+    cancelled_bytes: usize,
+    workers: usize,
+}
+
+pub(crate) struct JobQueue<E: Env> {
+    pub(crate) env: E,
+    waiting: parking_lot::Mutex<Waiting>,
+    workers_max: usize,
+    /// In an ordered queue, the lock that is held while a group runs.
+    running: Option<Mutex<E, ()>>,
+    /// The ID after that of the last cancelled job, or 0 once that job is known to have finished.
+    cancelled_end: AtomicU64,
+}
+
+impl<E: Env> JobQueue<E> {
+    pub(super) fn parallel(env: E, workers_max: usize) -> JobQueue<E> {
+        JobQueue { env, waiting: Default::default(), workers_max, running: None, cancelled_end: AtomicU64::new(0) }
+    }
+
+    pub(super) fn ordered(env: E) -> JobQueue<E> {
+        JobQueue { running: Some(Mutex::<E, _>::new(())), ..JobQueue::parallel(env, 1) }
+    }
+
+    /// Queues a one-step job that is skipped if it is cancelled.
+    pub(crate) fn call<R: Send + 'static>(
+        self: &Arc<Self>,
+        call: impl FnOnce() -> Result<R> + Send + 'static,
+    ) -> JobFuture<R, E> {
+        self.submit(0, OnCancel::Skip, call, Ok)
+    }
+
+    /// Queues a job that holds `bytes` of data.
+    pub(super) fn submit<A: 'static, R: Send + 'static>(
+        self: &Arc<Self>,
+        bytes: usize,
+        on_cancel: OnCancel,
+        apply: impl FnOnce() -> Result<A> + Send + 'static,
+        finish: impl FnOnce(A) -> Result<R> + Send + 'static,
+    ) -> JobFuture<R, E> {
+        const WHO: &str = "an async call";
+        let (sender, receiver) = oneshot::channel();
+        let env = self.env.clone();
+        let apply: ApplyStep = Box::new(move || {
+            let applied = catch_panic(WHO, apply).flatten();
+            Box::new(move || {
+                let result = catch_panic(WHO, || finish(applied?)).flatten();
+                Box::new(move || drop(sender.send(Deferred::new(&env, result))))
+            })
+        });
+
+        let id = self.push(QueuedJob { apply, bytes: bytes + JOB_OVERHEAD_BYTES, on_cancel, is_cancelled: false });
+        JobFuture { queue: Arc::clone(self), id: Some(id), receiver }
+    }
+
+    fn push(self: &Arc<Self>, job: QueuedJob) -> u64 {
+        let mut waiting = self.waiting.lock();
+        let id = waiting.next_id;
+        waiting.next_id += 1;
+        waiting.jobs.insert(id, job);
+
+        if waiting.workers < self.workers_max {
+            waiting.workers += 1;
+            drop(waiting);
+            Worker::spawn(self);
+        }
+        id
+    }
+
+    fn cancel(&self, id: u64) {
+        self.cancelled_end.fetch_max(id + 1, Ordering::AcqRel);
+        let bytes_max = self.env.limit("async.cancelled_bytes", CANCELLED_BYTES_MAX) as usize;
+        let mut waiting = self.waiting.lock();
+        let Waiting { jobs, cancelled_bytes, .. } = &mut *waiting;
+        let Some(job) = jobs.get_mut(&id) else { return };
+
+        match job.on_cancel {
+            OnCancel::Run => {}
+            OnCancel::RunIfRoom if *cancelled_bytes < bytes_max => {
+                job.is_cancelled = true;
+                *cancelled_bytes += job.bytes;
+            }
+            OnCancel::Skip | OnCancel::RunIfRoom => {
+                let job = jobs.remove(&id);
+                drop(waiting);
+                drop(Deferred::new(&self.env, job));
+            }
+        }
+    }
+
+    /// Blocks until all cancelled jobs of this ordered queue have finished or were skipped.
+    pub(super) fn finish_cancelled(&self) {
+        let end = self.cancelled_end.load(Ordering::Acquire);
+        if end > 0 {
+            while self.run_group(end) {}
+            let _ = self.cancelled_end.compare_exchange(end, 0, Ordering::AcqRel, Ordering::Acquire);
+        }
+    }
+
+    /// Runs the next group of jobs with IDs below `end`. Returns false if there were none.
+    fn run_group(&self, end: u64) -> bool {
+        let running = self.running.as_ref().map(|running| running.lock());
+        let group = self.take_group(end, if running.is_some() { GROUP_BYTES_MAX } else { 1 });
+        let applied: Vec<FinishStep> = group.into_iter().map(|apply| apply()).collect();
+        let finished: Vec<ReplyStep> = applied.into_iter().map(|finish| finish()).collect();
+
+        // An unclaimed result may own the last handle, whose destructor takes this lock.
+        drop(running);
+        let had_jobs = !finished.is_empty();
+        for reply in finished {
+            reply();
+        }
+        had_jobs
+    }
+
+    fn take_group(&self, end: u64, bytes_max: usize) -> Vec<ApplyStep> {
+        let mut waiting = self.waiting.lock();
+        let mut group = Vec::new();
+        let mut bytes = 0;
+        while bytes < bytes_max
+            && let Some(first) = waiting.jobs.first_entry().filter(|first| *first.key() < end)
+        {
+            let job = first.remove();
+            if job.is_cancelled {
+                waiting.cancelled_bytes -= job.bytes;
+            }
+            bytes += job.bytes;
+            group.push(job.apply);
+        }
+        group
+    }
+}
+
+/// One of the workers that [`Waiting::workers`] counts. However it ends, no job is left waiting forever.
+struct Worker<E: Env> {
+    queue: Arc<JobQueue<E>>,
+    phase: WorkerPhase,
+}
+
+enum WorkerPhase {
+    Starting,
+    Running,
+    Done,
+}
+
+impl<E: Env> Worker<E> {
+    fn spawn(queue: &Arc<JobQueue<E>>) {
+        let worker = Worker { queue: Arc::clone(queue), phase: WorkerPhase::Starting };
+        // The worker's destructor handles a failure.
+        let _ = queue.env.spawn_blocking(Box::new(move || worker.run()));
+    }
+
+    fn run(mut self) {
+        self.phase = WorkerPhase::Running;
+        loop {
+            self.queue.run_group(u64::MAX);
+            let mut waiting = self.queue.waiting.lock();
+            if waiting.jobs.is_empty() {
+                waiting.workers -= 1;
+                self.phase = WorkerPhase::Done;
+                return;
+            }
+        }
+    }
+}
+
+impl<E: Env> Drop for Worker<E> {
+    fn drop(&mut self) {
+        match self.phase {
+            WorkerPhase::Done => {}
+            // The thread is unwinding, so another one takes its place.
+            WorkerPhase::Running => Worker::spawn(&self.queue),
+            // There is no thread. If no other worker will run the jobs, fail them.
+            WorkerPhase::Starting => {
+                let mut waiting = self.queue.waiting.lock();
+                waiting.workers -= 1;
+                if waiting.workers == 0 {
+                    waiting.cancelled_bytes = 0;
+                    let jobs = std::mem::take(&mut waiting.jobs);
+                    drop(waiting);
+                    drop(jobs);
+                }
+            }
+        }
+    }
+}
+
+/// The result of a job that is already queued. Dropping it cancels the job.
+#[must_use]
+pub(crate) struct JobFuture<R: Send + 'static, E: Env> {
+    queue: Arc<JobQueue<E>>,
+    /// `None` once the result has arrived.
+    id: Option<u64>,
+    receiver: oneshot::Receiver<Deferred<Result<R>, E>>,
+}
+
+impl<R: Send + 'static, E: Env> Future for JobFuture<R, E> {
+    type Output = Result<R>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<R>> {
+        let received = ready!(Pin::new(&mut self.receiver).poll(context));
+        self.id = None;
+        Poll::Ready(received.map_or_else(|_| Err(no_worker()), Deferred::into_inner))
+    }
+}
+
+impl<R: Send + 'static, E: Env> Drop for JobFuture<R, E> {
+    fn drop(&mut self) {
+        if let Some(id) = self.id {
+            self.queue.cancel(id);
+        }
+    }
+}
+
+#[cold]
+fn no_worker() -> Error {
+    let message = "the worker thread for an async call died or could not be started; check the process's thread limit";
+    Error::new(ErrorKind::Io, message.into())
+}

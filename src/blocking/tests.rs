@@ -1,0 +1,85 @@
+//! Ordering, cancellation and thread limits of the job queues.
+#![allow(clippy::disallowed_types, reason = "these tests hold real threads at a barrier")]
+
+use super::*;
+use crate::base::ErrorKind;
+use std::sync::Barrier;
+use std::task::{Context, Waker};
+
+/// Polls `future` once and drops it, as a timeout does.
+pub(crate) fn abandon(future: impl Future) {
+    let _ = std::pin::pin!(future).poll(&mut Context::from_waker(Waker::noop()));
+}
+
+/// Keeps the write queue busy while `body` runs.
+pub(crate) fn with_writes_stalled<T: Clone + Send, R>(offloaded: &Offloaded<T>, body: impl FnOnce() -> R) -> R {
+    let barrier = Arc::new(Barrier::new(2));
+    drop(offloaded.in_order(wait_twice(&barrier)));
+    barrier.wait();
+    let result = body();
+    barrier.wait();
+    result
+}
+
+fn wait_twice<T>(barrier: &Arc<Barrier>) -> impl FnOnce(&T) -> Result<()> + use<T> {
+    let barrier = Arc::clone(barrier);
+    move |_| {
+        barrier.wait();
+        barrier.wait();
+        Ok(())
+    }
+}
+
+type Steps = Arc<Mutex<StdEnv, Vec<i32>>>;
+
+fn record(steps: &Steps, step: i32) -> Result<()> {
+    steps.lock().push(step);
+    Ok(())
+}
+
+/// Records `number` when the write is applied, and its negative when it is finished.
+fn write(steps: &Offloaded<Steps>, number: i32, bytes: usize) -> JobFuture<(), StdEnv> {
+    steps.write(bytes, OnCancel::RunIfRoom, move |steps| record(steps, number), move |steps, ()| record(steps, -number))
+}
+
+#[test]
+fn waiting_writes_are_applied_in_order_and_finished_together() {
+    let steps = Offloaded::new(StdEnv, Steps::default());
+    with_writes_stalled(&steps, || drop([1, 2, 3].map(|number| write(&steps, number, 0))));
+    assert_eq!(*steps.target().lock(), [1, 2, 3, -1, -2, -3]);
+}
+
+#[tokio::test]
+async fn cancelled_writes_are_skipped_beyond_the_limit() {
+    let steps = Offloaded::new(StdEnv, Steps::default());
+    for _ in 0..2 {
+        let awaited = with_writes_stalled(&steps, || {
+            drop([1, 2, 3, 4].map(|number| write(&steps, number, 8 << 20)));
+            write(&steps, 5, 64 << 20)
+        });
+        awaited.await.unwrap();
+        assert_eq!(std::mem::take(&mut *steps.target().lock()), [1, -1, 2, -2, 5, -5]);
+    }
+}
+
+#[tokio::test]
+async fn a_write_that_panics_holds_up_no_other() {
+    let steps = Offloaded::new(StdEnv, Steps::default());
+    assert_eq!(steps.in_order(|_| panic!("a bug")).await.unwrap_err().kind(), &ErrorKind::Panicked);
+    steps.in_order(|_| std::panic::resume_unwind(Box::new(7))).await.unwrap_err();
+    write(&steps, 1, 0).await.unwrap();
+}
+
+#[tokio::test]
+async fn calls_beyond_the_limit_wait_without_a_thread() {
+    let steps = Offloaded::new(StdEnv, Steps::default());
+    let barrier = Arc::new(Barrier::new(THREADS_MAX + 1));
+    let _running: Vec<_> = (0..THREADS_MAX).map(|_| steps.call(wait_twice(&barrier))).collect();
+    barrier.wait();
+
+    let [cancelled, awaited] = [1, 2].map(|step| steps.call(move |steps| record(steps, step)));
+    drop(cancelled);
+    barrier.wait();
+    awaited.await.unwrap();
+    assert_eq!(*steps.target().lock(), [2]);
+}

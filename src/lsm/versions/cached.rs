@@ -1,0 +1,35 @@
+//! Point lookups that use only the memtables and the block cache, so that an async task can run them in place.
+//!
+//! Each returns `None` if the answer needs the disk or the merge operator, or if anything fails. The caller then
+//! repeats the lookup on a worker thread, which counts the cache miss and reports any error.
+
+use super::version::SuperVersion;
+use crate::base::key::{SeqNum, ValueKind};
+use crate::env::Env;
+use crate::lsm::data::ttl;
+use crate::lsm::parts::counters::Counters;
+use crate::lsm::parts::value::Value;
+
+impl<E: Env> SuperVersion<E> {
+    /// Returns the value of `key` at `seq`. `time` returns the clock reading by which values expire.
+    #[inline]
+    pub(in crate::lsm) fn get_cached(
+        &self,
+        key: &[u8],
+        seq: SeqNum,
+        counters: &Counters,
+        time: impl FnOnce() -> u64,
+    ) -> Option<Option<Value>> {
+        let Some((tag, stored)) = self.find::<true>(key, seq, counters).ok()? else { return Some(None) };
+        let live = match tag.kind() {
+            ValueKind::Put | ValueKind::PutRef => Some(stored),
+            ValueKind::PutTtl | ValueKind::PutTtlRef => ttl::alive(&stored, time()),
+            ValueKind::Delete | ValueKind::RangeDelete | ValueKind::Expired => None,
+            ValueKind::Merge | ValueKind::TimedMerge => return None,
+        };
+        match live {
+            Some(reference) if tag.kind().is_ref() => self.version.values().get_cached(key, &reference).map(Some),
+            value => Some(value),
+        }
+    }
+}
