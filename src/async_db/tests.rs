@@ -22,7 +22,7 @@ fn poll_once<T>(future: impl Future<Output = T>) -> Poll<T> {
 }
 
 fn syncs(db: &AsyncDb) -> u64 {
-    db.engine.target_now().statistics().latencies.sync.count
+    db.engine.target_now().statistics().latencies.sync.count()
 }
 
 #[tokio::test]
