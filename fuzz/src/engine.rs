@@ -16,6 +16,7 @@
 //! | 5.. | operations, one byte each, followed by its arguments; see [`Client::step`] |
 
 use aidb::lsm::{Compression, Durability, Engine, Options, WriteBatch, WriteOptions};
+use aidb::{DB, PrefixFilter};
 use aidb_sim::{Exit, Fault, FaultConfig, FaultEvent, Loss, LossMode, Rate, SimEnv, WorldConfig, run};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -185,7 +186,10 @@ struct Client {
 
 impl Client {
     fn live(&self, options: Options) -> Result<(), String> {
-        let db = match Engine::open_in(self.env.clone(), DIR, options) {
+        // The rule changes with every start, so that scans meet tables with different prefix filters.
+        let filters = [PrefixFilter::fixed(5), PrefixFilter::fixed(4), PrefixFilter::delimited(b'a')];
+        let filter = filters[self.env.incarnation() as usize % filters.len()];
+        let db = match DB::builder(DIR).options(options).prefix_filter("", filter).open_in(self.env.clone()) {
             Ok(db) => db,
             Err(error) if self.calm => return Err(format!("a well disk does not open: {error}")),
             Err(error) if error.is_corruption() => return Err(format!("a crash looks like damage: {error}")),

@@ -21,12 +21,14 @@ pub enum Release {
     V0_1_1,
     /// 0.2.0.
     V0_2_0,
+    /// 0.3.0.
+    V0_3_0,
 }
 
 impl Release {
     /// The release of this library.
     pub const CURRENT: Release = Release::V0_2_0;
-    const ALL: [Release; 3] = [Release::V0_1_0, Release::V0_1_1, Release::V0_2_0];
+    const ALL: [Release; 4] = [Release::V0_1_0, Release::V0_1_1, Release::V0_2_0, Release::V0_3_0];
 
     /// Returns the version of the protocol between its nodes.
     #[doc(hidden)]
@@ -34,11 +36,11 @@ impl Release {
         match self {
             Release::V0_1_0 => 6,
             Release::V0_1_1 => 7,
-            Release::V0_2_0 => 8,
+            Release::V0_2_0 | Release::V0_3_0 => 8,
         }
     }
 
-    /// Returns the release whose nodes speak `protocol`. All releases before version 7 have the number 0.1.0.
+    /// Returns the earliest release whose nodes speak `protocol`. All releases before version 7 have the number 0.1.0.
     #[cfg(feature = "command")]
     pub(crate) const fn of_protocol(protocol: u32) -> Release {
         match protocol {
@@ -53,6 +55,7 @@ impl Release {
             Release::V0_1_0 => "0.1.0",
             Release::V0_1_1 => "0.1.1",
             Release::V0_2_0 => "0.2.0",
+            Release::V0_3_0 => "0.3.0",
         }
     }
 }

@@ -62,9 +62,10 @@ pub use self::parts::merge::MergeOperator;
 pub use self::parts::options::{
     CompactionStyle, Compression, Durability, KeyspaceOptions, MemtableKind, Options, WriteOptions,
 };
+pub use self::parts::prefix_filter::PrefixFilter;
 pub use self::parts::timings::Latencies;
 pub use self::parts::value::Value;
-pub use self::versions::db_iter::{Cursor, DbIterator, Entry, Keys};
+pub use self::versions::db_iter::{Cursor, DbIterator, Entry, KeyIterator};
 pub(crate) use self::versions::tree::CATALOG_KEYSPACE;
 #[doc(hidden)]
 pub use self::{
@@ -287,6 +288,9 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("range_covered_shown_backward", "who walks backward is shown keys that a range delete covers"),
     ("range_delete_not_replayed", "range deletes in the log are left out when it is replayed"),
     ("multi_get_not_at_once", "each key of a `multi_get` is read as of its own moment"),
+    ("prefix_filter_omits_tombstones", "a prefix whose first key in a table is a tombstone is missing from its filter"),
+    ("prefix_filter_skips_range_tombstones", "a scan ignores the range tombstones of tables that lack its prefix"),
+    ("prefix_filter_uses_newest_rule", "old tables are probed with the prefix rule of the newest table"),
     ("value_file_not_synced", "the MANIFEST names a file of values before its bytes are durable"),
     ("value_garbage_counted_twice", "a file of values goes although tables refer to some of it"),
     ("value_of_another_key", "a reference leads to the value of another key, and nobody looks"),

@@ -151,7 +151,7 @@ impl Profile {
     /// Returns the declared coverage marks.
     pub fn marks(self) -> Vec<&'static str> {
         match self {
-            Profile::Engine => [aidb::aof::MARKS, aidb::lsm::MARKS].concat(),
+            Profile::Engine => [aidb::aof::MARKS, aidb::lsm::MARKS, engine::LIBRARY_MARKS].concat(),
             Profile::Aof => [aidb::aof::MARKS, aidb::aof::STORE_MARKS].concat(),
             Profile::Txn => aidb::lsm::TXN_MARKS.to_vec(),
             Profile::Redis | Profile::Replica => Vec::new(),

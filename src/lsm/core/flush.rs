@@ -209,6 +209,7 @@ impl<E: Env> FlushJob<'_, E> {
         let frees_space = !sets.is_empty() || (!core.options.wal && core.space.is_full() && is_short());
         let mut builder = core.space.create_table(core, &path, number, options, frees_space)?;
         builder.set_keyspace(tree.id, &tree.name);
+        builder.set_prefix_filter(core.prefix_filter(tree));
         builder.warm(&core.cache);
         core.memory.plan_index_on_top(core, &mut builder);
 

@@ -793,6 +793,7 @@ impl<E: Env> Parts<'_, E> {
             closing: AtomicBool::new(false),
             halted: AtomicBool::new(false),
             is_dormant: AtomicBool::new(false),
+            prefix_filters: BTreeMap::new(),
             identity: Arc::default(),
             tree,
             queue: Mutex::<E, _>::new(CommitQueue::default()),

@@ -37,6 +37,7 @@ use crate::lsm::parts::events::{Event, Events};
 use crate::lsm::parts::file_names::{table_path, value_path};
 use crate::lsm::parts::gate::{Gate, Mark};
 use crate::lsm::parts::options::Options;
+use crate::lsm::parts::prefix_filter::PrefixFilter;
 use crate::lsm::parts::timings::Timings;
 use crate::lsm::versions::tree::{CommitPosition, ImmutableMemtable, Tree, TreeState};
 use crate::lsm::versions::version::Version;
@@ -55,6 +56,8 @@ pub(in crate::lsm) struct Core<E: Env> {
     pub(in crate::lsm) dir: PathBuf,
     /// As the user gave them. The options of each tree have the sizes that the budget allows.
     pub(in crate::lsm) options: Options,
+    /// By keyspace name.
+    pub(in crate::lsm) prefix_filters: BTreeMap<String, PrefixFilter>,
     pub(in crate::lsm) log: Log<E>,
     /// Without a log: the position after which the log is empty. `None` with a log.
     pub(super) unlogged: Option<Lsn>,
@@ -238,6 +241,12 @@ impl<E: Env> Core<E> {
     /// Returns the number of the key for new files, 0 if they are not encrypted.
     pub(super) fn key_id(&self) -> u32 {
         self.options.encryption.as_ref().map_or(0, KeyRing::current)
+    }
+
+    /// Returns the prefix filter for new tables of `tree`.
+    pub(in crate::lsm) fn prefix_filter(&self, tree: &Tree<E>) -> Option<PrefixFilter> {
+        let filter = *self.prefix_filters.get(&tree.name)?;
+        (tree.options().filter_bits_per_key > 0).then_some(filter)
     }
 
     /// Returns the last measurement of the disk.

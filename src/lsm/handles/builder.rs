@@ -7,6 +7,7 @@ use crate::base::release::Release;
 use crate::env::{Env, StdEnv, new_dir_in_memory};
 use crate::lsm::parts::declarations::Declarations;
 use crate::lsm::parts::options::{Durability, KeyspaceOptions, Options};
+use crate::lsm::parts::prefix_filter::PrefixFilter;
 use std::path::{Path, PathBuf};
 
 /// Configures and opens a database. Start with [`DB::builder`].
@@ -92,6 +93,15 @@ impl Builder {
     /// the keyspace if necessary, and [`Engine::find_keyspace`] returns it.
     pub fn keyspace(mut self, name: &str, options: KeyspaceOptions) -> Builder {
         self.declarations.add(name, options);
+        self
+    }
+
+    /// Speeds up scans within one key prefix in the keyspace or map with this name, where `""` is the default keyspace.
+    ///
+    /// See [`PrefixFilter`] for an example. This does not create the keyspace. No prefix filters are written while the
+    /// database is [`compatible_with`](Self::compatible_with) a release before 0.3.0.
+    pub fn prefix_filter(mut self, keyspace: &str, filter: PrefixFilter) -> Builder {
+        self.declarations.set_prefix_filter(keyspace, filter);
         self
     }
 

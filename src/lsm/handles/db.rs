@@ -100,7 +100,9 @@ impl<E: Env> Engine<E> {
         has_older_peers: bool,
     ) -> Result<Engine<E>> {
         declarations.validate(&options)?;
-        let core = Arc::new(recovery::open(env, path, options)?);
+        let mut core = recovery::open(env, path, options)?;
+        core.prefix_filters = declarations.prefix_filters(&core.options);
+        let core = Arc::new(core);
         core.memory.set_has_older_peers(has_older_peers);
         core.fit_cache();
 

@@ -1,7 +1,9 @@
 //! [`Declarations`]: the keyspace settings that an application supplies before the database opens.
 
 use super::options::{KeyspaceOptions, Options};
+use super::prefix_filter::PrefixFilter;
 use crate::base::limits::KEYSPACE_NAME_BYTES_MAX;
+use crate::base::release::Release;
 use crate::base::{Error, Result};
 use std::collections::BTreeMap;
 
@@ -9,6 +11,8 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default)]
 pub(in crate::lsm) struct Declarations {
     keyspaces: BTreeMap<String, KeyspaceOptions>,
+    /// The default keyspace has the empty name.
+    prefix_filters: BTreeMap<String, PrefixFilter>,
 }
 
 impl Declarations {
@@ -25,11 +29,32 @@ impl Declarations {
         self.keyspaces.keys().map(String::as_str)
     }
 
+    pub(in crate::lsm) fn set_prefix_filter(&mut self, name: &str, filter: PrefixFilter) {
+        self.prefix_filters.insert(name.to_owned(), filter);
+    }
+
+    /// Returns the prefix filters that new tables get, by keyspace name.
+    ///
+    /// They need no format marker, because earlier releases read such tables correctly and ignore the prefixes.
+    pub(in crate::lsm) fn prefix_filters(&self, options: &Options) -> BTreeMap<String, PrefixFilter> {
+        match options.compatible_with {
+            Some(release) if release < Release::V0_3_0 => BTreeMap::new(),
+            _ => self.prefix_filters.clone(),
+        }
+    }
+
     /// Checks all names and options, so that a mistake is reported before the directory is touched.
     pub(in crate::lsm) fn validate(&self, base: &Options) -> Result<()> {
         for (name, options) in &self.keyspaces {
             check_keyspace_name(name)?;
             options.over(base).validate()?;
+        }
+
+        for (name, filter) in &self.prefix_filters {
+            if !name.is_empty() {
+                check_keyspace_name(name)?;
+            }
+            filter.validate(name)?;
         }
         Ok(())
     }

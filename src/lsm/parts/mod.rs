@@ -6,6 +6,7 @@
 //! | `file_names`, `file_writer`, `crypt` | names of files, their buffer, their encryption |
 //! | `cold`, `reserve`, `set_aside` | a second directory; space for a full device; files that wait for a repair |
 //! | `budget`, `cache`, `value` | the shares of the memory; blocks in memory; the values that reads return |
+//! | `prefix_filter` | the rule that extracts key prefixes for Bloom filters |
 //! | `gate` | the mark that keeps earlier releases away |
 //! | `damage`, `second_look`, `device_watch` | the marks on damaged files; damage or a passing error at an open; reads that hang |
 //! | `counters`, `striped`, `timings`, `swap_cell`, `write_throttle` | counters, latencies, a cell for readers, the pace of writers |
@@ -25,6 +26,7 @@ pub(super) mod file_writer;
 pub(super) mod gate;
 pub mod merge;
 pub mod options;
+pub(super) mod prefix_filter;
 pub(super) mod reserve;
 #[doc(hidden)]
 pub mod second_look;

@@ -26,6 +26,7 @@ mod ops_backup;
 mod ops_read_only;
 mod panics;
 mod pause;
+mod prefix_filters;
 mod queue;
 mod ranges;
 mod repair;

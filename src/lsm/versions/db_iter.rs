@@ -18,7 +18,7 @@ mod keys;
 mod narrow;
 
 pub use cursor::Cursor;
-pub use keys::Keys;
+pub use keys::KeyIterator;
 pub(crate) use narrow::OwnedRange;
 
 use super::skip_ranges::SkipRangeReader;
@@ -317,22 +317,21 @@ impl DbIterator {
     }
 
     fn try_step<T>(&mut self, at_front: bool, read: impl FnOnce(&Cursor) -> Result<T>) -> Result<Option<T>> {
-        let new = if self.end_mut(at_front).cursor.is_none() { Some(self.open_cursor()?) } else { None };
         let (end, other) = if at_front { (&mut self.front, &self.back) } else { (&mut self.back, &self.front) };
-        match (&mut end.cursor, new) {
-            (cursor, Some(new)) => {
-                let cursor = cursor.insert(new);
+        match &mut end.cursor {
+            Some(_) if end.pending => {}
+            Some(cursor) if at_front => cursor.next()?,
+            Some(cursor) => cursor.prev()?,
+            None => {
+                let entries = self.source.open(&self.view, &self.bounds)?;
+                // A scan without sources needs no cursor, unless a transaction has to record that the range was empty.
+                if !entries.has_children() && self.view.recorder.is_none() {
+                    return Ok(None);
+                }
+
+                let cursor = end.cursor.insert(Cursor::new(entries, self.view.clone(), self.bounds.clone()));
                 if at_front { cursor.seek_to_first()? } else { cursor.seek_to_last()? }
             }
-            (Some(_), None) if end.pending => {}
-            (Some(cursor), None) => {
-                if at_front {
-                    cursor.next()?
-                } else {
-                    cursor.prev()?
-                }
-            }
-            (None, None) => unreachable!("a missing cursor was opened"),
         }
 
         end.pending = false;

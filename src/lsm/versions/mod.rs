@@ -5,6 +5,7 @@
 //! | `version` | the tables and memtables in use |
 //! | `tree` | the changing state of one keyspace |
 //! | `estimate` | estimates of the key count and of the size of a key range |
+//! | `prefix_scan` | the tables that a scan within one key prefix has to read |
 //! | `read_debt` | the work that readers have wasted on a version |
 //! | `cached` | point lookups that never read from disk |
 //! | `db_iter`, `skip_ranges` | cursors over visible entries; key ranges without live keys |
@@ -12,6 +13,7 @@
 mod cached;
 pub mod db_iter;
 mod estimate;
+mod prefix_scan;
 pub(super) mod read_debt;
 pub(super) mod skip_ranges;
 pub(super) mod tree;

@@ -11,6 +11,10 @@
 //!
 //! The first two rules are asserted whenever a version is made.
 
+mod level_iterator;
+
+pub(in crate::lsm) use level_iterator::LevelIterator;
+
 use super::db_iter::{Bounds, Cursor, ReadView, Source};
 use super::tree::ImmutableMemtable;
 use crate::base::Result;
@@ -21,12 +25,13 @@ use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
 use crate::lsm::data::manifest::format::{TreeEdit, VersionEdit};
 use crate::lsm::data::memtable::AnyMemtable;
-use crate::lsm::data::ranges::{Covering, Edge, Layer, Limits, RangeTombstones, ends_behind, uncovered};
-use crate::lsm::data::table::{Table, TableInfo, TableIterator};
+use crate::lsm::data::ranges::{Covering, Edge, Layer, Limits, RangeTombstones, uncovered};
+use crate::lsm::data::table::{Table, TableInfo};
 use crate::lsm::data::ttl;
 use crate::lsm::data::values::{ValueFile, ValueFileInfo, ValueFiles, ValueLoader};
 use crate::lsm::parts::counters::Counters;
 use crate::lsm::parts::counters::LevelStatistics;
+use crate::lsm::parts::prefix_filter::PrefixFilter;
 use crate::lsm::parts::value::Value;
 use crate::lsm::versions::read_debt::{PRICE_MIN, ReadDebt};
 use crate::planted;
@@ -45,6 +50,8 @@ pub(in crate::lsm) struct Version<E: Env> {
     runs: usize,
     /// A table has range tombstones.
     has_ranges: bool,
+    /// The distinct prefix filters of the tables, newest first.
+    prefix_filters: Vec<PrefixFilter>,
     /// The files with the values that the tables refer to.
     values: Arc<ValueFiles<E>>,
     debt: ReadDebt,
@@ -89,6 +96,7 @@ impl<E: Env> Version<E> {
             sorted: Vec::new(),
             runs: 0,
             has_ranges: false,
+            prefix_filters: Vec::new(),
             values: Arc::default(),
             debt: ReadDebt::default(),
         }
@@ -112,8 +120,16 @@ impl<E: Env> Version<E> {
                 table.set_lowest(at + 1 == sorted.len());
             }
         }
+
+        let mut prefix_filters = Vec::new();
+        for filter in levels.iter().flatten().filter_map(|table| table.prefix_filter()) {
+            if !prefix_filters.contains(&filter) {
+                prefix_filters.push(filter);
+            }
+        }
+
         let price = price_of_top(&sorted, runs).map_or(0, |price| price.max(env.limit("lsm.read_price", PRICE_MIN)));
-        Version { levels, sorted, runs, has_ranges, values: Arc::default(), debt: ReadDebt::new(price) }
+        Version { levels, sorted, runs, has_ranges, prefix_filters, values: Arc::default(), debt: ReadDebt::new(price) }
     }
 
     /// Adds the files that have its tables' values; `files` may include others.
@@ -168,6 +184,10 @@ impl<E: Env> Version<E> {
     /// Returns true if a table has range tombstones.
     pub(in crate::lsm) fn has_ranges(&self) -> bool {
         self.has_ranges
+    }
+
+    pub(super) fn prefix_filters(&self) -> &[PrefixFilter] {
+        &self.prefix_filters
     }
 
     pub(in crate::lsm) fn tables(&self) -> impl Iterator<Item = (usize, &Arc<Table<E>>)> {
@@ -227,7 +247,8 @@ impl<E: Env> Version<E> {
 
     /// Charges a scan within `bounds` for the seeks that a compaction of level 0 would save.
     pub(in crate::lsm) fn count_scan(&self, bounds: &Bounds) {
-        if self.debt.is_kept() {
+        // A prefix scan is charged once its filters have been probed.
+        if self.debt.is_kept() && !self.is_prefix_scan(bounds) {
             let is_met = |sorted: &&Sorted<E>| !overlapping(sorted, bounds.low(), bounds.edge()).is_empty();
             let met = self.sorted.iter().take(self.runs + 1).filter(is_met).count();
             self.debt.charge_seeks(met.saturating_sub(1) as u64);
@@ -579,8 +600,13 @@ impl<E: Env> SuperVersion<E> {
 
     /// Returns the cursors of [`cursors`](Self::cursors) merged into one, which follows references to values.
     pub(in crate::lsm) fn merged(&self, view: &ReadView, first: Vec<Covering>, bounds: &Bounds) -> MergingIterator {
+        let selected = self.version.runs_with_prefix(bounds, view.fill_cache);
+        if selected.as_ref().is_some_and(Vec::is_empty) && first.is_empty() && !self.has_memtable_entries(bounds) {
+            return MergingIterator::new(Vec::new());
+        }
+
         let values = Arc::clone(&self.version.values) as Arc<dyn ValueLoader>;
-        MergingIterator::new(self.cursors(view, first, bounds.limits())).with_values(values)
+        MergingIterator::new(self.cursors(view, first, selected.as_deref(), bounds.limits())).with_values(values)
     }
 }
 
@@ -596,20 +622,14 @@ impl<E: Env> SuperVersion<E> {
         self.memtables().filter(is_meant).any(|memtable| lookup_in_memory(memtable, key, SeqNum::MAX).is_some())
     }
 
+    fn has_memtable_entries(&self, bounds: &Bounds) -> bool {
+        self.memtables().any(|memtable| memtable.has_entry_between(bounds.low(), bounds.edge()))
+    }
+
     /// Returns true if a memtable has an entry within `bounds`, or a range tombstone over some of these keys.
-    pub(in crate::lsm) fn memtables_meet(&self, bounds: &Bounds) -> Result<bool> {
-        for memtable in self.memtables() {
-            let mut iter = memtable.iter();
-            iter.seek(bounds.low(), Tag::seek(SeqNum::MAX))?;
-            let covers = |set: &Arc<RangeTombstones>| set.newest_between(bounds.low(), bounds.edge()) > SeqNum(0);
-            if memtable.ranges().iter().any(covers) {
-                return Ok(true);
-            }
-            if iter.valid() && bounds.contains_below_high(iter.key()) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+    pub(in crate::lsm) fn memtables_meet(&self, bounds: &Bounds) -> bool {
+        let covers = |set: &Arc<RangeTombstones>| set.newest_between(bounds.low(), bounds.edge()) > SeqNum(0);
+        self.memtables().any(|memtable| memtable.ranges().iter().any(covers)) || self.has_memtable_entries(bounds)
     }
 }
 
@@ -624,8 +644,15 @@ impl<E: Env> Source for SuperSource<E> {
 
 impl<E: Env> SuperVersion<E> {
     /// Returns cursors over all sources within `limits`, newest first. They omit entries that range tombstones hide from `view`.
-    /// The sources `first` come before them, each with its own range tombstones.
-    fn cursors(&self, view: &ReadView, first: Vec<Covering>, limits: Limits) -> Vec<Box<dyn InternalIterator>> {
+    /// The sources `first` come before them, each with its own range tombstones. If some sorted runs are `selected`, the
+    /// others contribute only their range tombstones.
+    fn cursors(
+        &self,
+        view: &ReadView,
+        first: Vec<Covering>,
+        selected: Option<&[usize]>,
+        limits: Limits,
+    ) -> Vec<Box<dyn InternalIterator>> {
         let SuperVersion { memtable, immutables, version } = self;
         let ReadView { seq, fill_cache, .. } = *view;
         let mut sources = first;
@@ -645,144 +672,22 @@ impl<E: Env> SuperVersion<E> {
             if sets.is_empty() { Vec::new() } else { vec![Layer { sets, seq }] }
         };
 
-        for sorted in &version.sorted {
+        for (at, sorted) in version.sorted.iter().enumerate() {
+            let tombstones = layer(sorted);
+            if selected.is_some_and(|selected| selected.binary_search(&at).is_err()) {
+                planted!(sorted[0].env(), "prefix_filter_skips_range_tombstones" => continue);
+                if !tombstones.is_empty() {
+                    sources.push((Box::new(MergingIterator::new(Vec::new())), tombstones, None));
+                }
+                continue;
+            }
+
             let cursor: Box<dyn InternalIterator> = match &sorted[..] {
                 [table] => Box::new(table.iter(fill_cache).within(Some(Arc::clone(&limits)))),
-                _ => Box::new(LevelIterator {
-                    limits: Some(Arc::clone(&limits)),
-                    ..LevelIterator::new(Arc::clone(sorted), fill_cache)
-                }),
+                _ => Box::new(LevelIterator::new(Arc::clone(sorted), fill_cache).within(Arc::clone(&limits))),
             };
-            sources.push((cursor, layer(sorted), None));
+            sources.push((cursor, tombstones, None));
         }
         uncovered(sources, limits, memtable.shows_covered_backward())
-    }
-}
-
-/// Iterates over ascending, disjoint tables, with a cursor on one at a time.
-pub(in crate::lsm) struct LevelIterator<E: Env> {
-    tables: Sorted<E>,
-    fill_cache: bool,
-    /// The cursor may omit entries outside of them.
-    limits: Option<Arc<Limits>>,
-    at: usize,
-    current: Option<TableIterator<E>>,
-}
-
-impl<E: Env> LevelIterator<E> {
-    pub(in crate::lsm) fn new(tables: impl Into<Sorted<E>>, fill_cache: bool) -> LevelIterator<E> {
-        LevelIterator { tables: tables.into(), fill_cache, limits: None, at: 0, current: None }
-    }
-
-    /// Opens a cursor on table `at` without a position, or none past either end.
-    fn enter(&mut self, at: usize) -> Option<&mut TableIterator<E>> {
-        if self.current.is_none() || self.at != at {
-            self.current = self.tables.get(at).map(|table| table.iter(self.fill_cache).within(self.limits.clone()));
-        }
-        self.at = at;
-        self.current.as_mut()
-    }
-
-    fn skip_forward(&mut self) -> Result<()> {
-        while self.current.as_ref().is_some_and(|current| !current.valid()) {
-            let last = &self.tables[self.at].info().largest.0;
-            if self.limits.as_ref().is_some_and(|limits| !ends_behind(&limits.high, last)) {
-                self.current = None;
-            } else if let Some(next) = self.enter(self.at + 1) {
-                next.seek_to_first()?;
-            }
-        }
-        Ok(())
-    }
-
-    fn skip_backward(&mut self) -> Result<()> {
-        while self.current.as_ref().is_some_and(|current| !current.valid()) {
-            let first = &self.tables[self.at].info().smallest.0;
-            if self.at > 0 && self.limits.as_ref().is_none_or(|limits| limits.low < *first) {
-                self.enter(self.at - 1).expect("there is a table before").seek_to_last()?;
-            } else {
-                self.current = None;
-            }
-        }
-        Ok(())
-    }
-
-    fn positioned(&self) -> &TableIterator<E> {
-        self.current.as_ref().expect("the cursor stands on an entry")
-    }
-}
-
-impl<E: Env> InternalIterator for LevelIterator<E> {
-    fn valid(&self) -> bool {
-        self.current.as_ref().is_some_and(|current| current.valid())
-    }
-
-    fn seek_to_first(&mut self) -> Result<()> {
-        match self.enter(0) {
-            Some(table) => table.seek_to_first()?,
-            None => return Ok(()),
-        }
-        self.skip_forward()
-    }
-
-    fn seek_to_last(&mut self) -> Result<()> {
-        match self.tables.len().checked_sub(1) {
-            Some(last) => self.enter(last).expect("the last table is there").seek_to_last()?,
-            None => return Ok(()),
-        }
-        self.skip_backward()
-    }
-
-    fn seek(&mut self, key: &[u8], tag: Tag) -> Result<()> {
-        let at = self.tables.partition_point(|table| table.info().largest.0.as_slice() < key);
-        match self.enter(at) {
-            Some(table) => table.seek(key, tag)?,
-            None => return Ok(()),
-        }
-        self.skip_forward()
-    }
-
-    fn seek_for_prev(&mut self, key: &[u8], tag: Tag) -> Result<()> {
-        let after = self.tables.partition_point(|table| table.info().smallest.0.as_slice() <= key);
-        match after.checked_sub(1) {
-            Some(at) => self.enter(at).expect("the table is there").seek_for_prev(key, tag)?,
-            None => {
-                self.current = None;
-                return Ok(());
-            }
-        }
-        self.skip_backward()
-    }
-
-    fn next(&mut self) -> Result<()> {
-        match &mut self.current {
-            Some(current) => current.next()?,
-            None => return Ok(()),
-        }
-        self.skip_forward()
-    }
-
-    fn prev(&mut self) -> Result<()> {
-        match &mut self.current {
-            Some(current) => current.prev()?,
-            None => return Ok(()),
-        }
-        self.skip_backward()
-    }
-
-    fn key(&self) -> &[u8] {
-        self.positioned().key()
-    }
-
-    fn tag(&self) -> Tag {
-        self.positioned().tag()
-    }
-
-    fn value(&self) -> &[u8] {
-        self.positioned().value()
-    }
-
-    fn value_owned(&self) -> Value {
-        self.positioned().value_owned()
     }
 }

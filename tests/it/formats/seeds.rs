@@ -90,11 +90,22 @@ fn assembled_tables() {
         let expiries = None;
         Properties { smallest, largest, keyspace, ingested_after, values, expiries, hidden_bytes: 0, last_expired: 0 }
             .encode(&mut bytes);
-        put_slice(&mut input, &bytes);
-        for number in [0, 0, raw_bytes, 1, number, 0, 10] {
-            put_varint(&mut input, number);
-        }
+        let with_properties = |properties: &[u8]| {
+            let mut input = input.clone();
+            put_slice(&mut input, properties);
+            for number in [0, 0, raw_bytes, 1, number, 0, 10] {
+                put_varint(&mut input, number);
+            }
+            input
+        };
 
+        // Property 23 claims prefixes of four bytes, which the filter lacks.
+        seed(
+            "sst_table",
+            &format!("assembled_{blocks}_prefix"),
+            &with_properties(&[&bytes[..], &[23, 2, 1, 4]].concat()),
+        );
+        let mut input = with_properties(&bytes);
         seed("sst_table", &format!("assembled_{blocks}"), &input);
         let seqs = vec![SeqNum(number), SeqNum(1)];
         let mut bytes = Vec::new();

@@ -4,6 +4,7 @@
 //! than an even mix of everything.
 
 use super::case::{End, EngineOptions, Level, Op, Scan, Step, Walk, Workload, Write};
+use super::mode::StepMode;
 use crate::check::value::{KeyId, KeyShape, StepId, VALUE_BYTES_MIN};
 use crate::chooser::Salted;
 use crate::profile::steps;
@@ -254,16 +255,26 @@ pub(super) fn watch_ingests(workload: &mut Workload) {
 
 /// Assigns each of `ops` to a random client and place in the workload, as a step with a new number.
 fn strew(workload: &mut Workload, random: &mut Salted, ops: impl IntoIterator<Item = Op>) {
+    strew_as(StepMode::Blocking, workload, random, ops);
+}
+
+/// Like [`strew`], for steps of the given `mode`.
+pub(super) fn strew_as(
+    mode: StepMode,
+    workload: &mut Workload,
+    random: &mut Salted,
+    ops: impl IntoIterator<Item = Op>,
+) {
     let clients = workload.clients();
     let ids = workload.steps.iter().map(|step| match step {
-        Step::Client { id, .. } => *id + 1,
+        Step::Client { id, .. } => StepMode::untagged(*id) + 1,
         Step::Reopen(_) => 0,
     });
     let first: StepId = ids.max().unwrap_or(0);
     for (id, op) in (first..).zip(ops) {
         let at = random.below(workload.steps.len() as u64 + 1) as usize;
         let client = random.below(clients.max(1).into()) as u8;
-        workload.steps.insert(at, Step::Client { id, client, op });
+        workload.steps.insert(at, Step::Client { id: mode.tag(id), client, op });
     }
 }
 

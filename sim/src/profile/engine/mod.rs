@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `case.rs` | the workload as plain data |
 //! | `generate.rs` | from a seed to a workload |
+//! | `mode.rs`, `prefixes.rs` | how a step is executed; prefix filters |
 //! | `process.rs` | one incarnation |
 //! | `client.rs` | one client |
 //! | `copies.rs`, `look.rs` | checkpoints and backups; reading beside the writer |
@@ -21,6 +22,8 @@ pub(super) mod generate;
 mod look;
 mod mend;
 pub mod meta;
+mod mode;
+mod prefixes;
 mod process;
 mod trials;
 mod twin;
@@ -35,6 +38,9 @@ use super::{Run, Workload, drive, shared as common};
 use crate::case::Case;
 use crate::{Rate, roll};
 use std::collections::BTreeSet;
+
+/// Coverage points of library features that no server uses.
+pub(super) const LIBRARY_MARKS: &[&str] = &["lsm.prefix_filtered"];
 
 /// The plan and the state of a run.
 type Shared = common::Shared<Subject>;
@@ -99,6 +105,7 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
     if [faults.write_fail, faults.sync_fail, faults.no_space].iter().any(|rate| *rate != Rate(0)) {
         generate::verify_often(&mut workload, seed);
     }
+    prefixes::add_scans(&mut workload, seed);
     Case::new(world, Workload::Engine(workload))
 }
 

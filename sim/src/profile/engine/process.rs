@@ -125,7 +125,7 @@ fn leave(env: &SimEnv, shared: &Shared, opened: Opened, close: bool) {
 /// Opens the database. Errors are recorded, and transient ones retried.
 fn open(env: &SimEnv, shared: &Shared) -> Option<Opened> {
     let opening = shared.with(|state| state.counts.recoveries);
-    shared.open(env, || Opened::open(env, &shared.plan().workload.options, opening))
+    shared.open(env, || Opened::open(env, &shared.plan().workload, opening))
 }
 
 /// Reads every entry, has the oracle judge them, and starts a new history from them. Returns false if they could not be read.

@@ -3,11 +3,13 @@
 //! **Invariant:** the two have the same content at every moment, so a step may read either one. If a recovery restores data in only one of
 //! them, it restored half a batch. Their memtables differ in size, so they are flushed at different times.
 
-use super::case::EngineOptions;
+use super::case::{EngineOptions, Workload};
+use super::prefixes;
 use crate::SimEnv;
 use crate::check::events::Told;
 use crate::check::value::StepId;
 use crate::profile::database::DIR;
+use aidb::DB;
 use aidb::lsm::{DbIterator, Engine, Keyspace, Options, Snapshot, Value, WriteBatch};
 use std::ops::Bound;
 use std::path::Path;
@@ -38,21 +40,28 @@ pub(super) enum Change<'a> {
 
 impl Opened {
     /// Opens the database, for opening number `opening`.
-    pub(super) fn open(env: &SimEnv, options: &EngineOptions, opening: u64) -> aidb::Result<Opened> {
+    pub(super) fn open(env: &SimEnv, workload: &Workload, opening: u64) -> aidb::Result<Opened> {
+        let options = &workload.options;
         let told = options.listener.then(Told::default);
         let listener = told.as_ref().map(Told::listener);
         let own = Options { listener, ..options.opened(opening, env.incarnation()) };
-        Ok(Opened { told, ..Opened::open_with(env, options, Path::new(DIR), own)? })
+
+        let mut builder = DB::builder(DIR).options(own);
+        for (keyspace, turn) in [("", opening), ("twin", opening + 1)] {
+            if let Some(filter) = prefixes::filter(workload, turn) {
+                builder = builder.prefix_filter(keyspace, filter);
+            }
+        }
+        Ok(Opened { told, ..Opened::with_twin(builder.open_in(env.clone())?, options)? })
     }
 
     /// Opens the copy in `dir`.
     pub(super) fn open_copy(env: &SimEnv, options: &EngineOptions, dir: &Path) -> aidb::Result<Opened> {
         let own = options.options(env.incarnation());
-        Opened::open_with(env, options, dir, Options { create_if_missing: false, ..own })
+        Opened::with_twin(Engine::open_in(env.clone(), dir, Options { create_if_missing: false, ..own })?, options)
     }
 
-    fn open_with(env: &SimEnv, options: &EngineOptions, dir: &Path, own: Options) -> aidb::Result<Opened> {
-        let engine = Engine::open_in(env.clone(), dir, own)?;
+    fn with_twin(engine: Engine<SimEnv>, options: &EngineOptions) -> aidb::Result<Opened> {
         let twin = options.twin().map(|own| engine.keyspace("twin", own)).transpose()?;
         Ok(Opened { engine, twin, told: None })
     }

@@ -432,6 +432,7 @@ impl<'a, E: Env> Outputs<'a, E> {
             let frees_space = self.done.is_empty() && !self.is_cold && self.compaction.version.has_ranges();
             let mut builder = core.space.create_table(core, &path, number, options, frees_space)?;
             builder.set_keyspace(self.compaction.tree.id, &self.compaction.tree.name);
+            builder.set_prefix_filter(core.prefix_filter(&self.compaction.tree));
             builder.warm(&core.cache);
             let replaced = self.compaction.inputs().filter(|(level, _)| *level > 0).map(|(_, table)| table);
             core.memory.plan_index_below(core, &mut builder, whole_bytes(replaced), whole_bytes(&self.done));

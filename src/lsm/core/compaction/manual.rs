@@ -24,7 +24,7 @@ use crate::base::key::SeqNum;
 use crate::base::{Result, report_panic};
 use crate::env::{Env, EnvCondvar};
 use crate::lsm::core::state::{Core, State};
-use crate::lsm::data::table::{Table, TableInfo};
+use crate::lsm::data::table::Table;
 use crate::lsm::data::values::Urgency;
 use crate::lsm::parts::events::CompactionReason;
 use crate::lsm::versions::db_iter::Bounds;
@@ -73,7 +73,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         core.check_running()?;
         tree.check_there()?;
 
-        if tree.current().memtables_meet(bounds)? {
+        if tree.current().memtables_meet(bounds) {
             core.flush_and_wait(Some(tree.id))?;
         }
         ManualCompaction { core, tree }.compact_bounds(bounds)
@@ -118,7 +118,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         let version = Arc::clone(&self.tree.current().version);
         let is_dirty = self.dirty();
         for table in &version.levels()[last] {
-            if is_dirty(table.info()) {
+            if is_dirty(table) {
                 self.compact_picked(|of| picker::in_place(of, last, std::slice::from_ref(table), &none_busy))?;
             }
         }
@@ -130,18 +130,21 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
     }
 
     /// Returns a test for tables of the last level that must be rewritten. They may hold obsolete entries, lie in the wrong directory, or
-    /// use another encryption key than new tables.
-    fn dirty(&self) -> impl Fn(&TableInfo) -> bool + use<'a, E> {
+    /// lack the encryption key or prefix filter of new tables.
+    fn dirty(&self) -> impl Fn(&Table<E>) -> bool + use<'a, E> {
         let core = self.core;
         let all = core.clock.is_used() || self.tree.options().compaction_filter.is_some();
         let levels = self.tree.current().version.levels().len();
         let is_cold = core.options.is_cold(levels - 1, levels);
+        let prefix_filter = core.prefix_filter(self.tree);
 
-        move |info| {
+        move |table| {
+            let info = table.info();
+            let lacks_prefixes = prefix_filter.is_some() && table.prefix_filter() != prefix_filter;
             let has_key = info.key_id == core.key_id();
             planted!(core.env, "encryption_last_level_kept" => let has_key = true);
             let is_placed = info.is_cold == is_cold && has_key;
-            all || info.tombstones > 0 || info.ranges.is_some() || !is_placed
+            all || info.tombstones > 0 || info.ranges.is_some() || !is_placed || lacks_prefixes
         }
     }
 
@@ -184,7 +187,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         let version = Arc::clone(&tree.current().version);
         let is_dirty = self.dirty();
         for table in &version.levels()[last] {
-            if !is_dirty(table.info()) || !bounds.meet(table.info()) {
+            if !is_dirty(table) || !bounds.meet(table.info()) {
                 continue;
             }
             self.compact_claimed(|of, busy| {

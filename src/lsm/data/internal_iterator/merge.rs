@@ -97,6 +97,12 @@ impl MergingIterator {
             .load(key, reference, fill_cache)
     }
 
+    /// Returns false if there is nothing to merge.
+    #[inline]
+    pub(in crate::lsm) fn has_children(&self) -> bool {
+        !self.children.is_empty()
+    }
+
     /// Returns true if range tombstones may hide some entries.
     #[inline]
     pub(in crate::lsm) fn is_covered(&self) -> bool {

@@ -9,7 +9,7 @@ use super::{ChunkPool, Memtable, NewEntry, SkipList, SortedBatch, WideTable};
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::env::Env;
 use crate::lsm::data::internal_iterator::InternalIterator;
-use crate::lsm::data::ranges::{MemoryRanges, RangeTombstones, Rewritten};
+use crate::lsm::data::ranges::{Edge, MemoryRanges, RangeTombstones, Rewritten};
 use crate::lsm::parts::options::MemtableKind;
 use crate::planted;
 use std::sync::{Arc, Weak};
@@ -177,6 +177,20 @@ impl AnyMemtable {
             Entries::Wide(table) => Box::new(table.iter()),
             Entries::SkipList(list) => Box::new(list.iter()),
             Entries::Sorted(batch) => Box::new(batch.iter()),
+        }
+    }
+
+    /// Returns true if there is an entry from `low` to `edge`, without allocating a cursor.
+    pub(in crate::lsm) fn has_entry_between(&self, low: &[u8], edge: Edge<'_>) -> bool {
+        let finds = |entries: &mut dyn InternalIterator| {
+            entries.seek(low, Tag::seek(SeqNum::MAX)).expect("a memtable is read without errors");
+            entries.valid() && edge.holds(entries.key())
+        };
+        match &self.entries {
+            _ if self.is_empty() => false,
+            Entries::Wide(table) => finds(&mut table.iter()),
+            Entries::SkipList(list) => finds(&mut list.iter()),
+            Entries::Sorted(batch) => finds(&mut batch.iter()),
         }
     }
 

@@ -13,7 +13,9 @@
 
 use super::block::{BlockBuilder, entry_bytes_max};
 use super::compress::Backoff;
-use super::format::{BlockHandle, FOOTER_BYTES, Footer, FormatVersion, Properties, Seal};
+use super::format::{
+    BlockHandle, FOOTER_BYTES, Footer, FormatVersion, Properties, Seal, prefix_hash, put_prefix_filter,
+};
 use super::index::{separator, sole_tag};
 use super::partition::{IndexWriter, PARTITION_BYTES, PartitionLimits, put_top_index};
 use super::{TableInfo, TableOptions};
@@ -31,6 +33,7 @@ use crate::lsm::parts::cache::BlockCache;
 use crate::lsm::parts::crypt::{FileKey, FileKind};
 use crate::lsm::parts::file_writer::{WRITE_BUFFER_BYTES, write_out};
 use crate::lsm::parts::options::Compression;
+use crate::lsm::parts::prefix_filter::PrefixFilter;
 use crate::planted;
 use std::mem::take;
 use std::path::{Path, PathBuf};
@@ -52,6 +55,7 @@ pub struct TableBuilder<E: Env> {
     cache: Option<BlockCache>,
     keyspace: Option<(u32, String)>,
     ingested_after: Option<SeqNum>,
+    prefix_filter: Option<PrefixFilter>,
     failed: Option<Error>,
     /// Sealed blocks that are not written yet, and their offset in the file.
     buffer: Vec<u8>,
@@ -117,6 +121,7 @@ impl<E: Env> TableBuilder<E> {
             cache: None,
             keyspace: None,
             ingested_after: None,
+            prefix_filter: None,
             failed: None,
             buffer: Vec::new(),
             buffer_offset: 0,
@@ -176,6 +181,14 @@ impl<E: Env> TableBuilder<E> {
         self.keyspace = (number != 0).then(|| (number, name.to_owned()));
     }
 
+    /// Adds key prefixes to the table's Bloom filter, if it has one.
+    pub(in crate::lsm) fn set_prefix_filter(&mut self, filter: Option<PrefixFilter>) {
+        assert_eq!(self.entries, 0, "the prefix filter is set before the first entry");
+        if self.options.filter_bits_per_key > 0 {
+            self.prefix_filter = filter;
+        }
+    }
+
     /// Marks the table as ingested: entries have the sequence number 0, and later get one higher than `seq`.
     pub fn set_ingested_after(&mut self, seq: SeqNum) {
         self.ingested_after = Some(seq);
@@ -216,6 +229,13 @@ impl<E: Env> TableBuilder<E> {
         self.index_block(Some((key, tag)));
         let hash = hash64(key, 0);
         if new_key {
+            // The prefix goes first, because a new partition repeats the last hash, which must be that of the key.
+            let prefix = self.prefix_filter.and_then(|filter| filter.new_prefix(&self.last_key, key));
+            planted!(self.env, "prefix_filter_omits_tombstones" => let prefix =
+                if tag.kind() == ValueKind::Delete { None } else { prefix });
+            if let Some(prefix) = prefix {
+                self.index.add_key(prefix_hash(prefix));
+            }
             self.index.add_key(hash);
         }
 
@@ -325,7 +345,12 @@ impl<E: Env> TableBuilder<E> {
         let last_expired = self.last_expired;
         let parts =
             Properties { smallest, largest, keyspace, ingested_after, values, expiries, hidden_bytes, last_expired };
-        let properties = self.put_part(|_, out| parts.encode(out));
+        let properties = self.put_part(|builder, out| {
+            parts.encode(out);
+            if let Some(filter) = builder.prefix_filter {
+                put_prefix_filter(out, filter);
+            }
+        });
         let footer = Footer {
             file_no: self.file_no,
             data_bytes,

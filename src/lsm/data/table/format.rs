@@ -32,6 +32,7 @@
 //!
 //! filter (never compressed): u32 number of 256-byte blocks | u8 probes a key, 1 to 30 | [u8;3] zero | the blocks
 //!   h = hash64(user key, 0); block = (h >> 32) * blocks >> 32; bits from ten 11-bit fields a multiplication: see Filter
+//!   With property 23 it also holds h = hash64(prefix, 1) for each key prefix, in the partition of the prefix's first key.
 //!
 //! partition (never compressed): index | filter? | u32 length of the index. Its first block begins where those of the one before end.
 //! top index (never compressed), n partitions: index whose blocks are the sealed partitions, each with the separator of its last block
@@ -48,6 +49,8 @@
 //!   20 when values expire, if some do: varint number of these, varint time by which about half have, varint by which all have
 //!   21 varint, about how many bytes of older tables its entries hid when it was written, if any
 //!   22 varint, the latest expiry time of its entries of kind 8 (tombstones of expired values), if there are any
+//!   23 prefix filter, if there is one: u8 1 and a varint length, or u8 2 and the delimiter byte. A reader that does not know
+//!      the property or its first byte ignores it, because the extra bits in the filter cannot hide a key.
 //!
 //! footer, the last 152 bytes
 //!   0    u64  file number                     8    u64  end of the data blocks (they start at 0)
@@ -83,12 +86,14 @@ pub use super::seal::{SEAL_BYTES, SEAL_ENCRYPTED_BYTES, Seal, seal, unseal};
 use super::TableInfo;
 use crate::base::checksum::crc32;
 use crate::base::coding::{Decoder, get_u32, get_u64, put_slice, put_u32, put_u64, put_varint};
+use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, compare};
 use crate::base::limits::{KEY_BYTES_MAX, KEYSPACE_NAME_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::lsm::data::ranges::RangeInfo;
 use crate::lsm::data::ttl::expiries::Expiries;
 use crate::lsm::data::values::ValueUse;
 use crate::lsm::parts::crypt::KEY_HEADER_BYTES;
+use crate::lsm::parts::prefix_filter::{Extractor, PrefixFilter};
 use std::cmp::Ordering;
 
 /// A description of the failed check. The caller adds file and offset.
@@ -110,6 +115,9 @@ const PROPERTY_VALUES: u64 = 5;
 const PROPERTY_EXPIRIES: u64 = 20;
 const PROPERTY_HIDDEN: u64 = 21;
 const PROPERTY_EXPIRED: u64 = 22;
+const PROPERTY_PREFIX_FILTER: u64 = 23;
+const PREFIX_FIXED: u8 = 1;
+const PREFIX_DELIMITED: u8 = 2;
 
 const _: () = assert!(FOOTER_CRC_AT + 4 + MAGIC.len() == FOOTER_BYTES);
 const _: () = assert!(BLOCK_RAW_BYTES_MAX < u32::MAX as usize);
@@ -495,6 +503,10 @@ impl Properties {
     /// # Errors
     /// The check that failed.
     pub fn decode(bytes: &[u8]) -> Result<Properties, Damage> {
+        Ok(Properties::decode_with_prefix_filter(bytes)?.0)
+    }
+
+    pub(super) fn decode_with_prefix_filter(bytes: &[u8]) -> Result<(Properties, Option<PrefixFilter>), Damage> {
         let mut decoder = Decoder::new(bytes);
         let mut smallest = None;
         let mut largest = None;
@@ -505,6 +517,7 @@ impl Properties {
         let mut expiries = None;
         let mut hidden_bytes = 0;
         let mut last_expired = 0;
+        let mut prefix_filter = None;
 
         while !decoder.is_empty() {
             let id = decoder.varint().ok_or("a property has no id")?;
@@ -536,6 +549,7 @@ impl Properties {
                 PROPERTY_EXPIRED => {
                     last_expired = Decoder::new(field).varint().ok_or("a property holds no time")?;
                 }
+                PROPERTY_PREFIX_FILTER => prefix_filter = decode_prefix_filter(field)?,
                 _ => {}
             }
         }
@@ -544,8 +558,45 @@ impl Properties {
         if compare((&smallest.0, smallest.1), (&largest.0, largest.1)) == Ordering::Greater {
             return Err("the largest key is before the smallest");
         }
-        Ok(Properties { smallest, largest, keyspace, ingested_after, values, expiries, hidden_bytes, last_expired })
+        let properties =
+            Properties { smallest, largest, keyspace, ingested_after, values, expiries, hidden_bytes, last_expired };
+        Ok((properties, prefix_filter))
     }
+}
+
+/// Returns the hash of a key prefix in the filter. It has its own seed, so that a get does not mistake it for a key.
+#[inline]
+pub(super) fn prefix_hash(prefix: &[u8]) -> u64 {
+    hash64(prefix, 1)
+}
+
+/// Appends the prefix filter property, which follows the encoded [`Properties`].
+pub(super) fn put_prefix_filter(out: &mut Vec<u8>, filter: PrefixFilter) {
+    let mut field = Vec::new();
+    match filter.0 {
+        Extractor::Fixed(len) => {
+            field.push(PREFIX_FIXED);
+            put_varint(&mut field, len as u64);
+        }
+        Extractor::Delimited(delimiter) => field.extend([PREFIX_DELIMITED, delimiter]),
+    }
+    put_varint(out, PROPERTY_PREFIX_FILTER);
+    put_slice(out, &field);
+}
+
+/// Decodes the value of the prefix filter property. Returns `None` for a rule from a later release.
+pub(super) fn decode_prefix_filter(field: &[u8]) -> Result<Option<PrefixFilter>, Damage> {
+    const MALFORMED: Damage = "the prefix filter property is malformed";
+    let mut decoder = Decoder::new(field);
+    let filter = match decoder.u8().ok_or(MALFORMED)? {
+        PREFIX_FIXED => {
+            let len = decoder.varint().filter(|len| (1..=KEY_BYTES_MAX as u64).contains(len));
+            PrefixFilter::fixed(len.ok_or(MALFORMED)? as usize)
+        }
+        PREFIX_DELIMITED => PrefixFilter::delimited(decoder.u8().ok_or(MALFORMED)?),
+        _ => return Ok(None),
+    };
+    if decoder.is_empty() { Ok(Some(filter)) } else { Err(MALFORMED) }
 }
 
 /// Appends a table's references to files of values.

@@ -227,6 +227,14 @@ impl Index {
         }
     }
 
+    /// Returns true if the key of separator `at` starts with `prefix`.
+    pub(super) fn key_starts_with(&self, at: usize, prefix: &[u8]) -> bool {
+        match prefix.strip_prefix(&*self.prefix) {
+            Some(rest) => self.suffix_and_tag(at).0.starts_with(rest),
+            None => self.prefix.starts_with(prefix),
+        }
+    }
+
     /// Returns true if separator `at` has the [`sole_tag`].
     pub(super) fn has_sole_tag(&self, at: usize) -> bool {
         self.tags[at] == sole_tag()

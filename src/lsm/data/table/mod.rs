@@ -13,6 +13,7 @@ mod iterator;
 mod lookup;
 mod multi_get;
 mod partition;
+mod prefix;
 mod reader;
 pub mod salvage;
 mod seal;
@@ -23,6 +24,7 @@ pub use builder::TableBuilder;
 pub(in crate::lsm) use compress::Backoff;
 pub use iterator::TableIterator;
 pub(in crate::lsm) use multi_get::LookupKey;
+pub(in crate::lsm) use prefix::PrefixProbe;
 pub use reader::Table;
 
 use super::ranges::{Edge, RangeInfo, ends_behind};

@@ -97,7 +97,7 @@ impl<E: Env> Table<E> {
         let [first, .., last] = blocks else {
             return search(blocks[0], &self.read_block(blocks[0][0].place.block, true)?);
         };
-        self.reached("lsm.multi_get_joined");
+        self.env().reached("lsm.multi_get_joined");
         let begin = first[0].place.block.offset;
         let end = last[0].place.block.end();
         let stored = self.read_stored(BlockHandle { offset: begin, bytes: end - begin })?;

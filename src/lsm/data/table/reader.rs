@@ -11,7 +11,7 @@
 
 use super::block::Block;
 use super::filter::Filter;
-use super::format::{BlockHandle, Damage, FOOTER_BYTES, Footer, FormatVersion, Properties, Seal};
+use super::format::{BlockHandle, Damage, FOOTER_BYTES, Footer, FormatVersion, Properties, Seal, prefix_hash};
 use super::index::Index;
 use super::lookup::Resident;
 use super::partition::{TablePartition, TopIndex};
@@ -27,6 +27,7 @@ use crate::lsm::data::values::Uses;
 use crate::lsm::parts::cache::{BlockCache, Charge};
 use crate::lsm::parts::crypt::{FileKey, FileKind, KeyHeader, KeyRing};
 use crate::lsm::parts::damage::{DamageMark, evict_around};
+use crate::lsm::parts::prefix_filter::PrefixFilter;
 use crate::planted;
 use bytes::Bytes;
 use std::fmt;
@@ -66,6 +67,7 @@ struct Parts {
     expiries: Option<Expiries>,
     hidden_bytes: u64,
     last_expired: u64,
+    prefix_filter: Option<PrefixFilter>,
 }
 
 impl Parts {
@@ -153,6 +155,17 @@ impl<E: Env> Table<E> {
     /// Returns the range tombstones.
     pub(in crate::lsm) fn ranges(&self) -> Option<&Arc<RangeTombstones>> {
         self.parts.ranges.as_ref()
+    }
+
+    /// Returns the rule by which key prefixes were added to the table's filter.
+    #[inline]
+    pub(in crate::lsm) fn prefix_filter(&self) -> Option<PrefixFilter> {
+        self.parts.prefix_filter
+    }
+
+    #[inline]
+    pub(in crate::lsm) fn env(&self) -> &E {
+        &self.env
     }
 
     /// Returns the shard hint of the calling thread.
@@ -386,10 +399,6 @@ impl<E: Env> Table<E> {
         seal_of(&self.env, self.parts.info.file_no, self.key.as_ref())
     }
 
-    pub(super) fn reached(&self, mark: &'static str) {
-        self.env.reached(mark);
-    }
-
     /// Reports damage in the block at `offset`.
     pub(super) fn damaged(&self, offset: u64, damage: Damage) -> Error {
         self.mark.note(Error::corruption(&self.path, offset, damage))
@@ -470,7 +479,8 @@ fn read_parts(
         unsealed.map_err(|damage| Error::corruption(path, handle.offset, damage))
     };
     let at = |handle: BlockHandle| move |damage: Damage| Error::corruption(path, handle.offset, damage);
-    let properties = Properties::decode(&part(footer.properties)?).map_err(at(footer.properties))?;
+    let (properties, prefix_filter) =
+        Properties::decode_with_prefix_filter(&part(footer.properties)?).map_err(at(footer.properties))?;
     let resident = if version.is_partitioned() {
         Resident::Top(TopIndex::decode(&part(footer.index)?, footer).map_err(at(footer.index))?)
     } else {
@@ -508,7 +518,16 @@ fn read_parts(
     let hidden_bytes = properties.hidden_bytes;
     let last_expired = properties.last_expired;
     let info = footer.info(file_bytes, key_id, properties, ranges.as_ref().map(|ranges| ranges.info()));
-    Ok(Parts { info, resident, blocks: footer.blocks as usize, ranges, expiries, hidden_bytes, last_expired })
+    Ok(Parts {
+        info,
+        resident,
+        blocks: footer.blocks as usize,
+        ranges,
+        expiries,
+        hidden_bytes,
+        last_expired,
+        prefix_filter,
+    })
 }
 
 /// The state of a verification.
@@ -549,6 +568,12 @@ impl Seen {
             }
             if !partition.may_contain(hash64(&key, 0)) {
                 return Err("the filter denies a key of this block");
+            }
+
+            let previous = self.last.as_ref().map_or(&[][..], |(last, _)| last);
+            let prefix = parts.prefix_filter.and_then(|filter| filter.new_prefix(previous, &key));
+            if prefix.is_some_and(|prefix| !partition.may_contain(prefix_hash(prefix))) {
+                return Err("the filter lacks a key prefix of this block");
             }
 
             self.values.count(tag, &bytes[value.clone()])?;

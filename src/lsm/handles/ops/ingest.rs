@@ -186,7 +186,7 @@ impl<E: Env> Ingest<'_, E> {
     /// Flushes the memtables if they have keys within the bounds.
     fn flush_overlap(&self) -> Result<()> {
         planted!(self.core.env, "ingest_over_memtable" => return Ok(()));
-        if self.tree.current().memtables_meet(&self.bounds)? {
+        if self.tree.current().memtables_meet(&self.bounds) {
             self.core.flush_and_wait(Some(self.tree.id))?;
         }
         Ok(())
@@ -217,7 +217,7 @@ impl<E: Env> Ingest<'_, E> {
 
         let mut current = tree.current();
         let in_top = tables.iter().any(|table| lowest_level(&current.version, table.info(), &core.options) == 0);
-        let in_memory = current.has_memtables() && (in_top || current.memtables_meet(&self.bounds)?);
+        let in_memory = current.has_memtables() && (in_top || current.memtables_meet(&self.bounds));
         planted!(core.env, "ingest_checked_early" => let in_memory = false);
         planted!(core.env, "ingest_over_memtable" => let in_memory = false);
         if in_memory {
@@ -412,6 +412,7 @@ impl<E: Env> Staged<'_, E> {
             let options = table_options(&tree.options(), core.options.levels_max - 1);
             let mut builder = TableBuilder::create(&core.env, &table_path(&core.dir, number), number, options)?;
             builder.set_keyspace(tree.id, &tree.name);
+            builder.set_prefix_filter(core.prefix_filter(tree));
             builder.set_ingested_after(core.visible());
             let whole = self.tables.iter().filter(|table| !table.is_partitioned());
             core.memory.plan_index_below(core, &mut builder, 0, whole.map(Table::pinned_bytes).sum());

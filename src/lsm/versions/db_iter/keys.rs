@@ -1,4 +1,4 @@
-//! [`Keys`]: an iterator over keys that never loads their values.
+//! [`KeyIterator`]: an iterator over keys that never loads their values.
 
 use super::DbIterator;
 use crate::base::Result;
@@ -6,7 +6,7 @@ use std::iter::FusedIterator;
 
 /// Iterates over keys in order, from either end. Returned by [`DbIterator::keys`].
 #[derive(Debug)]
-pub struct Keys(DbIterator);
+pub struct KeyIterator(DbIterator);
 
 impl DbIterator {
     /// Returns only the keys of the remaining entries, without reading blob files or calling the merge operator.
@@ -19,9 +19,9 @@ impl DbIterator {
     /// assert_eq!(names, [b"photo/1"]);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn keys(mut self) -> Keys {
+    pub fn keys(mut self) -> KeyIterator {
         self.skip_values();
-        Keys(self)
+        KeyIterator(self)
     }
 
     /// Stops computing values, for a caller that reads only keys from now on.
@@ -33,7 +33,7 @@ impl DbIterator {
     }
 }
 
-impl Iterator for Keys {
+impl Iterator for KeyIterator {
     type Item = Result<Vec<u8>>;
 
     fn next(&mut self) -> Option<Result<Vec<u8>>> {
@@ -41,10 +41,10 @@ impl Iterator for Keys {
     }
 }
 
-impl DoubleEndedIterator for Keys {
+impl DoubleEndedIterator for KeyIterator {
     fn next_back(&mut self) -> Option<Result<Vec<u8>>> {
         self.0.step(false, |cursor| Ok(cursor.key().to_vec()))
     }
 }
 
-impl FusedIterator for Keys {}
+impl FusedIterator for KeyIterator {}

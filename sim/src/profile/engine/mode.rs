@@ -1,0 +1,40 @@
+//! [`StepMode`]: how a step is executed, which a case file encodes in the millions digit of the step's ID.
+//!
+//! The case types are public and exhaustive, so they cannot gain a field. IDs survive shrinking, and cases that
+//! predate a mode never use its range.
+
+use super::case::{Step, Workload};
+use crate::check::value::StepId;
+
+const IDS_PER_MODE: StepId = 1_000_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StepMode {
+    /// Calls the blocking API.
+    Blocking = 0,
+    /// The same, in a database that is opened with prefix filters.
+    PrefixFiltered = 1,
+}
+
+impl StepMode {
+    pub(super) fn of(id: StepId) -> StepMode {
+        match id / IDS_PER_MODE {
+            1 => StepMode::PrefixFiltered,
+            _ => StepMode::Blocking,
+        }
+    }
+
+    /// Returns the ID that step `id` has in this mode.
+    pub(super) fn tag(self, id: StepId) -> StepId {
+        self as StepId * IDS_PER_MODE + StepMode::untagged(id)
+    }
+
+    /// Returns the part of `id` that is unique within a workload.
+    pub(super) fn untagged(id: StepId) -> StepId {
+        id % IDS_PER_MODE
+    }
+
+    pub(super) fn occurs_in(self, workload: &Workload) -> bool {
+        workload.steps.iter().any(|step| matches!(step, Step::Client { id, .. } if StepMode::of(*id) == self))
+    }
+}

@@ -1,0 +1,57 @@
+//! Prefix filters: adds scans within a single prefix to a workload, and changes the filter at every open.
+//!
+//! The versioned model checks these scans like any other read, because a filter must never change a result.
+
+use super::case::{Op, Scan, Workload};
+use super::generate::{strew_as, walk};
+use super::mode::StepMode;
+use crate::check::value::{KeyId, KeyShape};
+use crate::chooser::Salted;
+use aidb::PrefixFilter;
+
+/// Enables prefix filters in a third of the workloads, with narrow scans and with flushes that give them tables to skip.
+pub(super) fn add_scans(workload: &mut Workload, seed: u64) {
+    let mut random = Salted::new(seed ^ 0x7072_6566_6978);
+    if !random.one_in(3) {
+        return;
+    }
+
+    let keys = workload.keys();
+    let count = u64::from(keys.count());
+    let mut ops = vec![Op::Flush; random.below(6) as usize];
+    for _ in 0..10 + random.below(30) {
+        // Writes favor the low keys.
+        let start = random.below(count).min(random.below(count)) as KeyId;
+        let prefix_bytes = keys.bytes(start).len() as u8 - random.below(2) as u8;
+        let scan = Scan {
+            start,
+            end: start + 1 + random.below(4) as KeyId,
+            prefix: if random.one_in(3) { None } else { Some(prefix_bytes) },
+            walk: walk(&mut random, count),
+            limit: u16::MAX,
+            pause_us: 0,
+        };
+        ops.push(Op::Scan { scan, snapshot: random.one_in(4) });
+    }
+    strew_as(StepMode::PrefixFiltered, workload, &mut random, ops);
+}
+
+/// Returns the filter for the given `opening`, so that a database accumulates tables with different rules and with none.
+pub(super) fn filter(workload: &Workload, opening: u64) -> Option<PrefixFilter> {
+    if !StepMode::PrefixFiltered.occurs_in(workload) {
+        return None;
+    }
+
+    let (key_bytes, delimiter) = match workload.key_shape {
+        KeyShape::Short => (5, b'1'),
+        KeyShape::LongPrefix => (47, b'1'),
+        KeyShape::Grouped => (7, b'/'),
+        KeyShape::Binary => (2, 0xff),
+    };
+    match opening % 4 {
+        0 => Some(PrefixFilter::fixed(key_bytes)),
+        1 => Some(PrefixFilter::fixed(key_bytes - 1)),
+        2 => Some(PrefixFilter::delimited(delimiter)),
+        _ => None,
+    }
+}

@@ -1,0 +1,144 @@
+//! [`LevelIterator`]: one cursor over all tables of a level or a level 0 run, for scans and compactions.
+
+use super::Sorted;
+use crate::base::Result;
+use crate::base::key::Tag;
+use crate::env::Env;
+use crate::lsm::data::internal_iterator::InternalIterator;
+use crate::lsm::data::ranges::{Limits, ends_behind};
+use crate::lsm::data::table::TableIterator;
+use crate::lsm::parts::value::Value;
+use std::sync::Arc;
+
+/// Iterates over ascending, disjoint tables, with a cursor on one at a time.
+pub(in crate::lsm) struct LevelIterator<E: Env> {
+    tables: Sorted<E>,
+    fill_cache: bool,
+    /// The cursor may omit entries outside of them.
+    limits: Option<Arc<Limits>>,
+    at: usize,
+    current: Option<TableIterator<E>>,
+}
+
+impl<E: Env> LevelIterator<E> {
+    pub(in crate::lsm) fn new(tables: impl Into<Sorted<E>>, fill_cache: bool) -> LevelIterator<E> {
+        LevelIterator { tables: tables.into(), fill_cache, limits: None, at: 0, current: None }
+    }
+
+    /// Lets the cursor omit entries outside `limits`.
+    pub(super) fn within(self, limits: Arc<Limits>) -> LevelIterator<E> {
+        LevelIterator { limits: Some(limits), ..self }
+    }
+
+    /// Opens a cursor on table `at` without a position, or none past either end.
+    fn enter(&mut self, at: usize) -> Option<&mut TableIterator<E>> {
+        if self.current.is_none() || self.at != at {
+            self.current = self.tables.get(at).map(|table| table.iter(self.fill_cache).within(self.limits.clone()));
+        }
+        self.at = at;
+        self.current.as_mut()
+    }
+
+    fn skip_forward(&mut self) -> Result<()> {
+        while self.current.as_ref().is_some_and(|current| !current.valid()) {
+            let last = &self.tables[self.at].info().largest.0;
+            if self.limits.as_ref().is_some_and(|limits| !ends_behind(&limits.high, last)) {
+                self.current = None;
+            } else if let Some(next) = self.enter(self.at + 1) {
+                next.seek_to_first()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn skip_backward(&mut self) -> Result<()> {
+        while self.current.as_ref().is_some_and(|current| !current.valid()) {
+            let first = &self.tables[self.at].info().smallest.0;
+            if self.at > 0 && self.limits.as_ref().is_none_or(|limits| limits.low < *first) {
+                self.enter(self.at - 1).expect("there is a table before").seek_to_last()?;
+            } else {
+                self.current = None;
+            }
+        }
+        Ok(())
+    }
+
+    fn positioned(&self) -> &TableIterator<E> {
+        self.current.as_ref().expect("the cursor stands on an entry")
+    }
+}
+
+impl<E: Env> InternalIterator for LevelIterator<E> {
+    fn valid(&self) -> bool {
+        self.current.as_ref().is_some_and(|current| current.valid())
+    }
+
+    fn seek_to_first(&mut self) -> Result<()> {
+        match self.enter(0) {
+            Some(table) => table.seek_to_first()?,
+            None => return Ok(()),
+        }
+        self.skip_forward()
+    }
+
+    fn seek_to_last(&mut self) -> Result<()> {
+        match self.tables.len().checked_sub(1) {
+            Some(last) => self.enter(last).expect("the last table is there").seek_to_last()?,
+            None => return Ok(()),
+        }
+        self.skip_backward()
+    }
+
+    fn seek(&mut self, key: &[u8], tag: Tag) -> Result<()> {
+        let at = self.tables.partition_point(|table| table.info().largest.0.as_slice() < key);
+        match self.enter(at) {
+            Some(table) => table.seek(key, tag)?,
+            None => return Ok(()),
+        }
+        self.skip_forward()
+    }
+
+    fn seek_for_prev(&mut self, key: &[u8], tag: Tag) -> Result<()> {
+        let after = self.tables.partition_point(|table| table.info().smallest.0.as_slice() <= key);
+        match after.checked_sub(1) {
+            Some(at) => self.enter(at).expect("the table is there").seek_for_prev(key, tag)?,
+            None => {
+                self.current = None;
+                return Ok(());
+            }
+        }
+        self.skip_backward()
+    }
+
+    fn next(&mut self) -> Result<()> {
+        match &mut self.current {
+            Some(current) => current.next()?,
+            None => return Ok(()),
+        }
+        self.skip_forward()
+    }
+
+    fn prev(&mut self) -> Result<()> {
+        match &mut self.current {
+            Some(current) => current.prev()?,
+            None => return Ok(()),
+        }
+        self.skip_backward()
+    }
+
+    fn key(&self) -> &[u8] {
+        self.positioned().key()
+    }
+
+    fn tag(&self) -> Tag {
+        self.positioned().tag()
+    }
+
+    fn value(&self) -> &[u8] {
+        self.positioned().value()
+    }
+
+    fn value_owned(&self) -> Value {
+        self.positioned().value_owned()
+    }
+}
