@@ -171,6 +171,9 @@ fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         in_db(ctx, to_db, |ctx| ctx.notify(to, Class::Generic, "copy_to"));
     } else if replace && ctx.may_lack_keys() {
         in_db(ctx, to_db, |ctx| replace_by_left_out(ctx, to))?;
+    } else {
+        // Expiring the source counts as a change, but replay assumes that every logged `COPY` succeeded.
+        ctx.propagate_nothing();
     }
     out.integer(i64::from(copies));
     Ok(())

@@ -172,6 +172,26 @@ fn the_log_has_effects_where_commands_would_differ() {
     assert_eq!(log.iter().map(|command| command.join(" ")).collect::<Vec<_>>().join(";"), expected);
 }
 
+/// With `leave-out-types`, replaying one of these commands without its source would delete the destination.
+#[test]
+fn copying_or_renaming_an_expired_key_is_not_logged() {
+    for request in
+        ["COPY draft live REPLACE", "COPY draft live DB 1 REPLACE", "RENAME draft live", "RENAMENX draft live"]
+    {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let mut client = logged(&dir, 5000);
+        client.run_all("SET draft new PX 1");
+        client.context.now_ms += 5;
+        client.run_all(request);
+        client.run_all("GET draft");
+        drop(client);
+
+        let log = load_aof(dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).expect("a whole log");
+        let log: Vec<_> = log.iter().map(|command| command.join(" ")).collect();
+        assert_eq!(log, ["SELECT 0", "SET draft new PXAT 5001", "DEL draft"], "{request}");
+    }
+}
+
 /// Keys that expire during a load are missing both in the databases and in the log.
 #[test]
 fn a_reload_logs_what_has_expired() {

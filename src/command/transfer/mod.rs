@@ -6,8 +6,10 @@
 //! | [`replica`] | loads the snapshot of a master, and applies its stream |
 //! | [`append_only`] | loads, begins and rewrites the command log of databases in memory |
 //! | [`replay`] | runs the commands of a log |
+//! | `noop_copy` | detects logged `COPY` commands that had no effect |
 
 pub mod append_only;
 pub mod dump;
+mod noop_copy;
 pub(super) mod replay;
 pub mod replica;

@@ -7,6 +7,7 @@
 //! Redis. It ends an import, whose user still has the source and has to learn that the copy differs.
 
 use super::dump;
+use super::noop_copy::NoopCopyFilter;
 use crate::base::Result;
 use crate::command::db::{Context, Databases, Executed, Plan, put_functions, selected_database};
 use crate::command::model::propagation;
@@ -32,6 +33,7 @@ pub struct Replayer<'d, E: Env> {
     db: usize,
     now_ms: u64,
     annotated: AnnotatedPosition,
+    noop_copies: NoopCopyFilter,
     /// Whether the current batch has other commands than `SELECT`.
     has_data: bool,
     /// Whether a command that does not fit the data ends the load.
@@ -57,6 +59,7 @@ impl<'d, E: Env> Replayer<'d, E> {
             db: 0,
             now_ms,
             annotated,
+            noop_copies: NoopCopyFilter::default(),
             has_data: false,
             is_strict: false,
             failed: 0,
@@ -132,6 +135,10 @@ impl<E: Env> Replay for Replayer<'_, E> {
     }
 
     fn command(&mut self, args: &[&[u8]]) -> Result<(), String> {
+        if self.noop_copies.skips(args) {
+            self.has_data = true;
+            return Ok(());
+        }
         if args[0].eq_ignore_ascii_case(b"select") {
             self.db = selected_database(args, self.databases.count())?;
             return Ok(());

@@ -33,6 +33,9 @@ impl Ctx<'_> {
     }
 
     /// Returns whether the source of the running command may have keys that were left out here.
+    ///
+    /// Callers take a missing key for one that was left out. That is only correct for commands that are never
+    /// propagated when the key is missing on the master too.
     pub(in crate::command) fn may_lack_keys(&self) -> bool {
         self.is_replayed() && self.module_settings().leaves_out_any()
     }

@@ -63,6 +63,10 @@ impl Client {
     fn apply_one(&self, args: &[&[u8]]) -> Result<(), String> {
         let mut stream = Vec::new();
         put_command(&mut stream, args);
+        self.apply_stream(stream)
+    }
+
+    fn apply_stream(&self, mut stream: Vec<u8>) -> Result<(), String> {
         let mut applier = StreamApplier::new(&StdEnv, 1, &self.targets(), find_command).unwrap();
         applier.take(&mut stream, &mut |_| Err("unknown".to_owned()))?;
         match applier.commit(&mut |_, _| ()).unwrap().diverged.pop() {
@@ -166,6 +170,26 @@ fn a_key_that_is_left_out_replaces_others_as_at_the_master() {
     replica.expect("KEYS * => (d)");
     let counts: Vec<_> = replica.databases.module_settings().left_out().collect();
     assert_eq!(counts, [LeftOut { name: "TSDB-TYPE", keys: 1, commands: 1 }]);
+}
+
+#[test]
+fn a_noop_copy_from_an_older_release_keeps_its_destination() {
+    let requests = "MSET kept 1 replaced 2 t 3;DEL t;COPY t kept REPLACE;DEL t;TS.ADD t 1 1;COPY t replaced REPLACE";
+
+    let mut loaded = memory();
+    loaded.leave_out("TSDB-TYPE");
+    replay(&mut Replayer::new(StdEnv, &loaded.databases, START_MS), requests).unwrap();
+    loaded.expect("KEYS * => (kept)");
+
+    let mut stream = Vec::new();
+    for request in requests.split(';') {
+        put_command(&mut stream, &split(request));
+    }
+    let mut replica = memory();
+    replica.leave_out("TSDB-TYPE");
+    replica.copy(snapshot(None, b"")).unwrap();
+    replica.apply_stream(stream).unwrap();
+    replica.expect("KEYS * => (kept)");
 }
 
 #[test]

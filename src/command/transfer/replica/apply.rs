@@ -20,6 +20,7 @@ use crate::command::model::module_settings::ModuleSettings;
 use crate::command::model::number::parse_integer;
 use crate::command::model::slot::{part_of, slot};
 use crate::command::registry::Spec;
+use crate::command::transfer::noop_copy::NoopCopyFilter;
 use crate::command::types::string;
 use crate::env::Env;
 use crate::resp::{Limits, Parser};
@@ -36,6 +37,7 @@ const ONE_GROUP: &str = "--cluster-groups 1 makes a cluster that takes it";
 pub struct StreamApplier<'d, E: Env> {
     parser: Parser,
     commands_max: usize,
+    noop_copies: NoopCopyFilter,
     router: Router<'d, E>,
 }
 
@@ -85,7 +87,7 @@ impl<'d, E: Env> StreamApplier<'d, E> {
 
         let parser = Parser::new(Limits { bulk_bytes_max: COMMAND_BYTES_MAX as i64, ..Limits::default() });
         let commands_max = env.limit("repl_batch_commands", BATCH_COMMANDS_MAX) as usize;
-        Ok(StreamApplier { parser, commands_max, router })
+        Ok(StreamApplier { parser, commands_max, noop_copies: NoopCopyFilter::default(), router })
     }
 
     /// Returns the offset behind the commands that were taken.
@@ -117,6 +119,9 @@ impl<'d, E: Env> StreamApplier<'d, E> {
         for number in 0..parser.len() {
             args.clear();
             args.extend(parser.request(number, buffer).iter());
+            if self.noop_copies.skips(&args) {
+                continue;
+            }
             let taken = router.take(&args, other);
             taken.map_err(|why| format!("a command behind offset {offset} cannot be applied: {why}"))?;
         }
