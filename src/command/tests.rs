@@ -18,6 +18,8 @@ use std::sync::atomic::Ordering;
 
 mod details;
 mod edited;
+#[cfg(feature = "json")]
+mod error_kinds;
 mod events;
 mod footprint;
 mod in_place;

@@ -7,6 +7,7 @@
 
 use crate::command::db::Class;
 use crate::command::model::arguments::Arguments;
+use crate::command::model::data_errors;
 use crate::command::model::format::Kind;
 use crate::command::model::refusals;
 use crate::command::registry::keys::{Begin, Find, KeySpec, OnKey};
@@ -216,7 +217,7 @@ fn read(ctx: &mut Ctx<'_>, key: &[u8], stays: bool, options: &Options<'_>) -> Re
 fn weight(text: &[u8]) -> Result<f64, Failure> {
     let text = text.split(|&byte| byte == 0).next().unwrap_or_default();
     let number = if text.is_empty() { Some(0.0) } else { parse_score(text.trim_ascii_start()) };
-    number.ok_or(Failure::Text("ERR One or more scores can't be converted into double"))
+    number.ok_or(data_errors::SORT_WEIGHT_NOT_FLOAT)
 }
 
 /// Sorts elements, by the values for their pattern or by themselves.

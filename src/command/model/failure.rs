@@ -1,38 +1,35 @@
 //! The errors of commands, with the texts that clients know.
 
-use super::refusals::{STORE_FAILED, STORE_REPAIRS};
+use super::data_errors;
+use super::refusals::{RAISED_BY_SCRIPT, STORE_FAILED, STORE_REPAIRS};
 use crate::base::Error;
 use crate::resp::Encoder;
 use std::borrow::Cow;
 use std::path::Path;
 
-/// Parts of the error replies that depend on the stored data, and not on the request alone.
-const OF_DATA: &[&str] = &[
-    "WRONGTYPE",
-    "BUSYKEY",
-    "BUSYGROUP",
-    "NOGROUP",
-    "INVALIDOBJ",
-    "no such key",
-    "key does not exist",
-    "requires the key to exist",
-    "ERR index out of range",
-    "value is not",
-    "would overflow",
-    "would produce NaN",
-    "resulting score",
-    "could not decode requested",
-    "can't be converted",
-    "exceeds maximum allowed size",
-    "smaller than",
-    "ERR Path does not exist",
-    "key that doesn't exist",
-    "created at the root",
-    "index out of bounds",
-    "ERR not found",
-    "ERR item exists",
-    "exhausted the last possible ID",
-];
+/// The cause of an error reply, which decides how a replica or an AOF load continues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::command) enum FailureKind<'r> {
+    /// The request would succeed on other data.
+    Data,
+    /// The store failed, so the request may succeed if it is retried.
+    Store { cause: &'r str },
+    /// The request is malformed, is unsupported, or exceeds a limit of this server.
+    Request,
+}
+
+impl FailureKind<'_> {
+    /// Returns the kind that the error in `reply` was declared with.
+    pub(in crate::command) fn of(reply: &str) -> FailureKind<'_> {
+        let store_error = STORE_FAILED.values(reply).or_else(|| STORE_REPAIRS.values(reply));
+        if let Some(&[cause]) = store_error.as_deref() {
+            return FailureKind::Store { cause };
+        }
+
+        let error = RAISED_BY_SCRIPT.values(reply).map_or(reply, |values| values[0]);
+        if data_errors::includes(error) { FailureKind::Data } else { FailureKind::Request }
+    }
+}
 
 /// A command's error reply.
 #[derive(Clone, Debug)]
@@ -99,16 +96,6 @@ impl Failure {
             Failure::Store(error) => error,
             other => damaged(&other.text()),
         }
-    }
-
-    /// Returns the cause in the text of an error reply, if the store has failed. Scripts pass such a text on.
-    pub(in crate::command) fn store_cause(text: &str) -> Option<&str> {
-        STORE_FAILED.values(text).or_else(|| STORE_REPAIRS.values(text))?.pop()
-    }
-
-    /// Returns whether the request that got this error reply would succeed on other data.
-    pub(in crate::command) fn depends_on_data(text: &str) -> bool {
-        OF_DATA.iter().any(|part| text.contains(part))
     }
 
     /// Returns the text of the error reply.

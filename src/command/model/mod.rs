@@ -1,6 +1,7 @@
 //! The terms of the data model: keys and records, slots, numbers, patterns, limits and errors. Nothing here reads or writes data.
 
 pub(super) mod arguments;
+pub(super) mod data_errors;
 pub mod eviction;
 pub(super) mod expiry;
 pub(super) mod failure;

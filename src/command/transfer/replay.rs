@@ -10,9 +10,10 @@ use super::dump;
 use super::noop_copy::NoopCopyFilter;
 use crate::base::Result;
 use crate::command::db::{Context, Databases, Executed, Plan, put_functions, selected_database};
+use crate::command::model::failure::FailureKind;
 use crate::command::model::propagation;
 use crate::command::registry::{Registered, Registry};
-use crate::command::{COMMANDS, CommandFn, Failure};
+use crate::command::{COMMANDS, CommandFn};
 use crate::env::Env;
 use crate::lsm::WriteBatch;
 use crate::persistence::append_only::Replay;
@@ -105,7 +106,7 @@ fn find<'c>(commands: &'c Registry<CommandFn>, args: &[&[u8]]) -> Result<&'c Reg
 fn judge_failure(name: &str, reply: &[u8], is_strict: bool) -> Result<(), String> {
     let reply = String::from_utf8_lossy(reply);
     let error = reply.trim_start_matches('-').trim_end();
-    if !Failure::depends_on_data(error) {
+    if FailureKind::of(error) != FailureKind::Data {
         return Err(format!("'{name}' cannot be applied: {error}"));
     }
     if is_strict {

@@ -27,6 +27,9 @@ use crate::lsm::WriteBatch;
 use crate::server::host::{HostEnv, Mutex};
 use crate::server::words::split;
 
+/// The reply to deleting a library that does not exist.
+pub(crate) const NOT_FOUND: &str = "ERR Library not found";
+
 /// The time limit for a library to register its functions.
 const LOAD_MAX: Duration = Duration::from_millis(500);
 
@@ -101,7 +104,7 @@ impl Libraries {
     /// Removes a library.
     pub(crate) fn delete(&mut self, name: &[u8]) -> Result<(), Vec<u8>> {
         let is_repeated = self.is_shared && self.deleted.get(name).is_some_and(|at| is_recent(*at));
-        if self.by_name.remove(name).is_some() || is_repeated { Ok(()) } else { Err(b"ERR Library not found".to_vec()) }
+        if self.by_name.remove(name).is_some() || is_repeated { Ok(()) } else { Err(NOT_FOUND.into()) }
     }
 
     /// Returns the writes that lead from these libraries to `next`, and the same as commands.

@@ -16,13 +16,14 @@
 
 use super::functions::put_functions;
 use crate::base::{Error, Result};
+use crate::command::CommandFn;
 use crate::command::db::batch::Batch;
 use crate::command::db::batch::observed::{Observed, ObservedCommand};
 use crate::command::db::{Context, Databases, Executed, Plan};
+use crate::command::model::failure::FailureKind;
 use crate::command::model::number::parse_integer;
 use crate::command::model::propagation;
 use crate::command::registry::Spec;
-use crate::command::{CommandFn, Failure};
 use crate::env::Env;
 use crate::lsm::WriteBatch;
 use crate::planted;
@@ -52,7 +53,7 @@ impl Diverged {
     /// Returns whether the data differs from the master's. Otherwise this server cannot apply the command to any data.
     #[doc(hidden)]
     pub fn is_of_data(&self) -> bool {
-        Failure::depends_on_data(&self.error)
+        FailureKind::of(&self.error) == FailureKind::Data
     }
 }
 
@@ -288,7 +289,7 @@ fn run_all<E: Env>(
 
         if replies.errors() > errors_before {
             let error = String::from_utf8_lossy(replies.bytes()).trim_start_matches('-').trim_end().to_owned();
-            if let Some(cause) = Failure::store_cause(&error) {
+            if let FailureKind::Store { cause } = FailureKind::of(&error) {
                 return Err(Error::io("read", Path::new("database"), std::io::Error::other(cause.to_owned())));
             }
             return Ok(BatchRun::Diverged(Diverged { command: request.spec.name, error }));

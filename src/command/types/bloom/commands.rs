@@ -2,6 +2,7 @@
 
 use super::filter::{BloomFilter, TOO_LARGE};
 use super::format::{Chain, FIXED, Layer, SCALING};
+use crate::command::model::data_errors;
 use crate::command::model::module_settings::BloomDefaults;
 use crate::command::model::number::{integer, parse_integer};
 use crate::command::model::propagation::words;
@@ -35,7 +36,6 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(BLOOM, "8.0.0", "O(bytes)", "Returns the next chunk of a Bloom filter, for BF.LOADCHUNK."),
 ];
 
-const NOT_FOUND: Failure = Failure::Text("ERR not found");
 /// The bounds of Redis. It lowers a higher error rate without an error.
 const ERROR_RATE_MAX: f64 = 0.25;
 const CAPACITY_MAX: i64 = 1 << 30;
@@ -124,7 +124,7 @@ fn reserve(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         return Err(Failure::Text("ERR Nonscaling filters cannot expand"));
     }
     if BloomFilter::open(ctx, args[1])?.is_some() {
-        return Err(Failure::Text("ERR item exists"));
+        return Err(data_errors::BLOOM_EXISTS);
     }
 
     Parameters { error_rate: Some(error_rate), capacity: Some(capacity), expansion, is_fixed }.create(ctx, args[1])?;
@@ -170,7 +170,7 @@ fn add_items(
 ) -> Outcome {
     let mut filter = match BloomFilter::open(ctx, key)? {
         Some(filter) => filter,
-        None => parameters.ok_or(NOT_FOUND)?.create(ctx, key)?,
+        None => parameters.ok_or(data_errors::BLOOM_NO_KEY)?.create(ctx, key)?,
     };
 
     let start = out.len();
@@ -231,7 +231,7 @@ fn card(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 fn info(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let chain = BloomFilter::open(ctx, args[1])?.ok_or(NOT_FOUND)?.chain;
+    let chain = BloomFilter::open(ctx, args[1])?.ok_or(data_errors::BLOOM_NO_KEY)?.chain;
     let layers = chain.layers.len() as u64;
     let mut figures = vec![
         ("capacity", "Capacity", Some(chain.layers.iter().map(|layer| layer.capacity).sum())),
@@ -266,7 +266,7 @@ fn info(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 fn debug(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let chain = BloomFilter::open(ctx, args[1])?.ok_or(NOT_FOUND)?.chain;
+    let chain = BloomFilter::open(ctx, args[1])?.ok_or(data_errors::BLOOM_NO_KEY)?.chain;
     out.array(1 + chain.layers.len());
     out.bulk(format!("size:{}", chain.items()).as_bytes());
     for Layer { capacity, error_rate, probes, bits, items, .. } in chain.layers {
@@ -278,7 +278,7 @@ fn debug(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 /// The iterator is 0 before the parameters and after the end. In between it is the offset of the next byte, plus 1.
 fn scandump(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let filter = BloomFilter::open(ctx, args[1])?.ok_or(NOT_FOUND)?;
+    let filter = BloomFilter::open(ctx, args[1])?.ok_or(data_errors::BLOOM_NO_KEY)?;
     let iterator = integer(args[2])?;
     let chunk = if iterator == 0 { filter.chain.encode() } else { filter.read_chunk(ctx, iterator as u64 - 1)? };
     out.array(2);
@@ -292,18 +292,18 @@ fn scandump(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 fn loadchunk(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    const BAD_CHUNK: Failure =
-        Failure::Text("ERR received bad data: pass each iterator and chunk of BF.SCANDUMP, in order");
+    const BAD_HEADER: Failure =
+        Failure::Text("ERR received bad data: the first chunk is not a header from BF.SCANDUMP");
     let key = args[1];
     let iterator = integer(args[2])?;
     let chunk = args[3];
     let mut filter = match BloomFilter::open(ctx, key)? {
-        None if iterator == 1 => BloomFilter::new(ctx, key, Chain::decode(chunk).ok_or(BAD_CHUNK)?)?,
-        None => return Err(NOT_FOUND),
+        None if iterator == 1 => BloomFilter::new(ctx, key, Chain::decode(chunk).ok_or(BAD_HEADER)?)?,
+        None => return Err(data_errors::BLOOM_NO_KEY),
         Some(filter) => {
             let at = u64::try_from(iterator.saturating_sub(chunk.len() as i64 + 1)).ok();
             let rest = at.and_then(|at| filter.rest_of_layer(at)).filter(|rest| iterator as u64 - 1 <= rest.end);
-            filter.write_chunk(ctx, rest.ok_or(BAD_CHUNK)?.start, chunk)?;
+            filter.write_chunk(ctx, rest.ok_or(data_errors::BLOOM_CHUNK_MISMATCH)?.start, chunk)?;
             filter
         }
     };

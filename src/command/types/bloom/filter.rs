@@ -6,6 +6,7 @@
 use super::format::{Chain, FIXED, LAYERS_MAX, Layer, PIECE_BYTES, piece_key, piece_start};
 use crate::base::Result;
 use crate::command::db::{Report, StoredValue, damaged};
+use crate::command::model::data_errors;
 use crate::command::model::format::{Header, Kind};
 use crate::command::types::hyperloglog::murmur64;
 use crate::command::{Ctx, Failure, Outcome};
@@ -119,7 +120,7 @@ impl BloomFilter {
     pub(super) fn grow(&mut self, ctx: &Ctx<'_>) -> Outcome {
         let Some(full) = self.chain.layers.last().filter(|last| last.items >= last.capacity) else { return Ok(()) };
         if self.chain.options == FIXED {
-            return Err(Failure::Text("ERR non scaling filter is full"));
+            return Err(data_errors::BLOOM_FULL);
         }
         if self.chain.layers.len() >= LAYERS_MAX {
             return Err(TOO_LARGE);

@@ -6,6 +6,7 @@ use super::area::{Area, Shape};
 use super::grid::{self, GeoPoint};
 use super::{parse_point, reply_distance, reply_point, unit};
 use crate::command::model::arguments::Arguments;
+use crate::command::model::data_errors;
 use crate::command::model::number::integer;
 use crate::command::types::zset::{ScoredMember, Zset, parse_score, store};
 use crate::command::{Ctx, Failure, Outcome};
@@ -89,7 +90,7 @@ impl<'a> Query<'a> {
     fn set_member(&mut self, zset: Option<&Zset<'_, '_>>, name: &[u8]) -> Outcome {
         self.has_middle = true;
         if let Some(zset) = zset {
-            let score = zset.score(name)?.ok_or(Failure::Text("ERR could not decode requested zset member"))?;
+            let score = zset.score(name)?.ok_or(data_errors::GEO_NO_MEMBER)?;
             self.middle = Some(grid::point_of(score));
         }
         Ok(())

@@ -5,6 +5,7 @@
 use super::data::Hash;
 use super::expire::log_expiry;
 use crate::command::db::{Class, Ctx};
+use crate::command::model::data_errors;
 use crate::command::model::long_double::LongDouble;
 use crate::command::model::number::{integer, parse_integer};
 use crate::command::types::member_table::MemberChange;
@@ -20,8 +21,8 @@ pub(super) fn hincrby(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> O
     let mut text = [0; 20];
     hash.update(ctx, args[2], |old| {
         let value = old.map_or(Some(0), |cell| parse_integer(cell.value));
-        let value = value.ok_or(Failure::Text("ERR hash value is not an integer"))?;
-        sum = value.checked_add(increment).ok_or(Failure::Text("ERR increment or decrement would overflow"))?;
+        let value = value.ok_or(data_errors::FIELD_NOT_INTEGER)?;
+        sum = value.checked_add(increment).ok_or(data_errors::INTEGER_OVERFLOW)?;
         Ok(MemberChange::Put(Cell { value: decimal(sum, &mut text), expiry: old.and_then(|cell| cell.expiry) }))
     })?;
 
@@ -44,9 +45,9 @@ pub(super) fn hincrbyfloat(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder)
     hash.update(ctx, args[2], |old| {
         expiry = old.and_then(|cell| cell.expiry);
         let value = LongDouble::parse(old.map_or(b"0", |cell| cell.value));
-        let value = value.ok_or(Failure::Text("ERR hash value is not a float"))?;
+        let value = value.ok_or(data_errors::FIELD_NOT_FLOAT)?;
         let sum = value.checked_add(increment);
-        text = sum.ok_or(Failure::Text("ERR increment would produce NaN or Infinity"))?.format();
+        text = sum.ok_or(data_errors::FLOAT_OVERFLOW)?.format();
         Ok(MemberChange::Put(Cell { value: text.as_bytes(), expiry }))
     })?;
 

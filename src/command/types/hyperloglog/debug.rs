@@ -4,12 +4,13 @@ use super::estimate::{self, register_of};
 use super::format::{REGISTERS, SPARSE_BYTES_MAX, register, set_register};
 use super::sketch::Sketch;
 use super::{read, write};
+use crate::command::model::data_errors;
 use crate::command::{Ctx, Failure, Outcome};
 use crate::resp::Encoder;
 
 pub(super) fn pfdebug(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let found = read(ctx, args[2])?;
-    let (mut sketch, expiry) = found.ok_or(Failure::Text("ERR The specified key does not exist"))?;
+    let (mut sketch, expiry) = found.ok_or(data_errors::HLL_NO_KEY)?;
     match args[1].to_ascii_lowercase().as_slice() {
         b"getreg" => {
             if sketch.make_dense()? {
@@ -22,7 +23,7 @@ pub(super) fn pfdebug(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> O
                 out.integer(i64::from(*value));
             }
         }
-        b"decode" if sketch.is_dense() => return Err(Failure::Text("ERR HLL encoding is not sparse")),
+        b"decode" if sketch.is_dense() => return Err(data_errors::HLL_NOT_SPARSE),
         b"decode" => {
             let runs = sketch.runs().map(|(_, _, run)| match (run.value, run.bytes) {
                 (0, 1) => format!("z:{}", run.len),

@@ -11,6 +11,7 @@ use super::token::{self, Number};
 use super::{NO_KEY, expected, nearest, no_path_to};
 use crate::base::release::Release;
 use crate::command::db::features::admit_logged_form;
+use crate::command::model::data_errors;
 use crate::command::model::number::integer;
 use crate::command::registry::{DENYOOM, JSON, Keys, WRITE};
 use crate::command::{Class, Command, Ctx, Failure, Outcome};
@@ -143,11 +144,11 @@ fn compute(
             // A signed integer stays signed.
             let max = if old.to_i64().is_some() { i64::MAX.into() } else { u64::MAX.into() };
             let new = of_integers(integer, operand.into()).filter(|new| (i64::MIN.into()..=max).contains(new));
-            token::put(&mut token, &new.ok_or(Failure::Text("ERR numeric overflow"))?);
+            token::put(&mut token, &new.ok_or(data_errors::JSON_OVERFLOW)?);
         } else {
             let new = of_floats(old.to_f64(), operand.to_f64());
             if !new.is_finite() {
-                return Err(Failure::Text("ERR result is not a number"));
+                return Err(data_errors::JSON_NOT_A_NUMBER);
             }
             token::put(&mut token, &new);
         }
@@ -236,7 +237,7 @@ fn insert(ctx: &mut Ctx<'_>, args: &[&[u8]], index: Option<i64>, texts: &[&[u8]]
             Ok(at) if at == len => {
                 document.append(array, &entries)?;
             }
-            _ => return Err(Failure::Text("ERR index out of bounds")),
+            _ => return Err(data_errors::JSON_INSERT_OUT_OF_RANGE),
         }
         Ok(Edited::Integer(len + values.len()))
     })

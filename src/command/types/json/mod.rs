@@ -39,6 +39,7 @@ mod write;
 use super::ValueType;
 use super::transfer::{FileForm, Module};
 use crate::command::db::features::Feature;
+use crate::command::model::data_errors;
 use crate::command::model::format::Kind;
 use crate::command::{Ctx, Failure};
 
@@ -61,12 +62,12 @@ pub(super) const TYPE: ValueType = ValueType {
     importer: transfer::text_importer,
 };
 
-const NO_KEY: Failure = Failure::Text("ERR could not perform this operation on a key that doesn't exist");
-const NO_PATH: Failure = Failure::Text("ERR Path does not exist");
+const NO_KEY: Failure = data_errors::JSON_NO_KEY;
+const NO_PATH: Failure = data_errors::JSON_NO_PATH;
 
 /// Returns the error for a legacy path that leads to no value of the `wanted` type.
 fn no_path_to(wanted: &str) -> Failure {
-    Failure::Message(format!("ERR Path does not exist or not {wanted}"))
+    Failure::Message(data_errors::JSON_NO_PATH_OF_TYPE.fill(&[&wanted]))
 }
 
 fn expected(wanted: &str) -> Failure {

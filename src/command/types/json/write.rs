@@ -10,6 +10,7 @@ use super::{NO_KEY, stored, wrong_arity};
 use crate::base::hash::Map;
 use crate::base::release::Release;
 use crate::command::db::features::admit_logged_form;
+use crate::command::model::data_errors;
 use crate::command::registry::{DENYOOM, JSON, Keys, WRITE};
 use crate::command::{Class, Command, Ctx, Failure, Outcome};
 use crate::resp::Encoder;
@@ -75,7 +76,7 @@ fn is_empty(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Failure> {
 /// As [`put`], in an existing document.
 fn put_within(ctx: &mut Ctx<'_>, key: &[u8], path: Path<'_>, value: &Compact, mode: Mode) -> Result<bool, Failure> {
     let path = path.parse(ctx);
-    let mut document = Document::open(ctx, key)?.ok_or(Failure::Text("ERR new objects must be created at the root"))?;
+    let mut document = Document::open(ctx, key)?.ok_or(data_errors::JSON_NO_ROOT)?;
     let path = path?;
     let mut targets = document.select(&path)?;
     value.reserve(document.ctx(), targets.len().max(1))?;
@@ -83,7 +84,7 @@ fn put_within(ctx: &mut Ctx<'_>, key: &[u8], path: Path<'_>, value: &Compact, mo
     match (targets.len(), mode) {
         (0, Mode::OnlyExisting) => return Ok(false),
         (0, _) | (_, Mode::OnlyNew) if !path.is_definite() => {
-            return Err(Failure::Text("ERR wrong static path: a new member needs a path of single names and indexes"));
+            return Err(data_errors::JSON_INDEFINITE_PATH);
         }
         (0, _) => {
             if !add_member(&mut document, path, value)? {
@@ -113,7 +114,7 @@ fn put_within(ctx: &mut Ctx<'_>, key: &[u8], path: Path<'_>, value: &Compact, mo
 /// Adds the member at the end of a definite path. Returns false if the path before it leads to no object.
 fn add_member(document: &mut Document<'_, '_>, mut path: ParsedPath, value: &Compact) -> Result<bool, Failure> {
     let last = path.segments.pop().and_then(|mut segment| segment.selectors.pop());
-    let Some(Selector::Name(name)) = last else { return Err(Failure::Text("ERR array index out of range")) };
+    let Some(Selector::Name(name)) = last else { return Err(data_errors::JSON_SET_OUT_OF_RANGE) };
     let [parent] = document.select(&path)?[..] else { return Ok(false) };
     if document.first_byte(parent)? != b'{' {
         return Ok(false);

@@ -7,6 +7,7 @@ use super::handle::List;
 use super::span::End;
 use crate::command::db::{Class, Ctx};
 use crate::command::model::arguments::{from_start, within};
+use crate::command::model::data_errors;
 use crate::command::model::number::{at_least, integer, negatable};
 use crate::command::registry::{DENYOOM, Keys, LIST, READONLY, WRITE};
 use crate::command::{Command, Failure, Outcome};
@@ -59,7 +60,7 @@ fn lindex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 fn lset(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let mut list = List::open(ctx, args[1])?.ok_or(Failure::NO_KEY)?;
     let index = from_start(integer(args[2])?, list.len()).filter(|&index| index < list.len());
-    list.set(ctx, index.ok_or(Failure::Text("ERR index out of range"))?, args[3])?;
+    list.set(ctx, index.ok_or(data_errors::INDEX_OUT_OF_RANGE)?, args[3])?;
     out.ok();
     ctx.notify(args[1], Class::List, "lset");
     list.store(ctx)

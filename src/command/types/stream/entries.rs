@@ -8,6 +8,7 @@ use super::trim::Trim;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::command::db::{Class, Ctx, damaged};
 use crate::command::model::arguments::Arguments;
+use crate::command::model::data_errors;
 use crate::command::model::number::{integer, unsigned};
 use crate::command::model::propagation::words;
 use crate::command::registry::{DENYOOM, FAST, Keys, READONLY, STREAM, WRITE};
@@ -57,9 +58,7 @@ impl NewId {
 
     /// Returns the id after `last`, even if the clock has gone back.
     fn behind(self, last: Id, now_ms: u64) -> Result<Id, Failure> {
-        let next = last
-            .next()
-            .ok_or(Failure::Text("ERR The stream has exhausted the last possible ID, unable to add more items"))?;
+        let next = last.next().ok_or(data_errors::STREAM_IDS_EXHAUSTED)?;
         let id = match self {
             NewId::Now => next.max(Id { ms: now_ms, seq: 0 }),
             NewId::Within(ms) if ms == last.ms => next,
@@ -70,7 +69,7 @@ impl NewId {
         if id > last && is_within {
             return Ok(id);
         }
-        Err(Failure::Text("ERR The ID specified in XADD is equal or smaller than the target stream top item"))
+        Err(data_errors::XADD_ID_TOO_SMALL)
     }
 }
 
@@ -272,16 +271,14 @@ fn xsetid(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let mut stream = Stream::open(ctx, args[1])?.ok_or(Failure::NO_KEY)?;
     // Redis 7.0 accepts such an id, so its replicas and its append-only files have to.
     if last < stream.head.deleted && !ctx.is_replayed() {
-        return Err(Failure::Text("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"));
+        return Err(data_errors::XSETID_BELOW_DELETED);
     }
     if stream.last(ctx)?.is_some_and(|top| last < top) {
-        return Err(Failure::Text("ERR The ID specified in XSETID is smaller than the target stream top item"));
+        return Err(data_errors::XSETID_BELOW_TOP);
     }
 
     if added.is_some_and(|added| added < stream.len) {
-        return Err(Failure::Text(
-            "ERR The entries_added specified in XSETID is smaller than the target stream length",
-        ));
+        return Err(data_errors::XSETID_BELOW_LENGTH);
     }
 
     stream.head.last = last;

@@ -5,6 +5,7 @@ use super::handle::Stream;
 use super::id::Id;
 use crate::command::db::{Class, Ctx};
 use crate::command::model::arguments::Arguments;
+use crate::command::model::data_errors;
 use crate::command::model::number::integer;
 use crate::command::registry::{DENYOOM, Keys, LOADING, STALE, STREAM, WRITE, help};
 use crate::command::{Command, Failure, Outcome};
@@ -54,14 +55,9 @@ pub(super) fn no_group(key: &[u8], name: &[u8]) -> Failure {
     Failure::Message(format!("NOGROUP No such consumer group '{name}' for key name '{key}'"))
 }
 
-const NO_STREAM: Failure = Failure::Text(
-    "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to \
-     create an empty stream automatically.",
-);
-
 /// Opens the stream and the group that a subcommand names.
 fn open<'k>(ctx: &mut Ctx<'_>, args: &[&'k [u8]]) -> Result<(Stream<'k>, Group<'k>), Failure> {
-    let stream = Stream::open(ctx, args[2])?.ok_or(NO_STREAM)?;
+    let stream = Stream::open(ctx, args[2])?.ok_or(data_errors::XGROUP_NO_KEY)?;
     let group = Group::open(ctx, &stream, args[3])?.ok_or_else(|| no_group(args[2], args[3]))?;
     Ok((stream, group))
 }
@@ -95,7 +91,7 @@ fn create(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let options = Options::parse(args, true)?;
     let stream = Stream::open(ctx, args[2])?;
     if stream.is_none() && !options.makes_stream {
-        return Err(NO_STREAM);
+        return Err(data_errors::XGROUP_NO_KEY);
     }
 
     let last = match (args[4], &stream) {
@@ -135,7 +131,7 @@ fn set_id(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 fn destroy(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let mut stream = Stream::open(ctx, args[2])?.ok_or(NO_STREAM)?;
+    let mut stream = Stream::open(ctx, args[2])?.ok_or(data_errors::XGROUP_NO_KEY)?;
     let group = Group::open(ctx, &stream, args[3])?;
     out.integer(i64::from(group.is_some()));
     if let Some(group) = group {

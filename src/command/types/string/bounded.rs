@@ -8,6 +8,7 @@ use super::pieces::Text;
 use super::whole::{NewExpiry, log_set};
 use crate::command::db::{Class, Ctx};
 use crate::command::model::arguments::Arguments;
+use crate::command::model::data_errors;
 use crate::command::model::expiry::{self, When};
 use crate::command::model::format::Encoding;
 use crate::command::model::long_double::LongDouble;
@@ -92,7 +93,7 @@ impl Number for LongDouble {
 
     fn stored(text: &[u8]) -> Result<LongDouble, Failure> {
         let value = LongDouble::parse(text).ok_or(Failure::NOT_FLOAT)?;
-        if value.is_infinite() { Err(Failure::Text("ERR value cannot be Infinity")) } else { Ok(value) }
+        if value.is_infinite() { Err(data_errors::INFINITE_VALUE) } else { Ok(value) }
     }
 
     fn limits() -> (LongDouble, LongDouble) {
@@ -208,7 +209,7 @@ fn add<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>, out: &mu
         None if increment.is_below(zero) => low,
         _ => high,
     };
-    let applied = sum.checked_sub(value).ok_or(Failure::Text("ERR applied increment would overflow"))?;
+    let applied = sum.checked_sub(value).ok_or(data_errors::APPLIED_INCREMENT_OVERFLOW)?;
     for number in [sum, applied] {
         number.reply(out);
     }

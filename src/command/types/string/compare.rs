@@ -6,6 +6,7 @@
 
 use super::body::Body;
 use crate::command::db::{Class, Ctx};
+use crate::command::model::data_errors;
 use crate::command::model::format::Kind;
 use crate::command::registry::{FAST, Keys, READONLY, STRING, WRITE};
 use crate::command::{Command, Failure, Outcome};
@@ -105,7 +106,7 @@ fn delex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         [name, operand] => match ctx.header(args[1])? {
             None => None,
             Some(header) if header.kind == Kind::String => Some(Comparison::parse(name, operand).ok_or(INVALID)?),
-            Some(_) => return Err(Failure::Text("ERR Key should be of string type if conditions are specified")),
+            Some(_) => return Err(data_errors::CONDITION_NEEDS_STRING),
         },
         _ => return Err(Failure::Text("ERR wrong number of arguments for 'delex' command")),
     };

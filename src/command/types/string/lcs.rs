@@ -9,6 +9,7 @@
 use super::{STRING_BYTES_MAX, Text};
 use crate::command::db::Ctx;
 use crate::command::model::arguments::Arguments;
+use crate::command::model::data_errors;
 use crate::command::model::number::integer;
 use crate::command::registry::{Keys, READONLY, STRING};
 use crate::command::{Command, Failure, Outcome};
@@ -122,7 +123,7 @@ fn lcs(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         match Text::of(&object) {
             Ok(Text::Whole(value)) => Ok(value.to_vec()),
             Ok(Text::Pieces(pieces)) => pieces.to_vec(ctx),
-            Err(_) => Err(Failure::Text("ERR The specified keys must contain string values")),
+            Err(_) => Err(data_errors::LCS_NEEDS_STRINGS),
         }
     };
     let a = read(args[1])?;

@@ -2,6 +2,7 @@
 
 use super::pieces::Text;
 use crate::command::db::{Class, Ctx};
+use crate::command::model::data_errors;
 use crate::command::model::format::Encoding;
 use crate::command::model::long_double::LongDouble;
 use crate::command::model::number::integer;
@@ -31,7 +32,7 @@ fn add(ctx: &mut Ctx<'_>, key: &[u8], increment: i64, out: &mut Encoder) -> Outc
         Some(object) => (integer(Text::of(&object)?.digits())?, object.header().expiry),
         None => (0, None),
     };
-    let sum = value.checked_add(increment).ok_or(Failure::Text("ERR increment or decrement would overflow"))?;
+    let sum = value.checked_add(increment).ok_or(data_errors::INTEGER_OVERFLOW)?;
     ctx.put_string(key, Encoding::ByValue, expiry, &[decimal(sum, &mut [0; 20])])?;
     ctx.notify(key, Class::String, "incrby");
     out.integer(sum);
@@ -50,10 +51,7 @@ fn incrbyfloat(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
         Some(object) => (number(Text::of(&object)?.digits())?, object.header().expiry),
         None => (number(b"0")?, None),
     };
-    let sum = value
-        .checked_add(number(args[2])?)
-        .ok_or(Failure::Text("ERR increment would produce NaN or Infinity"))?
-        .format();
+    let sum = value.checked_add(number(args[2])?).ok_or(data_errors::FLOAT_OVERFLOW)?.format();
     ctx.put_string(args[1], Encoding::Text, expiry, &[sum.as_bytes()])?;
     ctx.notify(args[1], Class::String, "incrbyfloat");
     ctx.propagate_as(&[b"SET", args[1], sum.as_bytes(), b"KEEPTTL"]);

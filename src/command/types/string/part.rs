@@ -4,6 +4,7 @@ use super::STRING_BYTES_MAX;
 use super::body::Body;
 use super::pieces::Text;
 use crate::command::db::{Class, Ctx};
+use crate::command::model::data_errors;
 use crate::command::model::format::{Encoding, Header};
 use crate::command::model::number::integer;
 use crate::command::registry::{DENYOOM, FAST, Keys, READONLY, STRING, WRITE};
@@ -35,7 +36,7 @@ fn strlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 fn check_length(start: u64, added: usize) -> Outcome {
     if start.saturating_add(added as u64) > STRING_BYTES_MAX {
-        return Err(Failure::Text("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
+        return Err(data_errors::STRING_TOO_LONG);
     }
     Ok(())
 }

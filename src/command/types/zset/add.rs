@@ -2,6 +2,7 @@
 
 use super::bounds::score;
 use super::handle::Zset;
+use crate::command::model::data_errors;
 use crate::command::registry::{DENYOOM, FAST, Keys, SORTED_SET, WRITE};
 use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::resp::Encoder;
@@ -17,8 +18,6 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(SORTED_SET, "1.2.0", "O(log(N)) per member",
             "Removes members from a sorted set.").key_flags(&["RW delete"]),
 ];
-
-const NOT_A_NUMBER: Failure = Failure::Text("ERR resulting score is not a number (NaN)");
 
 /// Options of `ZADD`.
 #[derive(Clone, Copy, Default)]
@@ -73,7 +72,7 @@ impl Options {
         }
         let new = if self.increment { old + given } else { given };
         if new.is_nan() {
-            return Err(NOT_A_NUMBER);
+            return Err(data_errors::SCORE_IS_NAN);
         }
         Ok((!(self.less && new >= old || self.greater && new <= old)).then_some(new))
     }

@@ -19,7 +19,7 @@ use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Runtime};
 use crate::server::publisher::SERVER;
 use crate::server::replication::Replication;
-use crate::server::script::GuestCall;
+use crate::server::script::{GuestCall, library};
 use crate::server::table::Dispatch;
 
 /// In a cluster a load waits for a majority after so many parts of a snapshot, each of 256 KiB at most. Pending writes become one entry,
@@ -292,7 +292,7 @@ impl Applier {
         };
 
         match self.runtime.enter(|| execute(&self.replication, repeatable)) {
-            Err(text) if text != "ERR Library not found" => Err(format!("'function' has failed: {text}")),
+            Err(text) if text != library::NOT_FOUND => Err(format!("'function' has failed: {text}")),
             _ => Ok(()),
         }
     }
