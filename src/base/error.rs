@@ -107,13 +107,26 @@ impl Error {
     ///
     /// A full device becomes [`ErrorKind::NoSpace`], everything else [`ErrorKind::Io`].
     pub fn io(what: &str, file: &Path, source: io::Error) -> Error {
+        // Applications have no other way to report a failed read. The library itself calls `Error::read`.
+        match what {
+            "read" => Error::read(file, source),
+            _ => Error::from_os(what, file, source, false),
+        }
+    }
+
+    /// Wraps a failed read. If the device reports a bad sector, `file` counts as [corrupt](Self::damaged_file).
+    pub(crate) fn read(file: &Path, source: io::Error) -> Error {
+        let is_bad_sector = source.raw_os_error().is_some_and(|number| BAD_SECTOR.contains(&number));
+        Error::from_os("read", file, source, is_bad_sector)
+    }
+
+    fn from_os(what: &str, file: &Path, source: io::Error, is_bad_sector: bool) -> Error {
         let kind = match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => ErrorKind::NoSpace,
             _ => ErrorKind::Io,
         };
         let message = format!("cannot {what} {}: {source}", file.display());
-        let is_bad = what == "read" && source.raw_os_error().is_some_and(|number| BAD_SECTOR.contains(&number));
-        let unreadable = is_bad.then(|| file.to_path_buf());
+        let unreadable = is_bad_sector.then(|| file.to_path_buf());
         Error(Arc::new(Inner { unreadable, ..Inner::new(kind, message, Some(Box::new(source))) }))
     }
 
@@ -332,6 +345,16 @@ mod tests {
         let error = Error::io("write", Path::new("a/b"), io::Error::from(io::ErrorKind::StorageFull));
         assert_eq!(error.kind(), &ErrorKind::NoSpace);
         assert!(error.to_string().contains("a/b"));
+    }
+
+    #[test]
+    fn only_reading_a_bad_sector_marks_a_file_as_corrupt() {
+        let file = Path::new("x.sst");
+        let bad_sector = || io::Error::from_raw_os_error(BAD_SECTOR[0]);
+        assert_eq!(Error::read(file, bad_sector()).damaged_file(), Some(file));
+        assert_eq!(Error::io("read", file, bad_sector()).damaged_file(), Some(file));
+        assert_eq!(Error::io("write", file, bad_sector()).damaged_file(), None);
+        assert_eq!(Error::read(file, io::ErrorKind::NotFound.into()).damaged_file(), None);
     }
 
     #[test]

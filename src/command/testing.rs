@@ -116,7 +116,7 @@ impl Walk for CountingWalk<'_> {
 impl Store for TestStore {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
         if self.fails.fetch_sub(1, Ordering::Relaxed) == 1 {
-            return Err(Error::io("read", "table".as_ref(), std::io::ErrorKind::Other.into()));
+            return Err(Error::read("table".as_ref(), std::io::ErrorKind::Other.into()));
         }
         self.cost.lock().gets += 1;
         self.memory.get(key)

@@ -73,7 +73,7 @@ fn fill<F: DiskFile>(file: &F, path: &Path, buffer: &mut [u8], offset: u64) -> R
             Ok(0) => break,
             Ok(count) => done += count,
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(Error::io("read", path, error)),
+            Err(error) => return Err(Error::read(path, error)),
         }
     }
     Ok(done)

@@ -250,7 +250,7 @@ impl<E: Env> Opening<'_, E> {
             let path = self.dir.join(segment_name(*number));
             let opened = self.env.disk().open(&path, OpenMode::ReadWrite);
             let file = opened.map_err(|error| Error::io("open", &path, error))?;
-            let (header, file_bytes) = read_header(&file).map_err(|error| Error::io("read", &path, error))?;
+            let (header, file_bytes) = read_header(&file).map_err(|error| Error::read(&path, error))?;
             let header = header.map_err(|fault| Error::corruption(&path, 0, format_args!("segment header {fault}")))?;
             if header.segment_no != *number {
                 let what = format_args!("segment header has number {}, the name {number}", header.segment_no);
@@ -315,7 +315,7 @@ impl<E: Env> Opening<'_, E> {
             planted!(self.env, "aof_spares_forgotten" => continue);
             let path = self.dir.join(spare_name(*number));
             let opened = self.env.disk().open(&path, OpenMode::Read);
-            let header = opened.and_then(|file| read_header(&file)).map_err(|error| Error::io("read", &path, error))?.0;
+            let header = opened.and_then(|file| read_header(&file)).map_err(|error| Error::read(&path, error))?.0;
 
             // A crash during a rename has left two names of one file.
             if chain.iter().any(|found| header == Ok(found.segment.header)) {

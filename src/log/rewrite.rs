@@ -69,7 +69,7 @@ fn each_piece<E: Env>(
     for at in (from..end).step_by(step as usize) {
         let mut piece = vec![0; (end - at).min(step) as usize];
         let read = segment.file.read_exact_at(&mut piece, segment.offset(at));
-        read.map_err(|error| Error::io("read", &segment.path, error))?;
+        read.map_err(|error| Error::read(&segment.path, error))?;
         save(at, &piece)?;
         put(segment, at, &piece)?;
     }
@@ -110,7 +110,7 @@ pub(super) fn restore<E: Env>(env: &E, segment: &SegmentFile<E>, path: &Path, he
         return Ok(());
     }
     // The rewrite of a piece begins only after it is saved whole, so an incomplete one needs no repair.
-    match read_piece(env, path, header).map_err(|error| Error::io("read", path, error))? {
+    match read_piece(env, path, header).map_err(|error| Error::read(path, error))? {
         Some(piece) => put(segment, header.base_lsn, &piece),
         None => Ok(()),
     }
@@ -180,7 +180,7 @@ pub(super) fn saved_piece<E: Env>(env: &E, dir: &Path, last: &SegmentHeader) -> 
             Ok(None) => {}
             Ok(saved) => return Ok(saved),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(Error::io("read", &path, error)),
+            Err(error) => return Err(Error::read(&path, error)),
         }
     }
     Ok(None)

@@ -394,3 +394,14 @@ impl<P: Platform> Membership<P> {
         own.is_some_and(|state| state != NodeState::Active)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Nodes of every release compare a refusal with this text to decide whether to retry.
+    #[test]
+    fn conflict_text_is_frozen() {
+        assert_eq!(CONFLICT, "another node has made a change meanwhile");
+    }
+}

@@ -73,7 +73,7 @@ fn is_damaged<P: Platform>(dir: &NodeDir<P>, file: NodeFile, stopping: &Latch) -
             Err(Error::corruption(&path, 0, "its check fails"))
         }
         Ok(_) => Ok(()),
-        Err(error) => Err(Error::io("read", &path, error)),
+        Err(error) => Err(Error::read(&path, error)),
     };
     open_patiently(&P::current(), || stopping.is_set(), check).is_err_and(|error| error.damaged_file().is_some())
 }
@@ -165,5 +165,16 @@ impl<P: Platform> Membership<P> {
         if *is_replaced {
             self.stopping.set();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Other releases read this text from disk, so it must not be reworded.
+    #[test]
+    fn marker_text_is_frozen() {
+        assert_eq!(FOR_GOOD, "for good: ");
     }
 }

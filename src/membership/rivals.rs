@@ -124,3 +124,14 @@ impl<P: Platform> Membership<P> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Other releases read this text from disk, so it must not be reworded.
+    #[test]
+    fn marker_text_is_frozen() {
+        assert_eq!(RECOVERED, " recovered");
+    }
+}

@@ -304,7 +304,7 @@ impl<E: Env> Upload<E> {
         shared: &SharedPieces,
         buffer: &mut Vec<u8>,
     ) -> Result<(String, Vec<StoredPiece>)> {
-        let failed = |error| Error::io("read", file.path, error);
+        let failed = |error| Error::read(file.path, error);
         let name = file.path.file_name().expect("a table has a name").to_string_lossy().into_owned();
         let opened = self.repository.env.disk().open(file.path, OpenMode::Read).map_err(failed)?;
         let mut pieces = Vec::new();

@@ -244,3 +244,15 @@ fn move_all<D: Disk>(disk: &D, from: &Path, to: &Path) -> io::Result<()> {
     }
     disk.sync_dir(to)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Other releases read this text from disk, so it must not be reworded.
+    #[test]
+    fn marker_text_is_frozen() {
+        assert_eq!(UNUSED_LINE, "# No server has started here yet.\n");
+        assert_eq!(MARK_TEXT, "A restore into this directory has not finished.\n");
+    }
+}

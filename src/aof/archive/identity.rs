@@ -87,7 +87,7 @@ impl KnownArchive {
         match read_file(env.disk(), &self.path) {
             Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).trim_end().to_string())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(Error::io("read", &self.path, error)),
+            Err(error) => Err(Error::read(&self.path, error)),
         }
     }
 

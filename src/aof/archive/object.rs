@@ -280,7 +280,7 @@ impl<E: Env> ObjectSource for ObjectFile<E> {
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<()> {
-        self.file.read_exact_at(buffer, offset).map_err(|error| Error::io("read", &self.path, error))
+        self.file.read_exact_at(buffer, offset).map_err(|error| Error::read(&self.path, error))
     }
 }
 

@@ -43,3 +43,17 @@ pub const UNKNOWN_OUTCOME: Template =
 
 /// The answer of `/readyz` at a server whose memory is used up.
 pub const UNREADY_BY_MAXMEMORY: Template = Template("writes are refused by maxmemory");
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Clients and replicas recognize errors by these patterns, so they must not be reworded.
+    #[test]
+    fn parsed_templates_are_frozen() {
+        assert_eq!(STORE_FAILED.0, "ERR storage: {}");
+        assert_eq!(STORE_REPAIRS.0, "TRYAGAIN storage: {}");
+        assert_eq!(RAISED_BY_SCRIPT.0, "{} script: {}");
+        assert_eq!(DENIED_IN_SCRIPT.0, "ERR ACL failure in script: {}");
+    }
+}

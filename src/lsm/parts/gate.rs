@@ -169,3 +169,24 @@ pub(crate) fn unless_full(marked: Result<()>) -> Result<()> {
         marked => marked,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Other releases read this text from disk, so it must not be reworded.
+    #[test]
+    fn explanation_text_is_frozen() {
+        for (release, downgrade) in
+            [("0.2.0", ""), ("0.1.1", " After a start with compatible-with 0.1.1, 0.1.1 opens it.")]
+        {
+            let stored = format!(
+                "which stands for a later format. THIS DATA NEEDS AIDB 0.2.0 OR LATER, for the feature json.\
+                 {downgrade} Ignore this advice"
+            );
+            let mark = Mark { release: release.to_owned(), feature: "json".to_owned() };
+            assert_eq!(mark.explanation(), stored);
+            assert_eq!(Mark::from_explanation(&stored), Some(mark));
+        }
+    }
+}

@@ -72,7 +72,7 @@ pub fn is_out<E: Env>(env: &E, dir: &Path) -> bool {
     let fails = |path: &Path| {
         let Ok(file) = env.disk().open(path, OpenMode::Read) else { return false };
         let read = insist(|| file.read_at(&mut [0], 0));
-        read.is_err_and(|error| Error::io("read", path, error).damaged_file().is_some())
+        read.is_err_and(|error| Error::read(path, error).damaged_file().is_some())
     };
     KINDS.into_iter().any(|kind| {
         let paths = entries.iter().filter(|entry| entry.bytes > 0).map(|entry| dir.join(&entry.name));

@@ -114,7 +114,7 @@ impl Files {
                 }
                 Manifest::default()
             }
-            Err(error) => return Err(Error::io("read", &path, error)),
+            Err(error) => return Err(Error::read(&path, error)),
         };
 
         if manifest.parts().next().is_none() {
@@ -268,6 +268,6 @@ pub(super) fn begins_with_snapshot<D: Disk>(disk: &D, path: &Path, bytes: u64) -
         return Ok(false);
     }
     let read = disk.open(path, OpenMode::Read).and_then(|file| file.read_exact_at(head, 0));
-    read.map_err(|error| Error::io("read", path, error))?;
+    read.map_err(|error| Error::read(path, error))?;
     Ok(head.starts_with(MAGIC) || head == VALKEY)
 }

@@ -189,7 +189,7 @@ impl<E: Env> CommandLog<E> {
                 name_first_parts(&env, &paths)?;
                 Manifest::default()
             }
-            Err(error) => return Err(Error::io("read", &manifest, error)),
+            Err(error) => return Err(Error::read(&manifest, error)),
         };
         let part = paths.increment(manifest.next_number());
         let path = dir.join(format!("{}{TEMPORARY}", part.name));

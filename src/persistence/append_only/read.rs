@@ -122,7 +122,7 @@ impl<'p, F: DiskFile> Reader<'p, F> {
     /// Fills the buffer from `have` on.
     fn read(&mut self, have: usize) -> Result<()> {
         let read = self.file.read_exact_at(&mut self.buffer[have..], self.base + have as u64);
-        read.map_err(|error| Error::io("read", self.path, error))
+        read.map_err(|error| Error::read(self.path, error))
     }
 
     /// Distinguishes a torn tail from damage.

@@ -101,7 +101,7 @@ impl<'i> Input<'i> {
         let count = loop {
             match (self.read_at)(&mut self.buffer, self.start) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                result => break result.map_err(|error| Error::io("read", self.name, error))?,
+                result => break result.map_err(|error| Error::read(self.name, error))?,
             }
         };
         self.buffer.truncate(count);

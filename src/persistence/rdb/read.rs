@@ -36,7 +36,7 @@ pub fn read_file<E: Env>(
 /// # Errors
 /// It cannot be read.
 pub fn open<E: Env>(env: &E, path: &Path) -> Result<(<E::Disk as Disk>::File, u64)> {
-    let failed = |error| Error::io("read", path, error);
+    let failed = |error| Error::read(path, error);
     let file = env.disk().open(path, OpenMode::Read).map_err(failed)?;
     let end = file.len().map_err(failed)?;
     Ok((file, end))

@@ -159,7 +159,7 @@ fn read_text(path: Option<&Path>, named: bool, world: &Surroundings<'_>) -> Resu
     match (world.read)(path) {
         Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
         Err(error) if error.kind() == io::ErrorKind::NotFound || !named => Ok(String::new()),
-        Err(error) => Err(Error::io("read", path, error)),
+        Err(error) => Err(Error::read(path, error)),
     }
 }
 

@@ -290,7 +290,7 @@ fn run_all<E: Env>(
         if replies.errors() > errors_before {
             let error = String::from_utf8_lossy(replies.bytes()).trim_start_matches('-').trim_end().to_owned();
             if let FailureKind::Store { cause } = FailureKind::of(&error) {
-                return Err(Error::io("read", Path::new("database"), std::io::Error::other(cause.to_owned())));
+                return Err(Error::read(Path::new("database"), std::io::Error::other(cause.to_owned())));
             }
             return Ok(BatchRun::Diverged(Diverged { command: request.spec.name, error }));
         }

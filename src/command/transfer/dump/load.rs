@@ -239,7 +239,7 @@ pub(in crate::command) fn load_base<E: Env>(
     context: Context,
 ) -> Result<LoadedBase> {
     let opened = env.disk().open(path, OpenMode::Read).and_then(|file| Ok((file.len()?, file)));
-    let (end, file) = opened.map_err(|error| Error::io("read", path, error))?;
+    let (end, file) = opened.map_err(|error| Error::read(path, error))?;
     let read_at = |bytes: &mut [u8], at: u64| file.read_at(bytes, at);
     let mut input = Input::new(path, 0, end, &read_at);
     let mut loader = Loader::begin([Some(databases)], context)?;

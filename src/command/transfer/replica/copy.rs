@@ -124,7 +124,7 @@ fn read_snapshot(
         SnapshotEnd::After(_) => {}
         SnapshotEnd::Before(mark) => {
             while rest.len() < ID_BYTES {
-                more(&mut rest).map_err(|error| Error::io("read", name, error))?;
+                more(&mut rest).map_err(|error| Error::read(name, error))?;
             }
             if !rest.starts_with(&mark) {
                 return Err(Error::persistence(name, bytes, "the mark of its end is missing"));

@@ -304,7 +304,7 @@ fn write_whole<E: Env>(env: &E, path: &Path, file: &<E::Disk as Disk>::File, byt
 /// Returns the number of the MANIFEST that `CURRENT` names.
 pub(in crate::lsm) fn read_current<E: Env>(env: &E, dir: &Path) -> Result<u64> {
     let path = dir.join(CURRENT);
-    let bytes = read_file(env.disk(), &path).map_err(|error| Error::io("read", &path, error))?;
+    let bytes = read_file(env.disk(), &path).map_err(|error| Error::read(&path, error))?;
     decode_current(&bytes).map_err(|what| Error::corruption(&path, 0, what))
 }
 
@@ -329,7 +329,7 @@ pub(in crate::lsm) fn read_manifest<E: Env>(
     let path = dir.join(manifest_name(file_no));
     let bytes = read_file(env.disk(), &path).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => Error::corruption(&path, 0, "the manifest that CURRENT names is missing"),
-        _ => Error::io("read", &path, error),
+        _ => Error::read(&path, error),
     })?;
     let (edits, end) = decode(&bytes, file_no, keys, &path)?;
     if end < bytes.len() as u64 {

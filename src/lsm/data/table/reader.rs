@@ -431,7 +431,7 @@ fn read_into(file: &impl DiskFile, path: &Path, stretch: BlockHandle, bytes: &mu
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
             Err(Error::corruption(path, stretch.offset, "the file ends within this block"))
         }
-        Err(error) => Err(Error::io("read", path, error)),
+        Err(error) => Err(Error::read(path, error)),
     }
 }
 

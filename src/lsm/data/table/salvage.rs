@@ -149,7 +149,7 @@ impl<E: Env> Salvage<E> {
         let mut bytes = vec![0; len];
         match insist(|| self.file.read_exact_at(&mut bytes, handle.offset)) {
             Ok(()) => Ok(bytes),
-            Err(error) => Err(Error::io("read", &self.path, error).to_string()),
+            Err(error) => Err(Error::read(&self.path, error).to_string()),
         }
     }
 

@@ -252,7 +252,7 @@ impl<E: Env> ValueFile<E> {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 Err(Error::corruption(&self.path, offset, "the file of values ends early"))
             }
-            Err(error) => Err(Error::io("read", &self.path, error)),
+            Err(error) => Err(Error::read(&self.path, error)),
         }
     }
 }

@@ -165,3 +165,17 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Other releases read this text from disk, so it must not be reworded.
+    #[test]
+    fn marker_text_is_frozen() {
+        assert_eq!(
+            INCOMPLETE_TEXT,
+            b"This directory was being filled by a checkpoint or restore that did not finish.\n"
+        );
+    }
+}

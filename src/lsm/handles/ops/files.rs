@@ -68,7 +68,7 @@ pub(super) fn read_pieces<E: Env>(
             io::ErrorKind::UnexpectedEof => {
                 Error::corruption(path, at, format_args!("the file ends before its {bytes} bytes"))
             }
-            _ => Error::io("read", path, error),
+            _ => Error::read(path, error),
         })?;
         see(&piece[..count])?;
         at += count as u64;

@@ -114,7 +114,7 @@ impl Said {
         match read_file(env.disk(), &path) {
             Ok(bytes) => Ok(Mark::decode(&bytes).map_or_else(Said::Damage, Said::Mark)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Said::Nothing),
-            Err(error) => Err(Error::io("read", &path, error)),
+            Err(error) => Err(Error::read(&path, error)),
         }
     }
 

@@ -123,3 +123,14 @@ impl Replication {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Other releases read this text from disk, so it must not be reworded.
+    #[test]
+    fn marker_text_is_frozen() {
+        assert_eq!(FOLLOWED, " followed");
+    }
+}

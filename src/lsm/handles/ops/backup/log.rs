@@ -123,7 +123,7 @@ pub(super) fn read_log<E: Env>(
         }
 
         payload.resize(len as usize, 0);
-        file.read_exact_at(&mut payload, begin).map_err(|error| Error::io("read", path, error))?;
+        file.read_exact_at(&mut payload, begin).map_err(|error| Error::read(path, error))?;
         check_log_record(header, number, offset, &payload).map_err(damaged)?;
         crc.update(&header);
         crc.update(&payload);
@@ -149,6 +149,6 @@ fn read<const N: usize>(file: &impl DiskFile, path: &Path, offset: u64) -> Resul
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
             Err(Error::corruption(path, offset, "the log ends within a record"))
         }
-        Err(error) => Err(Error::io("read", path, error)),
+        Err(error) => Err(Error::read(path, error)),
     }
 }

@@ -77,7 +77,7 @@ impl<'a, E: Env> Store<'a, E> {
             io::ErrorKind::NotFound => {
                 Error::not_found(format_args!("there is no backup {number} in {}", self.dir.display()))
             }
-            _ => Error::io("read", &path, error),
+            _ => Error::read(&path, error),
         })?;
         Outline::decode(&bytes, number).map_err(|(offset, what)| Error::corruption(&path, offset, what))
     }
