@@ -619,3 +619,25 @@ fn a_server_without_replicas_says_who_it_is() {
     let line = String::from_utf8(client.bulk().expect("text")).expect("text");
     assert!(line.contains(" multi=-1 watch=2 "), "{line}");
 }
+
+#[test]
+fn exec_refuses_reads_that_were_queued_before_the_data_became_stale() {
+    let server = InProcess::start(&[("replica-serve-stale-data", "no")]);
+    let queue = |request| {
+        let mut client = server.connect();
+        client.ask("MULTI", "+OK\r\n");
+        client.ask(request, "+QUEUED\r\n");
+        client
+    };
+    let mut reader = queue("GET stock");
+    let mut selector = queue("SELECT 1");
+
+    let silent_master = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = silent_master.local_addr().unwrap().port();
+    server.connect().ask(&format!("REPLICAOF 127.0.0.1 {port}"), "+OK\r\n");
+
+    let reply = reader.line_after("EXEC");
+    assert!(reply.starts_with("-EXECABORT Transaction discarded because of: MASTERDOWN"), "{reply}");
+    reader.ask("EXEC", "-ERR EXEC without MULTI\r\n");
+    selector.ask("EXEC", "*1\r\n+OK\r\n");
+}

@@ -239,6 +239,10 @@ fn add_locks(plan: &mut Plan, state: &SessionState, requests: &[(&'static Regist
     }
 }
 
+fn abort(state: &mut SessionState, reason: &[u8]) -> Flow {
+    state.refuse([b"EXECABORT Transaction discarded because of: ", reason].concat())
+}
+
 fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
     let requests: Vec<_> = queue.requests().collect();
     let mut plan = Plan::new();
@@ -251,16 +255,21 @@ fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
             .iter()
             .any(|(command, args)| command.has(WRITE) || server.scripts.declares_writes(command.name, args))
     {
-        return state.refuse(format!("EXECABORT Transaction discarded because of: {}", refusal.text()));
+        return abort(state, refusal.text().as_bytes());
+    }
+
+    // The link to the master may have gone down since the commands were queued.
+    if let Some(refusal) = requests.iter().find_map(|(command, _)| server.replication.stale_refusal(command)) {
+        return abort(state, refusal);
     }
 
     if server.backend.lacks_space() && requests.iter().any(|(command, _)| command.has(DENYOOM)) {
-        return state.refuse(format!("EXECABORT Transaction discarded because of: {}", Failure::LACKS_SPACE.text()));
+        return abort(state, Failure::LACKS_SPACE.text().as_bytes());
     }
     let context = state.context(server);
     let room = server.memory.evict_before(context, requests.iter().map(|(command, args)| (&***command, &args[..])));
     if room.made == Eviction::Nothing && requests.iter().any(|(command, _)| command.has(DENYOOM)) {
-        return state.refuse(format!("EXECABORT Transaction discarded because of: {}", Failure::OUT_OF_MEMORY.text()));
+        return abort(state, Failure::OUT_OF_MEMORY.text().as_bytes());
     }
     if room.locks_all {
         plan.add_all();

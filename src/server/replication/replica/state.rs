@@ -290,11 +290,16 @@ impl Replication {
         if command.has(WRITE) && self.backend.databases().lacks_replicas() {
             return Err(Failure::LACKS_REPLICAS.text().as_bytes().to_vec());
         }
-        if !command.has(STALE) && self.replica.hides_data() {
-            let is_emptied = self.replica.is_emptied.load(Ordering::Relaxed);
-            return Err(if is_emptied { loading::REFUSAL } else { MASTER_DOWN }.to_vec());
+        self.stale_refusal(command).map_or(Ok(command), |refusal| Err(refusal.to_vec()))
+    }
+
+    /// Returns the error reply for a command that needs data which this replica must not serve now.
+    pub(crate) fn stale_refusal(&self, command: &Registered) -> Option<&'static [u8]> {
+        if command.has(STALE) || !self.replica.hides_data() {
+            return None;
         }
-        Ok(command)
+        let is_emptied = self.replica.is_emptied.load(Ordering::Relaxed);
+        Some(if is_emptied { loading::REFUSAL } else { MASTER_DOWN })
     }
 
     /// Follows a master from now on, or none. Returns false if nothing has changed.
