@@ -53,6 +53,16 @@ fn no_write_is_logged_that_the_former_release_cannot_apply() {
 }
 
 #[test]
+fn json_path_escapes_are_rejected_while_compatible_with_0_2_0() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Process::start(dir.path(), &["--compatible-with", "0.2.0", "--engine", "memory"]);
+    let mut client = server.connect();
+    client.ask("JSON.SET document $ {}", "+OK\r\n");
+    client.send(crate::support::request(&["JSON.SET", "document", r"$['\u00fc']", "1"]));
+    assert!(client.line().contains("compatible-with is 0.2.0"));
+}
+
+#[test]
 fn only_a_server_without_the_setting_marks_its_directory() {
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("data");

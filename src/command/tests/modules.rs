@@ -34,6 +34,21 @@ impl Client {
 }
 
 #[test]
+fn quoted_strings_in_paths_take_json_escapes() {
+    let mut client = memory();
+    client.expect(
+        r#"JSON.SET k $ {"Zürich":1,"\b\f\n\r\t/":2,"𝄞":3,"l":[{"n":"é","v":4}]} => +OK
+        JSON.GET k $["Z\u00fcrich",'\b\f\n\r\t\/',"\uD834\udd1e"] => [1,2,3]
+        JSON.GET k $.l[?@.n=="\u00e9"].v => [4]
+        JSON.SET k $["\u0022"] 5 => +OK
+        JSON.GET k $['"'] => [5]"#,
+    );
+    for malformed in [r"\x", r"\u12", r"\u+123", r"\ud834", r"\ud834\u0041", r"\udd1e\ud834"] {
+        client.expect(&format!("JSON.GET k $['{malformed}'] => -ERR invalid JSON path"));
+    }
+}
+
+#[test]
 fn paths_select_as_in_redis() {
     memory().expect(
         r#"JSON.SET k $ {"z":2.0,"a-b":[1,2,3],"u":[{"id":9007199254740993,"n":"Al","t":[1,5]},{"id":9007199254740992,"n":"b7"}]} => +OK

@@ -11,8 +11,9 @@ use super::format::MemberName;
 use super::pattern::{PATTERNS_MAX, Pattern};
 use super::{text, token};
 use crate::base::release::Release;
-use crate::command::db::features::admit_logged_form;
+use crate::command::db::features::{admit_logged_form, admit_logged_form_after};
 use crate::command::{Ctx, Failure};
+use std::str::Chars;
 
 const BYTES_MAX: usize = 64 << 10;
 /// The most parentheses around a condition: for a client, and for a master or a log.
@@ -135,11 +136,22 @@ impl<'a> Path<'a> {
         };
 
         let nesting_max = if is_replayed { REPLAYED_NESTING_MAX } else { NESTING_MAX };
-        let mut parser =
-            Parser { rest, is_replayed, nesting: 0, nesting_max, patterns: 0, absolute: Vec::new(), later_form: None };
+        let mut parser = Parser {
+            rest,
+            is_replayed,
+            nesting: 0,
+            nesting_max,
+            patterns: 0,
+            absolute: Vec::new(),
+            later_form: None,
+            has_json_escape: false,
+        };
         let segments = parser.segments(Vec::new());
         if let Some(form) = parser.later_form {
             admit_logged_form(ctx, form, Release::V0_2_0)?;
+        }
+        if parser.has_json_escape {
+            admit_logged_form_after(ctx, "an escape sequence in a JSON path", Release::V0_2_0)?;
         }
 
         match segments {
@@ -166,6 +178,34 @@ fn name_selector(name: &str) -> Selector {
     Selector::Name(MemberName::new(token))
 }
 
+/// Decodes the escape sequence that starts with a backslash and `letter`, and continues in `rest`.
+fn unescape(letter: char, rest: &mut Chars<'_>) -> Option<char> {
+    match letter {
+        'b' => Some('\u{8}'),
+        'f' => Some('\u{c}'),
+        'n' => Some('\n'),
+        'r' => Some('\r'),
+        't' => Some('\t'),
+        '/' => Some('/'),
+        'u' => {
+            let first = code_unit(rest)?;
+            if let Some(decoded) = char::from_u32(first.into()) {
+                return Some(decoded);
+            }
+
+            // A surrogate is only valid as half of a pair.
+            *rest = rest.as_str().strip_prefix("\\u")?.chars();
+            char::decode_utf16([first, code_unit(rest)?]).next()?.ok()
+        }
+        _ => None,
+    }
+}
+
+/// Reads a UTF-16 code unit from four hexadecimal digits.
+fn code_unit(digits: &mut Chars<'_>) -> Option<u16> {
+    (0..4).try_fold(0, |unit, _| Some(unit << 4 | digits.next()?.to_digit(16)? as u16))
+}
+
 /// Its methods return `None` at a mistake, which `rest` then begins with.
 struct Parser<'a> {
     rest: &'a str,
@@ -177,6 +217,8 @@ struct Parser<'a> {
     absolute: Vec<Vec<PathSegment>>,
     /// A form in the path that release 0.1.1 cannot parse.
     later_form: Option<&'static str>,
+    /// Whether a string has an escape that release 0.2.0 cannot parse.
+    has_json_escape: bool,
 }
 
 impl<'a> Parser<'a> {
@@ -198,14 +240,20 @@ impl<'a> Parser<'a> {
         word
     }
 
-    /// Reads a quoted string. A backslash escapes the quote or itself.
+    /// Reads a quoted string. It may contain the escapes of RFC 9535, section 2.3.1.1.
     fn string(&mut self) -> Option<String> {
         let mut letters = self.rest.trim_start().chars();
         let quote = letters.next().filter(|quote| matches!(quote, '"' | '\''))?;
         let mut text = String::new();
         loop {
             match letters.next()? {
-                '\\' => text.push(letters.next().filter(|letter| [quote, '\\'].contains(letter))?),
+                '\\' => match letters.next()? {
+                    letter if letter == quote || letter == '\\' => text.push(letter),
+                    letter => {
+                        text.push(unescape(letter, &mut letters)?);
+                        self.has_json_escape = true;
+                    }
+                },
                 letter if letter == quote => break,
                 letter => text.push(letter),
             }
