@@ -9,7 +9,7 @@
 mod read;
 mod write;
 
-use std::ffi::c_int;
+use std::ffi::{CStr, c_int};
 use std::sync::Arc;
 
 use mlua::{Lua, Table, Value, Variadic};
@@ -19,6 +19,9 @@ use super::vm::{Raised, define, number_at, type_name};
 use crate::server::host::Mutex;
 
 type Args = Variadic<Value>;
+
+/// The metatable field that makes a table encode as an array even if it is empty, as in Redis 8.
+const ARRAY_FLAG: &CStr = c"__is_cjson_array";
 
 /// Selects a numeric setting.
 type Field = fn(&mut Settings) -> &mut usize;
@@ -39,6 +42,8 @@ pub(crate) struct Settings {
     /// How to write infinity and NaN: refuse them, write them, or write null.
     write_invalid: Invalid,
     read_invalid: bool,
+    /// Whether decoded arrays get a metatable with [`ARRAY_FLAG`].
+    flags_arrays: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +65,7 @@ impl Default for Settings {
             keep_buffer: true,
             write_invalid: Invalid::Refused,
             read_invalid: true,
+            flags_arrays: false,
         }
     }
 }
@@ -148,6 +154,12 @@ fn define_settings(lua: &Lua, cjson: &Table, settings: &Shared) -> mlua::Result<
         let mut settings = shared.0.lock();
         settings.read_invalid = truth(&args, 1, "decode_invalid_numbers")?.unwrap_or(settings.read_invalid);
         Ok(settings.read_invalid)
+    })?;
+    let shared = settings.clone();
+    define(lua, cjson, "decode_array_with_array_mt", move |_, args: Args| {
+        let mut settings = shared.0.lock();
+        settings.flags_arrays = truth(&args, 1, "decode_array_with_array_mt")?.unwrap_or(settings.flags_arrays);
+        Ok(settings.flags_arrays)
     })?;
     let shared = settings.clone();
     define(lua, cjson, "encode_invalid_numbers", move |lua, args: Args| {

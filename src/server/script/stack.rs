@@ -146,6 +146,30 @@ impl Stack {
         unsafe { ffi::lua_createtable(self.0, 0, fields) }
     }
 
+    /// Gives the topmost table a new metatable in which the field `name` is true.
+    pub(super) fn set_meta_flag(&mut self, name: &CStr) {
+        self.push_table(1);
+        self.push_text(name.to_bytes());
+        self.push_boolean(true);
+        self.set();
+        unsafe { ffi::lua_setmetatable(self.0, -2) };
+    }
+
+    /// Returns whether the topmost table has a metatable in which the field `name` is true. Runs no metamethod.
+    pub(super) fn has_meta_flag(&mut self, name: &CStr) -> bool {
+        if unsafe { ffi::luaL_getmetafield(self.0, TOP, name.as_ptr()) } == ffi::LUA_TNIL {
+            return false;
+        }
+        let is_set = !matches!(self.get(TOP), Item::Boolean(false));
+        self.pop();
+        is_set
+    }
+
+    /// Returns the length of the topmost table, like Lua's `#` operator.
+    pub(super) fn table_len(&self) -> usize {
+        unsafe { ffi::lua_objlen(self.0, TOP) }
+    }
+
     /// Pops a value and its key, and adds them to the table below them.
     pub(super) fn set(&mut self) {
         unsafe { ffi::lua_rawset(self.0, -3) }

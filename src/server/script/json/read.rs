@@ -1,6 +1,6 @@
 //! Parses JSON into Lua values.
 
-use super::{Open, begin};
+use super::{ARRAY_FLAG, Open, begin};
 use crate::server::script::native::{Call, Outcome};
 use crate::server::script::stack::Stack;
 
@@ -50,13 +50,21 @@ struct Reader<'t> {
     /// Where the last token began, counting from 1.
     began: usize,
     invalid_numbers: bool,
+    flags_arrays: bool,
 }
 
 /// Parses a text with a single value.
 pub(super) fn decode(call: &mut Call<'_>) -> Outcome {
     let settings = begin(call)?;
     let text = call.text(1)?;
-    let mut reader = Reader { text, at: 0, buffer: call.buffer, began: 1, invalid_numbers: settings.read_invalid };
+    let mut reader = Reader {
+        text,
+        at: 0,
+        buffer: call.buffer,
+        began: 1,
+        invalid_numbers: settings.read_invalid,
+        flags_arrays: settings.flags_arrays,
+    };
     let stack = &mut call.stack;
     let open = &mut call.json.open;
     let mut token = reader.next();
@@ -94,6 +102,9 @@ impl Reader<'_> {
     fn push_table(&mut self, stack: &mut Stack, bracket: Token) -> Outcome<Option<(Open, Token)>> {
         stack.reserve();
         stack.push_table(0);
+        if self.flags_arrays && matches!(bracket, Token::ArrayBegin) {
+            stack.set_meta_flag(ARRAY_FLAG);
+        }
         Ok(match (bracket, self.next()) {
             (Token::ObjectBegin, Token::ObjectEnd) | (Token::ArrayBegin, Token::ArrayEnd) => None,
             (Token::ObjectBegin, key) => {

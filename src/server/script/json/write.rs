@@ -3,7 +3,7 @@
 use std::ffi::c_int;
 use std::io::Write as _;
 
-use super::{Invalid, Open, Settings, begin};
+use super::{ARRAY_FLAG, Invalid, Open, Settings, begin};
 use crate::server::script::native::{Call, Outcome};
 use crate::server::script::stack::{Item, Stack, TOP};
 
@@ -75,6 +75,10 @@ fn write_value(settings: &Settings, stack: &mut Stack, open: &mut Vec<Open>, out
 /// Returns the length of the topmost table if it is an array.
 fn array_len(settings: &Settings, stack: &mut Stack) -> Outcome<Option<c_int>> {
     const SPARSE: &str = "Cannot serialise table: excessively sparse array";
+    if stack.has_meta_flag(ARRAY_FLAG) {
+        return Ok(Some(c_int::try_from(stack.table_len()).map_err(|_| SPARSE)?));
+    }
+
     let mut max = 0;
     let mut items = 0;
     stack.push_nil();

@@ -209,3 +209,20 @@ async fn cjson_works_as_in_redis() {
 async fn server_is_a_second_name_of_redis() {
     agree(&[("return server == redis and server.call('ping')", "+PONG")]).await;
 }
+
+#[tokio::test]
+async fn cjson_can_keep_empty_arrays() {
+    let mut client = Client::start();
+    for (script, reply) in [
+        ("return cjson.encode(cjson.decode('[[],{},[1]]'))", "$11 [[],{},[1]]"),
+        ("return getmetatable(cjson.decode('[]')).__is_cjson_array", ":1"),
+        ("local t = cjson.decode('[1]') t.a = 2 return cjson.encode(t)", "$3 [1]"),
+        ("return cjson.encode(setmetatable({}, {__is_cjson_array = 1}))", "$2 []"),
+        ("return cjson.encode(setmetatable({}, {__is_cjson_array = false}))", "$2 {}"),
+    ] {
+        assert_eq!(client.eval(&format!("cjson.decode_array_with_array_mt(true) {script}")), reply, "{script}");
+    }
+
+    // Unlike in Redis, settings end with the script that changed them.
+    assert_eq!(client.eval("return cjson.encode(cjson.decode('[]'))"), "$2 {}");
+}
