@@ -94,27 +94,34 @@ fn visit(
 /// Source: Warren, "Hacker's Delight", 5-1.
 fn count_ones(bytes: &[u8]) -> i64 {
     const LANES: usize = 4;
-    let add = |sum: &mut u64, a: u64, b: u64| {
-        let carry = a & b | *sum & (a ^ b);
-        *sum ^= a ^ b;
-        carry
-    };
     let (blocks, rest) = bytes.as_chunks::<{ 64 * LANES }>();
     let [mut ones, mut twos, mut fours, mut eights] = [[0; LANES]; 4];
 
     for block in blocks {
         for lane in 0..LANES {
             let word = |at: usize| get_u64(block, 8 * (at * LANES + lane)).unwrap_or(0);
-            let [a, b, c, d] = [0, 2, 4, 6].map(|at| add(&mut ones[lane], word(at), word(at + 1)));
-            let low = add(&mut twos[lane], a, b);
-            let high = add(&mut twos[lane], c, d);
-            eights[lane] += u64::from(add(&mut fours[lane], low, high).count_ones());
+            // Unrolled by hand: `array::map` is not reliably inlined, and a call here prevents vectorization.
+            let a = carry_save_add(&mut ones[lane], word(0), word(1));
+            let b = carry_save_add(&mut ones[lane], word(2), word(3));
+            let c = carry_save_add(&mut ones[lane], word(4), word(5));
+            let d = carry_save_add(&mut ones[lane], word(6), word(7));
+            let low = carry_save_add(&mut twos[lane], a, b);
+            let high = carry_save_add(&mut twos[lane], c, d);
+            eights[lane] += u64::from(carry_save_add(&mut fours[lane], low, high).count_ones());
         }
     }
 
     let count = |words: [u64; LANES]| words.iter().map(|word| word.count_ones()).sum::<u32>();
     let rest: u32 = rest.iter().map(|byte| byte.count_ones()).sum();
     8 * eights.iter().sum::<u64>() as i64 + i64::from(4 * count(fours) + 2 * count(twos) + count(ones) + rest)
+}
+
+/// Adds `a` and `b` to `sum` in each bit position, and returns the carries.
+#[inline(always)]
+fn carry_save_add(sum: &mut u64, a: u64, b: u64) -> u64 {
+    let carry = a & b | *sum & (a ^ b);
+    *sum ^= a ^ b;
+    carry
 }
 
 /// Finds the first byte that differs from `passed`.
