@@ -10,20 +10,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use super::backlog::Backlog;
 use super::format::{Answer, Reply, Verdict};
-use crate::base::{Error, ErrorKind, Result};
+use crate::base::Error;
 use crate::env::{Mono, Mutex};
 use crate::planted;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, timeout};
-
-/// The memory of a call beside its request.
-const CALL_BYTES: u64 = 400;
 
 /// The time of a call that waits through outages. Once its queue is closed, it has the patience of any other.
 pub(super) const THROUGH_OUTAGES: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -33,59 +30,6 @@ const NO_ALARM: Mono = Mono(u64::MAX);
 
 /// Gets the outcome of a call.
 pub(super) type Finish = Box<dyn FnOnce(Reply) + Send>;
-
-/// The number and the memory of the calls that have not ended.
-#[derive(Default)]
-pub(super) struct Backlog {
-    pub(super) calls: AtomicU64,
-    pub(super) bytes: AtomicU64,
-    emptied: Changes,
-}
-
-/// The share of one call in a [`Backlog`], until it is dropped.
-pub(super) struct Charge {
-    backlog: Arc<Backlog>,
-    bytes: u64,
-}
-
-impl Backlog {
-    /// Counts a call, unless others wait, all together exceed `bytes_max`, and `is_stalled` says that they make no progress.
-    pub(super) fn charge(
-        self: &Arc<Self>,
-        request_bytes: usize,
-        bytes_max: u64,
-        is_stalled: impl FnOnce() -> bool,
-    ) -> Result<Charge> {
-        // A refused call is counted too, until its charge is dropped.
-        let charge = Charge { backlog: self.clone(), bytes: request_bytes as u64 + CALL_BYTES };
-        let calls = self.calls.fetch_add(1, Ordering::Relaxed);
-        let bytes = self.bytes.fetch_add(charge.bytes, Ordering::Relaxed);
-
-        let is_over_limit = bytes > 0 && bytes + charge.bytes > bytes_max;
-        if is_over_limit && is_stalled() {
-            let what = format!(
-                "{calls} calls with {bytes} bytes wait already, and the leader makes no progress: await some, or raise Cluster::waiting_bytes_max"
-            );
-            return Err(Error::new(ErrorKind::WouldBlock, what));
-        }
-        Ok(charge)
-    }
-
-    /// Completes when all calls have ended. A view or a query ends after it has left its queue.
-    pub(super) async fn drained(&self) {
-        self.emptied.until(|| self.calls.load(Ordering::SeqCst) == 0).await;
-    }
-}
-
-impl Drop for Charge {
-    fn drop(&mut self) {
-        self.backlog.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
-        let was_last = self.backlog.calls.fetch_sub(1, Ordering::SeqCst) == 1;
-        if was_last {
-            self.backlog.emptied.notify();
-        }
-    }
-}
 
 struct Waiting {
     request: Vec<u8>,

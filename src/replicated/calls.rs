@@ -6,7 +6,8 @@ use std::time::Duration;
 
 #[cfg(doc)]
 use super::Replicated;
-use super::call_queue::{CallQueue, Charge};
+use super::backlog::{Charge, Drain};
+use super::call_queue::CallQueue;
 use super::cluster::address;
 use super::data::{check_size, checked};
 use super::expiry::Unexpired;
@@ -44,7 +45,7 @@ const TASK_BYTES: usize = 8 << 10;
 ///
 /// A call begins when its method returns, and not when it is awaited. Writes take effect in that order, also through clones. A read sees a
 /// write once that one's [`Call`] has ended. Errors are those of the blocking calls, and [`WouldBlock`](crate::ErrorKind::WouldBlock)
-/// while [too many calls](super::Cluster::waiting_bytes_max) wait for a leader that makes no progress.
+/// while [too many calls](super::Cluster::waiting_bytes_max) are waiting.
 ///
 /// ```no_run
 /// # async fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
@@ -138,25 +139,42 @@ impl<P: Platform> AsyncReplicated<P> {
         })
     }
 
+    /// Returns whether the cluster is working off `queue`.
+    fn drain_of(&self, queue: &CallQueue<P>) -> Drain {
+        let shared = &self.shared;
+        if shared.is_leaderless() || queue.stalled_for() >= shared.cluster.stall_time() {
+            return Drain::Stalled;
+        }
+
+        // A follower only needs its link to the leader.
+        let follows = shared.leader().is_some_and(|(node, leader)| leader != node.membership.number);
+        if follows || shared.node().is_ok_and(|node| node.membership.has_majority()) {
+            Drain::Progressing
+        } else {
+            Drain::NoQuorum
+        }
+    }
+
     /// Puts a request into a queue. `finish` gets its reply, and holds `more_bytes` until then.
     fn enqueue<T: Send + 'static>(
         &self,
         queue: &Arc<CallQueue<P>>,
         request: Vec<u8>,
         more_bytes: usize,
-        finish: impl FnOnce(Reply, Charge, Promise<T, P>) + Send + 'static,
+        finish: impl FnOnce(Reply, Arc<Charge>, Promise<T, P>) + Send + 'static,
     ) -> Call<T, P> {
-        let is_stalled = || self.shared.is_leaderless() || queue.stalled_for() >= self.shared.cluster.stall_time();
+        let drain = || self.drain_of(queue);
         let bytes = request.capacity() + more_bytes;
         let charge =
-            check_size(request.len()).and_then(|()| queue.backlog.charge(bytes, self.waiting_bytes_max, is_stalled));
+            check_size(request.len()).and_then(|()| queue.backlog.charge(bytes, self.waiting_bytes_max, drain));
 
         // A read has no effect, so its outcome is never unknown.
         let stopped = || Error::timed_out("the node has stopped before it had caught up with the leader");
         let (promise, mut call) = if queue.writes { Call::new() } else { Call::or_else(stopped) };
 
         match charge {
-            Ok(charge) => {
+            Ok((charge, interest)) => {
+                call.interest = interest;
                 let ticket = queue.push(request, self.time, Box::new(move |reply| finish(reply, charge, promise)));
                 call.place = ticket.map(|ticket| (Arc::downgrade(queue), ticket));
             }

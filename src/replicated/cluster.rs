@@ -196,11 +196,15 @@ impl Cluster {
         self.command_timeout.unwrap_or(self.timeout.max(COMMAND_TIME))
     }
 
-    /// Limits the memory of the writes that wait at this node while the leader makes no progress, and likewise that of the reads.
+    /// Limits the memory of the writes that wait at this node, and separately that of the reads. The default is 256 MiB.
     ///
-    /// Beyond it, [`async` calls](super::AsyncReplicated) fail at once with [`WouldBlock`](crate::ErrorKind::WouldBlock) if no call has
-    /// ended for a quarter of a second. Without this setting the limit is 256 MiB, and counts after half the [`timeout`](Self::timeout), or
-    /// after three seconds without a leader.
+    /// Calls that the application still holds may exceed the limit while the cluster makes progress, so that bulk loads
+    /// succeed. New [`async` calls](super::AsyncReplicated) fail with [`WouldBlock`](crate::ErrorKind::WouldBlock):
+    ///
+    /// - above the limit, if there has been no leader for three seconds, or no call has ended for a quarter of a second
+    ///   (for half the [`timeout`](Self::timeout) if this method was not called);
+    /// - above 1.25 times the limit, if the node cannot reach a quorum, or if calls whose [`Call`](super::Call) was
+    ///   dropped fill the limit by themselves.
     ///
     /// A call counts 400 bytes beside its keys and values. A single call always passes, and so do blocking calls, since their threads limit
     /// them.

@@ -28,6 +28,7 @@
 // The nodes use the links, identities and membership of the server, also in a simulated test. So such a test covers the code that runs in
 // production, and no second transport exists. The leader executes a `get`, which then waits for no follower to learn of a commit.
 
+mod backlog;
 mod backup;
 mod cache;
 mod call_queue;

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
+use super::backlog::Interest;
 use super::call_queue::CallQueue;
 use crate::base::{Error, Result};
 use crate::env::{Condvar, EnvCondvar, Mutex, StdEnv};
@@ -24,11 +25,13 @@ struct SlotState<T> {
 /// A call that has begun. Await it on any runtime, or [`wait`](Self::wait) for it.
 ///
 /// The call goes on if this is dropped; only its outcome is lost. [`cancel`](Self::cancel) withdraws it.
+/// Dropped calls count towards [`Cluster::waiting_bytes_max`](super::Cluster::waiting_bytes_max) until they end.
 #[must_use = "the call runs anyway, and may fail"]
 pub struct Call<T, P: Platform = StdEnv> {
     slot: Arc<Slot<T, P>>,
     /// Its queue, and its ticket there.
     pub(super) place: Option<(Weak<CallQueue<P>>, u64)>,
+    pub(super) interest: Interest,
 }
 
 /// The other end of a [`Call`].
@@ -48,7 +51,7 @@ impl<T, P: Platform> Call<T, P> {
     pub(super) fn or_else(dropped: fn() -> Error) -> (Promise<T, P>, Call<T, P>) {
         let state = Mutex::<P, _>::new(SlotState { outcome: None, waker: None });
         let slot = Arc::new(Slot { state, filled: Condvar::<P>::default() });
-        (Promise { slot: Some(slot.clone()), dropped }, Call { slot, place: None })
+        (Promise { slot: Some(slot.clone()), dropped }, Call { slot, place: None, interest: Interest::default() })
     }
 
     /// Returns a call that was refused before it began.

@@ -170,6 +170,48 @@ fn waiting_calls_are_limited_and_can_be_withdrawn() {
 }
 
 #[test]
+fn abandoned_calls_are_bounded_while_awaited_calls_are_not() {
+    const LIMIT: u64 = 8000;
+    scenario(1, |node, _: &()| {
+        let db = open_map(node, Cluster::over(node.net()).command("slow", slow).waiting_bytes_max(LIMIT))?;
+        let calls = db.to_async();
+        db.put("ready", "")?;
+
+        // The leader is busy, but not for long enough to count as stalled.
+        drop(calls.call("slow", [1]));
+        for _ in 0..30 {
+            drop(calls.put("abandoned", [0; 1000]));
+            assert!(db.statistics().waiting_bytes <= LIMIT * 5 / 4);
+        }
+        assert_eq!(kind(calls.put("refused", [0; 1000]).wait()), ErrorKind::WouldBlock);
+        db.put("drained", "")?;
+
+        drop(calls.call("slow", [1]));
+        let bulk_load: Vec<_> = (0..30).map(|_| calls.put("awaited", [0; 1000])).collect();
+        assert!(db.statistics().waiting_bytes > 3 * LIMIT);
+        for call in bulk_load {
+            call.wait()?;
+        }
+        db.close()
+    });
+}
+
+#[test]
+fn awaited_calls_are_bounded_without_a_quorum() {
+    const LIMIT: u64 = 8000;
+    scenario(3, |node, _: &()| {
+        if node.number() != 1 {
+            return Ok(());
+        }
+        let db = open_map(node, Cluster::over(node.net()).waiting_bytes_max(LIMIT))?;
+        let mut held: Vec<_> = (0..30).map(|_| db.to_async().put("key", [0; 1000])).collect();
+        assert!((LIMIT..=LIMIT * 5 / 4).contains(&db.statistics().waiting_bytes));
+        assert_eq!(kind(held.pop().unwrap().wait()), ErrorKind::WouldBlock);
+        db.close()
+    });
+}
+
+#[test]
 fn a_killed_node_has_its_data_without_the_others() {
     scenario(3, |node, was_killed: &[Cell<bool>; 3]| {
         if !was_killed[usize::from(node.number()) - 1].replace(true) {
