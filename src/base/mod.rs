@@ -5,6 +5,8 @@
 pub mod checksum;
 pub mod coding;
 pub mod error;
+#[cfg(feature = "command")]
+pub(crate) mod export_guard;
 pub mod exposition;
 pub mod hash;
 pub mod health;

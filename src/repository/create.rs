@@ -13,6 +13,7 @@ use super::Repository;
 use super::catalog::Inventory;
 use super::format::{BackupManifest, Claim, PieceId, StoredPiece, manifest_key};
 use crate::aof::archive::PutOutcome;
+use crate::base::export_guard::ExportGuard;
 use crate::base::{Error, Result};
 use crate::command::db::DatabaseSnapshot;
 use crate::command::dump::{RemoteKeys, save_to_sink};
@@ -65,6 +66,7 @@ pub struct CreatedBackup {
 struct Upload<E: Env> {
     repository: Repository<E>,
     is_cancelled: Box<dyn Fn() -> bool>,
+    guard: ExportGuard,
     piece_bytes: usize,
     claim: Claim,
     /// The pieces at its start.
@@ -113,6 +115,10 @@ impl<E: Env> Repository<E> {
         let upload = Rc::new(Upload {
             repository: self.clone(),
             is_cancelled: Box::new(is_cancelled),
+            guard: match source.engine {
+                Some(engine) if !self.is_remote() => engine.export_guard(),
+                _ => ExportGuard::default(),
+            },
             piece_bytes: (self.env.limit("repository.piece_kib", PIECE_KIB) << 10) as usize,
             claim: Claim { backup: number, attempt: (self.env.rand_u64() as u32).max(1) },
             inventory,
@@ -341,6 +347,7 @@ impl<E: Env> Upload<E> {
         if let Some(id) = self.inventory.copies(&piece).iter().filter(is_resumed).find(has_arrived) {
             return Ok(StoredPiece::of(*id, content));
         }
+        self.guard.admit(self.repository.location.as_ref(), content.len())?;
         self.written.borrow_mut().push(piece.id);
         let outcome = storage.put_new(&piece.id.key(), &content);
         planted!(self.repository.env, "repository_put_error_ignored" => return Ok(piece));

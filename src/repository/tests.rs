@@ -4,8 +4,9 @@ use super::*;
 use crate::aof::archive::{ObjectSource, PutOutcome};
 use crate::command::db::find_command;
 use crate::command::store::Store;
-use crate::command::{Context, Databases, EngineStore, MemoryStore, Plan};
+use crate::command::{Context, Databases, EngineStore, MemoryStore, Plan, dump};
 use crate::env::{DiskFile, OpenMode, StdDisk, StdEnv, read_file};
+use crate::log::test_env::TestEnv;
 use crate::lsm::{Engine, Options};
 use crate::resp::{Encoder, Protocol};
 use std::cell::Cell;
@@ -73,7 +74,7 @@ impl Served {
 }
 
 /// Returns the last line of the reply to a request in database 1.
-fn ask(databases: &Databases<StdEnv>, request: &str) -> String {
+fn ask<E: Env>(databases: &Databases<E>, request: &str) -> String {
     let words: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
     let (run, spec) = find_command(&words).unwrap();
     let mut plan = Plan::new();
@@ -372,4 +373,47 @@ fn settings_follow_the_other_fields_in_version_2() {
         *b"AIKVBKUP\x02\0\0\0\x07\0\0\0\0\0\0\0\x01\0\0\x10\0\0\0\0\0\x01\x06engine\x06memory"
     );
     assert_eq!(BackupManifest::decode(&bytes, 1), Ok(manifest));
+}
+
+#[test]
+fn an_export_that_does_not_fit_fails_before_writes_are_rejected() {
+    const DATA_BYTES: u64 = 2 << 20;
+    let env = TestEnv::below();
+    let options = Options { compression: crate::Compression::None, ..Options::default() };
+    let engine = Engine::open_in(env.clone(), "/data", options).unwrap();
+    let databases = Databases::<TestEnv>::open(Arc::new(EngineStore::new(engine.clone())), 2).unwrap();
+    databases.protect_reserve_of(&engine);
+    ask(&databases, &format!("set large {}", "x".repeat(DATA_BYTES as usize)));
+    engine.force_compaction().unwrap();
+
+    let repository = Repository::open(env.clone(), "/backups", None).unwrap();
+    let snapshots = || vec![databases.freeze(0).unwrap()];
+    let uncompressed = crate::persistence::rdb::SaveOptions { compresses: false, has_checksum: false };
+    let save =
+        || dump::save_parts_as(&env, &snapshots(), "/dump.rdb".as_ref(), uncompressed, &mut |_| Ok(())).map(drop);
+    let rewrite = || dump::save_commands(&env, &snapshots()[0], "/base.aof".as_ref()).map(drop);
+    let back_up = || {
+        let source = BackupSource {
+            origin: 7,
+            now_ms: 5,
+            snapshots: snapshots(),
+            engine: Some(&engine),
+            remote: Vec::new(),
+            users: Vec::new(),
+        };
+        repository.create(source, || false).map(drop)
+    };
+
+    for export in [&save as &dyn Fn() -> Result<()>, &rewrite, &back_up] {
+        // The export fits on the disk, but only by taking the reserve.
+        env.set_room(Some(DATA_BYTES * 5 / 4));
+        let exported = export();
+        engine.measure_disk();
+        assert_eq!(ask(&databases, "set k v"), "+OK");
+        assert_eq!(exported.unwrap_err().kind(), &ErrorKind::NoSpace);
+    }
+
+    env.set_room(Some(DATA_BYTES * 4));
+    save().unwrap();
+    rewrite().unwrap();
 }

@@ -13,12 +13,14 @@ use super::{
     Ticket, WatchFlag, WatchedKey, features,
 };
 use crate::base::Result;
+use crate::base::export_guard::ExportGuard;
 use crate::command::Failure;
 use crate::command::model::eviction::MaxMemory;
 use crate::command::model::limits::Limits;
 use crate::command::model::module_settings::ModuleSettings;
 use crate::command::registry::Spec;
 use crate::env::Env;
+use crate::lsm::Engine;
 use crate::lsm::WriteBatch;
 use crate::persistence::append_only::CommandLog;
 use crate::replication::{History, ReplicationId, Stream, StreamPosition, Turn};
@@ -500,6 +502,24 @@ impl<E: Env> Databases<E> {
     #[doc(hidden)]
     pub fn refuse_growth_while(&self, is_nearly_full: Arc<AtomicBool>) {
         let _ = self.common.is_disk_nearly_full.set(is_nearly_full);
+    }
+
+    /// Protects the compaction reserve of `engine` in all groups: commands that may add data are rejected once the disk
+    /// is nearly full, and exports fail before it gets that far. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn protect_reserve_of(&self, engine: &Engine<E>) {
+        self.refuse_growth_while(engine.nearly_full_flag());
+        self.common.export_guard.get_or_init(|| engine.export_guard());
+    }
+
+    /// Extends [that protection](Self::protect_reserve_of) to exports of a snapshot that was taken directly from a store.
+    #[doc(hidden)]
+    pub fn guard_export(&self, snapshot: &mut DatabaseSnapshot) {
+        snapshot.export_guard = self.export_guard();
+    }
+
+    pub(super) fn export_guard(&self) -> ExportGuard {
+        self.common.export_guard.get().cloned().unwrap_or_default()
     }
 
     /// Sets whether enough other nodes have space to go on without this one. It then refuses nothing, and gives up its leaderships when

@@ -123,6 +123,7 @@ use self::upkeep::ids::Ids;
 use self::upkeep::leftovers::{Leftovers, has_copy_marks};
 use self::upkeep::maxmemory::Evictor;
 use self::upkeep::next_expiry::NextExpiry;
+use crate::base::export_guard::ExportGuard;
 use crate::base::release::Release;
 use crate::base::{ErrorKind, Result};
 use crate::command::Failure;
@@ -205,6 +206,7 @@ pub struct Common {
     lacks_replicas: AtomicBool,
     /// The flag of the engine for a nearly full disk.
     is_disk_nearly_full: OnceLock<Arc<AtomicBool>>,
+    export_guard: OnceLock<ExportGuard>,
     /// Whether enough other nodes have space to go on without this one.
     peers_have_space: AtomicBool,
     companions: Arc<CompanionShare>,

@@ -72,6 +72,9 @@ pub fn begin<E: Env>(
         Ok(())
     })?;
     let written = write_base(env, &snapshot, &switched.base, has_snapshot);
+    if written.is_err() {
+        log.give_up(&switched);
+    }
     let finished = written.and_then(|()| log.finish(switched, has_snapshot));
     if finished.is_err() {
         databases.change_log(|log| *log = None);

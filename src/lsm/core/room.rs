@@ -46,6 +46,9 @@ pub(in crate::lsm) struct Room {
     writable_bytes: u64,
     /// The free bytes beyond all that a flush and a step may need. They are fewer only beside files or memtables that are too large.
     spare_bytes: u64,
+    /// The bytes that an export may take. It leaves room beyond the reserve for concurrent writes and their flush.
+    #[cfg_attr(not(feature = "command"), expect(dead_code, reason = "only the server exports"))]
+    pub(in crate::lsm) export_bytes: u64,
     /// The size at which the memtables are flushed, so that they and their tables fit the reserve.
     unflushed_bytes_max: u64,
     /// The reserve has room for the tables of all memtables.
@@ -65,6 +68,7 @@ impl Room {
         reserve_bytes: 0,
         writable_bytes: u64::MAX,
         spare_bytes: u64::MAX,
+        export_bytes: u64::MAX,
         unflushed_bytes_max: u64::MAX,
         covers_memtables: true,
         slack_bytes: 0,
@@ -87,6 +91,7 @@ impl Room {
             reserve_bytes,
             writable_bytes: free_bytes.saturating_sub(reserve_bytes),
             spare_bytes,
+            export_bytes: free_bytes.saturating_sub(reserve_bytes + slack_bytes + unflushed_bytes.min(part_bytes)),
             // A step is an eighth more than its file, and a memtable grows a little until the next measurement.
             unflushed_bytes_max: part_bytes / 4 * 3,
             covers_memtables: unflushed_bytes <= part_bytes,

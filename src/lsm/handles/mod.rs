@@ -11,6 +11,7 @@
 //! | `repair_by_copy` | the damage that is known, the scrub, and tables that a copy has replaced |
 //! | `resources` | the budget of memory, and the space on the disk |
 //! | `sizes`, `pause` | size estimates and keyspace statistics; pausing compactions |
+//! | `export_guard` | keeps exports out of the compaction reserve |
 //! | `features` | the releases that the data needs |
 //! | `in_memory` | databases in memory |
 //! | `ops` | operations on the whole directory: checkpoints, backups, reading beside the writer, ingest, repair |
@@ -20,6 +21,8 @@ pub(super) mod byte_range;
 mod clear;
 pub mod db;
 pub(super) mod ends;
+#[cfg(feature = "command")]
+mod export_guard;
 mod features;
 pub(super) mod handle;
 pub(super) mod in_memory;

@@ -9,9 +9,10 @@
 use super::append::AppendFile;
 use super::format::{put_argument, put_command, put_count};
 use crate::base::Result;
+use crate::base::export_guard::ExportGuard;
 use crate::env::Env;
 use crate::persistence::value::{Kind, Piece, Shape, StreamId, StreamState};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The most elements of one command, and the bytes of elements that complete it.
 const ELEMENTS_MAX: usize = 64;
@@ -22,6 +23,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// Writes a snapshot as commands; see the module.
 pub struct CommandFile<E: Env> {
     file: AppendFile<E>,
+    dir: PathBuf,
+    guard: ExportGuard,
     out: Vec<u8>,
     key: Vec<u8>,
     expiry: Option<u64>,
@@ -60,8 +63,15 @@ impl<E: Env> CommandFile<E> {
     /// # Errors
     /// The device failed or is full.
     pub fn create(env: &E, path: &Path) -> Result<CommandFile<E>> {
+        CommandFile::create_guarded(env, path, ExportGuard::default())
+    }
+
+    /// Like [`create`](Self::create), but asks `guard` before each write.
+    pub(crate) fn create_guarded(env: &E, path: &Path, guard: ExportGuard) -> Result<CommandFile<E>> {
         Ok(CommandFile {
             file: AppendFile::open(env, path, 0)?,
+            dir: path.parent().unwrap_or(path).to_path_buf(),
+            guard,
             out: Vec::new(),
             key: Vec::new(),
             expiry: None,
@@ -185,6 +195,7 @@ impl<E: Env> CommandFile<E> {
         if self.out.len() <= bytes_max {
             return Ok(());
         }
+        self.guard.admit(&self.dir, self.out.len())?;
         self.file.append(&self.out)?;
         self.out.clear();
         Ok(())

@@ -5,6 +5,7 @@ use super::module::Field;
 use super::write::{Body, put_about, put_front, put_key_front, temporary};
 use crate::base::checksum::Crc64;
 use crate::base::coding::put_u64;
+use crate::base::export_guard::ExportGuard;
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
 use crate::persistence::value::{KeyUse, Shape};
@@ -53,6 +54,7 @@ struct TargetFile<E: Env> {
     path: PathBuf,
     temporary: PathBuf,
     file: <E::Disk as Disk>::File,
+    guard: ExportGuard,
     finished: bool,
 }
 
@@ -71,11 +73,16 @@ impl<E: Env> Saver<E> {
     /// # Errors
     /// The device fails.
     pub fn create_as(env: &E, path: &Path, version: u16) -> Result<Saver<E>> {
+        Saver::create_guarded(env, path, version, ExportGuard::default())
+    }
+
+    /// Like [`create_as`](Self::create_as), but asks `guard` before each write.
+    pub(crate) fn create_guarded(env: &E, path: &Path, version: u16, guard: ExportGuard) -> Result<Saver<E>> {
         let path = env.disk().absolute(path);
         let temporary = temporary(&path, env.rand_u64());
         let file =
             env.disk().open(&temporary, OpenMode::CreateNew).map_err(|error| Error::io("create", &temporary, error))?;
-        let target = TargetFile { env: env.clone(), path, temporary, file, finished: false };
+        let target = TargetFile { env: env.clone(), path, temporary, file, guard, finished: false };
         Ok(Saver::begin(Target::File(target), version, env.wall().millis() / 1000))
     }
 
@@ -167,6 +174,7 @@ impl<E: Env> Saver<E> {
 
 impl<E: Env> TargetFile<E> {
     fn write(&self, bytes: &[u8], at: u64) -> Result<()> {
+        self.guard.admit(self.path.parent().unwrap_or(&self.path), bytes.len())?;
         self.file.write_at(bytes, at).map_err(|error| Error::io("write", &self.temporary, error))?;
         self.file.begin_writeback(at, at + bytes.len() as u64);
         Ok(())

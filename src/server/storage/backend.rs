@@ -113,7 +113,7 @@ impl Backend {
         let has_own_engine = engine.is_some() && cluster.is_none();
         let aside = has_own_engine.then(|| SetAside::of(HostEnv, &config.data_dir, &Options::default()));
         if let Some(store) = &engine {
-            databases.refuse_growth_while(store.engine().nearly_full_flag());
+            databases.protect_reserve_of(store.engine());
         }
 
         let budget = engine.as_ref().and_then(|store| store.engine().memory_budget());

@@ -150,7 +150,10 @@ impl Saves {
     fn write(&self, path: &Path, view: impl FnOnce() -> Result<(u64, View)>) -> Result<Saved> {
         let env = &HostEnv;
         let written = (|| {
-            let (changes, View { snapshots, mut remote }) = view()?;
+            let (changes, View { mut snapshots, mut remote }) = view()?;
+            for snapshot in &mut snapshots {
+                self.backend.databases().guard_export(snapshot);
+            }
             env.reached("server.saving");
             let dir = path.parent().unwrap_or(path);
             env.disk().create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;

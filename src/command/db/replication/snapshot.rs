@@ -5,6 +5,7 @@
 
 use super::stream_records::stream_state;
 use crate::base::Result;
+use crate::base::export_guard::ExportGuard;
 use crate::base::release::Release;
 use crate::command::Outcome;
 use crate::command::db::batch::overlay::BatchOverlay;
@@ -33,6 +34,8 @@ pub struct DatabaseSnapshot {
     now_ms: u64,
     /// Reads the touches of keys, if the policy evicts by them.
     uses: Option<Uses>,
+    /// Limits the disk space of files that are written from this snapshot.
+    pub(in crate::command) export_guard: ExportGuard,
 }
 
 /// Receives a key, and may read it.
@@ -86,7 +89,13 @@ impl DatabaseSnapshot {
 
         let store = databases.store.freeze()?;
         let dbs = state.dbs.iter().map(|db| Arc::new(Db::new(db.epoch, db.counts()))).collect();
-        Ok(DatabaseSnapshot { store, state: State { dbs, next_epoch: state.next_epoch }, now_ms, uses })
+        Ok(DatabaseSnapshot {
+            store,
+            state: State { dbs, next_epoch: state.next_epoch },
+            now_ms,
+            uses,
+            export_guard: databases.export_guard(),
+        })
     }
 
     /// Reads the databases of a store whose features were checked.
@@ -101,7 +110,13 @@ impl DatabaseSnapshot {
             let counts = read_counts(&*store, epoch, &mut Vec::new())?;
             dbs.push(Arc::new(Db::new(epoch, counts)));
         }
-        Ok(DatabaseSnapshot { store, state: State { dbs, next_epoch: layout.next_epoch }, now_ms, uses: None })
+        Ok(DatabaseSnapshot {
+            store,
+            state: State { dbs, next_epoch: layout.next_epoch },
+            now_ms,
+            uses: None,
+            export_guard: ExportGuard::default(),
+        })
     }
 
     /// Returns the place of the data, if all of it is in an engine.

@@ -34,7 +34,7 @@ impl<E: Env> Receiver for Writer<'_, E> {
 /// # Errors
 /// The store or the device fails.
 pub fn save_commands<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path) -> Result<u64> {
-    let mut file = CommandFile::create(env, path)?;
+    let mut file = CommandFile::create_guarded(env, path, snapshot.export_guard.clone())?;
     for library in snapshot.libraries()? {
         file.command(&[b"FUNCTION", b"LOAD", b"REPLACE", &library])?;
     }

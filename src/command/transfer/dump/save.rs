@@ -89,7 +89,7 @@ pub fn save_parts_as<E: Env>(
     options: SaveOptions,
     progress: Progress<'_>,
 ) -> Result<Saved> {
-    let mut saver = Saver::create_as(env, path, version(snapshots, VERSION)?)?.with_options(options);
+    let mut saver = create_file(env, snapshots, path, version(snapshots, VERSION)?)?.with_options(options);
     if let [snapshot] = snapshots
         && let Some((position, history)) = snapshot.stream_state()?
     {
@@ -158,7 +158,7 @@ pub fn save_with_remote<E: Env>(
     options: SaveOptions,
     progress: Progress<'_>,
 ) -> Result<Saved> {
-    let begin = |version| Ok(Saver::create_as(env, path, version)?.with_options(options));
+    let begin = |version| Ok(create_file(env, snapshots, path, version)?.with_options(options));
     write_with_remote(begin, snapshots, remote, progress)
 }
 
@@ -223,7 +223,7 @@ fn write_first_database<E: Env>(
 /// The store or the device fails.
 pub fn save_front<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path) -> Result<Saved> {
     let snapshots = std::slice::from_ref(snapshot);
-    write(Saver::create_as(env, path, version(snapshots, VERSION_CHECKED)?)?, snapshots, &mut |_| Ok(()))
+    write(create_file(env, snapshots, path, version(snapshots, VERSION_CHECKED)?)?, snapshots, &mut |_| Ok(()))
 }
 
 /// The parts of a snapshot that a replica wants.
@@ -279,6 +279,12 @@ pub fn save_for_replica_as<E: Env>(
     }
     write_databases(&mut saver, snapshots, &mut |_| Ok(()))?;
     saver.finish()
+}
+
+/// Creates the file for `snapshots`, which all come from the same engine.
+fn create_file<E: Env>(env: &E, snapshots: &[DatabaseSnapshot], path: &Path, version: u16) -> Result<Saver<E>> {
+    let guard = snapshots.first().map(|snapshot| snapshot.export_guard.clone());
+    Saver::create_guarded(env, path, version, guard.unwrap_or_default())
 }
 
 fn version(snapshots: &[DatabaseSnapshot], plain: u16) -> Result<u16> {
