@@ -621,7 +621,7 @@ fn a_server_without_replicas_says_who_it_is() {
 }
 
 #[test]
-fn exec_refuses_reads_that_were_queued_before_the_data_became_stale() {
+fn transactions_and_scripts_do_not_read_stale_data() {
     let server = InProcess::start(&[("replica-serve-stale-data", "no")]);
     let queue = |request| {
         let mut client = server.connect();
@@ -640,4 +640,7 @@ fn exec_refuses_reads_that_were_queued_before_the_data_became_stale() {
     assert!(reply.starts_with("-EXECABORT Transaction discarded because of: MASTERDOWN"), "{reply}");
     reader.ask("EXEC", "-ERR EXEC without MULTI\r\n");
     selector.ask("EXEC", "*1\r\n+OK\r\n");
+
+    let reply = reader.line_after(r#"EVAL "return redis.call('GET', 'stock')" 0"#);
+    assert!(reply.starts_with("-MASTERDOWN"), "{reply}");
 }

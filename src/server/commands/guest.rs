@@ -24,4 +24,8 @@ impl SessionCommands for Server {
     fn is_observed(&self, command: &Registered, took: Duration) -> bool {
         observe::is_seen(self, command, took)
     }
+
+    fn stale_refusal(&self) -> Option<&'static [u8]> {
+        self.replication.stale_refusal()
+    }
 }

@@ -259,7 +259,9 @@ fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
     }
 
     // The link to the master may have gone down since the commands were queued.
-    if let Some(refusal) = requests.iter().find_map(|(command, _)| server.replication.stale_refusal(command)) {
+    if let Some(refusal) = server.replication.stale_refusal()
+        && requests.iter().any(|(command, _)| !command.has(STALE))
+    {
         return abort(state, refusal);
     }
 

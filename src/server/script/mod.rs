@@ -73,6 +73,9 @@ pub(crate) trait SessionCommands: Send + Sync {
 
     /// Returns whether `SLOWLOG` or `MONITOR` has to record a command.
     fn is_observed(&self, command: &Registered, took: Duration) -> bool;
+
+    /// Returns the error reply for reads, while this server is a replica that must not serve its data.
+    fn stale_refusal(&self) -> Option<&'static [u8]>;
 }
 
 /// The state that all scripts of a server share.

@@ -201,7 +201,13 @@ fn run(ctx: &mut Ctx<'_>, scripts: &Scripts, vm: Vm, task: &Task<'_>, out: &mut 
     vm.begin(ctx.random(), None);
     let start = out.len();
     let control = &vm.control;
-    let mut calls = Calls { ctx, scripts, control, task, listed: None, yields_after: LONG, end: None };
+
+    // A script in the replication stream runs at time 0, and must be applied even if the link has gone down since.
+    let stale_refusal = match scripts.sessions() {
+        Some(sessions) if ctx.now_ms != 0 => sessions.stale_refusal(),
+        _ => None,
+    };
+    let mut calls = Calls { ctx, scripts, control, task, stale_refusal, listed: None, yields_after: LONG, end: None };
     let ran = vm.run(&task.function, Invocation::new(&mut calls, control, task.given, out), task.named);
     let Calls { ctx, end, listed, .. } = calls;
     drop(listed);
@@ -268,6 +274,8 @@ struct Calls<'a, 'c, 's, 'v> {
     scripts: &'s Scripts,
     control: &'v Arc<Control>,
     task: &'v Task<'v>,
+    /// The error for commands that need data, if this replica must not serve it.
+    stale_refusal: Option<&'static [u8]>,
     listed: Option<Listed<'s>>,
     /// The running time at which it next offers its sessions to another thread.
     yields_after: Duration,
@@ -338,6 +346,11 @@ impl Calls<'_, '_, '_, '_> {
         }
         if self.task.reads && (command.has(WRITE) || has_side_effects(command.name)) {
             return Err(WRITES.into());
+        }
+        if let Some(refusal) = self.stale_refusal
+            && !command.has(STALE)
+        {
+            return Err(refusal.to_vec());
         }
 
         let db = self.ctx.db();

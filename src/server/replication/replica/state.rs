@@ -290,12 +290,17 @@ impl Replication {
         if command.has(WRITE) && self.backend.databases().lacks_replicas() {
             return Err(Failure::LACKS_REPLICAS.text().as_bytes().to_vec());
         }
-        self.stale_refusal(command).map_or(Ok(command), |refusal| Err(refusal.to_vec()))
+        if !command.has(STALE)
+            && let Some(refusal) = self.stale_refusal()
+        {
+            return Err(refusal.to_vec());
+        }
+        Ok(command)
     }
 
-    /// Returns the error reply for a command that needs data which this replica must not serve now.
-    pub(crate) fn stale_refusal(&self, command: &Registered) -> Option<&'static [u8]> {
-        if command.has(STALE) || !self.replica.hides_data() {
+    /// Returns the error reply for commands without the `STALE` flag, while this replica must not serve its data.
+    pub(crate) fn stale_refusal(&self) -> Option<&'static [u8]> {
+        if !self.replica.hides_data() {
             return None;
         }
         let is_emptied = self.replica.is_emptied.load(Ordering::Relaxed);
