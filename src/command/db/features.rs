@@ -141,17 +141,6 @@ pub(in crate::command) fn admit_logged_form(ctx: &Ctx<'_>, form: &str, release: 
     }
 }
 
-/// Like [`admit_logged_form`], for syntax that `release` is the last one to reject.
-#[cfg(feature = "json")]
-pub(in crate::command) fn admit_logged_form_after(ctx: &Ctx<'_>, form: &str, release: Release) -> Outcome {
-    match ctx.shared.readers().compatible_with {
-        Some(limit) if limit <= release && !ctx.is_replayed() => {
-            Err(Failure::Message(refusals::FORM_RULED_OUT.fill(&[&form, &format_args!("> {release}"), &limit])))
-        }
-        _ => Ok(()),
-    }
-}
-
 impl Common {
     /// Sets the version of the protocol that all nodes of the cluster understand. Later features are not written. 0 stands for an unknown
     /// version, which allows none.

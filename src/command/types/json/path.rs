@@ -11,7 +11,7 @@ use super::format::MemberName;
 use super::pattern::{PATTERNS_MAX, Pattern};
 use super::{text, token};
 use crate::base::release::Release;
-use crate::command::db::features::{admit_logged_form, admit_logged_form_after};
+use crate::command::db::features::admit_logged_form;
 use crate::command::{Ctx, Failure};
 use std::str::Chars;
 
@@ -151,7 +151,7 @@ impl<'a> Path<'a> {
             admit_logged_form(ctx, form, Release::V0_2_0)?;
         }
         if parser.has_json_escape {
-            admit_logged_form_after(ctx, "an escape sequence in a JSON path", Release::V0_2_0)?;
+            admit_logged_form(ctx, "an escape sequence in a JSON path", Release::V0_3_0)?;
         }
 
         match segments {
