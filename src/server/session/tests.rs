@@ -180,7 +180,8 @@ async fn a_cancelled_snapshot_leaves_no_file_and_refuses_no_write() {
     let mut client = Talk::begin(&server);
     assert!(client.say("BGSAVE CANCEL").starts_with("-ERR Background saving is currently not in progress"));
 
-    let replies = client.say("SET k v\nMULTI\nDBSIZE\nBGSAVE\nBGSAVE CANCEL\nEXEC");
+    // SWAPDB locks the database layout, so the save cannot take its snapshot before it is cancelled.
+    let replies = client.say("SET k v\nMULTI\nSWAPDB 1 2\nBGSAVE\nBGSAVE CANCEL\nEXEC");
     assert!(replies.ends_with("+Background saving started +Background saving cancelled "), "{replies}");
     while server.saves.progress().began.is_some() {
         tokio::task::yield_now().await;
