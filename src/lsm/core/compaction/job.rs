@@ -5,6 +5,7 @@
 //!
 //! - An output ends when it is large enough. From half of that size on it also ends where a table of the next level ends.
 //! - It ends early if its index takes too much of the memory budget, or if the compaction [splits](super::steps).
+//! - It also ends before each [`untouched`] table, which stays in the output level.
 //! - Versions of one user key never span two output tables. A range tombstone that spans two is cut.
 //! - Large values go to separate files. Values that are already there stay, unless their file is mostly garbage.
 //!   One compaction moves only the worst files, since the old values stay on the disk until it ends.
@@ -13,7 +14,7 @@
 
 use super::picker::table_options;
 use super::plan::{Compaction, Work};
-use super::{Below, Hidden, LimitedWrites, Read, Rewrite, Writer};
+use super::{Below, Hidden, LimitedWrites, Read, Rewrite, Writer, untouched};
 use crate::base::key::SeqNum;
 use crate::base::{Result, report_panic};
 use crate::env::{Disk, Env, EnvCondvar, Mono, MutexGuard};
@@ -68,7 +69,11 @@ impl<'a, E: Env> CompactionJob<'a, E> {
             core.progress.notify_all();
             state
         };
-        let run = || CompactionJob { core, compaction, begun: core.env.now() }.run();
+        let run = || {
+            let begun = core.env.now();
+            let narrowed = untouched::skip(compaction);
+            CompactionJob { core, compaction: narrowed.as_ref().unwrap_or(compaction), begun }.run()
+        };
 
         let result = report_panic(
             || core.run_job("a compaction", run),
@@ -229,7 +234,7 @@ struct Outputs<'a, E: Env> {
     table_bytes: u64,
     /// The memory at which the current table ends.
     builder_bytes_max: u64,
-    /// In a compaction that splits: the tables below, before each of which an output has yet to end.
+    /// The remaining tables before which an output must end: skipped ones, or those below a compaction that splits.
     splitting_at: &'a [Arc<Table<E>>],
 }
 
@@ -285,7 +290,7 @@ impl<'a, E: Env> Outputs<'a, E> {
             hidden: Hidden::under(&compaction.version, compaction.output_level + 1),
             table_bytes,
             builder_bytes_max: core.budget().map_or(u64::MAX, Budget::builder_bytes),
-            splitting_at: if compaction.splits { compaction.tables_below() } else { &[] },
+            splitting_at: if compaction.splits { compaction.tables_below() } else { &compaction.skipped },
         }
     }
 
@@ -462,7 +467,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         Ok(())
     }
 
-    /// Ends an output before each table below that begins at or before `key`, or before each one that is left.
+    /// Ends an output before each table in `splitting_at` that begins at or before `key`, or before each one that is left.
     #[inline]
     fn split_up_to(&mut self, key: Option<&[u8]>) -> Result<()> {
         while let Some((below, rest)) = self.splitting_at.split_first() {

@@ -24,6 +24,7 @@ mod schedule;
 mod small_tables;
 pub(super) mod steps;
 mod tiered;
+mod untouched;
 
 pub(in crate::lsm) use below::Below;
 pub(super) use compactor::Compactor;

@@ -50,7 +50,7 @@ use std::sync::Arc;
 /// Percentage of tombstones in a table that triggers a compaction: in general, and in an idle engine.
 const DENSE_PERCENT: u64 = 50;
 const IDLE_PERCENT: u64 = 10;
-/// Level 0 is compacted early if its tombstones free at least one in so many of the bytes that the compaction reads.
+/// Level 0 is compacted early if pushing its tombstones to the last level reads at most this many bytes per byte freed.
 const DELETED_COST_MAX: u64 = 3;
 /// An idle engine compacts level 0 if this rewrites at most this many times its bytes below it.
 const IDLE_COST_MAX: u64 = 10;
@@ -69,7 +69,7 @@ pub(in crate::lsm) fn is_settled<E: Env>(version: &Version<E>, options: &Options
     let stays = |(level, table): (usize, &Arc<Table<E>>)| {
         let info = table.info();
         let hides = info.tombstones > 0 || table.hidden_bytes() > 0;
-        let is_garbage_low = if level == 0 { !deletes_much([table]) } else { !hides };
+        let is_garbage_low = if level == 0 { !deletes_much([table], 0) } else { !hides };
         is_garbage_low && info.ranges.is_none() && table.expiries().is_none()
     };
 
@@ -128,17 +128,20 @@ fn top_with_deletes<E: Env>(
     oldest: ReadPoint,
 ) -> Option<Compaction<E>> {
     let is_seen_by_all = |table: &Arc<Table<E>>| table.info().seq_max <= oldest.seq;
-    if !of.version.levels()[0].iter().any(|table| is_seen_by_all(table) && deletes_much([table])) {
+    if !of.version.levels()[0].iter().any(|table| is_seen_by_all(table) && deletes_much([table], 0)) {
         return None;
     }
-    let frees_much = |compaction: &Compaction<E>| deletes_much(compaction.inputs().map(|(_, table)| table));
+    let frees_much = |compaction: &Compaction<E>| {
+        // The space comes back only when the tombstones reach the data, so charge for every level on their way.
+        deletes_much(compaction.inputs().map(|(_, table)| table), compaction.overlap_bytes_below())
+    };
     Some(part_of_top(of, busy, frees_much)?.because(CompactionReason::Dirty))
 }
 
-/// Returns whether the tombstones of `tables` pay for reading all of them.
-fn deletes_much<'t, E: Env>(tables: impl IntoIterator<Item = &'t Arc<Table<E>>>) -> bool {
+/// Returns whether the tombstones of `tables` pay for reading all of them, plus `below_bytes` in lower levels.
+fn deletes_much<'t, E: Env>(tables: impl IntoIterator<Item = &'t Arc<Table<E>>>, below_bytes: u64) -> bool {
     let mut deleted_bytes = 0u64;
-    let mut read_bytes = 0;
+    let mut read_bytes = below_bytes;
     for table in tables {
         deleted_bytes = deleted_bytes.saturating_add(deleted_by_table(table));
         read_bytes += table.info().file_bytes;
@@ -306,6 +309,7 @@ impl<'a, E: Env> PickerInput<'a, E> {
             reason: CompactionReason::Full,
             urgency: None,
             splits: false,
+            skipped: Vec::new(),
         }
     }
 

@@ -4,6 +4,7 @@
 //! compaction at a time.
 
 use super::level_sizes::bytes;
+use super::running::span;
 use crate::env::Env;
 use crate::lsm::data::ranges::{Edge, RangeTombstones};
 use crate::lsm::data::table::{Table, TableInfo};
@@ -45,6 +46,8 @@ pub(in crate::lsm) struct Compaction<E: Env> {
     pub(in crate::lsm) urgency: Option<Urgency>,
     /// Each output ends before a table of the [level below](Self::tables_below), so that it overlaps one at most.
     pub(in crate::lsm) splits: bool,
+    /// Output-level tables between the inputs that [stay in place](super::untouched), in key order.
+    pub(super) skipped: Vec<Arc<Table<E>>>,
 }
 
 impl<E: Env> Compaction<E> {
@@ -56,6 +59,13 @@ impl<E: Env> Compaction<E> {
     /// Returns the total length of the inputs.
     pub(in crate::lsm) fn input_bytes(&self) -> u64 {
         self.inputs.iter().map(|(_, tables)| bytes(tables)).sum()
+    }
+
+    /// Returns the size of the tables that the inputs overlap in all levels below the output level.
+    pub(super) fn overlap_bytes_below(&self) -> u64 {
+        let (low, high) = span(self.inputs.iter().flat_map(|(_, tables)| tables)).expect("a compaction has inputs");
+        let below = self.output_level + 1..self.version.levels().len();
+        below.map(|level| bytes(self.version.overlapping(level, low, high))).sum()
     }
 
     /// Returns the tables of the first level below the output level that has any.

@@ -80,7 +80,9 @@ impl<E: Env> RunningCompactions<E> {
 }
 
 /// Returns the key range of `tables`, gaps included.
-fn span<'t, E: Env>(tables: impl Iterator<Item = &'t Arc<Table<E>>> + Clone) -> Option<(&'t [u8], Edge<'t>)> {
+pub(super) fn span<'t, E: Env>(
+    tables: impl Iterator<Item = &'t Arc<Table<E>>> + Clone,
+) -> Option<(&'t [u8], Edge<'t>)> {
     let low = tables.clone().map(|table| table.info().low()).min()?;
     let high = tables.map(|table| table.info().high()).max_by(|a, b| a.compare(*b))?;
     Some((low, high))
