@@ -203,6 +203,9 @@ impl<E: Env> FlushJob<'_, E> {
         let mut rewrite = Rewrite::new(&core.env, readers, ranges, tree.merger(), None, Arc::default())
             .between(|key, run| below.expiry(key, run), |key| current.is_in_memory(key, full));
         let mut hidden = Hidden::under(&current.version, 0);
+        if seqs.len() > 1 {
+            hidden.set_own_ranges(sets.iter());
+        }
 
         // A few entries may hold back all of the caller's own log.
         let is_short = || core.space.reserve.can_spare(full.iter().map(|full| full.memtable.bytes() as u64).sum());
@@ -239,7 +242,7 @@ impl<E: Env> FlushJob<'_, E> {
 
         let (fragments, _) = kept.take_before(None);
         hidden.note_ranges(&fragments);
-        builder.set_hidden_bytes(hidden.take());
+        hidden.store_in(&mut builder);
         builder.add_ranges(fragments);
         if builder.entries() == 0 {
             core.env.reached("lsm.range_tombstone_alone");
@@ -255,8 +258,8 @@ fn add<E: Env>(
     hidden: &mut Hidden<'_, E>,
     entry: Read<'_>,
 ) -> Result<()> {
-    hidden.note(entry.0, entry.1.kind());
     let (key, tag, value) = values.place(entry)?;
+    hidden.note_entry(builder, (key, tag, value));
     builder.add(key, tag, value)
 }
 

@@ -127,6 +127,8 @@ impl<'a, E: Env> Compactor<'a, E> {
     fn pick(&mut self, state: &mut State<E>) -> Option<Compaction<E>> {
         let core = self.core;
         self.timeout = Some(IDLE);
+        // Read this before `oldest`, so that a snapshot dropped in between still causes another look.
+        let has_snapshots = self.is_idle && core.snapshots.len() > 0;
         let oldest = core.oldest_reader();
         let candidates = self.candidates(state);
         let trees: Vec<_> =
@@ -159,6 +161,10 @@ impl<'a, E: Env> Compactor<'a, E> {
             }
             if !has_rested_long && picker::pick_idle(&trees, busy, oldest, true).is_some() {
                 self.timeout = Some(self.timeout_within(LONG_IDLE));
+            }
+            if has_snapshots {
+                // Dropping a snapshot takes no lock and wakes nobody, so poll for it with a backoff.
+                self.timeout = Some(self.timeout_within((self.rested / 8).clamp(IDLE, LONG_IDLE)));
             }
         }
 

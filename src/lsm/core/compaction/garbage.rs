@@ -72,10 +72,11 @@ pub(super) fn pick<E: Env>(
         return None;
     }
 
-    let mut candidates = Vec::from_iter(of_values(of, busy, garbage_bytes * 100 / stored_bytes));
+    let percent = garbage_bytes * 100 / stored_bytes;
+    let mut candidates = Vec::from_iter(of_values(of, busy, percent));
     if is_leveled {
         candidates.extend(of_top(of, busy, oldest));
-        candidates.extend(of_levels(of, busy, oldest));
+        candidates.extend(of_levels(of, busy, oldest, percent));
     }
     let (_, best) = candidates.into_iter().max_by(|a, b| a.0.total_cmp(&b.0))?;
     Some(best.rewriting().because(CompactionReason::Dirty))
@@ -93,12 +94,21 @@ fn of_top<E: Env>(of: &PickerInput<'_, E>, busy: &RunningCompactions<E>, oldest:
     Some((freed(&compaction) / compaction.input_bytes() as f64, compaction))
 }
 
-fn of_levels<E: Env>(of: &PickerInput<'_, E>, busy: &RunningCompactions<E>, oldest: ReadPoint) -> Option<Candidate<E>> {
+/// Picks the most profitable table below level 0, in a keyspace with `percent` of garbage.
+fn of_levels<E: Env>(
+    of: &PickerInput<'_, E>,
+    busy: &RunningCompactions<E>,
+    oldest: ReadPoint,
+    percent: u64,
+) -> Option<Candidate<E>> {
     let last = of.version.levels().len() - 1;
     let mut ranked: Vec<(f64, usize, &Arc<Table<E>>)> = Vec::new();
     for (level, table) in of.version.tables().filter(|(level, _)| *level > 0) {
         let freed_bytes = freed_by(table, oldest);
-        if freed_bytes > 0 {
+        // Short-lived snapshots leave a little garbage in many tables. Do not rewrite those just because the tables
+        // with most of the garbage are busy.
+        let freed_bytes_min = if level == last { table.info().file_bytes * percent.min(PERCENT_MAX) / 200 } else { 0 };
+        if freed_bytes > freed_bytes_min {
             let below = if level == last { 0 } else { of.bytes_below(level, table) };
             ranked.push((freed_bytes as f64 / (table.info().file_bytes + below) as f64, level, table));
         }

@@ -6,6 +6,9 @@
 //! A key hides only its newest older version, which in turn accounts for those below it. So the sums of all tables add up to the garbage of
 //! their keyspace.
 //!
+//! Versions that a table retains only for a snapshot count towards that table's own sum. They become garbage once every
+//! reader sees the whole table, and rewriting it then frees them, even in the last level.
+//!
 //! The estimate samples twice, and deletes apart from puts:
 //!
 //! 1. Many keys are looked up in the filters and indexes that are in memory. A block over [`LARGE_BYTES`] counts as one value. In a small
@@ -16,6 +19,7 @@
 //! Range tombstones are measured by the indexes in memory. Those do not show where the separated values of a table lie, so a sample of the
 //! short ranges is read.
 
+use super::Read;
 use super::delete_only::by_age;
 use crate::base::Result;
 use crate::base::hash::hash64;
@@ -24,8 +28,8 @@ use crate::env::Env;
 use crate::lsm::data::internal_iterator::InternalIterator;
 use crate::lsm::data::memtable::AnyMemtable;
 use crate::lsm::data::ranges::format::Fragment;
-use crate::lsm::data::ranges::{Edge, Fragments};
-use crate::lsm::data::table::Table;
+use crate::lsm::data::ranges::{Cover, Edge, Fragments, RangeTombstones};
+use crate::lsm::data::table::{Table, TableBuilder};
 use crate::lsm::data::values::reference_of;
 use crate::lsm::versions::version::{Version, overlapping};
 use std::mem::take;
@@ -72,6 +76,18 @@ struct Samples {
     reads: Sampler,
 }
 
+/// The versions in the table being written that only snapshots can see.
+#[derive(Default)]
+struct Retained {
+    /// The previous entry was such a version.
+    is_in_run: bool,
+    /// Uncompressed size of these versions, and of all entries.
+    raw_bytes: u64,
+    table_raw_bytes: u64,
+    /// Size of their values in blob files.
+    separated_bytes: u64,
+}
+
 /// A sum over the keys noted so far.
 pub(in crate::lsm) struct Hidden<'v, E: Env> {
     /// Older tables: runs and levels, the newest first.
@@ -79,6 +95,9 @@ pub(in crate::lsm) struct Hidden<'v, E: Env> {
     deletes: Samples,
     puts: Samples,
     short_ranges: Sampler,
+    retained: Retained,
+    /// The range tombstones that are written along with the entries.
+    own_ranges: Option<Cover>,
     bytes: u64,
     /// The number of keys that were read.
     pub(in crate::lsm) reads: u64,
@@ -93,14 +112,51 @@ impl<'v, E: Env> Hidden<'v, E> {
             deletes: Samples::default(),
             puts: Samples::default(),
             short_ranges: Sampler::default(),
+            retained: Retained::default(),
+            own_ranges: None,
             bytes: 0,
             reads: 0,
         }
     }
 
-    /// Adds the bytes that an entry of `key` hides.
+    /// Sets the range tombstones that are written along with the entries. Needed only if there are snapshots.
+    pub(in crate::lsm) fn set_own_ranges<'s>(&mut self, sets: impl Iterator<Item = &'s Arc<RangeTombstones>>) {
+        let joined = RangeTombstones::joined(sets.map(|set| &**set));
+        self.own_ranges = joined.map(|set| Cover::of(&Arc::new(set), SeqNum::MAX));
+    }
+
+    /// Accounts for an entry that is about to be added to `builder`.
     #[inline]
-    pub(in crate::lsm) fn note(&mut self, key: &[u8], kind: ValueKind) {
+    pub(in crate::lsm) fn note_entry(&mut self, builder: &TableBuilder<E>, (key, tag, stored): Read<'_>) {
+        let retained = &mut self.retained;
+        let raw_bytes = (key.len() + size_of::<Tag>() + stored.len()) as u64;
+        retained.table_raw_bytes += raw_bytes;
+
+        // Every reader needs the versions under a merge operand.
+        let newer = builder.last_key().filter(|(last, _)| *last == key);
+        retained.is_in_run = newer.is_some_and(|(_, newer)| retained.is_in_run || !newer.kind().is_merge())
+            || self.own_ranges.as_mut().is_some_and(|ranges| ranges.over(key) > tag.seq());
+        if !retained.is_in_run {
+            return self.note(key, tag.kind());
+        }
+
+        retained.raw_bytes += raw_bytes;
+        if tag.kind().is_ref() {
+            retained.separated_bytes += reference_of(tag, stored).map_or(0, |to| to.bytes);
+        }
+    }
+
+    /// Stores the sum in `builder`, which has all its entries, and resets it for the next table.
+    pub(in crate::lsm) fn store_in(&mut self, builder: &mut TableBuilder<E>) {
+        let Retained { raw_bytes, table_raw_bytes, separated_bytes, .. } = take(&mut self.retained);
+        let share = raw_bytes as f64 / table_raw_bytes.max(1) as f64;
+        let compressed_bytes = (share * builder.estimated_bytes() as f64).ceil() as u64;
+        builder.set_hidden_bytes(self.take() + compressed_bytes + separated_bytes);
+    }
+
+    /// Adds the bytes that an entry of `key` hides in older tables.
+    #[inline]
+    fn note(&mut self, key: &[u8], kind: ValueKind) {
         if self.older.is_empty() || kind.is_merge() {
             return;
         }

@@ -396,10 +396,10 @@ impl<'a, E: Env> Outputs<'a, E> {
         self.builder(key)?;
         let Outputs { core, done, builder, values, pace, hidden, .. } = self;
         let builder = builder.as_mut().expect("made above");
-        hidden.note(key, tag.kind());
         let before = values.bytes();
         let (key, tag, stored) = values.place((key, tag, value))?;
         let bytes = key.len() + stored.len();
+        hidden.note_entry(builder, (key, tag, stored));
         builder.add(key, tag, stored)?;
         let apart = values.bytes() - before;
         pace.keep(core, bytes + apart as usize, || {
@@ -412,8 +412,12 @@ impl<'a, E: Env> Outputs<'a, E> {
     /// Joins the range tombstones over the inputs, and selects those of the inputs that must be written again.
     fn ranges(&mut self, readers: &[SeqNum]) -> Option<RangeTombstones> {
         let compaction = self.compaction;
-        let sets = compaction.inputs().filter_map(|(_, table)| table.ranges());
-        let own = RangeTombstones::joined(sets.map(|set| &**set));
+        let sets = || compaction.inputs().filter_map(|(_, table)| table.ranges());
+        if readers.len() > 1 {
+            self.hidden.set_own_ranges(sets());
+        }
+
+        let own = RangeTombstones::joined(sets().map(|set| &**set));
         let others = compaction.ranges_beside();
         let Some(set) = own else { return RangeTombstones::joined(others.map(|set| &**set)) };
         let is_bottom = |low: &[u8], end: &[u8]| {
@@ -467,7 +471,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         Ok(())
     }
 
-    /// Ends an output before each table in `splitting_at` that begins at or before `key`, or before each one that is left.
+    /// Ends an output before each table in `splitting_at` that begins at or before `key`, or before all of them.
     #[inline]
     fn split_up_to(&mut self, key: Option<&[u8]>) -> Result<()> {
         while let Some((below, rest)) = self.splitting_at.split_first() {
@@ -515,7 +519,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         planted!(core.env, "range_tombstone_cut_short" => if is_cut { self.fragments.lose_first() });
         self.hidden.note_ranges(&before);
         builder.add_ranges(before);
-        builder.set_hidden_bytes(self.hidden.take());
+        self.hidden.store_in(&mut builder);
         if is_cut {
             core.env.reached("lsm.range_tombstone_cut");
         }

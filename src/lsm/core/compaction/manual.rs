@@ -3,7 +3,7 @@
 //! Runs on the caller's thread. Afterwards each existing key is in one level. Tombstones and hidden versions remain only if a snapshot
 //! needs them. A table of the last level is rewritten only for one of these reasons:
 //!
-//! - It holds tombstones, or its values may have expired or are filtered.
+//! - It holds tombstones or versions retained for a snapshot, or its values may have expired or are filtered.
 //! - Its directory or encryption key differs from the options.
 //! - It refers to a file of values that is mostly garbage or has another key.
 //!
@@ -111,12 +111,12 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
     fn compact_levels(&self) -> Result<()> {
         let none_busy = RunningCompactions::default();
         let last = self.tree.current().version.levels().len() - 1;
+        let is_dirty = self.dirty();
         for level in 0..last {
             self.compact_picked(|of| picker::whole_level(of, level, &none_busy).map(Compaction::rewriting))?;
         }
 
         let version = Arc::clone(&self.tree.current().version);
-        let is_dirty = self.dirty();
         for table in &version.levels()[last] {
             if is_dirty(table) {
                 self.compact_picked(|of| picker::in_place(of, last, std::slice::from_ref(table), &none_busy))?;
@@ -137,14 +137,17 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         let levels = self.tree.current().version.levels().len();
         let is_cold = core.options.is_cold(levels - 1, levels);
         let prefix_filter = core.prefix_filter(self.tree);
+        let next_file = core.next_file.load(Ordering::Relaxed);
 
         move |table| {
             let info = table.info();
+            // Tables written from now on retain only what current snapshots need.
+            let has_old_versions = table.hidden_bytes() > 0 && info.file_no < next_file;
             let lacks_prefixes = prefix_filter.is_some() && table.prefix_filter() != prefix_filter;
             let has_key = info.key_id == core.key_id();
             planted!(core.env, "encryption_last_level_kept" => let has_key = true);
             let is_placed = info.is_cold == is_cold && has_key;
-            all || info.tombstones > 0 || info.ranges.is_some() || !is_placed || lacks_prefixes
+            all || has_old_versions || info.tombstones > 0 || info.ranges.is_some() || !is_placed || lacks_prefixes
         }
     }
 
@@ -169,6 +172,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
     fn compact_bounds(&self, bounds: &Bounds) -> Result<()> {
         let ManualCompaction { core, tree } = *self;
         let last = tree.current().version.levels().len() - 1;
+        let is_dirty = self.dirty();
         for level in 0..last {
             self.compact_claimed(|of, busy| {
                 let tables = &of.version.levels()[level];
@@ -185,7 +189,6 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         }
 
         let version = Arc::clone(&tree.current().version);
-        let is_dirty = self.dirty();
         for table in &version.levels()[last] {
             if !is_dirty(table) || !bounds.meet(table.info()) {
                 continue;

@@ -263,8 +263,12 @@ pub(super) fn push_down<E: Env>(
 fn hides_much<E: Env>(of: &PickerInput<'_, E>, level: usize, table: &Table<E>, percent: u64) -> bool {
     let hidden = table.hidden_bytes();
     let info = table.info();
-    if hidden == 0 || level + 1 == of.version.levels().len() {
+    if hidden == 0 {
         return false;
+    }
+    if level + 1 == of.version.levels().len() {
+        // These are versions that the table itself retained for a snapshot.
+        return hidden.saturating_mul(100) >= info.file_bytes.saturating_mul(percent);
     }
     let below = of.bytes_below(level, table);
     hidden.saturating_mul(50) >= (info.file_bytes + below).saturating_mul(percent)

@@ -146,7 +146,7 @@ impl<E: Env> TableBuilder<E> {
         })
     }
 
-    /// Sets the approximate number of bytes in older tables that this table's entries hide.
+    /// Sets the approximate number of bytes of older versions that this table's entries hide.
     pub(in crate::lsm) fn set_hidden_bytes(&mut self, bytes: u64) {
         self.hidden_bytes = bytes;
     }

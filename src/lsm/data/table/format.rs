@@ -47,7 +47,7 @@
 //!   4 ingested: varint sequence number, older than the one that the MANIFEST gives every entry; those stored are 0
 //!   5 references to values: varint number of files; of each, ascending: varint file number, varint values, varint bytes
 //!   20 when values expire, if some do: varint number of these, varint time by which about half have, varint by which all have
-//!   21 varint, about how many bytes of older tables its entries hid when it was written, if any
+//!   21 varint, about how many bytes its entries hid when it was written, in older tables and in this one, if any
 //!   22 varint, the latest expiry time of its entries of kind 8 (tombstones of expired values), if there are any
 //!   23 prefix filter, if there is one: u8 1 and a varint length, or u8 2 and the delimiter byte. A reader that does not know
 //!      the property or its first byte ignores it, because the extra bits in the filter cannot hide a key.
@@ -434,7 +434,7 @@ pub struct Properties {
     pub values: Vec<ValueUse>,
     /// When values expire, if some do. The oldest tables with expiring values lack this property.
     pub expiries: Option<Expiries>,
-    /// Approximate number of bytes in older tables that the entries hid when the table was written.
+    /// Approximate number of bytes that the entries hid when the table was written, in older tables and in this one.
     pub hidden_bytes: u64,
     /// The latest expiry time of entries of kind [`Expired`](crate::base::key::ValueKind::Expired), or 0 if there are none.
     pub last_expired: u64,

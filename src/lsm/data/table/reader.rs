@@ -189,7 +189,7 @@ impl<E: Env> Table<E> {
         self.parts.expiries
     }
 
-    /// Returns the approximate number of bytes in older tables that the entries hid when the table was written; 0 if unknown.
+    /// Returns the approximate size of the versions that the entries hid when the table was written; 0 if unknown.
     pub(in crate::lsm) fn hidden_bytes(&self) -> u64 {
         self.parts.hidden_bytes
     }
