@@ -123,6 +123,7 @@ impl<'a, E: Env> Flusher<'a, E> {
         core.try_run_as_leader(|leader| {
             let lagging = laggards(core, leader.memtables.iter());
             leader.switch_without_waiting(core, &lagging);
+            leader.shrink_to_budget(core);
         });
 
         core.catch_up_mark();

@@ -1,6 +1,7 @@
 //! [`MemoryAccount`]: keeps the memory of an engine within its [`Budget`].
 //!
 //! - The commit leader sums up the active memtables from time to time, and switches the largest ones when they exceed their share.
+//!   So do a budget change and the idle flush thread, because there may be no further writes.
 //! - A switch waits while the full memtables of all keyspaces exceed theirs.
 //! - A new table gets partitions once the whole ones have used their share. Whole tables far beyond it are rewritten.
 //! - After each flush and compaction the cache gets the rest.

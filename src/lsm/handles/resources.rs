@@ -35,8 +35,9 @@ impl<E: Env> Engine<E> {
 
     /// Changes [`Options::memory_bytes`].
     ///
-    /// The cache shrinks at once, and memtables that are too large are flushed. Tables whose indexes no longer fit are rewritten in the
-    /// background. An engine that was opened without a budget and without a block cache goes on without a cache.
+    /// The cache shrinks at once. In the background, the largest memtables are flushed until the rest fit, and tables
+    /// whose indexes no longer fit are rewritten. An engine that was opened without a budget and without a block cache
+    /// continues without a cache.
     ///
     /// # Errors
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the budget is too small; the engine is closed or poisoned.
@@ -48,7 +49,7 @@ impl<E: Env> Engine<E> {
         core.run_as_leader(|leader| -> Result<()> {
             core.check_running()?;
             core.memory.set_budget(memory_bytes);
-            let too_large = leader.memtables.apply_budget(core);
+            leader.memtables.apply_budget(core);
 
             // The sizes of the levels have changed with the budget.
             let mut state = core.state.lock();
@@ -58,7 +59,7 @@ impl<E: Env> Engine<E> {
             }
             drop(state);
 
-            leader.switch_without_waiting(core, &too_large);
+            leader.shrink_to_budget(core);
             Ok(())
         })?;
 

@@ -96,6 +96,11 @@ impl<E: Env> Leader<E> {
         self.memtables.switch_without_waiting(core, keyspaces, self.last_seq);
     }
 
+    /// Switches the largest memtables if the active ones exceed their share of the memory budget. Never waits.
+    pub(in crate::lsm) fn shrink_to_budget(&mut self, core: &Core<E>) {
+        self.memtables.shrink_to_budget(core, self.last_seq);
+    }
+
     /// Records that the log has an ingest with the sequence numbers up to `seq`, and that the MANIFEST lacks its outcome.
     pub(in crate::lsm) fn begin_ingest(&mut self, env: &E, seq: SeqNum) {
         self.is_settled = false;

@@ -104,16 +104,11 @@ impl<E: Env> LeaderMemtables<E> {
         self.by_keyspace.get(&keyspace)?.overrides.as_ref()
     }
 
-    /// Gives all keyspaces their options under a new budget. Returns those whose memtable is now too large.
-    pub(in crate::lsm) fn apply_budget(&mut self, core: &Core<E>) -> Vec<u32> {
-        let mut too_large = Vec::new();
-        for (keyspace, writing) in &mut self.by_keyspace {
+    /// Gives all keyspaces their options under a new budget.
+    pub(in crate::lsm) fn apply_budget(&mut self, core: &Core<E>) {
+        for writing in self.by_keyspace.values_mut() {
             writing.configure(core, writing.overrides.clone());
-            if writing.is_full() {
-                too_large.push(*keyspace);
-            }
         }
-        too_large
     }
 
     /// Returns each keyspace with its memtable.
@@ -311,8 +306,8 @@ impl<E: Env> LeaderMemtables<E> {
     #[cold]
     fn check_sizes(&mut self, core: &Core<E>, last_seq: SeqNum) {
         let sizes = self.by_keyspace.iter().map(|(keyspace, writing)| (writing.bytes() as u64, *keyspace));
-        let mut sizes: Vec<(u64, u32)> = sizes.collect();
-        let mut active_bytes: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
+        let sizes: Vec<(u64, u32)> = sizes.collect();
+        let active_bytes: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
         core.memory.set_active_memtable_bytes(active_bytes);
 
         if core.measure_room().wants_flush_of(active_bytes) {
@@ -323,21 +318,26 @@ impl<E: Env> LeaderMemtables<E> {
             return;
         }
 
-        planted!(core.env, "memory_share_for_each_keyspace" => return);
-        let Some(share_bytes) = core.budget().map(Budget::active_memtable_bytes) else { return };
-        if active_bytes < share_bytes {
-            return;
-        }
-
-        // Free a good part at once, or each check would flush a small memtable.
-        let target_bytes = share_bytes / 4 * 3;
-        sizes.sort_unstable();
-        while active_bytes > target_bytes
-            && let Some((bytes, keyspace)) = sizes.pop()
-        {
-            active_bytes -= bytes;
+        for keyspace in over_budget(core, sizes) {
             if !self.full.contains(&keyspace) {
                 self.full.push(keyspace);
+            }
+        }
+    }
+
+    /// Switches the largest memtables if the active ones exceed their share of the budget. Never waits.
+    ///
+    /// This ignores the share for full memtables, because the memory is already in use and only a flush frees it.
+    pub(super) fn shrink_to_budget(&mut self, core: &Core<E>, last_seq: SeqNum) {
+        let size = |keyspace| (self.by_keyspace[&keyspace].bytes() as u64, keyspace);
+        let sizes = self.with_entries(0..=u32::MAX).map(size).collect();
+
+        for keyspace in over_budget(core, sizes) {
+            let end = CommitPosition { lsn: core.log.position().0, seq: last_seq };
+            let state = core.state.lock();
+            let tree = &state.trees[&keyspace];
+            if tree.immutables.len() < core.options.immutable_memtables_max && core.takes_more_runs(&state, tree) {
+                self.replace_by_empty(core, keyspace, end, state);
             }
         }
     }
@@ -419,6 +419,29 @@ impl<E: Env> LeaderMemtables<E> {
         core.publish(&mut state, keyspace);
         core.work.notify_all();
     }
+}
+
+/// Returns the keyspaces to flush so that the active memtables fit their share of the budget, largest first. `sizes`
+/// has the size and the keyspace of each memtable.
+fn over_budget<E: Env>(core: &Core<E>, mut sizes: Vec<(u64, u32)>) -> Vec<u32> {
+    planted!(core.env, "memory_share_for_each_keyspace" => return Vec::new());
+    let share_bytes = core.budget().map_or(u64::MAX, Budget::active_memtable_bytes);
+    let mut active_bytes: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
+    if active_bytes < share_bytes {
+        return Vec::new();
+    }
+
+    // Free a good part at once, or each check would flush a small memtable.
+    let target_bytes = share_bytes / 4 * 3;
+    let mut largest = Vec::new();
+    sizes.sort_unstable();
+    while active_bytes > target_bytes
+        && let Some((bytes, keyspace)) = sizes.pop()
+    {
+        active_bytes -= bytes;
+        largest.push(keyspace);
+    }
+    largest
 }
 
 /// Returns true if `keyspace` has room for another full memtable, or if this one frees a full device.
