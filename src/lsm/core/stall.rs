@@ -4,6 +4,7 @@
 //! level 0. Long before that, each group sleeps in proportion to its bytes and the debt, 10 ms at most, without reading a clock. The engine
 //! of a node leaves both to its owner: see [`overdraft`](super::overdraft).
 
+use super::compaction::DeleteProgress;
 use super::state::{Core, State};
 use crate::base::{Error, Result};
 use crate::env::{Env, EnvCondvar, Mono, MutexGuard};
@@ -83,6 +84,7 @@ impl WriteStall {
             if let Err(error) = core.check_open() {
                 break Err(error);
             }
+            core.forget_deleted_corruption(state);
             if let Some(error) = core.obstacle(state, keyspace) {
                 break Err(error.clone());
             }
@@ -133,7 +135,8 @@ impl<E: Env> Core<E> {
 
     /// Returns the failure that keeps background work from making room in `keyspace`.
     pub(super) fn obstacle<'s>(&self, state: &'s State<E>, keyspace: u32) -> Option<&'s Error> {
-        let awaits_flush = state.trees.get(&keyspace).is_some_and(|tree| self.awaits_flush(state, tree));
+        let awaits_flush = state.trees.get(&keyspace).is_some_and(|tree| self.awaits_flush(state, tree))
+            || state.corruption_delete(keyspace) == Some(DeleteProgress::Flushing);
         let failure = if awaits_flush { &state.flush_error } else { state.compaction_failure(keyspace) };
         state.poisoned.as_ref().or(failure.as_ref())
     }

@@ -143,6 +143,7 @@ impl<E: Env> State<E> {
     /// Lets all trees be compacted again. A compaction finds damage that is left.
     pub(in crate::lsm) fn forget_compaction_failures(&mut self) {
         self.compaction_error = None;
+        self.compactions.corrupt.clear();
         for of in self.trees.values_mut() {
             of.damage = None;
         }

@@ -217,9 +217,11 @@ impl<E: Env> Leader<E> {
         let is_logged_by_caller = !core.options.wal && error.is_transient();
         let frees_space =
             *error.kind() == ErrorKind::NoSpace && matches!(batch, Batch::Small(batch) if deletes_ranges(batch));
+        let deletes_corruption = error.is_corruption()
+            && matches!(batch, Batch::Small(batch) if core.state.lock().deletes_corruption(batch));
 
         // Every memtable must be able to grow, because other batches may join the group.
-        (is_logged_by_caller || frees_space) && self.memtables.can_grow()
+        (is_logged_by_caller || frees_space || deletes_corruption) && self.memtables.can_grow()
     }
 
     /// Takes the batches that are committed with `own`. Batches that will be refused, that need the MANIFEST, or that become a memtable

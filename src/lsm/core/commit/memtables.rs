@@ -9,6 +9,7 @@
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::{Error, Result};
 use crate::env::{Env, EnvCondvar, MutexGuard};
+use crate::lsm::core::compaction::DeleteProgress;
 use crate::lsm::core::pipeline::Ticket;
 use crate::lsm::core::state::{Core, State};
 use crate::lsm::core::wal_trim::laggards;
@@ -444,7 +445,10 @@ fn over_budget<E: Env>(core: &Core<E>, mut sizes: Vec<(u64, u32)>) -> Vec<u32> {
     largest
 }
 
-/// Returns true if `keyspace` has room for another full memtable, or if this one frees a full device.
+/// Returns true if `keyspace` has room for another full memtable, or if this one frees a full device or deletes
+/// the corruption that has stopped compaction.
 fn may_switch<E: Env>(core: &Core<E>, state: &State<E>, keyspace: u32) -> bool {
-    core.has_room(state, keyspace) || core.space.is_way_out(state, keyspace)
+    core.has_room(state, keyspace)
+        || core.space.is_way_out(state, keyspace)
+        || state.corruption_delete(keyspace) == Some(DeleteProgress::InActiveMemtable)
 }

@@ -7,7 +7,7 @@
 //! 3. An optional compaction, if the engine is idle.
 //! 4. A compaction that a read debt pays for.
 //!
-//! If an input table is damaged, the compactions of its keyspace stop.
+//! If an input is corrupt, compactions in its keyspace stop until the data is repaired or [deleted](super::corruption).
 
 use super::job::CompactionJob;
 use super::picker::{self, PickerInput};
@@ -130,6 +130,7 @@ impl<'a, E: Env> Compactor<'a, E> {
         // Read this before `oldest`, so that a snapshot dropped in between still causes another look.
         let has_snapshots = self.is_idle && core.snapshots.len() > 0;
         let oldest = core.oldest_reader();
+        core.forget_deleted_corruption(state);
         let candidates = self.candidates(state);
         let trees: Vec<_> =
             candidates.iter().map(|(tree, version)| PickerInput::new(&core.env, tree, version)).collect();

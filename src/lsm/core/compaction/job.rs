@@ -12,6 +12,7 @@
 //! - Outputs and their directory entries are durable before the MANIFEST names them. The output level determines the directory.
 //! - A compaction that fails or is interrupted removes its outputs and changes nothing.
 
+use super::corruption::{CorruptRange, SkipDeleted};
 use super::picker::table_options;
 use super::plan::{Compaction, Work};
 use super::{Below, Hidden, LimitedWrites, Read, Rewrite, Writer, untouched};
@@ -81,7 +82,14 @@ impl<'a, E: Env> CompactionJob<'a, E> {
                 let _state = release();
             },
         );
-        (release(), result)
+
+        let corruption = result.as_ref().err().filter(|error| error.is_corruption());
+        let range = corruption.and_then(|error| CorruptRange::of(compaction, error));
+        let mut state = release();
+        if let Some(range) = range {
+            state.compactions.corrupt.insert(compaction.tree.id, range);
+        }
+        (state, result)
     }
 
     /// Does the work between its two events.
@@ -294,10 +302,17 @@ impl<'a, E: Env> Outputs<'a, E> {
         }
     }
 
-    fn merged(&self) -> MergingIterator {
+    /// Returns an iterator over all inputs. `oldest` is the sequence number of the oldest reader.
+    fn merged(&self, oldest: SeqNum) -> MergingIterator {
+        let version = &self.compaction.version;
         let mut children: Vec<Box<dyn InternalIterator>> = Vec::new();
         for (level, tables) in &self.compaction.inputs {
             match level {
+                _ if version.has_ranges() => {
+                    for run in tables.chunks(if *level == 0 { 1 } else { usize::MAX }) {
+                        children.push(Box::new(SkipDeleted::new(run, version, oldest)));
+                    }
+                }
                 0 => {
                     children.extend(tables.iter().map(|table| Box::new(table.iter(false)) as Box<dyn InternalIterator>))
                 }
@@ -326,6 +341,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         let core = self.core;
         let compaction = self.compaction;
         let readers = core.readers();
+        let oldest = readers[0].seq;
         planted!(core.env, "compaction_ignores_snapshots" => let readers = readers[readers.len() - 1..].to_vec());
         let ranges = self.ranges(&readers.iter().map(|at| at.seq).collect::<Vec<_>>());
         planted!(core.env, "range_delete_ignores_snapshots" => let readers = match ranges {
@@ -345,7 +361,7 @@ impl<'a, E: Env> Outputs<'a, E> {
             |key, run| below.expiry(key, run),
             |key| current.as_ref().is_some_and(|current| compaction.has_newer(current, key)),
         );
-        let mut iter = self.merged();
+        let mut iter = self.merged(oldest);
         let mut seen = 0u64;
         let mut written = 0u64;
         iter.seek_to_first()?;

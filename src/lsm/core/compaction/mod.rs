@@ -9,6 +9,7 @@
 
 mod below;
 mod compactor;
+mod corruption;
 mod delete_only;
 pub(in crate::lsm) mod garbage;
 mod hidden;
@@ -28,6 +29,7 @@ mod untouched;
 
 pub(in crate::lsm) use below::Below;
 pub(super) use compactor::Compactor;
+pub(in crate::lsm) use corruption::DeleteProgress;
 pub(in crate::lsm) use hidden::Hidden;
 pub(in crate::lsm) use manual::ManualCompaction;
 pub(in crate::lsm) use rate_limiter::{LimitedWrites, RateLimiter, Writer};

@@ -3,10 +3,12 @@
 //! **Invariant:** one caller at a time holds compactions off. **Asserted in** `hold_off`.
 
 use super::RunningCompactions;
+use super::corruption::CorruptRange;
 use super::plan::Compaction;
 use crate::base::Result;
 use crate::env::{Env, EnvCondvar, MutexGuard};
 use crate::lsm::core::state::{Core, State};
+use std::collections::BTreeMap;
 
 /// The reason for which background compactions do not start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,11 +25,18 @@ pub(in crate::lsm) struct CompactionSchedule<E: Env> {
     held_off_by: Option<HeldOffBy>,
     /// The number of live [`CompactionPause`](crate::CompactionPause) guards.
     pauses: usize,
+    /// The location of the corruption that has stopped each keyspace, where it is known.
+    pub(in crate::lsm) corrupt: BTreeMap<u32, CorruptRange>,
 }
 
 impl<E: Env> Default for CompactionSchedule<E> {
     fn default() -> CompactionSchedule<E> {
-        CompactionSchedule { running: RunningCompactions::default(), held_off_by: None, pauses: 0 }
+        CompactionSchedule {
+            running: RunningCompactions::default(),
+            held_off_by: None,
+            pauses: 0,
+            corrupt: BTreeMap::new(),
+        }
     }
 }
 

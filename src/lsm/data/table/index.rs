@@ -235,6 +235,11 @@ impl Index {
         }
     }
 
+    /// Returns the user key of separator `at`.
+    pub(super) fn key(&self, at: usize) -> Vec<u8> {
+        [&self.prefix, self.suffix_and_tag(at).0].concat()
+    }
+
     /// Returns true if separator `at` has the [`sole_tag`].
     pub(super) fn has_sole_tag(&self, at: usize) -> bool {
         self.tags[at] == sole_tag()
