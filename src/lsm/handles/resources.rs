@@ -111,6 +111,9 @@ impl<E: Env> Engine<E> {
     /// Flushes, and then rewrites every table, one after another. Unlike [`force_compaction`](Self::force_compaction) it lets other
     /// compactions go on, and needs little free space. Before each step, `goes_on` gets the bytes that are left, and may end the work.
     ///
+    /// After a stop, an error or a restart, the next call resumes the work. Once `goes_on` has accepted 0 bytes left,
+    /// that call goes on to compact what was written in the meantime, so the count may rise once more.
+    ///
     /// # Errors
     /// A flush or compaction failed; nothing is lost.
     #[inline(never)]

@@ -30,6 +30,8 @@ pub(in crate::lsm) const RESERVE: &str = "RESERVE";
 
 /// The progress of the scrub, see `scrub`.
 pub(in crate::lsm) const SCRUB: &str = "SCRUB";
+/// An unfinished stepwise compaction, see `compaction::pass`.
+pub(in crate::lsm) const COMPACTING: &str = "COMPACTING";
 /// An engine with a cold directory has this file in both directories; each names the other directory.
 pub(in crate::lsm) const COLD: &str = "COLD";
 /// Left by an interrupted replacement of [`COLD`].
@@ -53,7 +55,8 @@ pub(in crate::lsm) enum FileType {
 
 /// Returns whether an engine has a file or directory of this name.
 pub(crate) fn is_of_engine(name: &OsStr) -> bool {
-    !matches!(FileType::parse(name), FileType::Other) || [WAL_DIR, RESERVE, SCRUB, LOSSY].iter().any(|own| name == *own)
+    !matches!(FileType::parse(name), FileType::Other)
+        || [WAL_DIR, RESERVE, SCRUB, COMPACTING, LOSSY].iter().any(|own| name == *own)
 }
 
 impl FileType {

@@ -1,6 +1,6 @@
 //! [`ManualCompaction`]: the work behind `COMPACT`, and its progress for `INFO`.
 //!
-//! It runs on a blocking thread, one at a time, and ends with the server. A restart does not resume it.
+//! It runs on a blocking thread, one at a time, and ends with the server. The next `COMPACT` resumes it.
 
 use std::sync::Arc;
 

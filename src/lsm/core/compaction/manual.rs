@@ -13,14 +13,14 @@
 //! - A key range: they are held off only while the inputs in one level are chosen, all at once. Data that other compactions move down
 //!   meanwhile also ends up below. Each level is compacted once, so writers cannot prolong the work.
 //! - In steps: as for a key range, but one table at a time. So writers never wait for long, and the disk needs little free space. This
-//!   rewrites every table.
+//!   rewrites every table, and a later call resumes an interrupted [`Pass`].
 //! - Closing the engine ends all three.
 
 use super::job::CompactionJob;
+use super::pass::Pass;
 use super::picker::{self, PickerInput};
 use super::plan::Compaction;
 use super::{HeldOffBy, RunningCompactions, steps};
-use crate::base::key::SeqNum;
 use crate::base::{Result, report_panic};
 use crate::env::{Env, EnvCondvar};
 use crate::lsm::core::state::{Core, State};
@@ -29,13 +29,9 @@ use crate::lsm::data::values::Urgency;
 use crate::lsm::parts::events::CompactionReason;
 use crate::lsm::versions::db_iter::Bounds;
 use crate::lsm::versions::tree::Tree;
-use crate::lsm::versions::version::Version;
 use crate::planted;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-
-/// A compaction in steps moves the values of files with more than this percentage of garbage.
-const STEPS_GARBAGE_PERCENT: u64 = 10;
 
 /// The manual compaction of one keyspace.
 pub(in crate::lsm) struct ManualCompaction<'a, E: Env> {
@@ -81,30 +77,57 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
 
     /// Compacts all current data, table by table. Before each step, `goes_on` gets the bytes that are left, and may end the work.
     pub(in crate::lsm) fn in_steps(core: &Core<E>, goes_on: &mut dyn FnMut(u64) -> bool) -> Result<()> {
+        core.check_caller()?;
+        core.check_running()?;
+
+        // Finish an interrupted pass before taking on newer data, so that short calls make progress despite writers.
+        let interrupted = Pass::load(core);
+        if let Some(pass) = interrupted
+            && !Self::run_pass(core, pass, goes_on)?
+        {
+            return Ok(());
+        }
+
         let newest = core.visible();
         core.flush_and_wait(None)?;
-        let before = Before { newest, file_no: core.next_file.load(Ordering::Relaxed) };
-        let trees: Vec<_> = core.state.lock().trees.values().map(|of| Arc::clone(&of.tree)).collect();
+        let pass = Pass::begin(core, newest, interrupted);
+        if interrupted.is_none() || core.versions().iter().any(|version| pass.left_bytes(version) > 0) {
+            Self::run_pass(core, pass, goes_on)?;
+        }
+        Ok(())
+    }
 
-        let left_in = |tree: &Arc<Tree<E>>| before.left_bytes(&tree.current().version);
+    /// Runs the remaining steps of `pass`. Returns false if `goes_on` stopped it.
+    fn run_pass(core: &Core<E>, pass: Pass, goes_on: &mut dyn FnMut(u64) -> bool) -> Result<bool> {
+        let trees: Vec<_> = core.state.lock().trees.values().map(|of| Arc::clone(&of.tree)).collect();
+        let mut is_stored = false;
+
+        let left_in = |tree: &Arc<Tree<E>>| pass.left_bytes(&tree.current().version);
         let mut later_bytes: Vec<u64> = trees.iter().rev().map(left_in).collect();
         for tree in &trees {
             later_bytes.pop();
             let later: u64 = later_bytes.iter().sum();
             let manual = ManualCompaction { core, tree };
 
-            loop {
-                if !goes_on(left_in(tree) + later) {
-                    return Ok(());
+            // Finished keyspaces do not count as steps, or they could use up every call that resumes the pass.
+            while let left @ 1.. = left_in(tree) {
+                if !goes_on(left + later) {
+                    return Ok(false);
                 }
-                let has_run = manual.compact_claimed(|of, busy| manual.next_step(of, busy, before))?;
+                let has_run = manual.compact_claimed(|of, busy| manual.next_step(of, busy, pass))?;
                 core.purge_obsolete();
                 if !has_run {
                     break;
                 }
+                if !is_stored {
+                    pass.store(core);
+                    is_stored = true;
+                }
             }
         }
-        Ok(())
+
+        Pass::forget(core);
+        Ok(goes_on(0))
     }
 
     /// Compacts all tables down to the last level, while no other compaction runs.
@@ -206,8 +229,8 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         Ok(())
     }
 
-    fn next_step(&self, of: &PickerInput<'_, E>, busy: &RunningCompactions<E>, before: Before) -> Claim<E> {
-        let next = of.version.tables().find(|(level, table)| before.includes(of.version, *level, table));
+    fn next_step(&self, of: &PickerInput<'_, E>, busy: &RunningCompactions<E>, pass: Pass) -> Claim<E> {
+        let next = of.version.tables().find(|(level, table)| pass.includes(of.version, *level, table));
         // On a nearly full disk no other compaction runs beside these steps, and writers would stop.
         let is_top_crowded =
             of.version.runs().len() > of.options.l0_compaction_files.midpoint(of.options.l0_stall_files);
@@ -215,10 +238,10 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
             Some(_) if is_top_crowded => picker::part_of_top(of, busy, |_| true),
             Some((0, table)) => picker::build(of, 0, picker::parts_with(of, std::slice::from_ref(table)), busy),
             Some((level, table)) => picker::push_down(of, level, table, busy),
-            None if picker::with_garbage(of, &RunningCompactions::default(), before.urgency()).is_none() => {
+            None if picker::with_garbage(of, &RunningCompactions::default(), pass.urgency()).is_none() => {
                 return Claim::Nothing;
             }
-            None => picker::with_garbage(of, busy, before.urgency()),
+            None => picker::with_garbage(of, busy, pass.urgency()),
         };
 
         let room_bytes = self.core.room().compaction_bytes;
@@ -270,33 +293,6 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
     fn check_running(&self, state: &State<E>) -> Result<()> {
         self.core.check_open()?;
         state.poisoned.clone().map_or(Ok(()), Err)
-    }
-}
-
-/// The data from before a compaction in steps. Later data is left alone, so that writers cannot prolong the work.
-#[derive(Clone, Copy)]
-struct Before {
-    newest: SeqNum,
-    /// The number of the first later file.
-    file_no: u64,
-}
-
-impl Before {
-    /// Returns true if `table` has such data above the last level, or has not been rewritten there.
-    fn includes<E: Env>(self, version: &Version<E>, level: usize, table: &Table<E>) -> bool {
-        let info = table.info();
-        if level + 1 == version.levels().len() { info.file_no < self.file_no } else { info.seq_min <= self.newest }
-    }
-
-    fn urgency(self) -> Urgency {
-        Urgency::Above { percent: STEPS_GARBAGE_PERCENT, before: self.file_no }
-    }
-
-    /// Returns the bytes of tables and values that have yet to be rewritten.
-    fn left_bytes<E: Env>(self, version: &Version<E>) -> u64 {
-        let tables = version.tables().filter(|(level, table)| self.includes(version, *level, table));
-        let in_tables: u64 = tables.map(|(_, table)| table.info().file_bytes).sum();
-        in_tables + version.values().wanted(self.urgency()).iter().map(|file| file.live_bytes).sum::<u64>()
     }
 }
 

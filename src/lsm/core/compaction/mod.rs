@@ -16,6 +16,7 @@ mod hidden;
 mod job;
 mod level_sizes;
 mod manual;
+mod pass;
 pub(in crate::lsm) mod picker;
 pub(super) mod plan;
 mod rate_limiter;
