@@ -20,6 +20,7 @@ mod filter_scenarios;
 mod follow_scenarios;
 mod full_scenarios;
 mod fuzz_seeds;
+mod housekeeping;
 mod ingest_scenarios;
 mod metamorphic;
 mod nodes;

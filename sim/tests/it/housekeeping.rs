@@ -1,0 +1,278 @@
+//! Background and manual maintenance of the engine: what compaction may skip, and what it has to reclaim or resume.
+
+use super::support::{Content, DIR, Db, calmly, content, verified};
+use aidb::Result;
+use aidb::env::{Disk, DiskFile, Env, OpenMode};
+use aidb::lsm::{Compression, Durability, Engine, KeyspaceOptions, Options, WriteBatch};
+use aidb_sim::SimEnv;
+use std::ops::Range;
+use std::path::Path;
+use std::time::Duration;
+
+const KEYS: u64 = 120;
+const VALUE: [u8; 500] = [7; 500];
+const DATA_BYTES: u64 = KEYS * VALUE.len() as u64;
+
+fn options() -> Options {
+    Options {
+        durability: Durability::Os,
+        compression: Compression::None,
+        memtable_bytes: 128 << 10,
+        table_bytes: 8 << 10,
+        block_bytes: 1 << 10,
+        block_cache_bytes: 0,
+        l0_compaction_files: 2,
+        l0_stall_files: 4,
+        wal_segment_bytes: 64 << 10,
+        ..Options::default()
+    }
+}
+
+fn key(number: u64) -> Vec<u8> {
+    format!("{number:04}").into_bytes()
+}
+
+fn put_all(db: &Db, numbers: Range<u64>, value: &[u8]) -> Result<()> {
+    let mut batch = WriteBatch::new();
+    for number in numbers {
+        batch.put(key(number), value);
+    }
+    db.write(batch).map(drop)
+}
+
+/// Opens an engine with all keys in the last level.
+fn loaded(env: &SimEnv, options: Options) -> Result<Db> {
+    let db = Engine::open_in(env.clone(), DIR, options)?;
+    put_all(&db, 0..KEYS, &VALUE)?;
+    db.force_compaction()?;
+    Ok(db)
+}
+
+#[test]
+fn compaction_skips_only_tables_that_no_write_touches() {
+    calmly(|env| {
+        let db = loaded(env, options())?;
+        let mut expected: Content = content(&db)?;
+        let before = db.statistics();
+
+        for middle in (3..KEYS - 3).step_by(7) {
+            // Both flushes span all tables, but touch only the ends and one place in between.
+            for _ in 0..2 {
+                db.put(key(0), VALUE)?;
+                db.put(key(KEYS - 1), VALUE)?;
+                if middle % 2 == 0 {
+                    db.delete(key(middle))?;
+                } else {
+                    db.delete_range(key(middle)..key(middle + 1))?;
+                }
+                db.flush()?;
+            }
+            env.sleep(Duration::from_millis(500));
+            expected.remove(&key(middle));
+            assert_eq!(content(verified(&db)?)?, expected);
+        }
+
+        let after = db.statistics();
+        let written = after.compaction_bytes_written - before.compaction_bytes_written;
+        assert!(written / (after.compactions - before.compactions) < DATA_BYTES / 2, "{after}");
+        db.close()
+    });
+}
+
+#[test]
+fn versions_retained_for_a_snapshot_are_reclaimed_after_it_is_dropped() {
+    let triggers: [fn(&SimEnv, &Db) -> Result<()>; 3] = [
+        |_, db| db.force_compaction(),
+        |_, db| db.compact_range::<&[u8]>(..),
+        |env, _| {
+            env.sleep(Duration::from_secs(30));
+            Ok(())
+        },
+    ];
+    for trigger in triggers {
+        for separated_value_bytes_min in [None, Some(100)] {
+            calmly(move |env| {
+                let db = loaded(env, Options { separated_value_bytes_min, ..options() })?;
+                let snapshot = db.snapshot();
+                put_all(&db, 0..KEYS, b"small")?;
+                db.force_compaction()?;
+
+                let compactions = db.statistics().compactions;
+                env.sleep(Duration::from_secs(100));
+                assert_eq!(db.statistics().compactions, compactions, "nothing can be freed yet");
+                assert_eq!(snapshot.get(key(1))?.unwrap(), &VALUE[..]);
+
+                drop(snapshot);
+                trigger(env, &db)?;
+                assert!(db.statistics().total_size < DATA_BYTES / 4, "{}", db.statistics());
+                db.close()
+            });
+        }
+    }
+}
+
+#[test]
+fn values_under_a_range_delete_are_reclaimed_beside_a_writer_after_the_snapshot_is_dropped() {
+    calmly(|env| {
+        let db = loaded(env, options())?;
+        let snapshot = db.snapshot();
+        db.delete_range(key(1)..)?;
+        db.force_compaction()?;
+        drop(snapshot);
+
+        for _ in 0..15 {
+            db.put("heartbeat", "")?;
+            env.sleep(Duration::from_millis(200));
+        }
+        assert!(db.statistics().total_size < DATA_BYTES / 4, "{}", db.statistics());
+        db.close()
+    });
+}
+
+#[test]
+fn lowering_the_memory_budget_flushes_memtables_without_further_writes() {
+    const BUDGET: usize = 4 << 20;
+    calmly(|env| {
+        let db = Engine::open_in(env.clone(), DIR, Options { memtable_bytes: 1 << 20, ..options() })?;
+        // Each memtable fits the new budget by itself.
+        for number in 0..12 {
+            db.keyspace(&number.to_string(), KeyspaceOptions::default())?.put("key", vec![7; 150_000])?;
+        }
+
+        db.set_memory_budget(Some(BUDGET))?;
+        env.sleep(Duration::from_millis(900));
+        let statistics = db.statistics();
+        assert!(statistics.memtable_bytes + statistics.immutable_memtable_bytes <= BUDGET as u64 / 8, "{statistics}");
+        db.close()
+    });
+}
+
+/// Opens an engine with one table, corrupts a block in its middle, and writes until writes fail.
+fn stopped_by_corruption(env: &SimEnv, is_partitioned: bool) -> Result<Db> {
+    let memory_bytes = is_partitioned.then_some(4 << 20);
+    let options = Options { table_bytes: 1 << 20, memory_bytes, ..options() };
+    let db = loaded(env, options.clone())?;
+    if is_partitioned {
+        // Long keys make the index outgrow its share of the budget.
+        for number in 0..20 {
+            db.put(format!("long {number:1000}"), "")?;
+        }
+        db.put(key(0), VALUE)?;
+        db.force_compaction()?;
+        assert!(db.needed_release().is_some());
+    }
+
+    // Reopen with an empty block cache.
+    db.close()?;
+    let db = Engine::open_in(env.clone(), DIR, options)?;
+    let files = env.disk().list(Path::new(DIR)).unwrap();
+    let table = files.iter().find(|file| file.name.to_string_lossy().ends_with(".sst")).unwrap();
+    let file = env.disk().open(&Path::new(DIR).join(&table.name), OpenMode::ReadWrite).unwrap();
+    file.write_at(b"corrupt", DATA_BYTES / 2).unwrap();
+
+    assert!(write_past_the_stall(&db).unwrap_err().is_corruption());
+    // Also fill the active memtable.
+    assert!((0..20).find_map(|_| db.put(key(0), [7; 16_000]).err()).unwrap().is_corruption());
+    Ok(db)
+}
+
+/// Flushes more tables than level 0 can take without a compaction.
+fn write_past_the_stall(db: &Db) -> Result<()> {
+    for _ in 0..8 {
+        db.put(key(0), VALUE)?;
+        db.flush()?;
+    }
+    Ok(())
+}
+
+/// Returns the unreadable keys, and the readable one before them.
+fn corrupt_keys(db: &Db) -> Range<u64> {
+    let unreadable: Vec<u64> = (0..KEYS).filter(|number| db.get(key(*number)).is_err()).collect();
+    unreadable[0] - 1..unreadable[unreadable.len() - 1] + 1
+}
+
+#[test]
+fn writes_resume_after_a_range_delete_covers_the_corrupt_block() {
+    for (deletes_all, is_partitioned) in [(true, false), (false, false), (false, true)] {
+        calmly(move |env| {
+            let db = stopped_by_corruption(env, is_partitioned)?;
+            let deleted = if deletes_all { 0..KEYS } else { corrupt_keys(&db) };
+            db.delete_range(key(deleted.start)..key(deleted.end))?;
+            write_past_the_stall(&db)?;
+
+            assert!(db.damage().is_empty());
+            let expected = (0..KEYS).filter(|number| *number == 0 || !deleted.contains(number));
+            assert!(content(verified(&db)?)?.into_keys().filter(|key| !key.starts_with(b"long")).eq(expected.map(key)));
+            db.close()
+        });
+    }
+}
+
+#[test]
+fn corrupt_block_stays_while_a_reader_may_need_it() {
+    calmly(|env| {
+        let db = stopped_by_corruption(env, false)?;
+        let Range { start, end } = corrupt_keys(&db);
+        assert!(db.delete_range(key(1)..key(2)).unwrap_err().is_corruption());
+        db.delete_range(key(start)..key(end - 1))?;
+        assert!(write_past_the_stall(&db).unwrap_err().is_corruption());
+
+        let snapshot = db.snapshot();
+        db.delete_range(key(end - 1)..key(end))?;
+        assert!(db.force_compaction().unwrap_err().is_corruption());
+        assert!(write_past_the_stall(&db).unwrap_err().is_corruption());
+        assert!(snapshot.get(key(end - 1)).unwrap_err().is_corruption());
+
+        drop(snapshot);
+        write_past_the_stall(&db)?;
+        assert_eq!(content(verified(&db)?)?.len() as u64, KEYS - (end - start));
+        db.close()
+    });
+}
+
+/// Runs at most one step of a manual compaction, and returns the bytes left.
+fn compact_one_step(db: &Db) -> Result<u64> {
+    let mut reports = Vec::new();
+    db.compact_in_steps(&mut |left_bytes| {
+        reports.push(left_bytes);
+        reports.len() == 1
+    })?;
+    Ok(reports[reports.len() - 1])
+}
+
+#[test]
+fn compact_in_steps_resumes_after_stops_and_restarts() {
+    calmly(|env| {
+        let mut db = loaded(env, options())?;
+        let mut left_bytes = u64::MAX;
+        while left_bytes > 0 {
+            let before = std::mem::replace(&mut left_bytes, compact_one_step(&db)?);
+            assert!(left_bytes < before);
+
+            db.put("heartbeat", "")?;
+            db.close()?;
+            db = Engine::open_in(env.clone(), DIR, options())?;
+        }
+
+        assert!(compact_one_step(&db)? > DATA_BYTES / 2, "the next pass covers all tables again");
+        db.close()
+    });
+}
+
+#[test]
+fn resumed_compaction_also_covers_the_writes_since_the_stop() {
+    calmly(|env| {
+        let db = loaded(env, options())?;
+        let before = db.statistics().compaction_bytes_written;
+        for _ in 0..5 {
+            compact_one_step(&db)?;
+        }
+        db.delete(key(0))?;
+        db.compact_in_steps(&mut |_| true)?;
+
+        let after = db.statistics();
+        assert_eq!(after.levels.iter().map(|level| level.entries).sum::<u64>(), KEYS - 1);
+        assert!(after.compaction_bytes_written - before < DATA_BYTES * 3 / 2, "{after}");
+        db.close()
+    });
+}
