@@ -2,6 +2,7 @@
 //!
 //! The simulator makes them exact. `docs/testing/costs.md` describes the table.
 
+mod amplification;
 #[allow(clippy::disallowed_methods, reason = "the figures are real files")]
 #[path = "../../../tests/costs/cost_table/sheet.rs"]
 mod sheet;
