@@ -87,6 +87,7 @@ pub(super) struct Executor {
 impl Executor {
     /// Executes the parsed requests from index `from`. It ends when all are executed, the output is large, or the session has to do
     /// something else.
+    #[inline(never)] // The cost table counts instructions by this symbol.
     pub(super) fn execute(
         &mut self,
         server: &Server,
