@@ -15,6 +15,7 @@
 use crate::chooser::Salted;
 use crate::fault::{At, Fault};
 use crate::scheduler::Reason;
+use crate::tasks::refuse_blocking;
 use crate::trace::{Event, mix};
 use crate::world::{Caller, World, caller};
 use aidb::aof::archive::{ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
@@ -125,6 +126,7 @@ fn operate<S, T>(
 ) -> Result<T> {
     let (world, me) = match caller() {
         Caller::Outside | Caller::Dying => return Err(failed(kind, key, "the process is gone")),
+        Caller::Task(_) => refuse_blocking(),
         Caller::Body(world) => {
             let sent = prepare()?;
             return effect(&mut world.archive.borrow_mut(), &sent, None);

@@ -9,6 +9,7 @@ use crate::fault::{Fault, FaultEvent};
 use crate::host;
 use crate::scheduler::{Process, Reason};
 use crate::sync::{SimCondvar, SimJoin, SimRawMutex, SimRawRwLock};
+use crate::tasks::{JOB_THREAD, TaskMode, blocking_fiber};
 use crate::trace::Event;
 use crate::world::{self, Caller, World, caller};
 use aidb::base::hash::hash64;
@@ -83,7 +84,7 @@ pub(crate) fn clock_restarts(closed: bool) {
 
 /// Returns the world of the caller; `None` outside every world, and in a dying fiber.
 fn live_world() -> Option<Rc<World>> {
-    if let Caller::Fiber(world, _) | Caller::Body(world) = caller() { Some(world) } else { None }
+    if let Caller::Fiber(world, _) | Caller::Body(world) | Caller::Task(world) = caller() { Some(world) } else { None }
 }
 
 /// See [`SimEnv::tell`].
@@ -134,6 +135,7 @@ impl SimEnv {
                 world.switch_point(me);
                 SimJoin { fiber, process }
             }
+            Caller::Task(world) => world.spawn_from_task(process, name.into(), Box::new(body)),
             Caller::Dying => SimJoin { fiber: 0, process: Process { incarnation: 0, ..process } },
             Caller::Outside => panic!("{}", world::outside()),
             Caller::Body(_) => panic!("threads start inside Harness::run_process"),
@@ -205,7 +207,7 @@ impl Env for SimEnv {
 
     fn now(&self) -> Mono {
         match caller() {
-            Caller::Fiber(world, _) | Caller::Body(world) => {
+            Caller::Fiber(world, _) | Caller::Body(world) | Caller::Task(world) => {
                 let node = self.process().node;
                 let mut core = world.core.borrow_mut();
                 core.now_ns += 1;
@@ -234,13 +236,13 @@ impl Env for SimEnv {
                 core.event(Event::Wall, wall, 0);
                 Wall(wall)
             }
-            Caller::Body(world) => Wall(world.core.borrow().wall_us(self.process().node)),
+            Caller::Body(world) | Caller::Task(world) => Wall(world.core.borrow().wall_us(self.process().node)),
             Caller::Dying | Caller::Outside => Wall(0),
         }
     }
 
     fn sleep(&self, duration: Duration) {
-        if let Caller::Fiber(world, me) = caller() {
+        if let Some((world, me)) = blocking_fiber() {
             let ns = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
             let node = self.process().node;
             let passes = {
@@ -265,6 +267,18 @@ impl Env for SimEnv {
             Caller::Dying => Err(io::Error::other("the process is being killed")),
             _ => Ok(self.spawn_local(name, body)),
         }
+    }
+
+    fn spawn_blocking(&self, job: Box<dyn FnOnce() + Send>) -> io::Result<()> {
+        if self.may_block() {
+            return self.spawn(JOB_THREAD, job).map(drop);
+        }
+        host::world().spawn_from_task(self.process(), JOB_THREAD.to_owned(), job);
+        Ok(())
+    }
+
+    fn may_block(&self) -> bool {
+        world::current().is_none_or(|world| world.tasks.mode.get() == TaskMode::Idle)
     }
 
     fn yield_point(&self) {
@@ -317,7 +331,7 @@ impl Env for SimEnv {
     }
 
     fn reached(&self, mark: &'static str) {
-        if let Caller::Fiber(world, _) = caller() {
+        if let Caller::Fiber(world, _) | Caller::Task(world) = caller() {
             let mut core = world.core.borrow_mut();
             core.marks.insert(mark);
             core.event_named(Event::Mark, hash64(mark.as_bytes(), 0), 0, || mark.to_owned());

@@ -17,7 +17,6 @@ use crate::archive::RemoteOp;
 use crate::behind::Behind;
 use crate::chooser::{Salted, roll, roll_at};
 use crate::config::WorldConfig;
-use crate::scheduler::NODES_MAX;
 use crate::trace::mix;
 use aidb::base::hash::hash64;
 use serde::{Deserialize, Serialize};
@@ -517,14 +516,14 @@ pub(crate) struct Faults {
     links: network::Links,
     pause: Option<pause::Coming>,
     /// By node.
-    pub(crate) clocks: [clock::Clock; NODES_MAX + 1],
+    pub(crate) clocks: Vec<clock::Clock>,
     no_space_until: u64,
     no_space_salt: u64,
     pub(crate) fired: Vec<FaultEvent>,
 }
 
 impl Faults {
-    pub(crate) fn new(config: &WorldConfig) -> Faults {
+    pub(crate) fn new(config: &WorldConfig, nodes: usize) -> Faults {
         let site = |name: &str| roll(config.seed, name, 0);
         let mut listed: BTreeMap<At, Vec<Fault>> = BTreeMap::new();
         let explicit: &[FaultEvent] = match &config.plan {
@@ -541,6 +540,7 @@ impl Faults {
             crashes_on: true,
             faults_on: true,
             listed,
+            clocks: vec![clock::Clock::default(); nodes + 1],
             sites: Sites {
                 crash: site("crash"),
                 sync_fail: site("sync fail"),
@@ -629,6 +629,20 @@ impl Faults {
             return Some(Fault::Outage { after, loss });
         }
         Some(Fault::Crash { power, after, loss })
+    }
+
+    /// Fires the power loss that ends half of the service tests, which exposes acknowledged writes that were not synced.
+    #[cfg(feature = "turmoil")]
+    pub(crate) fn final_outage(&mut self) -> Option<Loss> {
+        let bits = roll_at(self.sites.crash, u64::MAX);
+        let is_enabled = self.seeded && self.config.crash != Rate(0) && self.config.crash_power_percent > 0;
+        let listed = self.listed.get(&At::End).into_iter().flatten().find_map(|fault| match fault {
+            Fault::Outage { loss, .. } => Some(*loss),
+            _ => None,
+        });
+        let loss = listed.or((is_enabled && bits.is_multiple_of(2)).then(|| self.loss(bits)))?;
+        self.fire(At::End, Fault::Outage { after: true, loss });
+        Some(loss)
     }
 
     /// Returns a loss in one of the configured modes.

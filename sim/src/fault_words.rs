@@ -1,102 +1,135 @@
 //! Descriptions of fault events, for the report of a failing run.
 
-use crate::{At, Fault, FaultEvent, Loss, LossMode};
+use crate::{At, Cut, Fault, FaultEvent, Loss, LossMode};
 use std::fmt;
 use std::time::Duration;
 
+/// The names of the nodes from 1 up. A node without a name is shown by its number.
+#[derive(Clone, Copy)]
+struct Names<'a>(&'a [String]);
+
+impl Names<'_> {
+    fn node(self, node: u8) -> String {
+        let name = usize::from(node).checked_sub(1).and_then(|index| self.0.get(index));
+        name.cloned().unwrap_or_else(|| format!("node {node}"))
+    }
+
+    fn list(self, nodes: impl Iterator<Item = u8>) -> String {
+        nodes.map(|node| self.node(node)).collect::<Vec<_>>().join(", ")
+    }
+
+    fn position(self, at: At) -> String {
+        match at {
+            At::Io(at) => format!("disk change {at}"),
+            At::Op(at) => format!("disk operation {at}"),
+            At::Restart(at) => format!("restart {at}"),
+            At::WallRead(at) => format!("wall clock reading {at}"),
+            At::Remote(at) => format!("archive operation {at}"),
+            At::Point(at) => format!("switch point {at}"),
+            At::Frame { from, to, n } => format!("message {n} from {} to {}", self.node(from), self.node(to)),
+            At::Second(at) => format!("second {at}"),
+            At::End => "the fault phase".to_owned(),
+        }
+    }
+
+    /// Describes a partition. The `Display` text of a [`Cut`] is part of a run's hash, so it cannot contain names.
+    fn partition(self, cut: Cut) -> String {
+        match cut {
+            Cut::Alone(node) => format!("{} is cut off", self.node(node)),
+            Cut::Mute(node) => format!("{} cannot send", self.node(node)),
+            Cut::Deaf(node) => format!("{} cannot receive", self.node(node)),
+            Cut::Halves(last) => format!("{} cannot reach the rest", self.list(1..=last)),
+            Cut::Bridge(node) => format!("only {} is reachable", self.node(node)),
+            Cut::Ring => "each node reaches only its two neighbours".to_owned(),
+        }
+    }
+}
+
 impl fmt::Display for At {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            At::Io(at) => write!(f, "disk change {at}"),
-            At::Op(at) => write!(f, "disk operation {at}"),
-            At::Restart(at) => write!(f, "restart {at}"),
-            At::WallRead(at) => write!(f, "reading {at} of the wall clock"),
-            At::Remote(at) => write!(f, "operation {at} of the archive"),
-            At::Point(at) => write!(f, "switch point {at}"),
-            At::Frame { from, to, n } => write!(f, "frame {n} from {from} to {to}"),
-            At::Second(at) => write!(f, "second {at}"),
-            At::End => f.write_str("the end of the faults"),
-        }
+        f.write_str(&Names(&[]).position(*self))
     }
 }
 
 impl fmt::Display for FaultEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let at = self.at;
+        f.write_str(&self.describe(0, &[]))
+    }
+}
+
+impl FaultEvent {
+    /// Describes a fault that a thread of `node` ran into, in a world whose nodes have `names`.
+    pub(crate) fn describe(&self, node: u8, names: &[String]) -> String {
+        let victim = match (self.at, self.fault) {
+            (At::Frame { from, .. }, Fault::Crash { .. }) => from,
+            _ => node,
+        };
+        let text = self.effect(Names(names));
+        if victim == 0 || names.is_empty() { text } else { format!("{}: {text}", Names(names).node(victim)) }
+    }
+
+    fn effect(&self, names: Names<'_>) -> String {
+        let at = names.position(self.at);
         let side = |after: bool| if after { "after" } else { "before" };
+        let time = |ns: u64| format!("{:.1?}", Duration::from_nanos(ns));
+        let jump = |micros: i64| {
+            let direction = if micros < 0 { "back" } else { "ahead" };
+            format!("jumps {direction} by {:?}", Duration::from_micros(micros.unsigned_abs()))
+        };
+
         match self.fault {
-            Fault::Crash { power: false, after, .. } => write!(f, "the process dies {} {at}", side(after)),
-            Fault::Crash { after, loss, .. } => write!(f, "the power goes {} {at}: {}", side(after), left(loss)),
-            Fault::Outage { after, loss } => {
-                write!(f, "the power goes everywhere {} {at}: {}", side(after), left(loss))
-            }
-            Fault::SyncFail { no_space: true, .. } => write!(f, "the sync of {at} finds no space"),
-            Fault::SyncFail { .. } => write!(f, "the sync of {at} fails"),
-            Fault::WriteFail { .. } => write!(f, "the write of {at} fails on the way"),
-            Fault::NoSpace { ios, .. } => write!(f, "the disk is full from {at} on, for {ios} changes"),
-            Fault::ReadError { sticky: true } => write!(f, "the read of {at} fails, and ever after"),
-            Fault::ReadError { .. } => write!(f, "the read of {at} fails"),
-            Fault::ReadShort { .. } => write!(f, "the read of {at} gives less than asked for"),
-            Fault::Stall { ns } | Fault::RemoteStall { ns } => {
-                write!(f, "{at} takes {:?}", Duration::from_nanos(ns))
-            }
-            Fault::BitRot { bits, .. } => write!(f, "{bits} bits of a file flip before {at}"),
-            Fault::Misdirected { .. } => write!(f, "a sector lies at a second place too before {at}"),
-            Fault::LostWrite { .. } => write!(f, "a synced sector is as it was before, at {at}"),
-            Fault::WallStep { micros } if micros < 0 => {
-                write!(f, "the clock goes back by {:?} at {at}", Duration::from_micros(micros.unsigned_abs()))
-            }
-            Fault::WallStep { micros } => {
-                write!(f, "the clock leaps ahead by {:?} at {at}", Duration::from_micros(micros.unsigned_abs()))
-            }
-            Fault::Behind { ns } => write!(f, "a thread falls {:?} behind at {at}", Duration::from_nanos(ns)),
-            Fault::FrameLost => write!(f, "{at} is lost"),
-            Fault::FrameTwice { ns } => write!(f, "{at} arrives again after {:?}", Duration::from_nanos(ns)),
-            Fault::FrameLate { ns } => write!(f, "{at} is {:?} late", Duration::from_nanos(ns)),
-            Fault::Cut { cut, seconds } => write!(f, "{cut} from {at} on, for {seconds} s"),
+            Fault::Crash { power: false, after, .. } => format!("process crash {} {at}", side(after)),
+            Fault::Crash { after, loss, .. } => format!("power loss {} {at}: {}", side(after), lost(loss)),
+            Fault::Outage { after, loss } => format!("power loss everywhere {} {at}: {}", side(after), lost(loss)),
+            Fault::SyncFail { no_space: true, .. } => format!("sync runs out of space at {at}"),
+            Fault::SyncFail { .. } => format!("sync fails at {at}"),
+            Fault::WriteFail { .. } => format!("write fails partway at {at}"),
+            Fault::NoSpace { ios, .. } => format!("disk full at {at}, for {ios} changes"),
+            Fault::ReadError { sticky: true } => format!("permanent read error at {at}"),
+            Fault::ReadError { .. } => format!("read error at {at}"),
+            Fault::ReadShort { .. } => format!("short read at {at}"),
+            Fault::Stall { ns } | Fault::RemoteStall { ns } => format!("{at} stalls for {}", time(ns)),
+            Fault::BitRot { bits, .. } => format!("{bits} bits of a file flip before {at}"),
+            Fault::Misdirected { .. } => format!("misdirected write before {at}"),
+            Fault::LostWrite { .. } => format!("a synced write is lost before {at}"),
+            Fault::WallStep { micros } => format!("the clock {} at {at}", jump(micros)),
+            Fault::Behind { ns } => format!("a thread is delayed by {} at {at}", time(ns)),
+            Fault::FrameLost => format!("{at} is lost"),
+            Fault::FrameTwice { ns } => format!("{at} arrives again after {}", time(ns)),
+            Fault::FrameLate { ns } => format!("{at} is {} late", time(ns)),
+            Fault::Cut { cut, seconds } => format!("partition at {at}, for {seconds} s: {}", names.partition(cut)),
             Fault::Slow { node, ns, seconds } => {
-                let late = Duration::from_nanos(ns);
-                write!(f, "frames from and to node {node} are {late:?} late from {at} on, for {seconds} s")
+                format!("slow network at {at}, for {seconds} s: traffic of {} is {} late", names.node(node), time(ns))
             }
             Fault::Pause { node, steps, ns } => {
-                let still = Duration::from_nanos(ns);
-                write!(f, "node {node} stands still for {still:?}, {steps} of its steps behind the begin of {at}")
+                format!("{} pauses for {}, {steps} steps into {at}", names.node(node), time(ns))
             }
             Fault::Clock { node, drift_ppm, ahead_us } => {
-                let speed = if drift_ppm < 0 { "slower" } else { "faster" };
-                let date = if ahead_us < 0 { "back" } else { "ahead" };
-                let drift = drift_ppm.unsigned_abs();
-                let leap = Duration::from_micros(ahead_us.unsigned_abs());
-                write!(
-                    f,
-                    "from {at} on the clock of node {node} runs {drift} ppm {speed}, and is set {date} by {leap:?}"
-                )
+                format!("the clock of {} {} at {at}, then drifts by {drift_ppm} ppm", names.node(node), jump(ahead_us))
             }
             Fault::Left { nodes, dead } => {
-                let left: Vec<String> =
-                    (0..8).filter(|node| nodes >> node & 1 == 1).map(|node| node.to_string()).collect();
-                let how = if dead { "dead" } else { "cut off" };
-                write!(f, "node {} is {how} behind {at}, until the others have done without", left.join(" and "))
+                let how = if dead { "down" } else { "unreachable" };
+                format!("still {how} after {at}: {}", names.list((0..8).filter(|node| nodes >> node & 1 == 1)))
             }
-            Fault::RemoteFail => write!(f, "{at} fails"),
-            Fault::RemoteLost => write!(f, "the answer to {at} is lost"),
-            Fault::RemoteLate { after } => write!(f, "{at} fails, and takes effect {after} operations later"),
-            Fault::RemoteConflict { foreign: true, .. } => write!(f, "{at} meets an object of somebody else"),
-            Fault::RemoteConflict { .. } => write!(f, "{at} is told of an object that is not there"),
-            Fault::RemoteDamaged { .. } => write!(f, "{at} stores other bytes"),
-            Fault::RemoteGone => write!(f, "the object of {at} is gone"),
-            Fault::RemoteRot { .. } => write!(f, "the object of {at} is damaged"),
+            Fault::RemoteFail => format!("{at} fails"),
+            Fault::RemoteLost => format!("the response to {at} is lost"),
+            Fault::RemoteLate { after } => format!("{at} fails, and takes effect {after} operations later"),
+            Fault::RemoteConflict { foreign: true, .. } => format!("{at} conflicts with another writer's object"),
+            Fault::RemoteConflict { .. } => format!("{at} reports a spurious conflict"),
+            Fault::RemoteDamaged { .. } => format!("{at} stores corrupt data"),
+            Fault::RemoteGone => format!("{at} finds its object missing"),
+            Fault::RemoteRot { .. } => format!("{at} finds its object corrupt"),
         }
     }
 }
 
-/// Describes the unsynced data that survives a power loss.
-fn left(loss: Loss) -> &'static str {
+/// Describes what a power loss does to unsynced data.
+fn lost(loss: Loss) -> &'static str {
     match loss.mode {
-        LossMode::All => "all that was not synced is lost",
+        LossMode::All => "all unsynced data is lost",
         LossMode::Nothing => "nothing is lost",
-        LossMode::Prefix => "the last of what was not synced is lost",
-        LossMode::Sectors => "some sectors of what was not synced are lost",
-        LossMode::Garbage => "some sectors of what was not synced are lost, others hold garbage",
+        LossMode::Prefix => "the newest unsynced data is lost",
+        LossMode::Sectors => "some unsynced sectors are lost",
+        LossMode::Garbage => "some unsynced sectors are lost or hold garbage",
     }
 }

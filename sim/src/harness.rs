@@ -6,7 +6,7 @@ use crate::disk::{DiskState, FileContent};
 use crate::env::SimEnv;
 use crate::fault::{At, FaultEvent, Loss};
 use crate::fiber::install_panic_hook;
-use crate::scheduler::Process;
+use crate::scheduler::{NODES_MAX, Process};
 use crate::trace::{Event, mix};
 use crate::world::{self, World};
 use std::ops::Range;
@@ -202,8 +202,14 @@ impl Harness {
 /// # Panics
 /// If this OS thread is already inside a world. A panic of `body` is a violation of kind [`Violation::BODY`].
 pub fn run(config: &WorldConfig, body: impl FnOnce(&mut Harness)) -> Outcome {
+    run_named(config, Vec::new(), body)
+}
+
+/// Like [`run`], in a world that has a node for each of `names`.
+pub(crate) fn run_named(config: &WorldConfig, names: Vec<String>, body: impl FnOnce(&mut Harness)) -> Outcome {
     install_panic_hook();
-    let world = Rc::new(World::new(config));
+    let world = Rc::new(World::new(config, names.len().max(NODES_MAX)));
+    world.core.borrow_mut().names = names;
     let entered = world::enter(&world);
     if world.core.borrow().faults.keeps_history() {
         world.disks[0].borrow_mut().keep_history();

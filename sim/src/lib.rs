@@ -9,6 +9,7 @@
 //!
 //! | to | see |
 //! |---|---|
+//! | test a tokio service under crashes, disk faults and partitions | `Test::services` (feature `turmoil`) |
 //! | test a program under crashes and disk faults | [`test`](test()) |
 //! | test a program on several nodes, under partitions too | [`Test::nodes`] |
 //! | view a run in a browser | [`page`](page()) |
@@ -105,6 +106,8 @@ mod fiber;
 mod harness;
 #[doc(hidden)]
 pub mod host;
+#[cfg(feature = "axum")]
+pub mod http;
 #[cfg(all(feature = "replicated", target_os = "linux"))]
 mod map;
 mod net;
@@ -114,12 +117,15 @@ mod page;
 pub mod profile;
 mod program;
 mod scheduler;
+#[cfg(feature = "turmoil")]
+mod services;
 #[cfg(feature = "profiles")]
 pub mod shrink;
 mod signature;
 mod smaller;
 pub mod story;
 mod sync;
+mod tasks;
 mod test;
 #[cfg(test)]
 mod tests;
@@ -142,6 +148,11 @@ pub use net::{Message, SimNet};
 pub use page::page;
 #[doc(hidden)]
 pub use program::Program;
+#[cfg(feature = "turmoil")]
+pub use services::{Sim, SimResult};
 pub use sync::{SimCondvar, SimJoin, SimRawMutex, SimRawRwLock};
 pub use test::{NodesTest, REPLAY, SimNode, Test, test};
 pub use trace::{Event, TraceEvent};
+/// The network simulator behind [`Test::services`]. Its `net` module replaces `tokio::net`.
+#[cfg(feature = "turmoil")]
+pub use turmoil;

@@ -161,7 +161,7 @@ impl Net for SimNet {
 }
 
 /// Returns the beginning of a message as text, with escapes for other bytes.
-fn shown(bytes: &[u8]) -> String {
+pub(crate) fn shown(bytes: &[u8]) -> String {
     let (first, rest) = bytes.split_at(bytes.len().min(SHOWN_BYTES));
     format!(
         "{}{}",

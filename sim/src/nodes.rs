@@ -21,7 +21,8 @@ impl World {
         let process = {
             let mut core = self.core.borrow_mut();
             let process = core.start(node);
-            core.event(Event::Start, process.incarnation, u64::from(node));
+            let name = usize::from(node).checked_sub(1).and_then(|index| core.names.get(index)).cloned();
+            core.event_named(Event::Start, process.incarnation, u64::from(node), || name.unwrap_or_default());
             let now_ns = core.now_ns;
             core.excuses.note_start(node, now_ns);
             process
@@ -75,7 +76,7 @@ impl SimEnv {
         let (world, me) = match caller() {
             Caller::Fiber(world, me) => (world, me),
             Caller::Dying => return Exit::Violated,
-            Caller::Outside | Caller::Body(_) => panic!("nodes are started by fibers"),
+            Caller::Outside | Caller::Body(_) | Caller::Task(_) => panic!("nodes are started by fibers"),
         };
         let env = world.begin(node);
         world.core.borrow_mut().crashed[usize::from(node)] = None;

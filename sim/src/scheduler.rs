@@ -15,7 +15,7 @@ use aidb::base::hash::Map;
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 
-/// The maximum number of nodes in a world.
+/// The number of nodes that every world has room for. Only a service test can have more.
 pub(crate) const NODES_MAX: usize = 7;
 
 /// The reason why a fiber blocks.
@@ -133,7 +133,7 @@ pub(crate) struct Core {
     pub(crate) live: Vec<u32>,
     runnable: Vec<u32>,
     /// For each paused node, the fibers that can run when it resumes.
-    held: [Option<Vec<u32>>; NODES_MAX + 1],
+    held: Vec<Option<Vec<u32>>>,
     pub(crate) current: Option<u32>,
     pub(crate) chosen: Option<u32>,
     timers: BinaryHeap<Timer>,
@@ -164,15 +164,17 @@ pub(crate) struct Core {
     /// The number of processes started.
     pub(crate) incarnations: u64,
     /// The last process of each node.
-    pub(crate) started: [u64; NODES_MAX + 1],
+    pub(crate) started: Vec<u64>,
     /// Crashed nodes, and whether they lost power, until the fiber that started them learns of it.
-    pub(crate) crashed: [Option<bool>; NODES_MAX + 1],
+    pub(crate) crashed: Vec<Option<bool>>,
+    /// The names of the nodes from 1 up, if they have any.
+    pub(crate) names: Vec<String>,
     buggify_calls: Map<&'static str, u64>,
     faults_traced: usize,
 }
 
 impl Core {
-    pub(crate) fn new(config: &WorldConfig) -> Core {
+    pub(crate) fn new(config: &WorldConfig, nodes: usize) -> Core {
         let seed = config.seed;
         let policy = match &config.schedule {
             Schedule::BySeed => policy_by_seed(seed),
@@ -190,7 +192,10 @@ impl Core {
             seed,
             trace: Trace::new(config.record_trace),
             chooser: Chooser::new(seed, &config.chooser),
-            faults: Faults::new(config),
+            faults: Faults::new(config, nodes),
+            held: vec![None; nodes + 1],
+            started: vec![0; nodes + 1],
+            crashed: vec![None; nodes + 1],
             tick_ns: [40, 100, 250, 1000, 10_000][roll(seed, "tick", 0) as usize % 5],
             steps_max: config.steps_max,
             policy,
@@ -223,13 +228,13 @@ impl Core {
     pub(crate) fn trace_faults(&mut self) {
         while let Some(fired) = self.faults.fired.get(self.faults_traced).copied() {
             self.faults_traced += 1;
-            let text = || fired.to_string();
+            let node = self.current.map_or(0, |fiber| self.threads[fiber as usize].node);
+            let text = || fired.describe(node, &self.names);
             self.trace.add(self.now_ns, self.current, Event::Fault, (self.faults_traced as u64, fired.hash()), text);
 
             // Only programs on several nodes have rules with excuses.
             let started: Vec<u8> = self.nodes().collect();
             if !started.is_empty() {
-                let node = self.current.map_or(0, |fiber| self.threads[fiber as usize].node);
                 self.excuses.add_fault(fired.fault, node, &started, self.now_ns);
             }
         }
@@ -250,7 +255,7 @@ impl Core {
         self.live.retain(|other| *other != fiber);
     }
 
-    fn live_threads(&self) -> impl Iterator<Item = (u32, &Thread)> {
+    pub(crate) fn live_threads(&self) -> impl Iterator<Item = (u32, &Thread)> {
         self.live.iter().map(|fiber| (*fiber, &self.threads[*fiber as usize]))
     }
 
@@ -573,7 +578,7 @@ impl Core {
 
     /// Lists the nodes that were ever started.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = u8> + '_ {
-        (1..=NODES_MAX as u8).filter(|node| self.started[usize::from(*node)] > 0)
+        (1..self.started.len() as u8).filter(|node| self.started[usize::from(*node)] > 0)
     }
 
     /// Records that the program starts on `node`.
@@ -599,7 +604,7 @@ impl Core {
             thread.queued = None;
         }
 
-        for node in (0..=NODES_MAX as u8).filter(|node| is_dead(*node)) {
+        for node in (0..self.held.len() as u8).filter(|node| is_dead(*node)) {
             self.held[usize::from(node)] = None;
         }
         self.current = None;

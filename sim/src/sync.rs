@@ -8,6 +8,7 @@
 //! their numbers, for traces and reports, at first use: no address is ever hashed.
 
 use crate::scheduler::{Process, Reason};
+use crate::tasks::{blocking_fiber, refuse_blocking};
 use crate::trace::Event;
 use crate::world::{Caller, World, caller, outside};
 use aidb::env::{EnvCondvar, EnvJoin};
@@ -82,6 +83,7 @@ impl Lock {
         let (world, me) = match caller() {
             Caller::Fiber(world, me) => (world, me),
             Caller::Dying => return self.seize(mode),
+            Caller::Task(_) => refuse_blocking(),
             _ if self.take(mode, BODY) => return,
             Caller::Outside => panic!("{}", outside()),
             Caller::Body(_) => {
@@ -116,6 +118,7 @@ impl Lock {
                 self.seize(mode);
                 true
             }
+            Caller::Task(_) => refuse_blocking(),
             Caller::Outside | Caller::Body(_) => self.take(mode, BODY),
             Caller::Fiber(world, me) => {
                 world.switch_point(me);
@@ -228,6 +231,7 @@ impl SimCondvar {
     fn wait_until<T>(&self, guard: &mut lock_api::MutexGuard<'_, SimRawMutex, T>, timeout: Option<Duration>) -> bool {
         let (world, me) = match caller() {
             Caller::Dying => return true,
+            Caller::Task(_) => refuse_blocking(),
             Caller::Outside => panic!("{}", outside()),
             Caller::Body(_) => panic!("only a thread of the process can wait for a condition variable"),
             Caller::Fiber(world, me) => (world, me),
@@ -259,7 +263,7 @@ impl SimCondvar {
     }
 
     fn wake(&self, all: bool) {
-        let Caller::Fiber(world, me) = caller() else { return };
+        let Some((world, me)) = blocking_fiber() else { return };
         let condvar = number(&self.number, &world);
         {
             let mut core = world.core.borrow_mut();
@@ -299,7 +303,7 @@ pub struct SimJoin {
 impl EnvJoin for SimJoin {
     /// Blocks until the thread has ended. A dying fiber does not wait and receives no error.
     fn join(self) -> bool {
-        let Caller::Fiber(world, me) = caller() else { return true };
+        let Some((world, me)) = blocking_fiber() else { return true };
         world.switch_point(me);
         loop {
             {

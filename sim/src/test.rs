@@ -1,9 +1,12 @@
 //! [`test`]: the usual test of a program that stores data. It crashes the program at random places under many seeds, and checks that no
 //! promised data is missing. The documentation of [`test`] describes a run.
 
+mod coverage;
 mod crashes;
 mod nodes;
 
+#[cfg(all(feature = "turmoil", tokio_unstable))]
+pub(crate) use coverage::note_escape;
 #[cfg(all(feature = "profiles", target_os = "linux"))]
 pub(crate) use nodes::run_until_done;
 pub use nodes::{NodesTest, SimNode};
@@ -13,7 +16,8 @@ use crate::smaller::{Bounds, Shrinker, Trial};
 use crate::story::process;
 use crate::watch::Watch;
 use crate::world::was_called_from_outside;
-use crate::{Exit, FaultConfig, Harness, Outcome, Schedule, SimEnv, Violation, WorldConfig, roll};
+use crate::{Event, Exit, FaultConfig, Harness, Outcome, Schedule, SimEnv, Violation, WorldConfig, roll};
+use coverage::Coverage;
 use crashes::Crashes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -76,17 +80,26 @@ const FORMAT: u32 = 1;
 /// );
 /// ```
 pub fn test(seeds: Range<u64>) -> Test {
-    Test { seeds, faults: None, planted: BTreeSet::new(), looks_at_crashes: true, shrink_runs: SHRINK_RUNS }
+    Test {
+        seeds,
+        faults: None,
+        planted: BTreeSet::new(),
+        looks_at_crashes: true,
+        shrink_runs: SHRINK_RUNS,
+        needs_disk: false,
+    }
 }
 
 /// A test that was created by [`test`](test()).
 #[must_use = "a test does nothing until it is run"]
 pub struct Test {
     seeds: Range<u64>,
-    faults: Option<Box<dyn Fn(u64) -> FaultConfig>>,
+    pub(crate) faults: Option<Box<dyn Fn(u64) -> FaultConfig>>,
     planted: BTreeSet<String>,
     looks_at_crashes: bool,
     shrink_runs: u64,
+    /// Whether the test fails unless it uses the simulated disk.
+    pub(crate) needs_disk: bool,
 }
 
 /// A program or its check. Errors are returned as text, because their values may belong to killed fibers.
@@ -126,7 +139,7 @@ impl Test {
     ///
     /// # Panics
     /// If a run fails. The run is shrunk first. The message describes the failure, its faults and how to run it again, and names a page
-    /// that shows it.
+    /// that shows it. Also panics if the program opens a store on the real disk and never uses the simulated one.
     #[track_caller]
     pub fn run<K, E>(
         self,
@@ -146,7 +159,7 @@ impl Test {
 
     /// Runs the seeds, and panics with the first failure.
     #[track_caller]
-    fn search(&self, run: &dyn Fn(&WorldConfig) -> Outcome, view: View) {
+    pub(crate) fn search(&self, run: &dyn Fn(&WorldConfig) -> Outcome, view: View) {
         let name = std::thread::current().name().unwrap_or("test").to_owned();
         let _watch = Watch::begin(&name);
         if let Some(failure) = self.failure(&name, run, view) {
@@ -169,14 +182,33 @@ impl Test {
                 let kept = Kept::read(Path::new(file)).unwrap_or_else(|message| panic!("{REPLAY}: {message}"));
                 let trial = Tried { world: kept.world, run, violation: None };
                 let outcome = trial.run();
+                if outcome.violation.is_none() {
+                    if trial.run().hash != outcome.hash {
+                        return Some(format!("{file} cannot be replayed\n{DIFFERS}"));
+                    }
+                    eprintln!(
+                        "{file} no longer fails. Changed code can shift the faults, so run all seeds to confirm a fix."
+                    );
+                }
                 return outcome.violation.is_some().then(|| report(name, &trial.finished(&outcome), None, view));
             }
         };
 
-        let (world, faults, violation) = seeds.map(world).find_map(|world| {
+        let mut coverage = Coverage::start();
+        let failure = seeds.map(world).find_map(|world| {
             let outcome = run(&world);
+            coverage.add(&outcome);
             outcome.violation.map(|violation| (world, outcome.fired.len(), violation))
-        })?;
+        });
+        if let Err(problem) = coverage.check(name, self.needs_disk && failure.is_none()) {
+            let first =
+                failure.map(|(world, _, violation)| format!("\n  seed {} also failed: {violation}", world.seed));
+            return Some(problem + &first.unwrap_or_default());
+        }
+        let Some((world, faults, violation)) = failure else {
+            eprintln!("{coverage}");
+            return None;
+        };
         let seed = world.seed;
 
         // Shrinking a long run takes minutes; `--nocapture` shows this meanwhile.
@@ -189,8 +221,12 @@ impl Test {
 }
 
 /// The message for a failure that does not recur.
-const DIFFERS: &str = "  The same seed gives another run each time: the program itself differs from run to run. Most often that is the order of a \
-    std HashMap or HashSet; take a BTreeMap, or aidb::base::hash::Map. Clocks and random numbers come from the program's Env.";
+const DIFFERS: &str = "  The program differs from run to run with the same seed. The likely causes are:
+    - tokio::select! or tokio::sync::watch, which are randomized: add `biased;`, or build with --cfg tokio_unstable
+    - iterating over a std HashMap or HashSet: use a BTreeMap, or aidb::base::hash::Map
+    - real clocks, random numbers or UUIDs: take them from the Env, or from tokio::time in a service
+    - std::thread, tokio's spawn_blocking or tokio::fs, which run outside the simulation
+    - state that outlives a run, such as a static";
 
 /// Drives one run of a program; see [`test`](test()).
 fn drive<K: Default + 'static>(harness: &mut Harness, seed: u64, program: &Part<K>, check: &Part<K>, each_crash: bool) {
@@ -290,15 +326,18 @@ fn report(name: &str, trial: &Tried<'_>, found: Option<(usize, u64)>, view: View
     let mut text = format!("seed {seed}: {}\n", trial.violation.as_ref().map(ToString::to_string).unwrap_or_default());
     let events = crate::smaller::events(&trial.world);
     match (events.is_empty(), found) {
-        (true, _) => text.push_str("  without any fault\n"),
+        (true, _) => text.push_str("  it fails without any random fault\n"),
         (false, Some((before, runs))) => {
-            let _ = writeln!(text, "  it takes {} of the {before} faults ({runs} runs to find out):", events.len());
+            let _ = writeln!(text, "  shrunk from {before} faults to {} in {runs} runs:", events.len());
         }
         (false, None) => text.push_str("  with:\n"),
     }
 
+    let traced = (trial.run)(&WorldConfig { record_trace: true, ..trial.world.clone() });
     for event in &events {
-        let _ = writeln!(text, "    {event}");
+        // Only the trace knows which host a fault hit.
+        let entry = traced.trace.iter().find(|entry| entry.event == Event::Fault && entry.b == event.hash());
+        let _ = writeln!(text, "    {}", entry.map_or_else(|| event.to_string(), |entry| entry.note.clone()));
     }
     if let Schedule::Explicit(switches) = &trial.world.schedule
         && !switches.is_empty()
@@ -308,7 +347,6 @@ fn report(name: &str, trial: &Tried<'_>, found: Option<(usize, u64)>, view: View
 
     let short = name.rsplit("::").next().unwrap_or(name);
     let file = |suffix: &str| PathBuf::from("failures").join(format!("{short}-{seed}.{suffix}"));
-    let traced = (trial.run)(&WorldConfig { record_trace: true, ..trial.world.clone() });
     text.push_str(&(view.summary)(&traced));
     if traced.hash != (trial.run)(&trial.world).hash {
         let _ = writeln!(text, "{DIFFERS}");
@@ -317,7 +355,7 @@ fn report(name: &str, trial: &Tried<'_>, found: Option<(usize, u64)>, view: View
     if was_called_from_outside() {
         let _ = writeln!(
             text,
-            "  A thread of the program was started with std::thread, which the simulator cannot run: use env.spawn."
+            "  A thread of the program was started with std::thread or spawn_blocking, which the simulator cannot run: use env.spawn."
         );
     }
 

@@ -4,6 +4,7 @@
 //! An operation first asks [`caller`] for the context of its caller:
 //! - in a fiber: it may switch, block, and meet faults;
 //! - in the body of a run (the harness): it neither switches nor meets faults, and must not block;
+//! - in a tokio task: it may read clocks and start threads, and panics if it would block (see [`crate::tasks`]);
 //! - in a fiber that is being killed, or unwinds from a panic: it does nothing, fails if it can, and never blocks;
 //! - outside every world: locks work as long as nobody else holds them.
 //!
@@ -17,7 +18,8 @@ use crate::fiber::{self, Came, Fiber};
 use crate::harness::Exit;
 use crate::host::{Machines, Tcp};
 use crate::net::Network;
-use crate::scheduler::{Core, NODES_MAX, Process, Reason, State, Stop};
+use crate::scheduler::{Core, Process, Reason, State, Stop};
+use crate::tasks::{TaskMode, Tasks};
 use crate::trace::Event;
 use crate::watch::Pulse;
 use std::cell::{Cell, OnceCell, RefCell};
@@ -50,6 +52,7 @@ pub(crate) struct World {
     pub(crate) archive: RefCell<ArchiveState>,
     pub(crate) violation: RefCell<Option<Violation>>,
     pub(crate) observer: OnceCell<Observer>,
+    pub(crate) tasks: Tasks,
     killing: Cell<bool>,
     panicking: Cell<bool>,
     /// The fibers within [`catch_panic`], and those of them that unwind.
@@ -75,11 +78,23 @@ pub(crate) struct Crash {
     pub(crate) loss: Option<Loss>,
 }
 
+impl Crash {
+    /// Returns the effect of a crash fault that hits `node`.
+    pub(crate) fn of(fault: Fault, node: u8) -> Crash {
+        match fault {
+            Fault::Crash { power, loss, .. } => Crash { node: Some(node), loss: power.then_some(loss) },
+            Fault::Outage { loss, .. } => Crash { node: None, loss: Some(loss) },
+            _ => unreachable!("only a crash crashes"),
+        }
+    }
+}
+
 /// The context of an operation's caller.
 pub(crate) enum Caller {
     Outside,
     Body(Rc<World>),
     Dying,
+    Task(Rc<World>),
     Fiber(Rc<World>, u32),
 }
 
@@ -90,7 +105,7 @@ static CALLED_FROM_OUTSIDE: AtomicBool = AtomicBool::new(false);
 #[cold]
 pub(crate) fn outside() -> &'static str {
     CALLED_FROM_OUTSIDE.store(true, Ordering::Relaxed);
-    "called from a thread that is no part of the simulated program; start threads with env.spawn or env.spawn_local, not with std::thread"
+    "called from a thread that is no part of the simulated program; start threads with env.spawn or env.spawn_local, not with std::thread or tokio's spawn_blocking"
 }
 
 /// Like [`outside`], for an operation that can fail.
@@ -110,6 +125,11 @@ pub(crate) fn caller() -> Caller {
     let caller = current::WORLD.with(|world| match world.borrow().as_ref() {
         None => Caller::Outside,
         Some(world) => {
+            match world.tasks.mode.get() {
+                TaskMode::Idle => {}
+                TaskMode::Polling if !std::thread::panicking() => return Caller::Task(Rc::clone(world)),
+                TaskMode::Polling | TaskMode::Dropping => return Caller::Dying,
+            }
             if world.killing.get() || world.panicking.get() {
                 give_up = world.count_dying_op();
                 return Caller::Dying;
@@ -139,6 +159,13 @@ pub(crate) fn note_panic(message: String) -> bool {
         // A destructor panics while its thread unwinds. The process aborts, so this is the last chance to report the cause.
         eprintln!("seed {}: a destructor panics while its process is killed", world.seed);
         return false;
+    }
+
+    #[cfg(feature = "turmoil")]
+    if world.tasks.mode.get() != TaskMode::Idle {
+        // Tokio catches the panic, so the fiber that polls the task does not unwind.
+        world.violate(Violation::PANIC, crate::services::describe_panic(&message));
+        return true;
     }
 
     match world.running.get() {
@@ -194,10 +221,11 @@ impl Drop for Entered {
 }
 
 impl World {
-    pub(crate) fn new(config: &WorldConfig) -> World {
+    pub(crate) fn new(config: &WorldConfig, nodes: usize) -> World {
         World {
-            core: RefCell::new(Core::new(config)),
-            disks: (0..=NODES_MAX).map(|_| RefCell::new(DiskState::new(config.faults.grows_in_order))).collect(),
+            core: RefCell::new(Core::new(config, nodes)),
+            machines: RefCell::new(Machines::new(nodes)),
+            disks: (0..=nodes).map(|_| RefCell::new(DiskState::new(config.faults.grows_in_order))).collect(),
             planted: config.planted.iter().cloned().collect(),
             seed: config.seed,
             pulse: Pulse::of_world(config.seed),
@@ -330,11 +358,6 @@ impl World {
 
     /// Kills the process at this operation of fiber `me`. Does not return.
     pub(crate) fn crash_now(&self, at: At, fault: Fault) -> ! {
-        let (is_everywhere, loss) = match fault {
-            Fault::Crash { power, loss, .. } => (false, power.then_some(loss)),
-            Fault::Outage { loss, .. } => (true, Some(loss)),
-            _ => unreachable!("only a crash crashes"),
-        };
         let node = {
             let mut core = self.core.borrow_mut();
             core.faults.fire(at, fault);
@@ -343,8 +366,7 @@ impl World {
             let me = core.current.expect("a fiber crashes");
             core.threads[me as usize].node
         };
-        let node = if is_everywhere { None } else { Some(node) };
-        self.begin_crash(Crash { node, loss });
+        self.begin_crash(Crash::of(fault, node));
         fiber::suspend(self);
         unreachable!("a crashed fiber is only resumed to be killed");
     }
@@ -410,6 +432,7 @@ impl World {
             if let Some(next) = next {
                 drop(core);
                 self.resume(next);
+                self.drop_orphaned_jobs();
                 continue;
             }
 
@@ -487,23 +510,39 @@ impl World {
             let fiber = thread.fiber.take_if(|_| dies(thread.node));
             let name = thread.name.clone();
             drop(core);
-            let Some(mut fiber) = fiber else { continue };
-            self.dying_ops.set(0);
-            self.running.set(Some(id as u32));
-            let came = fiber.resume();
-            self.running.set(None);
-            if came == Came::Suspended {
-                let message = format!("a destructor of thread {id} '{name}' waits while the process is killed");
-                self.violate(Violation::DROP_BLOCKS, message);
-                fiber.leak();
-            } else {
-                fiber.recycle();
+            if let Some(fiber) = fiber {
+                self.unwind(fiber, id as u32, &name);
             }
         }
 
         self.panicking.set(false);
         self.killing.set(false);
         self.core.borrow_mut().forget(dies);
+    }
+
+    /// Drops the jobs that tasks have submitted for a dead process, each on a fiber that is killed before it starts.
+    #[inline]
+    pub(crate) fn drop_orphaned_jobs(&self) {
+        while let Some(job) = self.tasks.take_orphaned_job() {
+            self.killing.set(true);
+            self.unwind(Fiber::new(job), 0, crate::tasks::JOB_THREAD);
+            self.killing.set(false);
+        }
+    }
+
+    /// Resumes a killed fiber so that its destructors run.
+    fn unwind(&self, mut fiber: Fiber, id: u32, name: &str) {
+        self.dying_ops.set(0);
+        self.running.set(Some(id));
+        let came = fiber.resume();
+        self.running.set(None);
+        if came == Came::Suspended {
+            let message = format!("a destructor of thread {id} '{name}' waits while the process is killed");
+            self.violate(Violation::DROP_BLOCKS, message);
+            fiber.leak();
+        } else {
+            fiber.recycle();
+        }
     }
 
     /// Returns and clears the recorded crash.

@@ -1,6 +1,7 @@
 //! [`StdDisk`]: the file system of the operating system, and directories [in memory](super::memory). The path determines which one is used.
 
 use super::memory::{self, MemoryFile, MemoryLock};
+use super::std::marks::OPEN_HOOK;
 use super::std::{SystemDisk, SystemFile, SystemLock};
 use super::{DirEntry, Disk, DiskFile, OpenMode, SyncKind};
 use std::fmt;
@@ -10,6 +11,12 @@ use std::path::{Path, PathBuf};
 /// The file system of the operating system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StdDisk;
+
+/// Sets a function that receives the path of every store that the calling thread opens on the real file system. The
+/// simulator uses it to detect tests that bypass the simulated disk.
+pub fn set_open_hook(hook: Option<fn(&Path)>) {
+    OPEN_HOOK.set(hook);
+}
 
 /// Fails if only one of two paths is in memory.
 fn check_same(from: &Path, to: &Path) -> io::Result<()> {
@@ -21,7 +28,14 @@ impl Disk for StdDisk {
     type DirLock = StdDirLock;
 
     fn absolute(&self, path: &Path) -> PathBuf {
-        if memory::holds(path) { path.to_path_buf() } else { SystemDisk.absolute(path) }
+        if memory::holds(path) {
+            return path.to_path_buf();
+        }
+        // Resolving the path is the one step that every open, even an async one, takes on the caller's thread.
+        if let Some(hook) = OPEN_HOOK.get() {
+            hook(path);
+        }
+        SystemDisk.absolute(path)
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<StdFile> {

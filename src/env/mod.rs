@@ -41,6 +41,8 @@ pub use self::std::{StdCondvar, StdEnv, StdJoin};
 pub use disk::write_file_atomic_as;
 pub use disk::{DirEntry, Disk, DiskFile, OpenMode, SyncKind, read_file, write_file_atomic, write_zeros};
 pub(crate) use disk::{insist, settle_full, write_beside};
+#[doc(hidden)]
+pub use disks::set_open_hook;
 pub use disks::{StdDirLock, StdDisk, StdFile};
 #[doc(hidden)]
 pub use memory::new_dir as new_dir_in_memory;

@@ -33,6 +33,8 @@ pub(super) mod marks {
         pub(in crate::env) static READ_HOOK: std::cell::Cell<Option<crate::env::WaitHook>> = const { std::cell::Cell::new(None) };
         /// See [`take_device_reads`](crate::env::take_device_reads).
         pub(in crate::env) static DEVICE_READS: std::cell::Cell<u32> = const { std::cell::Cell::new(0) };
+        /// See [`set_open_hook`](crate::env::set_open_hook).
+        pub(in crate::env) static OPEN_HOOK: std::cell::Cell<Option<fn(&std::path::Path)>> = const { std::cell::Cell::new(None) };
         /// See [`Env::mark_thread`](super::Env::mark_thread).
         pub(super) static MARK: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
         /// See [`plant`](super::plant).

@@ -32,6 +32,7 @@ pub use state::FileContent;
 use crate::excuses::{Cause, Lasts, Nodes, excuse};
 use crate::fault::{At, Fault};
 use crate::scheduler::{Process, Reason};
+use crate::tasks::refuse_blocking;
 use crate::trace::{Event, mix};
 use crate::world::{Caller, World, caller, outside_error};
 use aidb::base::hash::hash64;
@@ -73,6 +74,7 @@ fn live_world() -> io::Result<Rc<World>> {
     match caller() {
         Caller::Outside => Err(outside_error()),
         Caller::Dying => Err(dead()),
+        Caller::Task(_) => refuse_blocking(),
         Caller::Body(world) | Caller::Fiber(world, _) => Ok(world),
     }
 }
@@ -120,7 +122,12 @@ impl Mutation {
 
     /// Returns the salt of the full-disk episode that this operation meets.
     fn no_space(&self, world: &World) -> Option<u64> {
-        let salt = world.core.borrow_mut().faults.no_space(self.io?)?;
+        let io = self.io?;
+        if world.core.borrow().now_ns < world.machines.borrow_mut().get(self.process.node).disk_full_until_ns {
+            // With this salt, every operation that can run out of space does.
+            return Some(0);
+        }
+        let salt = world.core.borrow_mut().faults.no_space(io)?;
         // An episode spans the operations of all nodes.
         excuse(Cause::DiskError, Nodes::One(self.process.node), Lasts::UntilRestart);
         Some(salt)
@@ -160,6 +167,7 @@ impl World {
         let node = self.core.borrow().threads[me as usize].node;
         let has_quota = self.disks[usize::from(node)].borrow().quota.is_some_and(|(dir, _)| dir != DATA_DIR);
         if error.raw_os_error() == Some(EIO) || (error.raw_os_error() == Some(ENOSPC) && !has_quota) {
+            self.machines.borrow_mut().get(node).has_disk_error = true;
             excuse(Cause::DiskError, Nodes::One(node), Lasts::UntilRestart);
         }
     }
@@ -179,6 +187,7 @@ fn mutate_in_two_steps<T, B>(
     match caller() {
         Caller::Outside => Err(outside_error()),
         Caller::Dying => Err(dead()),
+        Caller::Task(_) => refuse_blocking(),
         Caller::Body(world) => {
             let begun = begin(&world, None)?;
             effect(&world, begun, &Mutation { process, io: None })
@@ -217,6 +226,7 @@ fn observe<T>(process: Process, effect: impl FnOnce(&World, Option<u64>) -> io::
     match caller() {
         Caller::Outside => Err(outside_error()),
         Caller::Dying => Err(dead()),
+        Caller::Task(_) => refuse_blocking(),
         Caller::Body(world) => effect(&world, None),
         Caller::Fiber(world, me) => {
             if !world.core.borrow().runs(process) {
@@ -359,7 +369,9 @@ impl Disk for SimDisk {
 fn sync_effect(world: &World, (inode, until): (u32, u64), mutation: &Mutation, event: Event) -> io::Result<()> {
     if let Some(io) = mutation.io {
         let fault = world.core.borrow_mut().faults.sync_fail(io);
+        let is_requested = std::mem::take(&mut world.machines.borrow_mut().get(mutation.process.node).fails_next_sync);
         let failure = match fault {
+            _ if is_requested => Some((io, io_error())),
             Some(Fault::SyncFail { no_space: full, salt }) => Some((salt, if full { no_space() } else { io_error() })),
             // Delayed allocation: the lack of space appears only at the sync.
             _ => mutation.no_space(world).filter(|salt| salt.is_multiple_of(4)).map(|salt| (salt, no_space())),

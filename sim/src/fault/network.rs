@@ -146,7 +146,7 @@ impl Faults {
         let site = self.sites.frame ^ (u64::from(from) << 8 | u64::from(to)) << 40;
         let mut ns = roll_at(site, n) % self.config.frame_latency_ns_max.max(1);
         if !self.faults_on {
-            let is_left = between_nodes && self.links.left & (1 << from | 1 << to) != 0;
+            let is_left = between_nodes && self.links.left != 0 && self.links.left & (1 << from | 1 << to) != 0;
             return if is_left { Vec::new() } else { vec![ns] };
         }
 
@@ -270,7 +270,7 @@ mod tests {
         let mut ways = [0; 2];
         for seed in 0..40 {
             let config = FaultConfig { left: Rate::one_in(1), ..FaultConfig::default() };
-            let mut faults = Faults::new(&WorldConfig { faults: config, ..WorldConfig::calm(seed) });
+            let mut faults = Faults::new(&WorldConfig { faults: config, ..WorldConfig::calm(seed) }, 5);
             let reached = |faults: &mut Faults, from| {
                 nodes.clone().filter(|to| *to != from && !faults.frame((from, *to), 0, 5).is_empty()).count()
             };

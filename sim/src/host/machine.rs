@@ -27,6 +27,12 @@ pub(crate) struct Machine {
     pub(crate) named_from_ns: u64,
     /// Values that [`Env::limit`] returns here.
     pub(crate) limits: BTreeMap<&'static str, u64>,
+    /// A test has filled its disk until this time.
+    pub(crate) disk_full_until_ns: u64,
+    /// A test has asked for its next sync to fail.
+    pub(crate) fails_next_sync: bool,
+    /// Set whenever its disk returns an injected error.
+    pub(crate) has_disk_error: bool,
     /// The handler of SIGTERM, once its process has one.
     pub(crate) terminate: Option<Rc<dyn Fn()>>,
 }
@@ -34,7 +40,7 @@ pub(crate) struct Machine {
 /// All machines, by the numbers of their nodes.
 #[derive(Default)]
 pub(crate) struct Machines {
-    all: [Machine; NODES_MAX + 1],
+    all: Vec<Machine>,
     /// The number of nodes that faults may choose from.
     pub(crate) nodes: u8,
     /// Whether their addresses are not those of the loopback interface. Nodes then encrypt, so that only lengths repeat in a replay.
@@ -47,6 +53,10 @@ pub(crate) fn name_of(node: u8) -> String {
 }
 
 impl Machines {
+    pub(crate) fn new(nodes: usize) -> Machines {
+        Machines { all: (0..=nodes).map(|_| Machine::default()).collect(), ..Machines::default() }
+    }
+
     pub(crate) fn get(&mut self, node: u8) -> &mut Machine {
         &mut self.all[usize::from(node)]
     }

@@ -25,8 +25,17 @@ fn summary(outcome: &Outcome) -> String {
         |event: &&TraceEvent| split(event).is_some_and(|(_, text)| text != "starts" && class(text) != "client");
     let events: Vec<&TraceEvent> = outcome.trace.iter().filter(is_shown).collect();
     let last = &events[events.len().saturating_sub(SUMMARY_LINES)..];
-    let line = |event: &&TraceEvent| format!("    {:7.3} s  {}\n", event.ns as f64 / 1e9, event.note);
-    format!("  the last events:\n{}", last.iter().map(line).collect::<String>())
+    let line = |event: &&TraceEvent| {
+        let (node, text) = split(event)?;
+        Some(format!("    {:7.3} s  {}: {text}\n", event.ns as f64 / 1e9, name(outcome, node)))
+    };
+    format!("  the last events:\n{}", last.iter().filter_map(line).collect::<String>())
+}
+
+/// Returns the name under which a node first started, or else its number.
+fn name(outcome: &Outcome, node: usize) -> String {
+    let start = outcome.trace.iter().find(|event| event.event == Event::Start && event.b == node as u64);
+    start.filter(|start| !start.note.is_empty()).map_or_else(|| format!("node {node}"), |start| start.note.clone())
 }
 
 /// Returns the node that a line is about, and the rest of the line.
@@ -95,7 +104,7 @@ pub(crate) fn page(title: &str, outcome: &Outcome) -> String {
     }
     page.push_str("</p>\n<table><thead><tr><th>seconds");
     for node in 1..=nodes {
-        let _ = write!(page, "<th>node {node}");
+        let _ = write!(page, "<th>{}", escape(&name(outcome, node)));
     }
 
     page.push_str("<tbody>\n");

@@ -35,16 +35,16 @@ fn each_fault_reaches_a_program_and_shrinks_to_one_line() {
     let late = || FaultConfig { frame_late_ns_max: 2_000_000_000, ..calm() };
     aidb_sim::test(0..10).faults(move |_| calm()).nodes(2).run(count, no_check);
     for (faults, line) in [
-        (FaultConfig { frame_lost: some, ..calm() }, "from 1 to 2 is lost"),
+        (FaultConfig { frame_lost: some, ..calm() }, "from node 1 to node 2 is lost"),
         (FaultConfig { frame_twice: some, ..late() }, "arrives again"),
         (FaultConfig { frame_late: some, ..late() }, " late\n"),
-        (FaultConfig { cut: some, cut_seconds_max: 2, ..calm() }, " on, for "),
-        (FaultConfig { pause: some, pause_ns_max: 3_000_000_000, ..calm() }, "node 1 st"),
-        (FaultConfig { crash: some, crashes_max: 3, ..calm() }, "the process dies"),
+        (FaultConfig { cut: some, cut_seconds_max: 2, ..calm() }, "partition at "),
+        (FaultConfig { pause: some, pause_ns_max: 3_000_000_000, ..calm() }, "node 1 pauses"),
+        (FaultConfig { crash: some, crashes_max: 3, ..calm() }, "process crash"),
     ] {
         let said = said(|| aidb_sim::test(0..100).faults(move |_| faults.clone()).nodes(2).run(count, no_check));
         assert!(
-            said.contains("the order is broken") && said.contains("it takes 1 of") && said.contains(line),
+            said.contains("the order is broken") && said.contains("faults to 1 in") && said.contains(line),
             "{said}"
         );
         let page = said.lines().find_map(|line| line.trim().strip_prefix("look:")).unwrap();

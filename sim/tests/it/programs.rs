@@ -43,7 +43,7 @@ fn index_fits(env: &SimEnv, _: &Cell<u8>) -> aidb::Result<()> {
 fn a_bug_that_the_next_start_covers_up_is_found() {
     let said = said(|| aidb_sim::test(0..200).run(takes_notes, index_fits));
     assert!(said.contains("the index is behind") && said.contains("only_at_the_end"), "{said}");
-    assert!(said.contains("it takes 1 of the"), "{said}");
+    assert!(said.contains("faults to 1 in"), "{said}");
     aidb_sim::test(0..20).only_at_the_end().run(takes_notes, index_fits);
 }
 
