@@ -1,0 +1,88 @@
+//! Crash-tests `examples/user_service` without changing it. Two clients compete for the same email addresses.
+
+use crate::service::{self, AppError, NewUser, Page, Store, User};
+use aidb::env::Env;
+use aidb::{DB, Durability, Options};
+use aidb_sim::http::{self, TcpListener};
+use aidb_sim::{Sim, SimEnv, SimResult};
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::routing::post;
+use axum::{Json, Router};
+use serde_json::json;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+pub(crate) const BUGS: [&str; 2] = ["index_outside_transaction", "reply_before_durable"];
+
+pub(crate) fn setup(sim: Sim) {
+    sim.host("api", api);
+    sim.client("ada", sign_up_and_verify(sim, "Ada"));
+    sim.client("bob", sign_up_and_verify(sim, "Bob"));
+}
+
+async fn api(env: SimEnv) -> SimResult {
+    // Bug: a write that has only reached the operating system survives a crash, but not a power loss.
+    let durability = if env.planted("reply_before_durable") { Durability::Os } else { Durability::Sync };
+    let options = Options { durability, ..Options::default() };
+    let db = DB::builder("/data").options(options).open_async_in(env.clone()).await?;
+    let listener = TcpListener::bind("0.0.0.0:80").await?;
+
+    if env.planted("index_outside_transaction") {
+        return Ok(axum::serve(listener, buggy_router(Store::open(db).await?)).await?);
+    }
+    Ok(service::serve(listener, db, std::future::pending()).await?)
+}
+
+async fn sign_up_and_verify(sim: Sim, name: &str) -> SimResult {
+    let mut acknowledged: Vec<User> = Vec::new();
+    for _ in 0..6 {
+        let user = json!({ "name": name, "email": format!("{}@example.org", sim.random(0..20)) });
+        match timeout(Duration::from_millis(300), http::post("http://api/users", user)).await {
+            Ok(Ok(reply)) if reply.status() == 201 => acknowledged.push(serde_json::from_str(reply.body())?),
+            Ok(Ok(reply)) if reply.status() == 409 => {}
+            // The outcome is unknown, so this user may or may not exist.
+            _ => sleep(Duration::from_millis(50)).await,
+        }
+    }
+
+    sim.settle().await;
+    let page: Page = serde_json::from_str(http::get("http://api/users").await?.body())?;
+    for user in &acknowledged {
+        assert!(page.users.contains(user), "{user:?} was lost");
+    }
+    for user in page.users.iter().filter(|user| user.name == name) {
+        let reply = http::get(format!("http://api/emails/{}", user.email)).await?;
+        assert!(serde_json::from_str(reply.body()).is_ok_and(|found: User| found == *user), "the index misses {user:?}");
+    }
+    Ok(())
+}
+
+/// Replaces the handler of `POST /users`, and leaves all other requests to the real service.
+fn buggy_router(store: Store<SimEnv>) -> Router {
+    let real = service::router(store.clone());
+    let users = post(create_user_then_index).fallback_service(real.clone());
+    Router::new().route("/users", users).fallback_service(real).with_state(store)
+}
+
+async fn create_user_then_index(
+    State(store): State<Store<SimEnv>>,
+    Json(new): Json<NewUser>,
+) -> Result<(StatusCode, Json<User>), AppError> {
+    let Store { db, users, emails, last_id } = store.clone();
+    let created = db.try_transact(move |tx| {
+        if tx.map(&emails).contains_key(&new.email)? {
+            return Err(AppError::EmailTaken);
+        }
+        let id = tx.map(&last_id).get(&())?.unwrap_or(0) + 1;
+        let user = User { id, name: new.name.clone(), email: new.email.clone() };
+        tx.map(&last_id).put(&(), &id)?;
+        tx.map(&users).put(&id, &user)?;
+        Ok(user)
+    });
+    let user = created.await?;
+
+    // Bug: a crash here leaves a user whom the index does not know.
+    store.emails.put(&user.email, &user.id).await?;
+    Ok((StatusCode::CREATED, Json(user)))
+}
