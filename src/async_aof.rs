@@ -1,16 +1,16 @@
-//! [`Aof`]: the log behind `async` calls, for programs on tokio.
+//! [`Aof`]: the record log for async code, on any executor and in any [`Env`].
 //!
-//! A thin layer over [`aidb::aof::Aof`](crate::aof::Aof), as [`LSMStorageEngine`](crate::LSMStorageEngine) is over the engine. Calls that
-//! may wait for a device run on tokio's threads for blocking work. All other functions (tickets, cursors, batches, retention) are available
-//! through [`log`](Aof::log).
+//! This is a thin layer over [`aidb::aof::Aof`](crate::aof::Aof) that moves calls which wait for the disk to worker
+//! threads. [`run`](Aof::run) and [`log`](Aof::log) reach the rest of the API: tickets, cursors, batches and retention.
 //!
-//! If the future of a flush or close is dropped after its first poll, the call is still completed. Calls that are futures need a tokio runtime and panic without one.
+//! A flush or close completes even if its future is dropped after the first poll. Under simulation, tasks can use only
+//! the `async` methods, because the others may block.
 
 use crate::aof;
 use crate::aof::ArchiveConfig;
 use crate::aof::archive::{self, ArchiveStorage};
 use crate::base::{Error, ErrorKind, Result};
-use crate::blocking::{Offloaded, blocking};
+use crate::blocking::{Offloaded, OnCancel, blocking};
 use crate::env::{Disk, Env, StdEnv};
 use crate::log::FlushControllerMetrics;
 use std::path::{Path, PathBuf};
@@ -208,8 +208,8 @@ impl From<FlushControllerMetrics> for FlushMetrics {
 /// # }
 /// ```
 #[derive(Clone, Debug)]
-pub struct Aof {
-    log: Arc<Offloaded<aof::Aof>>,
+pub struct Aof<E: Env = StdEnv> {
+    log: Arc<Offloaded<aof::Aof<E>, E>>,
 }
 
 impl Aof {
@@ -223,14 +223,23 @@ impl Aof {
         archive: Arc<FilesystemArchiveStorage>,
         config: AofConfig,
     ) -> Result<Aof> {
-        let config = config.over(archive.storage.clone());
-        let log =
-            Offloaded::open(StdEnv, &fs.dir.clone(), move || Ok(aof::Aof::open(StdEnv, fs.dir, config)?.0)).await?;
+        Aof::open_in(StdEnv, fs.dir, config.over(archive.storage.clone())).await
+    }
+}
+
+impl<E: Env> Aof<E> {
+    /// Opens or creates the log in `dir` of any environment, such as a simulated host.
+    ///
+    /// # Errors
+    /// As [`aof::Aof::open`].
+    pub async fn open_in(env: E, dir: impl AsRef<Path>, config: aof::AofConfig) -> Result<Aof<E>> {
+        let dir = env.disk().absolute(dir.as_ref());
+        let log = Offloaded::open(env.clone(), &dir.clone(), move || Ok(aof::Aof::open(env, dir, config)?.0)).await?;
         Ok(Aof { log: Arc::new(log) })
     }
 
     /// Returns the underlying log, for all other functions. Its calls block.
-    pub fn log(&self) -> &aof::Aof {
+    pub fn log(&self) -> &aof::Aof<E> {
         self.log.target_now()
     }
 
@@ -246,6 +255,34 @@ impl Aof {
     /// The record survives a power loss after the next [`flush`](Self::flush), or after a sync by the flush strategy.
     pub fn append(&self, record: &[u8]) -> Result<u64> {
         self.log().append(record).map(|ticket| ticket.ids().start)
+    }
+
+    /// Appends a record, and returns its id once it is durable. Concurrent calls share a sync, and their records are
+    /// ordered by the first poll of each future.
+    ///
+    /// # Errors
+    /// As [`aof::Aof::append`] and [`aof::Ticket::wait`].
+    ///
+    /// # Cancellation
+    /// The record is still appended, unless 16 MiB of cancelled appends are already queued.
+    pub async fn append_durable(&self, record: impl Into<Vec<u8>>) -> Result<u64> {
+        let record = record.into();
+        let wait = |_: &aof::Aof<E>, ticket: aof::Ticket<E>| ticket.wait().map(|()| ticket.ids().start);
+        self.log.write(record.len(), OnCancel::RunIfRoom, move |log| log.append(&record), wait).await
+    }
+
+    /// Runs `call` with the blocking log on a worker thread, for example to read records without blocking the task.
+    ///
+    /// # Errors
+    /// The error of `call`. A panic in it also becomes an error.
+    ///
+    /// # Cancellation
+    /// `call` runs to its end if it has started, and is skipped otherwise.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&aof::Aof<E>) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        self.log.call(call).await
     }
 
     /// Makes everything appended before the call durable.
