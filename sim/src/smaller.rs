@@ -213,6 +213,28 @@ impl<T: Trial> Shrinker<T> {
         );
     }
 
+    /// Tries each fault on its own at other positions, if more than two are left.
+    ///
+    /// Removing a fault renumbers the operations after it, so a fault can seem necessary merely because it moves
+    /// another one into place.
+    pub(crate) fn relocate(&mut self) {
+        const ATTEMPTS: u64 = 24;
+        let events = events(self.best.world());
+        if events.len() <= 2 {
+            return;
+        }
+
+        for attempt in 0..ATTEMPTS {
+            for mut event in events.iter().copied().rev() {
+                let (At::Io(index) | At::Op(index) | At::Frame { n: index, .. }) = &mut event.at else { continue };
+                *index = crate::roll(*index, "relocate", attempt) % (*index + 1);
+                if self.change(|of| of.world_mut().plan = FaultPlan::Explicit(vec![event])) {
+                    return;
+                }
+            }
+        }
+    }
+
     /// Lets power losses discard all unsynced data, which is the simplest case.
     pub(crate) fn losses(&mut self) {
         for at in 0..events(self.best.world()).len() {

@@ -86,7 +86,7 @@ pub fn test(seeds: Range<u64>) -> Test {
         planted: BTreeSet::new(),
         looks_at_crashes: true,
         shrink_runs: SHRINK_RUNS,
-        needs_disk: false,
+        is_service_test: false,
     }
 }
 
@@ -98,8 +98,8 @@ pub struct Test {
     planted: BTreeSet<String>,
     looks_at_crashes: bool,
     shrink_runs: u64,
-    /// Whether the test fails unless it uses the simulated disk.
-    pub(crate) needs_disk: bool,
+    /// A service test must use the simulated disk, and its faults may be moved while shrinking.
+    pub(crate) is_service_test: bool,
 }
 
 /// A program or its check. Errors are returned as text, because their values may belong to killed fibers.
@@ -200,7 +200,7 @@ impl Test {
             coverage.add(&outcome);
             outcome.violation.map(|violation| (world, outcome.fired.len(), violation))
         });
-        if let Err(problem) = coverage.check(name, self.needs_disk && failure.is_none()) {
+        if let Err(problem) = coverage.check(name, self.is_service_test && failure.is_none()) {
             let first =
                 failure.map(|(world, _, violation)| format!("\n  seed {} also failed: {violation}", world.seed));
             return Some(problem + &first.unwrap_or_default());
@@ -213,7 +213,7 @@ impl Test {
 
         // Shrinking a long run takes minutes; `--nocapture` shows this meanwhile.
         eprintln!("seed {seed} fails, and is being shrunk: {violation}");
-        Some(match smaller(&Tried { world, run, violation: None }, self.shrink_runs) {
+        Some(match smaller(&Tried { world, run, violation: None }, self) {
             Ok((small, runs)) => report(name, &small, Some((faults, runs)), view),
             Err(_) => format!("seed {seed}: {violation}\n{DIFFERS}\n  replay:  {REPLAY}={seed} cargo test {name}"),
         })
@@ -310,10 +310,13 @@ impl Trial for Tried<'_> {
 }
 
 /// Returns the smallest failing run, and the number of runs to find it.
-fn smaller<'a>(trial: &Tried<'a>, runs: u64) -> Result<(Tried<'a>, u64), String> {
-    Ok(Shrinker::new(trial, Bounds::runs(runs))?.exhaust(|shrinker| {
+fn smaller<'a>(trial: &Tried<'a>, test: &Test) -> Result<(Tried<'a>, u64), String> {
+    Ok(Shrinker::new(trial, Bounds::runs(test.shrink_runs))?.exhaust(|shrinker| {
         shrinker.conditions();
         shrinker.faults();
+        if test.is_service_test {
+            shrinker.relocate();
+        }
         shrinker.losses();
         shrinker.preemptions();
     }))

@@ -220,6 +220,37 @@ fn settle_waits_for_every_client() {
 }
 
 #[test]
+fn the_async_record_log_keeps_acknowledged_records() {
+    aidb_sim::test(0..aidb_sim::test_scale::scaled(8, 300)).services(|sim| {
+        sim.host("log", async |env| {
+            let config = aidb::aof::AofConfig { segment_bytes: 8192, ..Default::default() };
+            let log = aidb::async_aof::Aof::open_in(env, "/log", config).await?;
+            let listener = TcpListener::bind("0.0.0.0:80").await?;
+            loop {
+                let (mut stream, _) = listener.accept().await?;
+                let reply = match stream.read_u8().await? {
+                    value @ 100.. => log.append_durable([value; 2000]).await? as u8,
+                    id => log.run(move |log| Ok(log.read(id.into())?.bytes[0])).await?,
+                };
+                stream.write_u8(reply).await?;
+            }
+        });
+        sim.client("user", async move {
+            let mut acknowledged = Vec::new();
+            for value in 100..106 {
+                acknowledged.extend(call("log", value).await.map(|id| (id, value)));
+            }
+            sim.settle().await;
+            acknowledged.push((call("log", 200).await?, 200));
+            for (id, value) in acknowledged {
+                assert_eq!(call("log", id).await?, value);
+            }
+            Ok(())
+        });
+    });
+}
+
+#[test]
 fn a_network_fault_shrinks_to_one_event() {
     let test = aidb_sim::test(0..20).faults(|_| FaultConfig { cut: Rate::one_in(1), ..FaultConfig::default() });
     assert_fails(&["user returned an error: deadline has elapsed", "faults to 1 in", "partition at second 0"], || {
@@ -345,6 +376,14 @@ fn a_test_of_a_real_store_fails() {
     let path = dir.path().to_owned();
     assert_fails(&["on the real disk and never used the simulated disk"], || {
         calm().run(move |_, (): &()| DB::open(&path, Options::default())?.close(), |_, ()| Ok(()));
+    });
+
+    let path = dir.path().to_owned();
+    assert_fails(&["on the real disk and never used the simulated disk"], || {
+        run_host(move |_| {
+            let builder = DB::builder(path.clone());
+            async { Ok(builder.open_async().await?.close().await?) }
+        });
     });
 }
 

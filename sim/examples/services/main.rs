@@ -80,7 +80,8 @@ mod tests {
         let report = panic.downcast::<String>().unwrap();
         assert!(report.contains(symptom) && !report.contains("differs from run to run"), "{report}");
         if aidb_sim::test_scale::is_whole() {
-            assert!((1..=3).any(|faults| report.contains(&format!("faults to {faults} in"))), "{report}");
+            let is_small = (1..=3).any(|faults| report.contains(&format!("faults to {faults} in")));
+            assert!(is_small || report.contains("without any random fault"), "{report}");
         }
     }
 

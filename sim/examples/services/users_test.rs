@@ -53,7 +53,10 @@ async fn sign_up_and_verify(sim: Sim, name: &str) -> SimResult {
     }
     for user in page.users.iter().filter(|user| user.name == name) {
         let reply = http::get(format!("http://api/emails/{}", user.email)).await?;
-        assert!(serde_json::from_str(reply.body()).is_ok_and(|found: User| found == *user), "the index misses {user:?}");
+        assert!(
+            serde_json::from_str(reply.body()).is_ok_and(|found: User| found == *user),
+            "the index misses {user:?}"
+        );
     }
     Ok(())
 }
@@ -82,7 +85,7 @@ async fn create_user_then_index(
     });
     let user = created.await?;
 
-    // Bug: a crash here leaves a user whom the index does not know.
+    // Bug: a crash here leaves a user whom the index does not know, and a concurrent request can take the address.
     store.emails.put(&user.email, &user.id).await?;
     Ok((StatusCode::CREATED, Json(user)))
 }

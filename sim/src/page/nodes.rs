@@ -19,11 +19,14 @@ const SUMMARY_LINES: usize = 16;
 /// The view of several nodes.
 pub(crate) const VIEW: View = View { summary, page };
 
-/// Lists the last lines of the nodes, without their starts and messages.
+/// Lists the last lines of the nodes, without their starts. Messages are shown only if there is nothing else.
 fn summary(outcome: &Outcome) -> String {
     let is_shown =
         |event: &&TraceEvent| split(event).is_some_and(|(_, text)| text != "starts" && class(text) != "client");
-    let events: Vec<&TraceEvent> = outcome.trace.iter().filter(is_shown).collect();
+    let mut events: Vec<&TraceEvent> = outcome.trace.iter().filter(is_shown).collect();
+    if events.is_empty() {
+        events.extend(outcome.trace.iter().filter(|event| split(event).is_some()));
+    }
     let last = &events[events.len().saturating_sub(SUMMARY_LINES)..];
     let line = |event: &&TraceEvent| {
         let (node, text) = split(event)?;

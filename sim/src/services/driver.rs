@@ -8,6 +8,7 @@
 
 use super::network::{self, Network};
 use super::state::{self, Main, Node, Phase, Program, State, Status, with_state};
+use crate::disk::DiskState;
 use crate::scheduler::{Process, Reason};
 use crate::tasks::{JOB_THREAD, TaskMode};
 use crate::world::World;
@@ -51,6 +52,11 @@ pub(super) fn run(config: &WorldConfig, setup: impl FnOnce()) -> Outcome {
         let world = host::world();
         world.tasks.enter(TaskMode::Dropping, || drop(driver));
         world.drop_orphaned_jobs();
+
+        // Every write is already part of the run's hash, so spare the harness from hashing the files again.
+        for disk in &world.disks {
+            disk.replace(DiskState::new(false));
+        }
     })
 }
 

@@ -63,7 +63,7 @@ impl Test {
     #[track_caller]
     pub fn services(mut self, setup: impl Fn(Sim)) {
         self.faults.get_or_insert_with(|| Box::new(FaultConfig::survivable_by_services));
-        self.needs_disk = true;
+        self.is_service_test = true;
         let _logs = logs::capture();
         self.search(&|config| driver::run(config, || setup(Sim(()))), page::nodes::VIEW);
     }
@@ -81,7 +81,10 @@ impl Sim {
     ///
     /// `main` runs as if under a supervisor. It is restarted after a crash, after it returns an error, and shortly after
     /// a disk error, because a store whose sync has failed refuses writes until it is reopened. If it returns `Ok`, the
-    /// process exits for good. A test can have 250 hosts and clients in total.
+    /// process exits for good.
+    ///
+    /// A host counts as up when it first waits for something other than its store, normally for a connection.
+    /// A test can have 250 hosts and clients in total.
     pub fn host<F>(self, name: &str, main: impl Fn(SimEnv) -> F + 'static)
     where
         F: Future<Output = SimResult> + 'static,
