@@ -312,13 +312,14 @@ impl Trial for Tried<'_> {
 /// Returns the smallest failing run, and the number of runs to find it.
 fn smaller<'a>(trial: &Tried<'a>, test: &Test) -> Result<(Tried<'a>, u64), String> {
     Ok(Shrinker::new(trial, Bounds::runs(test.shrink_runs))?.exhaust(|shrinker| {
+        let before = shrinker.best.clone();
         shrinker.conditions();
         shrinker.faults();
-        if test.is_service_test {
-            shrinker.relocate();
-        }
         shrinker.losses();
         shrinker.preemptions();
+        if test.is_service_test && shrinker.best == before {
+            shrinker.relocate();
+        }
     }))
 }
 

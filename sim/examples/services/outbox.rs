@@ -6,7 +6,7 @@
 //! Both speak the same protocol. A request is an order ID and an amount, and the reply is the service's running total.
 
 use aidb::env::Env;
-use aidb::{AsyncDb, AsyncMap, MapDef, Plain};
+use aidb::{AsyncDb, AsyncMap, Durability, MapDef, Plain};
 // An application would import these from `tokio::net` outside its tests.
 use aidb_sim::turmoil::net::{TcpListener, TcpStream};
 use std::io;
@@ -25,7 +25,7 @@ const RELAY_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) async fn shop<E: Env>(env: E, db: AsyncDb<E>) -> io::Result<()> {
     let maps = (db.map(ORDERS).await?, db.map(OUTBOX).await?, db.map(TOTAL).await?);
-    tokio::spawn(relay(maps.1.clone()));
+    tokio::spawn(relay(db.clone(), maps.1.clone()));
     let writes_twice = env.planted("cancelled_between_writes");
 
     serve(move |id, amount| {
@@ -57,17 +57,22 @@ pub(crate) async fn shop<E: Env>(env: E, db: AsyncDb<E>) -> io::Result<()> {
     .await
 }
 
-async fn relay<E: Env>(outbox: AsyncMap<u64, u64, Plain, E>) {
+async fn relay<E: Env>(db: AsyncDb<E>, outbox: AsyncMap<u64, u64, Plain, E>) {
     loop {
-        if let Err(error) = drain(&outbox).await {
+        if let Err(error) = drain(&db, &outbox).await {
             tracing::warn!(%error, "cannot drain the outbox");
         }
         sleep(RELAY_INTERVAL).await;
     }
 }
 
-async fn drain<E: Env>(outbox: &AsyncMap<u64, u64, Plain, E>) -> io::Result<()> {
-    for (id, amount) in outbox.iter().next_page(100).await? {
+async fn drain<E: Env>(db: &AsyncDb<E>, outbox: &AsyncMap<u64, u64, Plain, E>) -> io::Result<()> {
+    let entries = outbox.iter().next_page(100).await?;
+    if !entries.is_empty() {
+        // A scan can see an order whose sync is pending or has failed. Never bill one that the shop may still lose.
+        db.persist(Durability::Sync).await?;
+    }
+    for (id, amount) in entries {
         call("billing", id, amount).await?;
         tracing::info!(id, "order relayed");
         outbox.delete(&id).await?;
