@@ -142,6 +142,10 @@ impl<E: Env> ChunkedScan<E> {
         ChunkedScan { chunk: ScanChunk::default(), next, calls }
     }
 
+    pub(super) fn env(&self) -> &E {
+        &self.calls.env
+    }
+
     /// Changes the plan, or fails the scan if it has started.
     pub(super) fn configure(&mut self, change: impl FnOnce(&mut ScanPlan)) {
         if let NextChunk::NotStarted(_, plan) = &mut self.next {

@@ -7,6 +7,7 @@ use crate::env::{Env, StdEnv};
 use crate::lsm::txn::TxnAttempt;
 use crate::lsm::{Builder, CheckpointReport, CommitInfo, Durability, Engine, KeyspaceOptions};
 use crate::lsm::{Transaction, TransactionOptions, WriteBatch, WriteOptions};
+use crate::planted;
 use crate::typed::{Codec, Key, MapDef};
 use std::path::Path;
 use std::sync::Arc;
@@ -191,6 +192,7 @@ impl<E: Env> AsyncDb<E> {
     /// # Cancellation
     /// The database is still closed.
     pub async fn close(&self) -> Result<()> {
+        planted!(self.env(), "async_close_overtakes_writes" => return self.run(Engine::close).await);
         self.engine.in_order(Engine::close).await
     }
 
@@ -200,6 +202,7 @@ impl<E: Env> AsyncDb<E> {
         options: WriteOptions,
         on_cancel: OnCancel,
     ) -> Result<CommitInfo> {
+        planted!(self.env(), "async_ack_before_sync" => let options = WriteOptions { durability: Some(Durability::Os) });
         self.engine
             .write(batch.bytes(), on_cancel, move |db| db.begin_write(batch, options), Engine::finish_write)
             .await

@@ -39,3 +39,13 @@ pub use map_view::AsyncMapView;
 pub use scan::Scan;
 pub use snapshot::AsyncSnapshot;
 pub use view::AsyncView;
+
+/// Bugs that the simulator can switch on in this layer: name and effect.
+#[doc(hidden)]
+pub const PLANTED_BUGS: &[(&str, &str)] = &[
+    ("async_ack_before_sync", "an async write completes without waiting for its sync"),
+    ("async_transaction_not_synced", "a transaction closure's result is returned before its commit is durable"),
+    ("async_cancelled_write_overtaken", "a cancelled write loses its place in the queue to later writes"),
+    ("async_cancelled_page_lost", "a scan forgets the entries that a cancelled `next_page` had collected"),
+    ("async_close_overtakes_writes", "an async close does not wait for the writes that are queued"),
+];

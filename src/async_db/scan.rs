@@ -6,6 +6,7 @@ use crate::base::Result;
 use crate::env::{Env, StdEnv};
 use crate::lsm::Entry;
 use crate::lsm::db_iter::Bounds;
+use crate::planted;
 use crate::typed::{Codec, EncodeKey, Key, KeyWriter, decode_entry, decode_key};
 use futures_core::Stream;
 use std::collections::VecDeque;
@@ -60,6 +61,7 @@ impl<T, E: Env> Scan<T, E> {
     /// # Errors
     /// The first error that the scan runs into. The items before it are kept for the next call.
     pub async fn next_page(&mut self, limit: usize) -> Result<Vec<T>> {
+        planted!(self.rows.env(), "async_cancelled_page_lost" => self.page.clear());
         while self.page.len() < limit {
             let Some(item) = poll_fn(|context| self.poll_row(context)).await else { break };
             self.page.push_back(item?);

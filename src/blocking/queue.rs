@@ -10,6 +10,7 @@ use super::Deferred;
 use crate::base::panics::catch_panic;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Env, Mutex};
+use crate::planted;
 use futures_channel::oneshot;
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -129,6 +130,9 @@ impl<E: Env> JobQueue<E> {
             OnCancel::RunIfRoom if *cancelled_bytes < bytes_max => {
                 job.is_cancelled = true;
                 *cancelled_bytes += job.bytes;
+                planted!(self.env, "async_cancelled_write_overtaken" => if let Some(job) = jobs.remove(&id) {
+                    jobs.insert(id + (1 << 32), job);
+                });
             }
             OnCancel::Skip | OnCancel::RunIfRoom => {
                 let job = jobs.remove(&id);

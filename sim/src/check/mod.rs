@@ -6,6 +6,7 @@
 //! | versioned model | `model.rs` | `wrong-read`, `sequence`, and at the read itself `wrong-bytes`, `cursor`, `iterator-after-error` |
 //! | clock of expiry | `env.rs` | `clock` |
 //! | keyspaces | `profile/engine/process.rs` | `keyspaces-apart` |
+//! | async ordering | `profile/engine/async_client/write.rs` | `async-order` |
 //! | repairs | `profile/engine/mend.rs` | `repair` |
 //! | structure scrub | `scrub.rs` | `scrub` |
 //! | encryption | `secrets.rs`, `profile/engine/client.rs` | `secrets`, `old-key` |
@@ -109,6 +110,7 @@ pub fn checker(kind: &str) -> &'static str {
         "wrong-read" | "sequence" | "wrong-bytes" | "cursor" | "iterator-after-error" => "versioned model",
         "clock" => "clock of expiry",
         "keyspaces-apart" => "keyspaces",
+        "async-order" => "async ordering",
         "repair" => "repairs",
         "bank" => "bank",
         "not-serial" => "serial replay",

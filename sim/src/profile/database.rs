@@ -253,9 +253,18 @@ impl<S: Database> Shared<S> {
 
     /// Closes or drops the database, and returns its last statistics.
     pub(super) fn leave(&self, engine: Engine<SimEnv>, close: bool) -> Statistics {
+        self.leave_with(engine, |engine| close.then(|| engine.close()))
+    }
+
+    /// Like [`leave`](Self::leave). `close` returns the result of closing the database, or `None` to drop it.
+    pub(super) fn leave_with(
+        &self,
+        engine: Engine<SimEnv>,
+        close: impl FnOnce(&Engine<SimEnv>) -> Option<aidb::Result<()>>,
+    ) -> Statistics {
         // The next opening continues from a reading during the close, so a later one would promise too much.
         self.look_at_clock(&engine);
-        let closed = if close { Some(engine.close()) } else { None };
+        let closed = close(&engine);
         self.left(closed, |state| {
             let now = state.history.tick();
             state.history.persists.push((now, Promise::Power));

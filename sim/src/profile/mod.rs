@@ -140,7 +140,9 @@ impl Profile {
     /// Returns the bugs that can be planted: the name and the effect of each.
     pub fn planted_bugs(self) -> Vec<(&'static str, &'static str)> {
         match self {
-            Profile::Engine => [log_bugs(), aidb::lsm::PLANTED_BUGS.to_vec()].concat(),
+            Profile::Engine => {
+                [log_bugs(), aidb::lsm::PLANTED_BUGS.to_vec(), aidb::async_db::PLANTED_BUGS.to_vec()].concat()
+            }
             Profile::Aof => [log_bugs(), aidb::aof::STORE_PLANTED_BUGS.to_vec()].concat(),
             Profile::Txn => aidb::lsm::TXN_PLANTED_BUGS.to_vec(),
             Profile::Cluster => cluster::planted_bugs(),

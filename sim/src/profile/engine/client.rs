@@ -3,15 +3,16 @@
 //! It runs in its own fiber. It checks only what can be judged at once: whole values, known keys, and iterators that must stop after an
 //! error. The checkers judge the rest.
 
+use super::async_client::{AsyncStep, HeldSnapshot};
 use super::case::{Level, Op, Scan, Write};
 use super::twin::{Change, Opened};
 use super::{Shared, copies, look};
 use crate::SimEnv;
 use crate::check::history::{Promise, Sight};
-use crate::check::value::{KeyId, Stamp, StepId, encode};
+use crate::check::value::{KeyId, Keys, Stamp, StepId, encode};
 use crate::profile::walk::{Walker, bounds};
 use aidb::env::Env;
-use aidb::lsm::{Snapshot, WriteOptions};
+use aidb::lsm::{Snapshot, Value, WriteOptions};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -21,17 +22,24 @@ pub(super) struct Client {
     pub(super) opened: Opened,
     pub(super) shared: Shared,
     snapshot: Option<(Snapshot<SimEnv>, usize)>,
+    async_snapshot: Option<HeldSnapshot>,
 }
 
 impl Client {
     pub(super) fn new(env: SimEnv, opened: Opened, shared: Shared) -> Client {
-        Client { env, opened, shared, snapshot: None }
+        Client { env, opened, shared, snapshot: None, async_snapshot: None }
     }
 
     pub(super) fn step(&mut self, id: StepId, op: &Op) {
         let shared = &self.shared;
         let engine = &self.opened.engine;
         shared.look_at_clock(engine);
+        if let Some(step) = AsyncStep::new(shared, &self.opened, id)
+            && step.run(op, &mut self.async_snapshot)
+        {
+            return;
+        }
+
         match op {
             Op::Write { writes, level } => self.write(id, writes, *level),
             Op::Get { key, snapshot } => self.get(id, &[*key], false, *snapshot),
@@ -76,50 +84,14 @@ impl Client {
     }
 
     fn write(&mut self, id: StepId, writes: &[Write], level: Level) {
-        let mut last: BTreeMap<KeyId, Option<Stamp>> = BTreeMap::new();
-        let keys = self.shared.keys();
-        let batch = self.opened.batch(writes.iter().map(|write| {
-            if let Some(until) = write.until {
-                let until = until.min(keys.count());
-                last.extend((write.key..until).map(|key| (key, None)));
-                return Change::DeleteRange(bounds(keys, (write.key, until)));
-            }
+        let (changes, effects) = changes_of(self.shared.keys(), id, writes);
+        let batch = self.opened.batch(changes);
 
-            let before = last.get(&write.key).copied();
-            // The history cannot represent two operands merged onto an unknown value.
-            let merge = write.merge && !before.flatten().is_some_and(Stamp::is_operand);
-            let stamp = |bytes| if merge { Stamp::operand(id, bytes) } else { Stamp::put(id, bytes) };
-            let stamp = write.bytes.map(stamp);
-            let after = before.map_or(stamp, |before| stamp.map(|stamp| stamp.onto(before)));
-            last.insert(write.key, after);
-            let name = keys.bytes(write.key);
-
-            match stamp.map(|stamp| encode(write.key, stamp)) {
-                Some(operand) if merge => Change::Merge(name, operand),
-                Some(value) if write.ttl_us.is_some() => {
-                    Change::Expiring(name, value, Duration::from_micros(write.ttl_us.unwrap_or(0).into()))
-                }
-                Some(value) => Change::Put(name, value),
-                None => Change::Delete(name),
-            }
-        }));
-
-        // If a batch writes a key several times, the last write counts.
-        let ttls: BTreeMap<KeyId, Option<u32>> = writes.iter().map(|write| (write.key, write.ttl_us)).collect();
-        let expiring = || ttls.iter().filter_map(|(key, ttl)| Some((*key, u64::from((*ttl)?))));
-        self.shared.with(|state| {
-            for (key, ttl) in expiring() {
-                state.history.fading.expires(key, id, ttl);
-            }
-        });
-        let index = self.shared.commit_called(id, last.into_iter().collect(), batch.len() as u64, level.promise());
+        note_ttls_begun(&self.shared, id, writes);
+        let index = self.shared.commit_called(id, effects, batch.len() as u64, level.promise());
         let written = self.opened.engine.write_opt(batch, WriteOptions { durability: Some(level.durability()) });
         self.shared.committed(|| format!("write in step {id}"), index, written);
-        self.shared.with(|state| {
-            for (key, ttl) in expiring() {
-                state.history.fading.committed(key, id, ttl);
-            }
-        });
+        note_ttls_committed(&self.shared, id, writes);
     }
 
     fn ingest(&mut self, id: StepId, keys: Vec<KeyId>, bytes: u32) {
@@ -160,16 +132,8 @@ impl Client {
         let Ok(values) = result.map_err(|error| shared.complain(|| format!("{call} in step {id}"), &error)) else {
             return;
         };
-        let mut sights = Vec::with_capacity(wanted.len());
 
-        for (key, value) in wanted.iter().zip(values) {
-            let mut found = Vec::new();
-            if let Some(value) = value {
-                let Some(entry) = shared.entry(id, name(key), &value) else { return };
-                found.push(entry);
-            }
-            sights.push(Sight { start: *key, end: key + 1, found });
-        }
+        let Some(sights) = sights_of(shared, id, wanted, values) else { return };
         let view = held.map_or_else(|| shared.view(id, called, None), |(_, view)| *view);
         shared.saw(view, sights);
     }
@@ -177,24 +141,105 @@ impl Client {
     fn scan(&mut self, id: StepId, scan: &Scan, snapshot: bool) {
         let shared = self.shared.clone();
         let keys = shared.keys();
-        let mut range = (scan.start.min(keys.count()), scan.end.min(keys.count()));
+        let Some((range, prefix)) = scan_range(keys, scan) else { return };
         let held = if snapshot { self.snapshot.as_ref() } else { None };
         let called = shared.tick();
-        let iterator = match scan.prefix {
-            Some(bytes) if range.0 < keys.count() => {
-                let key = keys.bytes(range.0);
-                let prefix = &key[..key.len().min(bytes.into())];
-                range = keys.with_prefix(prefix);
-                self.opened.prefix(id, held.map(|(snapshot, _)| snapshot), prefix)
-            }
-            _ => {
-                if range.0 > range.1 {
-                    return;
-                }
-                self.opened.range(id, held.map(|(snapshot, _)| snapshot), bounds(keys, range))
-            }
+        let iterator = match prefix {
+            Some(prefix) => self.opened.prefix(id, held.map(|(snapshot, _)| snapshot), prefix),
+            None => self.opened.range(id, held.map(|(snapshot, _)| snapshot), bounds(keys, range)),
         };
         let view = held.map_or_else(|| shared.view(id, called, None), |(_, view)| *view);
         shared.saw(view, Walker { env: &self.env, shared: &shared, id, scan, range }.walk(iterator));
+    }
+}
+
+/// Returns the operations that step `id` performs for `writes`, and their net effect on each key.
+pub(super) fn changes_of<'k>(
+    keys: &'k Keys,
+    id: StepId,
+    writes: &[Write],
+) -> (Vec<Change<'k>>, Vec<(KeyId, Option<Stamp>)>) {
+    let mut last: BTreeMap<KeyId, Option<Stamp>> = BTreeMap::new();
+    let changes = Vec::from_iter(writes.iter().map(|write| {
+        if let Some(until) = write.until {
+            let until = until.min(keys.count());
+            last.extend((write.key..until).map(|key| (key, None)));
+            return Change::DeleteRange(bounds(keys, (write.key, until)));
+        }
+
+        let before = last.get(&write.key).copied();
+        // The history cannot represent two operands merged onto an unknown value.
+        let merge = write.merge && !before.flatten().is_some_and(Stamp::is_operand);
+        let stamp = |bytes| if merge { Stamp::operand(id, bytes) } else { Stamp::put(id, bytes) };
+        let stamp = write.bytes.map(stamp);
+        let after = before.map_or(stamp, |before| stamp.map(|stamp| stamp.onto(before)));
+        last.insert(write.key, after);
+        let name = keys.bytes(write.key);
+
+        match stamp.map(|stamp| encode(write.key, stamp)) {
+            Some(operand) if merge => Change::Merge(name, operand),
+            Some(value) if write.ttl_us.is_some() => {
+                Change::Expiring(name, value, Duration::from_micros(write.ttl_us.unwrap_or(0).into()))
+            }
+            Some(value) => Change::Put(name, value),
+            None => Change::Delete(name),
+        }
+    }));
+
+    (changes, last.into_iter().collect())
+}
+
+/// Returns the keys that expire, with their TTLs. If a batch writes a key several times, the last write counts.
+fn ttls_of(writes: &[Write]) -> impl Iterator<Item = (KeyId, u64)> {
+    let ttls: BTreeMap<KeyId, Option<u32>> = writes.iter().map(|write| (write.key, write.ttl_us)).collect();
+    ttls.into_iter().filter_map(|(key, ttl)| Some((key, u64::from(ttl?))))
+}
+
+/// Records the earliest expiry times of `writes`, which are about to be committed.
+pub(super) fn note_ttls_begun(shared: &Shared, id: StepId, writes: &[Write]) {
+    for (key, ttl) in ttls_of(writes) {
+        shared.with(|state| state.history.fading.expires(key, id, ttl));
+    }
+}
+
+/// Records the latest expiry times of `writes`, whose commit has ended.
+pub(super) fn note_ttls_committed(shared: &Shared, id: StepId, writes: &[Write]) {
+    for (key, ttl) in ttls_of(writes) {
+        shared.with(|state| state.history.fading.committed(key, id, ttl));
+    }
+}
+
+/// Decodes the results of point reads. Returns `None` if one of them is a value that nobody wrote.
+pub(super) fn sights_of(
+    shared: &Shared,
+    id: StepId,
+    wanted: &[KeyId],
+    values: Vec<Option<Value>>,
+) -> Option<Vec<Sight>> {
+    let mut sights = Vec::with_capacity(wanted.len());
+
+    for (key, value) in wanted.iter().zip(values) {
+        let mut found = Vec::new();
+        if let Some(value) = value {
+            found.push(shared.entry(id, shared.keys().bytes(*key), &value)?);
+        }
+        sights.push(Sight { start: *key, end: key + 1, found });
+    }
+    Some(sights)
+}
+
+/// The first key of a range, and the key after its last.
+type KeyIdRange = (KeyId, KeyId);
+
+/// Returns the keys that `scan` covers, and its prefix if it has one. Returns `None` if its range is inverted.
+pub(super) fn scan_range<'k>(keys: &'k Keys, scan: &Scan) -> Option<(KeyIdRange, Option<&'k [u8]>)> {
+    let range = (scan.start.min(keys.count()), scan.end.min(keys.count()));
+    match scan.prefix {
+        Some(bytes) if range.0 < keys.count() => {
+            let key = keys.bytes(range.0);
+            let prefix = &key[..key.len().min(bytes.into())];
+            Some((keys.with_prefix(prefix), Some(prefix)))
+        }
+        _ => (range.0 <= range.1).then_some((range, None)),
     }
 }

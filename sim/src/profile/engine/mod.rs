@@ -10,11 +10,13 @@
 //! | `mode.rs`, `prefixes.rs` | how a step is executed; prefix filters |
 //! | `process.rs` | one incarnation |
 //! | `client.rs` | one client |
+//! | `async_client/` | its steps through `AsyncDb`, with cancellation |
 //! | `copies.rs`, `look.rs` | checkpoints and backups; reading beside the writer |
 //! | `mend.rs` | repairs of damaged checkpoints |
 //! | `trials.rs` | expiry under merges, the rate of flushes, and space, in a new database |
 //! | `meta.rs` | one log under many options |
 
+mod async_client;
 pub mod case;
 mod client;
 mod copies;
@@ -40,7 +42,7 @@ use crate::{Rate, roll};
 use std::collections::BTreeSet;
 
 /// Coverage points of library features that no server uses.
-pub(super) const LIBRARY_MARKS: &[&str] = &["lsm.prefix_filtered"];
+pub(super) const LIBRARY_MARKS: &[&str] = &["async.cancelled", "async.transaction_retried", "lsm.prefix_filtered"];
 
 /// The plan and the state of a run.
 type Shared = common::Shared<Subject>;
@@ -106,6 +108,7 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
         generate::verify_often(&mut workload, seed);
     }
     prefixes::add_scans(&mut workload, seed);
+    async_client::convert_clients(&mut workload, seed);
     Case::new(world, Workload::Engine(workload))
 }
 

@@ -14,12 +14,18 @@ pub(super) enum StepMode {
     Blocking = 0,
     /// The same, in a database that is opened with prefix filters.
     PrefixFiltered = 1,
+    /// Calls `AsyncDb`.
+    Async = 2,
+    /// Calls `AsyncDb`, and may drop the future before it completes.
+    Cancelled = 3,
 }
 
 impl StepMode {
     pub(super) fn of(id: StepId) -> StepMode {
         match id / IDS_PER_MODE {
             1 => StepMode::PrefixFiltered,
+            2 => StepMode::Async,
+            3 => StepMode::Cancelled,
             _ => StepMode::Blocking,
         }
     }

@@ -5,7 +5,7 @@
 use super::case::Workload;
 use super::client::Client;
 use super::twin::{Change, Opened};
-use super::{Own, Shared, State, Subject, common, copies, meta, trials};
+use super::{Own, Shared, State, Subject, async_client, common, copies, meta, trials};
 use crate::check::durability::Content;
 use crate::check::history::{History, Time};
 use crate::check::secrets;
@@ -64,7 +64,8 @@ impl common::Subject for Subject {
     fn finish(env: &SimEnv, shared: &Shared) {
         let Some(opened) = open(env, shared) else { return };
         if !establish(env, shared, &opened) {
-            return leave(env, shared, opened, true);
+            // There is no history for the write that precedes an async close.
+            return leave(env, shared, Opened { async_handles: None, ..opened }, true);
         }
         let engine = opened.engine.clone();
         shared.finish(&engine, opened.batch([Change::Delete(shared.keys().bytes(0))]));
@@ -102,9 +103,15 @@ impl Database for Subject {
 
 /// Closes or drops the database. After a close it waits until the listener has the last event, and checks all events.
 fn leave(env: &SimEnv, shared: &Shared, opened: Opened, close: bool) {
-    let Opened { engine, twin, told } = opened;
-    let statistics = shared.leave(engine, close);
-    drop(twin);
+    let statistics = shared.leave_with(opened.engine.clone(), |_| {
+        if close {
+            return Some(async_client::close(shared, &opened));
+        }
+        async_client::cancel_close(shared, &opened);
+        None
+    });
+    let told = opened.told.clone();
+    drop(opened);
     if !close {
         return;
     }

@@ -3,11 +3,14 @@
 //! **Invariant:** the two have the same content at every moment, so a step may read either one. If a recovery restores data in only one of
 //! them, it restored half a batch. Their memtables differ in size, so they are flushed at different times.
 
+use super::async_client::AsyncHandles;
 use super::case::{EngineOptions, Workload};
+use super::mode::StepMode;
 use super::prefixes;
 use crate::SimEnv;
 use crate::check::events::Told;
 use crate::check::value::StepId;
+use crate::host::block_on;
 use crate::profile::database::DIR;
 use aidb::DB;
 use aidb::lsm::{DbIterator, Engine, Keyspace, Options, Snapshot, Value, WriteBatch};
@@ -22,9 +25,12 @@ pub(super) struct Opened {
     pub(super) twin: Option<Keyspace<SimEnv>>,
     /// The events that the engine's listener received, if it has one.
     pub(super) told: Option<Told>,
+    /// Present if the workload has async steps.
+    pub(super) async_handles: Option<AsyncHandles>,
 }
 
 /// The effect of an operation.
+#[derive(Clone)]
 pub(super) enum Change<'a> {
     /// Sets a key.
     Put(&'a [u8], Vec<u8>),
@@ -52,7 +58,18 @@ impl Opened {
                 builder = builder.prefix_filter(keyspace, filter);
             }
         }
-        Ok(Opened { told, ..Opened::with_twin(builder.open_in(env.clone())?, options)? })
+        if !StepMode::Async.occurs_in(workload) && !StepMode::Cancelled.occurs_in(workload) {
+            return Ok(Opened { told, ..Opened::with_twin(builder.open_in(env.clone())?, options)? });
+        }
+
+        let db = block_on(builder.open_async_in(env.clone()))?;
+        let twin = options.twin().map(|own| block_on(db.keyspace("twin", own))).transpose()?;
+        Ok(Opened {
+            engine: block_on(db.run(|engine| Ok(engine.clone())))?,
+            twin: twin.as_ref().map(|twin| twin.as_ref().clone()),
+            told,
+            async_handles: Some(AsyncHandles { db, twin }),
+        })
     }
 
     /// Opens the copy in `dir`.
@@ -63,7 +80,7 @@ impl Opened {
 
     fn with_twin(engine: Engine<SimEnv>, options: &EngineOptions) -> aidb::Result<Opened> {
         let twin = options.twin().map(|own| engine.keyspace("twin", own)).transpose()?;
-        Ok(Opened { engine, twin, told: None })
+        Ok(Opened { engine, twin, told: None, async_handles: None })
     }
 
     /// Returns a batch of changes for both keyspaces.

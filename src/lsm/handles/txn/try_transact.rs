@@ -10,6 +10,7 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::env::Env;
 use crate::lsm::core::commit::CommitInfo;
 use crate::lsm::handles::db::Engine;
+use crate::planted;
 
 /// A transaction whose closure has returned.
 pub(crate) struct TxnAttempt<E: Env, T, X> {
@@ -132,6 +133,7 @@ impl<T, X> TxnOutcome<T, X> {
     /// Waits for the sync, and returns the result of the closure.
     pub(crate) fn make_durable<E: Env>(self, engine: &Engine<E>) -> Result<Result<T, X>> {
         let core = engine.core();
+        planted!(core.env, "async_transaction_not_synced" => return Ok(self.outcome));
         core.make_durable(self.end, core.options.durability)?;
         Ok(self.outcome)
     }
