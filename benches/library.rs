@@ -1,10 +1,10 @@
-//! The overhead of the typed and async APIs, as ratios to the blocking calls on bytes in the same run.
+//! The cost of the typed and async APIs and of prefix scans, as ratios to the blocking calls on bytes in the same run.
 //!
 //! Run it with `cargo bench --bench library`. The two sides of a row alternate, and the fastest round of each counts.
 
 use aidb::env::{Env, StdEnv};
 use aidb::typed::Codec;
-use aidb::{DB, Durability, MapDef, Postcard, Result};
+use aidb::{DB, Durability, MapDef, Postcard, PrefixFilter, Result};
 use std::hint::black_box;
 
 const ENTRIES: u64 = 200_000;
@@ -53,6 +53,40 @@ fn for_ids<T>(mut call: impl FnMut(u64) -> Result<T>) -> Result<()> {
         black_box(call(id)?);
     }
     Ok(())
+}
+
+/// Looks up absent users among the orders of others, which are spread over the last level and three level 0 tables.
+fn absent_prefix(name: &str, filter: Option<PrefixFilter>) -> std::io::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let mut builder = DB::builder(&dir).memory(1 << 30).durability(Durability::Buffered);
+    if let Some(filter) = filter {
+        builder = builder.prefix_filter("", filter);
+    }
+    let db = builder.open()?;
+    let _pause = db.pause_compactions()?;
+
+    let key = |user: u64, order: u64| (u128::from(user) << 64 | u128::from(order)).to_be_bytes();
+    let add_orders = |order: u64, every: usize| -> Result<()> {
+        for id in (0..ENTRIES).step_by(every) {
+            db.put(key(2 * id, order), [7; 50])?;
+        }
+        Ok(())
+    };
+    let scans = || for_ids(|id| db.prefix((2 * id + 1).to_be_bytes()).next().transpose());
+    let gets = || for_ids(|id| db.get(key(2 * id + 1, 0)));
+
+    add_orders(0, 1)?;
+    db.force_compaction()?;
+    compare(&format!("{name} / get, 1 table"), CALLS_PER_ROUND, scans, gets)?;
+
+    for order in 1..=3 {
+        add_orders(order, 4)?;
+        db.flush()?;
+    }
+    compare(&format!("{name} / get, 4 tables"), CALLS_PER_ROUND, scans, gets)?;
+
+    add_orders(4, 4)?;
+    Ok(compare(&format!("{name} / get, and memtable"), CALLS_PER_ROUND, scans, gets)?)
 }
 
 fn main() -> std::io::Result<()> {
@@ -113,5 +147,8 @@ fn main() -> std::io::Result<()> {
         raw.put(id.to_be_bytes(), value)
     };
     compare("typed put / codec and raw put", CALLS_PER_ROUND, puts, || for_ids(encode_and_put))?;
-    Ok(runtime.block_on(db.close())?)
+    runtime.block_on(db.close())?;
+
+    absent_prefix("absent prefix", Some(PrefixFilter::fixed(8)))?;
+    absent_prefix("unfiltered prefix", None)
 }
