@@ -110,8 +110,11 @@ impl<T: Clone + Send + 'static, E: Env> Offloaded<T, E> {
 
 impl<T: Send + 'static, E: Env> Drop for Offloaded<T, E> {
     fn drop(&mut self) {
+        // A simulated crash unwinds every thread, so a write that ran here could wait forever for one that is dead.
+        let is_crashing = std::thread::panicking() && !<dyn Any>::is::<StdEnv>(&self.writes.env);
+
         // Futures borrow a handle, so every write that is still queued has been cancelled.
-        if self.writes.env.may_block() {
+        if self.writes.env.may_block() && !is_crashing {
             self.writes.finish_cancelled();
         }
     }
