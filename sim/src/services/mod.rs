@@ -33,9 +33,11 @@ impl Test {
     ///
     /// # Example
     /// ```
-    /// use aidb::DB;
+    /// use aidb::{DB, MapDef};
     /// use aidb_sim::turmoil::net::{TcpListener, TcpStream};
     /// use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    ///
+    /// const COUNTERS: MapDef<String, u8> = MapDef::new("counters");
     ///
     /// async fn next_ticket() -> std::io::Result<u8> {
     ///     TcpStream::connect("tickets:80").await?.read_u8().await
@@ -44,11 +46,12 @@ impl Test {
     /// aidb_sim::test(0..5).services(|sim| {
     ///     sim.host("tickets", |env| async move {
     ///         let db = DB::builder("/data").open_async_in(env).await?;
+    ///         let counters = db.map(COUNTERS).await?;
     ///         let listener = TcpListener::bind("0.0.0.0:80").await?;
     ///         loop {
     ///             let (mut stream, _) = listener.accept().await?;
-    ///             let ticket = db.get("last").await?.map_or(0, |last| last[0]) + 1;
-    ///             db.put("last", [ticket]).await?;
+    ///             let ticket = counters.get("last").await?.unwrap_or(0) + 1;
+    ///             counters.put("last", &ticket).await?;
     ///             stream.write_u8(ticket).await?;
     ///         }
     ///     });
