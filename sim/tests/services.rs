@@ -199,6 +199,16 @@ fn a_partition_delays_tcp_and_drops_udp() {
 }
 
 #[test]
+fn clients_wait_for_a_host_whose_disk_stalls() {
+    let stalls = |_| FaultConfig { stall: Rate::one_in(1), stall_ns_max: 10_000_000_000, ..FaultConfig::default() };
+    aidb_sim::test(0..3).faults(stalls).services(|sim| {
+        sim.set_tick(SECOND / 10);
+        sim.host("api", counter);
+        sim.client("user", async { Ok(TcpStream::connect("api:80").await.map(drop)?) });
+    });
+}
+
+#[test]
 fn settle_waits_for_every_client() {
     aidb_sim::test(0..10).services(|sim| {
         let finished = Rc::new(Cell::new(0));

@@ -15,7 +15,8 @@ use aidb_sim::Sim;
 use std::process::ExitCode;
 
 const USAGE: &str = "usage: services users SEEDS [index_outside_transaction | reply_before_durable]
-       services outbox SEEDS [retry_not_idempotent | cancelled_between_writes]";
+       services outbox SEEDS [retry_not_idempotent | cancelled_between_writes]
+SEEDS is a count, or a range such as 100..200.";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -34,7 +35,8 @@ fn run(arguments: &[String]) -> Option<()> {
         "outbox" => (outbox_test::setup, outbox::BUGS),
         _ => return None,
     };
-    let mut test = aidb_sim::test(0..seeds.parse().ok()?);
+    let (first, end) = seeds.split_once("..").unwrap_or(("0", seeds));
+    let mut test = aidb_sim::test(first.parse().ok()?..end.parse().ok()?);
     for bug in bugs {
         test = test.plant(known_bugs.into_iter().find(|known| known == bug)?);
     }

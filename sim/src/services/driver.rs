@@ -12,8 +12,10 @@ use crate::disk::DiskState;
 use crate::scheduler::{Process, Reason};
 use crate::tasks::{JOB_THREAD, TaskMode};
 use crate::world::World;
-use crate::{Outcome, SimEnv, WorldConfig, harness, host, roll};
+use crate::{Fault, Outcome, SimEnv, WorldConfig, harness, host, roll};
 use std::cell::RefCell;
+use std::error::Error;
+use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -21,7 +23,7 @@ use tokio::runtime::Handle;
 
 /// Random faults stop at this simulated time, even if no client asks for it.
 const FAULT_TIME_NS: u64 = 30_000_000_000;
-/// A host whose storage never goes idle counts as up after this long.
+/// A host whose storage never goes idle counts as up after this long, not counting disk stalls.
 const STARTUP_MAX: Duration = Duration::from_secs(3);
 /// The steps that delayed messages get to take effect before `settle` returns.
 const SETTLE_STEPS: u32 = 10;
@@ -217,7 +219,9 @@ impl Driver {
         match host.status {
             Status::Down { .. } | Status::Finished => return,
             _ if host.exit.is_some() => return state.crashes.push((node, None)),
-            Status::Starting { deadline_ns } if deadline_ns <= self.now_ns() || !self.has_jobs(node) => {
+            Status::Starting { deadline_ns }
+                if !self.has_jobs(node) || deadline_ns + self.stalled_ns() <= self.now_ns() =>
+            {
                 host.status = Status::Up;
             }
             _ => {}
@@ -235,6 +239,12 @@ impl Driver {
     fn has_jobs(&self, node: u8) -> bool {
         let core = self.world.core.borrow();
         core.live_threads().any(|(_, thread)| thread.node == node && thread.name == JOB_THREAD)
+    }
+
+    /// Returns the total length of the disk stalls so far, which bounds how long they can have delayed a host.
+    fn stalled_ns(&self) -> u64 {
+        let core = self.world.core.borrow();
+        core.faults.fired.iter().map(|event| if let Fault::Stall { ns } = event.fault { ns } else { 0 }).sum()
     }
 
     fn hosts_are_up(&self) -> bool {
@@ -310,7 +320,7 @@ async fn run_host(node: u8, main: Rc<dyn Fn(SimEnv) -> Main>) -> turmoil::Result
     #[cfg(tokio_unstable)]
     tokio::spawn(detect_blocking_pool());
 
-    let error = main(SimEnv::new(process(node))).await.err().map(|error| error.to_string());
+    let error = main(SimEnv::new(process(node))).await.err().map(|error| describe_error(&*error));
     state::log(node, || error.as_ref().map_or("exits".to_owned(), |error| format!("exits with an error: {error}")));
     with_state(|state| {
         state.node(node).exit = Some(error.is_none());
@@ -331,6 +341,7 @@ async fn run_client(node: u8, main: Main) -> turmoil::Result {
     with_state(|state| state.node(node).runtime = Some(Handle::current().id()));
     state::wait_until(|state| state.phase >= Phase::Running).await;
     if let Err(error) = main.await {
+        let error = describe_error(&*error);
         let (name, phase) = with_state(|state| (state.node(node).name.clone(), state.phase));
         let hint = "\n  Any request can fail until `sim.settle()` returns, so retry it or tolerate the error.";
         let hint = if phase == Phase::Settled { "" } else { hint };
@@ -338,6 +349,14 @@ async fn run_client(node: u8, main: Main) -> turmoil::Result {
     }
     with_state(|state| state.node(node).status = Status::Finished);
     Ok(())
+}
+
+/// Adds the cause to turmoil's socket errors, whose message is only an address.
+fn describe_error(error: &(dyn Error + 'static)) -> String {
+    match error.downcast_ref::<io::Error>().map(io::Error::kind) {
+        Some(kind @ (io::ErrorKind::ConnectionRefused | io::ErrorKind::AddrInUse)) => format!("{kind}: {error}"),
+        _ => error.to_string(),
+    }
 }
 
 /// Explains what a run that has timed out is waiting for.
