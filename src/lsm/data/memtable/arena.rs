@@ -291,7 +291,8 @@ mod tests {
             assert_eq!(unsafe { arena.at(address) }, piece.as_ptr());
             // SAFETY: written above, and the arena is alive.
             let bytes = unsafe { std::slice::from_raw_parts(piece.as_ptr(), bytes) };
-            assert!(bytes.iter().all(|byte| *byte == fill));
+            // Miri compares whole slices much faster than it runs a loop.
+            assert!(bytes == vec![fill; bytes.len()]);
         }
         assert!(arena.bytes() >= 4 * (3 << 20));
     }

@@ -487,7 +487,7 @@ mod tests {
     #[test]
     #[allow(clippy::disallowed_methods, reason = "real threads are what this tests")]
     fn readers_see_whole_entries_in_order_while_one_writes() {
-        const ENTRIES: u64 = 6_000;
+        const ENTRIES: u64 = if cfg!(miri) { 200 } else { 6_000 };
         let key_of =
             |number: u64| format!("{:05}", hash64(&[number as u8, (number >> 8) as u8], 0) % 100_000).into_bytes();
         let value_of = |key: &[u8], seq: u64| [key, format!(":{seq}").as_bytes()].concat();

@@ -124,12 +124,13 @@ fn same(a: &dyn InternalIterator, b: &dyn InternalIterator) -> bool {
 
 #[test]
 fn agrees_with_the_skip_list_at_every_step() {
+    const STEPS_MIN: u64 = if cfg!(miri) { 150 } else { 1500 };
     for seed in 0..crate::base::test_scale::scaled(14, 84) {
         let shape = SHAPES[seed as usize % SHAPES.len()];
         let mut draw = Draw(seed << 32);
         let mut pair = Pair { wide: Arc::default(), list: Arc::default(), keys: Vec::new() };
         let mut cursors: Vec<_> = (0..3).map(|_| (pair.wide.iter(), pair.list.iter())).collect();
-        for _ in 0..1500 + draw.below(1500) {
+        for _ in 0..STEPS_MIN + draw.below(STEPS_MIN) {
             let number = draw.below(3) as usize;
             let key = pair.any_key(shape, &mut draw);
             let seq = SeqNum(draw.below(pair.keys.len() as u64 + 2));
@@ -296,7 +297,8 @@ fn several_writers_lose_no_entry() {
     for shape in SHAPES {
         let table = Arc::new(WideTable::with_filter(1 << 16));
         let mut draw = Draw(7);
-        let keys: Vec<_> = (0..6000).map(|inserted| shape.key(&mut draw, inserted)).collect();
+        let count = if cfg!(miri) { 200 } else { 6000 };
+        let keys: Vec<_> = (0..count).map(|inserted| shape.key(&mut draw, inserted)).collect();
         let mut entries: Vec<_> = keys.iter().zip(1..).map(|(key, seq)| (&key[..], put(seq), &key[..])).collect();
         let next = AtomicUsize::new(0);
         let write = || {
