@@ -391,7 +391,16 @@ fn a_full_cache_refuses_no_write_while_it_can_evict() {
 /// A kept case finds its bug in most of its variants. One that needs more than these depends on a schedule.
 const VARIANTS_MAX: u64 = 10;
 
-/// Reads the kept cases. Each has the steps of a former fault of the server, and names the planted bug that brings it back.
+/// Parses `AIDB_TEST_SHARD=I/N`. The default is a single shard.
+fn shard() -> (usize, usize) {
+    let Ok(text) = std::env::var("AIDB_TEST_SHARD") else { return (1, 1) };
+    text.split_once('/')
+        .and_then(|(number, count)| number.parse().ok().zip(count.parse().ok()))
+        .filter(|(number, count)| (1..=*count).contains(number))
+        .expect("AIDB_TEST_SHARD must be I/N with 1 <= I <= N, such as 2/4")
+}
+
+/// Reads this shard's saved cases. Each reproduces a fixed server bug, and names the planted bug that reintroduces it.
 fn kept_cases() -> Vec<(PathBuf, Case)> {
     aidb_sim_node::install();
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../corpus/sim/node");
@@ -399,11 +408,13 @@ fn kept_cases() -> Vec<(PathBuf, Case)> {
     paths.sort();
     let cases: Vec<_> = paths.into_iter().map(|path| (path.clone(), Case::read(&path).unwrap())).collect();
     assert!(!cases.is_empty(), "the corpus is missing");
-    cases
+
+    let (number, count) = shard();
+    cases.into_iter().skip(number - 1).step_by(count).collect()
 }
 
 #[test]
-#[ignore = "long: run with --ignored"]
+#[ignore = "minutes: run with --ignored, or in shards with `.ci/run kept-cases-1` to `-4`"]
 fn kept_cases_pass() {
     for (path, case) in kept_cases() {
         for number in 0..scaled(2, 20) {
@@ -418,11 +429,15 @@ fn kept_cases_pass() {
 }
 
 #[test]
-#[ignore = "long: run with --ignored"]
+#[ignore = "minutes: run with --ignored, or in shards with `.ci/run kept-cases-1` to `-4`"]
 fn kept_cases_find_their_planted_bugs() {
     let mut missed = Vec::new();
-    for (path, case) in kept_cases() {
-        if !case.bites.is_empty() && case.biting_variant(VARIANTS_MAX).is_none() {
+    for (path, case) in kept_cases().into_iter().filter(|(_, case)| !case.bites.is_empty()) {
+        // A run that hits its time limit still shows the results so far.
+        if case.biting_variant(VARIANTS_MAX).is_some() {
+            println!("{:?} found", case.bites);
+        } else {
+            println!("{:?} NOT FOUND in {VARIANTS_MAX} variants", case.bites);
             missed.push(path);
         }
     }
