@@ -10,13 +10,15 @@ jobs:
   check:
     strategy:
       fail-fast: false
-      matrix: { check: [fuzz, sweep] }
+      matrix: { check: [fuzz, sweep, miri] }
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
         with: { persist-credentials: false }
       - run: rustup update stable
+      - if: matrix.check == 'miri'
+        run: rustup toolchain install nightly --profile minimal --component miri,rust-src
       - run: .ci/night ${{ matrix.check }}
       - uses: actions/upload-artifact@v4
         if: failure()
@@ -26,6 +28,34 @@ jobs:
             failures
             fuzz/artifacts
           if-no-files-found: ignore
+
+  # These long steps rarely fit into the time limit of an ordinary run.
+  long:
+    strategy:
+      fail-fast: false
+      matrix: { steps: [features-aidb features-sim, semver, release-costs, kept-cases-1 kept-cases-2 kept-cases-3 kept-cases-4] }
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container: { image: "rust:1.95-bookworm" }
+    steps:
+      - uses: actions/checkout@v4
+        with: { fetch-depth: 0, persist-credentials: false }
+      - run: rustup component add clippy && git config --global safe.directory "$PWD"
+      - run: .ci/run packages ${{ matrix.steps }}
+
+  planted:
+    strategy:
+      fail-fast: false
+      matrix: { shard: [1, 2, 3, 4, 5, 6, 7, 8] }
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+        with: { persist-credentials: false }
+      - run: rustup update stable
+      - run: .ci/run whole-planted
+        env:
+          AIDB_TEST_SHARD: ${{ matrix.shard }}/8
 
   newest:
     runs-on: ubuntu-24.04
