@@ -22,6 +22,8 @@ const READS_UNTIL_CACHED: usize = 4;
 const EDITS: usize = 30;
 /// The steps of the row that repeats that edit, so that its mean includes several folds.
 const LONG_STEPS: usize = 300;
+/// The first value of the placeholder `<later>`.
+const LATER: usize = 1_000_000;
 
 type Request = Vec<Vec<u8>>;
 
@@ -33,17 +35,71 @@ pub(super) enum Storage {
     DiskWithoutCache,
 }
 
-/// Databases with the keys `key` and `twin` of one workload and size.
-pub(super) struct Bench {
-    workload: &'static Workload,
-    size: usize,
-    /// The steps of [`Workload::edit`] that each new copy of the key gets.
-    edits: usize,
+/// Executes the requests of a [`Bench`].
+pub(super) trait Target {
+    /// An offset for absolute expiry times that puts them in the future of the target's clock.
+    const FUTURE_SECONDS: usize;
+
+    /// Executes one request and returns its RESP2 reply.
+    fn execute(&mut self, args: &[&[u8]]) -> &[u8];
+
+    fn is_on_disk(&self) -> bool;
+
+    /// Moves all data into tables, so that no compaction runs during a measurement.
+    fn compact(&mut self);
+
+    /// Restarts the random number sequence, if the target allows it.
+    fn reset_seed(&mut self) {}
+}
+
+/// The command layer in this process, with a fixed time and seed.
+pub(super) struct InProcess {
     databases: Databases<StdEnv>,
     engine: Option<DB>,
     plan: Plan,
     out: Encoder,
     seed: u64,
+}
+
+impl Target for InProcess {
+    const FUTURE_SECONDS: usize = 0;
+
+    fn execute(&mut self, args: &[&[u8]]) -> &[u8] {
+        let (run, spec) = find_command(args).unwrap_or_else(|| panic!("invalid {} request", args[0].escape_ascii()));
+        self.seed += 1;
+        self.plan.clear();
+        self.plan.add(spec, args);
+        self.out.clear(4 << 20);
+
+        let mut batch = self.databases.begin(&mut self.plan, Context { now_ms: 1000, seed: self.seed });
+        let _ = batch.execute(0, run, spec, args, &mut self.out);
+        batch.commit().unwrap();
+        self.out.bytes()
+    }
+
+    fn is_on_disk(&self) -> bool {
+        self.engine.is_some()
+    }
+
+    fn compact(&mut self) {
+        if let Some(engine) = &self.engine {
+            engine.flush().unwrap();
+            engine.force_compaction().unwrap();
+        }
+    }
+
+    fn reset_seed(&mut self) {
+        self.seed = 0;
+    }
+}
+
+/// A target that holds the keys `key` and `twin` of one workload and size.
+pub(super) struct Bench<T = InProcess> {
+    pub(super) target: T,
+    workload: &'static Workload,
+    size: usize,
+    /// The steps of [`Workload::edit`] that each new copy of the key gets.
+    edits: usize,
 }
 
 impl Bench {
@@ -60,8 +116,27 @@ impl Bench {
         };
         let databases = Databases::open(store, 2).unwrap();
         let out = Encoder::new(Protocol::Resp2);
-        let mut bench = Bench { workload, size, edits, databases, engine, plan: Plan::new(), out, seed: 0 };
+        Bench::load(InProcess { databases, engine, plan: Plan::new(), out, seed: 0 }, workload, size, edits)
+    }
 
+    /// Returns the figures of `steps` steps of a line.
+    fn measure(&mut self, line: &str, writes: bool, steps: usize) -> Vec<f64> {
+        let steps: Vec<Vec<Request>> = (0..steps).map(|step| self.requests(line, step)).collect();
+        self.prepare(line, writes);
+
+        let mut meter = Meter::new(self.target.engine.clone());
+        for requests in &steps {
+            let requests = borrowed(requests);
+            meter.step(|| self.run(&requests));
+        }
+        meter.figures()
+    }
+}
+
+impl<T: Target> Bench<T> {
+    /// Creates the workload's keys in an empty target.
+    pub(super) fn load(target: T, workload: &'static Workload, size: usize, edits: usize) -> Bench<T> {
+        let mut bench = Bench { target, workload, size, edits };
         bench.run_line(workload.create, 0);
         if !workload.grow.is_empty() {
             for step in 0..size {
@@ -74,28 +149,15 @@ impl Bench {
         }
         bench.run_line("COPY key twin", 0);
 
-        // No compaction is left that could run beside a row.
-        if let Some(engine) = &bench.engine {
-            engine.flush().unwrap();
-            engine.force_compaction().unwrap();
-        }
+        bench.target.compact();
         bench
     }
 
     /// Runs requests, none of which may fail.
     pub(super) fn run(&mut self, requests: &[Vec<&[u8]>]) {
         for args in requests {
-            let name = || String::from_utf8_lossy(args[0]);
-            let (run, spec) = find_command(args).unwrap_or_else(|| panic!("{} is no valid request", name()));
-            self.seed += 1;
-            self.plan.clear();
-            self.plan.add(spec, args);
-            self.out.clear(4 << 20);
-
-            let mut batch = self.databases.begin(&mut self.plan, Context { now_ms: 1000, seed: self.seed });
-            let _ = batch.execute(0, run, spec, args, &mut self.out);
-            batch.commit().unwrap();
-            assert!(!self.out.bytes().starts_with(b"-"), "{}: {}", name(), String::from_utf8_lossy(self.out.bytes()));
+            let reply = self.target.execute(args);
+            assert!(!reply.starts_with(b"-"), "{}: {}", args[0].escape_ascii(), reply.escape_ascii());
         }
     }
 
@@ -106,8 +168,8 @@ impl Bench {
 
     /// Returns the bytes of the bulk string at the end of the reply to `line`.
     fn last_bulk(&mut self, line: &str) -> Vec<u8> {
-        self.run_line(line, 0);
-        let reply = self.out.bytes();
+        let args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+        let reply = self.target.execute(&args);
         let length_at = reply.iter().position(|&byte| byte == b'$').unwrap();
         let length_bytes = reply[length_at..].iter().position(|&byte| byte == b'\n').unwrap() + 1;
         reply[length_at + length_bytes..reply.len() - 2].to_vec()
@@ -123,6 +185,10 @@ impl Bench {
                     "<all>" => request.extend((self.workload.all)(self.size).into_iter().map(String::into_bytes)),
                     "<dump>" => request.push(self.last_bulk("DUMP twin")),
                     "<chunk>" => request.push(self.last_bulk("BF.SCANDUMP twin 0")),
+                    "<later>" if request[0].ends_with(b"EXPIREAT") => {
+                        let unit = if request[0].ends_with(b"PEXPIREAT") { 1000 } else { 1 };
+                        request.push((T::FUTURE_SECONDS * unit + LATER + step).to_string().into_bytes());
+                    }
                     _ => request.push(self.filled_in(word, step, request.len()).into_bytes()),
                 }
             }
@@ -140,7 +206,7 @@ impl Bench {
             "value" => format!("value:{:014}", scattered(step + 1_000_000)),
             "rank" => (scattered(step) % self.size).to_string(),
             "step" => (step + 1).to_string(),
-            "later" => (1_000_000 + step).to_string(),
+            "later" => (LATER + step).to_string(),
             "size" => self.size.to_string(),
             _ => panic!("there is no placeholder <{placeholder}>"),
         };
@@ -157,7 +223,7 @@ impl Bench {
             }
         }
 
-        if self.engine.is_some() {
+        if self.target.is_on_disk() {
             for key in ["key", "twin"] {
                 self.run_line(&format!("EXISTS{}", format!(" {key}").repeat(READS_UNTIL_CACHED)), 0);
             }
@@ -166,20 +232,7 @@ impl Bench {
         if !writes {
             self.run_line(line, STEPS);
         }
-        self.seed = 0;
-    }
-
-    /// Returns the figures of `steps` steps of a line.
-    fn measure(&mut self, line: &str, writes: bool, steps: usize) -> Vec<f64> {
-        let steps: Vec<Vec<Request>> = (0..steps).map(|step| self.requests(line, step)).collect();
-        self.prepare(line, writes);
-
-        let mut meter = Meter::new(self.engine.clone());
-        for requests in &steps {
-            let requests = borrowed(requests);
-            meter.step(|| self.run(&requests));
-        }
-        meter.figures()
+        self.target.reset_seed();
     }
 }
 
@@ -205,7 +258,7 @@ fn measure(storage: Storage, workload: &'static Workload, size: usize, edits: us
 /// Defines a test and a file for each size of each workload, on each storage. Sizes after `edited` are also measured after edits.
 macro_rules! sheets {
     ($($workload:ident: $($name:ident = $size:literal $($edited:ident)?),+;)+) => {
-        const WORKLOADS: &[&Workload] = &[$(&workloads::$workload),+];
+        pub(super) const WORKLOADS: &[&Workload] = &[$(&workloads::$workload),+];
 
         $($(mod $name {
             use super::*;

@@ -7,6 +7,7 @@ use super::commands::{Bench, Storage, borrowed};
 use super::figures_path;
 use super::sheet::{Column, Sheet};
 use super::workloads::{self, Workload};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const COLUMNS: &[Column] = &[Column { name: "% of GET", factor: 1.15, allowance: 10.0 }];
@@ -30,13 +31,43 @@ fn counted(bench: &mut Bench, requests: &[Vec<&[u8]>]) {
     bench.run(requests);
 }
 
-/// Reads the files of callgrind in their order.
-struct Dumps {
-    stem: String,
+/// Returns a callgrind command that writes the file `stem.N` after the Nth call of `function`.
+pub(super) fn callgrind(function: &str, stem: &Path) -> Command {
+    let mut command = Command::new("valgrind");
+    command
+        .args(["--quiet", "--tool=callgrind", "--dump-line=no", "--vgdb=no"])
+        .args([format!("--toggle-collect={function}"), format!("--dump-after={function}")])
+        .arg(format!("--callgrind-out-file={}", stem.display()));
+    command
+}
+
+/// Reads callgrind's files in order.
+pub(super) struct Dumps {
+    stem: PathBuf,
     read: usize,
 }
 
 impl Dumps {
+    pub(super) fn new(stem: PathBuf) -> Dumps {
+        Dumps { stem, read: 0 }
+    }
+
+    /// Returns the instructions counted since the previous call, and deletes their files.
+    pub(super) fn take(&mut self) -> u64 {
+        let mut instructions = 0;
+        loop {
+            let path = self.stem.with_extension((self.read + 1).to_string());
+            let Ok(dump) = std::fs::read_to_string(&path) else { break };
+            std::fs::remove_file(path).unwrap();
+            self.read += 1;
+
+            let totals = dump.lines().rev().find_map(|line| line.strip_prefix("totals: ")).expect("a complete file");
+            instructions += totals.parse::<u64>().unwrap();
+        }
+        assert!(instructions > 0, "callgrind counted nothing: was the function renamed, inlined or stripped?");
+        instructions
+    }
+
     /// Returns the instructions of the cheapest step of a line.
     fn count(&mut self, bench: &mut Bench, line: &str, writes: bool) -> f64 {
         let steps: Vec<_> = (0..STEPS).map(|step| bench.requests(line, step)).collect();
@@ -45,20 +76,14 @@ impl Dumps {
         let mut least = f64::MAX;
         for requests in &steps {
             counted(bench, &borrowed(requests));
-
-            self.read += 1;
-            let path = format!("{}.{}", self.stem, self.read);
-            let dump = std::fs::read_to_string(&path).expect("callgrind has written a file");
-            std::fs::remove_file(path).unwrap();
-            let summary = dump.lines().find_map(|line| line.strip_prefix("summary: ")).expect("a summary");
-            least = least.min(summary.parse().unwrap());
+            least = least.min(self.take() as f64);
         }
         least
     }
 }
 
 fn measure(stem: String) -> Sheet {
-    let mut dumps = Dumps { stem, read: 0 };
+    let mut dumps = Dumps::new(stem.into());
     let unit = dumps.count(&mut Bench::new(Storage::Memory, &workloads::COUNTER, 1, 0), "GET key", false);
 
     let mut sheet = Sheet::new(COLUMNS);
@@ -92,10 +117,7 @@ fn instructions() {
     let dir = tempfile::tempdir().unwrap();
     let stem = dir.path().join("count");
     let function = format!("{}::counted", module_path!());
-    let status = Command::new("valgrind")
-        .args(["--quiet", "--tool=callgrind", "--dump-line=no"])
-        .args([format!("--toggle-collect={function}"), format!("--dump-after={function}")])
-        .arg(format!("--callgrind-out-file={}", stem.display()))
+    let status = callgrind(&function, &stem)
         .arg(std::env::current_exe().unwrap())
         .args(["--ignored", "--exact", "cost_table::instructions::instructions"])
         .env(DUMPS, &stem)

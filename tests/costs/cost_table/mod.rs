@@ -5,6 +5,8 @@
 mod commands;
 mod instructions;
 mod library;
+#[cfg(target_os = "linux")]
+mod release;
 mod sheet;
 mod workloads;
 

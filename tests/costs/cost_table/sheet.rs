@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-const REWRITE: &str = "AIDB_REWRITE_GOLDEN=1 cargo test --test costs --test it cost_table::";
 const FIGURE_WIDTH: usize = 12;
 
 /// A kind of figure.
@@ -56,7 +55,7 @@ impl Sheet {
         let differences = self.differences(&committed);
         assert!(
             differences.is_empty(),
-            "costs differ from {}:\n{}\nIf that is intended, run `{REWRITE}`. Give the reason for a higher figure in the commit.",
+            "costs differ from {}:\n{}\nIf that is intended, repeat the command with AIDB_REWRITE_GOLDEN=1. Give the reason for a higher figure in the commit.",
             path.display(),
             differences.join("\n")
         );
