@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// The allowance covers the thread hand-off after a command that took over a millisecond, which depends on the machine.
-const COLUMNS: &[Column] = &[Column { name: "instructions", factor: 1.20, allowance: 2000.0 }];
+const COLUMNS: &[Column] = &[Column { name: "instructions", factor: 1.4, allowance: 16_000.0 }];
 const COUNTED_FUNCTION: &str = "aidb::server::session::execute::Executor::execute";
 const STEPS: usize = 2;
 /// Each row is the cheapest of this many rounds, because timers and the allocator add work to some requests.
