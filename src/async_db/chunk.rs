@@ -16,6 +16,8 @@ use std::task::{Context, Poll};
 
 const CHUNK_BYTES_MIN: usize = 16 << 10;
 const CHUNK_BYTES_MAX: u64 = 1 << 20;
+/// A chunk takes at most this fraction of the memory budget, which does not otherwise account for scans.
+const BUDGET_DIVISOR: u64 = 512;
 const CHUNK_GROWTH: usize = 4;
 /// Counted for each entry in addition to its key and value.
 const ROW_OVERHEAD_BYTES: usize = 32;
@@ -192,7 +194,8 @@ impl<E: Env> ChunkedScan<E> {
 
     fn start(view: &AsyncView<E>, plan: ScanPlan) -> JobFuture<Fetched, E> {
         let ScanPlan { bounds, is_reversed, keys_only, skips_cache } = plan;
-        let chunk_bytes_max = view.db.env().limit("async.chunk_bytes", CHUNK_BYTES_MAX) as usize;
+        let share = view.db.engine.target_now().memory_budget().unwrap_or(u64::MAX) / BUDGET_DIVISOR;
+        let chunk_bytes_max = view.db.env().limit("async.chunk_bytes", CHUNK_BYTES_MAX).min(share) as usize;
         view.read(move |reader| {
             let mut entries = reader.iter(bounds);
             if skips_cache {

@@ -3,12 +3,13 @@
 use super::{AsyncKeyspace, AsyncMap, AsyncSnapshot};
 use crate::base::{Error, Result};
 use crate::blocking::{Deferred, Offloaded, OnCancel};
-use crate::env::{Env, StdEnv};
+use crate::env::{Env, RwLock, StdEnv};
 use crate::lsm::txn::TxnAttempt;
 use crate::lsm::{Builder, CheckpointReport, CommitInfo, Durability, Engine, KeyspaceOptions};
 use crate::lsm::{Transaction, TransactionOptions, WriteBatch, WriteOptions};
 use crate::planted;
 use crate::typed::{Codec, Key, MapDef};
+use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -33,9 +34,17 @@ use std::sync::Arc;
 ///
 /// # Errors
 /// Each call fails like the blocking call with the same name on [`Engine`].
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct AsyncDb<E: Env = StdEnv> {
     pub(crate) engine: Arc<Offloaded<Engine<E>, E>>,
+    /// Each running checkpoint holds a read lock, so that `close` can wait for it.
+    checkpoints: Arc<RwLock<E, ()>>,
+}
+
+impl<E: Env> fmt::Debug for AsyncDb<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("AsyncDb").field(&self.engine).finish()
+    }
 }
 
 impl Builder {
@@ -60,7 +69,7 @@ impl Builder {
     pub async fn open_async_in<E: Env>(self, env: E) -> Result<AsyncDb<E>> {
         let path = self.path.clone();
         let engine = Offloaded::open(env.clone(), &path, move || self.open_in(env)).await?;
-        Ok(AsyncDb { engine: Arc::new(engine) })
+        Ok(AsyncDb { engine: Arc::new(engine), checkpoints: Arc::default() })
     }
 }
 
@@ -91,6 +100,11 @@ impl<E: Env> AsyncDb<E> {
         let name = name.to_owned();
         let found = self.engine.call(move |db| Ok(db.find_keyspace(&name))).await?;
         Ok(found.map(|keyspace| AsyncKeyspace::new(self, keyspace)))
+    }
+
+    /// Returns the names of all maps and keyspaces except the default one. Cancelling it has no effect.
+    pub async fn keyspaces(&self) -> Result<Vec<String>> {
+        self.run(|db| Ok(db.keyspaces())).await
     }
 
     /// Returns the unnamed keyspace that [`Engine::get`] and [`Engine::put`] use.
@@ -125,7 +139,7 @@ impl<E: Env> AsyncDb<E> {
     ///
     /// This is [`Engine::try_transact`] on a worker thread, so `body` must own the handles that it uses. Transactions
     /// run in parallel. After a conflict, `body` runs again while other async writes wait, so that it cannot starve.
-    /// It should therefore be short, and it must not wait for another call on this database.
+    /// It should therefore be short, and an async write to this database from inside it is an error.
     ///
     /// # Cancellation
     /// The transaction rolls back, unless its commit is already queued. Then it is a cancelled
@@ -135,6 +149,8 @@ impl<E: Env> AsyncDb<E> {
         mut body: impl FnMut(&mut Transaction<E>) -> Result<T, X> + Send + 'static,
     ) -> Result<T, X> {
         let options = TransactionOptions::default();
+        let writes = Arc::clone(&self.engine.writes);
+        let mut body = move |transaction: &mut Transaction<E>| writes.rejecting_jobs(|| body(transaction));
         let (attempt, mut body) =
             self.engine.call(move |db| Ok((TxnAttempt::run(db, options, &mut body)?, body))).await?;
 
@@ -167,7 +183,12 @@ impl<E: Env> AsyncDb<E> {
     /// The checkpoint is completed if it has started, and skipped otherwise.
     pub async fn checkpoint(&self, dir: impl AsRef<Path>) -> Result<CheckpointReport> {
         let dir = dir.as_ref().to_path_buf();
-        self.after_writes(move |db| db.checkpoint(dir)).await
+        let checkpoints = Arc::clone(&self.checkpoints);
+        self.after_writes(move |db| {
+            let _running = checkpoints.read();
+            db.checkpoint(dir)
+        })
+        .await
     }
 
     /// Runs `call` with the blocking API on a worker thread, for statistics, backups, compaction and the like.
@@ -176,7 +197,8 @@ impl<E: Env> AsyncDb<E> {
     /// occupies one of the 32 threads that also serve uncached reads. A panic in `call` becomes an error.
     ///
     /// # Cancellation
-    /// `call` runs to its end if it has started, and is skipped otherwise.
+    /// `call` runs to its end if it has started, and is skipped otherwise. [`close`](Self::close) does not wait for it,
+    /// but interrupts a compaction or backup with an error.
     pub async fn run<T: Send + 'static>(
         &self,
         call: impl FnOnce(&Engine<E>) -> Result<T> + Send + 'static,
@@ -184,16 +206,22 @@ impl<E: Env> AsyncDb<E> {
         self.engine.call(call).await
     }
 
-    /// Finishes all earlier writes, makes them durable and releases the directory. Later calls on any handle fail with
-    /// [`Closed`](crate::ErrorKind::Closed), and closing again does nothing.
+    /// Finishes earlier writes and running checkpoints, syncs, and releases the directory. Later calls on any handle
+    /// fail with [`Closed`](crate::ErrorKind::Closed), and closing again does nothing.
     ///
-    /// Dropping the last handle also closes the database, but blocks its thread and cannot report an error.
+    /// Dropping the last handle also closes the database, but blocks its thread and cannot report an error. A cancelled
+    /// call that is still running counts as a handle, so use `close` if you want to reopen the directory.
     ///
     /// # Cancellation
     /// The database is still closed.
     pub async fn close(&self) -> Result<()> {
         planted!(self.env(), "async_close_overtakes_writes" => return self.run(Engine::close).await);
-        self.engine.in_order(Engine::close).await
+        let checkpoints = Arc::clone(&self.checkpoints);
+        let close = move |db: &Engine<E>| {
+            let _finished = checkpoints.write();
+            db.close()
+        };
+        self.engine.in_order(close).await
     }
 
     pub(crate) async fn commit(

@@ -22,8 +22,8 @@ type DecodeRow<T> = fn(&str, ScanRow<'_>) -> Result<T>;
 /// A [`Stream`] of entries or keys, in key order. It is `Send + 'static`.
 ///
 /// All items come from one point in time: that of the [snapshot](super::AsyncSnapshot), or else the moment when the
-/// scan starts reading, after its first poll. It buffers two chunks of up to 1 MiB plus one entry each, and holds no
-/// thread while it is idle.
+/// scan starts reading, after its first poll. It holds no thread while it is idle, and buffers two chunks of about 1 MiB,
+/// or 1/512 of the memory budget if that is less.
 ///
 /// Call `rev`, `after`, `before`, `keys` and `without_caching` before the first poll; later they fail the scan. After an
 /// entry that does not [decode](crate::ErrorKind::Decode) the scan continues, and any other error ends it.

@@ -113,6 +113,30 @@ async fn a_transaction_that_panics_writes_nothing() {
 }
 
 #[tokio::test]
+async fn an_async_write_inside_a_transaction_fails() {
+    let (db, names) = open().await;
+    let nested = db.try_transact(move |_| Ok::<_, Error>(poll_once(names.clear()))).await.unwrap();
+    assert!(matches!(nested, Poll::Ready(Err(error)) if *error.kind() == ErrorKind::InvalidArgument));
+}
+
+#[tokio::test]
+async fn close_waits_for_a_running_checkpoint() {
+    let dir = tempfile::tempdir().unwrap();
+    let copy = dir.path().join("copy");
+    let (db, names) = open().await;
+    names.put(&1, "Ada").await.unwrap();
+
+    let close_once_started = async {
+        while !copy.exists() {
+            tokio::task::yield_now().await;
+        }
+        db.close().await
+    };
+    tokio::try_join!(db.checkpoint(&copy), close_once_started).unwrap();
+    assert!(DB::builder(copy).open().unwrap().map(NAMES).unwrap().contains_key(&1).unwrap());
+}
+
+#[tokio::test]
 async fn a_scan_keeps_its_snapshot_across_chunks_and_cancellations() {
     let (db, names) = open().await;
     let mut expected: Vec<(u64, String)> = (0..1000).map(|id| (id, "x".repeat(id as usize * 7 % 2000))).collect();

@@ -36,7 +36,7 @@ static OPENING: Mutex<StdEnv, BTreeMap<PathBuf, Weak<JobQueue<StdEnv>>>> = Mutex
 /// A blocking handle `T` with its job queues.
 pub(crate) struct Offloaded<T: Send + 'static, E: Env = StdEnv> {
     target: Deferred<T, E>,
-    writes: Arc<JobQueue<E>>,
+    pub(crate) writes: Arc<JobQueue<E>>,
     pub(crate) calls: Arc<JobQueue<E>>,
     budget: YieldBudget,
 }

@@ -7,7 +7,7 @@
 //! Tasks take only the `waiting` lock, which is never held during an `Env` operation or while a job is dropped.
 
 use super::Deferred;
-use crate::base::panics::catch_panic;
+use crate::base::panics::{catch_panic, report_panic};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Env, Mutex};
 use crate::planted;
@@ -91,6 +91,11 @@ impl<E: Env> JobQueue<E> {
     ) -> JobFuture<R, E> {
         const WHO: &str = "an async call";
         let (sender, receiver) = oneshot::channel();
+        if self.env.thread_mark() == self.thread_mark() {
+            let _ = sender.send(Deferred::new(&self.env, Err(nested_write())));
+            return JobFuture { queue: Arc::clone(self), id: None, receiver };
+        }
+
         let env = self.env.clone();
         let apply: ApplyStep = Box::new(move || {
             let applied = catch_panic(WHO, apply).flatten();
@@ -102,6 +107,21 @@ impl<E: Env> JobQueue<E> {
 
         let id = self.push(QueuedJob { apply, bytes: bytes + JOB_OVERHEAD_BYTES, on_cancel, is_cancelled: false });
         JobFuture { queue: Arc::clone(self), id: Some(id), receiver }
+    }
+
+    /// Runs application code that this queue may be waiting for. Jobs that it submits fail instead of deadlocking.
+    pub(crate) fn rejecting_jobs<R>(&self, body: impl FnOnce() -> R) -> R {
+        let previous = self.env.mark_thread(self.thread_mark());
+        let restore = || {
+            self.env.mark_thread(previous);
+        };
+        let result = report_panic(body, |_| restore());
+        restore();
+        result
+    }
+
+    fn thread_mark(&self) -> usize {
+        std::ptr::from_ref(self).addr()
     }
 
     fn push(self: &Arc<Self>, job: QueuedJob) -> u64 {
@@ -264,6 +284,11 @@ impl<R: Send + 'static, E: Env> Drop for JobFuture<R, E> {
             self.queue.cancel(id);
         }
     }
+}
+
+#[cold]
+fn nested_write() -> Error {
+    Error::invalid_argument("an async write inside a transaction closure could deadlock; write through the transaction")
 }
 
 #[cold]

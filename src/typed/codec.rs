@@ -105,59 +105,10 @@ impl<V: Key> Codec<V> for Plain {
     }
 }
 
-/// Stores serde values as JSON. Needs the `serde-json` feature.
-///
-/// Choose it if the value type will change: you can reorder or remove fields, and add `#[serde(default)]` ones.
-///
-/// JSON has no NaN or infinity. They are written as `null`, which does not decode as a float, and neither does a value
-/// nested 128 levels deep. Floats round-trip exactly only with the `float_roundtrip` feature of `serde_json`.
-#[cfg(feature = "serde-json")]
-#[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
-pub struct Json;
-
-#[cfg(feature = "serde-json")]
-impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Json {
-    fn format_id() -> String {
-        "json".into()
-    }
-
-    fn encode(value: &V, out: &mut Vec<u8>) -> Result<(), CodecError> {
-        Ok(serde_json::to_writer(out, value)?)
-    }
-
-    fn decode(bytes: &[u8]) -> Result<V, CodecError> {
-        Ok(serde_json::from_slice(bytes)?)
-    }
-}
-
-/// Stores serde values in the compact postcard format. Needs the `postcard` feature.
-///
-/// Field names are not stored, so adding or reordering fields makes old values fail or decode wrongly. To allow for
-/// changes, make the value an enum and append a variant for each version. Serde attributes that need a self-describing
-/// format, such as `flatten`, `tag`, `untagged` and `skip_serializing_if`, do not work.
-#[cfg(feature = "postcard")]
-#[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
-pub struct Postcard;
-
-#[cfg(feature = "postcard")]
-impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Postcard {
-    fn format_id() -> String {
-        "postcard".into()
-    }
-
-    fn encode(value: &V, out: &mut Vec<u8>) -> Result<(), CodecError> {
-        postcard::to_io(value, out)?;
-        Ok(())
-    }
-
-    fn decode(bytes: &[u8]) -> Result<V, CodecError> {
-        match postcard::take_from_bytes(bytes)? {
-            (value, []) => Ok(value),
-            (_, rest) => Err(format!("{} bytes are left over", rest.len()).into()),
-        }
-    }
+/// Fails unless `bytes` decode, so that a write cannot replace a value with one that is unreadable.
+#[cfg(any(feature = "serde-json", feature = "postcard"))]
+pub(super) fn check_readable<V, C: Codec<V>>(bytes: &[u8]) -> Result<(), CodecError> {
+    C::decode(bytes).map(drop).map_err(|cause| format!("it could not be read back: {cause}").into())
 }
 
 #[inline]

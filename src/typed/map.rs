@@ -20,9 +20,13 @@ pub struct MapDef<'a, K, V, C = Plain> {
     types: Types<K, V, C>,
 }
 
-impl<'a, K: Key, V, C: Codec<V>> MapDef<'a, K, V, C> {
+impl<'a, K, V, C> MapDef<'a, K, V, C> {
     /// Defines the map that is stored in the keyspace `name`, which can be 1 to 255 bytes long.
-    pub const fn new(name: &'a str) -> Self {
+    pub const fn new(name: &'a str) -> Self
+    where
+        K: Key,
+        C: Codec<V>,
+    {
         MapDef { name, types: PhantomData }
     }
 

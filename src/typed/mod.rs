@@ -10,22 +10,26 @@ mod codec;
 #[doc(hidden)]
 pub mod format;
 mod iter;
+#[cfg(feature = "serde-json")]
+mod json_codec;
 mod key;
 mod map;
+#[cfg(feature = "postcard")]
+mod postcard_codec;
 mod range;
 mod scoped;
 #[cfg(test)]
 mod tests;
 mod view;
 
-#[cfg(feature = "serde-json")]
-pub use codec::Json;
-#[cfg(feature = "postcard")]
-pub use codec::Postcard;
 pub use codec::{Codec, CodecError, EncodeValue, Plain};
 pub use iter::MapIter;
+#[cfg(feature = "serde-json")]
+pub use json_codec::Json;
 pub use key::{EncodeKey, Key, KeyPrefix, KeyWriter};
 pub use map::{Map, MapDef};
+#[cfg(feature = "postcard")]
+pub use postcard_codec::Postcard;
 pub use range::KeyRange;
 pub use view::MapView;
 

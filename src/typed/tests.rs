@@ -242,3 +242,18 @@ fn json_values_can_gain_fields_and_postcard_detects_lost_ones() {
     let users = db.map(MapDef::<u8, User, Postcard>::new("postcard")).unwrap();
     assert_eq!(users.get(&1).unwrap_err().kind(), &ErrorKind::Decode);
 }
+
+#[cfg(feature = "serde-json")]
+#[test]
+fn json_rejects_values_that_it_could_not_read_back() {
+    let (db, _) = open();
+    let map = db.map(MapDef::<u8, (f64, serde_json::Value), Json>::new("json")).unwrap();
+    let nested = |depth: usize| (1..depth).fold(serde_json::json!(0), |inner, _| vec![inner].into());
+    map.put(&1, &(0.5, serde_json::Value::Null)).unwrap();
+    map.put(&1, &(0.5, nested(127))).unwrap();
+
+    for unreadable in [(f64::NAN, nested(1)), (0.5, nested(128))] {
+        assert_eq!(map.put(&1, &unreadable).unwrap_err().kind(), &ErrorKind::InvalidArgument);
+    }
+    assert_eq!(map.get(&1).unwrap(), Some((0.5, nested(127))));
+}

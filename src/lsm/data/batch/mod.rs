@@ -149,6 +149,12 @@ impl WriteBatch {
             ));
         }
 
+        if key > KEY_BYTES_MAX {
+            return Error::invalid_argument(format_args!(
+                "a key of {key} bytes (at most {KEY_BYTES_MAX}); use a shorter key, such as a hash"
+            ));
+        }
+
         Error::invalid_argument(format_args!(
             "a key of {key} bytes (at most {KEY_BYTES_MAX}) with a value of {value} bytes (at most {VALUE_BYTES_MAX}) \
              in a batch of {} bytes (at most {BYTES_MAX}) and {} operations (at most {BATCH_OPERATIONS_MAX})",
