@@ -157,7 +157,7 @@ fn each_keyspace_has_its_operator() {
         }
         assert_eq!(peaks.get("k").unwrap().unwrap(), b"c");
         assert_eq!(lists.get("k").unwrap().unwrap(), b"b,c,a");
-        refused(db.keyspace("peaks", own(None)), &["keyspace \"peaks\"", "aidb.max", "aidb.append"]);
+        refused(db.keyspace("peaks", own(commas().merge_operator)), &["keyspace \"peaks\"", "aidb.max", "aidb.append"]);
         peaks.merge("k", "d").unwrap();
     }
 
