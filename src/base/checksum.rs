@@ -1,11 +1,11 @@
-//! Checksums, with their uses.
+//! Checksum algorithms and where each one is used.
 //!
 //! - [`crc32c`]: log headers and frames (Castagnoli: best burst detection of the 32-bit CRCs at these lengths).
-//! - [`Crc64`]: whole log segments and archived objects (NVME polynomial), and files of Redis, with another polynomial.
+//! - [`Crc64`]: whole log segments and archived objects (NVME polynomial), and Redis files (Redis' polynomial).
 //! - [`crc32`]: table blocks and the manifest (`crc32fast`, hardware accelerated).
 //!
-//! If a checksum must also protect the *position* of bytes, the position is its first words. So a block or frame that was written to, or is
-//! read from, the wrong place fails.
+//! To protect the *position* of some bytes as well, callers prepend it to the checksummed data. A block or frame then
+//! fails verification after a misdirected read or write.
 
 use crc_fast::{CrcAlgorithm, Digest};
 
@@ -82,22 +82,22 @@ pub fn crc32(words: &[u64], parts: &[&[u8]]) -> u32 {
     hasher.finalize()
 }
 
-/// A CRC-64 that grows with the bytes it covers: CRC-64/NVME, except for [`redis`](Crc64::redis).
+/// An incremental CRC-64. Uses CRC-64/NVME unless created with [`redis`](Crc64::redis).
 #[derive(Clone, Debug)]
 pub struct Crc64(Digest);
 
 impl Crc64 {
-    /// Starts without any bytes.
+    /// Creates an empty CRC-64/NVME digest.
     pub fn new() -> Crc64 {
         Crc64(Digest::new(CrcAlgorithm::Crc64Nvme))
     }
 
-    /// Starts without any bytes, and computes the checksum of Redis: polynomial ad93d23594c935a9, reflected, from 0.
+    /// Creates an empty digest for Redis' CRC-64: polynomial ad93d23594c935a9, reflected, initial value 0.
     pub fn redis() -> Crc64 {
         Crc64(Digest::new(CrcAlgorithm::Crc64Redis))
     }
 
-    /// Continues after bytes with the checksum `value`.
+    /// Resumes a digest whose checksum so far is `value`.
     pub fn of(value: u64) -> Crc64 {
         // The state of the computation is the checksum, inverted.
         Crc64(Digest::new_with_init_state(CrcAlgorithm::Crc64Nvme, !value))
@@ -156,8 +156,8 @@ impl Steps {
         Steps { table, by_top, bits }
     }
 
-    /// Finds one-byte changes in `len` bytes that change the checksum by `syndrome`. Searches from the last byte on, and returns at most
-    /// `max`.
+    /// Finds up to `max` single-byte errors in `len` bytes that would change the checksum by `syndrome`, searching
+    /// backward from the last byte.
     fn locate(&self, syndrome: u64, len: usize, max: usize) -> Vec<Flip> {
         let mut flips = Vec::new();
         let mut change = syndrome;
@@ -180,7 +180,7 @@ impl Steps {
 static STEPS_32C: Steps = Steps::new(0x82f6_3b78, 32);
 static STEPS_64: Steps = Steps::new(0x9a6c_9329_ac4b_c9b5, 64);
 
-/// Finds the bytes of `len` whose change would explain why their CRC-32C is `found` instead of `stored`; at most four.
+/// Finds up to four single-byte errors in `len` bytes that would explain a CRC-32C of `found` instead of `stored`.
 ///
 /// In a few kilobytes the result is almost always unique. In a megabyte about one in twenty is not.
 pub fn locate_crc32c(stored: u32, found: u32, len: usize) -> Vec<Flip> {

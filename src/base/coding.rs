@@ -1,7 +1,7 @@
-//! Little-endian integers, varints and length-prefixed slices: the only raw byte codecs outside of `format.rs` files.
+//! Little-endian integers, varints and length-prefixed slices: the only raw byte codecs outside `format.rs` files.
 //!
-//! Encoders append to a `Vec<u8>`. [`Decoder`] reads from a slice with any content. Every read is checked, and a short or malformed input
-//! yields `None`, never a panic. The caller turns `None` into an error with file and offset.
+//! Encoders append to a `Vec<u8>`. [`Decoder`] is safe to use on untrusted input: every read is bounds-checked, and
+//! truncated or malformed input yields `None`, which the caller turns into an error with the file and offset.
 
 /// Appends `value` as 2 bytes.
 #[cfg(feature = "command")]
@@ -56,7 +56,7 @@ pub fn get_u64(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
-/// Reads a slice with any content from front to back.
+/// A bounds-checked cursor over untrusted bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Decoder<'a> {
     bytes: &'a [u8],
@@ -113,7 +113,7 @@ impl<'a> Decoder<'a> {
         Some(u64::from_le_bytes(*self.take(8)?.first_chunk()?))
     }
 
-    /// Reads a varint. Refuses one that is longer than ten bytes, exceeds 64 bits or has an unnecessary last byte.
+    /// Reads a varint. Rejects one that is longer than ten bytes, overflows 64 bits or is not minimally encoded.
     #[inline]
     pub fn varint(&mut self) -> Option<u64> {
         match self.bytes.get(self.at) {

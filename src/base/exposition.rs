@@ -1,16 +1,16 @@
-//! Writes Prometheus' text format: [`Exposition`].
+//! [`Exposition`] renders metrics in the Prometheus text format.
 //!
-//! Used for the counters of the log's store and of the engine. The caller chooses the names, which share one prefix.
+//! Used for the log store and engine statistics. The caller chooses the metric names, which share one prefix.
 //!
 //! Source: Prometheus, "Text-based format", version 0.0.4.
 
 use std::fmt::{Display, Write};
 
-/// Names of the first release.
+/// Alias kept for compatibility with the first release.
 #[doc(hidden)]
 pub use self::MetricKind as Kind;
 
-/// A text to which metrics are added, one family after the other.
+/// Builds a Prometheus text exposition, one metric family at a time.
 #[derive(Clone, Debug)]
 pub struct Exposition {
     prefix: &'static str,
@@ -27,7 +27,7 @@ pub enum MetricKind {
 }
 
 impl Exposition {
-    /// Begins a text whose names all begin with `prefix`.
+    /// Creates an empty exposition that prepends `prefix` to every metric name.
     pub fn new(prefix: &'static str) -> Exposition {
         Exposition { prefix, text: String::new() }
     }
@@ -72,7 +72,7 @@ impl Exposition {
         self.line(name, "_count", count);
     }
 
-    /// Adds a series of the last family. The values of its labels may be any text.
+    /// Adds a series to the current family. Label values may contain any text.
     pub fn series(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
         let escaped = |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
         let labels: Vec<String> = labels.iter().map(|(label, text)| format!("{label}=\"{}\"", escaped(text))).collect();

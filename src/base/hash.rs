@@ -1,8 +1,8 @@
-//! One hash function and the maps built on it, with the same results in every process, on every machine.
+//! A deterministic hash function, and maps that use it. Results are identical across processes and machines.
 //!
-//! The standard library's maps hash with a random key, so their iteration order differs from run to run and a simulated run would not
-//! replay. [`Map`] and [`Set`] are the same maps with a fixed hash. Do not use them for keys that a remote peer chooses in bulk: use a
-//! `BTreeMap` there.
+//! The standard library's maps use a random hash key, so their iteration order varies between runs, which would break
+//! simulation replay. [`Map`] and [`Set`] are the same maps with a fixed hasher. They do not resist hash flooding, so
+//! use a `BTreeMap` when a remote peer chooses many of the keys.
 //!
 //! Source: wyhash's 64 x 64 -> 128 bit multiply-and-fold, reduced to the part for short keys.
 

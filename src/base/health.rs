@@ -1,32 +1,32 @@
-//! [`NodeHealth`]: the one state of a server or node, which its log, probes, metrics and peers all read.
+//! [`NodeHealth`]: a server's or node's health, the single source for its logs, probes, metrics and peers.
 
 use std::fmt;
 use std::time::Duration;
 
-/// A disk is stalled once an operation has been under way for so long.
+/// A disk counts as stalled once an operation has been in flight for this long.
 pub const STALL_TIME: Duration = Duration::from_secs(3);
-/// Damage within this time after a repair shows a failing disk.
+/// Corruption that recurs within this time after a repair indicates a failing disk.
 const RELAPSE_MS: u64 = 3_600_000;
-/// The pause before the second repair in a row. Each further one is four times as long, up to half an hour.
+/// Backoff before the second consecutive repair. It quadruples with each further repair, up to half an hour.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(1800);
 
-/// The condition of a node's disk and data. If several hold, the later one in this list counts.
+/// The condition of a node's disk and data. If several apply, the last one listed wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum HealthState {
-    /// None of the others holds.
+    /// No problem has been detected.
     #[default]
     Healthy,
-    /// Its syncs take many times as long as those of another node. It hands its leaderships over.
+    /// Syncs take many times longer than on another node, so this node transfers leadership away.
     Slow,
-    /// It lacks a copy that it should have, or is far behind.
+    /// The node is missing a replica that it should host, or lags far behind.
     CatchingUp,
     /// Its disk has no space for writes.
     Full,
-    /// A file fails its checks, or the device fails.
+    /// A file is corrupt, or the device returns errors.
     Damaged,
-    /// An operation of its disk has not ended for three seconds.
+    /// A disk operation has been in flight for three seconds or more.
     Stalled,
 }
 
@@ -36,7 +36,7 @@ impl HealthState {
     pub const ALL: [HealthState; 6] =
         [Self::Healthy, Self::Slow, Self::CatchingUp, Self::Full, Self::Damaged, Self::Stalled];
 
-    /// Returns whether the node has all its copies and keeps them current, so that another node may be taken away.
+    /// Returns whether all replicas on this node are present and up to date, so that another node can be taken down.
     pub fn is_ready(self) -> bool {
         self <= HealthState::Slow
     }
@@ -54,16 +54,16 @@ impl fmt::Display for HealthState {
 pub struct NodeHealth {
     /// The state.
     pub state: HealthState,
-    /// The reason in words, with the way out if the node cannot help itself. Empty while it is healthy.
+    /// A human-readable cause, including the remedy if the node cannot recover by itself. Empty while healthy.
     pub cause: String,
-    /// The beginning of the state, in milliseconds since 1970.
+    /// When the node entered this state, in Unix milliseconds.
     pub since_ms: u64,
-    /// Whether the disk has damaged data again within an hour after a repair. Replace such a disk.
+    /// Whether the disk corrupted data again within an hour of a repair. Such a disk should be replaced.
     pub is_failing: bool,
 }
 
 impl NodeHealth {
-    /// Takes the worst of the present `findings`, and logs a change.
+    /// Sets the state to the worst of the current `findings`, and logs any transition.
     #[doc(hidden)]
     pub fn update(
         &mut self,
@@ -89,29 +89,29 @@ impl NodeHealth {
     }
 }
 
-/// Describes a stall, if the oldest operation under way has this `age`.
+/// Returns a description of the stall if `age`, the age of the oldest in-flight operation, indicates one.
 pub fn stall(age: Duration) -> Option<String> {
     (age >= STALL_TIME).then(|| format!("an operation of the disk has not ended for {} s", age.as_secs()))
 }
 
-/// The state of a repair. Its words name no file and no key.
+/// Progress of a repair. The text never includes file names or keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(hidden)]
 pub struct RepairStatus {
-    /// The work under way, or the reason for a wait with the way out.
+    /// What the repair is doing, or why it is blocked and how to unblock it.
     pub words: &'static str,
-    /// The groups that still need a copy. A replica counts as one.
+    /// Number of groups that still need a resync. A replica server counts as one group.
     pub groups_left: usize,
     /// The bytes that have arrived for this repair.
     pub copied_bytes: u64,
 }
 
-/// The recent repairs of a disk. They set the pause before the next one.
+/// A disk's recent repairs, which determine the backoff before the next one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RepairHistory {
-    /// The repairs in a row that each began soon after another one.
+    /// Number of consecutive repairs that each started soon after the previous one.
     pub relapses: u32,
-    /// The end of the last repair, in milliseconds since 1970; 0 for none.
+    /// When the last repair finished, in Unix milliseconds, or 0 if there was none.
     pub ended_ms: u64,
 }
 
@@ -120,7 +120,7 @@ impl RepairHistory {
         self.ended_ms != 0 && now_ms.abs_diff(self.ended_ms) < RELAPSE_MS
     }
 
-    /// Records new damage. Returns the pause before its repair.
+    /// Records new corruption and returns how long to wait before repairing it.
     pub fn begin(&mut self, now_ms: u64) -> Duration {
         self.relapses = if self.is_recent(now_ms) { self.relapses.saturating_add(1) } else { 0 };
         self.relapses

@@ -1,15 +1,15 @@
 //! Sequence numbers, value kinds, and the internal key that orders every entry of the engine.
 //!
-//! An internal key is a user key and a [`Tag`]: the commit's sequence number and the kind of the entry, packed in 64 bits. User keys ascend
-//! (bytewise), and the tags of a key **descend**. So the newest entry of a key comes first, and a reader at snapshot `s` takes the first
-//! entry at or after `Tag::seek(s)`.
+//! An internal key consists of a user key and a [`Tag`], which packs the sequence number and value kind into 64 bits.
+//! Entries sort by ascending user key (bytewise), then by **descending** tag. The newest version of a key therefore
+//! comes first, and a reader at snapshot `s` takes the first entry at or after `Tag::seek(s)`.
 //!
 //! Limit: sequence numbers have 56 bits; at ten million commits a second they last 228 years.
 
 use std::cmp::Ordering;
 use std::fmt;
 
-/// Numbers commits: each operation of a batch takes the next one. Zero means "older than every snapshot".
+/// A sequence number. Each operation in a batch gets the next one. Zero means "older than every snapshot".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SeqNum(pub u64);
 
@@ -32,18 +32,19 @@ pub enum ValueKind {
     Delete = 0,
     /// The key has the entry's value as of this sequence number.
     Put = 1,
-    /// A range tombstone: all keys from the entry's key up to, but not including, the key in its value are deleted as of this sequence
-    /// number. An empty value means no upper bound. Range tombstones are stored beside the entries of keys, never among them.
+    /// A range tombstone, which deletes all keys from the entry's key (inclusive) to its value (exclusive) as of this
+    /// sequence number. An empty value means no upper bound. Range tombstones are stored separately from point entries.
     RangeDelete = 2,
     /// The entry's value is a merge operand, applied to the earlier value of the key.
     Merge = 3,
-    /// As a put, until the expiry time at the start of the entry's value.
+    /// A put with a TTL. The value is prefixed with its expiry time.
     PutTtl = 4,
-    /// As a put, but the entry has a reference to the value, which is in a value file. Used in tables only.
+    /// A put that holds a reference into a blob file instead of the value. Only appears in tables.
     PutRef = 5,
-    /// As a put that expires, with a reference instead of the value. Used in tables only.
+    /// A put with a TTL that holds a blob reference instead of the value. Only appears in tables.
     PutTtlRef = 6,
-    /// A merge whose value begins with its commit time. The operand expires with the value below it, unless that had expired before the commit.
+    /// A merge operand prefixed with its commit time. It expires with its base value, unless that value had already
+    /// expired at commit time.
     TimedMerge = 7,
     /// The tombstone of an expired value, with the expiry time as its value. It also deletes operands from before that time. Only tables
     /// contain it.
@@ -96,7 +97,7 @@ impl Tag {
         Tag(seq.0 << 8 | 0xff)
     }
 
-    /// Decodes the packed form; `None` if the kind is unknown, or is not a kind for a single key.
+    /// Decodes a packed tag. Returns `None` if the kind is unknown or is not a point entry.
     pub fn from_u64(packed: u64) -> Option<Tag> {
         let kind = ValueKind::from_u8(packed as u8)?;
         (kind != ValueKind::RangeDelete).then_some(Tag(packed))
@@ -140,8 +141,8 @@ pub fn compare(a: (&[u8], Tag), b: (&[u8], Tag)) -> Ordering {
     a.0.cmp(b.0).then(b.1.cmp(&a.1))
 }
 
-/// Returns `a == b`. For keys of up to 16 bytes, the usual case, it makes no function call. Longer keys that differ mostly do so at their
-/// ends.
+/// Returns `a == b`, without a function call in the common case of keys up to 16 bytes. Longer keys usually differ near
+/// the end.
 #[inline]
 pub fn same(a: &[u8], b: &[u8]) -> bool {
     let ends =

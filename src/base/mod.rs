@@ -1,4 +1,4 @@
-//! Layer 0: used by every other layer, and uses none itself.
+//! Layer 0: primitives shared by all other layers, with no dependency on any of them.
 //!
 //! Byte codecs, checksums, key types, the crate's error and the common limits. No I/O, no clock, no locks.
 

@@ -1,14 +1,13 @@
-//! [`report_panic`] reports a panic to the threads that depend on the code.
+//! [`report_panic`] propagates a panic to the threads that wait for the panicking one.
 //!
-//! A panic ends only its own thread, and other threads that wait for it would block for ever. So each thread and each leader that others
-//! depend on runs under [`report_panic`], which turns a panic into an error for the waiting threads.
+//! A panic only ends its own thread, which would leave any waiters blocked forever. Every background thread and leader
+//! that others depend on therefore runs under [`report_panic`], which turns the panic into an error for them.
 
 use super::{Error, Result};
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-/// Returns the result of `body`. If `body` panics, calls `died` with the message after all locks of `body` are released. Then the panic
-/// continues.
+/// Runs `body`. If it panics, calls `died` with the message once its locks are released, then resumes unwinding.
 pub(crate) fn report_panic<T>(body: impl FnOnce() -> T, died: impl FnOnce(&str)) -> T {
     catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|payload| {
         died(message(&*payload));
@@ -28,7 +27,7 @@ pub(crate) fn catch_panic<T>(who: &str, body: impl FnOnce() -> T) -> Result<T> {
     })
 }
 
-/// Runs `body` in a destructor. If the thread unwinds already, a second panic ends only `body`, instead of the process.
+/// Runs `body` in a destructor. If the thread is already unwinding, catches a second panic to avoid an abort.
 pub(crate) fn while_dropping(body: impl FnOnce()) {
     if std::thread::panicking() { drop(catch_unwind(AssertUnwindSafe(body))) } else { body() }
 }

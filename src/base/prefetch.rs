@@ -1,4 +1,4 @@
-//! A hint to the processor, with which several cache misses overlap.
+//! A CPU prefetch hint, used to overlap cache misses.
 
 /// Starts to load the cache line at `address`, without waiting for it.
 #[inline]

@@ -1,7 +1,7 @@
-//! [`Template`]: the text of an error with variable parts.
+//! [`Template`]: an error message with placeholders, which can be both formatted and parsed.
 //!
-//! Replies and exits leave a process as text. The code that writes such a text and the code that recognizes it share one template, so a
-//! new wording cannot change the meaning, and no other error passes for it.
+//! Error replies and exit messages cross process boundaries as plain text. The sender and the parser share one
+//! template, so that rewording a message cannot change how it is classified and no other error is mistaken for it.
 
 use std::fmt::{Display, Write};
 
@@ -12,10 +12,10 @@ pub struct Template(pub &'static str);
 const HOLE: &str = "{}";
 
 impl Template {
-    /// Returns the text with these values.
+    /// Substitutes `values` for the placeholders.
     ///
     /// # Panics
-    /// Their number is not that of the template.
+    /// Panics if the number of values differs from the number of placeholders.
     pub fn fill(self, values: &[&dyn Display]) -> String {
         assert_eq!(values.len(), self.0.matches(HOLE).count(), "the values of {self:?}");
         let mut text = String::new();
@@ -28,7 +28,7 @@ impl Template {
         text
     }
 
-    /// Returns the values, if all of `text` follows this template. Each value but the last is as short as possible.
+    /// Extracts the values if the whole of `text` matches. All placeholders except the last are non-greedy.
     pub fn values(self, text: &str) -> Option<Vec<&str>> {
         let Some((first, others)) = self.0.split_once(HOLE) else { return (text == self.0).then(Vec::new) };
         let mut pieces: Vec<&str> = others.split(HOLE).collect();

@@ -1,25 +1,26 @@
-//! How much of a long test runs: everything, or a part that is spread over the whole and always the same.
+//! Scales long tests down to a deterministic, evenly spread sample of their cases.
 //!
-//! `cargo test` runs the part. If the environment variable `AIDB_TEST_WHOLE` is set, everything runs, as in `.ci/run all`.
+//! `cargo test` runs the sample. Set the `AIDB_TEST_WHOLE` environment variable to run every case, as `.ci/run all`
+//! does.
 
 use std::ops::Range;
 
-/// Returns true if everything runs.
+/// Returns true if tests run at full scale.
 pub fn is_whole() -> bool {
     std::env::var_os("AIDB_TEST_WHOLE").is_some()
 }
 
-/// Returns `part`, or `whole` if everything runs.
+/// Returns `whole` at full scale, and `part` otherwise.
 pub fn scaled(part: u64, whole: u64) -> u64 {
     if is_whole() { whole } else { part }
 }
 
-/// Returns one number from each of `part` equal ranges of `all`. Returns all numbers if there are no more than `part`, or if everything
-/// runs.
+/// Splits `all` into `part` equal ranges and picks one number from each. Returns every number at full scale, or if
+/// there are at most `part`.
 pub fn sampled(all: Range<u64>, part: u64) -> impl Iterator<Item = u64> {
     let len = all.end.saturating_sub(all.start);
     let part = if is_whole() { len } else { part.min(len) };
-    // The number's place differs from range to range. Otherwise patterns that repeat at regular distances would be missed.
+    // Vary the offset within each range, because a fixed stride would miss periodic patterns.
     (0..part).map(move |at| {
         let from = at * len / part;
         let to = (at + 1) * len / part;

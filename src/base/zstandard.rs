@@ -1,8 +1,8 @@
 //! zstd: compression with the C library, and decompression that also works without it.
 //!
-//! The feature `zstd` includes the C library, which needs a C compiler to build. Without it all stored data can still be read, by a decoder
-//! in Rust at about a third of the speed. Compression is then disabled: a [`Compressor`] refuses each block, as it refuses one that would
-//! not become smaller.
+//! The `zstd` feature links the C library, which needs a C compiler to build. Without it, a pure Rust decoder still
+//! reads all stored data at about a third of the speed, but compression is disabled: [`Compressor`] treats every block
+//! as incompressible.
 
 #[cfg(not(feature = "zstd"))]
 pub(crate) use self::decoder::{Compressor, Decompressor};
