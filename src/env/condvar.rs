@@ -1,10 +1,10 @@
 //! [`StdCondvar`]: a condition variable that works in a forked child too.
 //!
-//! `parking_lot` keeps all sleeping threads of a process in one table, by addresses on their stacks. A child inherits the table but not the
-//! threads. The first threads that it starts get the same stacks, so an old entry can be taken for a new thread, and the wrong one is
-//! woken. The threads of an engine sleep most of the time. So they sleep in the kernel here, on a number that each variable has. Threads
-//! wait only briefly for a lock, so locks stay `parking_lot`'s. This applies to Linux only; elsewhere the variables are `parking_lot`'s as
-//! well.
+//! `parking_lot` tracks parked threads in a process-wide table, by addresses on their stacks. A forked child inherits
+//! the table but not the threads, and its first new threads reuse the same stacks, so a stale entry can wake the wrong
+//! thread. Engine threads are parked most of the time, so this type waits on a futex of its own instead. Locks still
+//! come from `parking_lot`, because threads only wait for them briefly. Platforms other than Linux use `parking_lot`
+//! for condition variables too.
 
 use super::{EnvCondvar, wait_hook};
 use parking_lot::{MutexGuard, RawMutex};
@@ -13,7 +13,7 @@ use rustix::thread::futex::{self, Flags, Timespec};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// A condition variable that sleeps in the kernel; see the module documentation.
+/// A futex-based condition variable that remains usable after a fork.
 #[derive(Debug, Default)]
 pub struct StdCondvar {
     /// Changes with each notification. A waiter sleeps until it differs from the value that it read.

@@ -1,11 +1,12 @@
-//! Files and directories of an [`Env`](super::Env), with the rules of a POSIX disk.
+//! The file system interface of an [`Env`](super::Env), with POSIX semantics.
 //!
-//! **What survives a power loss:** a file's bytes and length once [`DiskFile::sync`] returned; a directory entry (create, rename, link,
-//! remove) once [`Disk::sync_dir`] of its directory returned. Nothing else is guaranteed, and writes may reach the disk in any order.
-//! **After a failed sync** the unsynced pages may be marked clean but lost. So callers never retry the sync; they stop writing.
+//! **What survives a power loss:** a file's contents and length once [`DiskFile::sync`] has returned, and a directory
+//! change (create, rename, link, remove) once [`Disk::sync_dir`] has returned for that directory. Nothing else is
+//! guaranteed, and writes may reach the disk in any order. **After a failed sync**, dirty pages may be marked clean
+//! even though they were lost, so callers must stop writing rather than retry.
 //!
-//! Paths are used as given. A caller that keeps a path makes it [`absolute`](Disk::absolute) first. Every file and directory belongs to one
-//! process through [`Disk::lock_dir`].
+//! Paths are used as given, so make a path [`absolute`](Disk::absolute) before storing it. [`Disk::lock_dir`] gives one
+//! process exclusive ownership of a directory and its files.
 
 use std::ffi::OsString;
 use std::io;
@@ -31,7 +32,7 @@ pub enum SyncKind {
     All,
 }
 
-/// One name in a directory.
+/// A directory entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DirEntry {
     /// The name within its directory.
@@ -59,22 +60,21 @@ pub trait Disk: Send + Sync + 'static {
     /// # Errors
     /// [`io::ErrorKind::ResourceBusy`] if no file descriptor is free at the moment.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Self::File>;
-    /// Renames a file, replacing `to` at once if it exists.
+    /// Renames a file, atomically replacing `to` if it exists.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Adds a second name, `to`, to the file `from`. `to` must not exist.
+    /// Creates `to` as a hard link to `from`. `to` must not exist.
     fn link(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Removes the name of a file; open handles stay usable.
+    /// Unlinks a file. Open handles remain usable.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Removes an empty directory. By default it stays.
+    /// Removes an empty directory. The default implementation does nothing.
     #[doc(hidden)]
     fn remove_empty_dir(&self, _dir: &Path) -> io::Result<()> {
         Ok(())
     }
     /// Lists a directory, sorted by name.
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>>;
-    /// Creates a directory and its missing parents, durably. It syncs the parent of each new directory. It also syncs the parent of the
-    /// deepest existing one, because the call that made that directory may have been interrupted. If such a sync fails, the new directory
-    /// is removed.
+    /// Durably creates a directory and any missing parents. Syncs the parent of each new directory, and also of the
+    /// deepest existing one, whose creation may have been interrupted. If a sync fails, the new directory is removed.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
     /// Renames `from` to `to`, which must not exist. If `to` exists, `from` is unchanged.
     ///
@@ -101,15 +101,16 @@ pub trait Disk: Send + Sync + 'static {
     /// # Errors
     /// [`io::ErrorKind::ResourceBusy`] if no file descriptor was free: nothing was attempted, and a later call covers the same entries.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
-    /// Locks `dir` exclusively through its file `LOCK`. Fails with [`io::ErrorKind::WouldBlock`] if it is locked, with a reason if this
-    /// process itself has the lock.
+    /// Takes an exclusive lock on the `LOCK` file in `dir`. Fails with [`io::ErrorKind::WouldBlock`] if it is already
+    /// locked. The error says so if this process holds the lock.
     fn lock_dir(&self, dir: &Path) -> io::Result<Self::DirLock>;
     /// Returns the number of bytes that can still be written below `dir`.
     fn free_space(&self, dir: &Path) -> io::Result<u64>;
 }
 
 impl DirEntry {
-    /// Returns whether the file system has made this entry at the root of a volume. A directory with only such entries counts as empty.
+    /// Returns whether this is an entry that file systems create at a volume's root. A directory that contains nothing
+    /// else counts as empty.
     #[doc(hidden)]
     pub fn belongs_to_volume(&self) -> bool {
         self.is_dir && ["lost+found", ".snapshot", ".snapshots", ".zfs"].iter().any(|name| self.name == *name)
@@ -139,11 +140,11 @@ pub fn write_zeros<F: DiskFile + ?Sized>(file: &F, from: u64, to: u64) -> io::Re
     Ok(())
 }
 
-/// Returns the result of a write of `bytes` at `offset` of `file` that ended with `written`. A write that ran out of space counts as
-/// successful if all of its bytes are in the file.
+/// Resolves the outcome, `written`, of writing `bytes` at `offset`. A write that ran out of space counts as successful
+/// if all of its bytes reached the file.
 ///
-/// The device may have lacked space only for padding, or for bytes that the file already had, such as zeros. After a crash the file may
-/// have the written part. So a caller that reports a record as refused must know that the record is not there.
+/// That happens when only padding did not fit, or bytes that the file already contained, such as zeros. The data could
+/// then survive a crash, so the caller must not report the record as rejected.
 ///
 /// # Errors
 /// [`io::ErrorKind::StorageFull`] if some of `bytes` are missing; otherwise errors of the write, or of reading the bytes back.
@@ -174,13 +175,12 @@ fn holds<F: DiskFile + ?Sized>(file: &F, bytes: &[u8], offset: u64) -> io::Resul
     Ok(true)
 }
 
-/// The unit that the system reads from the device if a write covers only a part of it and it is not in memory.
+/// Block size. Partially overwriting an uncached block makes the kernel read it first.
 const BLOCK_BYTES: u64 = 4096;
 
-/// Appends zeros to `bytes`, which will be written at `offset`, up to the end of the last block that they touch, but not beyond `end`.
+/// Pads `bytes`, which will be written at `offset`, with zeros up to the next block boundary, but not past `end`.
 ///
-/// The old content of a reused file may not be in memory. If a write covers only a part of a block, the system first reads the block, and
-/// the writer waits.
+/// A recycled file may not be in the page cache, in which case a partial block write would have to wait for a read.
 pub(super) fn fill_block(bytes: &mut Vec<u8>, offset: u64, end: u64) {
     let bytes_end = offset + bytes.len() as u64;
     let last_block = bytes_end / BLOCK_BYTES * BLOCK_BYTES;
@@ -190,7 +190,7 @@ pub(super) fn fill_block(bytes: &mut Vec<u8>, offset: u64, end: u64) {
     }
 }
 
-/// An open file, shared between threads; positions are explicit.
+/// An open file that supports positional I/O from multiple threads.
 pub trait DiskFile: Send + Sync + 'static {
     /// Writes all of `bytes` at `offset`. If `offset` is beyond the end, the file grows with zeros in between.
     ///
@@ -198,8 +198,8 @@ pub trait DiskFile: Send + Sync + 'static {
     /// After an error any part of `bytes` may have been written.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
-    /// Writes `bytes` to `offset`, as one of many small sequential writes. The file already reaches `end`, and its content between the
-    /// written bytes and `end` may become zeros. `bytes` may be longer afterwards.
+    /// Writes `bytes` at `offset`, optimized for small sequential writes. The file must already extend to `end`. The
+    /// implementation may zero anything between the written bytes and `end`, and may append padding to `bytes`.
     ///
     /// # Errors
     /// As [`write_at`](Self::write_at).
@@ -208,8 +208,8 @@ pub trait DiskFile: Send + Sync + 'static {
         self.write_at(bytes, offset)
     }
 
-    /// Extends the file with zeros from `from`, its end, to `to`, and allocates their space. The method is chosen for later writes in large
-    /// pieces. Small synced writes may cost more there than over written zeros.
+    /// Preallocates zeroed space from `from`, the current length, to `to`. Intended for large writes: small synced
+    /// writes may be slower here than over explicitly written zeros.
     ///
     /// # Errors
     /// After an error a part of the space may have been added.
@@ -220,18 +220,18 @@ pub trait DiskFile: Send + Sync + 'static {
     /// Reads up to `bytes.len()` bytes at `offset`. Returns fewer at the end of the file or after a short read, and 0 only at the end.
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize>;
 
-    /// Asks the device to start reading `from..to`, without waiting. Returns false while a read of these bytes would wait for the device,
-    /// as far as that is known. Errors are left to that read.
+    /// Starts reading `from..to` in the background. Returns false if reading the range now is known to block on the
+    /// device. I/O errors are reported by the eventual read.
     fn prefetch(&self, _from: u64, _to: u64) -> bool {
         true
     }
 
-    /// Drops `from..to` from the system's cache where that is possible, so that the next read comes from the device.
+    /// Evicts `from..to` from the page cache if possible, so that the next read goes to the device.
     #[doc(hidden)]
     fn evict(&self, _from: u64, _to: u64) {}
 
-    /// Asks the device to start writing `from..to`, without waiting. The next sync has less work, and reports the errors. Until that sync
-    /// nothing is known to be durable. Consecutive ranges work best.
+    /// Starts writeback of `from..to` without waiting, which shortens the next sync. Only that sync guarantees
+    /// durability and reports errors. Works best on consecutive ranges.
     fn begin_writeback(&self, _from: u64, _to: u64) {}
 
     /// Makes earlier writes through any handle of this file durable.
@@ -248,7 +248,7 @@ pub trait DiskFile: Send + Sync + 'static {
         Ok(self.len()? == 0)
     }
 
-    /// Fills `bytes` from `offset`, joining short reads.
+    /// Fills `bytes` from `offset`, continuing after short reads.
     ///
     /// # Errors
     /// [`io::ErrorKind::UnexpectedEof`] if the file ends first.
@@ -277,7 +277,7 @@ pub fn read_file<D: Disk>(disk: &D, path: &Path) -> io::Result<Vec<u8>> {
 /// The number of attempts of [`insist`].
 const READS_MAX: u32 = 3;
 
-/// Calls `read`, and repeats it after an error, because a disk may fail for a moment. Used where unreadable data would count as lost.
+/// Calls `read`, retrying in case an error is transient. Used where unreadable data would be treated as lost.
 pub(crate) fn insist<T, E>(mut read: impl FnMut() -> Result<T, E>) -> Result<T, E> {
     for _ in 1..READS_MAX {
         if let Ok(done) = read() {
@@ -287,7 +287,7 @@ pub(crate) fn insist<T, E>(mut read: impl FnMut() -> Result<T, E>) -> Result<T, 
     read()
 }
 
-/// Replaces the content of `path`. After a crash the file has the old or the new content, and once this returns, the new one.
+/// Atomically and durably replaces the contents of `path`. A crash leaves either the old or the new contents.
 ///
 /// Writes `path` with the suffix `.tmp`, syncs it, renames it and syncs the directory.
 pub fn write_file_atomic<D: Disk>(disk: &D, path: &Path, bytes: &[u8]) -> io::Result<()> {

@@ -1,10 +1,10 @@
-//! Directories in memory, for databases that need not outlive their process. [`StdDisk`](super::StdDisk) uses them for paths that no file
-//! of the operating system can have.
+//! An in-memory file system for temporary databases. [`StdDisk`](super::StdDisk) routes paths here if they start with a
+//! slash and a NUL byte, which no real path can.
 //!
-//! Such a path begins with a slash and a NUL byte. [`new_dir`] returns one that was never used. When the lock of a directory is released,
-//! all its files are removed; open ones stay readable.
+//! [`new_dir`] returns a fresh path of that kind. Releasing a directory's lock removes all its files, although open
+//! ones remain readable.
 //!
-//! - A file is made of blocks. A block of zeros takes no memory, so space can be allocated ahead as on a device.
+//! - Files are sparse: a block of zeros uses no memory, so preallocation works as it does on disk.
 //! - Nothing here survives the process, and a forked child cannot use it.
 
 use super::{DirEntry, DiskFile, Env, OpenMode, StdEnv, SyncKind};
@@ -45,8 +45,8 @@ pub fn new_dir() -> PathBuf {
     root().join(COUNT.fetch_add(1, Ordering::Relaxed).to_string())
 }
 
-/// Locks the names if `path` belongs to this process. Another thread may have held the lock at a fork, and then it stays locked in the
-/// child.
+/// Locks the namespace if `path` belongs to this process. A forked child may have inherited the lock while another
+/// thread held it, and would block forever.
 fn nodes(path: &Path) -> io::Result<MutexGuard<'static, BTreeMap<PathBuf, Node>>> {
     if path.starts_with(root()) { Ok(NODES.lock()) } else { Err(io::ErrorKind::NotFound.into()) }
 }
@@ -141,7 +141,7 @@ pub(super) fn create_dir_all(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the free space of `dir`, which has no limit: a process that runs out of memory ends.
+/// Reports unlimited free space, since running out of memory ends the process anyway.
 pub(super) fn free_space(dir: &Path) -> io::Result<u64> {
     check_dir(&*nodes(dir)?, dir).map(|()| u64::MAX)
 }
@@ -182,7 +182,7 @@ struct Content {
     blocks: Vec<Box<[u8]>>,
 }
 
-/// Splits `bytes` from `offset` on into pieces within one block: the number of the block, the offset in it, and the length.
+/// Splits `bytes` bytes at `offset` on block boundaries. Yields (block number, offset in block, length).
 fn pieces(offset: u64, bytes: usize) -> impl Iterator<Item = (usize, usize, usize)> {
     let first = (offset / BLOCK_BYTES as u64) as usize;
     let mut at = (offset % BLOCK_BYTES as u64) as usize;

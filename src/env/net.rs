@@ -1,13 +1,13 @@
-//! [`Net`]: messages between the nodes of a cluster. It is separate from [`Env`](super::Env), because programs that embed the engine have
-//! no peers.
+//! [`Net`]: message transport between cluster nodes. It is separate from [`Env`](super::Env) because an embedded engine
+//! has no peers.
 //!
-//! The receiver passes a message to its node. Delivery is not guaranteed: a message may be lost, duplicated, delayed or reordered, and the
-//! protocols above must tolerate that.
+//! The receiving side passes each message to its node. Messages may be lost, duplicated, delayed or reordered, and
+//! higher-level protocols must tolerate that.
 
 use ::bytes::Bytes;
 use ::std::fmt;
 
-/// The number of a node in its cluster, from 1.
+/// Identifies a node within its cluster. IDs start at 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
@@ -19,6 +19,6 @@ impl fmt::Display for NodeId {
 
 /// Sends messages to other nodes.
 pub trait Net: Send + Sync + 'static {
-    /// Sends `message` to the node `to`, or loses it; never blocks.
+    /// Sends `message` to node `to` on a best-effort basis. Never blocks.
     fn send(&self, to: NodeId, message: Bytes);
 }

@@ -1,10 +1,10 @@
-//! [`planted!`](crate::planted), the one form of a planted bug.
+//! The [`planted!`](crate::planted) macro, which defines the deliberate bugs that the test checkers must detect.
 
 /// Runs a statement if the planted bug `name` is on: `planted!(env, "raft_ack_before_sync" => return Ok(lsn))`.
 ///
 /// With `=> let x = value` the bug replaces the value of the variable `x`, which need not be mutable.
 ///
-/// The code around it is the correct path. The whole statement can be deleted without a change to another line.
+/// The surrounding code is the correct path, so the invocation can be deleted without touching any other line.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! planted {

@@ -1,14 +1,14 @@
-//! [`Pool`]: files that are open for reading share a limited number of descriptors.
+//! [`Pool`]: a file descriptor cache for read-only files.
 //!
-//! The number of tables grows with the data, but the descriptors of a process are limited. So the pool closes a file that was opened for
-//! reading when others need its descriptor, and the next read opens it again. Up to half of the process's descriptors are used by the pool.
-//! When another file is opened and no descriptor is free, the pool gives up some of its own.
+//! The number of tables grows with the data, but a process has a fixed descriptor limit. The pool therefore closes
+//! read-only files when descriptors run short and reopens them on the next read. It uses up to half of the limit, and
+//! gives some descriptors back if opening any other file fails for lack of one.
 //!
-//! - **Invariant:** a reader always reads the file that it opened. Before this process removes, replaces or renames a file, the pool opens
-//!   it, and keeps it open. If another process did that while the file was closed, reads return an error.
+//! - **Invariant:** a reader always reads the file that it originally opened. Before this process removes, replaces or
+//!   renames a file, the pool pins it open. If another process does so while the file is closed, reads fail.
 //! - A file is not closed during a read.
-//! - Files that were read since the last search are skipped once.
-//! - A thread that holds the lock of the pool never blocks on the lock of a file, and never drops a file.
+//! - Eviction gives a second chance to files that were read since the last sweep.
+//! - A thread that holds the pool lock never blocks on a file's lock and never drops a file.
 //!
 //! **Checked by** `more_files_are_read_than_are_open` and `what_is_removed_or_replaced_is_read_on`.
 
@@ -34,7 +34,7 @@ pub fn is_out_of_files(error: &io::Error) -> bool {
     system::is_out_of_files(error)
 }
 
-/// Files that are opened again by their next read.
+/// A set of read-only files that are closed under pressure and reopened on demand.
 pub(super) struct Pool {
     open_max: fn() -> usize,
     /// Number of open files.
@@ -56,7 +56,7 @@ pub(super) struct Pooled {
     identity: (u64, u64),
     file: RwLock<Option<File>>,
     is_used: AtomicBool,
-    /// The file's name leads to another file, or will.
+    /// Set once the path no longer refers to this file, or is about to change.
     stays_open: AtomicBool,
 }
 
@@ -98,7 +98,7 @@ impl Pool {
         }
     }
 
-    /// Call it before `path` leads to another file or to none, so that readers can continue with the old file.
+    /// Pins the file open for its current readers. Call this before removing or replacing `path`.
     pub(super) fn keep_open(&self, path: &Path) {
         let Ok(path) = std::path::absolute(path) else { return };
         let there = self.files.lock().named.get(path.as_path()).and_then(Weak::upgrade);

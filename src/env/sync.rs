@@ -1,4 +1,4 @@
-//! Locks, condition variables and joins of an [`Env`].
+//! Locks, condition variables and join handles provided by an [`Env`].
 
 use super::Env;
 use std::time::Duration;
@@ -12,7 +12,7 @@ pub type RwLock<E, T> = lock_api::RwLock<<E as Env>::RawRwLock, T>;
 /// The condition variable of the environment `E`.
 pub type Condvar<E> = <E as Env>::Condvar;
 
-/// A condition variable over locks of type `R`. Waits may end without a notification, so callers loop.
+/// A condition variable for locks of type `R`. Spurious wakeups are possible, so callers must wait in a loop.
 pub trait EnvCondvar<R: lock_api::RawMutex>: Default + Send + Sync + 'static {
     /// Releases the lock, blocks until notified, takes the lock again.
     fn wait<T>(&self, guard: &mut lock_api::MutexGuard<'_, R, T>);
@@ -27,7 +27,7 @@ pub trait EnvCondvar<R: lock_api::RawMutex>: Default + Send + Sync + 'static {
     fn notify_all(&self);
 }
 
-/// A started thread.
+/// A handle for joining a spawned thread.
 pub trait EnvJoin: Send + Sync + 'static {
     /// Blocks until the thread has ended; returns false if it panicked.
     fn join(self) -> bool;

@@ -1,4 +1,4 @@
-//! The two clocks: monotonic for durations, wall for dates. They are newtypes, because confusing them is a bug.
+//! Monotonic and wall-clock timestamps, as distinct types so that they cannot be mixed up.
 
 use std::time::Duration;
 

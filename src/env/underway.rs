@@ -1,10 +1,10 @@
-//! [`Underway`]: the age of an operation that has not ended. A disk that hangs shows in no finished operation.
+//! [`Underway`] tracks the age of an in-flight operation, because completed operations cannot reveal a hung disk.
 
 use super::Mono;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The start of one thread's present operation. Any thread reads it without a lock.
+/// The start time of one thread's current operation. Other threads can read it without locking.
 #[derive(Debug, Default)]
 pub struct Underway(AtomicU64);
 
@@ -17,7 +17,7 @@ impl Underway {
         result
     }
 
-    /// Returns the age of the present operation; zero without one.
+    /// Returns the age of the current operation, or zero if there is none.
     pub fn age(&self, now: Mono) -> Duration {
         match self.0.load(Ordering::Relaxed) {
             0 => Duration::ZERO,

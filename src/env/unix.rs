@@ -1,4 +1,4 @@
-//! The system calls of Unix that [`StdEnv`](super::StdEnv) needs. `windows.rs` has the same functions for Windows.
+//! Unix system calls for [`StdEnv`](super::StdEnv). `windows.rs` provides the same functions for Windows.
 #![expect(clippy::disallowed_methods, reason = "what the disk of the operating system is made of")]
 
 use crate::base::coding::get_u64;

@@ -1,8 +1,8 @@
-//! A hook that a thread calls before it waits for the operating system.
+//! A per-thread hook that wraps blocking calls.
 //!
-//! A thread of a server works for many sessions in turn, and each read of the device would block all of them. Such a thread sets a hook
-//! with [`set_wait_hook`], which lets another thread take over its work. [`StdEnv`](super::StdEnv) then waits inside the hook. Other
-//! threads wait in place.
+//! A server thread multiplexes many sessions, so one disk read would block them all. Such a thread calls
+//! [`set_wait_hook`] to install a hook that hands its other work to another thread, and [`StdEnv`](super::StdEnv) then
+//! runs blocking calls inside that hook. Threads without a hook simply block.
 
 use super::std::marks::{ASIDE, DEVICE_READS, READ_HOOK};
 
@@ -14,7 +14,8 @@ pub fn set_wait_hook(aside: WaitHook) {
     ASIDE.set(Some(aside));
 }
 
-/// Replaces that hook for reads of the device. They end without the help of any other thread, so this hook may let them wait in place.
+/// Sets a separate hook for disk reads. They complete without help from other threads, so this hook may choose to block
+/// in place.
 #[cfg(feature = "runtime")]
 pub(crate) fn set_read_hook(hook: WaitHook) {
     READ_HOOK.set(Some(hook));

@@ -1,21 +1,25 @@
-//! Small writes without system calls: [`Window`].
+//! [`Window`]: small writes through a memory mapping, which avoids system calls.
 //!
-//! A few pages of the file are mapped into memory. Bytes copied there belong to the operating system at once: they survive a crash of the
-//! process like written ones, are read through any handle, and are part of the next sync. A system call takes ten times as long.
+//! A few pages of the file are mapped into memory. Bytes copied there are immediately in the page cache, just as after
+//! a `write`: they survive a process crash, are visible through any handle and are covered by the next sync. A system
+//! call takes ten times as long.
 //!
-//! Opened by many small sequential writes without a sync between them. First a system call writes all bytes of the window. So errors of the
-//! disk and a lack of space show at that call, and no page must be read. The caller's lock of the file's end protects the window.
+//! The window opens after a run of small sequential writes with no sync in between. Its whole range is first written
+//! with a system call, so that I/O and out-of-space errors surface there and no page has to be read. The caller's lock
+//! on the file tail protects the window.
 //!
-//! **Invariant:** the file has every byte of the window, and these bytes were written at most [`AGE_MAX`] ago. The system may have evicted a
-//! page. If it cannot read the page back, because another process truncated the file or the disk failed, the next write ends the process
-//! (SIGBUS). **Checked by** `pieces_are_in_the_file_for_everyone_as_they_were_written` and
+//! **Invariant:** the window lies entirely within the file, and its range was written at most [`AGE_MAX`] ago. The
+//! kernel may still evict a page. If it then cannot read the page back, because another process truncated the file or
+//! the disk failed, the next write kills the process with SIGBUS. **Checked by**
+//! `pieces_are_in_the_file_for_everyone_as_they_were_written` and
 //! `many_small_writes_open_it_and_a_sync_or_time_closes_it`.
 //!
-//! Used on ext4, XFS and tmpfs only. Other file systems may need new space to rewrite a page, and the process would end if there were none.
+//! Only enabled on ext4, XFS and tmpfs. Other file systems may allocate space when a page is overwritten, so a full
+//! disk would kill the process.
 //!
-//! **A write never waits** for a change of the process's address space, because such a change waits for the page faults of all threads. So
-//! the mapping is long, may reach past the end of the file, and stays. Before a sync its pages are released, because otherwise the system
-//! would interrupt the writer for each of them.
+//! **A write never waits** for an address space change, because those wait for page faults on all threads. The mapping
+//! is therefore large and long-lived, and may extend past the end of the file. Its pages are released before a sync,
+//! since the kernel would otherwise interrupt the writer once per page.
 
 use memmap2::{MmapOptions, MmapRaw};
 use std::fs::File;
@@ -27,13 +31,13 @@ use std::time::Duration;
 const MAP_BYTES: u64 = 64 << 20;
 /// Bytes written with a system call before they are used as the window. This takes some 10 us, during which an append may wait.
 const STEP_BYTES: u64 = 8 << 10;
-/// While writes come fast, the step doubles this often. Fewer than one in a hundred small writes then wait for one.
+/// Maximum number of times the step doubles under fast writes. Under 1% of small writes then wait for a step.
 const DOUBLINGS_MAX: u32 = 3;
 /// Number of small sequential writes that open the window.
 const WRITES_MIN: u32 = 8;
 /// The longest small write.
 const SMALL_BYTES: usize = 8 << 10;
-/// The longest time for these writes, and the longest use of the window. Before that time the system rarely writes a page to the disk.
+/// Time limit for that run of writes, and for using a window. The kernel rarely writes a page back this soon.
 const AGE_MAX: Duration = Duration::from_millis(10);
 const PAGE_BYTES: u64 = 4096;
 
@@ -156,7 +160,7 @@ pub(super) fn give_back(pages: &MmapRaw) {
 #[cfg(not(target_os = "linux"))]
 pub(super) fn give_back(_pages: &MmapRaw) {}
 
-/// Returns a coarse time, exact to a few milliseconds, which takes a fifth of the cost of the exact time.
+/// Reads a coarse clock that is accurate to a few milliseconds and five times cheaper than the precise one.
 #[cfg(target_os = "linux")]
 pub(super) fn coarse_now() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::MonotonicCoarse);

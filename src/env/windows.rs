@@ -1,16 +1,16 @@
-//! The system calls of Windows that [`StdEnv`](super::StdEnv) needs. `unix.rs` has the same functions for Unix.
+//! Windows system calls for [`StdEnv`](super::StdEnv). `unix.rs` provides the same functions for Unix.
 //!
-//! [`Disk`](super::Disk) has the rules of POSIX. Windows differs in these points:
+//! [`Disk`](super::Disk) requires POSIX semantics, so this module works around the following differences:
 //!
-//! | Windows | here |
+//! | Windows behavior | Workaround |
 //! |---|---|
 //! | A removed file may keep its name until its last handle is closed. | [`remove`] first renames it to a name that listings omit. |
 //! | Only NTFS can replace an open file. | Elsewhere [`rename`] moves it aside first. After a crash the next access moves it back. |
-//! | A virus scanner may hold a file for a moment. | A rename or removal is repeated for a second. |
+//! | A virus scanner may briefly hold a file. | Renames and removals are retried for one second. |
 //! | A sync needs a handle that may write. | [`sync`] and [`open_dir`] open one. |
 //! | A directory entry has an outdated length while its file is open. | [`metadata`] asks the file. |
 //!
-//! Windows runs the reads and writes of one handle one after another, so threads that read the same table take turns.
+//! Windows serializes I/O on a handle, so threads cannot read the same table concurrently.
 #![expect(clippy::disallowed_methods, reason = "what the disk of the operating system is made of")]
 
 use std::ffi::OsStr;
@@ -35,9 +35,9 @@ use windows_sys::Win32::Storage::FileSystem::{
 const REMOVED: &str = "aidb-removed";
 /// The extension added to the name of an open file while it is being replaced.
 const REPLACED: &str = "aidb-replaced";
-/// The pause before the first repetition of a rename. It doubles each time.
+/// Initial backoff before retrying a rename. It doubles after each attempt.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// The number of such pauses: one second in all.
+/// Maximum number of retries, which wait one second in total.
 const PAUSES_MAX: u32 = 10;
 
 fn is_one_of(error: &io::Error, codes: &[WIN32_ERROR]) -> bool {
@@ -126,7 +126,7 @@ fn reopen_for_writing(file: &File) -> io::Result<File> {
     OwnedHandle::try_from(handle).map(File::from).map_err(|_| io::Error::last_os_error())
 }
 
-/// Opens a directory so that it can be synced. The right to add files is enough for that, and so is the right to add directories.
+/// Opens a directory for syncing, which requires permission to add either files or subdirectories.
 pub(super) fn open_dir(dir: &Path) -> io::Result<File> {
     let open = |right| OpenOptions::new().access_mode(right).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(dir);
     open(FILE_ADD_FILE).or_else(|_| open(FILE_ADD_SUBDIRECTORY))
@@ -137,7 +137,7 @@ pub(super) fn lacks_dir_sync(error: &io::Error) -> bool {
     is_one_of(error, &[ERROR_INVALID_FUNCTION, ERROR_INVALID_PARAMETER, ERROR_NOT_SUPPORTED, ERROR_WRITE_PROTECT])
 }
 
-/// Calls `act` again while another program blocks it.
+/// Retries `act` while another process blocks it.
 fn patiently(act: impl Fn() -> io::Result<()>) -> io::Result<()> {
     for pauses in 0..PAUSES_MAX {
         match act() {
@@ -175,7 +175,7 @@ fn settle(aside: &Path) {
     }
 }
 
-/// Gives `aside` its former name, unless a file has that name.
+/// Restores the original name of `aside`, unless that name is taken.
 fn move_back(aside: &Path) -> io::Result<()> {
     let aside = fs::canonicalize(aside)?;
     let from = wide(&aside);
@@ -210,7 +210,7 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Lists `dir`, after it has settled the removals and replacements that a crash has interrupted there.
+/// Lists `dir` after cleaning up any removals and replacements that a crash interrupted.
 pub(super) fn read_dir(dir: &Path) -> io::Result<ReadDir> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
