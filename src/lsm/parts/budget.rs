@@ -1,23 +1,24 @@
-//! [`Budget`]: the shares of [`Options::memory_bytes`]. It only computes; `core::memory` applies the shares.
+//! [`Budget`] divides [`Options::memory_bytes`] among the engine's components. `core::memory` enforces the result.
 //!
-//! | share | is for |
+//! | Share | Used for |
 //! |---|---|
 //! | 1/8 | the active memtables of all keyspaces |
-//! | 9/32 | full memtables: two, which may be a little over their size |
+//! | 9/32 | two immutable memtables, each of which may slightly exceed its target size |
 //! | 1/16, and a buffer for each thread | flushes and compactions: read-ahead, and the index of the table being written |
-//! | their real size | open tables, memtables that only iterators hold, and the memory that the owner has charged |
-//! | the rest, 1/16 at least | the cache |
+//! | actual size | open tables, memtables pinned only by iterators, and memory charged by the application |
+//! | the remainder, at least 1/16 | the block cache |
 
 use super::options::Options;
 
-/// The least budget, with up to three threads that flush or compact.
+/// Minimum memory budget, enough for up to three flush and compaction threads.
 pub const MEMORY_BYTES_MIN: usize = 4 << 20;
 /// The write buffer and the blocks of one flush or compaction.
 const JOB_BYTES: u64 = 320 << 10;
-/// A small budget makes no smaller tables and levels than these, because each file costs syncs.
+/// Lower bounds on table and level sizes under a small budget, because every file costs syncs.
 const TABLE_BYTES_MIN: u64 = 4 << 20;
 const LEVEL_BYTES_MIN: u64 = 32 << 20;
-/// The most memory for whole indexes and filters below level 0, so that the data also opens under a much smaller budget.
+/// Memory limit for unpartitioned indexes and filters below L0, so that the database can be reopened with a much
+/// smaller budget.
 const WHOLE_BYTES_MAX: u64 = 16 << 20;
 
 /// Memtables grow with the budget only up to this size, which bounds the log replay at open.
@@ -40,7 +41,7 @@ impl Budget {
         Some(Budget::new(options.memory_bytes? as u64, options))
     }
 
-    /// Returns the least budget for the threads of `options`.
+    /// Returns the minimum budget for the configured number of threads.
     pub(super) fn bytes_min(options: &Options) -> u64 {
         (MEMORY_BYTES_MIN as u64).max((options.background_threads as u64 + 1) << 20)
     }
@@ -58,7 +59,7 @@ impl Budget {
         JOB_BYTES + self.bytes / 16 / (self.threads + 1)
     }
 
-    /// Returns the memory of an index at which a compaction ends its table.
+    /// Returns the index size at which a compaction starts a new output table.
     pub(in crate::lsm) fn builder_bytes(self) -> u64 {
         self.bytes / 32 / self.threads
     }
@@ -68,17 +69,19 @@ impl Budget {
         self.bytes / 512 / self.threads
     }
 
-    /// Returns the limit for the indexes and filters of all whole tables. Beyond it every new table has partitions.
+    /// Returns the memory limit for unpartitioned indexes and filters. Above it, all new tables are partitioned.
     pub(in crate::lsm) fn whole_bytes(self) -> u64 {
         self.bytes / 8
     }
 
-    /// As [`whole_bytes`](Self::whole_bytes), for those below level 0. The rest is left to level 0, whose filters every lookup asks.
+    /// The part of [`whole_bytes`](Self::whole_bytes) available below L0. The rest is reserved for L0, whose filters
+    /// are checked on every lookup.
     pub(in crate::lsm) fn whole_bytes_below(self) -> u64 {
         (self.bytes / 32).min(WHOLE_BYTES_MAX)
     }
 
-    /// Returns the memory of whole tables at which they are rewritten. Only tables from before this budget reach it.
+    /// Returns the memory usage at which unpartitioned tables get rewritten. Only tables that predate this budget can
+    /// reach it.
     pub(in crate::lsm) fn whole_bytes_tolerated(self) -> u64 {
         self.bytes / 4
     }

@@ -1,15 +1,16 @@
-//! [`BlockCache`]: decompressed blocks and partitions of indexes, shared by all tables of a database, limited in bytes.
+//! [`BlockCache`]: a size-limited cache of decompressed blocks and index partitions, shared by all tables in a
+//! database.
 //!
-//! Readers on any thread look up a block before they read it, and insert it afterwards. Flushes and compactions insert their blocks
-//! while a quarter is free. The key is (file number, offset). File numbers are never reused, so entries never become stale.
-//! When a file is deleted, its blocks are removed, because they would waste space for a while.
+//! Readers on any thread check the cache before reading a block and insert it after a miss. Flushes and compactions
+//! insert their blocks as long as a quarter of the cache is free. Entries are keyed by (file number, offset) and never
+//! go stale, because file numbers are not reused. A deleted file's blocks are evicted eagerly to free their space.
 //!
 //! - Its locks are internal and never held during an `Env` operation: readers call `get`, read the file, then call `insert`. Two readers
 //!   may read the same block at once; both get the same bytes.
-//! - Shards and hash are fixed. So evictions depend only on the sequence of calls, and a simulated run can be replayed.
+//! - Sharding and hashing are deterministic, so evictions depend only on the call sequence and simulations replay.
 //! - Scan resistant (CLOCK-Pro, by `quick_cache`): a block read once does not displace one read often.
-//! - A partition has priority over blocks, unless it belongs to the lowest level and the cache is too small for all partitions. Reads of
-//!   that level would then displace the partitions that every lookup needs.
+//! - Partitions have priority over data blocks. The exception is the last level when not all partitions fit, because
+//!   reads of that level would evict the partitions that every lookup needs.
 
 use super::damage::DamageCount;
 use super::striped::StripedCounter;
@@ -51,7 +52,7 @@ impl Cached {
     }
 }
 
-/// Bytes that count in a sum until this is dropped.
+/// A memory charge that is released on drop.
 pub(in crate::lsm) struct Charge {
     sum: Arc<AtomicU64>,
     bytes: u64,
@@ -98,7 +99,7 @@ struct Inner {
     pinned_bytes: Arc<AtomicU64>,
     /// The limit for the read-ahead of a cursor; 0 for the usual one.
     ahead_bytes_max: AtomicU64,
-    /// The files of an engine share nothing but its cache, so they count their damage here.
+    /// Corruption counters. They live here because the cache is the only state that all of an engine's files share.
     damage: Arc<DamageCount>,
 }
 
@@ -135,7 +136,7 @@ impl BlockCache {
         &self.0.damage
     }
 
-    /// Changes the capacity. Blocks beyond it go; a cache of nothing stays one.
+    /// Changes the capacity, evicting blocks as needed. A disabled cache stays disabled.
     pub fn set_capacity(&self, capacity_bytes: u64) {
         self.allot(|allotment| allotment.bytes = capacity_bytes);
     }
@@ -183,14 +184,14 @@ impl BlockCache {
         self.0.cache.as_ref()?.peek(&(file_no, offset))?.into_block()
     }
 
-    /// Inserts a block, which must own exactly its own memory.
+    /// Inserts a block, which must not be a slice of a larger allocation.
     pub fn insert(&self, file_no: u64, offset: u64, block: Bytes) {
         if let Some(cache) = &self.0.cache {
             cache.insert((file_no, offset), Cached::Block(block));
         }
     }
 
-    /// Inserts a copy of a block that no reader has asked for yet, unless that could evict others. Returns whether it has.
+    /// Warms the cache with a copy of `block`, unless that could evict other entries. Returns whether it was inserted.
     pub(in crate::lsm) fn insert_if_room(&self, file_no: u64, offset: u64, block: &[u8]) -> bool {
         // Shards fill unevenly, and a cache of a few blocks is left to the readers.
         let has_room = self.bytes() + (SHARDS_MAX * block.len()) as u64 <= self.capacity_bytes() / 4 * 3;
@@ -207,7 +208,7 @@ impl BlockCache {
         }
     }
 
-    /// Removes all that is cached of some files. It visits every entry.
+    /// Evicts everything cached for the given files. Scans the whole cache.
     pub(in crate::lsm) fn forget_files(&self, file_numbers: &BTreeSet<u64>) {
         if let Some(cache) = &self.0.cache
             && !file_numbers.is_empty()
@@ -262,7 +263,7 @@ impl BlockCache {
         self.0.holds_all_partitions.store(holds_all, Ordering::Relaxed);
     }
 
-    /// Returns the numbers of lookups of partitions that have found theirs, and of those that have not.
+    /// Returns the partition hit and miss counts.
     pub(in crate::lsm) fn partition_lookups(&self) -> (u64, u64) {
         (self.0.partition_hits.get(), self.0.partition_misses.get())
     }
@@ -294,12 +295,12 @@ impl BlockCache {
         Some(self.0.ahead_bytes_max.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
 
-    /// Returns the number of lookups that found their block.
+    /// Returns the number of block cache hits.
     pub fn hits(&self) -> u64 {
         self.0.hits.get()
     }
 
-    /// Returns the number of lookups that did not find their block.
+    /// Returns the number of block cache misses.
     pub fn misses(&self) -> u64 {
         self.0.misses.get()
     }

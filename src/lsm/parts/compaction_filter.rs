@@ -6,7 +6,7 @@ use crate::base::limits::VALUE_BYTES_MAX;
 use std::fmt;
 use std::sync::Arc;
 
-/// The decision about a compacted value.
+/// What a compaction filter wants done with a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// Keep the value.
@@ -19,15 +19,15 @@ pub enum Verdict {
 
 /// Inspects values during compaction, and keeps, removes or changes them.
 ///
-/// A filter sees a value only when it is compacted, so readers may see the value for a long time before. A value in the last level is
-/// filtered again only by [`force_compaction`](crate::lsm::Engine::force_compaction). The filter does not see operands of merges, expired
-/// values, or values that are visible to a snapshot or transaction from before the compaction. A snapshot taken during the compaction still
-/// sees the original values, because it keeps the replaced tables and memtables. A decision is final. For a history to be replayed, it must
-/// depend on the arguments alone.
+/// A filter only sees a value when it is compacted, so the value may stay readable for a long time. Values in the last
+/// level are only filtered again by [`force_compaction`](crate::lsm::Engine::force_compaction). The filter is not
+/// called for merge operands, expired values, or values visible to a snapshot or transaction that predates the
+/// compaction. A snapshot taken during the compaction still sees the original values, because it pins the replaced
+/// tables and memtables. Decisions are permanent, and must depend only on the arguments for a run to be reproducible.
 ///
-/// Called on background threads, without any lock. A panic in the filter is caught and counts as [`Verdict::Keep`]. The filter may read its
-/// engine, and may read and write other engines. Writes to its own engine are refused, because a write may have to wait for this
-/// compaction.
+/// The filter runs on background threads with no lock held. A panic is caught and treated as [`Verdict::Keep`]. It may
+/// read its own engine and read or write others. Writes to its own engine are rejected, because they could end up
+/// waiting for this compaction.
 ///
 /// ```
 /// use aidb::lsm::{CompactionFilter, Verdict};
@@ -55,7 +55,7 @@ pub trait CompactionFilter: Send + Sync + 'static {
     /// Returns the filter's name, for messages and for comparing options.
     fn name(&self) -> &str;
 
-    /// Decides about `value` of `key`, which the compaction writes to `level`.
+    /// Decides what to do with an entry that is being compacted into `level`.
     fn filter(&self, level: usize, key: &[u8], value: &[u8]) -> Verdict;
 }
 

@@ -1,4 +1,5 @@
-//! [`Counters`]: the events of an engine since it was opened. Writers, readers and background threads add to them without a lock.
+//! [`Counters`]: lock-free event counts since the engine was opened, updated by writers, readers and background
+//! threads.
 
 use super::options::LEVELS_MAX;
 use super::striped::StripedCounter;
@@ -80,28 +81,28 @@ impl Counters {
     }
 }
 
-/// One level of the tree.
+/// Statistics for one level of the LSM tree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LevelStatistics {
     /// Number of tables.
     pub files: u64,
-    /// Bytes of the tables.
+    /// Total table size in bytes.
     pub bytes: u64,
-    /// Bytes of the tables in the [cold directory](crate::ColdStorage).
+    /// Total size of the tables in the [cold directory](crate::ColdStorage), in bytes.
     pub cold_bytes: u64,
-    /// Entries of the tables, tombstones and hidden versions included.
+    /// Number of entries, including tombstones and shadowed versions.
     pub entries: u64,
-    /// Tombstones of the tables.
+    /// Number of tombstones.
     pub tombstones: u64,
-    /// Range tombstones of the tables: pieces of a range, each with a sequence number.
+    /// Number of range tombstone fragments, counted once per sequence number.
     pub range_tombstones: u64,
     /// Flushes (for level 0) or compactions that rewrote tables into this level, since the engine was opened.
     pub rewrites: u64,
-    /// Bytes that these took from above: from memtables, in their size as tables, or from upper levels.
+    /// Input bytes that those jobs took from higher levels or from memtables (measured as tables).
     pub bytes_in: u64,
-    /// Bytes that these read, including those of this level.
+    /// Bytes read by those jobs, including input from this level.
     pub bytes_read: u64,
-    /// Bytes that these wrote.
+    /// Bytes written by those jobs.
     pub bytes_written: u64,
 }
 

@@ -1,9 +1,10 @@
-//! Damage in an open engine: each table and value file has a [`DamageMark`], which a read that meets damage sets.
+//! Corruption tracking. Each open table and blob file has a [`DamageMark`], which is set when a read finds corruption.
 //!
-//! Readers, compactions and the scrub set marks, on any thread and without a lock. The first one is logged, with the way out.
+//! Readers, compactions and the scrubber set the flag from any thread without locking. The first occurrence is logged
+//! with recovery advice.
 //!
-//! **Invariant:** one wrong read sets no mark. The bytes leave the system's cache, and are read again from the device. **Checked by**
-//! `troubles_of_all_nodes_show_planted_bugs` and `sim/src/profile/node/troubles.rs`.
+//! **Invariant:** a single bad read never flags a file. The range is first evicted from the page cache and read again
+//! from the device. **Checked by** `troubles_of_all_nodes_show_planted_bugs` and `sim/src/profile/node/troubles.rs`.
 
 use super::cache::BlockCache;
 use super::device_watch::DeviceWatch;
@@ -13,15 +14,15 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// The way out of damage of which no copy exists.
+/// Recovery advice for corruption when no replica exists.
 pub const WAY_OUT: &str =
     "restore a backup, or stop the program and run `aidb repair`, which keeps all that can be read";
 const WAY_OUT_BY_COPY: &str = "the repair takes a healthy copy from another server";
-/// The way out at a master with replicas.
+/// Recovery advice for a master that has replicas.
 pub const WAY_OUT_BY_FAILOVER: &str =
     "if a replica is healthy, send FAILOVER: this server then copies its data, and nothing is lost";
 
-/// The system caches files in pieces of up to this size, and evicts only whole ones.
+/// The page cache holds files in chunks of up to this size and only evicts whole chunks.
 const CACHED_PIECE_BYTES: u64 = 2 << 20;
 
 /// Drops a range of a file from the system's cache, so that its next read comes from the device.
@@ -29,14 +30,14 @@ pub(in crate::lsm) fn evict_around(file: &impl DiskFile, range: Range<u64>) {
     file.evict(range.start - range.start % CACHED_PIECE_BYTES, (range.end + 1).next_multiple_of(CACHED_PIECE_BYTES));
 }
 
-/// The marks of all files of an engine.
+/// Corruption state across all files of an engine.
 #[derive(Default)]
 pub(in crate::lsm) struct DamageCount {
     marks: AtomicUsize,
     has_copies: AtomicBool,
     pub(in crate::lsm) has_replicas: AtomicBool,
     pub(in crate::lsm) device: DeviceWatch,
-    /// A failed read counts as damage, since the scrub's thread clears the mark if the device recovers.
+    /// Whether read errors count as corruption, which relies on the scrubber clearing the flag if the device recovers.
     pub(in crate::lsm) is_watched: AtomicBool,
 }
 
@@ -49,13 +50,13 @@ impl DamageCount {
         self.has_copies.store(has_copies, Ordering::Relaxed);
     }
 
-    /// Returns whether there is damage that a copy will replace.
+    /// Returns whether there is corruption that a resync will repair.
     pub(in crate::lsm) fn awaits_copy(&self) -> bool {
         !self.is_zero() && self.has_copies.load(Ordering::Relaxed)
     }
 }
 
-/// The known damage of one file.
+/// Records known corruption in one file.
 pub(in crate::lsm) struct DamageMark {
     count: Arc<DamageCount>,
     is_set: AtomicBool,
@@ -67,7 +68,7 @@ impl DamageMark {
         DamageMark { count: cache.damage().clone(), is_set: AtomicBool::new(false), first: OnceLock::new() }
     }
 
-    /// Runs a read of `range` of `file`, and [notes](Self::note) its error. A device may fail for a moment, so it gets further attempts.
+    /// Reads `range` of `file`, retrying in case an error is transient, and [records](Self::note) a persistent one.
     #[inline]
     pub(in crate::lsm) fn read<T>(
         &self,
@@ -98,7 +99,7 @@ impl DamageMark {
         if self.count.is_watched.load(Ordering::Relaxed) { self.count.device.during(offset, read) } else { read() }
     }
 
-    /// Sets the mark if `error` is damage, and returns it with the way out.
+    /// Flags the file if `error` is corruption, and returns the error with recovery advice attached.
     #[cold]
     pub(in crate::lsm) fn note(&self, error: Error) -> Error {
         if error.damaged_file().is_none() {

@@ -1,13 +1,13 @@
-//! [`DeviceWatch`]: the age of the oldest operation that waits for the device. A read that hangs shows in no finished one.
+//! [`DeviceWatch`] detects hung I/O by tracking the age of the oldest in-flight disk operation.
 //!
-//! Any thread runs its operation in a free slot, without a lock or a clock. The owner of the engine looks at the slots now and then, and
-//! counts the age from the first look that has seen an operation.
+//! A thread claims a free slot for the duration of its operation, without taking a lock or reading the clock. The
+//! engine's owner polls the slots and measures each operation's age from the first poll that saw it.
 
 use crate::env::Mono;
 use std::sync::atomic::{AtomicU64, Ordering::Acquire, Ordering::Relaxed, Ordering::Release};
 use std::time::Duration;
 
-/// More operations than this run unwatched. If they hang, so do those in the slots.
+/// Concurrent operations beyond this limit are not tracked. A hung device blocks the tracked ones too.
 const SLOTS: usize = 32;
 
 #[derive(Default)]
@@ -15,12 +15,12 @@ const SLOTS: usize = 32;
 struct Slot {
     /// Counts the beginnings and ends of operations, so it is odd during one.
     turn: AtomicU64,
-    /// The turn at the last look, and the time of the first look at that turn.
+    /// The value of `turn` at the last poll, and when that value was first seen.
     seen_turn: AtomicU64,
     seen_at: AtomicU64,
 }
 
-/// See the module.
+/// Tracks in-flight disk operations in a fixed set of lock-free slots.
 #[derive(Default)]
 pub(in crate::lsm) struct DeviceWatch {
     slots: [Slot; SLOTS],
@@ -44,7 +44,7 @@ impl DeviceWatch {
         operation()
     }
 
-    /// Returns for how long the oldest operation is known to be under way.
+    /// Returns a lower bound on the age of the oldest in-flight operation.
     pub(in crate::lsm) fn age(&self, now: Mono) -> Duration {
         let mut oldest = Duration::ZERO;
         for slot in &self.slots {
@@ -55,7 +55,7 @@ impl DeviceWatch {
             if slot.seen_turn.load(Acquire) == turn {
                 oldest = oldest.max(now.since(Mono(slot.seen_at.load(Relaxed))));
             } else {
-                // A look on another thread must not pair the new turn with the old time.
+                // A concurrent poll must not pair the new turn with the old timestamp.
                 slot.seen_at.store(now.0, Relaxed);
                 slot.seen_turn.store(turn, Release);
             }

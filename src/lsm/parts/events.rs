@@ -1,13 +1,15 @@
-//! [`Event`]: flushes, compactions and other background work, reported to a [`Listener`] of the user. [`Events`] is the engine's side.
+//! Notifications about flushes, compactions and other background work. The engine reports each [`Event`] through
+//! [`Events`], which delivers it to the application's [`Listener`].
 //!
-//! Events are reported on any thread and under any lock of the engine, which only adds them to a queue. A separate thread takes them out
-//! one by one and calls the listener. An engine without a listener does not have this thread.
+//! Reporting only enqueues the event, so it is safe on any thread and under any engine lock. A dedicated thread drains
+//! the queue and calls the listener. That thread only exists if a listener is configured.
 //!
-//! - The queue's lock is taken last and held briefly. The listener is called without any lock, so it may block, use the engine, and close
-//!   it.
-//! - **Invariant:** reported events have happened, in this order. Each begun flush, compaction or stall is followed by its end, unless the
-//!   process ends.
-//! - At most [`WAITING_MAX`] events wait. If the listener is too slow, further events are counted and dropped.
+//! - The queue lock is last in the lock order and held briefly. The listener runs with no lock held, so it may block,
+//!   use the engine or close it.
+//! - **Invariant:** every reported event happened, in the order reported. The start of a flush, compaction or stall is
+//!   always followed by its end, unless the process exits.
+//! - The queue holds at most [`WAITING_MAX`] events. If the listener falls behind, further ones are counted and
+//!   dropped.
 //!
 //! **Tripped by** `event_end_forgotten`. **Checked by** `what_a_slow_listener_misses_is_counted_where_it_is_missing`.
 //!
@@ -22,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Most events that wait for the listener.
+/// Capacity of the event queue.
 const WAITING_MAX: usize = 4096;
 
 /// The reason for a compaction.
@@ -33,7 +35,7 @@ pub enum CompactionReason {
     Full,
     /// There are several sorted runs of similar size, or too many runs; only in the [tiered](crate::lsm::CompactionStyle::Tiered) style.
     Runs,
-    /// Readers can see nothing in the tables, so they are dropped without being read.
+    /// The tables contain no visible data, so they are dropped without being read.
     Spent,
     /// Much of a table or of a keyspace is garbage: tombstones, and values that are deleted, overwritten or expired.
     Dirty,
@@ -41,26 +43,26 @@ pub enum CompactionReason {
     Idle,
     /// The user requested it, by [`force_compaction`](crate::lsm::Engine::force_compaction) or [`compact_range`](crate::lsm::Engine::compact_range).
     Asked,
-    /// Many small tables are neighbours in a level.
+    /// A level has many adjacent small tables.
     Small,
-    /// Scans and gets have passed many runs of level 0.
+    /// Scans and point lookups had to search many sorted runs in L0.
     Reads,
     /// Indexes and filters take too much of the [budget](crate::Options::memory_bytes), so a table is rewritten with partitions.
     Memory,
 }
 
-/// An event of an engine; see [`Listener`]. Sizes are those of files.
+/// An engine event, delivered to a [`Listener`]. All sizes are on-disk sizes.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Event {
     /// A full memtable is being written to a table.
     #[non_exhaustive]
     FlushBegun {
-        /// Number of the job, which its end event repeats; no other flush or compaction has it.
+        /// The job ID, unique across flushes and compactions. The matching end event has the same ID.
         job: u64,
         /// Empty for the default keyspace.
         keyspace: String,
-        /// Entries of the memtable.
+        /// Number of entries in the memtable.
         entries: u64,
     },
     /// A flush has ended.
@@ -72,13 +74,13 @@ pub enum Event {
         bytes_written: u64,
         /// Duration of the flush.
         duration: Duration,
-        /// The failure, if there was one. The flush is repeated, unless the engine was closed or [poisoned](Event::Poisoned).
+        /// The error, if the flush failed. It is retried unless the engine was closed or [poisoned](Event::Poisoned).
         error: Option<Error>,
     },
     /// Tables are being compacted.
     #[non_exhaustive]
     CompactionBegun {
-        /// Number of the job, which its end event repeats; no other flush or compaction has it.
+        /// The job ID, unique across flushes and compactions. The matching end event has the same ID.
         job: u64,
         /// Empty for the default keyspace.
         keyspace: String,
@@ -117,21 +119,21 @@ pub enum Event {
         /// Its length.
         bytes: u64,
     },
-    /// The file of a replaced table without readers was removed.
+    /// An obsolete table file was deleted after its last reader finished.
     #[non_exhaustive]
     TableDeleted {
         /// The number in its file name.
         number: u64,
     },
-    /// Writes wait, because flushes or compactions cannot keep up.
+    /// Writes are stalled because flushes or compactions cannot keep up.
     StallBegun,
-    /// Writes continue, or fail.
+    /// The write stall is over, and the waiting writes proceed or fail.
     #[non_exhaustive]
     StallEnded {
         /// Duration of the wait.
         duration: Duration,
     },
-    /// Background work failed and will be repeated.
+    /// Background work failed and will be retried.
     #[non_exhaustive]
     BackgroundError {
         /// The failure.
@@ -153,12 +155,13 @@ pub enum Event {
     Closed,
 }
 
-/// Receives the events of an engine: [`Options::listener`](crate::lsm::Options::listener).
+/// Receives engine events. Register one with [`Options::listener`](crate::lsm::Options::listener).
 ///
-/// Every function of an [`&Event`](Event) is a listener. It is called on a separate thread, with one event after the other in the order in
-/// which they happened. The last one is [`Event::Closed`]. The engine does not wait for the listener, even when it is closed, and holds no
-/// lock during the call, so the listener may use the engine. A panic of the listener is caught, and the next event follows as usual. If
-/// 4,096 events wait, further ones are dropped until the listener has caught up, and [`Event::Missed`] replaces them.
+/// Any closure that takes an [`&Event`](Event) is a listener. It runs on a dedicated thread and receives events one at
+/// a time, in order, ending with [`Event::Closed`]. The engine never waits for the listener, even on close, and holds
+/// no lock during the call, so the listener may use the engine. If it panics, delivery continues with the next event.
+/// Once 4,096 events are queued, further ones are dropped until the listener catches up, and reported as
+/// [`Event::Missed`].
 ///
 /// ```
 /// use aidb::lsm::Event;

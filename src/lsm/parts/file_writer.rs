@@ -1,4 +1,4 @@
-//! The buffer for files that are written once, from beginning to end: tables and value files.
+//! Write buffering for append-only files: tables and blob files.
 
 use crate::base::{Error, Result};
 use crate::env::DiskFile;

@@ -1,13 +1,13 @@
 //! [`MergeOperator`]: computes a key's value from operands that were written without reading it first.
 //!
-//! A merge writes only its operand. Reads compute the value (`iterator`), and so do flushes and compactions if that changes no result
-//! (`compaction`). The MANIFEST records, durably, the name of a keyspace's operator before its first operand, because another operator
-//! could not interpret the operands.
+//! A merge only writes its operand. The value is computed on read (`iterator`), and during flushes and compactions when
+//! that cannot change any read result (`compaction`). The operator's name is durably recorded in the MANIFEST before a
+//! keyspace's first operand, because a different operator could not interpret the operands.
 //!
 //! - The result of a read does not depend on earlier partial merges. The operator must guarantee this: see [`MergeOperator`].
-//! - An operator is called without any lock, on readers' and background threads. On background threads it cannot write to the engine. A
-//!   panic of the operator is caught and means that the operands cannot be merged. The operator is responsible for its own state after a
-//!   panic.
+//! - Operators run on reader and background threads with no lock held, and cannot write to the engine from a background
+//!   thread. A panic is caught and treated as a failed merge. The operator must keep its own state consistent after
+//!   one.
 //! - Operands that cannot be merged are kept, and reads of their key fail.
 //!
 //! Predefined operators: [`AddI64`], [`Append`], [`Max`], [`Min`].
@@ -26,9 +26,10 @@ pub const OPERATOR_NAME_BYTES_MAX: usize = 255;
 
 /// Computes a value from a base and operands.
 ///
-/// The result must depend on the arguments only, and not on the grouping of operands. If [`partial`](MergeOperator::partial) merges two
-/// neighbours, [`full`](MergeOperator::full) must return the same value with the merged operand in their place. Merging some operands, and
-/// then the others onto the result, must equal merging all of them at once.
+/// The result must depend only on the arguments, regardless of how operands are grouped. If
+/// [`partial`](MergeOperator::partial) combines two adjacent operands, [`full`](MergeOperator::full) must return the
+/// same value when given the combined operand instead. Applying operands in several steps must be equivalent to
+/// applying them all at once.
 ///
 /// ```
 /// struct Largest;
@@ -54,7 +55,7 @@ pub trait MergeOperator: Send + Sync + 'static {
     /// Returns its name, 1 to 255 bytes, which is stored with the data. Change the name when the operator's behaviour changes.
     fn name(&self) -> &str;
 
-    /// Merges `operands`, at least one, oldest first, onto `base`, the value before them, if there was one.
+    /// Applies `operands` (at least one, oldest first) to `base`, the key's previous value if it had one.
     ///
     /// `None` means that they cannot be merged: reads of the key then fail, and the operands are kept.
     fn full(&self, key: &[u8], base: Option<&[u8]>, operands: &[&[u8]]) -> Option<Vec<u8>>;
@@ -80,7 +81,7 @@ impl PartialEq for dyn MergeOperator {
 
 impl Eq for dyn MergeOperator {}
 
-/// Calls code of the user; a panic counts as `None`.
+/// Calls application code, treating a panic as `None`.
 pub(in crate::lsm) fn sheltered<T>(who: &str, call: impl FnOnce() -> Option<T>) -> Option<T> {
     catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| {
         tracing::warn!(operator = who, "code given in the options has panicked");

@@ -1,7 +1,8 @@
-//! Every option of an engine, with its unit, range, default and reason.
+//! Engine, keyspace and write options, with their units, ranges and defaults.
 //!
-//! Read once by [`Engine::open_in`](crate::lsm::Engine::open_in), on the caller's thread. [`Options::validate`] refuses values out of range and
-//! names the field. Options are not stored, so each open may use others. Existing tables keep their block size, compression and filter.
+//! [`Engine::open_in`](crate::lsm::Engine::open_in) reads the options once, and [`Options::validate`] rejects
+//! out-of-range values by field name. Options are not persisted, so they can change between opens. Existing tables keep
+//! their block size, compression and filter.
 
 use super::budget::Budget;
 use super::cold::ColdStorage;
@@ -14,7 +15,7 @@ use crate::base::release::Release;
 use crate::base::{Error, Result};
 use std::sync::Arc;
 
-/// Most levels of a tree.
+/// Maximum number of levels in a tree.
 pub(in crate::lsm) const LEVELS_MAX: usize = 16;
 pub(in crate::lsm) const BLOCK_BYTES_MIN: usize = 64;
 pub(in crate::lsm) const BLOCK_BYTES_MAX: usize = 64 * 1024;
@@ -33,18 +34,19 @@ pub enum MemtableKind {
     SkipList,
 }
 
-/// The compression of a block. The numbers are stored and never reused.
+/// A block compression algorithm. The discriminants are stored on disk and never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Compression {
     /// Stored as is.
     None = 0,
-    /// LZ4 block format: the default, fast both ways.
+    /// LZ4 block format, which is fast to compress and decompress. This is the default.
     #[default]
     Lz4 = 1,
     /// Snappy raw format.
     Snappy = 2,
-    /// zstd at its usual level, 3: smaller, but slower to write and to read. For levels that are seldom written.
+    /// zstd at level 3. Compresses better but is slower to write and read, so it suits levels that are rarely
+    /// rewritten.
     ///
     /// Without the crate's feature `zstd`, which is on by default, new blocks are compressed with LZ4 instead. Stored zstd blocks remain
     /// readable.
@@ -67,8 +69,8 @@ impl Compression {
 /// How durable a write is when the call returns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Durability {
-    /// In the process's log buffer. Lost when the process is killed. The next write at [`Durability::Os`] or [`Durability::Sync`] includes
-    /// it.
+    /// Buffered in the process, and lost if the process is killed. The next write with [`Durability::Os`] or
+    /// [`Durability::Sync`] also writes out the buffer.
     Buffered,
     /// Written to the operating system. Survives a killed process, but not a power loss.
     Os,
@@ -77,15 +79,15 @@ pub enum Durability {
     Sync,
 }
 
-/// How tables are organised.
+/// The compaction strategy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum CompactionStyle {
-    /// Each level holds a multiple of the one above. Little space is wasted and reads search few tables, but each entry is rewritten
-    /// several times.
+    /// Each level is a multiple of the size of the one above. Space and read amplification are low, but each entry is
+    /// rewritten several times.
     #[default]
     Leveled,
-    /// Sorted runs of similar size are merged. Less is rewritten, but reads search more tables, and the data may temporarily take up to
-    /// three times its size. For loads with many writes and few reads.
+    /// Merges sorted runs of similar size. Write amplification is lower, but reads search more tables and the data may
+    /// temporarily take up to three times its size. Suits write-heavy workloads with few reads.
     Tiered,
 }
 
@@ -96,7 +98,7 @@ pub struct WriteOptions {
     pub durability: Option<Durability>,
 }
 
-/// Options for opening an engine. Start from [`Options::default`] and change single fields.
+/// Options for opening an engine. Start from [`Options::default`] and override the fields you need.
 ///
 /// ```
 /// let options = aidb::Options { memtable_bytes: 16 << 20, ..aidb::Options::default() };
@@ -110,13 +112,14 @@ pub struct Options {
     pub error_if_exists: bool,
     /// How durable a write is when it returns, unless the write overrides it. Default [`Durability::Sync`]: acknowledged means on disk.
     pub durability: Durability,
-    /// The budget for all memory of the engine: memtables of all keyspaces, cache, indexes, filters and compactions. 4 MiB at least, and
-    /// 1 MiB for each thread that flushes or compacts. Default none: each keyspace has its own memtables, and indexes and filters stay in
-    /// memory, which is about a fiftieth of the data.
+    /// Total memory budget for the engine, covering the memtables of all keyspaces, the block cache, indexes, filters
+    /// and compactions. Must be at least 4 MiB, and at least 1 MiB per flush or compaction thread. By default there is
+    /// no budget: each keyspace has its own memtables, and indexes and filters (about 2% of the data size) stay in
+    /// memory.
     ///
-    /// The sizes of memtables, cache, tables and levels below are then upper limits. Once the data is large, new tables have their index and
-    /// filter in partitions, which are loaded through the cache. Releases before 0.2.0 then refuse the directory, unless
-    /// [`compatible_with`](Options::compatible_with) rules partitions out.
+    /// With a budget, the memtable, cache, table and level sizes below become upper limits. Once the database is large,
+    /// new tables use partitioned indexes and filters, which are loaded through the block cache. Releases before 0.2.0
+    /// cannot open such a database, so set [`compatible_with`](Options::compatible_with) if you may need to downgrade.
     ///
     /// ```
     /// # let dir = tempfile::tempdir()?;
@@ -125,22 +128,23 @@ pub struct Options {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub memory_bytes: Option<usize>,
-    /// Bytes in a memtable before it is flushed. 4 KiB to 4 GiB, default 64 MiB. Larger ones mean fewer, larger tables
-    /// and a longer replay at open.
+    /// Size at which a memtable is flushed. 4 KiB to 4 GiB, default 64 MiB. Larger memtables produce fewer, larger
+    /// tables but lengthen WAL replay on open.
     pub memtable_bytes: usize,
     /// The implementation of memtables. Default [`MemtableKind::Wide`], which is faster than `MemtableKind::default()`.
     pub memtable: MemtableKind,
-    /// Full memtables that may wait for their flush before writes stop. 1 to 16, default 2.
+    /// Number of immutable memtables that can await a flush before writes stall. 1 to 16, default 2.
     pub immutable_memtables_max: usize,
-    /// Bytes in a table's data block before compression. 64 B to 64 KiB, default 4 KiB, so that a point read needs one page.
+    /// Uncompressed size of a data block. 64 B to 64 KiB, default 4 KiB, so that a point read needs one page.
     pub block_bytes: usize,
-    /// Bytes of decoded blocks in the memory cache. Default 64 MiB; 0 disables the cache. [Partitions](Options::memory_bytes) of indexes add
-    /// to it, as far as the budget allows.
+    /// Block cache capacity in uncompressed bytes. Default 64 MiB; 0 disables the cache. [Index
+    /// partitions](Options::memory_bytes) are cached on top of this, as far as the memory budget allows.
     pub block_cache_bytes: usize,
-    /// Compression of tables and of value files. Default LZ4.
+    /// Compression for tables and blob files. Default LZ4.
     pub compression: Compression,
-    /// Compression by level, from level 0 on, instead of [`compression`](Options::compression). Levels after the last entry use the last
-    /// entry. At most [`levels_max`](Options::levels_max) entries, default none. Levels are filled from the last one up.
+    /// Per-level compression, starting at level 0, which overrides [`compression`](Options::compression). The last
+    /// entry also applies to all deeper levels. At most [`levels_max`](Options::levels_max) entries, empty by default.
+    /// Note that the tree fills its levels from the bottom up.
     ///
     /// ```
     /// use aidb::Compression::{Lz4, None, Zstd};
@@ -151,28 +155,31 @@ pub struct Options {
     pub compression_per_level: Vec<Compression>,
     /// Bloom filter bits for each key of a table. 0 (no filter) to 30, default 15: one false positive in about 1,400 reads.
     pub filter_bits_per_key: u8,
-    /// Number of tables in level 0 that starts a compaction; in the [tiered](CompactionStyle::Tiered) style, number of sorted runs of
-    /// similar size. 1 to 64, default 8. With fewer, scans read fewer runs under write load, but more is rewritten.
+    /// Number of level 0 tables that triggers a compaction or, with [tiered](CompactionStyle::Tiered) compaction, the
+    /// number of similarly sized sorted runs. 1 to 64, default 8. Lower values speed up scans under write load but
+    /// increase write amplification.
     pub l0_compaction_files: usize,
-    /// Number of tables in level 0 at which writes stop; tables without common keys count as one. Writes slow down gradually from halfway.
-    /// More than [`l0_compaction_files`](Options::l0_compaction_files), at most 1,024, default 24.
+    /// Number of level 0 tables at which writes stall, counting non-overlapping tables as one. Writes are gradually
+    /// throttled from the halfway point. Must exceed [`l0_compaction_files`](Options::l0_compaction_files). At most
+    /// 1,024, default 24.
     pub l0_stall_files: usize,
-    /// Bytes in the last level at which a level is added between it and level 0. 4 KiB to 1 TiB, default 512 MiB: about the size of level 0
-    /// when it is compacted.
+    /// Size of the last level at which another level is added between it and level 0. 4 KiB to 1 TiB, default 512 MiB,
+    /// which is roughly the size of level 0 when it is compacted.
     pub level_bytes_base: u64,
     /// Size of each level as a multiple of the one above. 2 to 100, default 10.
     pub level_size_multiplier: u64,
-    /// Number of levels. 2 to 16, default 7: with the default sizes, 50 TB.
+    /// Number of levels. 2 to 16, default 7, which holds 50 TB with the default sizes.
     pub levels_max: usize,
-    /// Bytes in a table written by compaction. 1 KiB to 4 GiB and a multiple of 4 KiB, default 64 MiB.
+    /// Target size of compaction output tables. A multiple of 4 KiB in the range 1 KiB to 4 GiB, default 64 MiB.
     pub table_bytes: u64,
-    /// Keeps a write-ahead log. Default true.
+    /// Enables the write-ahead log (WAL). Default true.
     ///
-    /// For programs that have a log of their own. Without the write-ahead log a commit writes no file, and a crash loses the data in
-    /// memory. The next open restores everything up to some commit. [`flushed_seq`](crate::lsm::Engine::flushed_seq) returns the commit up to which
-    /// that is certain, [`flush`](crate::lsm::Engine::flush) advances it, and closing flushes. [Ingested](crate::lsm::Engine::ingest) data is durable
-    /// at once, maybe before earlier commits. [`durability`](Options::durability) must be [`Durability::Buffered`], and only the default
-    /// keyspace is available.
+    /// Disable it if your application has its own log. Commits then do no I/O, and a crash loses unflushed data, so the
+    /// next open recovers a prefix of the commits. [`flushed_seq`](crate::lsm::Engine::flushed_seq) returns the last
+    /// commit guaranteed to survive, and [`flush`](crate::lsm::Engine::flush) or closing the engine advances it.
+    /// [Ingested](crate::lsm::Engine::ingest) data is durable immediately, possibly ahead of earlier commits. Without a
+    /// WAL, [`durability`](Options::durability) must be [`Durability::Buffered`] and only the default keyspace is
+    /// available.
     ///
     /// ```
     /// # let dir = tempfile::tempdir()?;
@@ -185,39 +192,42 @@ pub struct Options {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub wal: bool,
-    /// Bytes in a segment of the write-ahead log. 8 KiB to 4 GiB and a multiple of 4 KiB, default 16 MiB. One segment is being written and
-    /// one is kept for reuse, until the engine is idle and all data is in tables. Larger segments save a few syncs.
+    /// WAL segment size. A multiple of 4 KiB from 8 KiB to 4 GiB, default 16 MiB. The engine keeps an active segment
+    /// and a recycled one until it is idle and fully flushed. Larger segments save a few syncs.
     pub wal_segment_bytes: u64,
-    /// Bytes of log that a keyspace with few writes may hold back before its memtable is flushed early. 8 KiB to 1 TiB, default 1 GiB; more
-    /// means a longer replay at open.
+    /// How much WAL a rarely written keyspace may retain before its memtable is flushed early. 8 KiB to 1 TiB, default
+    /// 1 GiB. Larger values lengthen WAL replay on open.
     pub wal_bytes_max: u64,
-    /// Bytes in the MANIFEST before it is rewritten. 1 KiB to 1 GiB, default 4 MiB.
+    /// Size at which the MANIFEST is rewritten. 1 KiB to 1 GiB, default 4 MiB.
     pub manifest_bytes_max: u64,
     /// Number of compaction threads, in addition to the flush thread. 1 to 64, default 2.
     pub background_threads: usize,
-    /// How tables are organised. Default [`CompactionStyle::Leveled`]; a directory written in one style opens in the other.
+    /// The compaction strategy. Default [`CompactionStyle::Leveled`]. It can be changed for an existing database.
     pub compaction_style: CompactionStyle,
-    /// Rate limit for flushes and compactions together, in bytes per second; flushes have priority. Default 0: no limit; else 4 KiB to 1
-    /// TiB. Leaves the device to other programs. The limit is off while a writer waits for a flush or compaction.
+    /// Combined rate limit for flushes and compactions in bytes per second, which leaves disk bandwidth for other
+    /// applications. 4 KiB to 1 TiB, or 0 (the default) for no limit. Flushes have priority, and the limit is suspended
+    /// while a writer waits for a flush or compaction.
     pub background_bytes_per_second: u64,
-    /// The time in which a background thread reads all files once, to find [damage](crate::Engine::damage) that no reader meets. Default
-    /// `None`: never; else a second or more. It reads 4 to 64 MiB a second, and continues after the next open.
+    /// How often a background scrub reads every file to find latent [corruption](crate::Engine::damage). At least one
+    /// second, or `None` (the default) to disable scrubbing. The scrub reads 4 to 64 MiB per second and resumes after a
+    /// reopen.
     pub scrub_every: Option<std::time::Duration>,
-    /// The operator for [merges](crate::lsm::Engine::merge). Default none: merges are refused. Its name is stored with the first merge, and
-    /// another operator is refused from then on.
+    /// The operator for [merges](crate::lsm::Engine::merge). By default there is none and merges are rejected. The
+    /// first merge persists the operator's name, after which a different operator is rejected.
     pub merge_operator: Option<Arc<dyn MergeOperator>>,
     /// Filters values during compactions. Default none. A named keyspace can override the filter, so it is not
     /// filtered until the application has declared or opened it.
     pub compaction_filter: Option<Arc<dyn CompactionFilter>>,
-    /// A directory on a larger, slower disk for the tables of the last levels. Default none: all tables are in the engine's own directory.
-    /// If an engine has tables there, it cannot be opened without this directory, or with another one.
+    /// A directory on a larger, slower disk for the bottom levels. By default all tables are in the main directory.
+    /// Once the cold directory holds tables, the database can only be opened together with it.
     pub cold: Option<ColdStorage>,
-    /// Keys that encrypt all files with keys, values or names in them (AES-256-GCM): tables, log, MANIFEST, backups. Default none: not
-    /// encrypted.
+    /// Keys for encryption at rest (AES-256-GCM), which covers every file that contains keys, values or names: tables,
+    /// the WAL, the MANIFEST and backups. Disabled by default.
     ///
-    /// New files use the ring's current key. Others keep their key, or none, until they are rewritten.
-    /// [`force_compaction`](crate::lsm::Engine::force_compaction) rewrites all of them, after which old keys are not needed;
-    /// [`Statistics::keys`](crate::lsm::Statistics::keys) lists the keys in use. Encrypted files cannot be opened without their key.
+    /// New files use the ring's current key, and existing files stay as they are until rewritten. To finish a key
+    /// rotation, call [`force_compaction`](crate::lsm::Engine::force_compaction), after which the old keys are no
+    /// longer needed. [`Statistics::keys`](crate::lsm::Statistics::keys) lists the keys in use. An encrypted file
+    /// cannot be opened without its key.
     ///
     /// ```
     /// # let dir = tempfile::tempdir()?;
@@ -232,19 +242,21 @@ pub struct Options {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub encryption: Option<KeyRing>,
-    /// Minimum size of values that are stored in value files instead of tables, so that compactions do not rewrite them. 32 to 1 GiB,
-    /// default none: all values are in tables.
+    /// Enables key-value separation: values of at least this size go to blob files, so that compactions do not rewrite
+    /// them. 32 bytes to 1 GiB. By default all values are stored in tables.
     ///
-    /// Useful from about 1 KiB on, for data that is often overwritten. With 4 MiB of 1 KiB values, overwritten five times at random, each
-    /// user byte cost 1.47 written bytes instead of 3.09, and each live byte took 1.32 bytes on disk instead of 1.03. With 16 KiB values
-    /// 1.32 bytes were written instead of 2.92. Scans read each such value separately.
+    /// This pays off for frequently overwritten values of about 1 KiB or more. With 4 MiB of 1 KiB values randomly
+    /// overwritten five times, write amplification fell from 3.09 to 1.47, while space amplification rose from 1.03 to
+    /// 1.32. With 16 KiB values, write amplification fell from 2.92 to 1.32. Scans need an extra read per separated
+    /// value.
     pub separated_value_bytes_min: Option<usize>,
-    /// Receives events of flushes, compactions, tables, stalls and errors. Default none.
+    /// Receives flush, compaction, table, stall and error events. Default none.
     pub listener: Option<Arc<dyn Listener>>,
-    /// The earlier release that must still open the directory. Default `None`: new forms of data are written as soon as they are useful,
-    /// and earlier releases then refuse the directory.
+    /// The oldest release that must remain able to open the database. With the default, `None`, new formats are written
+    /// as soon as they are useful, after which older releases refuse to open it.
     ///
-    /// Set it during an upgrade, to keep the way back. Calls that need a later form fail, and so does opening data that has one already.
+    /// Set this during an upgrade if you want to be able to downgrade. Operations that need a newer format then fail,
+    /// as does opening a database that already uses one.
     pub compatible_with: Option<Release>,
 }
 

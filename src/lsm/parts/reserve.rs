@@ -1,17 +1,19 @@
-//! [`Reserve`]: space for recovering from a full device.
+//! [`Reserve`]: a ballast file that lets the engine recover from a full disk.
 //!
-//! When the disk is full, users delete data. A delete frees space only after three writes: to the log, to a table, and to the MANIFEST that
-//! names the table. Each of them needs some space. So the directory has the file `RESERVE`, which contains only zeros.
+//! Deleting data only frees space after three writes, to the WAL, a table and the MANIFEST, each of which needs space
+//! itself. The zero-filled `RESERVE` file holds that space.
 //!
-//! - [`lend`](Reserve::lend) shortens it for a write to the log or MANIFEST that found no space. The write is repeated at once.
-//! - [`give`](Reserve::give) turns it into the file of a table, which overwrites it. So concurrent writers cannot take this space while the
-//!   table is written. This part is never lent.
-//! - [`fill`](Reserve::fill) restores its length, once the engine is open, after each flush that lacked space, and when space is freed.
+//! - [`lend`](Reserve::lend) shrinks the file when a WAL or MANIFEST write runs out of space. The write is retried
+//!   immediately.
+//! - [`give`](Reserve::give) renames it to a table file, which is overwritten in place so that concurrent writers
+//!   cannot take the space. The part reserved for this is never lent.
+//! - [`fill`](Reserve::fill) restores it after open, after each flush that ran out of space, and when space is freed.
 //!
-//! Each open writes a new MANIFEST before it removes the old one. So the reserve [grows](Reserve::cover) with a large MANIFEST.
+//! Opening writes a new MANIFEST before removing the old one, so the reserve [grows](Reserve::cover) with a large
+//! MANIFEST.
 //!
-//! **Limits:** another program that fills the device may take the lent space first, and the write is then refused. On a file system that
-//! never writes in place, a table that overwrites the reserve may also lack space. Failures here only cost the reserve.
+//! **Limits:** another process may take the released space first, in which case the write fails. On a copy-on-write
+//! file system, overwriting the reserve can also run out of space. An error in this module loses only the reserve.
 
 use super::file_names::RESERVE;
 use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, write_zeros};
@@ -19,9 +21,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Full length of the file beside a small MANIFEST.
+/// Reserve size while the MANIFEST is small.
 const BYTES_MAX: u64 = 64 << 10;
-/// The part of it for a table.
+/// The part reserved for writing a table.
 const TABLE_BYTES: u64 = 32 << 10;
 /// The usual block of a file system.
 const BLOCK_BYTES: u64 = 4 << 10;

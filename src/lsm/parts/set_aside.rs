@@ -1,10 +1,13 @@
-//! [`SetAside`]: the files of a directory that cannot be opened. They wait in `damaged/N/` until a healthy copy has replaced them.
+//! [`SetAside`] quarantines the files of a database that cannot be opened. They stay in `damaged/N/` until a healthy
+//! copy has replaced them.
 //!
-//! **Invariant:** after a crash, a half moved engine does not open. The MANIFEST goes first, and `CURRENT` last. **No checker:** no test
-//! crashes at each of its renames. The runs of `disks_heal_beside_crashes_and_partitions` do so only by chance.
+//! **Invariant:** a database that a crash left partially moved cannot be opened, because the MANIFEST is moved first
+//! and `CURRENT` last. **No checker:** no test crashes at every rename. `disks_heal_beside_crashes_and_partitions` only
+//! hits them by chance.
 //!
-//! An engine that opens after all [comes back](SetAside::bring_back). An empty file in its directory carries that over a crash: under
-//! `CHOSEN` the engine that stood in for it is deleted, and under `RETURNING` its own files move.
+//! A quarantined database that turns out to be usable is [restored](SetAside::bring_back). An empty marker file in its
+//! directory makes this crash-safe: `CHOSEN` while its replacement is being deleted, then `RETURNING` while its files
+//! move back.
 
 use super::file_names::{FileType, LOST_DIR, RESERVE, is_of_engine};
 use super::options::Options;
@@ -16,12 +19,12 @@ use std::path::{Path, PathBuf};
 
 pub use super::file_names::LOSSY;
 
-/// The name of the directory.
+/// Name of the quarantine directory.
 pub const DAMAGED_DIR: &str = "damaged";
 const CHOSEN: &str = "CHOSEN";
 const RETURNING: &str = "RETURNING";
 
-/// See the module.
+/// The quarantine area for a database's corrupt files.
 pub struct SetAside<E: Env> {
     env: E,
     /// The directory of the engine, and its cold one.
@@ -29,7 +32,7 @@ pub struct SetAside<E: Env> {
 }
 
 impl<E: Env> SetAside<E> {
-    /// Names those of the engine with `options` in `dir`.
+    /// Returns the quarantine area for the database in `dir`.
     pub fn of(env: E, dir: &Path, options: &Options) -> SetAside<E> {
         SetAside {
             env,
@@ -37,12 +40,12 @@ impl<E: Env> SetAside<E> {
         }
     }
 
-    /// Returns their directory.
+    /// Returns the quarantine directory.
     pub fn path(&self) -> PathBuf {
         self.dirs[0].join(DAMAGED_DIR)
     }
 
-    /// Returns their bytes; none if there is no such file.
+    /// Returns the total size of the quarantined files, or `None` if there are none.
     pub fn bytes(&self) -> Option<u64> {
         self.bytes_in(&self.path())
     }
@@ -53,12 +56,12 @@ impl<E: Env> SetAside<E> {
         self.list(dir).ok()?.into_iter().filter_map(bytes).reduce(|sum, bytes| sum + bytes)
     }
 
-    /// Moves the files of the engine there.
+    /// Moves the engine's files into quarantine.
     pub fn move_engine(&self) -> Result<()> {
         self.move_all(is_of_engine)
     }
 
-    /// Moves the chosen files and directories there. The reserve stays, so that a new engine opens on a full disk.
+    /// Quarantines the selected files and directories. The reserve stays, so that a new engine can open on a full disk.
     pub fn move_all(&self, is_chosen: impl Fn(&OsStr) -> bool) -> Result<()> {
         let turn = |name: &OsStr| match FileType::parse(name) {
             FileType::Manifest(_) => 0,
@@ -105,13 +108,14 @@ impl<E: Env> SetAside<E> {
         Ok(numbers)
     }
 
-    /// Lists the numbers of the engines there, the newest first. It ends before a whole directory, which was that of another node.
+    /// Lists quarantined databases by number, newest first. Stops at the first complete data directory, which belonged
+    /// to another node.
     pub fn engines(&self) -> Result<Vec<u64>> {
         let failed = |error| Error::io("list", &self.path(), error);
         let mut engines = Vec::new();
         for number in self.numbers().map_err(failed)? {
             let entries = self.list(&self.dirs[0].join(place_of(number))).map_err(failed)?;
-            // A repair by hand leaves its `lost` there.
+            // A manual repair leaves a `lost` directory behind.
             if entries.iter().any(|entry| entry.is_dir && !is_of_engine(&entry.name) && entry.name != LOST_DIR) {
                 break;
             }
@@ -122,7 +126,7 @@ impl<E: Env> SetAside<E> {
         Ok(engines)
     }
 
-    /// Returns the directory of one of those engines, and the options that open it there.
+    /// Returns a quarantined database's directory and the options for opening it in place.
     pub fn locate(&self, number: u64, options: &Options) -> (PathBuf, Options) {
         let mut options = Options { create_if_missing: false, error_if_exists: false, ..options.clone() };
         if let Some(cold) = &mut options.cold {
@@ -131,14 +135,14 @@ impl<E: Env> SetAside<E> {
         (self.dirs[0].join(place_of(number)), options)
     }
 
-    /// Puts one of those engines in place of the present one, which is deleted. Neither may be open.
+    /// Deletes the current database and restores a quarantined one in its place. Neither may be open.
     pub fn bring_back(&self, number: u64) -> Result<()> {
         let mark = self.dirs[0].join(place_of(number)).join(CHOSEN);
         write_file_atomic(self.env.disk(), &mark, b"").map_err(|error| Error::io("write", &mark, error))?;
         self.finish_return()
     }
 
-    /// Completes a [return](Self::bring_back), if one is under way. Call it before the engine opens.
+    /// Completes an interrupted [restore](Self::bring_back), if any. Call this before opening the engine.
     pub fn finish_return(&self) -> Result<()> {
         let failed = |error| Error::io("take back the files in", &self.path(), error);
         for number in self.numbers().map_err(failed)? {
@@ -183,7 +187,7 @@ impl<E: Env> SetAside<E> {
         Ok(())
     }
 
-    /// Deletes them.
+    /// Deletes all quarantined files.
     pub fn remove(&self) -> Result<()> {
         for dir in self.dirs.iter().rev() {
             self.remove_tree(&dir.join(DAMAGED_DIR)).map_err(|error| Error::io("remove", &self.path(), error))?;
@@ -209,7 +213,7 @@ impl<E: Env> SetAside<E> {
     }
 }
 
-/// Returns the path of a directory there, from that of the engine.
+/// Returns the path of a quarantine subdirectory, relative to the database directory.
 fn place_of(number: u64) -> PathBuf {
     Path::new(DAMAGED_DIR).join(number.to_string())
 }

@@ -1,4 +1,4 @@
-//! [`StripedCounter`]: a counter for events of every read. Threads add to different cache lines, so that they do not slow each other down.
+//! [`StripedCounter`]: a counter for the read path, striped across cache lines to avoid contention.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,13 +1,14 @@
-//! [`SwapCell`]: the super-version, a value that every get reads, and that flushes, compactions and memtable switches replace.
+//! [`SwapCell`] holds the super-version, which every lookup reads and which flushes, compactions and memtable switches
+//! replace.
 //!
 //! Read on any thread, replaced under the engine's state lock.
 //!
-//! A lock and a reference count would be cache lines that all threads contend for. So the value is also stored in slots, one for each
-//! [shard hint](Env::lane). A reader locks its own slot and borrows the value there. No reader waits for a slot: if it is locked, by another
-//! thread with that hint or by the reader itself, the reader takes a counted reference instead.
+//! A shared lock or reference count would make all threads contend for one cache line, so the value is also cached in
+//! one slot per [shard hint](Env::lane). A reader locks its slot and borrows the value from there. Readers never wait
+//! for a slot: if it is already locked, by the same thread or another with the same hint, they clone an `Arc` instead.
 //!
-//! - **Invariant:** a borrowed value was the newest when the borrow began. Each value has a number, and an outdated slot is updated before
-//!   it lends its value.
+//! - **Invariant:** a borrowed value was current when the borrow began. Each value has a generation number, and a stale
+//!   slot is refreshed before use.
 //! - A replaced value lives as long as its readers, or until [`SwapCell::catch_up`]. A replacement updates the free slots. A reader updates
 //!   its own slot before it releases it, in case the value was replaced meanwhile.
 //!

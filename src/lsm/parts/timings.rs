@@ -1,7 +1,8 @@
-//! Durations of operations: `Timings` while the engine runs, [`Latencies`] for the user.
+//! Latency histograms, collected in `Timings` and reported as [`Latencies`].
 //!
-//! Recorded by readers, writers and background threads. All flushes, compactions and stalls are timed, but only one in 64 gets and one in
-//! 16 commits. The others cost an addition to a rarely shared counter, and read no clock. The log times its own syncs.
+//! Readers, writers and background threads record their own latencies. Every flush, compaction and stall is timed,
+//! while gets are sampled at one in 64 and commits at one in 16. Unsampled operations only increment a sharded counter
+//! and never read the clock. The WAL times its own syncs.
 
 use crate::base::exposition::Exposition;
 use crate::env::{Env, Mono, Mutex};
@@ -54,7 +55,7 @@ const KINDS: usize = 5;
 /// Longer durations count as this one: an hour, in nanoseconds.
 const NANOS_MAX: u64 = 3_600_000_000_000;
 
-/// The durations of one kind, with two digits: some 18 KiB, allocated at once.
+/// A histogram with two significant digits. Takes about 18 KiB, allocated up front.
 struct Durations {
     nanos: Histogram<u32>,
     sum: u128,
@@ -137,15 +138,15 @@ impl<E: Env> Timings<E> {
     }
 }
 
-/// Durations of operations, in nanoseconds.
+/// Operation latencies in nanoseconds.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Latencies {
-    /// One in 64 gets of single keys.
+    /// Point lookups, sampled at one in 64.
     pub get: Distribution,
-    /// One in 16 commits, from the call to its return. This includes waiting for other writers and, if requested, for the sync.
+    /// Commits, sampled at one in 16. Includes waiting for other writers and, if requested, for the sync.
     pub commit: Distribution,
-    /// Syncs of the log; one serves all commits that wait for it.
+    /// WAL syncs. One sync covers all commits that are waiting for it.
     pub sync: Distribution,
     /// Flushes whose keyspace was not dropped meanwhile.
     pub flush: Distribution,

@@ -64,7 +64,7 @@ impl Value {
         }
     }
 
-    /// Returns the bytes. Only a few dozen are ever copied.
+    /// Converts the value into `Bytes`, copying at most a few dozen bytes.
     pub fn into_bytes(self) -> Bytes {
         match self.0 {
             Stored::Inline(..) => Bytes::copy_from_slice(&self),

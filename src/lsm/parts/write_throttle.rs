@@ -1,7 +1,7 @@
-//! [`WriteThrottle`]: how far writes are ahead of their rate limit.
+//! [`WriteThrottle`] computes the delay that keeps writes within their rate limit.
 //!
-//! Each write adds the time that it should have taken at the rate of that moment. So a lower rate later does not cause a long sleep for
-//! earlier writes. Used by the commit leader only.
+//! Each write is charged at the rate in effect when it happens, so lowering the rate does not cause a long sleep for
+//! earlier writes. Only the commit leader uses the throttle.
 
 use std::time::Duration;
 

@@ -1,31 +1,31 @@
-//! Bytes of the file `COLD`. There are two such files: each directory of a pair names the other.
+//! Format of the `COLD` marker file. The main and cold directories each hold one that points to the other.
 //!
-//! One line of text, so that a user who finds the directory can read its purpose:
+//! It is a single line of text, so that an operator who finds the directory can tell what it belongs to:
 //!
 //! ```text
 //! AIDB-COLD-1 cccccccc 0123456789abcdef 1 /srv/db
 //! ```
 //!
-//! | field | what |
+//! | Field | Meaning |
 //! |---|---|
 //! | `AIDB-COLD-1` | magic and format version |
-//! | 8 hexadecimal digits | CRC-32 of all behind the blank that follows them, up to the end of the line |
-//! | 16 hexadecimal digits | the pair: the same in both files, and drawn at random |
-//! | a number | how many levels, from the last one up, were cold when it was written |
+//! | 8 hexadecimal digits | CRC-32 of the rest of the line, starting after the next space |
+//! | 16 hexadecimal digits | random pair ID, identical in both files |
+//! | a number | how many of the bottom levels were cold when the file was written |
 //! | the rest | the other directory |
 //!
-//! The line ends the file. The file is replaced whole, so a torn one cannot occur, and a failed check is damage. Another format version has
-//! another magic.
+//! Nothing follows the line. The file is replaced atomically and cannot be torn, so a failed check means corruption. A
+//! new format version gets a new magic.
 
 use crate::base::checksum::crc32;
 use std::path::{Path, PathBuf};
 
 const MAGIC: &str = "AIDB-COLD-1";
 
-/// The contents of a file `COLD`.
+/// The contents of a `COLD` marker file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mark {
-    /// The random number of the pair.
+    /// The random ID shared by both directories.
     pub pair: u64,
     /// Number of cold levels, counted from the last one up.
     pub levels: usize,
@@ -41,7 +41,7 @@ impl Mark {
         format!("{MAGIC} {:08x} {rest}\n", crc32(&[], &[rest.as_bytes()]))
     }
 
-    /// Decodes the content of the file. The error describes the damage.
+    /// Decodes the file contents. The error describes the corruption.
     pub fn decode(bytes: &[u8]) -> Result<Mark, &'static str> {
         let text = str::from_utf8(bytes).map_err(|_| "COLD is not text")?;
         let mut fields = text.strip_suffix('\n').ok_or("COLD ends early")?.splitn(5, ' ');

@@ -1,28 +1,28 @@
-//! Bytes of [`KeyHeader`], which every encrypted file of the engine holds in the clear. Little-endian.
+//! Format of the [`KeyHeader`], which every encrypted engine file stores in plaintext. Integers are little-endian.
 //!
 //! | offset | size | field |
 //! |---|---|---|
-//! | 0 | 4 | number of the master key, at least 1 |
+//! | 0 | 4 | master key ID, at least 1 |
 //! | 4 | 8 | key check |
-//! | 12 | 16 | salt: random, of this file alone |
+//! | 12 | 16 | random per-file salt |
 //! | 28 | 4 | CRC-32 over u64 file number, bytes 0..28 |
 //!
-//! The header is written once, with the file. The format of each file defines its position. Without the header the file is unreadable, so
-//! [`KeyHeader::repair`] corrects a single changed byte. The header evolves by new versions of the surrounding formats.
+//! The header is written once, at a position defined by the enclosing file format, and is versioned with that format.
+//! Losing it makes the whole file unreadable, so [`KeyHeader::repair`] can correct a single corrupt byte.
 
 use crate::base::checksum::crc32;
 use crate::base::coding::{Decoder, get_u32, put_u32};
 
-/// Bytes of the header.
+/// Encoded header size in bytes.
 pub const KEY_HEADER_BYTES: usize = 32;
 const CRC_AT: usize = 28;
 
-/// The data that, together with the master keys, yields the key of an encrypted file.
+/// The parameters needed to derive a file's key from the master key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyHeader {
-    /// The number of the master key.
+    /// The master key ID.
     pub key_id: u32,
-    /// Distinguishes the right master key from another one.
+    /// A check value that detects a wrong master key.
     pub check: [u8; 8],
     /// Makes the file's key unique.
     pub salt: [u8; 16],

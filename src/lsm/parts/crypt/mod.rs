@@ -1,32 +1,34 @@
-//! Encryption of the engine's own files: [`FileKey`] is the key of one file, derived from the caller's [`KeyRing`].
+//! Encryption at rest. Each file has its own [`FileKey`], derived from the application's [`KeyRing`].
 //!
-//! Readers and writers of every file with keys, values or names use it: tables, files of values, the MANIFEST, and logs of backups. The
-//! write-ahead log encrypts its frames itself (`log::crypt`), with the same key ring.
+//! This covers the files that contain keys, values or names: tables, blob files, the MANIFEST and backup logs. The
+//! write-ahead log encrypts its own frames (`log::crypt`) with the same key ring.
 //!
-//! A new kind of file needs a row in [`FileKind`]. It calls [`FileKey::create`] on creation and [`FileKey::open`] before reading, and
-//! stores the [`KeyHeader`] in the clear. It seals each piece with [`FileKey::seal`] under the piece's offset.
+//! To add a file type, add a [`FileKind`] variant, call [`FileKey::create`] when creating the file and
+//! [`FileKey::open`] before reading it, and store the [`KeyHeader`] in plaintext. Encrypt each chunk (`piece` below) by
+//! passing it and its offset to [`FileKey::seal`].
 //!
 //! ```text
 //! key | check = HKDF-SHA256(ikm = master key, salt = 16 random bytes, info = kind of file | file number)
 //! piece         AES-256-GCM, nonce 00000000 | offset in the file (8 bytes), associated data: defined by the piece's format
 //! ```
 //!
-//! **Why no nonce is used twice with one key.** Kind and number identify a file within its directory, because numbers are never reused. Two
-//! directories may use the same numbers, for example after a checkpoint or a restored backup is opened as an engine. The random salt of
-//! each file distinguishes these, also after a repair. For one key the nonce is the offset, and files are written once, front to back. A
-//! table or MANIFEST is abandoned after a failed write or sync. Links and copies of a file have the same bytes. A piece therefore stores
-//! only its tag, which replaces its checksum.
+//! **Nonce uniqueness.** File numbers are never reused, so the kind and number identify a file within its directory.
+//! Two directories can share numbers, for example after a checkpoint or restored backup is opened, but the random salt
+//! keeps their keys distinct, as it does after a repair. Within a file the nonce is the offset, and each offset is
+//! written once: files are append-only, a table or MANIFEST is abandoned after a failed write or sync, and links and
+//! copies are byte-identical. A chunk therefore only stores its authentication tag, which replaces its checksum.
 //!
-//! **Protected:** keys, values, operands, range tombstones and names of keyspaces cannot be read. No piece can be changed, moved to another
-//! place, or taken from another file unnoticed. The MANIFEST records the key of each table, so a plain table cannot replace an encrypted
-//! one.
+//! **Protected:** keys, values, operands, range tombstones and keyspace names are confidential. Modifying a chunk,
+//! moving it or substituting one from another file is detected. The MANIFEST records which key each table uses, so an
+//! encrypted table cannot be swapped for a plaintext one.
 //!
-//! **Not protected:** sizes, counts, sequence numbers and times are readable in footers and in manifests of backups. Compressed sizes
-//! reveal how similar values are. An attacker with write access can replace the whole directory with an older state, or with a plain
-//! database, since an engine with keys opens plain databases too.
+//! **Not protected:** footers and backup manifests expose sizes, counts, sequence numbers and timestamps. Compressed
+//! sizes reveal how similar values are. An attacker with write access can roll back the whole directory, or replace it
+//! with an unencrypted database, which an engine with keys also opens.
 //!
-//! **Rotation:** a file keeps its key. New files use the current key of the ring, or none. `force_compaction` rewrites every table with
-//! another key. Afterwards the old key is needed only for backups and `lost/`.
+//! **Key rotation:** existing files keep their key, and new files use the ring's current key, if any.
+//! `force_compaction` rewrites every table that uses a different key, after which the old key is only needed for
+//! backups and `lost/`.
 //!
 //! **Invariant:** with a current key no byte of a key or value reaches the disk in the clear, and no two files have the same salt. The
 //! simulator checks both in every file on its disk. **Tripped by** `encryption_table_plain` and `encryption_salt_reused`.
@@ -44,7 +46,7 @@ use crate::log::crypt::{KeyScope, Purpose, SegmentKey, current_key, find_key};
 use crate::planted;
 use std::path::Path;
 
-/// Bytes of the tag behind each sealed piece.
+/// Size of the authentication tag that follows each encrypted chunk.
 pub const TAG_BYTES: usize = 16;
 
 /// Kinds of files, which never share a key. Append-only, because the names are part of the key derivation.
@@ -54,9 +56,9 @@ pub enum FileKind {
     Table,
     /// A MANIFEST, in an engine's directory or in the manifest of a backup.
     Manifest,
-    /// The log of a backup.
+    /// A backup log.
     BackupLog,
-    /// A file of values.
+    /// A blob file.
     Values,
 }
 
@@ -71,7 +73,7 @@ impl FileKind {
     }
 }
 
-/// The key of one file. It is overwritten when dropped; [`Debug`](std::fmt::Debug) shows the number of its master key.
+/// A per-file encryption key, zeroized on drop. [`Debug`](std::fmt::Debug) shows the master key ID.
 pub struct FileKey {
     key: SegmentKey,
     header: KeyHeader,
@@ -93,7 +95,7 @@ fn new_salt<E: Env>(env: &E) -> [u8; 16] {
 }
 
 impl FileKey {
-    /// Creates the key of a new file from the current key of the ring. Returns `None` if the file stays plain.
+    /// Derives a key for a new file from the ring's current key. Returns `None` if the file is not to be encrypted.
     pub fn create<E: Env>(env: &E, keys: Option<&KeyRing>, kind: FileKind, file_no: u64) -> Option<FileKey> {
         let ring = keys?;
         let salt = new_salt(env);
@@ -105,8 +107,8 @@ impl FileKey {
     /// Returns the key of file `file_no` at `path`, which holds `header`.
     ///
     /// # Errors
-    /// [`Key`](crate::ErrorKind::Key), naming the file and the number of the key, if `keys` lack this key or have another one under its
-    /// number.
+    /// [`Key`](crate::ErrorKind::Key), naming the file and key ID, if that key is missing from `keys` or does not
+    /// match.
     pub fn open(
         keys: Option<&KeyRing>,
         kind: FileKind,
@@ -124,7 +126,7 @@ impl FileKey {
         &self.header
     }
 
-    /// Encrypts `piece`, which lies at `offset`, in place, and returns its tag, which also covers `associated`.
+    /// Encrypts the chunk at `offset` in place and returns its tag, which also authenticates `associated`.
     ///
     /// The caller must never seal anything else for this offset of the file.
     pub fn seal(&self, offset: u64, associated: &[u8], piece: &mut [u8]) -> [u8; TAG_BYTES] {
