@@ -1,6 +1,7 @@
-//! The ends of a map: whether it is empty, and its first and last entry, in each of the engine's views.
+//! `is_empty`, `first` and `last` for every kind of read handle.
 //!
-//! Each call costs one seek, and skips the tombstones before the entry. A transaction records the skipped keys as read.
+//! Each call costs one seek, plus skipping any tombstones before the entry. A transaction adds the skipped range to its
+//! read set.
 
 use super::db::Engine;
 use super::keyspace::Keyspace;
@@ -109,7 +110,7 @@ impl<E: Env> Snapshot<E> {
 }
 
 impl<E: Env> ReadOnly<E> {
-    /// Returns true if the keyspace had no key at the last scan.
+    /// Returns true if the keyspace was empty as of the last refresh.
     ///
     /// # Errors
     /// As [`ReadOnly::get`].
@@ -117,7 +118,7 @@ impl<E: Env> ReadOnly<E> {
         has_none(self.iter())
     }
 
-    /// Returns the entry that had the smallest key at the last scan; see [`Engine::first`].
+    /// Returns the entry with the smallest key as of the last refresh; see [`Engine::first`].
     ///
     /// # Errors
     /// As [`ReadOnly::get`].
@@ -125,7 +126,7 @@ impl<E: Env> ReadOnly<E> {
         self.iter().next().transpose()
     }
 
-    /// Returns the entry that had the largest key at the last scan; see [`Engine::first`].
+    /// Returns the entry with the largest key as of the last refresh; see [`Engine::first`].
     ///
     /// # Errors
     /// As [`ReadOnly::get`].
@@ -135,8 +136,8 @@ impl<E: Env> ReadOnly<E> {
 }
 
 impl<E: Env> Transaction<E> {
-    /// Returns true if there is no key, including its own writes. The commit conflicts if another one writes the found key, or a key before
-    /// it.
+    /// Returns true if there are no keys, taking this transaction's writes into account. The commit conflicts with any
+    /// concurrent write at or before the first key found.
     ///
     /// # Errors
     /// As [`Transaction::get`].
@@ -152,8 +153,8 @@ impl<E: Env> Transaction<E> {
         has_none(self.iter_in(keyspace))
     }
 
-    /// Returns the entry with the smallest key, including its own writes. The commit conflicts if another one writes that key, or a key
-    /// before it.
+    /// Returns the entry with the smallest key, taking this transaction's writes into account. The commit conflicts
+    /// with any concurrent write at or before that key.
     ///
     /// # Errors
     /// As [`Transaction::get`].
@@ -169,8 +170,8 @@ impl<E: Env> Transaction<E> {
         self.iter_in(keyspace).next().transpose()
     }
 
-    /// Returns the entry with the largest key, including its own writes. The commit conflicts if another one writes that key, or a key
-    /// after it. So of two transactions that append after the last key, only one commits.
+    /// Returns the entry with the largest key, taking this transaction's writes into account. The commit conflicts with
+    /// any concurrent write at or after that key, so if two transactions append after the last key, only one commits.
     ///
     /// # Errors
     /// As [`Transaction::get`].

@@ -1,4 +1,4 @@
-//! The calls with which the layers above name the features of their data; see [`Gate`](crate::lsm::parts::gate::Gate).
+//! Lets higher layers declare which format features their data uses; see [`Gate`](crate::lsm::parts::gate::Gate).
 
 use super::db::Engine;
 use crate::base::Result;
@@ -6,17 +6,18 @@ use crate::base::release::{Need, Release};
 use crate::env::Env;
 
 impl<E: Env> Engine<E> {
-    /// Prepares the directory for data that only `need.release` and later ones read. Call it before such data is written. After the first
-    /// call for a release it costs no I/O.
+    /// Marks the database as requiring `need.release` or later. Call this before writing data that older releases
+    /// cannot read. Only the first call for a release does any I/O.
     ///
     /// # Errors
-    /// The engine is to stay [compatible](crate::Options::compatible_with) with an earlier release, or the mark cannot be written.
+    /// The database must stay [compatible](crate::Options::compatible_with) with an older release, or the format marker
+    /// cannot be written.
     #[doc(hidden)]
     pub fn require(&self, need: Need<'_>) -> Result<()> {
         self.core().require(need)
     }
 
-    /// Sets whether the engine belongs to a cluster that may have nodes of an earlier release. It then begins no new form by itself.
+    /// Sets whether the cluster may contain nodes on an older release, which disables automatic format upgrades.
     #[cfg(all(feature = "replicated", target_os = "linux"))]
     pub(crate) fn set_has_older_peers(&self, has_older_peers: bool) {
         let core = self.core();
@@ -25,13 +26,13 @@ impl<E: Env> Engine<E> {
         }
     }
 
-    /// Returns the latest release that the data is known to need.
+    /// Returns the minimum release that the data is known to require.
     #[doc(hidden)]
     pub fn needed_release(&self) -> Option<Release> {
         self.core().gate.used().highest().map(|need| need.release)
     }
 
-    /// Returns the needs of the data, which follow later calls of [`require`](Self::require).
+    /// Returns a live view of the format requirements, which reflects later calls to [`require`](Self::require).
     #[cfg(all(feature = "replicated", target_os = "linux"))]
     pub(crate) fn needs(&self) -> std::sync::Arc<crate::base::release::Needs> {
         self.core().gate.used().clone()

@@ -1,10 +1,10 @@
 //! [`EngineHandle`]: shared by all clones of an engine. Dropping the last clone closes the engine, also during a panic. The background
 //! threads own only the core.
 //!
-//! **After a fork** the child lacks the engine's threads, and a lock that one of them held stays locked. So the child uses nothing of the
-//! old core except its options. A service can still open its engine and then become a daemon: its parent ends right after the fork, and the
-//! child opens the directory again. While the parent lives, the directory belongs to it, and calls in the child fail with an error that
-//! says so.
+//! **After a fork**, the child has none of the engine's threads, and any lock that they held stays locked, so it uses
+//! nothing from the inherited core except the options. A service can still open its engine and then daemonize: the
+//! parent exits right after the fork and the child reopens the directory. As long as the parent is alive it owns the
+//! directory, and calls in the child fail with an error that says so.
 
 use super::db::Engine;
 use crate::base::{ErrorKind, Result, while_dropping};
@@ -17,11 +17,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// How often the first call in a child checks whether the parent has ended, before it fails.
+/// How many times the first call in a forked child polls for the parent's exit before failing.
 const LOOKS: usize = 400;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(5);
 
-/// Closes the engine when it is dropped; see the module documentation.
+/// Shared by all clones of an engine, and closes it on drop.
 pub(in crate::lsm) struct EngineHandle<E: Env> {
     pub(in crate::lsm) core: Arc<Core<E>>,
     pub(super) declarations: Declarations,
@@ -89,7 +89,7 @@ impl<E: Env> EngineHandle<E> {
         closed.and(kept).and(flushed)
     }
 
-    /// Waits for the end of all commits, threads and compactions of an engine that is closing.
+    /// Waits for a closing engine's commits, threads and compactions to finish.
     fn end_work(&self) {
         let core = &*self.core;
         let threads = {

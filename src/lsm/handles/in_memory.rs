@@ -6,11 +6,11 @@ use crate::env::{StdEnv, new_dir_in_memory};
 use crate::lsm::parts::options::Options;
 
 impl Engine<StdEnv> {
-    /// Opens an empty database in memory, for tests and for data that may be lost. It has the same type and functions as any other.
+    /// Opens an empty in-memory database, for tests and temporary data. It has the same type and API as one on disk.
     ///
-    /// The data is lost when the database is closed or its last clone is dropped; a forked child cannot use it. Its [`path`](Engine::path)
-    /// names no file of the operating system. [Checkpoints](Engine::checkpoint) and [backups](Engine::backup) can be written to the disk,
-    /// and opened there.
+    /// The data is lost when the database is closed or its last clone is dropped, and a forked child cannot use it. Its
+    /// [`path`](Engine::path) does not exist in the file system. To persist it, write a
+    /// [checkpoint](Engine::checkpoint) or [backup](Engine::backup) to disk.
     ///
     /// ```
     /// fn visit(db: &aidb::DB) -> aidb::Result<()> {

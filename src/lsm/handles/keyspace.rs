@@ -1,8 +1,8 @@
-//! [`Keyspace`]: a named map beside the default one, in the same engine.
+//! [`Keyspace`]: an additional named map in the same engine, like a RocksDB column family.
 //!
-//! Keyspaces share the engine's log, sequence numbers and threads. So a batch over several of them is one commit, and a snapshot sees all
-//! of them at one point in time. Each has its own memtables and tables. A commit leader creates and drops keyspaces, durably before the
-//! call returns.
+//! Each keyspace has its own memtables and tables, but all share the WAL, sequence numbers and threads. A batch that
+//! spans keyspaces therefore commits atomically, and a snapshot sees all of them at one point in time. Keyspaces are
+//! created and dropped by the commit leader, and the change is durable before the call returns.
 
 use super::db::Engine;
 use super::reader::TreeReader;
@@ -33,7 +33,7 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A named, ordered map of byte strings beside the default one. Cheap to clone; keeps the engine open.
+/// A named, ordered map of byte strings, separate from the default keyspace. Cheap to clone; keeps the engine open.
 ///
 /// ```
 /// # let dir = tempfile::tempdir()?;
@@ -66,12 +66,12 @@ impl<E: Env> std::fmt::Debug for Keyspace<E> {
 }
 
 impl<E: Env> Keyspace<E> {
-    /// Returns its name.
+    /// Returns the keyspace name.
     pub fn name(&self) -> &str {
         &self.tree.name
     }
 
-    /// Returns its number, which is never reused in the engine.
+    /// Returns the keyspace ID, which is never reused within a database.
     pub fn id(&self) -> u32 {
         self.tree.id
     }
@@ -179,7 +179,7 @@ impl<E: Env> Keyspace<E> {
     /// Removes every key in `range` with one operation; see [`Engine::delete_range`].
     ///
     /// # Errors
-    /// As [`Keyspace::put`]; both bounds have the limit of a key.
+    /// As [`Keyspace::put`]. The key length limit applies to both bounds.
     ///
     /// # Durability
     /// Determined by [`Options::durability`](crate::lsm::Options::durability).
@@ -200,7 +200,7 @@ impl<E: Env> Keyspace<E> {
     /// Returns the value of each of `keys`, in their order, all as of one point in time; see [`Engine::multi_get`].
     ///
     /// # Errors
-    /// As [`get`](Keyspace::get), of any of the keys.
+    /// Fails if [`get`](Keyspace::get) would fail for any of the keys.
     pub fn multi_get<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Result<Vec<Option<Value>>> {
         self.reader().get_many(&Vec::from_iter(keys))
     }
@@ -233,7 +233,7 @@ impl<E: Env> Keyspace<E> {
         self.reader().iter(Bounds::from_prefix(prefix.as_ref()))
     }
 
-    /// Writes its memtables to tables and waits for it.
+    /// Flushes this keyspace's memtables and waits for completion.
     ///
     /// # Errors
     /// As [`Engine::flush`].
@@ -259,7 +259,7 @@ impl<E: Env> Keyspace<E> {
         ManualCompaction::of_range(self.core(), &self.tree, &Bounds::from_range(&range))
     }
 
-    /// Returns its tables by level, newest first.
+    /// Returns per-level table statistics, starting with level 0.
     pub fn levels(&self) -> Vec<LevelStatistics> {
         self.tree.current().version.level_statistics()
     }
@@ -335,7 +335,7 @@ fn find<E: Env>(state: &State<E>, name: &str) -> Option<Arc<Tree<E>>> {
     state.index.names.get(name).map(|id| Arc::clone(&state.trees[id].tree))
 }
 
-/// The beginning and the end of a keyspace.
+/// Creating and dropping keyspaces.
 impl<E: Env> Keyspace<E> {
     fn open(engine: &Engine<E>, name: &str, options: KeyspaceOptions) -> Result<Keyspace<E>> {
         let core = engine.own();

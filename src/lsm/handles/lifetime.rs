@@ -1,4 +1,4 @@
-//! The remaining time of values before they expire.
+//! Looking up the remaining time to live (TTL) of a key.
 
 use super::db::Engine;
 use super::keyspace::Keyspace;

@@ -1,10 +1,10 @@
 //! `multi_get`: looks up many keys together, as of one point in time.
 //!
-//! Called on readers' threads by every handle that has `get`.
+//! Every handle that has `get` also offers this, and it runs on the caller's thread.
 //!
-//! - The result equals that of a separate get for each key by a reader at that point in time, in the order of the keys.
-//! - Internally the keys are sorted. Each source is searched for all keys that the newer sources have not decided. So neighbouring keys
-//!   share the search for a table, a cache lookup and a read of the file (`table::many`).
+//! - The results are in request order and equal those of separate gets at the same snapshot.
+//! - Keys are sorted internally, and each source is searched for all keys that newer sources did not resolve. Adjacent
+//!   keys therefore share the table search, cache lookup and file read (`table::multi_get`).
 
 use crate::base::Result;
 use crate::base::hash::hash64;

@@ -1,6 +1,6 @@
-//! [`TreeReader`]: the reads of one keyspace, at present or as a snapshot sees it.
+//! [`TreeReader`]: the read path for one keyspace, at either the latest commit or a snapshot.
 //!
-//! Every handle that reads makes one for each call, on the caller's thread.
+//! Every read handle creates one per call, on the caller's thread.
 
 use super::snapshot::Snapshot;
 use crate::base::Result;

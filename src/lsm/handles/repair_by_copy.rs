@@ -1,11 +1,13 @@
-//! The calls with which the owner of an engine finds its damage, and replaces it by a copy.
+//! APIs for detecting corruption and repairing it from a replica.
 //!
-//! A compaction that meets damage stops all compactions, and writes stop once level 0 is full. An engine whose data
-//! [has copies](Engine::set_has_copies) must go on, since it has to store such a copy. So level 0 has no limit while it is damaged. Its
-//! owner writes the copy under other keys, and then [drops](Engine::drop_damaged) the damaged tables unread.
+//! Normally, a compaction that hits corruption stops all compactions, and writes stall once L0 is full. A
+//! [replicated](Engine::set_has_copies) engine must keep accepting writes in order to store a healthy copy, so the L0
+//! limit is lifted while it has corrupt files. The caller writes the copy under different keys, then
+//! [drops](Engine::drop_damaged) the corrupt tables without reading them.
 //!
-//! **Invariant:** a reader of damaged data gets an error, never an older value or none. So no table is dropped under an older snapshot.
-//! **Tripped by** `repair_drops_table_early`. **Checked by** `a_view_keeps_its_errors_through_a_repair`.
+//! **Invariant:** reading corrupt data returns an error, never a stale or missing value. A table is therefore not
+//! dropped while an older snapshot exists. **Tripped by** `repair_drops_table_early`. **Checked by**
+//! `a_view_keeps_its_errors_through_a_repair`.
 
 use super::db::Engine;
 use crate::base::key::SeqNum;
@@ -20,14 +22,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// A table that is damaged, or refers to a damaged value file.
+/// A table that is corrupt or refers to a corrupt blob file.
 #[derive(Clone, Debug)]
 pub struct DamagedTable {
     /// The number in its file name.
     pub number: u64,
     /// The first key of its entries and range tombstones.
     pub from: Vec<u8>,
-    /// Their exclusive end, if they have one.
+    /// The exclusive upper bound of its key range, or `None` if unbounded.
     pub to: Option<Vec<u8>>,
 }
 
@@ -43,8 +45,8 @@ impl DamagedTable {
 }
 
 impl<E: Env> Engine<E> {
-    /// Lists the damage that reads, compactions and the [scrub](crate::Options::scrub_every) have found: an error for each file that is
-    /// still in use. It reads no file.
+    /// Lists the corruption found so far by reads, compactions and the [scrub](crate::Options::scrub_every), as one
+    /// error per live file. Does no I/O.
     pub fn damage(&self) -> Vec<Error> {
         let core = self.core();
         let files = DataFile::damaged(core).into_iter().filter_map(|file| file.mark().get().cloned());
@@ -56,20 +58,20 @@ impl<E: Env> Engine<E> {
         self.core().scrub.status()
     }
 
-    /// Changes the period of the scrub.
+    /// Changes the scrub interval.
     #[doc(hidden)]
     pub fn set_scrub_every(&self, every: Option<Duration>) -> Result<()> {
         if self.core().scrub.set_every(every) { self.watch_damage() } else { Ok(()) }
     }
 
-    /// Starts the thread of the scrub, or wakes it. Without a period it only keeps the marks.
+    /// Starts or wakes the scrub thread. Without a scrub interval, it only maintains the corruption flags.
     #[doc(hidden)]
     pub fn watch_damage(&self) -> Result<()> {
         let core = &self.here().0.core;
         core.scrub.start(core)
     }
 
-    /// Lets each pass of the scrub read `log` too.
+    /// Includes `log` in every scrub pass.
     #[cfg(all(feature = "replicated", target_os = "linux"))]
     pub(crate) fn scrub_log(&self, log: crate::log::Log<E>) {
         self.core().scrub.add_log(log);
@@ -81,8 +83,8 @@ impl<E: Env> Engine<E> {
         self.core().space.is_full()
     }
 
-    /// Makes commits go on during a write stall. The caller holds its writers back instead, while the engine [is
-    /// overdrawn](Self::is_overdrawn) or asks for a delay.
+    /// Lets commits proceed during a write stall. The caller must apply backpressure itself whenever the engine [is
+    /// overdrawn](Self::is_overdrawn) or requests a delay.
     #[cfg(all(feature = "replicated", target_os = "linux"))]
     pub(crate) fn allow_overdraft(&self) {
         use crate::planted;
@@ -91,7 +93,7 @@ impl<E: Env> Engine<E> {
         self.core().overdraft.allow();
     }
 
-    /// Returns whether commits have gone beyond a write stall, which has not ended yet.
+    /// Returns whether commits have bypassed a write stall that is still in effect.
     #[cfg(all(feature = "cluster", target_os = "linux"))]
     pub(crate) fn is_overdrawn(&self) -> bool {
         let core = self.core();
@@ -105,14 +107,14 @@ impl<E: Env> Engine<E> {
         core.overdraft.write_delay(&core.env)
     }
 
-    /// Returns for how long the present background write or sync of the log has been under way.
+    /// Returns how long the current background WAL write or sync has been in flight.
     #[doc(hidden)]
     pub fn log_wait(&self) -> Duration {
         self.core().log_thread.busy_for(self.core().env.now())
     }
 
-    /// Returns for how long the oldest read or probe of the device is known to be under way. Call it once a second or more often. From the
-    /// first call on, the thread of the scrub probes the device.
+    /// Returns a lower bound on the age of the oldest in-flight read or disk probe. Call it at least once per second.
+    /// The first call makes the scrub thread start probing the disk.
     #[doc(hidden)]
     pub fn device_wait(&self) -> Duration {
         let core = self.core();
@@ -120,26 +122,26 @@ impl<E: Env> Engine<E> {
         core.cache.damage().device.age(core.env.now())
     }
 
-    /// Reads the damaged files again from the device, and clears the marks of those that pass. Blocks.
+    /// Rereads the corrupt files from disk and clears the flag on those that now verify. Blocks until done.
     #[doc(hidden)]
     pub fn check_damage_again(&self) {
         let core = self.core();
         core.scrub.check_again(core, DataFile::damaged(core));
     }
 
-    /// Says whether replicas follow this server, so that errors name a failover as the way out.
+    /// Sets whether this server has replicas, in which case corruption errors recommend a failover.
     #[doc(hidden)]
     pub fn set_has_replicas(&self, has_replicas: bool) {
         self.core().cache.damage().has_replicas.store(has_replicas, Ordering::Relaxed);
     }
 
-    /// Says whether other servers have the same data, from which the caller repairs it.
+    /// Sets whether other servers hold the same data, so that the caller can repair corruption from them.
     #[doc(hidden)]
     pub fn set_has_copies(&self, has_copies: bool) {
         self.core().cache.damage().set_has_copies(has_copies);
     }
 
-    /// Lists the damaged tables of the default keyspace.
+    /// Lists the corrupt tables in the default keyspace.
     #[doc(hidden)]
     pub fn damaged_tables(&self) -> Vec<DamagedTable> {
         let core = self.core();
@@ -167,7 +169,7 @@ impl<E: Env> Engine<E> {
         self.core().tree.current().version.tables().map(|(_, table)| &table.info().largest.0).max().cloned()
     }
 
-    /// Returns about how many bytes of tables and value files hold the keys from `from` to below `to`. It reads no file.
+    /// Estimates the table and blob file bytes that hold the keys in `from..to`. Does no I/O.
     #[cfg(all(feature = "replicated", target_os = "linux"))]
     pub(crate) fn stored_bytes(&self, from: &[u8], to: &[u8]) -> u64 {
         let current = self.core().tree.current();
@@ -179,15 +181,15 @@ impl<E: Env> Engine<E> {
         bytes.sum()
     }
 
-    /// Flushes, and returns the number of the last commit before that.
+    /// Flushes, and returns the sequence number of the last commit before the flush.
     #[doc(hidden)]
     pub fn flush_copy(&self) -> Result<SeqNum> {
         let seq = self.core().visible();
         self.flush().map(|()| seq)
     }
 
-    /// Drops tables of the default keyspace unread. No reader needs their keys since the commit `replaced`, which is
-    /// [flushed](Self::flush_copy). Returns false while an older snapshot exists.
+    /// Drops tables from the default keyspace without reading them. Their keys must be unused as of commit `replaced`,
+    /// which must be [flushed](Self::flush_copy). Returns false while an older snapshot exists.
     #[doc(hidden)]
     pub fn drop_damaged(&self, numbers: &[u64], replaced: SeqNum) -> Result<bool> {
         let core = self.core();

@@ -16,8 +16,8 @@ use crate::planted;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 
-/// A consistent view of the engine. It keeps the engine open and its entries from being dropped. Values that expire later remain visible in
-/// it.
+/// A consistent point-in-time view of the database. It keeps the engine open and prevents compaction from discarding
+/// the entries it sees. Values that expire after it was taken remain visible in it.
 ///
 /// ```
 /// # let dir = tempfile::tempdir()?;
@@ -99,7 +99,7 @@ impl<E: Env> Snapshot<E> {
     /// Returns the value of each of `keys`, in their order; see [`Engine::multi_get`].
     ///
     /// # Errors
-    /// As [`Engine::get`], of any of the keys.
+    /// Fails if [`Engine::get`] would fail for any of the keys.
     pub fn multi_get<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Result<Vec<Option<Value>>> {
         self.reader().get_many(&Vec::from_iter(keys))
     }

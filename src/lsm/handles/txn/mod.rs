@@ -1,21 +1,21 @@
 //! [`Transaction`]: reads at one snapshot, and buffered writes that commit atomically.
 //!
-//! One thread uses a transaction at a time; its iterators may be on other threads. Before the commit the engine holds only the
-//! transaction's snapshot and locks, so dropping the transaction undoes it.
+//! A transaction is used by one thread at a time, although its iterators may be on other threads. Until it commits, the
+//! engine holds only its snapshot and locks, so dropping it rolls it back.
 //!
-//! | file | job |
+//! | File | Purpose |
 //! |---|---|
-//! | `write_set` | own writes by key, savepoints |
-//! | `write_view`, `own_hints` | own writes as iterators see them; the dead keys that these skip |
-//! | `retry`, `try_transact` | closures that run again after a conflict; updates of one key |
+//! | `write_set` | buffered writes indexed by key, and savepoints |
+//! | `write_view`, `own_hints` | buffered writes as iterators see them, and hints for skipping deleted keys |
+//! | `retry`, `try_transact` | automatic retry on conflict, and atomic single-key updates |
 //!
-//! The commit checks a transaction with the types of `core::isolation`.
+//! Conflict detection and locking are in `core::isolation`.
 //!
-//! **Isolation: serializable**, for both kinds of transactions and any mix of them. The commit compares all reads with the commits of
-//! others since then. Reads include keys that were not found, and key ranges that an iterator passed. If none of them was written, the
-//! transaction is equivalent to one that ran alone at the moment of its commit. Otherwise the commit fails with
-//! [`Conflict`](crate::ErrorKind::Conflict) and writes nothing. A transaction without writes and locks is equivalent to one at its snapshot
-//! and never conflicts. Neither does one without reads.
+//! **Isolation is serializable** for optimistic and pessimistic transactions in any combination. At commit, the read
+//! set is validated against all commits since those reads. It includes keys that were not found and ranges that an
+//! iterator traversed. If none of them was written, the transaction behaves as if it ran alone at its commit point.
+//! Otherwise the commit fails with [`Conflict`](crate::ErrorKind::Conflict) and writes nothing. A transaction with no
+//! writes or locks serializes at its snapshot and never conflicts, nor does one with no reads.
 //!
 //! A pessimistic transaction avoids conflicts by locking. It locks the keys that it writes, and those that it reads with
 //! [`get_for_update`](Transaction::get_for_update) and [`get_for_share`](Transaction::get_for_share), which return the newest committed
@@ -69,7 +69,7 @@ use std::time::Duration;
 use write_set::WriteSet;
 use write_view::{OwnWrites, WriteView};
 
-/// Coverage marks of transactions, for simulations that run some.
+/// Coverage points that simulations with transactions should reach.
 pub const TXN_MARKS: &[&str] = &[
     "txn.commit",
     "txn.conflict_group",
@@ -83,7 +83,7 @@ pub const TXN_MARKS: &[&str] = &[
     "txn.wait",
 ];
 
-/// Bugs of transactions that the simulator can switch on: name and effect.
+/// Transaction bugs that the simulator can enable, as (name, effect).
 pub const TXN_PLANTED_BUGS: &[(&str, &str)] = &[
     ("txn_deadlock_unseen", "transactions that wait for each other do so until their time is out"),
     ("txn_group_unchecked", "what a transaction has read is not compared with the batches before it in its group"),
@@ -113,10 +113,11 @@ pub struct TransactionOptions {
     /// Lock keys that are written, or read for update or for share, so that other transactions wait instead of failing. The default, false,
     /// suits rare conflicts.
     pub pessimistic: bool,
-    /// Longest wait for one lock. Default 1 s; with zero, a busy lock fails at once.
+    /// Timeout for acquiring one lock. Default 1 s. With zero, a contended lock fails immediately.
     pub lock_timeout: Duration,
-    /// Approximate memory limit for writes, locks and the record of reads. Default 256 MiB. In any case, one commit takes less than 2 GiB
-    /// of writes. Iterators read a second copy of the writes to their keyspace, which does not count.
+    /// Approximate memory limit for the write set, read set and locks. Default 256 MiB. Regardless of this limit, a
+    /// commit must write less than 2 GiB. Iterators use a second copy of the writes to their keyspace, which is not
+    /// counted.
     pub bytes_max: usize,
 }
 
@@ -134,7 +135,8 @@ pub struct Savepoint {
     locks: usize,
 }
 
-/// Reads at one snapshot, and writes that commit together. Dropping the transaction undoes it. It keeps the engine open.
+/// A serializable transaction, which reads from one snapshot and commits its writes atomically. It keeps the engine
+/// open, and dropping it rolls it back.
 ///
 /// Reads see the engine at the beginning of the transaction, plus the transaction's own writes. An iterator sees the writes made before its
 /// creation.
@@ -159,9 +161,9 @@ pub struct Transaction<E: Env = StdEnv> {
     engine: Engine<E>,
     snapshot: Snapshot<E>,
     writes: WriteSet,
-    /// The dead stretches that its iterators have found, in each keyspace that it has written.
+    /// Ranges of deleted keys that its iterators have found, for each keyspace that it has written to.
     dead: BTreeMap<u32, Arc<SkipRanges<E>>>,
-    /// Number of its writes, which serves these stretches as sequence number.
+    /// Number of writes so far, which acts as the sequence number for those ranges.
     changes: SeqNum,
     reads: Arc<Mutex<E, ReadSet<E>>>,
     /// Numbers of the savepoints that are still valid, in the order of their creation.
@@ -208,8 +210,8 @@ impl<E: Env> Transaction<E> {
         self.snapshot.seq()
     }
 
-    /// Returns the value of `key`: the transaction's own, or the one at its beginning. For a key that was read under a lock, returns the
-    /// newest committed value.
+    /// Returns the value of `key` as of the transaction's snapshot, unless the transaction has written it. For a key
+    /// that was read under a lock, returns the latest committed value instead of the snapshot's.
     ///
     /// # Errors
     /// As [`Engine::get`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the transaction would take more memory
@@ -229,7 +231,7 @@ impl<E: Env> Transaction<E> {
     /// Returns the value of each of `keys`, in their order, like a [`get`](Transaction::get) for each; see [`Engine::multi_get`].
     ///
     /// # Errors
-    /// As [`get`](Transaction::get), of any of the keys.
+    /// Fails if [`get`](Transaction::get) would fail for any of the keys.
     pub fn multi_get<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Result<Vec<Option<Value>>> {
         self.get_many(self.default_tree(), &Vec::from_iter(keys))
     }
@@ -237,7 +239,7 @@ impl<E: Env> Transaction<E> {
     /// Returns the value of each of `keys` in `keyspace`; see [`multi_get`](Transaction::multi_get).
     ///
     /// # Errors
-    /// As [`get_in`](Transaction::get_in), of any of the keys.
+    /// Fails if [`get_in`](Transaction::get_in) would fail for any of the keys.
     pub fn multi_get_in<K: AsRef<[u8]>>(
         &self,
         keyspace: &Keyspace<E>,
@@ -263,10 +265,10 @@ impl<E: Env> Transaction<E> {
     /// ```
     ///
     /// # Errors
-    /// [`TimedOut`](crate::ErrorKind::TimedOut) if other transactions hold the lock for longer than [`TransactionOptions::lock_timeout`].
-    /// [`Deadlock`](crate::ErrorKind::Deadlock), at once, if they wait for locks of this transaction. Roll the transaction back then, at
-    /// least to a savepoint before its locks, so that the others can continue. After either error it keeps its locks. Otherwise as
-    /// [`get`](Transaction::get).
+    /// [`TimedOut`](crate::ErrorKind::TimedOut) if the lock is not acquired within
+    /// [`TransactionOptions::lock_timeout`], or an immediate [`Deadlock`](crate::ErrorKind::Deadlock) if its holders
+    /// are waiting for this transaction. Neither error releases any locks, so resolve a deadlock by rolling back, at
+    /// least to a savepoint from before the locks were taken. Otherwise as [`get`](Transaction::get).
     pub fn get_for_update(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         self.get_locked(&self.default_tree().clone(), key.as_ref(), Mode::Exclusive)
     }
@@ -479,10 +481,10 @@ impl<E: Env> Transaction<E> {
         Savepoint { number, operations: self.writes.len(), locks }
     }
 
-    /// Undoes the writes since `savepoint` and releases the locks taken since then. A lock that was shared before is shared again.
+    /// Undoes the writes since `savepoint` and releases the locks taken since then. Upgraded locks revert to shared.
     ///
-    /// Reads under a released lock no longer count. All other reads still count, because the program may have acted on them. Later
-    /// savepoints become invalid.
+    /// Reads made under a released lock leave the read set. All other reads are still validated at commit, because the
+    /// application may have acted on them. Later savepoints become invalid.
     ///
     /// # Errors
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the savepoint is invalid or belongs to another transaction.
@@ -493,7 +495,7 @@ impl<E: Env> Transaction<E> {
         self.savepoints.truncate(at + 1);
         if self.writes.len() > savepoint.operations {
             self.writes.truncate(savepoint.operations);
-            // Keys return that its deletes had hidden. Living iterators go on with the old stretches.
+            // The rollback may bring deleted keys back. Existing iterators keep the old skip ranges.
             for dead in self.dead.values_mut() {
                 *dead = Arc::new(SkipRanges::new());
             }
@@ -506,7 +508,7 @@ impl<E: Env> Transaction<E> {
         Ok(())
     }
 
-    /// Undoes the whole transaction, as dropping it does.
+    /// Rolls back the whole transaction. Equivalent to dropping it.
     pub fn rollback(self) {
         drop(self);
     }
@@ -520,11 +522,11 @@ impl<E: Env> Transaction<E> {
         self.commit_with(durability)
     }
 
-    /// Makes the writes visible atomically, if no read of the transaction has changed since.
+    /// Commits the writes atomically, provided that nothing the transaction read has changed.
     ///
-    /// A transaction without writes commits without writing to the log. If it has no locks either, it always succeeds, and its
-    /// [`CommitInfo`] is that of its snapshot. Locks are released once the writes are visible, before they are durable. A later commit of
-    /// another transaction never survives without them.
+    /// A read-only transaction does not write to the WAL. If it holds no locks either, it always succeeds and returns
+    /// its snapshot's [`CommitInfo`]. Locks are released as soon as the writes are visible, before they are durable.
+    /// This is safe because no later commit can survive a crash without them.
     ///
     /// # Errors
     /// [`Conflict`](crate::ErrorKind::Conflict) names a key that the transaction has read, found or not, and that another writer has
@@ -837,7 +839,7 @@ impl<E: Env> Transaction<E> {
         self.reads.lock().check(more)
     }
 
-    /// Updates the memory of writes and locks.
+    /// Updates the memory accounting for writes and locks.
     fn note_bytes(&self) {
         let bytes = self.writes.bytes() + self.holdings.as_ref().map_or(0, HeldLocks::bytes);
         self.reads.lock().beside = bytes;

@@ -1,10 +1,11 @@
-//! [`OwnHints`]: the [dead stretches](crate::lsm::versions::skip_ranges) for an iterator of a transaction that has writes.
+//! [`OwnHints`]: [skip ranges](crate::lsm::versions::skip_ranges) for iterators in a transaction with buffered writes.
 //!
-//! Such an iterator sees other keys than the readers of the keyspace. It records stretches for later iterators of the transaction, whose
-//! writes cut them. It shares those of the keyspace only between two of its own keys.
+//! Such an iterator sees different keys from other readers, so it records private skip ranges for the transaction's
+//! later iterators, and the transaction's writes split them. It only shares ranges with the keyspace in the gaps
+//! between the keys that the transaction wrote.
 //!
-//! **Invariant:** a stretch that goes to the keyspace, or comes from it, holds no key that the transaction has written. **Checked by**
-//! `merged_view_matches_a_map` and `transactions_with_living_iterators`.
+//! **Invariant:** a skip range exchanged with the keyspace contains no key that the transaction has written.
+//! **Checked by** `merged_view_matches_a_map` and `transactions_with_living_iterators`.
 
 use super::write_view::WriteView;
 use crate::base::key::SeqNum;
@@ -14,13 +15,13 @@ use crate::lsm::versions::skip_ranges::{KeySpan, SkipHints};
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Combines the stretches of a transaction with those of its keyspace; see the module.
+/// Combines a transaction's private skip ranges with those of its keyspace.
 pub(super) struct OwnHints {
     pub(super) writes: WriteView,
     /// Range deletes of the transaction may hide keys that other readers see.
     pub(super) has_ranges: bool,
     pub(super) shared: Option<Arc<dyn SkipHints>>,
-    /// The stretches of the transaction, whose sequence numbers count its changes.
+    /// The private skip ranges, which use the transaction's write count as their sequence number.
     pub(super) own: Arc<dyn SkipHints>,
     /// The changes that the iterator sees.
     pub(super) changes: SeqNum,

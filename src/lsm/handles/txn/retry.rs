@@ -1,7 +1,6 @@
-//! Transactions that run again after a conflict: closures ([`Engine::transact`]) and atomic updates of one key.
+//! Automatic retry on conflict, for closures ([`Engine::transact`]) and atomic single-key updates.
 //!
-//! Called on the threads of users. Between two attempts a thread sleeps for a random, growing time, so that the same transactions do not
-//! conflict again.
+//! Runs on the caller's thread, with randomized exponential backoff so that the same transactions do not collide again.
 
 use super::{Transaction, TransactionOptions};
 use crate::base::{ErrorKind, Result};
@@ -11,13 +10,13 @@ use crate::lsm::handles::keyspace::Keyspace;
 use crate::lsm::parts::value::Value;
 use std::time::Duration;
 
-/// Most attempts of [`Engine::transact`].
+/// Maximum number of attempts in [`Engine::transact`].
 pub(super) const ATTEMPTS_MAX: u32 = 20;
-/// The longest pause after the first attempt. It doubles with each further attempt, up to `PAUSE_MAX`.
+/// Maximum backoff after the first attempt. It doubles with each further attempt, up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_micros(100);
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// Sleeps after the conflict of attempt `attempt`, counted from 1.
+/// Backs off after a conflict. `attempt` starts at 1.
 pub(super) fn pause<E: Env>(env: &E, attempt: u32) {
     let longest = PAUSE_MIN.saturating_mul(1 << (attempt - 1).min(16)).min(PAUSE_MAX);
     env.sleep(Duration::from_nanos(env.rand_u64() % (1 + longest.as_nanos() as u64)));
@@ -47,8 +46,8 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// An error of `body` is returned at once, except a [`Deadlock`](ErrorKind::Deadlock), which counts as a conflict. After the last
-    /// attempt its conflict is returned. Otherwise as [`Transaction::commit`].
+    /// An error from `body` is returned immediately, except for a [`Deadlock`](ErrorKind::Deadlock), which is retried
+    /// like a conflict. If the last attempt conflicts, that error is returned. Otherwise as [`Transaction::commit`].
     ///
     /// # Durability
     /// Determined by [`Options::durability`](crate::Options::durability).
@@ -96,7 +95,7 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// As [`Engine::get`] and [`Engine::write_opt`]; the key is as before.
+    /// As [`Engine::get`] and [`Engine::write_opt`]. The key is left unchanged.
     ///
     /// # Durability
     /// Determined by [`Options::durability`](crate::Options::durability).
@@ -123,7 +122,7 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// As [`Engine::get`] and [`Engine::write_opt`]; the key is as before.
+    /// As [`Engine::get`] and [`Engine::write_opt`]. The key is left unchanged.
     ///
     /// # Durability
     /// Determined by [`Options::durability`](crate::Options::durability). If it returns false, nothing was written, and the value it found may

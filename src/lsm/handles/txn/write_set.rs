@@ -1,9 +1,9 @@
 //! [`WriteSet`]: the writes of a transaction, in call order and indexed by key.
 //!
-//! One transaction owns it. An iterator gets a [`WriteView`] of the state at its creation. From the first iterator of a keyspace on, each
-//! change of its index is repeated in that view.
+//! Each transaction owns one. An iterator gets a [`WriteView`] of the writes made before it was created. A keyspace's
+//! view is built for its first iterator and kept in sync with the index from then on.
 //!
-//! - The operations are in a batch, in the format of the log. The index maps each key to its last operation.
+//! - Operations are stored in a batch, in WAL format. The index maps each key to its latest operation.
 //! - A range delete removes the keys that it covers from the index. An indexed operation is therefore newer than every range delete of the
 //!   transaction, and each range delete is newer than all committed data.
 //! - The history records the position of each operation and the ones that it replaced. Undoing operations from the end restores each
@@ -105,7 +105,7 @@ impl WriteSet {
         self.deleted.get(&keyspace).is_some_and(|deleted| deleted.ranges.contains(key))
     }
 
-    /// Returns the last operation on each key of `keyspace`, which later changes leave as it is; `None` if the keyspace never had a write.
+    /// Returns a snapshot of the latest operation on each key in `keyspace`, or `None` if it was never written.
     pub(super) fn view(&self, keyspace: u32) -> Option<WriteView> {
         let build = || {
             let mut view = WriteView::default();

@@ -1,7 +1,8 @@
-//! [`WriteView`]: the last write of each key in one keyspace of a transaction, as its iterators see them.
+//! [`WriteView`]: a transaction's buffered writes to one keyspace, as its iterators see them.
 //!
-//! An iterator shows the writes from before its creation, and may live while the transaction goes on. So the view is a persistent tree: a
-//! clone costs nothing, and a change copies only the shared nodes on its path. A transaction builds it for its first iterator.
+//! An iterator must keep seeing only the writes made before it was created, even as the transaction continues. The view
+//! is therefore a persistent treap, where cloning is free and an update copies only the shared nodes on its path. It is
+//! built lazily for the first iterator.
 //!
 //! **Invariant:** the tree is ordered by key, and no node has a higher priority than its parent. Priorities are random, so its depth is
 //! logarithmic. **Checked by** `a_view_shows_the_writes_of_its_moment` and `merged_view_matches_a_map`.
@@ -20,11 +21,11 @@ use std::sync::Arc;
 
 type Link = Option<Arc<Node>>;
 
-/// An ordered map from keys to their last operations; see the module.
+/// A persistent ordered map from each key to its latest operation.
 #[derive(Clone, Debug, Default)]
 pub(super) struct WriteView {
     root: Link,
-    /// Number of insertions, from which priorities are drawn.
+    /// Number of insertions, which seeds the node priorities.
     inserted: u64,
 }
 
