@@ -1,11 +1,11 @@
-//! Checkpoints: a second directory that opens as an engine with the data that was committed, in every keyspace, at one moment.
+//! Checkpoints: a point-in-time copy of all keyspaces in a second directory, which opens as an independent database.
 //!
 //! Runs on the caller's thread. Writers, flushes and compactions continue.
 //!
-//! 1. Take a `LiveFiles`: tables and the log behind them, up to one sequence number.
-//! 2. Link each table and file of values under its own number; these files never change. If the file system refuses links, copy the file
-//!    and sync the copy.
-//! 3. Copy the log records that are in no table into a new log.
+//! 1. Capture the `LiveFiles`: the tables and the unflushed WAL, up to one sequence number.
+//! 2. Hard-link each table and blob file under its original number, which is safe because they are immutable. If the
+//!    file system cannot link a file, copy and sync it.
+//! 3. Copy the unflushed records into a new WAL.
 //! 4. Write the MANIFEST and complete the directory (`EngineDirBuilder`).
 //!
 //! Tables keep their keys. The new log and MANIFEST use the engine's current key.
@@ -31,11 +31,11 @@ pub struct CheckpointReport {
     pub seq: SeqNum,
     /// Number of tables in the checkpoint.
     pub tables: u64,
-    /// Number of files of values in the checkpoint.
+    /// Number of blob files in the checkpoint.
     pub values: u64,
     /// Bytes of these tables and files.
     pub bytes: u64,
-    /// Tables and files of values that were copied because the file system refused to link them.
+    /// Number of tables and blob files that were copied because they could not be hard-linked.
     pub copied: u64,
     /// Log records that were copied because no table holds them yet.
     pub records: u64,
@@ -52,12 +52,12 @@ impl fmt::Display for CheckpointReport {
 }
 
 impl<E: Env> Engine<E> {
-    /// Creates an engine in `dir` that holds all committed data. It may include some commits made during the call: the same prefix of the
-    /// commit order in all keyspaces.
+    /// Creates a database in `dir` with all data committed so far. It may also include commits made during the call,
+    /// but always holds the same prefix of the commit order in every keyspace.
     ///
-    /// Tables are shared through hard links, so that a checkpoint takes hardly any space and time. Where the file system refuses links,
-    /// tables are copied. Commits that are in no table yet are copied from the log; call [`flush`](Engine::flush) before to keep that part
-    /// small. `dir` must be missing or empty. It may be opened as soon as this method returns.
+    /// Tables are hard-linked where possible, which takes almost no time or space, and copied otherwise. Unflushed
+    /// commits are copied from the WAL, so call [`flush`](Engine::flush) first to keep that part small. `dir` must be
+    /// missing or empty, and can be opened as soon as this method returns.
     ///
     /// ```
     /// # let dir = tempfile::tempdir()?;
@@ -76,8 +76,8 @@ impl<E: Env> Engine<E> {
     /// source engine is unharmed, unless its own log could not be written.
     ///
     /// # Durability
-    /// The checkpoint survives a power loss once this method returns. After an earlier power loss the directory opens complete or is
-    /// refused.
+    /// The checkpoint is durable once this method returns. After a power loss before then, it is either complete or
+    /// fails to open.
     pub fn checkpoint(&self, dir: impl AsRef<Path>) -> Result<CheckpointReport> {
         self.checkpoint_to(dir.as_ref())
     }
@@ -134,7 +134,7 @@ impl<'a, E: Env> CheckpointWriter<'a, E> {
         Ok(report)
     }
 
-    /// Links or copies the tables and the files of values.
+    /// Links or copies the tables and blob files.
     fn link_files(&self) -> Result<CheckpointReport> {
         let dir = self.fresh.dir();
         let mut report = CheckpointReport { seq: self.live.seq, ..CheckpointReport::default() };

@@ -1,10 +1,10 @@
-//! [`LiveFiles`]: a readable snapshot of everything committed at one moment: the tables of every keyspace and the log behind them.
+//! [`LiveFiles`]: a point-in-time snapshot of every keyspace's tables and the unflushed part of the WAL.
 //!
 //! Taken on the caller's thread while writers, flushes and compactions continue. Nothing is flushed, unless the engine has no log.
 //!
-//! - The versions hold the tables, so their files stay. Log segments are held open.
-//! - It is taken under the lock of the MANIFEST. Keyspaces, tables and log position therefore agree, and the log is not truncated
-//!   meanwhile.
+//! - It pins table files by holding their versions, and keeps the WAL segments open.
+//! - It is captured under the MANIFEST lock, so the keyspaces, tables and WAL position are consistent and the WAL
+//!   cannot be truncated in between.
 //! - No table holds a commit after [`LiveFiles::seq`], which is read after the versions. The log is read up to that number.
 
 use super::dir_builder::TakeFrame;
@@ -104,7 +104,7 @@ impl<E: Env> LiveFiles<E> {
         self.versions.iter().flat_map(|version| version.tables()).map(|(_, table)| table)
     }
 
-    /// Returns the files of values that the tables refer to.
+    /// Returns the blob files that the tables refer to.
     pub(super) fn values(&self) -> impl Iterator<Item = &Arc<ValueFile<E>>> {
         self.versions.iter().flat_map(|version| version.values().files())
     }
@@ -130,12 +130,12 @@ impl<E: Env> LiveFiles<E> {
         }
     }
 
-    /// Returns true if the log holds records that are in no table.
+    /// Returns true if the WAL holds unflushed records.
     pub(super) fn has_records(&self) -> bool {
         self.position.seq < self.seq
     }
 
-    /// Calls `take` with the log records that are in no table, oldest first, each as a frame.
+    /// Calls `take` with each unflushed WAL record as a frame, oldest first.
     pub(super) fn records(&self, take: TakeFrame<'_>) -> Result<()> {
         let mut last = self.position.seq;
         self.tail.replay(&mut |frame| {

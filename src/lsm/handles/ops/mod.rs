@@ -1,16 +1,16 @@
-//! Operations on the whole directory of an engine, besides reads and writes.
+//! Administrative operations on a whole database.
 //!
-//! | module | job |
+//! | Module | Purpose |
 //! |---|---|
-//! | [`backup`] | keeps past states in a directory, sharing tables between them, and restores them |
-//! | [`checkpoint`] | creates a second directory that opens with the committed data |
+//! | [`backup`] | incremental backup and restore |
+//! | [`checkpoint`] | creates a point-in-time copy that opens as a database |
 //! | [`read_only`] | reads a directory while another process writes it |
 //! | [`ingest`] | loads sorted entries straight into tables |
-//! | [`repair`] | makes a damaged directory open again, and reports the losses |
-//! | `live_files` | holds the tables and the log of one moment |
-//! | `pinned` | lends the files of one moment to a caller that copies them |
-//! | `dir_builder` | fills a new directory that opens complete or not at all |
-//! | `files` | links and copies files for the others |
+//! | [`repair`] | salvages a corrupt database and reports what was lost |
+//! | `live_files` | captures the tables and WAL at one point in time |
+//! | `pinned` | pins the live files while a caller copies them |
+//! | `dir_builder` | builds a directory that cannot be opened until it is complete |
+//! | `files` | helpers for linking and copying files |
 //!
 //! Each runs on its caller's thread. Writers, flushes and compactions continue.
 

@@ -1,7 +1,7 @@
-//! [`PinnedFiles`]: the files of a backup, for a caller that copies them to a place that is no directory.
+//! [`PinnedFiles`]: a consistent set of files for backing up to a destination other than a directory.
 //!
-//! The memtables are flushed first, so the backup has no log. Its files, side by side in a directory, open as an engine. That engine has
-//! every version that a snapshot saw which was alive meanwhile.
+//! Memtables are flushed first, so no WAL is needed. Placed together in a directory, the files open as a database that
+//! contains every version visible to any snapshot held during the backup.
 
 use super::live_files::LiveFiles;
 use crate::base::Result;
@@ -14,13 +14,13 @@ use crate::lsm::parts::crypt::{FileKey, FileKind};
 use crate::lsm::parts::file_names::{COLD, CURRENT, manifest_name};
 use std::path::Path;
 
-/// The files of one moment. No compaction removes them.
+/// The live files at one point in time, protected from deletion by compaction.
 pub(crate) struct PinnedFiles<'e, E: Env> {
     engine: &'e Engine<E>,
     live: LiveFiles<E>,
 }
 
-/// A table, or a file of values.
+/// A table or blob file.
 pub(crate) struct PinnedFile<'p> {
     pub(crate) path: &'p Path,
     pub(crate) bytes: u64,
@@ -59,7 +59,7 @@ impl<E: Env> PinnedFiles<'_, E> {
         Ok(())
     }
 
-    /// Returns name and content of the MANIFEST, of `CURRENT`, and of the file that explains a mark.
+    /// Returns the names and contents of the MANIFEST, `CURRENT` and the file that explains the format marker.
     pub(crate) fn manifest(&self) -> Vec<(String, Vec<u8>)> {
         let core = self.engine.core();
         let number = self.live.next_file;

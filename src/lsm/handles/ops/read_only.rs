@@ -1,17 +1,18 @@
-//! [`ReadOnly`]: reads an engine's directory without its lock, while another process writes it or after that process died.
+//! [`ReadOnly`]: reads a database without locking it, even while another process is writing to it or after a crash.
 //!
-//! Opening reads `CURRENT`, the MANIFEST, its tables and the log, in this order. It changes nothing: it takes no lock, writes no MANIFEST,
-//! removes no file, and neither repairs nor continues the log. The scanned state stays the same whatever the writer does, because its
-//! tables are open and its log records are in memory. [`ReadOnly::refresh`] reads the new end of the log into the same memtables, where
-//! earlier readers do not see it. It scans everything again after the MANIFEST has changed.
+//! Opening scans `CURRENT`, the MANIFEST, its tables and the WAL, in that order. It takes no lock and never writes,
+//! removes or repairs a file. The resulting view is stable whatever the writer does, because it keeps its tables open
+//! and its WAL records in memory. [`ReadOnly::refresh`] replays the new WAL tail into the same memtables, invisibly to
+//! existing readers, or rescans everything if the MANIFEST has changed.
 //!
 //! **Invariant:** a view is a prefix of the commit order: whole batches, with all keyspaces at one sequence number. It contains every
 //! commit that had reached the operating system when the scan began, that is, commits acknowledged at
 //! [`Durability::Os`](crate::lsm::Durability::Os) or more. **Tripped by** `read_only_looks_once` and `read_only_without_log`.
 //!
-//! The writer removes a table or a log segment only after a newer MANIFEST is in force. It removes a MANIFEST only after it has switched
-//! `CURRENT`. The log mentions a keyspace, merge operator or ingest only after the MANIFEST does. So a scan that misses one of them is
-//! repeated, and its error counts as damage only if `CURRENT` and the MANIFEST stayed the same meanwhile.
+//! A scan can race with the writer, which follows three ordering rules: it only removes a table or WAL segment after a
+//! newer MANIFEST is in effect, only removes a MANIFEST after switching `CURRENT`, and only mentions a keyspace, merge
+//! operator or ingest in the WAL after the MANIFEST does. A scan that finds one of these missing is therefore retried,
+//! and only reports corruption if `CURRENT` and the MANIFEST did not change in the meantime.
 
 use crate::base::hash::hash64;
 use crate::base::key::SeqNum;
@@ -85,7 +86,8 @@ struct Inner<E: Env> {
     cache: BlockCache,
     counters: Counters,
     seen: RwLock<E, Arc<Seen<E>>>,
-    /// Allows one scan at a time, so that an older result never replaces a newer one. Has the end of the last one, if that can be continued.
+    /// Serializes scans, so that an older result never replaces a newer one. Holds the last scan's resume point, if
+    /// any.
     looking: Mutex<E, Option<ScanEnd<E>>>,
 }
 
@@ -127,7 +129,7 @@ impl<E: Env> Seen<E> {
         tables
     }
 
-    /// Returns the open files of values by number.
+    /// Returns the open blob files by number.
     fn values(&self) -> BTreeMap<u64, Arc<ValueFile<E>>> {
         let mut files = BTreeMap::new();
         for current in self.all() {
@@ -152,8 +154,8 @@ impl<E: Env> std::fmt::Debug for ReadOnly<E> {
 impl Engine<StdEnv> {
     /// Opens the engine in directory `path` for reading, while another process may write it; see [`ReadOnly`].
     ///
-    /// Only the options for reading apply: the block cache, the memtable size for records read from the log, the keys, and the merge
-    /// operator. The operator serves every keyspace whose merges were written for it.
+    /// Only read-related options apply: the block cache, the memtable size for WAL replay, the encryption keys and the
+    /// merge operator. The operator is used for every keyspace whose merges were written with it.
     ///
     /// # Errors
     /// [`InvalidArgument`](ErrorKind::InvalidArgument) if there is no engine or an option is out of range,
@@ -210,7 +212,7 @@ impl<E: Env> Engine<E> {
 }
 
 impl<E: Env> ReadOnly<E> {
-    /// Scans the directory again and returns the newest visible sequence number.
+    /// Catches up with the writer and returns the newest visible sequence number.
     ///
     /// Existing iterators and values do not change. After a power loss of the writer's machine the sequence number may be lower than
     /// before, because unsynced commits are lost.
@@ -232,7 +234,7 @@ impl<E: Env> ReadOnly<E> {
         Ok(seq)
     }
 
-    /// Returns the view of a snapshot that was alive while all of these files were written.
+    /// Returns a view at `seq`, which must belong to a snapshot that was held while these files were written.
     #[cfg(feature = "command")]
     pub(crate) fn as_of(&self, seq: SeqNum) -> ReadOnly<E> {
         ReadOnly { until: Some(seq), ..self.clone() }
@@ -298,8 +300,8 @@ impl<E: Env> ReadOnly<E> {
     /// Returns the value of `key`.
     ///
     /// # Errors
-    /// Damage or an I/O error of a table that may hold the key; [`InvalidArgument`](ErrorKind::InvalidArgument) if the keyspace
-    /// was dropped before the last refresh.
+    /// Corruption or an I/O error in a table that may hold the key, or [`InvalidArgument`](ErrorKind::InvalidArgument)
+    /// if the keyspace was dropped before the last refresh.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         let (current, view) = self.current()?;
         let key = key.as_ref();
@@ -312,7 +314,7 @@ impl<E: Env> ReadOnly<E> {
     /// Returns the value of each of `keys`, in their order, all as of one moment; see [`Engine::multi_get`].
     ///
     /// # Errors
-    /// As [`get`](Self::get), of any of the keys.
+    /// Fails if [`get`](Self::get) would fail for any of the keys.
     pub fn multi_get<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Result<Vec<Option<Value>>> {
         let (current, view) = self.current()?;
         current.get_many(&Vec::from_iter(keys), view.seq, &self.inner.counters, || view)
@@ -423,7 +425,8 @@ impl<E: Env> ReadOnly<E> {
     }
 }
 
-/// Writes, which always fail with [`ReadOnly`](ErrorKind::ReadOnly). Programs of the first release call them.
+/// Write methods, which always fail with [`ReadOnly`](ErrorKind::ReadOnly). Kept for compatibility with the first
+/// release.
 #[doc(hidden)]
 impl<E: Env> ReadOnly<E> {
     pub fn write(&self, _batch: WriteBatch) -> Result<CommitInfo> {
@@ -451,7 +454,7 @@ struct ScanContext<'a, E: Env> {
 }
 
 impl<E: Env> ScanContext<'_, E> {
-    /// Continues the scan that has found `known`, if only the log has grown. Returns `None` if a whole scan has to decide.
+    /// Resumes the scan that produced `known` if only the WAL has grown. Returns `None` if a full scan is needed.
     fn continued(&self, known: &Seen<E>, last: ScanEnd<E>) -> Option<Scan<E>> {
         let ScanEnd { manifest, mut replayed, chain, end } = last;
         let wal_dir = self.dir.join(WAL_DIR);
@@ -470,10 +473,11 @@ impl<E: Env> ScanContext<'_, E> {
         (beside_entries(&replayed) == before).then(|| (seen, Some(ScanEnd { manifest, replayed, chain, end })))
     }
 
-    /// Scans until the directory did not change during a scan.
+    /// Retries until a scan completes without the directory changing.
     fn settled(&self) -> Result<Scan<E>> {
         let mut pause = PAUSE_MIN;
-        // The MANIFEST in force before the scan. It is read only after a scan whose failure a change would explain.
+        // The MANIFEST that was current before the scan. Only read after a failure that a concurrent change could
+        // explain.
         let mut before = None;
         let mut last = None;
         let mut has_changed = false;
@@ -514,8 +518,7 @@ impl<E: Env> ScanContext<'_, E> {
         Err(Error::wrap(ErrorKind::WouldBlock, io::Error::other(what)))
     }
 
-    /// Returns the number of the MANIFEST in force and a hash of it. Edits fill space that was allocated before, so the length may not
-    /// change.
+    /// Returns the current MANIFEST's number and hash. Its length would not reveal edits, since it is preallocated.
     fn in_force(&self) -> Option<(u64, u64)> {
         let number = read_current(self.env, self.dir).ok()?;
         let bytes = read_file(self.env.disk(), &self.dir.join(manifest_name(number))).ok()?;

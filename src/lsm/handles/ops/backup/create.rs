@@ -2,10 +2,10 @@
 //!
 //! Runs on the caller's thread. Writers, flushes and compactions continue.
 //!
-//! 1. Take a [`LiveFiles`].
+//! 1. Capture the [`LiveFiles`].
 //! 2. Read each of its tables once to compute the checksum. If the directory has no table with that number and checksum, copy it.
-//! 3. Read back every block of a copy before it gets its name.
-//! 4. Write the log behind the tables, sync the directories, and write the manifest last.
+//! 3. Verify every block of a copy before giving it its final name.
+//! 4. Write the unflushed WAL records, sync the directories, and write the manifest last.
 
 use super::super::live_files::LiveFiles;
 use super::format::{LogFile, Manifest, Outline, TableFile};
@@ -39,7 +39,7 @@ pub struct BackupReport {
     pub tables: u64,
     /// Tables that no earlier backup had.
     pub tables_new: u64,
-    /// Bytes of the backup's tables, files of values and log.
+    /// Total size of the backup's tables, blob files and log.
     pub bytes: u64,
     /// Bytes written for this backup.
     pub bytes_new: u64,
@@ -61,9 +61,9 @@ impl fmt::Display for BackupReport {
 impl<E: Env> Engine<E> {
     /// Adds a backup of all committed data, in all keyspaces, to the backup directory `dir`. Creates the directory if it is missing.
     ///
-    /// Tables that an earlier backup in `dir` has are shared with it. Other tables are copied, and each copy is read back and checked.
-    /// Every table is read once, copied or not. See [`backup`](super) for the directory, and [`restore`](super::restore) to restore a
-    /// backup.
+    /// Backups are incremental: tables that an earlier backup in `dir` already has are shared, and the rest are copied
+    /// and verified. Every table is read once either way. See [`backup`](super) for the directory layout, and
+    /// [`restore`](super::restore) to restore a backup.
     ///
     /// ```
     /// # let scratch = tempfile::tempdir()?;
@@ -82,11 +82,12 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// [`Locked`](crate::ErrorKind::Locked) if another process changes `dir`; [`Corruption`](crate::ErrorKind::Corruption) naming a damaged
-    /// table of the engine; an I/O error. Earlier backups stay intact, and the next attempt uses the files already copied.
+    /// [`Locked`](crate::ErrorKind::Locked) if another process is modifying `dir`,
+    /// [`Corruption`](crate::ErrorKind::Corruption) naming a corrupt source table, or an I/O error. Earlier backups
+    /// stay intact, and the next attempt reuses the files already copied.
     ///
     /// # Durability
-    /// The backup survives a power loss once this method returns. After an earlier power loss the backup is either complete or absent.
+    /// The backup is durable once this method returns. A power loss before then leaves it either complete or absent.
     pub fn backup(&self, dir: impl AsRef<Path>) -> Result<BackupReport> {
         self.backup_to(dir.as_ref())
     }
@@ -203,7 +204,7 @@ impl<E: Env> BackupWriter<'_, E> {
         Ok(files)
     }
 
-    /// Copies the files of values that the store lacks.
+    /// Copies the blob files that the store does not have yet.
     fn add_values(&mut self) -> Result<Vec<TableFile>> {
         let there = self.store.values()?;
         let files = self.value_checksums()?;
@@ -227,7 +228,7 @@ impl<E: Env> BackupWriter<'_, E> {
         let copied = ValueFile::open(&self.core.env, &temporary, file.file_no, keys, BlockCache::new(0));
         if let Err(error) = copied.and_then(|copied| copied.records(&mut |_, _, _| Ok(()))) {
             self.store.remove(&temporary)?;
-            // The engine's own file has the same damage, unless the disk changed the copy.
+            // The source file is corrupt too, unless only the copy went bad.
             source.records(&mut |_, _, _| Ok(()))?;
             return Err(error);
         }
@@ -280,7 +281,7 @@ impl<E: Env> BackupWriter<'_, E> {
         let copied = Table::open_named(&self.core.env, &temporary, table.info(), keys, BlockCache::new(0));
         let copied = copied.and_then(|copy| copy.verify());
 
-        // The engine's own table has the same damage, unless the disk changed the copy.
+        // The source table is corrupt too, unless only the copy went bad.
         if !copied.as_ref().is_ok_and(|info| info == table.info()) {
             self.store.remove(&temporary)?;
             table.verify()?;

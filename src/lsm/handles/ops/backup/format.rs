@@ -1,32 +1,33 @@
-//! Bytes of `BACKUP-NNNNNN` and of `logs/NNNNNN.log` in a backup directory. Little-endian.
+//! Formats of the `BACKUP-NNNNNN` and `logs/NNNNNN.log` files in a backup directory. Integers are little-endian.
 //!
-//! `BACKUP-NNNNNN` lists the contents of backup NNNNNN. It is written whole under another name, synced and renamed. A torn manifest
-//! therefore cannot occur, and any invalid byte is damage.
+//! `BACKUP-NNNNNN` is the manifest for backup NNNNNN. It is written under a temporary name, synced and renamed, so it
+//! cannot be torn and any invalid byte means corruption.
 //!
 //! | offset | size | manifest |
 //! |---|---|---|
 //! | 0 | 8 | magic `AIDBBKUP` |
 //! | 8 | 4 | format version, 1 |
 //! | 12 | 4 | payload length |
-//! | 16 | 8 | number of the backup |
+//! | 16 | 8 | backup number |
 //! | 24 | 4 | CRC-32 of the payload |
 //! | 28 | 4 | CRC-32 over bytes 0..28 |
 //! | 32 | ... | payload, to the end of the file |
 //!
-//! The payload is a run of fields, each a tag byte and varints (`v`), slices (varint length, bytes) or 8 bytes (`u64`):
+//! The payload is a sequence of fields. Each has a tag byte followed by varints (`v`), slices (varint length, bytes) or
+//! 8-byte integers (`u64`):
 //!
 //! | tag | field |
 //! |---|---|
-//! | 1 | when it was made, microseconds since 1970: v |
+//! | 1 | creation time, microseconds since 1970: v |
 //! | 2 | sequence number of the newest commit in it: v |
 //! | 3 | its log, if it has records: file bytes v, CRC-64/NVME of the file u64, records v |
 //! | 4 | a table: file number v, file bytes v, CRC-64/NVME of the file u64; ascending file numbers |
-//! | 6 | a file of values, as field 4 |
-//! | 5 | number of the MANIFEST v, the MANIFEST that a restore writes: a slice, as its own format says, of one record |
+//! | 6 | a blob file, encoded like field 4 |
+//! | 5 | MANIFEST number v, then a slice with the single-record MANIFEST file that a restore writes |
 //!
-//! Fields 1, 2 and 5 occur once. Field 4 occurs for each table and field 6 for each file of values that field 5 names. Other tags are
-//! refused; the format evolves by new tags under a new version. The MANIFEST of field 5 holds keys and names of keyspaces, and is encrypted
-//! if the engine is. The other fields are read without keys ([`Outline`]).
+//! Fields 1, 2 and 5 occur once. Fields 4 and 6 occur once per table and blob file listed in field 5. Unknown tags are
+//! rejected, so adding one requires a new version. The embedded MANIFEST contains keys and keyspace names, and is
+//! encrypted if the database is. All other fields can be read without encryption keys ([`Outline`]).
 //!
 //! `logs/NNNNNN.log` holds the commits that are not yet in the backup's tables. The manifest holds its length.
 //!
@@ -34,12 +35,12 @@
 //! |---|---|---|
 //! | 0 | 8 | magic `AIDBBLOG` |
 //! | 8 | 4 | format version, 1 if plain, 2 if encrypted |
-//! | 12 | 4 | CRC-32 over (number of the backup, bytes 0..12) |
-//! | 16 | 32 | only in version 2: the key header, as `crypt::format` says |
-//! | ... | ... | records: payload length u32 (at least 1), CRC-32 over (number of the backup, offset of the record, payload) u32, payload |
+//! | 12 | 4 | CRC-32 over (backup number, bytes 0..12) |
+//! | 16 | 32 | version 2 only: the key header (see `crypt::format`) |
+//! | ... | ... | records: payload length u32 (at least 1), CRC-32 over (backup number, offset, payload) u32, payload |
 //!
-//! A payload is a record of the engine's log, as `batch::format` says. In version 2 it is encrypted for the offset of the record, with its
-//! tag of 16 bytes. A bad record is damage at its offset.
+//! Each payload is a WAL record (see `batch::format`). In version 2 it is encrypted using the record offset and
+//! includes a 16-byte tag. An invalid record is reported as corruption at its offset.
 //!
 //! Example: `put("k", "v")` as commit 7 is a payload of 17 bytes; in the log of backup 1 the record begins with
 //! `11 00 00 00`, at offset 16.
@@ -58,16 +59,16 @@ const LOG_MAGIC: &[u8; 8] = b"AIDBBLOG";
 const VERSION: u32 = 1;
 /// The version of an encrypted log.
 const LOG_VERSION_ENCRYPTED: u32 = 2;
-/// Bytes before the payload of a manifest.
+/// Size of the manifest header.
 pub const HEADER_BYTES: usize = 32;
-/// Bytes before the first record of a log.
+/// Size of the log header.
 pub const LOG_HEADER_BYTES: usize = 16;
-/// Bytes before the payload of a record of a log.
+/// Size of a log record header.
 pub const LOG_RECORD_BYTES: usize = 8;
 const _: () = assert!(HEADER_BYTES == MAGIC.len() + 4 + 4 + 8 + 4 + 4);
 const _: () = assert!(LOG_HEADER_BYTES == LOG_MAGIC.len() + 4 + 4);
 
-/// A table or file of values in a backup.
+/// A table or blob file in a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TableFile {
     /// The file's number in the engine.
@@ -96,11 +97,11 @@ pub struct Manifest {
     pub created: u64,
     /// The newest commit in the backup.
     pub seq: SeqNum,
-    /// The backup's log, if some commits are in no table.
+    /// The backup's log, if there were unflushed commits.
     pub log: Option<LogFile>,
     /// The tables, by ascending number.
     pub tables: Vec<TableFile>,
-    /// The files of values, by ascending number.
+    /// The blob files, by ascending number.
     pub values: Vec<TableFile>,
     /// Number of the MANIFEST that a restore writes.
     pub manifest_no: u64,
@@ -108,7 +109,7 @@ pub struct Manifest {
     pub state: VersionEdit,
 }
 
-/// Damage found while decoding: the offset and a description.
+/// Corruption found while decoding: the offset and a description.
 pub type Damage = (u64, &'static str);
 
 /// The part of a manifest that is readable without keys.
@@ -118,11 +119,11 @@ pub struct Outline {
     pub created: u64,
     /// The newest commit in the backup.
     pub seq: SeqNum,
-    /// The backup's log, if some commits are in no table.
+    /// The backup's log, if there were unflushed commits.
     pub log: Option<LogFile>,
     /// The tables, by ascending number.
     pub tables: Vec<TableFile>,
-    /// The files of values, by ascending number.
+    /// The blob files, by ascending number.
     pub values: Vec<TableFile>,
     /// Number of the MANIFEST that a restore writes.
     pub manifest_no: u64,
@@ -163,7 +164,7 @@ impl Manifest {
     /// Decodes the whole manifest file of backup `number`, which is not encrypted.
     ///
     /// # Errors
-    /// The offset of the damage and a description.
+    /// Returns the offset and a description of the corruption.
     pub fn decode(bytes: &[u8], number: u64) -> Result<Manifest, Damage> {
         Outline::decode(bytes, number)?.open(None)
     }
@@ -173,7 +174,7 @@ impl Outline {
     /// Decodes the whole manifest file of backup `number`.
     ///
     /// # Errors
-    /// The offset of the damage and a description.
+    /// Returns the offset and a description of the corruption.
     pub fn decode(bytes: &[u8], number: u64) -> Result<Outline, Damage> {
         let header = bytes.get(..HEADER_BYTES).ok_or((0, "backup manifest shorter than its header"))?;
         if &header[..8] != MAGIC || get_u32(header, 28) != Some(crc32(&[], &[&header[..28]])) {
@@ -199,7 +200,7 @@ impl Outline {
     /// Returns the key header of an encrypted state. Together with the master keys it is enough to read the state.
     ///
     /// # Errors
-    /// The offset of the damage and a description.
+    /// Returns the offset and a description of the corruption.
     pub fn key_header(&self) -> Result<Option<KeyHeader>, Damage> {
         manifest::key_header(&self.state, self.manifest_no).map_err(|(_, what)| (HEADER_BYTES as u64, what))
     }
@@ -207,7 +208,7 @@ impl Outline {
     /// Decodes the state, with `key` if it is encrypted.
     ///
     /// # Errors
-    /// The offset of the damage and a description.
+    /// Returns the offset and a description of the corruption.
     pub fn open(self, key: Option<&FileKey>) -> Result<Manifest, Damage> {
         self.open_state(key).map_err(|what| (HEADER_BYTES as u64, what))
     }
@@ -351,7 +352,7 @@ pub fn log_record_header(number: u64, offset: u64, payload: &[u8]) -> [u8; LOG_R
 /// Decrypts the payload of a record at `offset` in place.
 ///
 /// # Errors
-/// The offset of the damage and a description.
+/// Returns the offset and a description of the corruption.
 pub fn unseal_log_record(payload: &mut Vec<u8>, offset: u64, key: &FileKey) -> Result<(), Damage> {
     let opened = payload.split_last_chunk_mut().is_some_and(|(text, tag)| key.unseal(offset, &[], text, tag));
     if !opened {
@@ -364,7 +365,7 @@ pub fn unseal_log_record(payload: &mut Vec<u8>, offset: u64, key: &FileKey) -> R
 /// Checks the header of the log of backup `number`, and returns whether a key header follows.
 ///
 /// # Errors
-/// The offset of the damage and a description.
+/// Returns the offset and a description of the corruption.
 pub fn check_log_header(header: &[u8], number: u64) -> Result<bool, Damage> {
     let header = header.get(..LOG_HEADER_BYTES).ok_or((0, "backup log shorter than its header"))?;
     if &header[..8] != LOG_MAGIC || get_u32(header, 12) != Some(crc32(&[number], &[&header[..12]])) {
@@ -380,7 +381,7 @@ pub fn check_log_header(header: &[u8], number: u64) -> Result<bool, Damage> {
 /// Returns the key header of the log of backup `number`, if the log is encrypted.
 ///
 /// # Errors
-/// The offset of the damage and a description.
+/// Returns the offset and a description of the corruption.
 pub fn log_key_header(bytes: &[u8], number: u64) -> Result<Option<KeyHeader>, Damage> {
     if !check_log_header(bytes, number)? {
         return Ok(None);
@@ -389,7 +390,7 @@ pub fn log_key_header(bytes: &[u8], number: u64) -> Result<Option<KeyHeader>, Da
     KeyHeader::decode(stored, number).map(Some).map_err(|what| (LOG_HEADER_BYTES as u64, what))
 }
 
-/// Returns the length of the payload behind a record's header.
+/// Returns the payload length stored in a record header.
 pub fn log_payload_bytes(header: [u8; LOG_RECORD_BYTES]) -> u64 {
     get_u32(&header, 0).map_or(0, u64::from)
 }
@@ -397,7 +398,7 @@ pub fn log_payload_bytes(header: [u8; LOG_RECORD_BYTES]) -> u64 {
 /// Checks the payload of a record at `offset` of the log of backup `number`.
 ///
 /// # Errors
-/// The offset of the damage and a description.
+/// Returns the offset and a description of the corruption.
 pub fn check_log_record(
     header: [u8; LOG_RECORD_BYTES],
     number: u64,

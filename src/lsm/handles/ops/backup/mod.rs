@@ -1,12 +1,12 @@
-//! Backups: a directory that keeps past states of an engine. Backups share the tables that did not change between them.
+//! Incremental backups. A backup directory holds several past states of a database, which share unchanged tables.
 //!
-//! | module | job |
+//! | Module | Purpose |
 //! |---|---|
 //! | `create` | [`Engine::backup`](crate::Engine::backup): adds the current state |
 //! | `restore` | [`restore`]: creates an engine's directory from a backup |
 //! | `verify` | [`verify`]: reads every byte |
 //! | `purge` | [`purge`]: keeps the newest ones |
-//! | `store`, `log`, [`mod@format`] | names in the directory, the log of a backup, bytes |
+//! | `store`, `log`, [`mod@format`] | directory layout, backup logs, file formats |
 //!
 //! ```text
 //! BACKUP-000001              what backup 1 is made of
@@ -15,13 +15,14 @@
 //! logs/000001.log            the commits of backup 1 that no table holds
 //! ```
 //!
-//! - A backup exists once its manifest does. The manifest is written last, after everything that it names is durable. Later backups use or
-//!   remove the files of an interrupted one.
+//! - A backup exists once its manifest does. The manifest is written last, after every file that it lists is durable.
+//!   Files left by an interrupted backup are reused or removed later.
 //! - Number and checksum together identify a table, so that diverged copies of an engine may share a backup directory.
-//! - [`purge`] removes manifests, durably, before the files that they name.
-//! - With [`Options::encryption`](crate::Options::encryption) backups are encrypted as the engine is. Restoring and verifying need the
-//!   keys; listing and purging do not. Tables keep their key, so an old key is needed as long as a backup from its time exists.
-//! - One process at a time adds or removes backups, because the directory is locked. Any number of processes read meanwhile.
+//! - [`purge`] durably removes manifests before removing the files that they list.
+//! - With [`Options::encryption`](crate::Options::encryption), backups are encrypted like the database. Restoring and
+//!   verifying need the keys, but listing and purging do not. Tables are not re-encrypted, so keep an old key for as
+//!   long as any backup uses it.
+//! - A directory lock allows only one process at a time to add or remove backups. Any number can read concurrently.
 
 mod create;
 #[doc(hidden)]
@@ -44,7 +45,7 @@ use std::fmt;
 use std::path::Path;
 use store::Store;
 
-/// A backup.
+/// Summary of one backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BackupInfo {
@@ -56,7 +57,7 @@ pub struct BackupInfo {
     pub seq: SeqNum,
     /// Number of tables in the backup.
     pub tables: u64,
-    /// Bytes of the backup's tables, files of values and log, including files shared with other backups.
+    /// Total size of the backup's tables, blob files and log, including files shared with other backups.
     pub bytes: u64,
     /// Number of records in the backup's log.
     pub records: u64,
@@ -85,7 +86,7 @@ pub struct Backups {
 /// Lists the backups in `dir`. Reads only their manifests.
 ///
 /// # Errors
-/// The directory cannot be listed. Damaged manifests are reported in [`Backups::problems`].
+/// The directory cannot be listed. Corrupt manifests are reported in [`Backups::problems`].
 pub fn list(dir: impl AsRef<Path>) -> Result<Backups> {
     list_in(&StdEnv, dir)
 }

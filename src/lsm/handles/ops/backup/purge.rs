@@ -14,9 +14,9 @@ use std::path::Path;
 pub struct PurgeReport {
     /// Backups removed.
     pub backups: u64,
-    /// Tables, files of values and logs removed.
+    /// Number of tables, blob files and logs removed.
     pub files: u64,
-    /// Bytes of the tables and files of values.
+    /// Total size of the removed tables and blob files.
     pub bytes: u64,
 }
 
@@ -27,7 +27,7 @@ impl fmt::Display for PurgeReport {
     }
 }
 
-/// Removes all but the newest `keep` backups in `dir`, and every table and log that no kept backup names.
+/// Removes all but the newest `keep` backups in `dir`, along with any tables and logs that are no longer referenced.
 ///
 /// # Errors
 /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `keep` is 0; [`Locked`](crate::ErrorKind::Locked) if another process changes
@@ -91,7 +91,7 @@ fn purge_dir<E: Env>(env: &E, dir: &Path, keep: usize) -> Result<PurgeReport> {
 /// Number and checksum of each file of one kind that a backup names.
 type Named = BTreeSet<(u64, u64)>;
 
-/// Removes the tables, files of values and logs that these sets do not contain.
+/// Removes the tables, blob files and logs that are not in these sets.
 fn remove_unnamed<E: Env>(
     store: &Store<'_, E>,
     tables: &Named,

@@ -1,7 +1,7 @@
-//! [`restore`]: creates an engine's directory from a backup.
+//! [`restore`]: creates a database directory from a backup.
 //!
-//! Copies the tables and compares their checksums on the way. The log is written anew. [`EngineDirBuilder`] ensures that the directory opens complete
-//! or is refused.
+//! Tables are verified against their checksums as they are copied, and the WAL is rebuilt. [`EngineDirBuilder`] ensures
+//! that an incomplete directory cannot be opened.
 
 use super::super::dir_builder::EngineDirBuilder;
 use super::format::{Manifest, TableFile};
@@ -31,9 +31,9 @@ pub struct RestoreReport {
     pub seq: SeqNum,
     /// Tables restored.
     pub tables: u64,
-    /// Bytes of these tables and of their files of values.
+    /// Total size of the restored tables and blob files.
     pub bytes: u64,
-    /// Records of the log restored.
+    /// Number of log records restored.
     pub records: u64,
 }
 
@@ -47,10 +47,10 @@ impl fmt::Display for RestoreReport {
     }
 }
 
-/// Restores backup `number` of `dir`, or the newest backup, into `target` as an engine's directory.
+/// Restores backup `number` from `dir` into a new database at `target`. `None` selects the newest backup.
 ///
-/// `target` must be missing or empty, or hold only the remains of an interrupted restore. `dir` does not change, and `target` shares no
-/// files with it.
+/// `target` must be missing, empty or left over from an interrupted restore. `dir` is not modified, and `target` shares
+/// no files with it.
 ///
 /// # Errors
 /// [`NotFound`](crate::ErrorKind::NotFound) if there is no such backup; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `target`
@@ -58,13 +58,14 @@ impl fmt::Display for RestoreReport {
 /// the files in `target` are removed as far as possible. An engine refuses to open the rest.
 ///
 /// # Durability
-/// The directory survives a power loss once this function returns. After an earlier power loss the directory opens complete or is refused.
+/// The database is durable once this function returns. After a power loss before then, it is either complete or fails
+/// to open.
 pub fn restore(dir: impl AsRef<Path>, number: Option<u64>, target: impl AsRef<Path>) -> Result<RestoreReport> {
     restore_in(&StdEnv, dir, number, target, None)
 }
 
-/// As [`restore`], from directory `dir` of `env` to directory `target` of it, with the `keys` of an encrypted backup. The new log and
-/// MANIFEST use the current key; tables keep theirs.
+/// Like [`restore`], but runs in `env` and takes the `keys` for an encrypted backup. The new WAL and MANIFEST use the
+/// current key, while tables keep theirs.
 ///
 /// # Errors
 /// As [`restore`]; [`Key`](crate::ErrorKind::Key) if a key is missing or wrong.
@@ -132,7 +133,7 @@ fn restore_table<E: Env>(
     if copied.is_ok() && crc.value() == table.crc {
         return Ok(());
     }
-    // Find the offset of the damage.
+    // Locate the corruption.
     verify_table(store, table, None, keys)?;
     copied?;
     Err(Error::corruption(&from, 0, "the table was read with another checksum than its backup says"))
@@ -151,7 +152,7 @@ fn restore_values<E: Env>(
     if crc.value() == file.crc {
         return Ok(());
     }
-    // Find the offset of the damage.
+    // Locate the corruption.
     verify_values(store, file, keys)?;
     Err(Error::corruption(&from, 0, "the file of values was read with another checksum than its backup says"))
 }

@@ -29,7 +29,8 @@ pub struct VerifyReport {
     pub records: u64,
     /// Bytes of these tables and logs.
     pub bytes: u64,
-    /// Tables and logs that no backup names. An interrupted backup or purge left them, and the next [`purge`](super::purge) removes them.
+    /// Number of unreferenced tables and logs left by an interrupted backup or purge. The next [`purge`](super::purge)
+    /// removes them.
     pub unused: u64,
     /// All problems found; empty if every backup can be restored.
     pub problems: Vec<Error>,
@@ -65,12 +66,13 @@ impl fmt::Display for VerifyReport {
     }
 }
 
-/// Reads every backup in `dir` with all files that it names. Checks the checksums, and that the files agree with each other.
+/// Reads every file of every backup in `dir`, verifying checksums and consistency between files.
 ///
-/// Changes nothing. Skips a backup that is created during the call. May report a backup that is purged during the call.
+/// This modifies nothing. A backup created concurrently is skipped, and one purged concurrently may be reported as a
+/// problem.
 ///
 /// # Errors
-/// The directory cannot be listed. Damage of the backups is in the report.
+/// The directory cannot be listed. Corruption is returned in the report instead.
 pub fn verify(dir: impl AsRef<Path>) -> Result<VerifyReport> {
     verify_in(&StdEnv, dir, None)
 }
@@ -127,7 +129,7 @@ fn verify_dir<E: Env>(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<Ver
     Ok(report)
 }
 
-/// Reads a whole table. Reports damage with its offset where that is known.
+/// Reads a whole table and reports any corruption, with its offset if known.
 pub(super) fn verify_table<E: Env>(
     store: &Store<'_, E>,
     table: &TableFile,
@@ -160,7 +162,7 @@ pub(super) fn verify_table<E: Env>(
     }
 }
 
-/// Reads a whole file of values. Reports damage with its offset where that is known.
+/// Reads a whole blob file and reports any corruption, with its offset if known.
 pub(super) fn verify_values<E: Env>(store: &Store<'_, E>, file: &TableFile, keys: Option<&KeyRing>) -> Result<()> {
     let path = store.value_path(file);
     let opened = ValueFile::open(store.env, &path, file.file_no, keys, BlockCache::new(0))?;

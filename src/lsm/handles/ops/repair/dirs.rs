@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Where the files of an engine lie.
+/// The directories that hold a database's files.
 pub(super) struct Dirs<'a, E: Env> {
     pub(super) main: &'a Path,
     cold: Option<ColdStorage>,
@@ -57,7 +57,7 @@ impl<'a, E: Env> Dirs<'a, E> {
         self.cold_tables.contains(&number)
     }
 
-    /// Returns the path of a table, in whichever directory it lies.
+    /// Returns a table's path in whichever directory holds it.
     pub(super) fn table(&self, number: u64) -> PathBuf {
         match &self.cold {
             Some(cold) if self.is_cold(number) => table_path(&cold.dir, number),

@@ -1,8 +1,9 @@
-//! [`Ingests`]: whether an ingest installed a table that no MANIFEST names and whose entries have no sequence number.
+//! [`Ingests`] determines whether an orphaned ingest table was ever installed. Such a table is not listed in any
+//! MANIFEST, and its entries have no sequence numbers.
 //!
-//! An ingest first writes its tables, then durably appends a log record that takes sequence numbers, and then names the tables in the
-//! MANIFEST. If no such record follows the moment at which the table was begun, the ingest never installed it. This conclusion is valid
-//! only if the log is complete since that moment.
+//! An ingest writes its tables, then durably appends a WAL record that allocates sequence numbers, and finally adds the
+//! tables to the MANIFEST. If no such record follows the point where a table was started, it was never installed,
+//! provided that the WAL is complete from that point on.
 
 use super::report::RepairReport;
 use crate::base::key::SeqNum;

@@ -1,32 +1,33 @@
-//! [`repair`]: makes a damaged directory open again. It saves all readable data and reports the losses.
+//! [`repair`] makes a corrupt database usable again by salvaging all readable data, and reports what was lost.
 //!
 //! Runs on its caller's thread. The directory and its cold directory are locked, so that no engine has them open.
 //!
-//! | file | job |
+//! | File | Purpose |
 //! |---|---|
 //! | `report` | the report for the user |
 //! | `dirs` | the engine's directory and its cold directory |
-//! | `state` | the tables in force, according to the newest readable MANIFEST |
+//! | `state` | the live tables, according to the newest readable MANIFEST |
 //! | `ingests` | whether an ingested table was ever installed |
-//! | `scan` | finds the damage; changes nothing |
-//! | `values` | the readable part of files of values |
+//! | `scan` | finds corruption without modifying anything |
+//! | `values` | salvages blob files |
 //! | `write` | writes new tables and a new MANIFEST, and moves replaced files to `lost/` |
 //!
-//! **Saved data.** If the MANIFEST that CURRENT names is complete, or the newest one is complete although CURRENT is damaged, tables stay
-//! in their levels. The readable part of a damaged table replaces it. Without a complete MANIFEST, the tables in force and their order are
-//! unknown. All tables not known to be removed are then merged with the whole log, entry by entry in the order of their sequence numbers,
-//! into new tables of the last level. A damaged log is read around its gaps. Its records that are in no table become tables, and the
-//! directory begins a new log.
+//! **What is salvaged.** Tables stay in their levels if the MANIFEST that CURRENT points to is complete, or if CURRENT
+//! is corrupt but the newest MANIFEST is complete. Each corrupt table is replaced by its readable part. Without a
+//! complete MANIFEST, the live tables and their order are unknown, so every table not known to be obsolete is merged
+//! with the whole WAL, by sequence number, into new last-level tables. A corrupt WAL is read around its gaps, its
+//! unflushed records are written to tables, and a new WAL is started.
 //!
-//! **Data that may reappear.** If a tombstone is lost, an older value of its key may become visible again. Without a complete MANIFEST, so
-//! may compacted tables that were not removed yet, and dropped keyspaces. The report says so. Merge operands that a compaction had joined
-//! only with each other may then count twice, or be missing.
+//! **What may reappear.** Losing a tombstone can resurrect an older value. Without a complete MANIFEST, dropped
+//! keyspaces and obsolete tables that were not yet deleted can also come back, which the report points out. Merge
+//! operands that a compaction had partially merged may then be applied twice or lost.
 //!
 //! - Nothing is removed: replaced files move to `lost/`.
-//! - A sound directory is left unchanged.
-//! - **Crash-safe:** `REPAIRING` is written first, durably, and every open refuses the directory until it is removed. New tables are
-//!   durable before the new MANIFEST, and that is in force before any file moves. A crash before this point leaves the old directory with
-//!   some additional tables. A crash after it leaves files that still have to move. A second repair completes either.
+//! - A healthy database is left unchanged.
+//! - **Repair is crash-safe.** It first durably writes `REPAIRING`, which prevents the database from being opened. New
+//!   tables are durable before the new MANIFEST, which takes effect before any file is moved. A crash before that point
+//!   leaves the old database plus some extra tables, and a crash after it leaves files still to be moved. Running
+//!   repair again completes either case.
 
 mod dirs;
 mod ingests;
@@ -55,7 +56,7 @@ pub struct RepairOptions {
     pub options: Options,
 }
 
-/// Repairs the engine's directory `path`. No engine may have it open.
+/// Repairs the database at `path`, which must not be open.
 ///
 /// ```
 /// # let dir = tempfile::tempdir()?;
@@ -76,13 +77,13 @@ pub struct RepairOptions {
 /// engine, or an unfinished checkpoint or restore. After an I/O error, run the repair again.
 ///
 /// # Durability
-/// The repaired directory survives a power loss once this function returns. After an earlier power loss every open refuses the directory
+/// The repair is durable once this function returns. After a power loss before then, the database cannot be opened
 /// until it is repaired again.
 pub fn repair(path: impl AsRef<Path>, options: RepairOptions) -> Result<RepairReport> {
     repair_in(&StdEnv, path, options)
 }
 
-/// As [`repair`], of directory `path` of `env`.
+/// Like [`repair`], but runs in `env`.
 ///
 /// # Errors
 /// As [`repair`].

@@ -1,4 +1,4 @@
-//! [`RepairReport`]: the damage that a repair found, and the data that it saved and lost.
+//! [`RepairReport`]: the corruption that a repair found, and what was salvaged or lost.
 
 use crate::base::key::SeqNum;
 use crate::log::salvage::Gap;
@@ -11,11 +11,11 @@ use std::path::PathBuf;
 pub struct Lost {
     /// The file, which may be missing.
     pub file: PathBuf,
-    /// Offset of the damaged part in the file.
+    /// File offset of the corrupt region.
     pub offset: u64,
-    /// Length of the damaged part in bytes; 0 if unknown.
+    /// Length of the corrupt region in bytes, or 0 if unknown.
     pub bytes: u64,
-    /// A description of the damage.
+    /// A description of the corruption.
     pub what: String,
     /// True if entries are lost, and not only data that speeds up reading.
     pub loses_entries: bool,
@@ -28,7 +28,7 @@ pub struct Lost {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct RepairReport {
-    /// False if the directory was sound. It is then unchanged.
+    /// False if the database was healthy and left unchanged.
     pub needed: bool,
     /// True if [`RepairOptions::dry_run`](super::RepairOptions::dry_run) was set.
     pub dry_run: bool,
@@ -44,9 +44,9 @@ pub struct RepairReport {
     pub tables_written: u64,
     /// Entries in the written tables.
     pub entries_written: u64,
-    /// Log records that were read around the damage; 0 if the log is kept.
+    /// Number of records salvaged from a corrupt WAL, or 0 if the WAL was kept.
     pub log_records: u64,
-    /// Files moved to the directory `lost` inside the engine's.
+    /// Files moved to the database's `lost` subdirectory.
     pub moved: Vec<PathBuf>,
     /// Further notes for the user.
     pub notes: Vec<String>,

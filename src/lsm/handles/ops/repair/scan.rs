@@ -1,4 +1,4 @@
-//! [`DamageScan`]: finds the damage of a directory and the data to save. Changes nothing.
+//! [`DamageScan`]: a read-only pass that finds corruption and decides what to salvage.
 
 use super::dirs::Dirs;
 use super::ingests::Ingests;
@@ -33,7 +33,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A table to save.
+/// A table to salvage.
 pub(super) struct Saved {
     pub(super) number: u64,
     /// Its level in the MANIFEST. Used only if the MANIFEST is exact.
@@ -46,7 +46,7 @@ pub(super) struct Saved {
     pub(super) is_good: bool,
 }
 
-/// A keyspace to save.
+/// A keyspace to salvage.
 #[derive(Default)]
 pub(super) struct SavedTree {
     pub(super) name: String,
@@ -140,7 +140,7 @@ impl DamageScan {
         let mark = state.durable.as_ref().and_then(|durable| durable.mark.clone());
         let mark = mark.or_else(|| explained_mark(env, dir));
         if let Some(mark) = &mark {
-            // This program would take the files of a later release for damaged ones.
+            // Files from a newer release would be mistaken for corrupt ones.
             mark.need(dirs.main)?;
         }
 
@@ -337,7 +337,7 @@ impl DamageScan {
             return Ok(false);
         }
         let whole = match insist(|| replay(env, dir, options, durable, &mut Replayed::new(env, durable))) {
-            // The log itself may be sound, so this is an error of the caller and no damage.
+            // A wrong key is a caller error, not corruption. The WAL may be intact.
             Err(error) if *error.kind() == ErrorKind::Key => return Err(error),
             replayed => replayed.is_ok(),
         };
@@ -423,14 +423,14 @@ fn told_at_first(state: &State, options: &Options) -> Vec<String> {
     vec![what.into(), operators]
 }
 
-/// Returns true if a MANIFEST looks complete but lost its last edits. Some table must be newer than the MANIFEST and missing from it. In
-/// addition, a table that the MANIFEST names is missing, the log begins after its position, or the log continues behind an ingest that it
-/// lacks.
+/// Returns true if a MANIFEST looks complete but has lost its last edits. This requires an unlisted table that is newer
+/// than the MANIFEST, plus one more sign: a listed table is missing, the WAL starts after the recorded position, or the
+/// WAL continues past an unrecorded ingest.
 fn lacks_its_end<E: Env>(env: &E, dir: &Path, options: &Options, state: &State, tables: &BTreeSet<u64>) -> bool {
     let Some(durable) = &state.durable else { return false };
     let named: BTreeSet<u64> = durable.trees.values().flat_map(|tree| tree.tables.keys().copied()).collect();
-    // A table that is older than this MANIFEST and not in it was obsolete. A newer MANIFEST left by an interrupted opening or repair was
-    // never in force and proves nothing.
+    // An unlisted table older than this MANIFEST was obsolete. A newer MANIFEST left by an interrupted open or repair
+    // never took effect and proves nothing.
     let came_after =
         |number: &u64| *number > state.manifest && !named.contains(number) && !state.removed.contains(number);
     if !tables.iter().any(came_after) {
@@ -457,7 +457,7 @@ fn named_seq(state: &State, number: u64) -> Option<SeqNum> {
     trees.filter_map(|tree| tree.tables.get(&number)).map(|(_, info)| info.seq_max).next()
 }
 
-/// Returns table `number` if it is intact and matches `info`. Reports any damage.
+/// Returns table `number` if it is intact and matches `info`. Reports any corruption.
 fn check_table<E: Env>(
     env: &E,
     path: &Path,
@@ -483,7 +483,7 @@ fn check_table<E: Env>(
             });
             return Ok(None);
         }
-        // The state of the file is unknown here: too many open files, for example, is no damage.
+        // An error such as "too many open files" does not mean that the file is corrupt.
         Err(error) => return Err(Error::io("open", path, error)),
     }
 

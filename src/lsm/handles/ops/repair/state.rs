@@ -1,8 +1,8 @@
-//! [`State`]: the tables in force, according to the newest MANIFEST that is at least partly readable.
+//! [`State`]: the live tables, according to the newest MANIFEST that is at least partly readable.
 //!
-//! - The state is exact if that MANIFEST is complete and no other can be newer. It is then the same as after opening.
-//! - Otherwise the state reflects the MANIFEST up to the first damage. Tables that it names may have been removed, and others added. Only
-//!   tables that it removed are known not to be in force.
+//! - The state is exact, matching what a normal open would see, if that MANIFEST is complete and no other can be newer.
+//! - Otherwise it reflects the edits before the first corruption. Listed tables may have been removed since and others
+//!   added, so the only certainty is that the tables it removed are obsolete.
 
 use super::report::{Lost, RepairReport};
 use crate::base::{ErrorKind, Result};
@@ -61,7 +61,7 @@ impl State {
 
         let mut order: Vec<u64> = manifests.to_vec();
         order.sort_unstable_by_key(|number| (Some(*number) != named, std::cmp::Reverse(*number)));
-        // A MANIFEST that is skipped may have been in force, so the next one may not be the newest.
+        // A skipped MANIFEST may have been the current one, so the next one may be stale.
         let mut is_newest = named.is_none_or(|named| manifests.contains(&named));
         if !is_newest && let Some(missing) = named {
             let what = "the manifest that CURRENT names is missing".to_owned();
@@ -90,7 +90,7 @@ impl State {
         let Ok(bytes) = insist(|| read_file(env.disk(), &path)) else { return Ok(false) };
         let edits = match decode(&bytes, number, keys, &path) {
             Ok((edits, _)) => edits,
-            // The file itself may be sound, so this is an error of the caller and no damage.
+            // A wrong key is a caller error, not corruption. The file may be intact.
             Err(error) if *error.kind() == ErrorKind::Key => return Err(error),
             Err(_) => return Ok(false),
         };
@@ -102,7 +102,7 @@ impl State {
         Ok(self.exact)
     }
 
-    /// Uses MANIFEST `number` up to the first damage, if anything is readable.
+    /// Uses MANIFEST `number` up to the first corruption, if anything is readable.
     fn take_beginning<E: Env>(
         &mut self,
         env: &E,

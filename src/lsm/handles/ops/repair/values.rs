@@ -1,7 +1,7 @@
-//! [`SavedValues`]: the readable part of files of values, for checked tables and for rewritten ones.
+//! [`SavedValues`] salvages blob files, both for tables that are kept and for those that are rewritten.
 //!
 //! - A file with a valid header and footer stays. Unreadable values are dropped with their entries, and become garbage.
-//! - If the header or footer is damaged, the readable values go into the new tables, and the file moves to `lost/` with the others.
+//! - If the header or footer is corrupt, readable values are inlined into the new tables and the file moves to `lost/`.
 
 use super::report::{Lost, RepairReport};
 use crate::base::key::{Tag, ValueKind};
@@ -17,7 +17,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// The files of values of a directory.
+/// The blob files in a database directory.
 pub(super) struct SavedValues<E: Env> {
     dir: PathBuf,
     keys: Option<KeyRing>,
@@ -26,10 +26,10 @@ pub(super) struct SavedValues<E: Env> {
 }
 
 impl<E: Env> SavedValues<E> {
-    /// Opens the files of values in `dir`.
+    /// Opens the blob files in `dir`.
     ///
     /// # Errors
-    /// The directory cannot be listed, or a file cannot be opened. Damage is not an error.
+    /// The directory cannot be listed, or a file cannot be opened. Corruption is not an error.
     pub(super) fn open(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<SavedValues<E>> {
         let entries = env.disk().list(dir).map_err(|error| Error::io("list", dir, error))?;
         let mut files = BTreeMap::new();

@@ -1,8 +1,8 @@
-//! Writes the saved data and moves the replaced files.
+//! The write phase of a repair, which stores the salvaged data and quarantines the replaced files.
 //!
 //! 1. Write `REPAIRING`, durably.
-//! 2. Write new tables, durably, under numbers that no file has or had.
-//! 3. Write a new MANIFEST, durably, and point CURRENT to it. From here on the directory is the repaired one.
+//! 2. Durably write the new tables, under file numbers that were never used.
+//! 3. Durably write a new MANIFEST and point CURRENT to it. This is the commit point.
 //! 4. Move all files that the MANIFEST does not name to `lost/`, including a replaced log. Then remove `REPAIRING`.
 
 use super::dirs::Dirs;
@@ -139,7 +139,7 @@ impl<E: Env> Work<'_, E> {
         self.env.disk().sync_dir(dir).map_err(|error| Error::io("sync directory", dir, error))
     }
 
-    /// Reads the log records that are in no table, around the gaps.
+    /// Reads the unflushed WAL records, skipping gaps.
     fn read_log(&mut self, look: &mut DamageScan) -> Result<Operations> {
         let mut operations = Operations::new();
         let wal_dir = self.dir.join(WAL_DIR);
@@ -171,7 +171,7 @@ impl<E: Env> Work<'_, E> {
         };
 
         salvage(self.env, &wal_dir, self.options.encryption.as_ref(), &mut |frame| {
-            // Damaged records were reported before.
+            // Corrupt records have already been reported.
             for (_, record) in records_of(frame).map_while(std::result::Result::ok) {
                 if record.first <= last {
                     continue;
@@ -227,7 +227,7 @@ impl<E: Env> Work<'_, E> {
         Ok(builder)
     }
 
-    /// Writes the readable entries and range tombstones of a damaged table to a new one. Returns `None` if there are none.
+    /// Copies a corrupt table's readable entries and range tombstones to a new table. Returns `None` if there are none.
     fn salvage_table(&mut self, keyspace: u32, tree: &SavedTree, table: &Saved) -> Result<Option<TableInfo>> {
         let path = self.dirs.table(table.number);
         let mut salvage = match Salvage::open(self.env, &path, table.number, self.options.encryption.as_ref()) {
@@ -380,7 +380,7 @@ impl<E: Env> Work<'_, E> {
         }
     }
 
-    /// Moves every table, file of values and MANIFEST that is not in force.
+    /// Quarantines every table, blob file and MANIFEST that is no longer live.
     fn set_aside(&mut self, live: &BTreeSet<u64>, manifest_no: u64) -> Result<()> {
         let dirs: Vec<PathBuf> = self.dirs.all().map(Path::to_path_buf).collect();
         for dir in dirs {
@@ -406,7 +406,7 @@ impl<E: Env> Work<'_, E> {
         Ok(())
     }
 
-    /// Moves the files of the log.
+    /// Quarantines the WAL files.
     fn set_log_aside(&mut self, manifest_no: u64) -> Result<()> {
         let wal_dir = self.dir.join(WAL_DIR);
         let listed = match self.env.disk().list(&wal_dir) {
@@ -433,8 +433,8 @@ impl<E: Env> Work<'_, E> {
     }
 }
 
-/// Passes further copies of a merge operand, and returns whether its result follows. A compaction gives a result the sequence number of
-/// its last operand, which would count twice beside it.
+/// Skips duplicates of a merge operand and returns whether its merged result follows. Compaction gives a result the
+/// sequence number of its last operand, so keeping both would apply that operand twice.
 fn precedes_result(iter: &mut dyn InternalIterator, key: &[u8], operand: Tag) -> Result<bool> {
     while iter.valid() && iter.key() == key && iter.tag() == operand {
         iter.next()?;
@@ -442,8 +442,8 @@ fn precedes_result(iter: &mut dyn InternalIterator, key: &[u8], operand: Tag) ->
     Ok(iter.valid() && iter.key() == key && iter.tag().seq() == operand.seq() && !iter.tag().kind().is_merge())
 }
 
-/// Returns true if two entries of one key come from the same commit. The tags may differ, because a value can move from a table to a file
-/// of values or back.
+/// Returns true if two entries for a key come from the same commit. Their tags may differ, because a value can move
+/// between a table and a blob file.
 fn is_same(a: Tag, b: Tag) -> bool {
     let is_value = |tag: Tag| tag.kind() != ValueKind::Delete && !tag.kind().is_merge();
     a == b || (a.seq() == b.seq() && is_value(a) && is_value(b))
