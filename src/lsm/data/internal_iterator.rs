@@ -1,13 +1,13 @@
-//! [`InternalIterator`]: a cursor over entries in internal key order, with any source.
+//! [`InternalIterator`]: the common interface for cursors over entries in internal key order.
 //!
-//! Memtables, tables, levels and the merge of all of them implement it. The user's iterator is built on top and resolves versions. A cursor
-//! belongs to one thread at a time.
+//! It is implemented for memtables, tables, levels and the merging iterator. The user-facing iterator is built on top
+//! and resolves versions. A cursor is used by one thread at a time.
 //!
 //! - Order is [`compare`](crate::base::key::compare): user keys ascending, tags descending.
 //! - A new cursor is not valid until a seek.
 //! - Moving past either end makes it invalid; `next` and `prev` on an invalid cursor leave it so.
-//! - After an error the cursor is invalid, and every later call, seeks included, returns the same error. So a scan never continues after
-//!   damage.
+//! - Errors are sticky: the cursor becomes invalid and every later call, including seeks, returns the same error, so a
+//!   scan never continues past corruption.
 
 mod merge;
 

@@ -1,10 +1,10 @@
-//! The forms of entries, in memory and in files.
+//! In-memory data structures and on-disk formats.
 //!
 //! | module | content |
 //! |---|---|
 //! | `batch` | write batches, and their records in the log |
 //! | `memtable` | entries in memory |
-//! | `table`, `values` | immutable sorted files; large values in files of their own |
+//! | `table`, `values` | sorted tables (SSTables) and blob files |
 //! | `manifest` | the list of these files |
 //! | `ranges` | range deletes: their tombstones, and the entries they hide |
 //! | `ttl` | values that expire, and their clock |

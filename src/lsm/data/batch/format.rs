@@ -1,15 +1,17 @@
-//! Bytes of a write batch and of the log record that carries a commit group.
+//! Encoding of a write batch, and of the WAL record that holds a commit group.
 //!
-//! A batch is a run of operations, each:
+//! A batch is a sequence of operations of these kinds: 0 delete, 1 put, 2 range delete, 3 merge, 4 put with a TTL, and
+//! 7 merge with its commit time. Other kinds are reserved and rejected. Kinds 4 and 7 prefix the value with a timestamp
+//! (see [`ttl`](crate::lsm::data::ttl)). Each operation is encoded as:
 //!
 //! | size | field |
 //! |---|---|
-//! | 1 | bits 0 to 6, kind: 0 delete, 1 put, 2 range delete, 3 merge, 4 put that expires, 7 merge with its commit time; others are reserved and refused. Bit 7: a keyspace follows, else it is 0 |
-//! | varint | number of the keyspace, at least 1 (with bit 7 only); 4,294,967,295: of none, the operation does nothing |
+//! | 1 | bits 0 to 6: kind; bit 7: set if a keyspace ID follows, otherwise the keyspace is 0 |
+//! | varint | keyspace ID, at least 1 (only with bit 7); 4,294,967,295 makes the operation a no-op |
 //! | varint | key length, at most 65,535 |
-//! | ... | key; of a range delete the first one |
-//! | varint | value length (not of a delete), at most 1 GiB |
-//! | ... | value (not of a delete); of a merge its operand, of a range delete the key that it ends before, empty if it has no end, of kinds 4 and 7 as [`ttl`](crate::lsm::data::ttl) says |
+//! | ... | key, or the start of a deleted range |
+//! | varint | value length, at most 1 GiB (omitted for a delete) |
+//! | ... | value, merge operand, or exclusive range end, which is empty if unbounded (omitted for a delete) |
 //!
 //! The payload of one DATA frame of the log is a log record, or several back to back, little-endian:
 //!
@@ -19,8 +21,8 @@
 //! | 8 | 4 | number of operations, at least 1; operation `i` has sequence number first + `i` |
 //! | 12 | ... | operations of every batch of the group, in commit order |
 //!
-//! The surrounding frame carries length and checksum (position included), so a record is complete or absent. Any other content is damage
-//! that the checksum missed, or a program error. The format evolves by new kinds.
+//! The enclosing frame has a length and a checksum that also covers its position, so a record is either complete or
+//! absent. A malformed record means undetected corruption or a bug. The format is extended by adding kinds.
 //!
 //! Example: `put("k", "v")` as commit 7 is `07 00 00 00 00 00 00 00  01 00 00 00  01 01 6b 01 76`.
 
@@ -31,7 +33,7 @@ use crate::lsm::data::ranges::ends_behind;
 use crate::lsm::data::ttl::format::{EXPIRY_BYTES, is_committed};
 use std::ops::Range;
 
-/// Bytes before the operations of a log record.
+/// Size of a WAL record header.
 pub const RECORD_HEADER_BYTES: usize = 12;
 const _: () = assert!(RECORD_HEADER_BYTES == size_of::<u64>() + size_of::<u32>());
 
@@ -42,14 +44,14 @@ pub const NOWHERE: u32 = u32::MAX;
 /// Bit that marks a kind byte followed by a keyspace number.
 const KEYSPACE_FOLLOWS: u8 = 0x80;
 
-/// One operation of a batch. The value of a delete is empty. The value of a range delete is the key before which the range ends.
+/// One operation in a batch. The value is empty for a delete, and is the exclusive end key for a range delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation<'a> {
-    /// Number of the keyspace, 0 for the default one.
+    /// The keyspace ID, which is 0 for the default keyspace.
     pub keyspace: u32,
     /// The kind of the operation.
     pub kind: ValueKind,
-    /// The key; of a range delete the first one.
+    /// The key, or the start key of a range delete.
     pub key: &'a [u8],
     /// The value of a put, the operand of a merge, the end of a range delete, else empty.
     pub value: &'a [u8],
@@ -96,7 +98,7 @@ impl<'a> Record<'a> {
     }
 }
 
-/// Decodes and checks a whole log record. The error describes the damage.
+/// Decodes and validates a whole WAL record. The error describes the corruption.
 pub fn decode_record(bytes: &[u8]) -> Result<Record<'_>, &'static str> {
     let (at, record) = LogRecords::new(bytes).next().ok_or("log record shorter than its header")??;
     if at.end == bytes.len() {
@@ -158,7 +160,7 @@ impl<'a> Iterator for LogRecords<'a> {
     }
 }
 
-/// Iterates over operations of unknown origin. Ends after an error.
+/// Iterates over untrusted encoded operations. Stops after an error.
 #[derive(Clone, Debug)]
 pub struct Operations<'a> {
     rest: Decoder<'a>,

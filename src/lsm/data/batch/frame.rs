@@ -1,16 +1,16 @@
-//! The log records in a frame of the log: [`records_of`].
+//! [`records_of`] splits a WAL frame into its records.
 //!
 //! Consecutive commits share a frame until it is written to the operating system; see
 //! [`LogOptions::joined_bytes`](crate::log::LogOptions::joined_bytes). Every reader of the log uses this function, on any thread.
 //!
-//! **Invariant:** a record has the position that its append returned. A position thus distinguishes the record that begins there from the
-//! one that ends there. **Tripped by** `wal_shared_frame_skipped`.
+//! **Invariant:** each record is read at the position that its append returned, so a position cleanly separates the
+//! record that ends there from the one that starts there. **Tripped by** `wal_shared_frame_skipped`.
 
 use super::format::{LogRecords, Record};
 use crate::log::format::position_in;
 use crate::log::{Frame, Lsn};
 
-/// Returns each record in `frame` as a frame of its own. Ends after an error, which describes the damage.
+/// Yields each record in `frame` as a frame of its own. Stops after an error, which describes the corruption.
 pub(crate) fn records_of(frame: Frame<'_>) -> impl Iterator<Item = Result<(Frame<'_>, Record<'_>), &'static str>> {
     LogRecords::new(frame.payload).map(move |record| {
         let (at, record) = record?;

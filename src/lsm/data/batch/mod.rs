@@ -32,7 +32,7 @@ pub struct WriteBatch {
     operations: Vec<u8>,
     count: u32,
     refused: Option<Error>,
-    /// The engine of the keyspaces besides the default one, and the numbers of these keyspaces.
+    /// The IDs of the named keyspaces that this batch writes to, and the engine that they belong to.
     engine: Option<Arc<()>>,
     keyspaces: Vec<u32>,
     /// Numbers of the keyspaces with merges.
@@ -264,7 +264,7 @@ impl WriteBatch {
         self.count == 0
     }
 
-    /// Returns the length of the operations in the log.
+    /// Returns the encoded size of the operations in the WAL, in bytes.
     pub fn bytes(&self) -> usize {
         self.operations.len()
     }
@@ -313,9 +313,9 @@ impl WriteBatch {
     }
 }
 
-/// Maximal bytes of operations, which leaves room for the header of the log record.
+/// Maximum encoded size of the operations, leaving room for the WAL record header.
 const BYTES_MAX: usize = BATCH_BYTES_MAX - RECORD_HEADER_BYTES;
-/// Maximal length of kind byte, keyspace number and the two lengths.
+/// Maximum combined size of the kind byte, keyspace ID and two lengths.
 const OPERATION_OVERHEAD_BYTES_MAX: usize = 1 + 5 + 3 + 5;
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Finds the cold directory of an engine for tools. If the file `COLD` is damaged, the MANIFEST says whether one is needed.
+//! Lets tools discover a database's cold directory. If the `COLD` file is corrupt, the MANIFEST shows whether one is
+//! needed.
 
 use super::{read_current, read_manifest};
 use crate::base::{ErrorKind, Result};
@@ -12,7 +13,8 @@ impl ColdStorage {
     /// `None` if it never had a cold directory.
     ///
     /// # Errors
-    /// [`Corruption`](crate::ErrorKind::Corruption) if the file `COLD` is damaged and may name a directory with tables, or an I/O error.
+    /// [`Corruption`](crate::ErrorKind::Corruption) if the `COLD` file is corrupt and cold tables may exist, or an I/O
+    /// error.
     pub fn of(path: impl AsRef<Path>) -> Result<Option<ColdStorage>> {
         ColdStorage::of_in(&StdEnv, path)
     }
@@ -27,7 +29,8 @@ impl ColdStorage {
     }
 }
 
-/// Returns the cold storage that was `found` for `dir`. Damage counts as none if no table is cold: the file may only have explained a mark.
+/// Returns the cold storage `found` for `dir`. A corrupt `COLD` file is ignored if there are no cold tables, since it
+/// may only have explained a format marker.
 pub(in crate::lsm) fn despite_damage<E: Env>(
     env: &E,
     dir: &Path,
@@ -40,7 +43,7 @@ pub(in crate::lsm) fn despite_damage<E: Env>(
     }
 }
 
-/// Returns whether the MANIFEST in force can be decoded, and has never named a cold table.
+/// Returns whether the current MANIFEST is readable and has never listed a cold table.
 fn has_no_cold_table<E: Env>(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<bool> {
     let edits = match read_current(env, dir).and_then(|number| read_manifest(env, dir, number, keys)) {
         Ok((edits, _)) => edits,

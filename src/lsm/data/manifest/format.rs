@@ -1,6 +1,6 @@
-//! Bytes of `MANIFEST-NNNNNN` and of `CURRENT`. Little-endian.
+//! Formats of the `MANIFEST-NNNNNN` and `CURRENT` files. Integers are little-endian.
 //!
-//! The file opens with a header, then holds records, each at a multiple of 8:
+//! A MANIFEST consists of a header followed by records, each aligned to 8 bytes:
 //!
 //! | offset | size | header |
 //! |---|---|---|
@@ -8,7 +8,7 @@
 //! | 8 | 2 | format version, 4 |
 //! | 10 | 2 | 1 if the records are encrypted, else 0 |
 //! | 12 | 4 | CRC-32 over (file number, bytes 0..12) |
-//! | 16 | 32 | only if they are: the key header, as `crypt::format` says |
+//! | 16 | 32 | only if encrypted: the key header (see `crypt::format`) |
 //!
 //! | offset | size | record |
 //! |---|---|---|
@@ -16,13 +16,17 @@
 //! | 4 | 4 | CRC-32 of the payload |
 //! | 8 | 4 | payload length, at least 1 |
 //! | 12 | 4 | reserved, 0 |
-//! | 16 | ... | payload: one version edit, or if encrypted its AES-256-GCM text and the tag of 16 bytes, sealed for the offset of the record; then zeros to a multiple of 8 |
+//! | 16 | ... | payload: one version edit, followed by zero padding to a multiple of 8 |
 //!
-//! The first record is the whole state and is durable before `CURRENT` names the file. Every record is synced before it
-//! counts, so only the last can be torn: a bad record is a torn tail if it is not the first and no valid record lies
-//! anywhere behind it, else it is damage. File number and offset in the checksum keep stale bytes out.
+//! An encrypted payload is the AES-256-GCM ciphertext and its 16-byte tag, with the record offset as the nonce.
 //!
-//! A version edit is a run of fields, each a tag byte and varints (`v`), slices (varint length, bytes) or 8 bytes (`u64`):
+//! The first record holds the full state and is durable before `CURRENT` points to the file. Every record is synced
+//! before it takes effect, so only the last one can be torn. An invalid record is a torn tail if it is not the first
+//! and no valid record follows anywhere after it. Otherwise it is corruption. The checksum includes the file number and
+//! offset in order to reject stale bytes.
+//!
+//! A version edit is a sequence of fields. Each has a tag byte followed by varints (`v`), slices (varint length, bytes)
+//! or 8-byte integers (`u64`). Fields 12, 14, 17 and 19 describe the table added by the preceding field 5.
 //!
 //! | tag | field |
 //! |---|---|
@@ -31,27 +35,31 @@
 //! | 3 | log position from which replay is needed: v |
 //! | 4 | table removed: level v, file number v |
 //! | 5 | table added: level v, file number v, file bytes v, entries v, tombstones v, raw bytes v, smallest key slice, its tag u64, largest key slice, its tag u64, smallest sequence number v, largest v |
-//! | 6 | the keyspace that the fields 4, 5, 7 to 9, 11 and 16 behind it are about, 0 if there is none: v |
+//! | 6 | keyspace ID for subsequent fields 4, 5, 7 to 9, 11 and 16 (0 if absent): v |
 //! | 7 | keyspace created: its name, 1 to 255 bytes of UTF-8, a slice |
 //! | 8 | keyspace dropped, with its tables |
-//! | 9 | last sequence number that the keyspace's tables hold all before: v |
-//! | 10 | number of the next keyspace: v |
-//! | 11 | name of the operator that the keyspace's merges are made for, 1 to 255 bytes of UTF-8, a slice |
-//! | 12 | range tombstones of the table that the field 5 before it adds: their number v, begin slice, end slice (empty: none) |
-//! | 13 | latest time of the clock by which values expire, in microseconds since 1970-01-01 UTC: v; 0 if it is unknown. If the field stands twice, the first one is the wall clock at that time, which showed another time |
-//! | 14 | number of the key, not 0, that the table is encrypted with which the field 5 before it adds: v |
-//! | 16 | file of values added: file number v, file bytes v, values v. It is there until no table of the keyspace refers to it |
-//! | 17 | what the table that the field 5 before it adds refers to in files of values: their number v, then of each, ascending: file number v, values v, bytes v |
-//! | 19 | the table that the field 5 before it adds lies in the cold directory |
-//! | 20 | sequence number up to which ingests are settled: their tables were named here, or never will be: v |
+//! | 9 | sequence number up to which the keyspace is flushed: v |
+//! | 10 | next keyspace ID: v |
+//! | 11 | the keyspace's merge operator name, 1 to 255 bytes of UTF-8, a slice |
+//! | 12 | the table's range tombstones: count v, start slice, end slice (empty if unbounded) |
+//! | 13 | latest TTL clock reading, in microseconds since 1970-01-01 UTC, or 0 if unknown: v |
+//! | 14 | the table's encryption key ID, never 0: v |
+//! | 16 | blob file added: file number v, file bytes v, values v; live while the keyspace's tables refer to it |
+//! | 17 | the table's blob references: file count v, then per file, ascending: file number v, values v, bytes v |
+//! | 19 | the table is in the cold directory |
+//! | 20 | sequence number up to which every ingest has been either installed or abandoned: v |
 //!
-//! **The mark.** If the data needs a certain release, the first record ends with a table that does not exist: number 0, in level 0 of
-//! keyspace 0 and in the cold directory. Its smallest key is the number of that release, and its largest key `~` and the name of a feature.
-//! Releases before 0.2.0 then refuse the directory for lack of a cold directory, and change nothing. An unknown version or tag would not do:
-//! they take that for damage, and their nodes and replicas then set all tables aside.
+//! If the wall clock differed from the TTL clock, field 13 appears twice and the first one holds the wall clock.
 //!
-//! Other tags are refused. Version 1 has the fields 1 to 5, and its field 2 also acts as field 9 of keyspace 0. It is read forever. Version
-//! 2 has the fields 1 to 10. Version 3 has those up to 13 and no encryption. The format evolves by new tags under a new version.
+//! **Format marker.** If the data requires a minimum release, the first record ends with a dummy table: file number 0,
+//! in level 0 of keyspace 0, in the cold directory. Its smallest key is the release number, and its largest key is `~`
+//! followed by a feature name. Releases before 0.2.0 then refuse to open the database because the cold directory is
+//! missing, and leave it untouched. An unknown version or tag would not work, because they treat that as corruption,
+//! and their cluster nodes and replicas would quarantine all tables.
+//!
+//! Unknown tags are rejected, so adding one requires a new version. Version 1, which will always remain readable, has
+//! fields 1 to 5, and its field 2 doubles as field 9 for keyspace 0. Version 2 has fields 1 to 10. Version 3 has fields
+//! up to 13 and no encryption.
 //!
 //! `CURRENT` is one line, `MANIFEST-NNNNNN cccccccc\n`: the name, then its CRC-32 in hexadecimal.
 
@@ -80,7 +88,7 @@ pub const FILE_HEADER_BYTES: usize = 16;
 /// Bytes of a record header.
 pub const RECORD_HEADER_BYTES: usize = 16;
 const ALIGNMENT: usize = 8;
-/// Maximal number of levels that an edit may name.
+/// Maximum number of levels that an edit can refer to.
 pub const LEVELS_MAX: usize = 16;
 const _: () = assert!(FILE_HEADER_BYTES.is_multiple_of(ALIGNMENT) && RECORD_HEADER_BYTES.is_multiple_of(ALIGNMENT));
 
@@ -95,15 +103,15 @@ pub struct VersionEdit {
     pub wal_lsn: Option<Lsn>,
     /// All keyspaces have lower numbers.
     pub next_keyspace: Option<u32>,
-    /// The latest known clock time, by which values expire, in microseconds since 1970-01-01 UTC.
+    /// The latest TTL clock reading, in microseconds since 1970-01-01 UTC.
     pub clock: Option<u64>,
-    /// The wall clock at that time, if it showed another one.
+    /// The wall clock at that reading, if it differed.
     pub wall: Option<u64>,
     /// The outcome of all ingests up to this commit is known: a MANIFEST has named their tables, or never will.
     pub settled: Option<SeqNum>,
     /// Changes of keyspaces.
     pub trees: Vec<TreeEdit>,
-    /// The release that the data needs. Only a first record has it.
+    /// The format marker, which names the minimum release. Only present in the first record.
     pub mark: Option<Mark>,
 }
 
@@ -124,7 +132,7 @@ pub struct TreeEdit {
     pub removed: Vec<(usize, u64)>,
     /// Tables added, with their level.
     pub added: Vec<(usize, TableInfo)>,
-    /// Files of values added.
+    /// Blob files added.
     pub values: Vec<ValueFileInfo>,
 }
 
@@ -156,7 +164,7 @@ impl VersionEdit {
         }
     }
 
-    /// Decodes a whole payload. The error describes the damage.
+    /// Decodes a whole payload. The error describes the corruption.
     pub fn decode(bytes: &[u8]) -> Result<VersionEdit, &'static str> {
         let mut edit = VersionEdit::default();
         let mut decoder = Decoder::new(bytes);
@@ -229,7 +237,7 @@ impl VersionEdit {
 }
 
 impl TreeEdit {
-    /// Returns the change that stands for `mark`.
+    /// Encodes a format marker as a dummy table.
     fn of_mark(mark: &Mark) -> TreeEdit {
         let tag = Tag::new(SeqNum(0), ValueKind::Put);
         let table = TableInfo {
@@ -251,7 +259,7 @@ impl TreeEdit {
         TreeEdit { added: vec![(0, table)], ..TreeEdit::default() }
     }
 
-    /// Returns the mark that this change stands for, if any.
+    /// Returns the format marker that this edit encodes, if any.
     fn as_mark(&self) -> Option<Mark> {
         let (_, table) = self.added.first().filter(|(_, table)| table.file_no == 0)?;
         let release = str::from_utf8(&table.smallest.0).ok()?.to_owned();
@@ -451,7 +459,7 @@ impl FileHeader {
 /// Returns the key header of file `file_no`, if the file is encrypted.
 ///
 /// # Errors
-/// The offset of the damage and a description.
+/// Returns the offset and a description of the corruption.
 pub fn key_header(bytes: &[u8], file_no: u64) -> Result<Option<KeyHeader>, Damage> {
     let header = FileHeader::decode(bytes, file_no)?;
     if !header.encrypted {
@@ -461,7 +469,7 @@ pub fn key_header(bytes: &[u8], file_no: u64) -> Result<Option<KeyHeader>, Damag
     KeyHeader::decode(stored, file_no).map(Some).map_err(|what| (FILE_HEADER_BYTES as u64, what))
 }
 
-/// As [`key_header`], but also reads damaged headers as far as possible.
+/// Like [`key_header`], but salvages a corrupt header if possible.
 pub fn salvaged_key_header(bytes: &[u8], file_no: u64) -> Option<KeyHeader> {
     let stored = bytes.get(FILE_HEADER_BYTES..FILE_HEADER_BYTES + KEY_HEADER_BYTES)?;
     match FileHeader::decode(bytes, file_no) {
@@ -507,7 +515,7 @@ fn record_at(bytes: &[u8], file_no: u64, offset: usize) -> Option<(&[u8], usize)
     (get_u32(header, 4)? == crc32(&[], &[payload])).then_some((payload, end.next_multiple_of(ALIGNMENT)))
 }
 
-/// Damage found while decoding: the offset and a description.
+/// Corruption found while decoding: the offset and a description.
 pub type Damage = (u64, &'static str);
 
 /// Decodes the whole of file `file_no`. Returns its edits in order and the offset where they end; a torn tail may follow. `key` belongs to
@@ -541,12 +549,12 @@ pub struct Part {
     pub offset: u64,
     /// Length of the part.
     pub bytes: u64,
-    /// The edit, or a description of the damage.
+    /// The edit, or a description of the corruption.
     pub content: Result<VersionEdit, &'static str>,
 }
 
-/// Splits the whole of file `file_no` into valid records and the damaged parts between them. `key` is the key of an encrypted file. A
-/// damaged part is a header, or bytes of torn or damaged records. The records are decoded as version 1 if a readable header says so.
+/// Splits file `file_no` into valid records and the invalid regions between them: a corrupt header, or torn or corrupt
+/// records. `key` decrypts an encrypted file. Records are decoded as version 1 if a readable header says so.
 pub fn parts(bytes: &[u8], file_no: u64, key: Option<&FileKey>) -> Vec<Part> {
     let part = |from: usize, to: usize, content| Part { offset: from as u64, bytes: (to - from) as u64, content };
     let mut parts = Vec::new();

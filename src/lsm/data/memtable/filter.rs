@@ -1,14 +1,14 @@
-//! [`MemtableFilter`]: rules out absent keys cheaply. In a full engine most lookups of a memtable are for absent keys.
+//! [`MemtableFilter`]: a Bloom filter for the memtable, since most memtable lookups miss in a large database.
 //!
-//! A Bloom filter of cache-line blocks: one hash selects a block of 512 bits and six bits within it. The writer sets the bits before it
-//! publishes the entry's sequence number, and readers check them after they load that number. Relaxed accesses therefore suffice, and a
-//! reader misses no visible entry.
+//! The filter is blocked by cache line: one hash selects a 512-bit block and six bits within it. The writer sets the
+//! bits before publishing the entry's sequence number, and readers test them after loading that number, so relaxed
+//! atomics are enough to never miss a visible entry.
 //!
-//! The filter of an engine's memtable gets its memory only when the entries take as much, so that a small keyspace stays small. Until then
-//! it passes every key. The writer adds all earlier keys before it publishes the blocks.
+//! To keep small keyspaces small, the engine only allocates the filter once the entries take as much memory as the
+//! filter would. Until then every key passes. The writer adds all existing keys before publishing the blocks.
 //!
-//! A filter of the usual size drops out of the nearest caches while the log is written. The leader therefore
-//! [prefetches](MemtableFilter::fetch) the block of a key before, which hides some 100 ns of a put.
+//! Writing the WAL evicts a typical filter from the nearest CPU caches, so the leader
+//! [prefetches](MemtableFilter::fetch) each key's block in advance, which saves about 100 ns per put.
 
 use crate::base::hash::hash64;
 use crate::base::prefetch::prefetch;
@@ -53,7 +53,8 @@ impl MemtableFilter {
         (0..self.len).map(|_| Block::default()).collect()
     }
 
-    /// Fills a deferred filter with the keys of `entries`, if their `bytes` have reached its own. Only the writer calls it.
+    /// Builds a deferred filter from `entries` once their size, `bytes`, reaches the filter's. Only called by the
+    /// writer.
     #[inline]
     pub(super) fn fill_if_due<I: InternalIterator>(&self, bytes: usize, entries: impl FnOnce() -> I) {
         if self.blocks.get().is_none() && bytes >= self.len * size_of::<Block>() {
@@ -85,7 +86,7 @@ impl MemtableFilter {
         self.blocks.get().is_some()
     }
 
-    /// Adds `key` to a filled filter, beside other threads that do so.
+    /// Adds `key` to a built filter. Safe to call from several threads at once.
     #[inline]
     pub(super) fn insert_shared(&self, key: &[u8]) {
         let hash = hash64(key, SEED);

@@ -1,14 +1,14 @@
 //! The memtable: entries that are written but not flushed yet, in internal key order.
 //!
-//! The commit leader inserts, or several writers at once in a wide memtable. Any number of readers look up and iterate meanwhile without
-//! waiting. The flush iterates after the last insert.
+//! Entries are inserted by the commit leader or, in a wide memtable, by several writers at once. Any number of readers
+//! can look up and iterate concurrently without blocking. A flush starts after the last insert.
 //!
 //! - A reader sees an entry completely or not at all. It sees every entry whose `insert` returned before the read began.
 //! - Entries are never moved, changed or removed before the whole memtable is dropped.
 //! - An internal key is inserted once.
 //!
-//! There are two implementations: [`WideTable`], the engine's default, and [`SkipList`], the simple reference. [`AnyMemtable`] is the one
-//! that [`Options::memtable`](crate::Options::memtable) names, or a single large batch (`sorted`).
+//! There are two implementations: [`WideTable`], the default, and [`SkipList`], a simple reference. [`AnyMemtable`]
+//! wraps whichever one [`Options::memtable`](crate::Options::memtable) selects, or a single large batch (`sorted`).
 
 mod any;
 mod arena;
@@ -30,7 +30,7 @@ use super::internal_iterator::InternalIterator;
 use crate::base::key::{SeqNum, Tag};
 use std::sync::Arc;
 
-/// The most keys whose searches are prefetched together. A processor overlaps about as many cache misses.
+/// Maximum number of searches prefetched together, which is about how many cache misses a CPU can overlap.
 pub(in crate::lsm) const PREFETCHED_TOGETHER_MAX: usize = 16;
 
 /// Key, tag and value.
@@ -62,7 +62,7 @@ pub trait Memtable: Send + Sync + 'static {
     /// Returns a cursor. It also sees entries inserted after its creation.
     fn iter(self: &Arc<Self>) -> Self::Iter;
 
-    /// Returns the bytes of entries and their links.
+    /// Returns the memory used by the entries and the index structure, in bytes.
     fn bytes(&self) -> usize;
 
     /// Returns the number of entries.

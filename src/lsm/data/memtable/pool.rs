@@ -1,9 +1,10 @@
-//! [`ChunkPool`]: passes the memory of flushed memtables on to the next ones. New memory costs a page fault for every 4 KiB, which is a
-//! quarter of the time of a large write.
+//! [`ChunkPool`] recycles the memory of flushed memtables. Fresh memory costs a page fault per 4 KiB, which accounts
+//! for a quarter of a large write's time.
 //!
 //! The writer of a memtable takes chunks, and its last reader returns them. The lock is never held during an `Env` operation.
 //!
-//! Chunks are mapped only while the pool is empty, so it never raises the peak of their memory. It keeps nothing while writes are slow.
+//! New chunks are only mapped when the pool is empty, so pooling never raises peak memory usage. The pool is emptied
+//! when the write rate is low.
 
 use memmap2::MmapRaw;
 use parking_lot::Mutex;

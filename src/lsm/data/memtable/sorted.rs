@@ -7,7 +7,7 @@
 //! - Its operations belong to one keyspace and contain no range deletes. Operation `i` has the sequence number `before + 1 + i`.
 //! - The sequence numbers are assigned before any reader sees it.
 //!
-//! A lookup is a binary search over an array of operations. Each element holds eight bytes of its key behind the common prefix.
+//! Lookups binary-search an array of operations. Each element caches the eight key bytes that follow the common prefix.
 
 use crate::base::Result;
 use crate::base::key::{SeqNum, Tag, ValueKind, compare};
@@ -31,7 +31,7 @@ pub(in crate::lsm) struct SortedBatch {
 /// The position of an operation.
 #[derive(Clone, Copy)]
 struct OperationRef {
-    /// Eight bytes of the key behind the common prefix, as a number in key order.
+    /// The eight key bytes after the common prefix, as an order-preserving integer.
     head: u64,
     /// Offset of the operation's first byte in the batch, which is at most 2 GiB long.
     at: u32,

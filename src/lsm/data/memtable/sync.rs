@@ -1,7 +1,7 @@
-//! The atomics and plain cells with which the wide memtable publishes data, or those of the model checker.
+//! Atomics and cells for the wide memtable, which are swapped for loom's during model checking.
 //!
-//! Only `wide` uses them. With `--cfg loom` the tests run the same code under loom. It tries the possible interleavings of threads and
-//! results of loads, and fails if a [`Slot`] is read without a happens-before from its write.
+//! With `--cfg loom`, the tests in `wide` run the same code under every thread interleaving and permitted load result,
+//! and fail if a [`Slot`] is read without a happens-before edge from its write.
 #![expect(unsafe_code, reason = "a cell that readers share without a lock")]
 
 #[cfg(all(loom, test))]

@@ -96,7 +96,7 @@ const PASSED_BY_STEPS: usize = 8;
 /// The keys written to a memtable under one of its tombstones, as last loaded.
 struct Newer {
     rewritten: Arc<Rewritten>,
-    /// The tombstone to which the stretches belong.
+    /// The tombstone that these ranges belong to.
     of: SeqNum,
     stretches: Vec<Stretch>,
 }

@@ -1,4 +1,4 @@
-//! Bytes of the range tombstones of a table: the payload of one sealed block, never compressed.
+//! Format of a table's range tombstone block, which is sealed but never compressed.
 //!
 //! | size | field |
 //! |---|---|
@@ -8,16 +8,16 @@
 //!
 //! | size | field |
 //! |---|---|
-//! | varint | length of the key it begins with, at most 65,535 |
+//! | varint | start key length, at most 65,535 |
 //! | ... | the key |
-//! | varint | length of the key it ends before, at most 65,535; 0 in the last fragment if it has no end |
+//! | varint | exclusive end key length, at most 65,535; 0 if the last fragment is unbounded |
 //! | ... | the key |
 //! | varint | number of sequence numbers, at least 1 |
 //! | varint each | the sequence numbers, descending, at least 1 |
 //!
-//! Fragments do not overlap: each begins at or after the end of the previous one. Every key of a fragment is deleted at each of its
-//! sequence numbers. The seal around the block carries checksum, file number and offset. An invalid value inside it is damage too. The
-//! format evolves with the version of the table.
+//! Fragments do not overlap: each starts at or after the end of the previous one. Every key in a fragment is deleted at
+//! each of its sequence numbers. The block checksum covers the file number and offset, and an invalid field also counts
+//! as corruption. The format is versioned together with the table format.
 //!
 //! Example: `a` to `c` deleted at 5 and 9 is `01  01 61  01 63  02 09 05`.
 
@@ -30,7 +30,7 @@ use crate::base::limits::KEY_BYTES_MAX;
 pub struct Fragment {
     /// The first key.
     pub begin: Vec<u8>,
-    /// The key before which the fragment ends; empty if it has no end.
+    /// The exclusive end key, or empty if unbounded.
     pub end: Vec<u8>,
     /// The sequence numbers, descending.
     pub seqs: Vec<SeqNum>,

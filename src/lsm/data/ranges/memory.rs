@@ -1,11 +1,12 @@
-//! [`MemoryRanges`]: the range tombstones of a memtable, stored beside its entries.
+//! [`MemoryRanges`]: a memtable's range tombstones, stored separately from its point entries.
 //!
 //! The commit leader adds tombstones, one at a time, while readers query them. If a memtable has none, a reader needs one load.
 //!
 //! - A read sees every tombstone that was added before it began.
-//! - The tombstones are in pieces. Except for pieces of [`PIECE_MAX`], each has at least twice the size of the next. Adding a tombstone
-//!   merges pieces of equal size, like carries in a binary counter. The first reader of a piece builds its index. In any mix of writes and
-//!   reads, each tombstone is therefore processed a logarithmic number of times.
+//! - Tombstones are grouped into chunks, each at least twice as large as the next until they reach [`PIECE_MAX`].
+//!   Adding a tombstone merges equally sized chunks, like carries in a binary counter, and a chunk's first reader
+//!   builds its index. Each tombstone is therefore processed a logarithmic number of times under any mix of reads and
+//!   writes.
 
 use super::rewritten::Rewritten;
 use super::tombstones::{RangeTombstones, Tombstone};
@@ -14,10 +15,9 @@ use crate::env::{Env, RwLock};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// Number of tombstones in a piece that no longer grows. It bounds the time that a reader or writer waits for the index. A memtable has
-/// room for a few such pieces.
+/// Maximum tombstones per chunk, which bounds the wait for an index build. A memtable holds only a few full chunks.
 const PIECE_MAX: usize = 1 << 13;
-/// Approximate memory of a tombstone besides its keys: its notes, in every piece that contained it.
+/// Approximate memory per tombstone, excluding keys but including its index entries in every chunk that held it.
 const TOMBSTONE_BYTES: usize = 512;
 
 /// The range tombstones of a memtable.
@@ -28,7 +28,7 @@ pub(in crate::lsm) struct MemoryRanges {
     rewritten: Arc<Rewritten>,
 }
 
-/// The pieces, largest first.
+/// The chunks, largest first.
 type Pieces = Arc<Vec<Arc<Piece>>>;
 
 /// A cell for [`Pieces`] that one thread sets and others read.

@@ -7,12 +7,13 @@
 //! | `rewritten` | the keys written to a memtable under its tombstones |
 //! | `cover` | cursors that skip covered entries by seeking |
 //! | `retain` | selects the tombstones that flush and compaction keep, and cuts them at table ends |
-//! | [`mod@format`] | the bytes of a table's range tombstones |
+//! | [`mod@format`] | the on-disk format of a table's range tombstones |
 //!
 //! - A tombstone hides older entries of its keys from readers at or after its sequence number.
-//! - **Invariant:** for each key, the data in an upper source is newer than that in a lower one, covering tombstones included. The order
-//!   is: memtables newest first, level 0 newest first, then the levels. A table's key range (`TableInfo::low` to `TableInfo::high`)
-//!   therefore includes its tombstones wherever overlap decides, and a tombstone hides all entries of its keys in lower sources.
+//! - **Invariant:** for any key, data in a higher source is newer than data in a lower one, including covering
+//!   tombstones. Sources are ordered as memtables (newest first), level 0 (newest first), then the deeper levels.
+//!   Overlap checks therefore use a key range that includes a table's tombstones (`TableInfo::low` to
+//!   `TableInfo::high`), and a tombstone hides every entry that it covers in lower sources.
 //! - An empty end means no upper bound. A range without keys is never written.
 //!
 //! **Tripped by** `range_tombstone_cut_short`. **Checked by** `a_range_is_gone_in_memory_in_tables_and_after_each_way_to_go_on`,
@@ -42,7 +43,7 @@ pub(in crate::lsm) enum Edge<'a> {
     Below(&'a [u8]),
     /// After this key.
     Through(&'a [u8]),
-    /// Nowhere.
+    /// Unbounded.
     End,
 }
 
@@ -52,7 +53,7 @@ impl<'a> Edge<'a> {
         if end.is_empty() { Edge::End } else { Edge::Below(end) }
     }
 
-    /// Returns the position of the edge: its key, and whether the edge is behind that key.
+    /// Returns the edge's key, and whether the edge comes after that key.
     fn position(self) -> Option<(&'a [u8], bool)> {
         match self {
             Edge::Below(key) => Some((key, false)),
@@ -86,7 +87,7 @@ pub struct RangeInfo {
     pub count: u64,
     /// The first key of the first tombstone.
     pub begin: Vec<u8>,
-    /// The key before which the last tombstone ends; empty if it has no end.
+    /// The exclusive end key of the last tombstone, or empty if unbounded.
     pub end: Vec<u8>,
 }
 

@@ -1,8 +1,8 @@
 //! [`Fragments`]: the range tombstones that a flush or compaction writes, distributed over its tables.
 //!
-//! As for entries, the sequence numbers of readers divide the history into stripes. Of the tombstones over a key, only the newest of each
-//! stripe matters. A tombstone can go if every reader sees it and lower levels hold nothing older of its keys, because the rewrite drops
-//! the entries beside it.
+//! As with point entries, snapshots divide the history into stripes, and only the newest tombstone over a key in each
+//! stripe matters. A tombstone can be dropped if every reader sees it and lower levels hold no older data in its range,
+//! because the same job drops the entries that it covers.
 //!
 //! - All fragments together cover exactly the ranges of the kept tombstones. A tombstone that extends beyond a table is cut there, and the
 //!   rest goes to the next table.

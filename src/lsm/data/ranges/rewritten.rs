@@ -1,13 +1,12 @@
 //! [`Rewritten`]: for each range tombstone of a memtable, the key ranges that were written after it.
 //!
-//! A memtable keeps the entries that a range delete covers, and cannot find the newer ones among them. The commit leader therefore records
-//! the keys written under each tombstone as a few stretches, each with a first and last key. Readers seek past the gaps between stretches,
-//! or past the whole range if there are none. Within a stretch they check each entry.
+//! A memtable retains the entries that a range delete covers, and has no efficient way to find newer ones among them.
+//! The commit leader therefore summarizes the keys written under each tombstone as a few inclusive ranges. Readers
+//! check every entry within those ranges and seek past everything else that the tombstone covers.
 //!
-//! - A tombstone has at most [`STRETCHES_MAX`] stretches. A key that would need another one extends the neighbouring stretch with which it
+//! - A tombstone has at most [`STRETCHES_MAX`] ranges. Beyond that, a new key extends the adjacent range with which it
 //!   shares the longer prefix.
-//! - A key is recorded before its entry is inserted, and so before any reader can see the entry. The stretches therefore contain every
-//!   entry that a reader sees.
+//! - A key is recorded before its entry is inserted, so the ranges contain every entry that a reader can see.
 //! - A key is recorded only for the newest tombstone over it. A reader for which that is the newest tombstone sees no key recorded for
 //!   others.
 
@@ -16,13 +15,13 @@ use crate::env::{Env, RwLock};
 use crate::lsm::data::table::format::common_len;
 use std::collections::BTreeMap;
 
-/// The first and last key of a stretch.
+/// An inclusive key range.
 pub(super) type Stretch = (Vec<u8>, Vec<u8>);
 
-/// Maximal number of stretches for each tombstone.
+/// Maximum number of ranges per tombstone.
 const STRETCHES_MAX: usize = 16;
 
-/// Returns the index of the stretch that contains `key`, or as an error that of the next one. The stretches ascend.
+/// Searches the sorted `stretches` for the range that contains `key`. `Err` holds the index of the next range.
 pub(super) fn index_of(stretches: &[Stretch], key: &[u8]) -> Result<usize, usize> {
     let at = stretches.partition_point(|(_, high)| high.as_slice() < key);
     if stretches.get(at).is_some_and(|(low, _)| low.as_slice() <= key) { Ok(at) } else { Err(at) }

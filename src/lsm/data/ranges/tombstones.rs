@@ -1,11 +1,11 @@
 //! [`RangeTombstones`]: an immutable set of range tombstones that finds the newest one over a key.
 //!
-//! It is built from the tombstones of a table, of a piece of a memtable, or of the inputs of a compaction. Any number of readers share it.
+//! It is built from the tombstones of a table, a memtable chunk or a compaction's inputs, and shared between readers.
 //!
-//! The ends of all tombstones divide the key space into leaves. All keys of a leaf have the same tombstones. A segment tree over the leaves
-//! stores each tombstone in the few nodes that together form its range. `n` tombstones therefore need `n log n` entries, however they
-//! overlap. If each leaf listed its tombstones, deleting everything below a growing key would need `n * n`. A lookup walks from a leaf to
-//! the root.
+//! The tombstone endpoints divide the key space into leaves, within which all keys have the same tombstones. A segment
+//! tree over the leaves stores each tombstone in the few nodes that make up its range, and a lookup walks from a leaf
+//! to the root. This takes `n log n` entries for `n` tombstones however they overlap, whereas per-leaf lists would take
+//! `n * n` for a workload that keeps deleting everything below an increasing key.
 
 use super::format::Fragment;
 use super::{Edge, RangeInfo, ends_behind};
@@ -30,8 +30,8 @@ pub(super) struct TombstoneSpan<'a> {
     pub(super) newest: SeqNum,
 }
 
-/// Ascending keys with their heads: 8 bytes of each key behind the common prefix, as numbers in key order. A search uses the heads, which
-/// are adjacent in memory, unlike the keys.
+/// Sorted keys and their heads: the 8 bytes after the common prefix, as order-preserving integers. Searches use the
+/// heads because they are contiguous in memory.
 #[derive(Debug)]
 struct Bounds {
     keys: Vec<Arc<[u8]>>,

@@ -1,13 +1,15 @@
 //! Data blocks, which are searched in their stored form, without parsing.
 //!
-//! The table's writer owns a [`BlockBuilder`]. [`Block`] is a view over decompressed bytes, created for each lookup: decoding reads only
-//! the header of eight bytes. [`format`](super::format) has the layout.
+//! The table builder writes blocks with a [`BlockBuilder`]. [`Block`] is a view over decompressed bytes that is cheap
+//! enough to create per lookup, since it only decodes the eight-byte header. See [`format`](super::format) for the
+//! layout.
 //!
-//! - A point lookup compares one byte of hash with the fingerprint column, eight entries at a time, and reads only the matching entries. A
-//!   seek searches the column of heads, which fits few cache lines, and reads an entry only where two heads are equal.
+//! - A point lookup compares a one-byte hash against the fingerprint column, eight entries at a time, and only reads
+//!   matching entries. A seek searches the column of heads (each key's first bytes after the common prefix), which
+//!   spans few cache lines, and only reads an entry to break a tie.
 //! - Versions of a key are adjacent, newest first, and may continue in the next block.
-//! - The bytes are untrusted. Each offset is checked where it is used, and an invalid one is [`Damage`]. Only [`Block::check`] checks the
-//!   whole block.
+//! - The bytes are untrusted. Each offset is validated on use, and an invalid one is reported as corruption
+//!   ([`Damage`]). Only [`Block::check`] validates the whole block.
 
 use super::format::{Damage, common_len, head_bytes, head_of, load_head, put_u16, set_u16};
 use crate::base::coding::{Decoder, get_u16, get_u64, put_u64, put_varint, varint_len};
@@ -166,7 +168,7 @@ impl BlockBuilder {
     }
 }
 
-/// Returns the maximal length of a block with this one entry, header included.
+/// Returns an upper bound on the size of a block with only this entry, including the header.
 pub(super) fn entry_bytes_max(key: &[u8], value: &[u8]) -> usize {
     HEADER_BYTES + ENTRY_OVERHEAD_BYTES + varint_len(key.len() as u64) + key.len() + value.len()
 }
@@ -191,7 +193,7 @@ struct BlockEntry<'a> {
     tag: Tag,
     /// Length of the key without the block's prefix.
     suffix_len: usize,
-    /// The part of the key behind prefix and head.
+    /// The rest of the key, after the prefix and head.
     rest: &'a [u8],
     value: Range<usize>,
 }
@@ -221,7 +223,7 @@ impl<'a> Block<'a> {
         }
 
         let block = Block { bytes, layout };
-        // The last head is read as eight bytes. They include the bytes behind it: at least one offset and one entry.
+        // The last head is loaded as eight bytes, which run into what follows: at least one offset and one entry.
         if bytes.len() < block.entries_at() + TAG_BYTES + 1 {
             return Err("the block is shorter than its columns");
         }

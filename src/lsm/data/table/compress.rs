@@ -36,7 +36,7 @@ impl Backoff {
     }
 }
 
-/// Returns the maximal decompressed length of `stored_len` bytes.
+/// Returns the maximum decompressed length of `stored_len` bytes.
 pub(super) fn raw_len_max(compression: Compression, stored_len: usize) -> usize {
     match compression {
         Compression::None => stored_len,

@@ -2,9 +2,9 @@
 //!
 //! The table's writer builds it from the hash of each user key. Every point lookup consults it, from any thread.
 //!
-//! A key sets `probes` bits within one block of 256 bytes. A lookup therefore touches at most four adjacent cache lines of one page, which
-//! load in parallel. Such small blocks cost little accuracy: 15 bits a key give a false positive rate of 0.085%, against 0.072% unblocked.
-//! Single cache lines would give 0.115%, above the documented 0.1%.
+//! Each key sets `probes` bits within one 256-byte block, so a lookup touches at most four adjacent cache lines in one
+//! page, which load in parallel. Blocking costs little accuracy: at 15 bits per key the false positive rate is 0.085%,
+//! versus 0.072% unblocked. Single-cache-line blocks would give 0.115%, above the documented 0.1%.
 //!
 //! Probes are 11-bit fields of `hash * odd constant`. Each product yields five fields, and a further multiplication yields the next five.
 
@@ -23,10 +23,10 @@ const MIX: u64 = 0x9e37_79b9_7f4a_7c15;
 
 const _: () = assert!(1 << FIELD_BITS == BLOCK_BYTES * 8);
 
-/// Hashes in one piece. A single growing buffer would be copied as it grows, and would leave a hole in the heap.
+/// Hashes per chunk. A single growing buffer would be copied repeatedly and fragment the heap.
 const PIECE_HASHES: usize = 8 << 10;
 
-/// Maximal number of blocks: 1 GiB of filter.
+/// Maximum number of blocks, which makes a 1 GiB filter.
 const BLOCKS_MAX: usize = 1 << 22;
 
 #[inline]
@@ -59,9 +59,9 @@ fn probe(hash: u64, probes: u8, mut visit: impl FnMut(usize) -> bool) -> bool {
 /// Collects the keys of a filter.
 #[derive(Debug, Default)]
 pub struct FilterBuilder {
-    /// Full pieces of hashes.
+    /// Full chunks of hashes.
     pieces: Vec<Vec<u64>>,
-    /// The last piece.
+    /// The chunk being filled.
     hashes: Vec<u64>,
 }
 
@@ -149,7 +149,7 @@ impl Filter {
         probe(hash, self.probes, |bit| (block[bit / 8] >> (bit % 8)) & 1 == 1)
     }
 
-    /// Starts to load the block of `hash` into the processor's cache. A block is not aligned, so it may touch five cache lines.
+    /// Prefetches the block for `hash`. Blocks are not aligned, so one may span five cache lines.
     #[inline]
     pub(super) fn warm(&self, hash: u64) {
         let block = self.bytes.as_ptr().wrapping_add(HEADER_BYTES + block_of(hash, self.blocks) * BLOCK_BYTES);

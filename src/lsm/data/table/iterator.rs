@@ -3,14 +3,13 @@
 //! A cursor belongs to one thread at a time. It holds its current block and copies only the key, because blocks store keys in parts. Moving
 //! within a block allocates nothing and reads nothing.
 //!
-//! **Read-ahead.** After two consecutive moves to the neighbouring block in one direction, an uncached block is read together with the
-//! following ones. Read-ahead starts at 16 KiB and doubles up to 256 KiB, or less under a small budget of memory. It ends with the
-//! partition. Without `fill_cache` and limits (compaction), forward reads use the maximum at once.
-//! The blocks are checked and offered to the cache one by one, as the cursor reaches them. A scan therefore does not evict
-//! frequently read blocks for blocks that it reads once.
+//! **Read-ahead** starts after two consecutive moves to an adjacent block in the same direction. It begins at 16 KiB
+//! and doubles up to 256 KiB (less under a small memory budget), and never crosses a partition boundary. A compaction
+//! cursor, which has no limits and no `fill_cache`, reads forward at the maximum from the start. Blocks are verified
+//! and offered to the cache one at a time as the cursor reaches them, so a scan does not evict hot blocks.
 //!
-//! **Limits.** A cursor [within](TableIterator::within) limits omits the blocks that the index shows to lie outside them, in every movement.
-//! So a scan does not read a large value beside its range.
+//! **Limits.** A cursor restricted with [`within`](TableIterator::within) always skips blocks that the index shows to
+//! be out of range, so a scan never reads a large value just outside its bounds.
 
 use super::Table;
 use super::block::{Block, Layout};
@@ -95,7 +94,7 @@ impl<E: Env> TableIterator<E> {
         }
     }
 
-    /// Loads the partition that lists block `at`. Each method that takes the number of a block needs this before.
+    /// Loads the partition that indexes block `at`. Must be called before any method that takes a block number.
     #[inline]
     fn load(&mut self, at: usize) -> Result<()> {
         if let Resident::Top(top) = self.table.resident()

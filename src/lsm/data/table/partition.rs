@@ -1,14 +1,16 @@
-//! Partitions: the index and the filter of a table in pieces, which readers load through the cache.
+//! Partitioned indexes and filters, which readers load on demand through the block cache.
 //!
-//! A *whole* table has one [`TablePartition`], which stays in memory and takes about a fiftieth of the file. A *partitioned* table keeps
-//! only its [`TopIndex`], a hundredth of that. A partition has the index and the filter of the same blocks, so a lookup needs one
-//! partition and one block. [`mod@format`](super::format) holds the bytes.
+//! An unpartitioned (*whole*) table has a single [`TablePartition`], which stays in memory and takes about 2% of the
+//! file size. A *partitioned* table only keeps its [`TopIndex`] in memory, which is a hundred times smaller. Each
+//! partition holds both the index and the filter for its blocks, so a lookup needs one partition and one block. See
+//! [`mod@format`](super::format) for the encoding.
 //!
-//! [`IndexWriter`] begins each table as a whole one, and changes to partitions when index and filter exceed their limit.
+//! [`IndexWriter`] starts every table unpartitioned and switches once the index and filter exceed their limit.
 //!
-//! - Blocks have their numbers in the table, whichever partition lists them.
+//! - Blocks are numbered across the whole table, not per partition.
 //! - The separator of a partition is that of its last block.
-//! - The filter of a partition has every key of its blocks, also one whose newer versions lie in the partition before.
+//! - A partition's filter contains every key in its blocks, even one whose newer versions are in the previous
+//!   partition.
 //!
 //! `Table::verify` checks all three.
 //!
@@ -24,9 +26,9 @@ use bytes::Bytes;
 use std::mem::take;
 use std::ops::Range;
 
-/// A partition ends at this length, so that most stay below 4 KiB.
+/// Target partition size, chosen so that most stay below 4 KiB.
 pub(super) const PARTITION_BYTES: u64 = 3840;
-/// With very long keys a partition grows beyond its length. Otherwise the top index would be as large as the whole one.
+/// Minimum blocks per partition. Without it, very long keys would make the top index as large as a full index.
 const BLOCKS_MIN: usize = 4;
 /// The memory of a loaded partition in addition to its arrays.
 const OVERHEAD_BYTES: usize = 320;
@@ -279,7 +281,7 @@ impl IndexWriter {
         }
     }
 
-    /// Ends the last block. It never changes the form of the table.
+    /// Ends the last block. This never triggers partitioning.
     pub(super) fn add_last_block(&mut self, key: &[u8], tag: Tag, end: u64) {
         self.index.add(key, tag, end);
         if self.is_partitioned {
@@ -287,7 +289,7 @@ impl IndexWriter {
         }
     }
 
-    /// Adds the blocks so far again, into partitions.
+    /// Redistributes the blocks added so far into partitions.
     #[cold]
     fn change_to_partitions(&mut self) {
         self.is_partitioned = true;

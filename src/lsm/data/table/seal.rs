@@ -1,10 +1,11 @@
-//! [`Seal`]: wraps a block for the file, and checks and unwraps it after reading.
+//! [`Seal`]: compresses, encrypts and checksums a block for storage, and reverses that after a read.
 //!
-//! The builder, readers on any thread and salvage use it. [`mod@format`](super::format) holds the bytes.
+//! Used by the table builder, readers on any thread, and salvage. See [`mod@format`](super::format) for the encoding.
 //!
 //! - A payload is compressed, then encrypted if the table has a key.
-//! - A plain block ends with a CRC, an encrypted one with a tag. Both cover payload, compression, length and position. The check therefore
-//!   detects changed bytes and blocks from another place or file. No part of a block is used before its check has passed.
+//! - A plaintext block ends with a CRC and an encrypted one with an authentication tag. Both cover the payload,
+//!   compression type, length and position, so they detect misplaced blocks as well as modified bytes. No part of a
+//!   block is used before it is verified.
 
 use super::compress::{self};
 use super::format::{BLOCK_RAW_BYTES_MAX, Damage};
@@ -154,7 +155,7 @@ impl<'a> Seal<'a> {
     }
 }
 
-/// Reads the fields behind the payload of a block that passed its check.
+/// Reads the trailer of a verified block.
 fn fields(stored: &[u8], payload_len: usize) -> Result<Opened, Damage> {
     let compression = Compression::from_u8(stored[payload_len]).ok_or("unknown block compression")?;
     let raw_len = get_u32(stored, payload_len + 1).ok_or("the block has no length")? as usize;

@@ -1,4 +1,4 @@
-//! Tests of whole tables: writing, opening, lookups, iteration and damage.
+//! Table tests: building, opening, lookups, iteration and corruption.
 #![allow(clippy::disallowed_methods, reason = "damages files behind the engine's back")]
 
 use super::format::BlockHandle;

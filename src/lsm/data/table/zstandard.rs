@@ -1,9 +1,9 @@
 //! zstd for single blocks.
 //!
-//! Creating a zstd context takes ten times as long as a block, so contexts are kept for reuse. There are as many of each kind as threads
-//! have worked at the same time.
+//! Creating a zstd context takes ten times as long as processing a block, so contexts are pooled. Each pool grows to
+//! the peak number of concurrent users.
 //!
-//! The locks are not those of [`Env`](crate::env::Env), because a thread never waits while it holds one.
+//! The pools do not use [`Env`](crate::env::Env) locks, because a thread never blocks while holding one.
 
 use crate::base::zstandard::{Compressor, Decompressor, USUAL_LEVEL};
 use parking_lot::Mutex;

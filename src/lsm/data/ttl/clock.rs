@@ -1,29 +1,31 @@
-//! [`Clock`]: the time by which values expire, in microseconds since 1970-01-01 UTC.
+//! [`Clock`]: the clock used for TTL expiry, in microseconds since 1970-01-01 UTC.
 //!
-//! The clock begins with the wall clock, and then counts how long the engine has been open. The wall clock may be wrong: a board without a
-//! battery begins in 1970, and an operator may set another year for a moment. So it only tells how long the engine was closed.
+//! It is initialized from the wall clock and then advances with the engine's uptime. The wall clock can be wrong, for
+//! example on a board without a battery that boots in 1970, or when an operator briefly sets the wrong year. It is
+//! therefore only used to measure how long the database was closed.
 //!
-//! **A leap** is an absence of over a year. It is real for an old backup, and an error otherwise. So readers follow it, while flushes,
-//! compactions and the MANIFEST go on without it: the values are hidden, and return if the next opening finds the wall clock corrected. The
-//! first commit that stores a time [trusts](Clock::trust) the leap for good.
+//! **A leap** is an apparent downtime of more than a year, which is either an old backup or a clock error. Readers
+//! honor the leap, but flushes, compactions and the MANIFEST ignore it. The affected values are thus hidden rather than
+//! deleted, and reappear if the wall clock is correct at the next open. The first commit that stores a timestamp
+//! [accepts](Clock::trust) the leap permanently.
 //!
 //! **Invariants**
-//! - While the engine is open, no step of the wall clock makes a value expire earlier or later.
-//! - The clock never goes back, except over a leap that was not trusted. After a crash it continues from its last reading in the MANIFEST. That is an earlier time if the wall clock
-//!   was set back meanwhile.
+//! - While the engine is open, wall clock jumps do not affect when a value expires.
+//! - The clock never runs backward, except to undo a leap that was not accepted. After a crash it resumes from the last
+//!   reading in the MANIFEST, which can yield an earlier time if the wall clock was set back in between.
 //! - A value expires at the latest when the engine has been open for its time to live.
 //!
 //! **Tripped by** `ttl_clock_goes_back`. **Checked by** `steps_of_the_wall_clock_change_nothing_while_the_engine_is_open` and
 //! `a_wrong_wall_clock_neither_drops_nor_keeps_values`.
 //!
-//! **Limit:** a wall clock that is wrong by less than a year when the engine is opened counts as right.
+//! **Limit:** a wall clock error of less than a year at open goes undetected.
 
 use crate::base::Result;
 use crate::env::Env;
 use crate::planted;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// If the wall clock has advanced further since the last reading, it may have been wrong then, or be wrong now.
+/// A longer apparent downtime counts as a leap, because the wall clock may have been wrong at either end.
 const AWAY_MAX: u64 = 365 * 86_400_000_000;
 /// A smaller difference between the two clocks is not recorded.
 const APART_MIN: u64 = 1_000_000;
@@ -37,7 +39,7 @@ pub(in crate::lsm) struct Reading {
 }
 
 impl Reading {
-    /// The clock shows the same as the wall clock.
+    /// Returns a reading at which the TTL clock equals the wall clock.
     pub(in crate::lsm) fn begin(wall: u64) -> Reading {
         Reading { time: wall, wall }
     }
@@ -95,7 +97,7 @@ impl Clock {
         self.leap.load(Ordering::Acquire)
     }
 
-    /// Takes the leap for real, once the MANIFEST has [`with_leap`](Self::with_leap).
+    /// Accepts the leap. Call this once [`with_leap`](Self::with_leap) is recorded in the MANIFEST.
     pub(in crate::lsm) fn trust(&self) {
         self.leap.store(0, Ordering::Release);
     }
@@ -119,7 +121,7 @@ impl Clock {
 
     fn set<E: Env>(&self, env: &E, time: u64) {
         let origin = time.wrapping_sub(uptime(env));
-        // Of several threads the first one counts.
+        // If threads race, the first one wins.
         let _ = self.origin.compare_exchange(0, origin, Ordering::AcqRel, Ordering::Acquire);
         self.used.store(true, Ordering::Release);
     }

@@ -1,13 +1,13 @@
-//! [`Expiries`]: when the values of a table expire. It shows without reading the table when a rewrite is worthwhile.
+//! [`Expiries`] summarizes when a table's values expire, so that compaction can be scheduled without reading it.
 //!
 //! The thread that writes or verifies the table records each entry. Both produce the same result.
 //!
-//! The number of values and the last expiry are exact. The time by which half have expired comes from a sample. The sample first contains
-//! every value. Each time it is full, every second value is removed.
+//! The count and the latest expiry time are exact. The median is estimated from a sample, which starts with every value
+//! and drops every other one whenever it fills up.
 
 use super::format;
 
-/// Maximal number of values in a sample.
+/// Maximum sample size.
 const SAMPLE_MAX: usize = 1024;
 
 /// When the values of a table expire, in microseconds since 1970-01-01 UTC.

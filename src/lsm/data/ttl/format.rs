@@ -1,27 +1,27 @@
-//! Bytes of a value that expires, in the log, memtables and tables. Little-endian:
+//! Encoding of a value with a TTL, as used in the WAL, memtables and tables. Integers are little-endian.
 //!
 //! | offset | size | field |
 //! |---|---|---|
-//! | 0 | 8 | when it expires: microseconds since 1970-01-01 UTC, below 2^63 |
+//! | 0 | 8 | expiry time in microseconds since 1970-01-01 UTC, below 2^63 |
 //! | 8 | ... | the value |
 //!
-//! A merge operand with its commit time has the same form, with the commit time in place of the expiry time. So has the tombstone of an
-//! expired value, with nothing behind the expiry time.
+//! A timestamped merge operand uses the same encoding, with its commit time in place of the expiry time. The tombstone
+//! for an expired value consists of only the expiry time.
 //!
-//! In an uncommitted batch bit 63 is set, and the other bits hold the time to live in microseconds. The commit replaces it with the expiry
-//! time, so a log record never has this bit set. The checksum of the surrounding record or block covers these bytes. Fewer than 8 bytes are
-//! damage. The format evolves by another kind of entry.
+//! In an uncommitted batch, bit 63 is set and the other bits hold the TTL in microseconds. The commit converts this to
+//! an expiry time, so the bit is never set in the WAL. The enclosing record or block provides the checksum, and a value
+//! shorter than 8 bytes is corrupt. Changing the format requires a new entry kind.
 //!
 //! Example: `v`, which expires 2 microseconds after 1970 began, is `02 00 00 00 00 00 00 00  76`.
 
 use crate::base::coding::get_u64;
 use std::time::Duration;
 
-/// Names of the first release.
+/// Alias kept for compatibility with the first release.
 #[doc(hidden)]
 pub use self::with_time as with_moment;
 
-/// Bytes before the value.
+/// Size of the timestamp prefix.
 pub const EXPIRY_BYTES: usize = 8;
 const _: () = assert!(EXPIRY_BYTES == size_of::<u64>());
 
@@ -65,7 +65,7 @@ pub(in crate::lsm) fn time_left(expiry: u64, now: u64) -> Duration {
     Duration::from_micros(if expiry & TO_LIVE == 0 { expiry.saturating_sub(now) } else { expiry & !TO_LIVE })
 }
 
-/// Returns true if `bytes` have the form of a log record, with an expiry time.
+/// Returns true if `bytes` holds an absolute expiry time, as required in the WAL.
 pub fn is_committed(bytes: &[u8]) -> bool {
     get_u64(bytes, 0).is_some_and(|expiry| expiry & TO_LIVE == 0)
 }

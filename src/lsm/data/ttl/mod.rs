@@ -1,13 +1,14 @@
 //! Expiring values, and the clock that determines when they expire.
 //!
-//! A value with a time to live is an entry of its own kind. The value begins with its expiry time ([`mod@format`]), which the commit fills
-//! in. From that time on readers treat it as absent. Rewrites treat it as a tombstone once all snapshots are from after the expiry.
+//! A value with a time to live (TTL) has its own entry kind and is prefixed with an expiry time ([`mod@format`]), which
+//! is set at commit. From that time on, readers treat it as absent. Flushes and compactions treat it as a tombstone
+//! once no snapshot predates the expiry.
 //!
-//! - Every reader uses one fixed time. For a snapshot or transaction and all its reads this is its creation. For an iterator it is the
-//!   iterator's creation, for a read-only view its last scan, and for a get the current time.
+//! - Every reader evaluates expiry at one fixed time: its creation for a snapshot, transaction or iterator, the last
+//!   refresh for a read-only view, and the current time for a get.
 //! - A table records when its values expire ([`expiries`]), so that compactions free their space without further writes.
-//! - The clock counts while the engine is open, whatever the wall clock shows. Flushes, compactions and closing store its time in the
-//!   MANIFEST, and it continues from there after opening.
+//! - While the engine is open, the TTL clock runs independently of the wall clock. It is saved in the MANIFEST on
+//!   flush, compaction and close, and resumes from there on open.
 //! - An engine without expiring values never reads the clock. It uses time 0, at which nothing has expired.
 //! - An operand merged onto an expiring value expires with it. A merge after the expiry starts from an absent value (`operand`). The result
 //!   of a read does not depend on when the operands were combined.

@@ -1,4 +1,4 @@
-//! Merges onto expiring values, compared with a model that merges at once.
+//! Checks merges onto expiring values against a model that merges eagerly.
 
 use super::{Expiry, ReadPoint, format};
 use crate::base::key::{SeqNum, Tag, ValueKind};

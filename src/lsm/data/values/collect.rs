@@ -1,11 +1,12 @@
-//! Selects the files of values with so much garbage that their live values are moved.
+//! Blob garbage collection: selects the files whose live values should be relocated.
 //!
 //! When a compaction encounters a reference to such a file, it writes the value to a new file. The old file is removed with its last
 //! reference, and a file without live values is removed directly. [`picker`](crate::lsm::core::compaction::picker) searches for tables that
 //! refer to such a file when the engine is idle, or earlier if there is much garbage.
 //!
-//! **Bound.** In an idle engine, no file below level 0 is more than half garbage, so values take at most twice their own size. Under writes
-//! a single file may be three quarters garbage. The sum over a keyspace has a lower limit, which `compaction::garbage` keeps.
+//! **Space bound.** In an idle engine, no blob file below level 0 is more than half garbage, so values take at most
+//! twice their size. Under write load a single file may reach three quarters, but `compaction::garbage` enforces a
+//! tighter limit on the keyspace as a whole.
 //!
 //! The selection is by garbage, not by age as in RocksDB's default (the oldest quarter). Values that never change are therefore never
 //! rewritten. [`Options::separated_value_bytes_min`](crate::Options::separated_value_bytes_min) documents the benefit of separation.
@@ -63,7 +64,7 @@ impl<E: Env> ValueFiles<E> {
         files
     }
 
-    /// Returns the most live bytes of one file.
+    /// Returns the largest amount of live data in any one file, in bytes.
     pub(in crate::lsm) fn largest_live_bytes(&self) -> u64 {
         self.0.values().map(|of| of.used.bytes).max().unwrap_or(0)
     }

@@ -1,4 +1,4 @@
-//! The bytes of a file of values, `NNNNNN.val`, and of the references to it. Little-endian.
+//! Format of blob files (`NNNNNN.val`) and blob references. Integers are little-endian.
 //!
 //! ```text
 //! file := header | records | footer      (no gap between them)
@@ -26,9 +26,10 @@
 //!   varint file number | varint offset of the record | varint length of the record
 //! ```
 //!
-//! **Validity.** A reference holds if the record lies within the records of a live file, its seal is good at its offset of that
-//! file, and its key is the entry's: so neither a stale nor a misdirected record, nor that of a neighbour, passes for the value.
-//! A file is synced before anything names it: there is no torn tail, whatever is wrong is corruption.
+//! **Validity.** A reference is valid if it points into the record area of a live file, the record verifies at that
+//! file and offset, and its key matches the entry's. A stale, misdirected or adjacent record therefore cannot be
+//! mistaken for the value. Files are synced before anything refers to them, so there are no torn tails and any error is
+//! corruption.
 //!
 //! **Evolution.** Any other change needs a new version. A reader refuses a version that it does not know.
 //!
@@ -150,12 +151,12 @@ pub fn decode_payload(payload: &[u8]) -> Result<(&[u8], Range<usize>), Damage> {
     Ok((key, decoder.position()..payload.len()))
 }
 
-/// The footer behind the records.
+/// A blob file's footer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Footer {
     /// Number of records.
     pub records: u64,
-    /// Offset behind the last record, where the footer begins.
+    /// The offset where the records end and the footer begins.
     pub end: u64,
 }
 

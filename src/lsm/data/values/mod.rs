@@ -1,22 +1,22 @@
-//! Value separation: large values are stored in separate files, `NNNNNN.val`, and tables hold references to them. A compaction that only
-//! sorts keys therefore does not rewrite the values.
+//! Key-value separation. Large values are stored in blob files (`NNNNNN.val`) and tables only hold references to them,
+//! so that compactions need not rewrite the values.
 //!
 //! | file | content |
 //! |---|---|
-//! | [`mod@format`] | bytes of the files and of references |
+//! | [`mod@format`] | the blob file and reference formats |
 //! | `file` | [`ValueFile`], one open file, and its writer |
 //! | `collect` | selects files with too much garbage |
 //!
-//! [`Options::separated_value_bytes_min`](crate::lsm::Options::separated_value_bytes_min) sets the minimal length of a separated value. The log
-//! and memtables hold whole values. A flush, compaction or ingest writes the large ones to a file of values beside its tables. The entry in
-//! the table then has the kind [`PutRef`](crate::base::key::ValueKind::PutRef) and the reference as its value. A reader follows the
-//! reference only if the caller asks for the value. Merge operands stay in tables, because they are small and read together.
+//! [`Options::separated_value_bytes_min`](crate::lsm::Options::separated_value_bytes_min) sets the size threshold. The
+//! WAL and memtables always hold values inline. A flush, compaction or ingest moves the large ones to a blob file and
+//! writes a [`PutRef`](crate::base::key::ValueKind::PutRef) entry with the reference to the table. Readers only follow
+//! it when the caller asks for the value. Merge operands stay inline, because they are small and read together.
 //!
-//! **Live files.** Every table records, in its properties and in the MANIFEST, how many values and bytes of which files it refers to. A
-//! file is live as long as a table refers to it. Values without a reference are garbage. Neither state is stored, because both follow from
-//! the tables. No crash and no failed compaction can therefore make them wrong.
+//! **Live files.** Each table records, in its properties and in the MANIFEST, how many values and bytes it references
+//! in each blob file. A file is live while any table refers to it, and unreferenced values are garbage. Both facts are
+//! derived from the tables rather than stored, so a crash or failed compaction cannot make them inconsistent.
 //!
-//! - A reference leads to a file in the same version (`ValueFiles`), and the MANIFEST names both in one edit.
+//! - A reference points to a file in the same version (`ValueFiles`), and both are added in one MANIFEST edit.
 //! - The file and its directory entry are synced before that edit. Its number comes from the counter for tables.
 //! - At most one entry in the tables of a version refers to a value. The referenced bytes of a file therefore never exceed its length.
 //! - A file is removed once no version in use refers to it. Iterators, snapshots and checkpoints keep versions in use.
@@ -47,7 +47,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The references of one table to one file of values.
+/// One table's references to one blob file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ValueUse {
     /// The number of the file.
@@ -98,7 +98,7 @@ pub(in crate::lsm) fn split_stored(tag: Tag, stored: &[u8]) -> Result<(&[u8], Re
 
 /// Loads separated values, for a cursor.
 pub(in crate::lsm) trait ValueLoader: Send + Sync {
-    /// Returns the value of `key` behind the encoded `reference`.
+    /// Loads the value of `key` that the encoded `reference` points to.
     fn load(&self, key: &[u8], reference: &[u8], fill_cache: bool) -> Result<Value>;
 }
 
@@ -121,7 +121,7 @@ impl<E: Env> Live<E> {
     }
 }
 
-/// The files of values that the tables of a version refer to.
+/// The blob files that a version's tables refer to.
 pub(in crate::lsm) struct ValueFiles<E: Env>(BTreeMap<u64, Live<E>>);
 
 impl<E: Env> Default for ValueFiles<E> {
@@ -209,7 +209,7 @@ impl<E: Env> ValueFiles<E> {
         split_stored(tag, stored).map_err(|damage| self.missing(0, damage))
     }
 
-    /// Returns the value of `key` behind `reference`.
+    /// Loads the value of `key` that `reference` points to.
     ///
     /// # Errors
     /// The file is missing; otherwise as [`ValueFile::get`].

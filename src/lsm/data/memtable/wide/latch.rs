@@ -1,10 +1,11 @@
-//! [`Latch`]: a lock of four bytes between the writers of a wide memtable. Readers ignore it.
+//! [`Latch`]: a four-byte spinlock that coordinates the writers of a wide memtable. Readers ignore it.
 //!
-//! It is held for less than a microsecond, and never during an `Env` operation. So a waiter spins, and a simulated thread never waits.
+//! Spinning is fine because it is held for less than a microsecond. It is never held across an `Env` operation, so a
+//! simulated thread never has to wait for it.
 
 use crate::lsm::data::memtable::sync::{AtomicU32, Ordering};
 
-/// Attempts before a waiter assumes that the holder has lost its processor.
+/// Number of spins before a waiter assumes that the holder was preempted.
 const SPINS: u32 = if cfg!(all(loom, test)) { 1 } else { 64 };
 
 pub(super) struct Latch(AtomicU32);

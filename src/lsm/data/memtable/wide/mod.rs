@@ -11,10 +11,12 @@
 //! range share the first `skip` bytes. Published slots of a node never change; only the children of inner nodes and the `next` of leaves
 //! do. The writer keeps two orderings:
 //!
-//! 1. A reference is stored with `Release`, after the data that it leads to. A new slot becomes visible through the node's order.
-//! 2. When a full node is split, its entries go to two new nodes, and the old node stays complete. First the parent's order gets the right
-//!    node with its separator. Then the left node replaces the old one among the children. Last, the leaf before it gets the left node as
-//!    its `next`, and the old leaf is marked. All of this happens before `insert` returns.
+//! 1. A reference is stored with `Release`, after the data that it points to. A new slot is published through the
+//!    node's *order*, a word that lists its slots in key order.
+//! 2. Splitting a full node copies its entries to two new nodes and leaves the old one intact. First the right node and
+//!    its separator are added to the parent's order. Then the left node replaces the old one as a child. Finally, the
+//!    preceding leaf's `next` is pointed at the left node and the old leaf is marked as replaced. All of this happens
+//!    before `insert` returns.
 //!
 //! **Tripped by** `memtable_prefix_too_long` and `memtable_lookup_stops_at_leaf_end`. **Checked by** `src/lsm/data/memtable/wide/model.rs`.
 //!
@@ -22,21 +24,21 @@
 //! induction from the root: otherwise ordering 2 would have updated all references to the node, and the read would have loaded its
 //! replacement. A node that was replaced later or never holds all entries of its range from before the read.
 //!
-//! The target lies in the range of each node on the path. A reader loads a child and then the order again. If the order is unchanged, the
-//! child had not been replaced by a smaller one, because the separator is published first. Otherwise the reader chooses again, at most 14
-//! times, because an order changes no more often. Nodes at the right edge can be split without being replaced: every reference to the new
-//! part is new.
+//! The target is within the range of every node on the path, because a reader reloads the order after loading a child.
+//! Separators are published first, so an unchanged order means that the child was not replaced by a narrower one.
+//! Otherwise the reader chooses again, at most 14 times, since an order cannot change more often. Nodes on the right
+//! edge can be split without being replaced, because every reference to the new part is new.
 //!
 //! **End of a leaf.** The first entry at or after a target may be in the next leaf. The reader compares whole keys there, since the target
 //! lies before that leaf's range. It skips smaller entries, which are being inserted meanwhile.
 //!
-//! **Writers.** `insert` is for a lone writer, and panics on a second one; see `writer`. It appends entries in ascending order to the last
-//! leaf without a search, and fills the leaves completely. The engine also lets several threads insert at once; see `shared`.
+//! **Writers.** `insert` assumes a single writer and panics if it detects another (see `writer`). Ascending keys are
+//! appended to the last leaf without a search and fill leaves completely. Concurrent inserts are in `shared`.
 //!
-//! **Tests** compare with a sorted vector and the skip list, and run readers beside the writer. Others run under loom with nodes of three
-//! entries: `RUSTFLAGS="--cfg loom" cargo test --release -p aidb --no-default-features --lib lsm::data::memtable::wide::model`.
+//! **Tests** compare the table against a sorted vector and the skip list, and run readers concurrently with the writer.
+//! The loom models use three-entry nodes; `model` has the command that runs them.
 //!
-//! A split leaves an unused node of 192 bytes behind, for about seven entries. This is the cost of readers without retries.
+//! Each split, about one per seven entries, abandons a 192-byte node. In return, readers never have to restart.
 
 mod cursor;
 mod latch;
@@ -129,8 +131,8 @@ impl WideTable {
         writer::leaf_at(address)
     }
 
-    /// Prefetches the nodes for inserts of `keys` that follow soon. The searches descend together, so that their cache misses overlap.
-    /// If a node splits meanwhile, a search may go astray, which costs only its prefetch.
+    /// Prefetches the nodes for upcoming inserts of `keys`. The searches descend in lockstep, so that their cache
+    /// misses overlap. A concurrent split can misdirect a search, which only wastes a prefetch.
     pub(super) fn prefetch_all<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         let (root, height) = unpack(self.root.load(Ordering::Acquire));
         let mut searches = [(root, &[][..]); PREFETCHED_TOGETHER_MAX];

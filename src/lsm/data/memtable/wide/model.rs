@@ -1,9 +1,11 @@
-//! Tests of the wide memtable under loom: the results of readers at every point of an insert that fills, splits or grows.
+//! Loom models for the wide memtable, which check readers at every step of inserts, splits and tree growth.
 //!
-//! `RUSTFLAGS="--cfg loom" cargo test --release -p aidb --no-default-features --lib lsm::data::memtable::wide::model`. Each model fills a table
-//! without readers, then runs one writer beside one reader in every relevant interleaving. The reader first loads which inserts have
-//! returned. It must find all of those, in order and complete, and may find others. Planted bugs prove that the models detect errors.
-//! Further models run two writers. The whole run takes seconds.
+//! Run them with `RUSTFLAGS="--cfg loom"` and
+//! `cargo test --release -p aidb --no-default-features --lib lsm::data::memtable::wide::model`, which takes seconds.
+//!
+//! Each model prefills a table, then runs one writer and one reader in every relevant interleaving. The reader first
+//! checks which inserts have returned. It must find all of those, intact and in order, and may find others. Further
+//! models run two writers, and planted bugs show that the models detect errors.
 
 use super::*;
 use crate::base::key::ValueKind;
@@ -25,7 +27,7 @@ fn check(before: &'static [&str], during: &'static [&str], read: Reader) {
     assert!(runs > 1, "one order alone was tried");
 }
 
-/// Runs a writer beside a reader in every interleaving. Returns the number of interleavings.
+/// Runs a writer and a reader in every interleaving. Returns the number of interleavings.
 fn explore(planted: Planted, before: &'static [&str], during: &'static [&str], read: Reader) -> usize {
     let runs = std::sync::Arc::new(AtomicUsize::new(0));
     let counted = runs.clone();

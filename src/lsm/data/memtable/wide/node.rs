@@ -5,9 +5,9 @@
 //! | part | bytes | content |
 //! |---|---|---|
 //! | `Keys::order` | 8 | the [`Permutation`], which publishes all other parts |
-//! | `Keys::heads` | 14 x 8 | 8 bytes of each key behind the node's prefix, as numbers in key order |
+//! | `Keys::heads` | 14 x 8 | the 8 bytes of each key after the node's prefix, as order-preserving integers |
 //! | `Keys::entries` | 14 x 4 | the entries; in an inner node, the first entry of each child except the first |
-//! | `skip` | 4 | length of the common prefix of all keys in the node's range; fixed when the node is created |
+//! | `skip` | 4 | length of the prefix shared by the node's key range; fixed at creation |
 //! | `Leaf::next` | 4 | the next leaf |
 //! | `Leaf::latch` | 4 | excludes other writers. A leaf takes 192 bytes, three cache lines |
 //! | `Inner::children` | 15 x 4 | one before the first separator, then one for each slot. 256 bytes, four lines |
@@ -30,7 +30,7 @@ use std::cmp::Ordering as Order;
 use std::marker::PhantomData;
 use std::ptr::NonNull;
 
-/// Maximal number of entries in a leaf, and of separators in an inner node. It is small under the model checker, so that splits occur.
+/// Maximum entries per leaf and separators per inner node. Kept small under loom to force splits.
 pub(super) const WIDTH: usize = if cfg!(all(loom, test)) { 3 } else { SLOTS_MAX };
 const CACHE_LINE: usize = 64;
 
@@ -216,8 +216,8 @@ impl Keys {
         unsafe { Ref::from_address(self.entries[order.slot(at)].get()) }
     }
 
-    /// Counts the entries before the target, or up to it. `head` is the target's head. The target lies in the node's range, or is the first
-    /// key behind it.
+    /// Counts the entries before the target, or up to and including it. `head` is the target's head. The target must be
+    /// within the node's range or be the first key after it.
     #[inline]
     pub(super) fn rank(
         &self,
@@ -302,7 +302,7 @@ impl Leaf {
         (address != 0).then(|| unsafe { Ref::from_address(address) })
     }
 
-    /// Links `next` behind this leaf. Only the writer calls this.
+    /// Links `next` after this leaf. Only the writer calls this.
     pub(super) fn set_next(&self, next: Ref<Leaf>) {
         self.next.store(next.address, Ordering::Release);
     }
@@ -324,26 +324,26 @@ impl Leaf {
 }
 
 impl Inner {
-    /// Creates a node from children and separators. A separator is the first entry of the child behind it.
+    /// Creates a node from children and separators. Each separator is the first entry of the child to its right.
     pub(super) fn new(skip: u32, separators: &[(u64, Ref<Header>)], children: &[ArenaRef]) -> Inner {
         assert!(children.len() == separators.len() + 1);
         let child = |at: usize| AtomicU32::new(children.get(at).copied().unwrap_or_default());
         Inner { keys: Keys::new(separators), skip, children: from_fn(child) }
     }
 
-    /// Returns the index of the child behind `at` separators.
+    /// Returns the index of the child that follows `at` separators.
     #[inline]
     fn index(order: Permutation, at: usize) -> usize {
         if at == 0 { 0 } else { order.slot(at - 1) + 1 }
     }
 
-    /// Returns the child behind `at` separators.
+    /// Returns the child that follows `at` separators.
     #[inline]
     pub(super) fn child(&self, order: Permutation, at: usize) -> ArenaRef {
         self.children[Inner::index(order, at)].load(Ordering::Acquire)
     }
 
-    /// Adds a child and the separator before it, behind `at` other separators.
+    /// Inserts a separator at position `at`, along with the child to its right.
     ///
     /// # Safety
     /// The caller is the only writer, and `order` is the order that it stored last.
@@ -354,7 +354,7 @@ impl Inner {
         self.keys.publish(order.with(at));
     }
 
-    /// Replaces the child behind `at` separators with `child`. Only the writer calls this, after it has changed the order.
+    /// Replaces the child that follows `at` separators. Only the writer calls this, after updating the order.
     pub(super) fn replace(&self, order: Permutation, at: usize, child: ArenaRef) {
         self.children[Inner::index(order, at)].store(child, Ordering::Release);
     }

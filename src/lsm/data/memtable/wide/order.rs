@@ -5,7 +5,7 @@
 //!
 //! Source: Masstree (Mao, Kohler, Morris: Cache Craftiness for Fast Multicore Key-Value Storage), 4.6.2.
 
-/// Maximal number of slots in a word.
+/// Maximum number of slots in a permutation.
 pub(super) const SLOTS_MAX: usize = 14;
 
 /// The order of a node's slots. Nibble `i` is the slot at position `i`, and bits 56 to 59 are the number of positions.
@@ -61,7 +61,7 @@ impl Permutation {
         Permutation((self.0 & before) | (len as u64) << (4 * at) | behind | (len as u64 + 1) << LEN_SHIFT)
     }
 
-    /// Returns the order with the mark of a replaced leaf.
+    /// Returns this order with the "replaced" flag set.
     pub(super) fn replaced(self) -> Permutation {
         Permutation(self.0 | REPLACED)
     }

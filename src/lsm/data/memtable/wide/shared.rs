@@ -1,12 +1,12 @@
-//! Inserts into the wide memtable by several threads at once.
+//! Concurrent inserts into the wide memtable.
 //!
-//! A thread copies its entries and searches their leaves without a lock, as a reader does. Six of seven entries then need only the latch of
-//! their leaf. The others split it as the table's [`Writer`], which also allocates.
+//! Each thread copies its entries and finds their leaves without locking, like a reader. Six out of seven inserts then
+//! only need the leaf's latch. The rest must split the leaf, which like allocation requires being the [`Writer`].
 //!
 //! 1. A leaf with room was never split, so its range is the one that the search saw. Only the holder of its latch adds to it.
-//! 2. A full leaf gets no further entry. So the writer splits it without its latch.
-//! 3. New leaves stay latched until their split is complete. Otherwise an insert there could return while the leaf before still leads to the
-//!    old one, and a scan would miss its entry.
+//! 2. A full leaf accepts no more entries, so the writer can split it without its latch.
+//! 3. New leaves stay latched until the split is complete. Otherwise an insert into one could return while the
+//!    preceding leaf still points to the old leaf, and a scan would miss the entry.
 //!
 //! A thread waits only while it holds no latch. The models in `model` check these rules.
 #![expect(unsafe_code, reason = "calls what is safe under a latch alone")]
@@ -17,7 +17,8 @@ use super::{PREFETCHED_TOGETHER_MAX, WideTable};
 use crate::lsm::data::memtable::NewEntry;
 
 impl WideTable {
-    /// Adds at most [`PREFETCHED_TOGETHER_MAX`] entries. Other threads may call this meanwhile, but not `insert`. `relax` lets them run.
+    /// Adds at most [`PREFETCHED_TOGETHER_MAX`] entries. May run concurrently with itself, but not with `insert`.
+    /// `relax` yields to other threads.
     pub(in crate::lsm::data::memtable) fn insert_shared(&self, entries: &[NewEntry<'_>], relax: &dyn Fn()) {
         assert!(entries.len() <= PREFETCHED_TOGETHER_MAX);
         let writer = Writer::wait(self, relax);

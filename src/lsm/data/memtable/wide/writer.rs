@@ -1,13 +1,13 @@
 //! [`Writer`]: inserts entries into the wide memtable and splits its nodes.
 //!
-//! One committing thread at a time is the writer. The module above states the guarantees for readers. [`Writer::split_leaf`] and
-//! [`Writer::hand_up`] implement its two orderings.
+//! One committing thread at a time is the writer. Readers rely on data being written before any reference to it, and on
+//! a split publishing its right half before replacing the old node. [`Writer::split_leaf`] and [`Writer::hand_up`]
+//! implement both orderings.
 //!
 //! - A full leaf is split into halves, including the new entry. If the new entry follows all others in the last leaf, that leaf stays full
 //!   and gets a new neighbour. Inner nodes are split likewise.
-//! - A new node skips the common prefix of the first key of its range and the first key behind it. It does so only if this prefix is at
-//!   least 4 bytes longer than that of the old node. Otherwise the heads still distinguish the keys, and need not be computed again from
-//!   the entries.
+//! - A new node skips the prefix shared by the two bounds of its range, but only if that is at least 4 bytes longer
+//!   than the old node's prefix. Otherwise the existing heads still tell keys apart and are not worth recomputing.
 //! - Nodes at the edges of the tree have a range that is open on one side, so they skip nothing.
 #![expect(unsafe_code, reason = "calls what is safe for the only writer alone")]
 
@@ -19,15 +19,15 @@ use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::lsm::data::memtable::arena::ArenaRef;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering as Plain};
 
-/// Maximal number of levels of inner nodes. With at least seven children each, this suits more entries than an arena holds.
+/// Maximum number of inner levels. With a fanout of at least seven, this covers more entries than fit in an arena.
 const HEIGHT_MAX: usize = 16;
-/// Minimal number of bytes by which a prefix grows.
+/// Minimum number of bytes by which a prefix grows.
 const SKIP_GAIN_MIN: u32 = 4;
 
 /// A head and its entry.
 type Item = (u64, Ref<Header>);
 
-/// The fields of a table that its writer changes. They have a cache line apart from those that every search reads.
+/// Fields that the writer modifies, kept on a separate cache line from those that every search reads.
 #[repr(align(64))]
 pub(super) struct Writing {
     latch: Latch,
@@ -64,7 +64,7 @@ struct Split {
     right: ArenaRef,
 }
 
-/// The first entry of a range and the first entry behind it; `None` where the range is open.
+/// The first entry of a range and the first entry after it, or `None` where the range is unbounded.
 #[derive(Clone, Copy)]
 struct Fences {
     low: Option<Ref<Header>>,
