@@ -1,4 +1,4 @@
-//! The budget of memory: its least size, the gate before partitions, and tables from before the budget. Also the compaction in steps.
+//! Tests the memory budget (its minimum, format gating of partitions, pre-existing tables) and stepwise compaction.
 
 use super::*;
 use crate::Release;

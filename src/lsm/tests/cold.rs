@@ -1,4 +1,4 @@
-//! Hot and cold storage over the operating system: where tables lie, how directories are paired, and which directories are refused.
+//! Tests cold storage on a real file system: table placement, directory pairing and rejected directories.
 
 use super::{key, tiny, value};
 use crate::lsm::handles::ops::{backup, repair};

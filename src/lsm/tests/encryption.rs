@@ -1,5 +1,5 @@
-//! Encryption over the operating system. No file is readable, keys rotate, and a missing key is reported without any change. Every
-//! operation on the directory supports encryption.
+//! Tests encryption on a real file system: no plaintext on disk, key rotation, a missing key failing without side
+//! effects, and support in every administrative operation.
 
 use super::ops::content;
 use super::tiny;

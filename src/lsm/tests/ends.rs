@@ -1,4 +1,4 @@
-//! First and last entry of every view, and how long values have left.
+//! Tests `first`, `last` and `ttl` on the read handles.
 
 use super::{key, open, tiny};
 use crate::ErrorKind;

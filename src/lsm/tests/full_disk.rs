@@ -1,4 +1,4 @@
-//! A disk that another program keeps full: the engine opens, serves reads, and lets its owner delete.
+//! Tests that the engine opens, reads and deletes while another process keeps the disk full.
 
 use super::{key, value};
 use crate::ErrorKind;

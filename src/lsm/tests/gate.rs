@@ -1,4 +1,4 @@
-//! The mark that keeps earlier releases away: it is durable, travels with copies, and gives way to `compatible_with`.
+//! Tests that the format marker is durable, is preserved in copies, and respects `compatible_with`.
 
 use crate::base::ErrorKind;
 use crate::base::release::{Need, Release};

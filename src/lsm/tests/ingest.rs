@@ -1,4 +1,5 @@
-//! Sorted ingest over the operating system, compared with a map: order, levels, snapshots, concurrent writers, copies and reopening.
+//! Checks sorted ingest against a map on a real file system: ordering, levels, snapshots, concurrent writers, copies
+//! and reopening.
 
 use super::{key, open, tiny, value};
 use crate::base::test_scale::scaled;

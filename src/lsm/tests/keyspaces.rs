@@ -1,4 +1,4 @@
-//! Keyspaces over the operating system: commits across several of them, their common log, and the remains of a dropped one.
+//! Tests keyspaces on a real file system: cross-keyspace commits, the shared WAL, and cleanup after a drop.
 
 use super::{key, open, tiny, value};
 use crate::lsm::{DB, DbIterator, Keyspace, KeyspaceOptions, Options, WriteBatch};

@@ -1,4 +1,4 @@
-//! Merges over the operating system: operators by name, failures, transactions and copies.
+//! Tests merges on a real file system: operator names, failures, transactions and copies.
 
 use super::{key, tiny};
 use crate::base::coding::put_u64;

@@ -1,4 +1,4 @@
-//! Opening, closing, refused operations, and threads that write together.
+//! Tests opening, closing, rejected operations and concurrent writers.
 
 use super::{key, open, tiny, value};
 use crate::base::ErrorKind;

@@ -1,4 +1,4 @@
-//! Checkpoints over the operating system: the new directory opens with all keyspaces, or is refused.
+//! Tests checkpoints on a real file system: a checkpoint either opens with all keyspaces or fails to open.
 
 use super::{key, open, tiny, value};
 use crate::base::ErrorKind;

@@ -1,4 +1,4 @@
-//! Backups over the operating system: a restored backup equals the original, and damage is reported.
+//! Tests backups on a real file system: a restore matches the original, and corruption is reported.
 
 use super::ops::{content, existing, fill, image};
 use super::{key, open, value};

@@ -1,4 +1,4 @@
-//! Read-only views over the operating system: their contents, and that they change nothing.
+//! Tests that read-only views see the right data and modify nothing, on a real file system.
 
 use super::ops::{Content, collect, content, fill, image, names};
 use super::{key, open, tiny, value};

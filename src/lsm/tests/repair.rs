@@ -1,4 +1,4 @@
-//! Repair over the operating system: damaged data, saved data, and a complete report of the losses.
+//! Tests repair on a real file system: corrupt data is salvaged and every loss is reported.
 
 use super::{key, tiny, value};
 use crate::base::test_scale::scaled;

@@ -1,4 +1,4 @@
-//! Disk space comes back: the log of an idle engine is trimmed, and deletes free their values whether or not somebody writes.
+//! Tests space reclamation: an idle engine trims its WAL, and deletes free space with or without further writes.
 
 use super::{key, value};
 use crate::lsm::{DB, Durability, KeyspaceOptions, Options, WriteBatch};

@@ -1,4 +1,4 @@
-//! Expiring values and compaction filters, over the operating system. The simulator tests a clock that steps back.
+//! Tests TTLs and compaction filters on a real file system. Backward clock jumps are tested in the simulator.
 
 use super::{by_hand, key, tiny};
 use crate::base::coding::put_u64;

@@ -1,4 +1,4 @@
-//! Optimistic transactions over the operating system: visibility and conflicts.
+//! Tests visibility and conflicts in optimistic transactions, on a real file system.
 
 use super::{key, open, tiny, value};
 use crate::base::Error;

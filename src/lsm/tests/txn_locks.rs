@@ -1,4 +1,4 @@
-//! Pessimistic transactions over the operating system: waiting for locks, timeouts and deadlocks.
+//! Tests lock waits, timeouts and deadlocks in pessimistic transactions, on a real file system.
 #![allow(clippy::disallowed_types, reason = "these tests use real threads")]
 
 use super::open;

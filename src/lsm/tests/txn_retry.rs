@@ -1,4 +1,4 @@
-//! Closures that run again after a conflict, and updates of one key beside other writers.
+//! Tests retries on conflict, and atomic single-key updates with concurrent writers.
 
 use super::open;
 use crate::base::Error;

@@ -1,4 +1,4 @@
-//! Large values in separate files: reads, rewrites and freed space.
+//! Tests blob files: reads, rewrites and space reclamation.
 
 use super::{key, tiny};
 use crate::lsm::parts::merge::Append;

@@ -1,11 +1,11 @@
-//! [`ReadDebt`]: the work that readers have wasted on the runs of level 0. Enough of it pays for their compaction.
+//! Read-triggered compaction. [`ReadDebt`] measures the extra work that the sorted runs in L0 cause for readers.
 //!
-//! Readers on any thread charge the version that they read. The unit is the time in which a compaction rewrites one byte, and the price is
-//! the number of bytes that it would rewrite. So a compaction for readers costs about as much as they have lost already, and without readers
-//! there is none.
+//! Readers on any thread charge that work to the version they read, in units of the time it takes to compact one byte.
+//! A compaction is triggered when the debt reaches its *price*, the number of bytes that it would rewrite. It thus
+//! costs about as much as readers have already lost, and never runs without readers.
 //!
-//! Each version begins without debt. While flushes follow each other quickly, a compaction would help only briefly, and the debt seldom
-//! reaches the price. A version that has been read for a minute is likely to stay, so its price falls.
+//! Each version starts with no debt, so the threshold is rarely reached while flushes are frequent and a compaction
+//! would only help briefly. A version that has been read for a minute is likely to last, so its price is lowered.
 //!
 //! Source: LevelDB `allowed_seeks`.
 
@@ -14,14 +14,14 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The cost of a search in a block, and of a probe of a filter.
+/// The cost of a block seek and of a filter probe.
 const SEEK_BYTES: u64 = 1 << 10;
 const PROBE_BYTES: u64 = 16;
-/// A thread charges its probes in lots of this size, so that gets seldom write to the shared debt.
+/// Threads charge probes in batches of this size, so that gets rarely write to the shared counter.
 const PROBES_PER_CHARGE: u64 = 64;
-/// The least price, for the syncs of a compaction.
+/// Minimum price, which accounts for a compaction's syncs.
 pub(in crate::lsm) const PRICE_MIN: u64 = 1 << 20;
-/// The price falls to this part after this time.
+/// The divisor applied to a long-lived version's price, and the age at which it applies.
 const LASTING_PART: u64 = 32;
 const LASTING: Duration = Duration::from_secs(60);
 
@@ -40,9 +40,9 @@ pub(in crate::lsm) struct ReadDebt {
 /// The state of a debt.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::lsm) enum Balance {
-    /// It pays for a compaction.
+    /// The debt justifies a compaction.
     Due,
-    /// It does not, but the price falls after this time.
+    /// Not due yet, but the price drops after this time.
     CheaperIn(Duration),
     /// Only further reads make it due.
     Low,

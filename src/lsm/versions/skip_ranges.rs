@@ -1,23 +1,25 @@
 //! [`SkipRanges`]: key ranges without live keys. Scans record them, and later scans skip them.
 //!
-//! Consider a queue: a client takes the first key, deletes it, and looks for the next one. Each search would pass all earlier tombstones
-//! until a compaction drops them. So when a cursor has passed many dead keys in a row, it records their range as a dead stretch. No key in
-//! it has a value, whether its tombstones are in memtables or tables.
+//! Consider a queue, where a client repeatedly reads and deletes the first key. Until a compaction, every seek would
+//! step over all earlier tombstones. A cursor that passes many dead keys in a row therefore records them as a skip
+//! range, in which no key has a value in any memtable or table.
 //!
-//! - **Invariant:** a reader that skips a stretch could not see a value of any of its keys.
-//! - A stretch is *watched* from the moment it is recorded: when the commit leader writes a value to a key in it, it removes that key from
-//!   the stretch before any reader sees the value. Values committed during the scan may be older than the watch. So the stretch becomes
-//!   *known*, and usable, only when a scan that sees everything from before the watch has passed it. Often the first scan already does.
-//! - Leader and scan synchronise as follows. The leader announces the sequence number up to which it writes, then checks whether any
-//!   stretch is watched. A scan first marks a stretch as watched, then reads the announced number. So one of them always sees the other.
-//! - Expired values are dead only for later points in time. So a stretch is known for readers from a certain sequence number and time on.
+//! - **Invariant:** a reader only skips a range in which it could not have seen any value.
+//! - A range is *watched* as soon as it is recorded: when the commit leader writes a value inside it, it cuts that key
+//!   out before the value becomes visible. Values committed during the scan may predate the watch, so the range only
+//!   becomes *known*, and usable, once it has been traversed by a scan that sees everything from before the watch. The
+//!   first scan often qualifies.
+//! - The leader announces the highest sequence number that it will write, then checks for watched ranges. A scan marks
+//!   its range as watched, then reads the announced number. At least one of them therefore sees the other.
+//! - An expired value is still live for earlier readers, so each range is only valid from a certain sequence number and
+//!   time onward.
 //!
 //! **Checked by** `a_value_is_cut_out_and_a_tombstone_is_not`, `what_was_written_during_the_scan_is_waited_for`,
 //! `a_queue_that_is_filled_everywhere_meanwhile_is_emptied` and `what_has_expired_is_dead_for_later_times`.
 //!
-//! The stretches of a keyspace have no fixed limit, because each queue in it needs one. Their number follows the work of scans: a stretch
-//! takes [`NOTE_AFTER`] steps to record, and pays for [`SPLITS_PER_NOTE`] splits by writes. A stretch is removed if no reader used it while a
-//! whole memtable was written.
+//! There is no fixed limit on ranges per keyspace, because every queue needs one. Their number is instead bounded by
+//! scan work: recording a range takes [`NOTE_AFTER`] steps and allows writes [`SPLITS_PER_NOTE`] splits. A range is
+//! dropped if it goes unused for as long as it takes to fill a memtable.
 
 use crate::base::key::{SeqNum, ValueKind};
 use crate::env::{Env, RwLock};
@@ -28,19 +30,19 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Number of dead keys in a row after which a cursor looks for a known stretch, repeatedly.
+/// A cursor looks for a known skip range each time it has passed this many consecutive dead keys.
 const ASK_AFTER: usize = 4;
-/// Minimum number of dead keys in a row for a stretch.
+/// Minimum number of consecutive dead keys worth recording.
 const NOTE_AFTER: usize = 32;
-/// Number of stretches in one row from which a cursor records them as one.
+/// Number of consecutive skip ranges at which a cursor merges them into one.
 const JOIN_AFTER: usize = 4;
-/// Each recorded stretch allows this many splits. Without one, a write keeps only the part before its key.
+/// Splits allowed per recorded range. Once they are used up, a write keeps only the part before its key.
 const SPLITS_PER_NOTE: usize = 16;
 
 /// A key range: from `low` up to, but not including, `high`, or to the end if `high` is empty.
 pub(in crate::lsm) type KeySpan = (Vec<u8>, Vec<u8>);
 
-/// The dead stretches of a keyspace.
+/// A keyspace's skip ranges.
 pub(in crate::lsm) struct SkipRanges<E: Env> {
     /// Highest sequence number of values that were written, or are being written.
     written: AtomicU64,
@@ -50,14 +52,14 @@ pub(in crate::lsm) struct SkipRanges<E: Env> {
 
 #[derive(Default)]
 struct Watched {
-    /// Each with the first reader that saw no value in it, and saw everything from before the watch.
+    /// Usable ranges, each with the read point of the first scan that confirmed it.
     known: Stretches<ReadPoint>,
-    /// Each with the sequence number after which no value was written to it.
+    /// Unconfirmed ranges, each with the sequence number after which no value was written to it.
     awaited: Stretches<SeqNum>,
     splits_left: usize,
 }
 
-/// Stretches that share no key, by their first key.
+/// Disjoint ranges, indexed by start key.
 struct Stretches<T>(BTreeMap<Vec<u8>, Stretch<T>>);
 
 struct Stretch<T> {
@@ -73,19 +75,19 @@ impl<T> Default for Stretches<T> {
 }
 
 impl<T: Copy> Stretches<T> {
-    /// Returns the stretch that holds `key`, with its first key.
+    /// Returns the range that contains `key`, with its start key.
     fn around(&self, key: &[u8]) -> Option<(&Vec<u8>, &Stretch<T>)> {
         let before = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();
         before.filter(|(_, one)| ends_behind(&one.high, key))
     }
 
-    /// Lists the stretches that begin in `span`.
+    /// Lists the ranges that start in `span`.
     fn beginning_in<'a>(&'a self, (low, high): &'a KeySpan) -> impl Iterator<Item = (&'a Vec<u8>, &'a Stretch<T>)> {
         let from = self.0.range::<[u8], _>((Bound::Included(&low[..]), Bound::Unbounded));
         from.take_while(|(first, _)| ends_behind(high, first))
     }
 
-    /// Removes the keys of `span`. Returns true if that has split a stretch; unless it `may_split`, the later part is dropped.
+    /// Cuts out `span` and returns true if that split a range. Unless `may_split` is set, the upper part is dropped.
     fn remove(&mut self, span: &KeySpan, may_split: bool) -> bool {
         let (low, high) = span;
         let before = self.around(low).filter(|(first, _)| *first < low);
@@ -107,7 +109,7 @@ impl<T: Copy> Stretches<T> {
         has_split
     }
 
-    /// Adds a stretch in place of the parts of others in `span`.
+    /// Inserts a range, replacing any overlapping parts of others.
     fn insert(&mut self, span: KeySpan, since: T) {
         self.remove(&span, true);
         self.0.insert(span.0, Stretch { high: span.1, since, is_used: AtomicBool::new(true) });
@@ -136,7 +138,7 @@ impl<E: Env> SkipRanges<E> {
         self.is_watched.load(Ordering::SeqCst)
     }
 
-    /// Removes `key` from its stretch if it gets a value. The leader calls it before any reader sees the write.
+    /// Cuts `key` out of its range if the write gives it a value. Called by the leader before the write is visible.
     #[cold]
     pub(in crate::lsm) fn remove_key(&self, key: &[u8], kind: ValueKind) {
         let holds = |all: &Watched| all.known.around(key).is_some() || all.awaited.around(key).is_some();
@@ -149,12 +151,12 @@ impl<E: Env> SkipRanges<E> {
         all.splits_left -= usize::from(all.known.remove(&span, may_split) | all.awaited.remove(&span, may_split));
     }
 
-    /// Removes all stretches, because values are written in another way, or are too many to check each.
+    /// Drops all ranges, for writes that bypass the usual path or are too large to check key by key.
     pub(in crate::lsm) fn forget(&self) {
         self.change(|all| *all = Watched::default());
     }
 
-    /// Removes the stretches that no reader has used since the last call.
+    /// Drops the ranges that no reader has used since the last call.
     pub(in crate::lsm) fn forget_unused(&self) {
         self.change(|all| {
             all.known.forget_unused();
@@ -174,7 +176,7 @@ impl<E: Env> SkipRanges<E> {
 
 /// The interface for cursors, independent of the environment.
 pub(in crate::lsm) trait SkipHints: Send + Sync {
-    /// Returns the known stretch around `key` for a reader at `at` that sees all commits up to `sees`.
+    /// Returns the known range around `key` for a reader at `at` that sees all commits up to `sees`.
     fn around(&self, key: &[u8], at: ReadPoint, sees: SeqNum) -> Option<KeySpan>;
     /// Records that such a reader has seen no value in `span`.
     fn passed(&self, span: KeySpan, at: ReadPoint, sees: SeqNum);
@@ -218,7 +220,7 @@ impl<E: Env> SkipHints for SkipRanges<E> {
     }
 }
 
-/// A reader's access to the stretches.
+/// A reader's handle to the skip ranges.
 #[derive(Clone)]
 pub(in crate::lsm) struct SkipRangeReader {
     pub(in crate::lsm) stretches: Arc<dyn SkipHints>,
@@ -229,17 +231,17 @@ pub(in crate::lsm) struct SkipRangeReader {
 /// The dead keys that a cursor has passed in a row.
 #[derive(Default)]
 pub(super) struct TombstoneRun {
-    /// Start of the row: its first key, or, in a backward scan, the key after it.
+    /// Start of the run: its first key or, in a backward scan, the key after it.
     first: Vec<u8>,
     is_row: bool,
-    /// Number of keys passed one by one since the last stretch.
+    /// Number of keys stepped over since the last skip range.
     count: usize,
-    /// Number of stretches that were skipped.
+    /// Number of ranges skipped.
     leaps: usize,
 }
 
 impl TombstoneRun {
-    /// Begins a row at `key`, where the cursor starts to look for the next entry.
+    /// Starts a run at `key`, where the cursor begins looking for the next entry.
     pub(in crate::lsm) fn begin(&mut self, key: &[u8]) {
         self.is_row = true;
         self.count = 0;
@@ -248,13 +250,13 @@ impl TombstoneRun {
         self.first.extend_from_slice(key);
     }
 
-    /// Begins a row directly after `key`.
+    /// Starts a run immediately after `key`.
     pub(super) fn begin_behind(&mut self, key: &[u8]) {
         self.begin(key);
         self.first.push(0);
     }
 
-    /// Returns the start of the row.
+    /// Returns the start of the run.
     pub(in crate::lsm) fn first(&self) -> &[u8] {
         &self.first
     }
@@ -264,7 +266,7 @@ impl TombstoneRun {
         self.count += more;
     }
 
-    /// Adds the dead key `key`; returns true if the cursor should look for a stretch around it.
+    /// Counts a dead key. Returns true if the cursor should look for a skip range around it.
     #[inline]
     pub(super) fn is_time(&mut self, key: &[u8], is_forward: bool) -> bool {
         if !self.is_row {
@@ -279,7 +281,7 @@ impl TombstoneRun {
         self.count.is_multiple_of(ASK_AFTER)
     }
 
-    /// Records that the stretch `low` to `high` was skipped.
+    /// Records that the range from `low` to `high` was skipped.
     pub(in crate::lsm) fn leapt(&mut self, (low, high): &KeySpan, is_forward: bool) {
         let (end, is_further) = match is_forward {
             true => (low, *low < self.first),
@@ -288,12 +290,12 @@ impl TombstoneRun {
         if is_further {
             self.first.clone_from(end);
         }
-        // The keys before the stretch count too, or a row that grows at its start would never be recorded again.
+        // Count the keys before the range too, or a run that grows at its start would never be recorded again.
         self.leaps += if self.count >= NOTE_AFTER { JOIN_AFTER } else { 1 };
         self.count = 0;
     }
 
-    /// Ends the row, and returns its start if it is long enough for a stretch.
+    /// Ends the run, and returns its start if it is long enough to record.
     #[inline]
     pub(in crate::lsm) fn end(&mut self) -> Option<Vec<u8>> {
         let count = std::mem::take(&mut self.count);

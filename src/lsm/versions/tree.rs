@@ -1,12 +1,14 @@
-//! [`Tree`]: the memtables and tables of one keyspace. [`CommitPosition`]: the point from which the log holds entries that the tables lack.
+//! [`Tree`] holds one keyspace's memtables and tables, and [`CommitPosition`] tracks where unflushed data starts in the
+//! WAL.
 //!
-//! Each keyspace is a separate tree, not a prefix in a shared one. So it has its own memtable size, compression and filter, and dropping it
-//! is one edit of the MANIFEST. Log, sequence numbers, file numbers, cache and threads are shared. There is one log with growing positions,
-//! not a file for each memtable. So a memtable is switched without touching a file, and a batch over several trees is one record.
+//! Each keyspace is a separate LSM tree, so it has its own memtable size, compression and filter, and can be dropped
+//! with one MANIFEST edit. The WAL, sequence numbers, file numbers, cache and threads are shared. Because the WAL is
+//! one continuous log rather than a file per memtable, switching memtables needs no I/O and a batch that spans trees is
+//! a single record.
 //!
 //! A tree is read without a lock through its super-version and changes under the engine's state lock ([`TreeState`]).
 //!
-//! - The number of a tree is never reused, so operations of a dropped keyspace in the log can be recognised.
+//! - Tree IDs are never reused, so WAL replay can recognize operations on a dropped keyspace.
 //! - Entries of a tree with a sequence number up to `TreeState::flushed` are in its tables, all others in its memtables.
 //! - The log is kept from the smallest [`CommitPosition`] at which a memtable of any tree begins.
 
@@ -79,7 +81,7 @@ impl<E: Env> Tree<E> {
         self.super_version.load_full()
     }
 
-    /// Returns access to the dead stretches, for a reader that sees everything up to `sees`.
+    /// Returns the skip ranges for a reader that sees everything up to `sees`.
     pub(in crate::lsm) fn notes(&self, sees: SeqNum) -> Option<SkipRangeReader> {
         // After a filter removed an entry, an older snapshot still sees it, but other readers with the same sequence number do not.
         let is_filtered = self.options.read().compaction_filter.is_some();
@@ -228,7 +230,7 @@ pub(in crate::lsm) fn provisional_options(keyspace: u32, database: Options) -> O
     if keyspace == DEFAULT_KEYSPACE { database } else { Options { compaction_filter: None, ..database } }
 }
 
-/// The state of a tree found by opening.
+/// A tree's state as recovered on open.
 pub(in crate::lsm) struct RecoveredTree<E: Env> {
     pub(in crate::lsm) version: Version<E>,
     pub(in crate::lsm) flushed: SeqNum,
@@ -248,7 +250,7 @@ pub(in crate::lsm) struct TreeState<E: Env> {
     pub(in crate::lsm) version: Arc<Version<E>>,
     /// The tables hold every entry of the tree up to this one.
     pub(in crate::lsm) flushed: SeqNum,
-    /// The damage that a compaction has met. The tree has no compactions until it is mended; other trees go on.
+    /// Corruption found by a compaction. Suspends compactions in this tree, but not in others, until it is repaired.
     pub(in crate::lsm) damage: Option<Error>,
 }
 

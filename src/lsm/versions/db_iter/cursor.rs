@@ -1,17 +1,18 @@
-//! [`Cursor`]: iterates over the user-visible entries, and lends them without a copy.
+//! [`Cursor`]: a zero-copy, bidirectional cursor over user-visible entries.
 //!
-//! A cursor reads internal entries, which are sorted by key, then newest version first. In forward direction, the first version at or below
-//! its sequence number is the visible one. The other versions are skipped, with a seek if there are many. In backward direction, versions
-//! come oldest first. The cursor collects the newest visible version of a key and stops before that key. If there are many versions, it
-//! seeks the newest one and then seeks before the key. When it turns forward again, it first has to skip the current key.
+//! Internal entries are sorted by key, then newest version first. Moving forward, the cursor takes the first version at
+//! or below its sequence number and skips the rest, seeking if there are many. Moving backward, versions arrive oldest
+//! first, so it buffers the newest visible one and stops just before that key. With many versions, it seeks to the
+//! newest and then to before the key. When it turns forward again, it first has to skip the current key.
 //!
-//! If the newest visible version is a merge operand, the cursor collects all operands down to the base version, and buffers key and merged
-//! value. In forward direction the internal cursor is then behind that operand. An expiring value is buffered too.
+//! If the newest visible version is a merge operand, the cursor collects all operands down to the base value and
+//! buffers the key and merged result. When moving forward, this leaves the internal cursor past that operand. Values
+//! with a TTL are buffered too.
 //!
-//! If many keys in a row are dead, the cursor seeks past ranges in which an earlier cursor found only dead keys. It also records such
-//! ranges for later cursors ([`dead`](crate::lsm::versions::skip_ranges)).
+//! On a long run of deleted keys, the cursor seeks past any [skip range](crate::lsm::versions::skip_ranges) that an
+//! earlier cursor recorded, and records new ones for later cursors.
 //!
-//! A separated value is read only if the caller asks for it. A cursor that reads only keys opens no file of values.
+//! Separated values are loaded lazily, so a key-only scan never opens a blob file.
 //!
 //! Source: LevelDB `db/db_iter.cc`.
 
@@ -34,7 +35,7 @@ enum Direction {
     Forward,
     /// The internal cursor is before all versions of the current key, which is buffered.
     Backward,
-    /// The internal cursor is on or behind the newest version of the current key, which is buffered.
+    /// The internal cursor is at or past the newest version of the current key, which is buffered.
     Merged,
 }
 
@@ -70,7 +71,7 @@ struct Below {
     expired: Option<u64>,
 }
 
-/// Moves freely over user-visible entries, and lends them without a copy; see `DbIterator::into_cursor`.
+/// A seekable, bidirectional cursor that borrows entries instead of copying them; see `DbIterator::into_cursor`.
 pub struct Cursor {
     iter: MergingIterator,
     view: ReadView,
@@ -150,7 +151,7 @@ impl Cursor {
     /// Returns the current value. A separated value is read on the first call.
     ///
     /// # Errors
-    /// Damage or an I/O error of a file of values. The cursor does not move.
+    /// Corruption or an I/O error in a blob file. The cursor does not move.
     ///
     /// # Panics
     /// If the cursor is not valid.
@@ -200,7 +201,7 @@ impl Cursor {
     /// Moves to the first entry.
     ///
     /// # Errors
-    /// Damage or an I/O error of a table; every later call repeats it.
+    /// Corruption or an I/O error in a table. Every later call returns the same error.
     pub fn seek_to_first(&mut self) -> Result<()> {
         self.seek(&[])
     }
@@ -392,9 +393,9 @@ impl Cursor {
         notes.stretches.around(key, ReadPoint { seq: self.view.seq, time: self.view.time }, notes.sees)
     }
 
-    /// Skips a recorded dead range at the beginning of the current run of dead keys, and [finds](Self::find_forward) the entry behind it.
-    /// This is needed with range tombstones, because the sources then skip covered keys themselves. Returns false if the cursor has not
-    /// moved.
+    /// Jumps over a skip range at the start of the current run of dead keys and [finds](Self::find_forward) the next
+    /// entry. Needed with range tombstones, where the sources hide covered keys from this cursor. Returns false if it
+    /// did not move.
     #[inline]
     fn leap_covered(&mut self, skip: bool) -> Result<bool> {
         if !self.iter.is_covered() {
@@ -405,7 +406,7 @@ impl Cursor {
         self.passing.leapt(&span, true);
 
         if span.1.is_empty() {
-            // The sources cannot be moved behind their ends: outside the bounds they omit entries in one direction only.
+            // Do not seek the sources past their bounds, where they only omit entries in one direction.
             self.valid = false;
             self.note_passed_forward();
         } else {
