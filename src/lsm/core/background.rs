@@ -1,9 +1,10 @@
-//! The threads of an engine: one flushes, [`Options::background_threads`](crate::lsm::Options::background_threads) compact, and one works ahead
-//! on the log, so that writes wait neither for its files nor for the disk.
+//! The engine's background threads: one flush thread,
+//! [`Options::background_threads`](crate::lsm::Options::background_threads) compaction threads, and one that prepares
+//! and syncs WAL files ahead of writers.
 //!
-//! They are a [`Flusher`], [`Compactor`]s and the [`LogThread`](super::log_thread::LogThread), and end when the engine closes. The first two
-//! sleep on `Core::work`. After a failure that does not poison the engine, they pause, longer each time, and try again, because a full disk
-//! may get space again.
+//! They run a [`Flusher`], [`Compactor`]s and the [`LogThread`](super::log_thread::LogThread), and exit when the engine
+//! closes. The first two wait on `Core::work`. Failures that do not poison the engine, such as a full disk, are retried
+//! with exponential backoff.
 //!
 //! **Invariant:** no thread waits for one that has ended. A thread that panics poisons the engine, and its waiters get an error.
 //! **Checked by** `writers_are_told_which_thread_has_panicked` and `sim/src/check/quiescence.rs`.
@@ -21,11 +22,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// First and longest pause after a failure.
+/// Initial and maximum backoff after a failure.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// After this time without writes, the log gets a mark at its end, files that iterators held are removed if possible, and optional
-/// compactions run.
+/// After this long without writes, the engine marks the end of the WAL, tries to delete files that iterators had
+/// pinned, and runs optional compactions.
 pub(super) const IDLE: Duration = Duration::from_secs(1);
 
 impl<E: Env> Core<E> {
@@ -88,13 +89,13 @@ impl<E: Env> Core<E> {
     }
 }
 
-/// The pause of a thread after its next failure.
+/// Exponential backoff for a background thread.
 pub(super) struct RetryPause(Duration);
 
 impl RetryPause {
     pub(super) const FIRST: RetryPause = RetryPause(PAUSE_MIN);
 
-    /// Sleeps for the pause, or until `is_over` returns true, and doubles the pause.
+    /// Sleeps for the current backoff or until `is_over` returns true, then doubles the backoff.
     pub(super) fn sleep<E: Env>(
         &mut self,
         core: &Core<E>,

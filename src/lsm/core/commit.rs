@@ -1,4 +1,4 @@
-//! Commit: makes batches visible and durable.
+//! Group commit, which makes write batches visible and durable.
 //!
 //! Called by writers on their own threads; there is no writer thread.
 //!
@@ -7,19 +7,20 @@
 //! queue, and wakes its group. Afterwards each writer that requested durability waits for the sync of the log, outside every lock, so that
 //! one sync serves all waiting writers.
 //!
-//! While writers compete, the leader passes leadership on before the inserts, and its group goes through the [`pipeline`](super::pipeline).
+//! Under contention, the leader hands off leadership before inserting, and its group goes through the
+//! [`pipeline`](super::pipeline).
 //!
 //! - Sequence numbers, log order and memtable order are the same order.
-//! - A reader sees a whole group or nothing of it: the visible number changes once, after the last insert.
+//! - A group becomes visible atomically, because the visible sequence number advances once, after the last insert.
 //! - Only the leader switches memtables. The operations of a group for one keyspace go into one memtable, whatever their size.
-//! - A commit may have a check of its preconditions. The check runs under the leader's lock and includes the earlier commits of its group.
-//!   If it fails, nothing of the commit is written.
+//! - A commit may have preconditions, which are validated under the leader's lock, taking earlier commits in the group
+//!   into account. If validation fails, that commit writes nothing.
 //! - A batch of at least half a memtable's size becomes a memtable itself. Its writer sorts it before it waits for the leader, and it is
 //!   committed without a group.
 //! - If the log refuses an append, for example because the device is full, the group fails and nothing changes. If an append poisons the
 //!   log, the engine is poisoned too: the log's end is unknown, and a later record would follow a gap.
 //!
-//! This file has the steps of a writer.
+//! This file implements the writer's side of the protocol.
 //!
 //! | module | content |
 //! |---|---|
@@ -247,7 +248,7 @@ impl<E: Env> Core<E> {
 
         let mut inserted = Ok(());
         if let Some(ticket) = ticket {
-            // Wake these writers first, so that they insert beside this thread.
+            // Wake these writers first, so that they insert in parallel with this thread.
             for member in group.members(seq) {
                 if is_inserted_by_its_writer(&self.env, member.batch) {
                     member.waiter.give_turn(WriterTurn::Insert { ticket: ticket.clone(), before: member.before, lsn });

@@ -1,28 +1,28 @@
-//! [`SpaceMonitor`]: frees space on a full device, and after many keys were deleted at once.
+//! [`SpaceMonitor`] reclaims disk space after bulk deletes and when the disk is full.
 //!
-//! A delete in a memtable frees no space, because the data it hides is removed only after a table holds the delete. So the flush thread
-//! regularly checks the memtables ([`SpaceSearch`]), and flushes those that free more space than they need: twice as much while there are
-//! writes, so that values which keep their size do not count. The [reserve](super::room) keeps the engine's own writers from filling the
-//! device.
+//! A delete frees no space until it has been flushed. The flush thread therefore periodically examines the memtables
+//! ([`SpaceSearch`]) and flushes those that would free more space than they use. Under write load they must free twice
+//! as much, so that same-size overwrites do not qualify. The [reserve](super::room) keeps the engine's own writers from
+//! filling the disk.
 //!
 //! The device counts as full once a write has failed, or a memtable with range tombstones would not fit. Then:
 //!
-//! 1. A write to the log or MANIFEST that finds no space is repeated with space lent by the [`Reserve`]. For the log this applies only to
-//!    writes with range deletes.
+//! 1. A WAL or MANIFEST write that runs out of space is retried with space from the [`Reserve`]. For the WAL, this only
+//!    applies to writes with range deletes.
 //! 2. Each memtable with range tombstones is flushed, however little they cover. Later writes go to the next one.
-//! 3. It is flushed together with all older ones of its keyspace, to one table, without the entries it covers. That table overwrites the
-//!    reserve. So recovery needs no more space if nearly all data was deleted.
+//! 3. That memtable and all older ones in its keyspace are flushed to a single table that omits the covered entries and
+//!    overwrites the reserve. Recovery therefore needs no extra space if nearly all data was deleted.
 //! 4. Log segments that are not needed are deleted instead of being kept for reuse.
-//! 5. An older table in which a few entries survive must be rewritten before it frees anything. So the first output of a compaction among
-//!    range tombstones overwrites the reserve too.
+//! 5. The first output of a compaction that involves range tombstones also overwrites the reserve, because a table with
+//!    a few surviving entries must be rewritten before it frees anything.
 //!
-//! **Limits:** a failing flush takes the remaining space while it runs. A concurrent range delete may then be refused, and must be repeated.
-//! The entries that survive in the flushed memtables must fit into the remaining space.
+//! **Limits:** a flush that is going to fail occupies the remaining space while it runs, so a concurrent range delete
+//! may be rejected and need a retry. The surviving entries in the flushed memtables must fit in the remaining space.
 //!
 //! **Invariant:** memtables that are flushed together are adjacent in commit order, and the MANIFEST adds all of them in one edit.
 //! **Checked by** `a_full_disk_refuses_writes_and_the_same_handle_goes_on_once_there_is_room` and `sim/src/check/durability.rs`.
 //!
-//! The marks of this file and of `reserve` are not declared, because campaigns rarely fill a device.
+//! The coverage points here and in `reserve` are not declared, because simulation campaigns rarely fill a disk.
 
 use super::compaction::Hidden;
 use super::room::Room;
@@ -43,17 +43,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Minimum space that a flush must free if it runs only for that and the device is not full.
 const WORTH_BYTES: u64 = 1 << 20;
-/// While there are writes, a check reads so many entries on average. With more of them, some checks read none.
+/// Average number of entries examined per check under write load. Larger memtables are skipped in some checks.
 const ENTRIES_PER_CHECK: usize = 1 << 15;
-/// While there are writes, a flush for hidden entries frees at least so many times the memtable's size.
+/// Under write load, a flush must free at least this multiple of the memtable size to be worthwhile.
 const GAIN_MIN: u64 = 2;
-/// After a check that has read so many keys in tables, one further check reads none, up to a limit.
+/// For every this many table lookups in a check, one later check is skipped, up to a limit.
 const READS_PER_CHECK: u64 = 64;
 const PAUSED_CHECKS_MAX: u64 = 4;
 /// Space for one edit of the MANIFEST, unless keys are very long or tables very numerous.
 const EDIT_BYTES: u64 = 4 << 10;
 
-/// Range deletes end their memtable at once only while fewer full ones than this wait, since each read passes all of them.
+/// A range delete only forces a memtable switch below this many immutable memtables, since reads search them all.
 const WAITING_MAX: usize = 16;
 
 /// The known state of the device's space.
@@ -87,7 +87,7 @@ impl<E: Env> SpaceMonitor<E> {
         }
     }
 
-    /// Calls `write`, and repeats it with space from the reserve if the device is full.
+    /// Calls `write`, retrying with space from the reserve if the disk is full.
     pub(in crate::lsm) fn with_reserve<T>(&self, mut write: impl FnMut() -> Result<T>) -> Result<T> {
         let mut loan_bytes = LOAN_BYTES;
         loop {

@@ -25,7 +25,7 @@ pub struct IntegrityReport {
     pub bytes: u64,
     /// Values read from value files.
     pub values: u64,
-    /// All problems found; empty if the engine is sound.
+    /// All problems found. Empty if the database is intact.
     pub problems: Vec<Error>,
 }
 
@@ -128,7 +128,7 @@ impl<E: Env> IntegrityCheck<'_, E> {
         // The lock of the MANIFEST keeps the version unchanged. Tables that are being written or removed are accounted for before and
         // after.
         let manifest = core.manifest.lock();
-        // After a failed switch of CURRENT it is unknown which MANIFEST is in force.
+        // After a failed update of CURRENT, it is unknown which MANIFEST is in effect.
         core.check_running()?;
         let mut known = self.known_files();
         let mut paths = Vec::new();

@@ -1,4 +1,4 @@
-//! [`LogThread`]: works ahead on the log, so that writes wait neither for its files nor for the disk.
+//! [`LogThread`] prepares, syncs and rolls WAL segments in the background, so that writers need not wait for that.
 //!
 //! The commit leader wakes it as the log grows.
 
@@ -11,11 +11,11 @@ use std::time::Duration;
 /// Unsynced bytes of log at which the thread syncs, so that a later roll has little to wait for.
 const UNSYNCED_BYTES_MAX: u64 = 2 << 20;
 
-/// The state that the log's thread shares.
+/// State shared with the WAL thread.
 pub(in crate::lsm) struct LogThread<E: Env> {
     /// The log has grown since the thread last checked it. Changed under the state lock.
     has_grown: AtomicBool,
-    /// There may be work. It belongs to the state lock.
+    /// Signaled when there may be work. Used with the state lock.
     work: Condvar<E>,
     underway: Underway,
 }
@@ -27,7 +27,7 @@ impl<E: Env> Default for LogThread<E> {
 }
 
 impl<E: Env> LogThread<E> {
-    /// Returns for how long the present work has been under way.
+    /// Returns how long the current operation has been in flight.
     pub(in crate::lsm) fn busy_for(&self, now: Mono) -> Duration {
         self.underway.age(now)
     }
@@ -71,7 +71,7 @@ impl<E: Env> LogThread<E> {
     }
 }
 
-/// Does work early for which a write would otherwise wait: the next file, the sync before it, the roll.
+/// Prepares the next segment, syncs the current one and rolls over before a writer has to.
 fn work_ahead<E: Env>(core: &Core<E>) -> Result<()> {
     let log = &core.log;
     if log.wants_spare() && !core.room().is_tight {

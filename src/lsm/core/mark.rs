@@ -1,4 +1,5 @@
-//! Writes the mark of a release into the MANIFEST; see [`Gate`](crate::lsm::parts::gate::Gate).
+//! Writes the format marker, which records the minimum required release, to the MANIFEST; see
+//! [`Gate`](crate::lsm::parts::gate::Gate).
 
 use super::state::Core;
 use crate::base::Result;
@@ -14,7 +15,7 @@ impl<E: Env> Core<E> {
         if self.gate.admit(&self.dir, need)? { self.write_mark(need) } else { Ok(()) }
     }
 
-    /// Makes the mark for `need` durable.
+    /// Durably writes the format marker for `need`.
     fn write_mark(&self, need: Need<'_>) -> Result<()> {
         planted!(self.env, "gate_mark_not_written" => return Ok(()));
         let mut manifest = self.manifest.lock();
@@ -24,7 +25,7 @@ impl<E: Env> Core<E> {
             return Ok(());
         }
 
-        // Only the first record of a MANIFEST has the mark.
+        // The marker can only be stored in a MANIFEST's first record.
         let mark = Mark::of(need);
         self.space.with_reserve(|| self.roll_manifest_with(&mut manifest, Some(mark.clone())))?;
         self.gate.note_marked(need);
@@ -37,7 +38,7 @@ impl<E: Env> Core<E> {
         Ok(())
     }
 
-    /// Writes a mark for which the disk has had no room. After a failure the next call tries again.
+    /// Writes a marker that was deferred because the disk was full. If that fails, the next call retries.
     pub(super) fn catch_up_mark(&self) {
         if let Some(need) = self.gate.unmarked()
             && !self.space.is_full()

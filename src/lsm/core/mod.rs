@@ -2,15 +2,15 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `state`, `tree_index`, `recovery` | the shared state, and how opening finds it |
+//! | `state`, `tree_index`, `recovery` | shared state, and its recovery on open |
 //! | `commit`, `pipeline` | how batches become visible and durable |
 //! | `isolation`, `snapshots` | the state of open transactions and snapshots |
-//! | `background`, `flusher`, `log_thread` | the threads |
-//! | `flush`, `compaction`, `separate`, `wal_trim` | their work |
-//! | `stall`, `overdraft` | write stalls; those that the owner passes on to its writers |
-//! | `memory` | keeping the budget of memory |
+//! | `background`, `flusher`, `log_thread` | background threads |
+//! | `flush`, `compaction`, `separate`, `wal_trim` | background jobs |
+//! | `stall`, `overdraft` | write stalls, and delegating them to the caller |
+//! | `memory` | enforcing the memory budget |
 //! | `room`, `disk_full` | the free space that compactions need; freeing space on a full device |
-//! | `mark` | keeping earlier releases away |
+//! | `mark` | the format marker that locks out older releases |
 //! | `scrub`, `integrity` | checks of the files, in the background and on request |
 //! | `stats` | counters and their report |
 

@@ -1,8 +1,8 @@
-//! Write stalls that the owner of the engine passes on to its own writers.
+//! Non-blocking write stalls, where the engine's caller applies backpressure instead of the engine.
 //!
-//! A node of a cluster writes on the thread that also sends its heartbeats, so its commits must not wait. Such an engine takes each commit
-//! at once, and is *overdrawn* while it has more full memtables or runs than its options allow. Its owner admits no new writes until that
-//! has ended, and sleeps in place of the commits that were not slowed down.
+//! A cluster node commits on the thread that also sends its heartbeats, so its commits must not block. In this mode the
+//! engine accepts every commit immediately, and is *overdrawn* while it has more immutable memtables or sorted runs
+//! than its options allow. The caller admits no new writes until that ends, and applies any throttling delay itself.
 //!
 //! **Limit:** after a failed flush or compaction, a commit waits for one more attempt, and then gets its error.
 
@@ -12,10 +12,10 @@ use crate::env::{Env, Mono};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Writers sleep for so long at most, however many commits have come meanwhile.
+/// Maximum accumulated write delay.
 const DELAY_MAX: Duration = Duration::from_millis(100);
 
-/// The state that commits and the owner share. Times are nanoseconds of the clock, and 0 stands for none.
+/// State shared between commits and the caller. Times are clock readings in nanoseconds, with 0 meaning none.
 #[derive(Debug, Default)]
 pub(in crate::lsm) struct Overdraft {
     is_allowed: AtomicBool,
@@ -24,7 +24,7 @@ pub(in crate::lsm) struct Overdraft {
 }
 
 impl Overdraft {
-    /// Lets commits go on during a stall from now on.
+    /// Lets future commits proceed during a stall.
     #[cfg(all(feature = "replicated", target_os = "linux"))]
     pub(in crate::lsm) fn allow(&self) {
         self.is_allowed.store(true, Relaxed);

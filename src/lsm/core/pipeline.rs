@@ -1,7 +1,8 @@
-//! [`Pipeline`]: groups of commits that the log has, and that their writers still insert into the memtables.
+//! [`Pipeline`] tracks commit groups that are in the WAL but still being inserted into memtables.
 //!
-//! While writers compete, the [leader](super::commit) only fixes the order: it numbers a group and appends it to the log. The inserts take
-//! most of the time, and run on the writers' threads beside the next leaders.
+//! Under contention, the [leader](super::commit) only establishes the order, by assigning sequence numbers and
+//! appending the group to the WAL. The inserts, which take most of the time, run on the writers' threads in parallel
+//! with later leaders.
 //!
 //! **Invariants**, each with the planted bug that breaks it:
 //!
@@ -14,8 +15,8 @@
 //!
 //! If a writer panics, the engine is poisoned, and no further group becomes visible.
 //!
-//! **Limits:** the leader itself inserts a group with a range delete or a transaction's check, or for a skip list. It also inserts the first
-//! 64th of each memtable, which has no filter yet.
+//! **Limits:** the leader does the inserts itself for groups with a range delete or transaction validation, for skip
+//! list memtables, and for the first 64th of each memtable, before its filter is built.
 //!
 //! Source: Pebble `commit.go`.
 
@@ -32,11 +33,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A waiting writer inserts its own batch from this size on. The leader inserts a smaller one faster than that writer wakes.
+/// Minimum batch size for a follower to do its own inserts. Smaller batches are faster to insert than to wake it for.
 const OWN_INSERT_OPERATIONS: u64 = 4;
 const OWN_INSERT_BYTES: usize = 8 << 10;
 
-/// The groups between the log and their readers.
+/// Groups that have been logged but are not yet visible.
 pub(in crate::lsm) struct Pipeline<E: Env> {
     groups: Mutex<E, Groups>,
     /// The last sequence numbers of the newest group that has entered, and that has left.
@@ -173,7 +174,7 @@ pub(super) fn is_inserted_by_its_writer<E: Env>(env: &E, batch: &WriteBatch) -> 
     batch.len() as u64 >= env.limit("lsm.own_insert", OWN_INSERT_OPERATIONS) || batch.bytes() >= OWN_INSERT_BYTES
 }
 
-/// A group in the pipeline, as its inserting threads know it.
+/// The inserting threads' handle to a group in the pipeline.
 #[derive(Clone)]
 pub(super) struct Ticket<E: Env> {
     last: SeqNum,

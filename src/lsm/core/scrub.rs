@@ -1,16 +1,18 @@
-//! The scrub: one thread reads all files of an engine from the device, to find damage before the other copies have some too.
+//! Background scrubbing. One thread reads every file from disk to find corruption while other replicas are still
+//! intact.
 //!
-//! A pass checks the tables and value files in the order of their numbers, the MANIFEST, and the sealed segments of the logs. It aims to
-//! end in half of its period. The engine repairs the MANIFEST and its own log from memory. Other files get a [`DamageMark`], and lose it
-//! once they pass a check. The thread checks marked files again: unreadable ones at each look, others after growing pauses.
+//! A pass verifies the tables and blob files in file number order, then the MANIFEST and the sealed log segments, and
+//! is paced to finish in half the scrub interval. The MANIFEST and WAL are repaired from memory. Other corrupt files
+//! are flagged with a [`DamageMark`] until they verify again. Unreadable files are rechecked on every poll, and other
+//! flagged files with increasing backoff.
 //!
-//! If the owner asks for the age of operations, the thread also probes the device at each look. It reads one block, and an idle engine
-//! syncs one small file. So a disk that hangs shows without a client.
+//! If the application monitors I/O age, each poll also probes the disk by reading one block and, when idle, syncing a
+//! small file. This detects a hung disk even without client traffic.
 //!
-//! The file `SCRUB` carries a pass and the marks over a restart. It has one line of decimal numbers: the fields of [`Progress`]. A file that
-//! is missing or malformed only makes a pass begin.
+//! The `SCRUB` file persists the progress and flags across restarts, as one line with the fields of [`Progress`] in
+//! decimal. If it is missing or malformed, a new pass starts.
 //!
-//! **Limit:** only on Linux do the reads bypass the system's cache.
+//! **Limit:** the reads only bypass the page cache on Linux.
 
 use super::state::Core;
 use crate::base::key::SeqNum;
@@ -31,38 +33,38 @@ use std::time::Duration;
 
 const BYTES_PER_SECOND_MIN: u64 = 4 << 20;
 const BYTES_PER_SECOND_MAX: u64 = 64 << 20;
-/// The thread pauses after so many bytes.
+/// Bytes read between pauses.
 const STEP_BYTES: u64 = 64 << 10;
-/// A file leaves the system's cache in pieces of this size, each just before it is read again.
+/// Files are evicted from the page cache in chunks of this size, just ahead of the reads.
 const EVICTED_BYTES: u64 = 2 << 20;
 /// The interval at which the thread looks for work, and records its progress.
 const LOOK: Duration = Duration::from_secs(5);
 /// The longest pause between two checks of a file that has failed one.
 const RECHECK_PAUSE_MAX: Duration = Duration::from_secs(3600);
-/// No pass begins so soon after the open, unless its period is shorter.
+/// Delay between opening and the first pass, unless the scrub interval is shorter.
 const WARM_UP: Duration = Duration::from_secs(60);
 
 /// The state of the scrub; see [`Engine::scrub_status`](crate::Engine::scrub_status).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ScrubStatus {
-    /// Whether a pass is under way.
+    /// Whether a pass is in progress.
     pub is_running: bool,
     /// The bytes read since the engine was opened.
     pub bytes: u64,
-    /// The end of the last whole pass, in seconds since 1970.
+    /// When the last complete pass finished, in seconds since 1970.
     pub ended_seconds: Option<u64>,
 }
 
-/// The state that the thread shares.
+/// State shared with the scrub thread.
 pub(in crate::lsm) struct Scrub<E: Env> {
     /// The period in milliseconds, 0 for none.
     every_ms: AtomicU64,
-    /// Exists once the thread does. It belongs to the state lock.
+    /// Set when the thread starts. Used with the state lock.
     changed: OnceLock<Condvar<E>>,
     /// The log that the engine's owner keeps.
     other_log: OnceLock<Log<E>>,
-    /// The owner watches the age of operations, so probes have a use.
+    /// Whether the application monitors I/O age, which enables disk probes.
     is_probing: AtomicBool,
     is_running: AtomicBool,
     bytes: AtomicU64,
@@ -84,7 +86,7 @@ impl<E: Env> Default for Scrub<E> {
     }
 }
 
-/// The content of the file.
+/// The contents of the `SCRUB` file.
 #[derive(Clone, Default, PartialEq)]
 struct Progress {
     /// The beginning of the last pass, and the end of the last whole one, in milliseconds since 1970.
@@ -92,7 +94,7 @@ struct Progress {
     ended_ms: u64,
     /// The numbers of the files that the pass has still to read, and one more for MANIFEST and logs. Empty between passes.
     left: Range<u64>,
-    /// The numbers of the damaged files.
+    /// The numbers of the corrupt files.
     damaged: Vec<u64>,
 }
 
@@ -127,7 +129,7 @@ impl<E: Env> DataFile<E> {
         files
     }
 
-    /// Returns the current files that are marked as damaged.
+    /// Returns the live files that are flagged as corrupt.
     pub(in crate::lsm) fn damaged(core: &Core<E>) -> Vec<DataFile<E>> {
         if core.cache.damage().is_zero() {
             return Vec::new();
@@ -236,7 +238,7 @@ impl<E: Env> Scrub<E> {
         }
     }
 
-    /// Reads a file at `rate` bytes a second, and sets or clears its mark.
+    /// Reads a file at `rate` bytes per second, and sets or clears its corruption flag.
     fn check_file(&self, core: &Core<E>, file: &DataFile<E>, rate: u64) {
         let was_marked = file.mark().get().is_some();
         let verify = || file.verify(&core.env, &|bytes| self.pace(core, bytes, rate));
@@ -285,7 +287,7 @@ struct Scrubber<'a, E: Env> {
 }
 
 impl<'a, E: Env> Scrubber<'a, E> {
-    /// Loads the progress from before the restart, and checks the files that were damaged then.
+    /// Loads the saved progress and rechecks the files that were corrupt before the restart.
     fn resume(core: &'a Core<E>) -> Scrubber<'a, E> {
         let path = core.dir.join(SCRUB);
         let started_at = core.env.now();
@@ -386,7 +388,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
         unread.min_by_key(DataFile::number)
     }
 
-    /// Writes the MANIFEST anew if it is damaged.
+    /// Rewrites the MANIFEST if it is corrupt.
     fn scrub_manifest(&self) -> Result<()> {
         let core = self.core;
         let mut manifest = core.manifest.lock();
@@ -411,7 +413,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
         }
     }
 
-    /// Reads the sealed segments of the logs. If the engine's own log is damaged, flushes the memtables, which have its commits.
+    /// Verifies the sealed log segments. If the WAL is corrupt, flushes the memtables, which hold the same commits.
     fn scrub_logs(&self, rate: u64) -> Result<()> {
         let core = self.core;
         let pace = |bytes| core.scrub.pace(core, bytes, rate);
@@ -424,7 +426,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
         if core.log.damage().is_some() { core.flush_and_wait(None) } else { Ok(()) }
     }
 
-    /// Checks the marked files again: unreadable ones at each look, others after growing pauses.
+    /// Rechecks flagged files: unreadable ones on every poll, and others with increasing backoff.
     fn recheck(&mut self) {
         let core = self.core;
         let mut files = DataFile::damaged(core);
@@ -448,7 +450,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
         core.scrub.check_again(core, files);
     }
 
-    /// Gives the device some work, if a probe is due.
+    /// Probes the disk if a probe is due.
     fn probe(&mut self) {
         let core = self.core;
         if !core.scrub.is_probing.load(Relaxed) || core.stopping() || core.env.now().since(self.probed_at) < LOOK {
@@ -473,7 +475,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
         }
     }
 
-    /// Writes the progress and the marks to the file, if they have changed. After a failure the next look tries again.
+    /// Saves the progress and flags if they have changed. If that fails, the next poll retries.
     fn store_progress(&mut self) {
         self.progress.damaged = DataFile::damaged(self.core).iter().map(DataFile::number).collect();
         if self.progress == self.stored {

@@ -1,7 +1,8 @@
-//! [`Separator`]: moves large values to files of values on their way to a table. Also moves values out of files with too much garbage.
+//! [`Separator`] diverts large values to blob files as a table is written, and relocates values out of blob files that
+//! are being garbage collected.
 //!
-//! The thread that writes tables uses it, for a flush, compaction or ingest. Entries pass through [`Separator::place`] directly before they
-//! are added to the table. Merges, filters and expiry come before, and an unchanged value is not rewritten.
+//! Flushes, compactions and ingests pass each entry through [`Separator::place`] just before adding it to the table,
+//! after merging, filtering and expiry. Unchanged values are not rewritten.
 
 use super::compaction::Read;
 use super::state::Core;
@@ -18,11 +19,10 @@ use crate::planted;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Maximal size of a file of values, as a multiple of the table size. Keys and references are smaller than values, so one table refers to
-/// many values.
+/// Maximum blob file size as a multiple of the table size. References are small, so one table covers many values.
 const FILE_TABLES: u64 = 4;
 
-/// Writes the files of values that belong to the new tables.
+/// Writes the blob files for a job's output tables.
 pub(in crate::lsm) struct Separator<'a, E: Env> {
     core: &'a Core<E>,
     options: Arc<Options>,
@@ -72,7 +72,7 @@ impl<'a, E: Env> Separator<'a, E> {
     /// Returns the entry in the form that the table stores.
     ///
     /// # Errors
-    /// A file of values cannot be written, or one whose values must be moved cannot be read.
+    /// A blob file cannot be written, or one that is being collected cannot be read.
     #[inline]
     pub(in crate::lsm) fn place<'b>(&'b mut self, entry: Read<'b>) -> Result<Read<'b>> {
         let (key, tag, value) = entry;
@@ -168,7 +168,7 @@ impl<'a, E: Env> Separator<'a, E> {
         self.done
     }
 
-    /// Returns the number of bytes written to files of values so far.
+    /// Returns the number of bytes written to blob files so far.
     #[inline]
     pub(in crate::lsm) fn bytes(&self) -> u64 {
         self.done_bytes + self.writer.as_ref().map_or(0, ValueFileWriter::bytes)

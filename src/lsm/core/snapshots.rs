@@ -46,12 +46,12 @@ impl<E: Env> Held<E> {
         Arc::new(Held { time, holders, kept: Mutex::<E, _>::new(Vec::new()), has_kept })
     }
 
-    /// Counts one more snapshot.
+    /// Increments the snapshot count.
     pub(in crate::lsm) fn hold(&self) {
         self.holders.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts one snapshot less.
+    /// Decrements the snapshot count.
     pub(in crate::lsm) fn release(&self) {
         self.holders.fetch_sub(1, Ordering::Release);
     }

@@ -1,6 +1,6 @@
-//! [`Statistics`]: the state and the counters of an engine, for the user.
+//! [`Statistics`]: an engine's public gauges and counters.
 //!
-//! They are read without stopping any thread, so the fields may belong to slightly different times. Module `text` prints them.
+//! They are collected without pausing any thread, so the fields are not an atomic snapshot. `text` formats them.
 
 mod text;
 
@@ -20,14 +20,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The files on disk that need one encryption key.
+/// The number of files that use one encryption key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyStatistics {
-    /// The key's number, 0 for unencrypted files.
+    /// The key ID, or 0 for unencrypted files.
     pub key: u32,
-    /// Tables of all keyspaces.
+    /// Number of tables, across all keyspaces.
     pub tables: u64,
-    /// Segments of the log.
+    /// Number of WAL segments.
     pub log_segments: u64,
 }
 
@@ -51,30 +51,30 @@ impl KeyStatistics {
     }
 }
 
-/// The state and counters of an engine. [`Display`](std::fmt::Display) prints them as a table, [`Debug`](std::fmt::Debug) the most
-/// important ones.
+/// An engine's gauges and counters. [`Display`](std::fmt::Display) prints a full table, and [`Debug`](std::fmt::Debug)
+/// a summary.
 #[derive(Clone, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Statistics {
-    /// Each level, newest first, summed over all keyspaces.
+    /// Per-level statistics, starting with level 0 and summed over all keyspaces.
     pub levels: Vec<LevelStatistics>,
-    /// Tables of all levels.
+    /// Number of tables in all levels.
     pub sstable_count: u64,
-    /// Bytes of all tables and value files.
+    /// Total size of all tables and blob files, in bytes.
     pub total_size: u64,
     /// Reads of single keys, the same as [`gets`](Self::gets).
     pub read_operations: u64,
     /// The encryption keys in use, by ascending number. Other keys can be removed from the ring, unless backups need them.
     pub keys: Vec<KeyStatistics>,
-    /// Number of keyspaces without the default one.
+    /// Number of keyspaces, excluding the default one.
     pub keyspaces: u64,
     /// The newest sequence number that readers see.
     pub visible_seq: SeqNum,
-    /// Bytes of the active memtables.
+    /// Total size of the active memtables.
     pub memtable_bytes: u64,
-    /// Number of full memtables that wait for their flush.
+    /// Number of immutable memtables waiting to be flushed.
     pub immutable_memtables: u64,
-    /// Bytes of the full memtables.
+    /// Total size of the immutable memtables.
     pub immutable_memtable_bytes: u64,
     /// Live snapshots.
     pub snapshots: u64,
@@ -96,7 +96,7 @@ pub struct Statistics {
     pub stall_stop_time: Duration,
     /// Memtables flushed.
     pub flushes: u64,
-    /// Bytes of the tables and value files written by flushes.
+    /// Bytes written to tables and blob files by flushes.
     pub flush_bytes: u64,
     /// Compactions that rewrote tables.
     pub compactions: u64,
@@ -106,13 +106,13 @@ pub struct Statistics {
     pub compaction_drops: u64,
     /// Bytes of tables that compactions read.
     pub compaction_bytes_read: u64,
-    /// Bytes that compactions wrote, to tables and value files.
+    /// Bytes written to tables and blob files by compactions.
     pub compaction_bytes_written: u64,
     /// Entries that compactions dropped because no reader can see them.
     pub compaction_entries_dropped: u64,
-    /// Failed flushes and compactions; they are repeated.
+    /// Number of failed flushes and compactions, which are retried.
     pub background_errors: u64,
-    /// The last of these failures, until a repetition succeeds.
+    /// The most recent background error. Cleared when a retry succeeds.
     pub background_error: Option<String>,
     /// Block lookups answered by the cache.
     pub cache_hits: u64,
@@ -126,43 +126,43 @@ pub struct Statistics {
     pub table_read_bytes: u64,
     /// Capacity of the cache in bytes.
     pub cache_capacity_bytes: u64,
-    /// Bytes of indexes and filters that stay in memory: all of a table without partitions, and the top index of the others.
+    /// Memory pinned by unpartitioned indexes and filters, and by the top-level indexes of partitioned tables.
     pub pinned_bytes: u64,
-    /// The [budget](crate::Options::memory_bytes) of memory in bytes, 0 for none.
+    /// The [memory budget](crate::Options::memory_bytes) in bytes, or 0 if there is none.
     pub memory_budget_bytes: u64,
-    /// Bytes of flushed memtables that iterators still hold, or whose memory waits for the next memtable.
+    /// Memory from flushed memtables that is still pinned by iterators or pooled for reuse.
     pub held_memtable_bytes: u64,
     /// The share of the budget that running flushes and compactions have, in bytes.
     pub background_memory_bytes: u64,
-    /// Bytes of the partitions of indexes and filters in the cache. They are a part of [`cache_bytes`](Self::cache_bytes).
+    /// Size of the cached index and filter partitions. Included in [`cache_bytes`](Self::cache_bytes).
     pub partition_bytes: u64,
     /// Lookups of partitions answered by the cache.
     pub partition_hits: u64,
     /// Lookups of partitions that read the table.
     pub partition_misses: u64,
-    /// Estimated bytes of deleted, overwritten and expired values in tables and value files.
+    /// Estimated size of the deleted, overwritten and expired values in tables and blob files.
     pub garbage_bytes: u64,
-    /// Free bytes of the disk that the engine needs to flush and compact.
+    /// Free disk space that the engine needs for flushes and compactions.
     pub disk_reserve_bytes: u64,
     /// Bytes that wait for a compaction because their level exceeds its size.
     pub pending_compaction_bytes: u64,
-    /// Gets of single keys.
+    /// Number of point lookups.
     pub gets: u64,
     /// Table lookups avoided by a filter.
     pub filter_hits: u64,
-    /// Table lookups that a filter allowed and that found nothing.
+    /// Filter false positives: table lookups that passed the filter but found nothing.
     pub filter_misses: u64,
-    /// Number of value files.
+    /// Number of blob files.
     pub value_files: u64,
-    /// Bytes in value files that tables refer to.
+    /// Live bytes in blob files.
     pub value_bytes: u64,
-    /// Bytes in value files that no table refers to.
+    /// Unreferenced bytes in blob files.
     pub value_garbage_bytes: u64,
     /// Obsolete files deleted.
     pub files_deleted: u64,
     /// The write-ahead log.
     pub wal: LogStats,
-    /// Durations of operations.
+    /// Operation latencies.
     pub latencies: Latencies,
 }
 
@@ -201,7 +201,7 @@ impl Statistics {
         ratio(self.cache_hits, self.cache_hits + self.cache_misses)
     }
 
-    /// Returns the fraction of unsuccessful table lookups that no filter avoided, 0 to 1. With 15 bits a key it is about 0.0007.
+    /// Returns the observed filter false positive rate, from 0 to 1. Expect about 0.0007 with 15 bits per key.
     pub fn filter_false_positive_rate(&self) -> f64 {
         ratio(self.filter_misses, self.filter_hits + self.filter_misses)
     }
@@ -212,8 +212,8 @@ impl Statistics {
         memtable_bytes + self.cache_bytes + self.pinned_bytes + self.background_memory_bytes
     }
 
-    /// Returns an upper estimate of space amplification: the bytes of all tables and value files, divided by the bytes of the last level
-    /// and of live separated values.
+    /// Returns an upper estimate of space amplification: the size of all tables and blob files, divided by the size of
+    /// the last level plus the live separated values.
     pub fn space_amplification(&self) -> f64 {
         let last = self.levels.iter().rev().map(|level| level.bytes).find(|bytes| *bytes > 0);
         let all = self.table_bytes() + self.value_bytes + self.value_garbage_bytes;

@@ -1,4 +1,4 @@
-//! [`TreeIndex`]: finds the trees that need work, so that a flush or a lookup by name costs the same among any number of keyspaces.
+//! [`TreeIndex`] tracks which trees need work, so that flushes and name lookups stay cheap with many keyspaces.
 //!
 //! A part of the engine's state, under its lock. **Invariant:** each change of a tree's memtables or tables is followed by
 //! [`update`](TreeIndex::update) before the lock is released. **No checker:** nothing compares the index with the trees. A missed update
@@ -12,10 +12,10 @@ use crate::lsm::parts::options::Options;
 use crate::lsm::versions::tree::{CommitPosition, TreeState};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Compaction debt, in sizes of level 1, at which writes are slowed down the most.
+/// Compaction debt, as a multiple of the level 1 size, at which throttling is strongest.
 const DEBT_SIZES_MAX: u64 = 64;
 
-/// The numbers of trees, by their needs.
+/// Tree IDs, indexed by the work that they need.
 #[derive(Default)]
 pub(in crate::lsm) struct TreeIndex {
     /// All but the default one.

@@ -1,20 +1,20 @@
-//! Trims the log of an idle engine once every commit is in a table.
+//! Trims the WAL once the engine is idle and every commit has been flushed.
 //!
-//! Called by the flush thread once the engine has been idle, and by an orderly close. During writes the log keeps the active segment and a
-//! memtable's worth of dropped ones for reuse, which saves making new files: 80 MiB by default. For a small idle database this would be
-//! most of its size.
+//! Runs on the flush thread after an idle period, and on a clean shutdown. Under write load the WAL keeps its active
+//! segment and a memtable's worth of recycled ones, 80 MiB by default, which would dominate the size of a small idle
+//! database.
 //!
-//! 1. The log frees the space that it allocated ahead, except for the reserve for a full disk. It also does so when it is closed.
+//! 1. Preallocated space is released, except for the full-disk reserve. Closing the WAL does this too.
 //! 2. The active segment is sealed, which makes it durable.
-//! 3. Between two commit groups, if every memtable is still empty, the MANIFEST records the log's end as the position from which the log is
-//!    needed.
+//! 3. Between two commit groups, if all memtables are still empty, the end of the WAL is recorded in the MANIFEST as
+//!    the replay position.
 //! 4. The log before that position is truncated.
 //!
-//! The log is needed from the first entry of the oldest memtable on. A memtable with few writes would hold back the log of all others. So
-//! it is flushed before it is full, as soon as that frees many times its cost ([`laggards`]).
+//! The WAL must be kept from the oldest memtable's first entry onward, so a rarely written keyspace can pin it for all
+//! others. Such a memtable is flushed early once that frees many times what the flush costs ([`laggards`]).
 //!
-//! **Invariant:** truncated records are before a position that the MANIFEST names durably, and before every memtable's first entry.
-//! **Tripped by** `log_rested_too_early`.
+//! **Invariant:** every truncated record precedes both the durable replay position in the MANIFEST and the first entry
+//! of every memtable. **Tripped by** `log_rested_too_early`.
 
 use super::state::Core;
 use crate::base::Result;
@@ -32,7 +32,7 @@ const FLUSH_BYTES: u64 = 1 << 20;
 /// A flush to free log space must free this many times its cost.
 const LOG_GAIN: u64 = 16;
 
-/// A memtable with entries, which needs the log from the first of them on.
+/// A non-empty memtable, which pins the WAL from its first entry onward.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Laggard {
     held_bytes: u64,
@@ -77,7 +77,7 @@ impl<E: Env> Core<E> {
     /// Frees the log's space if that is worth its cost.
     ///
     /// # Errors
-    /// The error that prevented the next segment, which changes nothing. Any other error poisons the engine.
+    /// Failing to create the next segment changes nothing. Any other error poisons the engine.
     pub(in crate::lsm) fn trim_idle_log(&self) -> Result<()> {
         if self.halted.load(Ordering::Acquire) || !self.is_all_in_tables() {
             return Ok(());

@@ -117,8 +117,8 @@ impl<E: Env> Waiter<E> {
     }
 }
 
-/// Writers whose batches the leader commits after its own. When the group is dropped, writers without a turn get the error that the leader
-/// has panicked.
+/// The followers whose batches the leader commits after its own. On drop, any that are still waiting get an error
+/// saying that the leader panicked.
 pub(super) struct CommitGroup<E: Env>(Vec<Arc<Waiter<E>>>);
 
 /// A writer of a group that has its sequence numbers.

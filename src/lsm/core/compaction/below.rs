@@ -1,7 +1,7 @@
-//! [`Below`]: when the value below a run of merge operands expires, according to the tables of a version.
+//! [`Below`] looks up the expiry time of the base value under a run of merge operands.
 //!
-//! A rewrite joins operands that expire together. It usually does not read the value that they are merged onto, so it asks here. Without an
-//! exact answer a counter would keep every operand until a compaction reaches its value.
+//! Flushes and compactions can only combine operands that expire together, but the base value is usually not among
+//! their inputs. Without this lookup, a counter would keep every operand until a compaction reached its base.
 
 use crate::base::Result;
 use crate::base::key::{SeqNum, Tag, ValueKind};
@@ -12,7 +12,7 @@ use crate::lsm::data::ttl::{Expiry, Operand, format};
 use crate::lsm::versions::version::Version;
 use std::sync::Arc;
 
-/// Shorter runs cost less to keep than a read of their value.
+/// Shorter runs are cheaper to keep than to look up.
 const RUN_MIN: usize = 8;
 
 /// The values of a version.
@@ -32,7 +32,7 @@ impl<'a, E: Env> Below<'a, E> {
     pub(in crate::lsm) fn expiry(&self, key: &[u8], run: &[Operand]) -> Expiry {
         match run {
             [.., oldest] if run.len() >= RUN_MIN && oldest.goes_with(self.last) => {
-                // After an error the operands stay apart, which is always right.
+                // On error, leave the operands unmerged, which is always safe.
                 self.find(key, oldest.seq).unwrap_or(Expiry::until(self.last))
             }
             _ => Expiry::until(self.last),

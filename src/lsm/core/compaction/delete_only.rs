@@ -20,7 +20,7 @@ use crate::lsm::versions::version::{Version, overlapping};
 use crate::planted;
 use std::sync::Arc;
 
-/// Maximal number of key ranges under range tombstones that are checked for a table. With more of them, each is small.
+/// Maximum number of covered ranges to check per table. If there are more, each one is small.
 const STRETCHES_MAX: usize = 64;
 /// A table is rewritten once this much of it is covered.
 const MOSTLY_PERCENT: u64 = 50;

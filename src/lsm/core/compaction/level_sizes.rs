@@ -2,10 +2,11 @@
 //!
 //! It is computed from the version and the options for each pick of a compaction and each check of the compaction debt.
 //!
-//! The sizes follow from the data, from the bottom up. The last level holds almost all of it. Each level above has the size of the one
-//! below divided by [`level_size_multiplier`](Options::level_size_multiplier), up to the *base* level, the first with at most
-//! [`level_bytes_base`](Options::level_bytes_base). Level 0 is compacted into the base level, and the levels between them are empty. With
-//! the default multiplier, the duplicate data is therefore about a tenth plus level 0, however large the tree is.
+//! Targets are derived from the data size, bottom up. The last level holds almost all data, and each level above it is
+//! smaller by a factor of [`level_size_multiplier`](Options::level_size_multiplier), up to the *base* level, which is
+//! the first no larger than [`level_bytes_base`](Options::level_bytes_base). L0 compacts directly into the base level,
+//! and the levels in between stay empty. With the default multiplier, the space overhead is about 10% plus L0 at any
+//! size.
 //!
 //! **Invariant:** all levels between a level and its output level are empty. If the base level moves down because data was deleted, or if
 //! tables written with other options lie above it, these tables are compacted first. **Tripped by** `compaction_skips_level`.

@@ -1,11 +1,11 @@
-//! [`RateLimiter`]: the common rate limit for writes of flushes and compactions.
+//! [`RateLimiter`]: a shared write rate limit for flushes and compactions.
 //!
-//! Both report their written bytes piece by piece, and sleep without a lock if they exceed the rate.
+//! Jobs report their output in chunks and sleep, holding no lock, when they exceed the rate.
 //!
 //! - Flushes have priority: their writes delay compactions, but not the other way round.
 //! - While a writer is stalled, and when the engine closes, the limit is lifted.
 //!
-//! For each of the two the limiter stores the time up to which the written bytes use up the rate. Unused time is not saved up.
+//! For each job type, the limiter tracks the time until which the allowance is spent. Idle time earns no burst credit.
 
 use crate::env::{Env, Mono, Mutex};
 use crate::lsm::core::state::Core;
@@ -23,7 +23,7 @@ pub(in crate::lsm) enum Writer {
     Compaction,
 }
 
-/// The times up to which the written bytes use up the rate.
+/// The time until which each job type's allowance is spent.
 #[derive(Clone, Copy, Debug)]
 struct Paid {
     flushes: Mono,

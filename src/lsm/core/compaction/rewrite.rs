@@ -1,18 +1,20 @@
 //! [`Rewrite`]: turns the entries that a flush or compaction reads into those that it writes. It keeps the entries that [`Retention`]
 //! selects, combines merge operands, removes expired values and applies the user's filter.
 //!
-//! The thread that rewrites passes entries in internal key order. Adjacent operands of one key within one stripe form a run.
+//! The caller passes entries in internal key order. A *stripe* is the range of sequence numbers between two adjacent
+//! snapshots, and a *run* is a sequence of adjacent operands for one key within one stripe.
 //!
-//! - A run becomes a put if it ends on a put or tombstone, or at the bottom with nothing older: the operator merges it completely.
-//!   Otherwise its operands are merged with each other as far as the operator can. The result has the sequence number of the newest
-//!   operand, because every reader of the run sees all of it.
+//! - A run is fully merged into a put if it ends at a put or tombstone, or if no older data exists. Otherwise its
+//!   operands are partially merged as far as the operator allows. The result takes the newest operand's sequence
+//!   number, because any reader that sees part of the run sees all of it.
 //! - A run never leaves its stripe, since a snapshot in between sees the older operands without the newer ones.
 //! - A value that has expired for all its readers becomes a tombstone, and removes the operands merged onto it before it expired. While
 //!   newer entries of the key may exist elsewhere, the tombstone stores the expiry time.
 //! - A run on a value that may still expire becomes a value with the same expiry time.
 //! - The filter sees puts and merge results that no snapshot from before the rewrite can see. A removed value becomes a tombstone.
 //! - Without an operator, or if it cannot merge the operands, the run is written unchanged.
-//! - A value in a separate file is read only for a merge onto it and for the filter. If the filter keeps it, it stays in its file.
+//! - A separated value is only loaded as a merge base or for the filter. If the filter keeps it, it stays in its blob
+//!   file.
 //! - Runs over [`RUN_BYTES_MAX`] are ended early. This only leaves more operands.
 
 use super::{RetainDecision, Retention};

@@ -1,9 +1,11 @@
-//! Merges small tables that are neighbours in a level, so that the number of files follows the data and not the number of flushes.
+//! Merges adjacent small tables within a level, so that the file count scales with the data size rather than with the
+//! number of flushes.
 //!
 //! Tables that overlap nothing move down unchanged. With ascending keys and frequent flushes, no other compaction would ever join them.
 //!
-//! **Invariant:** no input has more than half of the bytes of a merge. So the table of a byte at least doubles with each rewrite, until it
-//! is no longer small. A merge writes one table, so merges end. **Checked by** `tables_follow_the_data_and_not_the_flushes`.
+//! **Invariant:** no input makes up more than half of a merge, so each rewrite at least doubles the size of the table
+//! that holds a given byte until it is no longer small. Each merge outputs one table, so merging terminates.
+//! **Checked by** `tables_follow_the_data_and_not_the_flushes`.
 
 use super::RunningCompactions;
 use super::level_sizes::bytes;
@@ -19,7 +21,7 @@ use std::sync::Arc;
 /// A table is small below this length, and below a quarter of [`Options::table_bytes`].
 const SMALL_BYTES: u64 = 1 << 20;
 
-/// Picks small neighbours that no other compaction has.
+/// Picks adjacent small tables that are not already being compacted.
 pub(super) fn pick<E: Env>(of: &PickerInput<'_, E>, busy: &RunningCompactions<E>) -> Option<Compaction<E>> {
     let picked = find(of.version, &of.options, |level, tables| in_place(of, level, tables, busy))?;
     Some(picked.because(CompactionReason::Small))

@@ -1,17 +1,18 @@
-//! Divides a compaction that does not fit into the free space of the disk.
+//! Splits a compaction into smaller steps when it does not fit in the free disk space.
 //!
-//! The inputs of a compaction stay until all its outputs are written, and level 0 may overlap all the data. So on a nearly full disk the
-//! very compaction that frees space would fail. In its place runs a first step, which splits the upper tables where those below them begin:
+//! A compaction keeps its inputs until all outputs are written, and L0 may overlap the whole database, so on a nearly
+//! full disk the compaction that would free space cannot run. A preparatory step runs instead, which splits the upper
+//! tables at the boundaries of the tables below them:
 //!
-//! - A table of a lower level is split within its level.
+//! - A table below L0 is split within its level.
 //! - The oldest tables of level 0 are split into the empty level above their output level.
 //!
-//! Each piece then overlaps one table, and its compaction needs the space of that table. The picker finds the pieces by its usual rules.
-//! A piece is never split again, since it overlaps only one table.
+//! Each resulting table overlaps just one table below, so compacting it only needs that much space and it is never
+//! split again. The picker selects these tables by its normal rules.
 //!
 //! **Invariant:** with room for its largest file, a leveled keyspace can free its garbage. **Tripped by** `space_compaction_undivided`.
 //!
-//! **Limits:** the tiered style has no steps, and neither has a level 0 that is compacted into level 1.
+//! **Limits:** tiered compactions are not split, nor are compactions from level 0 directly into level 1.
 
 use super::RunningCompactions;
 use super::level_sizes::bytes;
@@ -54,7 +55,7 @@ pub(in crate::lsm) fn fit<E: Env>(
         return None;
     }
 
-    // Without a smaller step it runs as it is. Its outputs lack the garbage, so they may fit after all.
+    // If there is no smaller step, run it anyway. The outputs may fit once the garbage is dropped.
     let step = first_step(&of, &compaction, busy, room_bytes).map(|step| step.rewriting().because(compaction.reason));
     if step.is_some() {
         env.reached("lsm.compaction_divided");

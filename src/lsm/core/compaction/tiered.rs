@@ -4,7 +4,8 @@
 //! A run is the result of one flush or of one compaction within level 0, or a whole lower level. Runs are ordered by age, and only
 //! neighbours are merged. The picker tries in this order:
 //!
-//! 1. Merge everything if the newer runs hold [`AMPLIFICATION_PERCENT`] of the oldest run's size, because they may hide as much.
+//! 1. Merge everything if the newer runs reach [`AMPLIFICATION_PERCENT`] of the oldest run's size, which bounds space
+//!    amplification.
 //! 2. Merge [`l0_compaction_files`](crate::Options::l0_compaction_files) or more neighbours of about the same size.
 //! 3. Merge the newest runs, so that there are at most half of [`l0_stall_files`](crate::Options::l0_stall_files) runs.
 //!
@@ -14,7 +15,7 @@
 //!
 //! **Checked by** `runs_of_one_size_are_merged_and_larger_ones_stay` and `every_set_of_options_gives_the_same_answers`.
 //!
-//! With the defaults, 1,000 flushes of one size are written 4.7 times in total, and 10,000 of them 6.2 times.
+//! With the defaults, write amplification is 4.7 after 1,000 equally sized flushes and 6.2 after 10,000.
 //!
 //! Source: RocksDB universal compaction (`compaction_picker_universal.cc`).
 
@@ -66,7 +67,7 @@ fn runs<E: Env>(version: &Version<E>, busy: &RunningCompactions<E>) -> Vec<Sorte
     runs.into_iter().map(run).collect()
 }
 
-/// Returns the maximal number of runs. It is below the number that stalls writes, so that stalled writers can resume.
+/// Returns the maximum number of runs. It is below the write stall threshold, so that stalled writers can resume.
 fn runs_max(options: &Options) -> usize {
     (options.l0_stall_files / 2).max(options.l0_compaction_files).clamp(1, options.l0_stall_files - 1)
 }

@@ -4,7 +4,8 @@
 //!
 //! - A read under a lock returns the newest commit. Other pessimistic transactions cannot change the key until the lock is released. Other
 //!   writers can, and the commit of this transaction detects such a change: the sequence number of the first read of each key is kept.
-//! - The log records the previous state for each change of a lock or of its read. Undoing changes from the end restores each earlier state.
+//! - An undo log records the previous state for every change to a lock or its read, so any earlier state can be
+//!   restored.
 
 use super::locks::{LockKey, LockTable, Mode};
 use crate::base::Result;

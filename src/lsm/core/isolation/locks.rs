@@ -4,11 +4,11 @@
 //! exist to be locked.
 //!
 //! - Any number of transactions hold a lock in shared mode, or one holds it exclusively.
-//! - Waiters queue in order of arrival. Only a holder that upgrades its shared lock goes ahead of transactions without the lock. Otherwise
-//!   each would wait for the other.
-//! - A transaction waits for one lock at a time. It starts and stops waiting under the lock of the waits-for graph, and therefore sees all
-//!   other waiters when it starts. The last transaction of a cycle finds the cycle and fails at once. All others in the cycle are waiting
-//!   meanwhile and cannot release anything, so the cycle is real.
+//! - Waiters are served in FIFO order, except that a holder upgrading its shared lock goes ahead of non-holders, which
+//!   would otherwise deadlock with it.
+//! - A transaction waits for one lock at a time, and starts and stops waiting under the wait-for graph's lock, so it
+//!   sees all other waiters. The transaction that closes a cycle detects the deadlock and fails immediately. There are
+//!   no false positives, because the others in the cycle are blocked and cannot release anything.
 //! - Lock order: the graph, then a stripe. Taking a free lock needs only its stripe.
 
 use super::shown;

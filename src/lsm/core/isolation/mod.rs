@@ -1,10 +1,10 @@
-//! The state that keeps transactions apart. The commit leader reads it.
+//! Transaction isolation: read sets, locks, and the conflict detection that the commit leader runs.
 //!
-//! | file | job |
+//! | File | Purpose |
 //! |---|---|
 //! | `read_set` | the keys and ranges that a transaction has read |
 //! | `validation`, `recent_commits` | conflict detection; the newest commits |
-//! | `locks`, `held_locks` | the locks of an engine; those of a transaction |
+//! | `locks`, `held_locks` | the engine's lock table, and the locks held by one transaction |
 
 pub(in crate::lsm) mod held_locks;
 pub(in crate::lsm) mod locks;
@@ -17,7 +17,7 @@ use crate::env::Env;
 use crate::lsm::data::batch::format::DEFAULT_KEYSPACE;
 use crate::lsm::versions::tree::Tree;
 
-/// Maximal number of bytes of a key in an error message.
+/// Maximum number of key bytes shown in an error message.
 const SHOWN_BYTES_MAX: usize = 40;
 
 /// Formats `key` of `tree` for an error message, and truncates a long key.

@@ -1,6 +1,7 @@
 //! [`ReadSet`]: the keys that a transaction has read, found or not, as a minimal set of ranges.
 //!
-//! The transaction's point reads fill it. So do its iterators, through [`Recorded`], possibly on other threads. The commit checks it.
+//! Point reads add to it directly, and iterators do so through [`Recorded`], possibly from other threads. It is
+//! validated at commit.
 //!
 //! - Ranges of a keyspace do not touch each other: overlapping or adjacent ranges are merged. A range with the same key at both ends is a
 //!   point.

@@ -1,7 +1,8 @@
-//! [`RecentCommits`]: the keys of the newest commits. With them the leader checks a transaction without searching memtables and tables.
+//! [`RecentCommits`] holds recently written keys, so that the leader can validate a transaction without searching
+//! memtables and tables.
 //!
-//! The commit leader reads and writes it, and only while transactions are between their two checks ([`Checking`]). Otherwise commits have
-//! no extra cost.
+//! The commit leader only maintains it while some transaction is between its two validation passes ([`Checking`]), so
+//! other workloads pay nothing for it.
 //!
 //! - It holds every operation after some sequence number, in order, and records that number. A transaction with an older snapshot searches
 //!   the data instead.

@@ -1,9 +1,9 @@
 //! [`Validation`]: detects writes to the data that a transaction has read.
 //!
-//! The committing thread runs the check first and searches everything that may have changed, however long that takes. The commit leader
-//! runs it again under its lock, before it appends the record, for commits in between. It compares the reads with the newest commits
-//! ([`RecentCommits`]). It searches the data only if these do not go back far enough, so that other writers do not wait for I/O or for a walk
-//! through a memtable.
+//! Validation has two passes. The committing thread first searches everything that may have changed, however long that
+//! takes. The commit leader then checks any commits since that pass, under its lock and before appending the record. To
+//! keep other writers from waiting on I/O or a memtable scan, it uses [`RecentCommits`] and only searches the data if
+//! those do not go back far enough.
 //!
 //! **Invariant:** while a snapshot at sequence number `s` is registered, the newest entry of every key written after `s` can be found with
 //! its sequence number, tombstones included. Flushes and compactions keep the newest version between two readers, and drop a tombstone only
