@@ -170,7 +170,7 @@ pub struct Options {
     pub level_size_multiplier: u64,
     /// Number of levels. 2 to 16, default 7, which holds 50 TB with the default sizes.
     pub levels_max: usize,
-    /// Target size of compaction output tables. A multiple of 4 KiB in the range 1 KiB to 4 GiB, default 64 MiB.
+    /// Target size of compaction output tables. 1 KiB to 4 GiB, default 64 MiB.
     pub table_bytes: u64,
     /// Enables the write-ahead log (WAL). Default true.
     ///
