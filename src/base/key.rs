@@ -46,8 +46,8 @@ pub enum ValueKind {
     /// A merge operand prefixed with its commit time. It expires with its base value, unless that value had already
     /// expired at commit time.
     TimedMerge = 7,
-    /// The tombstone of an expired value, with the expiry time as its value. It also deletes operands from before that time. Only tables
-    /// contain it.
+    /// The tombstone of an expired value, with the expiry time as its value. It also deletes operands from before that
+    /// time. Only tables contain it.
     Expired = 8,
 }
 

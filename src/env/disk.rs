@@ -78,7 +78,8 @@ pub trait Disk: Send + Sync + 'static {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
     /// Renames `from` to `to`, which must not exist. If `to` exists, `from` is unchanged.
     ///
-    /// On a file system without hard links, `to` is an empty file for a moment, and stays one if the process dies at that point.
+    /// On a file system without hard links, `to` is an empty file for a moment, and stays one if the process dies at
+    /// that point.
     fn rename_new(&self, from: &Path, to: &Path) -> io::Result<()> {
         match self.link(from, to) {
             Ok(()) => return self.remove(from),
@@ -99,7 +100,8 @@ pub trait Disk: Send + Sync + 'static {
     /// Makes the entries of `dir` durable, as far as its file system supports that.
     ///
     /// # Errors
-    /// [`io::ErrorKind::ResourceBusy`] if no file descriptor was free: nothing was attempted, and a later call covers the same entries.
+    /// [`io::ErrorKind::ResourceBusy`] if no file descriptor was free: nothing was attempted, and a later call covers
+    /// the same entries.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
     /// Takes an exclusive lock on the `LOCK` file in `dir`. Fails with [`io::ErrorKind::WouldBlock`] if it is already
     /// locked. The error says so if this process holds the lock.
@@ -147,7 +149,8 @@ pub fn write_zeros<F: DiskFile + ?Sized>(file: &F, from: u64, to: u64) -> io::Re
 /// then survive a crash, so the caller must not report the record as rejected.
 ///
 /// # Errors
-/// [`io::ErrorKind::StorageFull`] if some of `bytes` are missing; otherwise errors of the write, or of reading the bytes back.
+/// [`io::ErrorKind::StorageFull`] if some of `bytes` are missing; otherwise errors of the write, or of reading the
+/// bytes back.
 pub(crate) fn settle_full<F: DiskFile + ?Sized>(
     file: &F,
     bytes: &[u8],
@@ -217,7 +220,8 @@ pub trait DiskFile: Send + Sync + 'static {
         write_zeros(self, from, to)
     }
 
-    /// Reads up to `bytes.len()` bytes at `offset`. Returns fewer at the end of the file or after a short read, and 0 only at the end.
+    /// Reads up to `bytes.len()` bytes at `offset`. Returns fewer at the end of the file or after a short read, and 0
+    /// only at the end.
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize>;
 
     /// Starts reading `from..to` in the background. Returns false if reading the range now is known to block on the
@@ -306,8 +310,8 @@ pub fn write_file_atomic_as<D: Disk>(
     disk.sync_dir(path.parent().ok_or(io::ErrorKind::InvalidInput)?)
 }
 
-/// Writes and syncs a file that will replace `path`, and returns its path, which has the suffix `.tmp`. `path` itself is unchanged.
-/// `prepare` gets the new path while the file is empty.
+/// Writes and syncs a file that will replace `path`, and returns its path, which has the suffix `.tmp`. `path` itself
+/// is unchanged. `prepare` gets the new path while the file is empty.
 pub(crate) fn write_beside<D: Disk>(
     disk: &D,
     path: &Path,

@@ -178,7 +178,8 @@ pub(super) struct MemoryFile(Arc<RwLock<Content>>);
 #[derive(Default)]
 struct Content {
     bytes: u64,
-    /// The blocks up to the last written one, each with full length, or empty for zeros. Bytes after the end of the file are zero.
+    /// The blocks up to the last written one, each with full length, or empty for zeros. Bytes after the end of the
+    /// file are zero.
     blocks: Vec<Box<[u8]>>,
 }
 

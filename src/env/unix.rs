@@ -71,7 +71,8 @@ pub(super) fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result
     file.write_all_at(bytes, offset)
 }
 
-/// Extends `file` from `from`, its end, to `to`, and allocates the space. Returns false if the file system cannot do that.
+/// Extends `file` from `from`, its end, to `to`, and allocates the space. Returns false if the file system cannot do
+/// that.
 #[cfg(target_os = "linux")]
 pub(super) fn allocate(file: &File, from: u64, to: u64) -> io::Result<bool> {
     let flags = rustix::fs::FallocateFlags::empty();

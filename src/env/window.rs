@@ -29,7 +29,8 @@ use std::time::Duration;
 
 /// Length of a mapping.
 const MAP_BYTES: u64 = 64 << 20;
-/// Bytes written with a system call before they are used as the window. This takes some 10 us, during which an append may wait.
+/// Bytes written with a system call before they are used as the window. This takes some 10 us, during which an append
+/// may wait.
 const STEP_BYTES: u64 = 8 << 10;
 /// Maximum number of times the step doubles under fast writes. Under 1% of small writes then wait for a step.
 const DOUBLINGS_MAX: u32 = 3;
@@ -67,7 +68,8 @@ struct Mapped {
 }
 
 impl Window {
-    /// Copies `bytes` to `offset` at time `now`. Returns false if the bytes are not in the window and must be written with a system call.
+    /// Copies `bytes` to `offset` at time `now`. Returns false if the bytes are not in the window and must be written
+    /// with a system call.
     pub(super) fn put(&mut self, bytes: &[u8], offset: u64, now: Duration) -> bool {
         let Some(map) = &self.map else { return false };
         let end = offset.saturating_add(bytes.len() as u64);
@@ -75,8 +77,8 @@ impl Window {
             return false;
         }
 
-        // SAFETY: the range is mapped, as `from..ready` is. Nothing in this process refers to its bytes, and readers of the file use the
-        // operating system.
+        // SAFETY: the range is mapped, as `from..ready` is. Nothing in this process refers to its bytes, and readers of
+        // the file use the operating system.
         #[expect(unsafe_code, reason = "bytes that other processes may read are no slice")]
         unsafe {
             let to = map.pages.as_mut_ptr().add((offset - map.from) as usize);
@@ -86,8 +88,8 @@ impl Window {
         true
     }
 
-    /// Records a write of `len` bytes to `offset` at time `now`. If the window should move there, returns the offset, at most `end`, up to
-    /// which the caller must write.
+    /// Records a write of `len` bytes to `offset` at time `now`. If the window should move there, returns the offset,
+    /// at most `end`, up to which the caller must write.
     pub(super) fn note(&mut self, len: usize, offset: u64, end: u64, now: Duration) -> Option<u64> {
         let goes_on = len <= SMALL_BYTES && offset == self.next && now <= self.since + AGE_MAX;
         self.writes = if goes_on { self.writes.saturating_add(1) } else { 0 };
@@ -133,8 +135,8 @@ impl Window {
         self.map = ready.ok();
     }
 
-    /// Closes the window before the file is synced or truncated. After a sync the first write to each page would cost as much as a system
-    /// call. Returns the pages, for [`give_back`] without the lock.
+    /// Closes the window before the file is synced or truncated. After a sync the first write to each page would cost
+    /// as much as a system call. Returns the pages, for [`give_back`] without the lock.
     pub(super) fn close(&mut self) -> Option<Arc<MmapRaw>> {
         self.writes = 0;
         self.forget_ready();

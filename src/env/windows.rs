@@ -158,8 +158,8 @@ pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     })
 }
 
-/// Replaces `to` in two steps. **Invariant:** while `to` is missing, its old file has the extension [`REPLACED`]. **Checked by**
-/// `a_replacement_that_a_crash_has_interrupted_leaves_the_old_file_or_the_new_one`.
+/// Replaces `to` in two steps. **Invariant:** while `to` is missing, its old file has the extension [`REPLACED`].
+/// **Checked by** `a_replacement_that_a_crash_has_interrupted_leaves_the_old_file_or_the_new_one`.
 fn replace_open(from: &Path, to: &Path) -> io::Result<()> {
     let aside = to.with_added_extension(REPLACED);
     fs::rename(to, &aside)?;
@@ -168,7 +168,8 @@ fn replace_open(from: &Path, to: &Path) -> io::Result<()> {
     renamed
 }
 
-/// Removes the old file `aside` if a new one has its name. Otherwise undoes the replacement. After a failure the next listing tries again.
+/// Removes the old file `aside` if a new one has its name. Otherwise undoes the replacement. After a failure the next
+/// listing tries again.
 fn settle(aside: &Path) {
     if move_back(aside).is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists) {
         let _ = remove(aside);

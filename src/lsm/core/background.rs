@@ -6,8 +6,8 @@
 //! closes. The first two wait on `Core::work`. Failures that do not poison the engine, such as a full disk, are retried
 //! with exponential backoff.
 //!
-//! **Invariant:** no thread waits for one that has ended. A thread that panics poisons the engine, and its waiters get an error.
-//! **Checked by** `writers_are_told_which_thread_has_panicked` and `sim/src/check/quiescence.rs`.
+//! **Invariant:** no thread waits for one that has ended. A thread that panics poisons the engine, and its waiters get
+//! an error. **Checked by** `writers_are_told_which_thread_has_panicked` and `sim/src/check/quiescence.rs`.
 
 use super::compaction::Compactor;
 use super::flusher::Flusher;

@@ -2,23 +2,25 @@
 //!
 //! Called by writers on their own threads; there is no writer thread.
 //!
-//! One writer at a time is the leader. It takes the batches that wait behind its own, assigns sequence numbers, and appends one log record
-//! for all of them. Then it inserts them into the memtable, publishes the last sequence number, passes leadership to the next writer in the
-//! queue, and wakes its group. Afterwards each writer that requested durability waits for the sync of the log, outside every lock, so that
-//! one sync serves all waiting writers.
+//! One writer at a time is the leader. It takes the batches that wait behind its own, assigns sequence numbers, and
+//! appends one log record for all of them. Then it inserts them into the memtable, publishes the last sequence number,
+//! passes leadership to the next writer in the queue, and wakes its group. Afterwards each writer that requested
+//! durability waits for the sync of the log, outside every lock, so that one sync serves all waiting writers.
 //!
 //! Under contention, the leader hands off leadership before inserting, and its group goes through the
 //! [`pipeline`](super::pipeline).
 //!
 //! - Sequence numbers, log order and memtable order are the same order.
 //! - A group becomes visible atomically, because the visible sequence number advances once, after the last insert.
-//! - Only the leader switches memtables. The operations of a group for one keyspace go into one memtable, whatever their size.
+//! - Only the leader switches memtables. The operations of a group for one keyspace go into one memtable, whatever
+//!   their size.
 //! - A commit may have preconditions, which are validated under the leader's lock, taking earlier commits in the group
 //!   into account. If validation fails, that commit writes nothing.
-//! - A batch of at least half a memtable's size becomes a memtable itself. Its writer sorts it before it waits for the leader, and it is
-//!   committed without a group.
-//! - If the log refuses an append, for example because the device is full, the group fails and nothing changes. If an append poisons the
-//!   log, the engine is poisoned too: the log's end is unknown, and a later record would follow a gap.
+//! - A batch of at least half a memtable's size becomes a memtable itself. Its writer sorts it before it waits for the
+//!   leader, and it is committed without a group.
+//! - If the log refuses an append, for example because the device is full, the group fails and nothing changes. If an
+//!   append poisons the log, the engine is poisoned too: the log's end is unknown, and a later record would follow a
+//!   gap.
 //!
 //! This file implements the writer's side of the protocol.
 //!
@@ -61,7 +63,8 @@ const LEADER: &str = "the writer that led the others";
 pub struct CommitInfo {
     /// The sequence number of the last operation. A snapshot at this number or a later one sees the write.
     pub seq: SeqNum,
-    /// The end of the write in the log. The write is durable once [`Engine::sync_to`](crate::Engine::sync_to) has returned for this position.
+    /// The end of the write in the log. The write is durable once [`Engine::sync_to`](crate::Engine::sync_to) has
+    /// returned for this position.
     pub lsn: Lsn,
 }
 
@@ -141,8 +144,8 @@ impl<E: Env> Core<E> {
         Ok(commit.info)
     }
 
-    /// Commits a batch that is not empty, and returns once every reader sees it. If the batch goes through the pipeline, `ordered` may be
-    /// called before: the log then has it, and only a panic can still fail it.
+    /// Commits a batch that is not empty, and returns once every reader sees it. If the batch goes through the
+    /// pipeline, `ordered` may be called before: the log then has it, and only a panic can still fail it.
     pub(in crate::lsm) fn make_visible(
         &self,
         mut commit: PendingCommit<E>,
@@ -174,7 +177,8 @@ impl<E: Env> Core<E> {
 
         let mut queue = self.queue.lock();
         if !is_timed && !commit.batch.merged().is_empty() && self.clock.is_used() {
-            // The engine's first expiring value may be in the queue by now, and below these operands. They need their commit time.
+            // The engine's first expiring value may be in the queue by now, and below these operands. They need their
+            // commit time.
             drop(queue);
             let mut batch = WriteBatch::clone(&commit.batch);
             batch.set_time(self.clock.now(&self.env))?;
@@ -336,7 +340,8 @@ impl<E: Env> Core<E> {
     }
 }
 
-/// Returns true if `batch` needs its commit time once values expire: for a time to live, or for an operand that may meet one.
+/// Returns true if `batch` needs its commit time once values expire: for a time to live, or for an operand that may
+/// meet one.
 #[inline]
 fn depends_on_time(batch: &WriteBatch) -> bool {
     batch.expires() || !batch.merged().is_empty()

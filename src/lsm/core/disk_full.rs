@@ -19,8 +19,9 @@
 //! **Limits:** a flush that is going to fail occupies the remaining space while it runs, so a concurrent range delete
 //! may be rejected and need a retry. The surviving entries in the flushed memtables must fit in the remaining space.
 //!
-//! **Invariant:** memtables that are flushed together are adjacent in commit order, and the MANIFEST adds all of them in one edit.
-//! **Checked by** `a_full_disk_refuses_writes_and_the_same_handle_goes_on_once_there_is_room` and `sim/src/check/durability.rs`.
+//! **Invariant:** memtables that are flushed together are adjacent in commit order, and the MANIFEST adds all of them
+//! in one edit. **Checked by** `a_full_disk_refuses_writes_and_the_same_handle_goes_on_once_there_is_room` and
+//! `sim/src/check/durability.rs`.
 //!
 //! The coverage points here and in `reserve` are not declared, because simulation campaigns rarely fill a disk.
 
@@ -138,7 +139,8 @@ impl<E: Env> SpaceMonitor<E> {
         self.is_full() && state.trees.get(&keyspace).is_some_and(|of| of.memtable.entries.has_ranges())
     }
 
-    /// Returns true if a range delete is the last commit of its memtable. Later values might not fit into the table that frees the device.
+    /// Returns true if a range delete is the last commit of its memtable. Later values might not fit into the table
+    /// that frees the device.
     pub(super) fn switches_after_range_delete(&self, core: &Core<E>, keyspace: u32) -> bool {
         self.is_full() && core.state.lock().trees[&keyspace].immutables.len() < WAITING_MAX
     }
@@ -201,8 +203,8 @@ impl SpaceSearch {
         planted!(core.env, "space_waits_for_idle" => let reads_entries = reads_entries && is_idle);
         let worth_bytes = core.env.limit("lsm.space_worth", WORTH_BYTES);
 
-        // Count the device as full early. Otherwise later writes would take the last space, and join the table that has to fit into the
-        // reserve.
+        // Count the device as full early. Otherwise later writes would take the last space, and join the table that has
+        // to fit into the reserve.
         let with_ranges = candidates.iter().filter(|candidate| candidate.memtable.has_ranges());
         let largest_bytes = with_ranges.map(|candidate| candidate.memtable.bytes() as u64).max().unwrap_or(0);
         if largest_bytes >= WORTH_BYTES && core.env.disk().free_space(&core.dir).is_ok_and(|free| free < largest_bytes)

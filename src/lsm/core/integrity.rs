@@ -1,7 +1,7 @@
 //! [`IntegrityReport`]: the result of a full check of an engine's files.
 //!
-//! Runs on the caller's thread. Flushes and compactions wait while the directory is compared. Tables are read without a lock, bypassing the
-//! cache.
+//! Runs on the caller's thread. Flushes and compactions wait while the directory is compared. Tables are read without a
+//! lock, bypassing the cache.
 
 use super::state::Core;
 use crate::base::{Error, Result};
@@ -125,8 +125,8 @@ impl<E: Env> IntegrityCheck<'_, E> {
 
     fn check_directory(&mut self) -> Result<()> {
         let core = self.core;
-        // The lock of the MANIFEST keeps the version unchanged. Tables that are being written or removed are accounted for before and
-        // after.
+        // The lock of the MANIFEST keeps the version unchanged. Tables that are being written or removed are accounted
+        // for before and after.
         let manifest = core.manifest.lock();
         // After a failed update of CURRENT, it is unknown which MANIFEST is in effect.
         core.check_running()?;

@@ -6,10 +6,11 @@
 //!
 //! **Invariants**, each with the planted bug that breaks it:
 //!
-//! 1. A group becomes visible only when it and all earlier groups are inserted completely (`visible_before_earlier_group`).
+//! 1. A group becomes visible only when it and all earlier groups are inserted completely
+//!    (`visible_before_earlier_group`).
 //! 2. A commit returns only when it is visible (`commit_returns_before_visible`).
-//! 3. The leader drains the pipeline before it does anything but add a group (`leader_beside_inserts`). So no memtable is switched
-//!    meanwhile, and the check of a transaction sees all earlier commits.
+//! 3. The leader drains the pipeline before it does anything but add a group (`leader_beside_inserts`). So no memtable
+//!    is switched meanwhile, and the check of a transaction sees all earlier commits.
 //!
 //! **Checked by** `planted_bugs_of_the_pipeline_are_found`.
 //!
@@ -107,8 +108,8 @@ impl<E: Env> Pipeline<E> {
         }
     }
 
-    /// Calls `ordered`, inserts this thread's `batches` of a group, and waits until the group is visible. Each batch comes with the sequence
-    /// number before it.
+    /// Calls `ordered`, inserts this thread's `batches` of a group, and waits until the group is visible. Each batch
+    /// comes with the sequence number before it.
     pub(super) fn insert_share<'b>(
         &self,
         core: &Core<E>,

@@ -92,7 +92,8 @@ struct Progress {
     /// The beginning of the last pass, and the end of the last whole one, in milliseconds since 1970.
     began_ms: u64,
     ended_ms: u64,
-    /// The numbers of the files that the pass has still to read, and one more for MANIFEST and logs. Empty between passes.
+    /// The numbers of the files that the pass has still to read, and one more for MANIFEST and logs. Empty between
+    /// passes.
     left: Range<u64>,
     /// The numbers of the corrupt files.
     damaged: Vec<u64>,

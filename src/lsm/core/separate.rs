@@ -41,7 +41,8 @@ pub(in crate::lsm) struct Separator<'a, E: Env> {
 }
 
 impl<'a, E: Env> Separator<'a, E> {
-    /// Creates a separator for entries whose references lead to `sources`. It moves the values of the files `collected`.
+    /// Creates a separator for entries whose references lead to `sources`. It moves the values of the files
+    /// `collected`.
     pub(in crate::lsm) fn new(
         core: &'a Core<E>,
         options: Arc<Options>,

@@ -3,10 +3,11 @@
 //! For each sequence number in use, the registry has a counter that its snapshots share. Dropping a snapshot
 //! only decrements the counter, so it never blocks. The next reader of the registry removes unused entries.
 //!
-//! - A registered sequence number was visible at its registration, and the registry is read under the same lock. So entries dropped by a
-//!   compaction are invisible to the snapshots it knew, and to all later ones.
-//! - A snapshot returns the same value for a key for as long as it lives. A compaction filter removes or changes only entries that no
-//!   snapshot saw when the compaction began. A snapshot taken during the compaction keeps the memtables and tables from before.
+//! - A registered sequence number was visible at its registration, and the registry is read under the same lock. So
+//!   entries dropped by a compaction are invisible to the snapshots it knew, and to all later ones.
+//! - A snapshot returns the same value for a key for as long as it lives. A compaction filter removes or changes only
+//!   entries that no snapshot saw when the compaction began. A snapshot taken during the compaction keeps the memtables
+//!   and tables from before.
 
 use crate::base::key::SeqNum;
 use crate::env::{Env, Mutex};
@@ -96,8 +97,8 @@ impl<E: Env> SnapshotRegistry<E> {
         (at, Arc::clone(held))
     }
 
-    /// Returns the sequence numbers in use, oldest first, each with the earliest time that one of its readers uses. The last item is the
-    /// result of `now`, a lower bound for every later reader.
+    /// Returns the sequence numbers in use, oldest first, each with the earliest time that one of its readers uses. The
+    /// last item is the result of `now`, a lower bound for every later reader.
     pub(in crate::lsm) fn readers(&self, now: impl FnOnce() -> ReadPoint) -> Vec<ReadPoint> {
         let mut registered = self.0.lock();
         registered.held.retain(|_, held| held.is_held());
@@ -126,9 +127,9 @@ impl<E: Env> SnapshotRegistry<E> {
         newest.map_or(SeqNum(0), |((seq, _), _)| *seq)
     }
 
-    /// Runs `publish`, after which readers of `keyspace` see less than in `before`, because a filter removed entries newer than `after`.
-    /// Snapshots that see these entries continue to read `before`. No snapshot can be taken in between. Returns true if there are such
-    /// snapshots.
+    /// Runs `publish`, after which readers of `keyspace` see less than in `before`, because a filter removed entries
+    /// newer than `after`. Snapshots that see these entries continue to read `before`. No snapshot can be taken in
+    /// between. Returns true if there are such snapshots.
     pub(in crate::lsm) fn filtered(
         &self,
         after: SeqNum,

@@ -64,7 +64,8 @@ pub struct Statistics {
     pub total_size: u64,
     /// Reads of single keys, the same as [`gets`](Self::gets).
     pub read_operations: u64,
-    /// The encryption keys in use, by ascending number. Other keys can be removed from the ring, unless backups need them.
+    /// The encryption keys in use, by ascending number. Other keys can be removed from the ring, unless backups need
+    /// them.
     pub keys: Vec<KeyStatistics>,
     /// Number of keyspaces, excluding the default one.
     pub keyspaces: u64,
@@ -206,7 +207,8 @@ impl Statistics {
         ratio(self.filter_misses, self.filter_hits + self.filter_misses)
     }
 
-    /// Returns the bytes of memory used by memtables, cache, indexes and filters, and under a budget by flushes and compactions.
+    /// Returns the bytes of memory used by memtables, cache, indexes and filters, and under a budget by flushes and
+    /// compactions.
     pub fn memory_bytes(&self) -> u64 {
         let memtable_bytes = self.memtable_bytes + self.immutable_memtable_bytes + self.held_memtable_bytes;
         memtable_bytes + self.cache_bytes + self.pinned_bytes + self.background_memory_bytes
@@ -220,7 +222,8 @@ impl Statistics {
         last.map_or(0.0, |last| all as f64 / (last + self.value_bytes) as f64)
     }
 
-    /// Returns the number of places that a get may have to search: memtables, level-0 tables, and one table of each level below.
+    /// Returns the number of places that a get may have to search: memtables, level-0 tables, and one table of each
+    /// level below.
     pub fn read_amplification(&self) -> u64 {
         let below = self.levels.iter().skip(1).filter(|level| level.files > 0).count() as u64;
         1 + self.immutable_memtables + self.levels.first().map_or(0, |level| level.files) + below

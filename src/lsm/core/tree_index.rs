@@ -1,8 +1,9 @@
 //! [`TreeIndex`] tracks which trees need work, so that flushes and name lookups stay cheap with many keyspaces.
 //!
-//! A part of the engine's state, under its lock. **Invariant:** each change of a tree's memtables or tables is followed by
-//! [`update`](TreeIndex::update) before the lock is released. **No checker:** nothing compares the index with the trees. A missed update
-//! delays a flush or a compaction, which `a_keyspace_that_holds_back_the_log_is_flushed` shows in one case.
+//! A part of the engine's state, under its lock. **Invariant:** each change of a tree's memtables or tables is followed
+//! by [`update`](TreeIndex::update) before the lock is released. **No checker:** nothing compares the index with the
+//! trees. A missed update delays a flush or a compaction, which `a_keyspace_that_holds_back_the_log_is_flushed` shows
+//! in one case.
 
 use super::compaction::picker;
 use super::memory::Sizes;

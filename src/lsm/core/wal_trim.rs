@@ -27,7 +27,8 @@ use std::sync::atomic::Ordering;
 /// A log with less than this, or less than an eighth of a segment, is not trimmed, because the syncs would cost more.
 const KEPT_BYTES: u64 = 256 << 10;
 
-/// Cost of a flush in addition to the bytes of its memtable: the syncs of a table and of the MANIFEST, and one more table to compact.
+/// Cost of a flush in addition to the bytes of its memtable: the syncs of a table and of the MANIFEST, and one more
+/// table to compact.
 const FLUSH_BYTES: u64 = 1 << 20;
 /// A flush to free log space must free this many times its cost.
 const LOG_GAIN: u64 = 16;
@@ -41,8 +42,8 @@ struct Laggard {
     keyspace: u32,
 }
 
-/// Returns the keyspaces whose `memtables` hold back more of the log than [`wal_bytes_max`](crate::lsm::Options::wal_bytes_max), or more
-/// than justifies the cost of a flush.
+/// Returns the keyspaces whose `memtables` hold back more of the log than
+/// [`wal_bytes_max`](crate::lsm::Options::wal_bytes_max), or more than justifies the cost of a flush.
 pub(super) fn laggards<'m, E: Env>(
     core: &Core<E>,
     memtables: impl Iterator<Item = (u32, &'m ActiveMemtable)>,

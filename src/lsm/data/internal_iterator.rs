@@ -51,7 +51,8 @@ pub trait InternalIterator: Send {
     /// Returns the value, empty for a tombstone. Panics if the cursor is not valid.
     fn value(&self) -> &[u8];
 
-    /// Returns key and tag, or `None` if the cursor is not valid. A merge needs all of this after every step, so it is one call.
+    /// Returns key and tag, or `None` if the cursor is not valid. A merge needs all of this after every step, so it is
+    /// one call.
     fn peek(&self) -> Option<(&[u8], Tag)> {
         self.valid().then(|| (self.key(), self.tag()))
     }
@@ -145,7 +146,8 @@ pub(crate) mod testing {
             VecIterator { entries, at: None, fail_after: None }
         }
 
-        /// Makes entries from (key, sequence number, is a put), sorted and without duplicates; values name their source.
+        /// Makes entries from (key, sequence number, is a put), sorted and without duplicates; values name their
+        /// source.
         pub(crate) fn sorted(raw: Vec<(Vec<u8>, u64, bool)>, source: u8) -> Vec<(Vec<u8>, Tag, Vec<u8>)> {
             let entry = |(key, seq, put): (Vec<u8>, u64, bool)| {
                 let kind = if put { ValueKind::Put } else { ValueKind::Delete };

@@ -20,7 +20,8 @@ fn has_none(entries: DbIterator) -> Result<bool> {
 }
 
 impl<E: Env> Engine<E> {
-    /// Returns true if the default keyspace has no key. There is no `len`, because counting the keys would read all of them.
+    /// Returns true if the default keyspace has no key. There is no `len`, because counting the keys would read all of
+    /// them.
     ///
     /// # Errors
     /// As [`Engine::get`].

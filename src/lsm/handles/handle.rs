@@ -1,5 +1,5 @@
-//! [`EngineHandle`]: shared by all clones of an engine. Dropping the last clone closes the engine, also during a panic. The background
-//! threads own only the core.
+//! [`EngineHandle`]: shared by all clones of an engine. Dropping the last clone closes the engine, also during a panic.
+//! The background threads own only the core.
 //!
 //! **After a fork**, the child has none of the engine's threads, and any lock that they held stays locked, so it uses
 //! nothing from the inherited core except the options. A service can still open its engine and then daemonize: the
@@ -35,7 +35,8 @@ impl<E: Env> EngineHandle<E> {
         EngineHandle { core, declarations, child: OnceLock::new(), has_waited: AtomicBool::new(false) }
     }
 
-    /// Returns the engine of a forked child, and opens it if the directory is free. Returns `None` while the parent has the directory.
+    /// Returns the engine of a forked child, and opens it if the directory is free. Returns `None` while the parent has
+    /// the directory.
     #[cold]
     #[inline(never)]
     pub(in crate::lsm) fn in_child(&self) -> Option<&Engine<E>> {
@@ -127,12 +128,13 @@ impl<E: Env> EngineHandle<E> {
 
 impl<E: Env> Drop for EngineHandle<E> {
     fn drop(&mut self) {
-        // A panic changes nothing here: every call that holds a lock of the engine borrows a handle, or runs on a background thread.
+        // A panic changes nothing here: every call that holds a lock of the engine borrows a handle, or runs on a
+        // background thread.
         if self.core.check_process().is_err() {
             return;
         }
-        // If the disk is gone, waiting is pointless: the threads are told to end and left alone. The same applies on a background thread,
-        // which cannot wait for itself.
+        // If the disk is gone, waiting is pointless: the threads are told to end and left alone. The same applies on a
+        // background thread, which cannot wait for itself.
         if self.core.env.disk().free_space(&self.core.dir).is_err() || self.core.check_caller().is_err() {
             self.core.closing.store(true, Ordering::Release);
             self.core.wake_all();

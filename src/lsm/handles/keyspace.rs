@@ -254,7 +254,8 @@ impl<E: Env> Keyspace<E> {
     /// As [`Engine::compact_range`], for this keyspace.
     ///
     /// # Errors
-    /// As [`Engine::compact_range`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was dropped.
+    /// As [`Engine::compact_range`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the keyspace was
+    /// dropped.
     pub fn compact_range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Result<()> {
         ManualCompaction::of_range(self.core(), &self.tree, &Bounds::from_range(&range))
     }
@@ -272,8 +273,9 @@ impl<E: Env> Engine<E> {
     /// from an earlier call or from [`Builder::keyspace`](crate::Builder::keyspace), or else follow the database.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the name is empty or over 255 bytes, an option is out of range, or the
-    /// merge operator differs from that of the keyspace's earlier merges. If the MANIFEST could not be written, the engine is poisoned.
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the name is empty or over 255 bytes, an option is out
+    /// of range, or the merge operator differs from that of the keyspace's earlier merges. If the MANIFEST could not be
+    /// written, the engine is poisoned.
     ///
     /// # Durability
     /// A new keyspace is on disk when the call returns.
@@ -317,7 +319,8 @@ impl<E: Env> Engine<E> {
 
     /// Removes the keyspace `name` with all its data; returns false if there is none.
     ///
-    /// Its handles fail from then on. Existing iterators and values remain usable, and the space is freed once none of them uses it.
+    /// Its handles fail from then on. Existing iterators and values remain usable, and the space is freed once none of
+    /// them uses it.
     ///
     /// # Errors
     /// If the MANIFEST could not be written, the engine is poisoned.
@@ -361,7 +364,8 @@ impl<E: Env> Keyspace<E> {
         Ok(Keyspace { engine: engine.clone(), tree })
     }
 
-    /// Makes the keyspace durable, then visible. Called by a commit leader, so no other thread creates one at the same time.
+    /// Makes the keyspace durable, then visible. Called by a commit leader, so no other thread creates one at the same
+    /// time.
     fn create(core: &Core<E>, leader: &mut Leader<E>, name: &str) -> Result<Arc<Tree<E>>> {
         if !core.options.wal {
             return Err(no_log_for_keyspaces());
@@ -386,7 +390,8 @@ impl<E: Env> Keyspace<E> {
         let tree = Arc::clone(&state.tree);
         let writing = LeaderMemtable::new(&state);
 
-        // The keyspace begins after everything written so far. If that were lost, its own sequence numbers would be reused.
+        // The keyspace begins after everything written so far. If that were lost, its own sequence numbers would be
+        // reused.
         core.check_log_result(core.log.sync_to(core.log.end()))?;
         let created =
             TreeEdit { keyspace: id, created: Some(name.to_owned()), flushed: Some(last_seq), ..TreeEdit::default() };

@@ -10,7 +10,8 @@ use std::time::Duration;
 impl<E: Env> Engine<E> {
     /// Returns the remaining time before the value of `key` expires, or `None` if it does not expire or does not exist.
     ///
-    /// See [`put_with_ttl`](Engine::put_with_ttl). Use [`contains_key`](Engine::contains_key) to distinguish the two cases of `None`.
+    /// See [`put_with_ttl`](Engine::put_with_ttl). Use [`contains_key`](Engine::contains_key) to distinguish the two
+    /// cases of `None`.
     ///
     /// ```
     /// # use std::time::Duration;

@@ -114,8 +114,8 @@ impl Options {
         self
     }
 
-    /// Returns these options with the sizes that the budget allows. Tables and levels shrink with the memtables, so that each compaction
-    /// needs little space on the disk.
+    /// Returns these options with the sizes that the budget allows. Tables and levels shrink with the memtables, so
+    /// that each compaction needs little space on the disk.
     pub(in crate::lsm) fn within_budget(self) -> Options {
         let Some(budget) = Budget::of(&self) else { return self };
         let memtable_bytes = budget.active_memtable_bytes();

@@ -5,8 +5,8 @@
 //! insert their blocks as long as a quarter of the cache is free. Entries are keyed by (file number, offset) and never
 //! go stale, because file numbers are not reused. A deleted file's blocks are evicted eagerly to free their space.
 //!
-//! - Its locks are internal and never held during an `Env` operation: readers call `get`, read the file, then call `insert`. Two readers
-//!   may read the same block at once; both get the same bytes.
+//! - Its locks are internal and never held during an `Env` operation: readers call `get`, read the file, then call
+//!   `insert`. Two readers may read the same block at once; both get the same bytes.
 //! - Sharding and hashing are deterministic, so evictions depend only on the call sequence and simulations replay.
 //! - Scan resistant (CLOCK-Pro, by `quick_cache`): a block read once does not displace one read often.
 //! - Partitions have priority over data blocks. The exception is the last level when not all partitions fit, because

@@ -37,7 +37,8 @@ pub(in crate::lsm) struct LevelCounters {
 }
 
 impl LevelCounters {
-    /// Counts a flush or compaction that read `read` bytes, of which `bytes_in` came from above, and wrote `written` bytes of tables.
+    /// Counts a flush or compaction that read `read` bytes, of which `bytes_in` came from above, and wrote `written`
+    /// bytes of tables.
     pub(in crate::lsm) fn rewritten(&self, bytes_in: u64, read: u64, written: u64) {
         self.rewrites.add(1);
         self.bytes_in.add(bytes_in);

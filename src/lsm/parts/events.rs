@@ -33,7 +33,8 @@ const WAITING_MAX: usize = 4096;
 pub enum CompactionReason {
     /// A level exceeds its size, or level 0 has too many tables.
     Full,
-    /// There are several sorted runs of similar size, or too many runs; only in the [tiered](crate::lsm::CompactionStyle::Tiered) style.
+    /// There are several sorted runs of similar size, or too many runs; only in the
+    /// [tiered](crate::lsm::CompactionStyle::Tiered) style.
     Runs,
     /// The tables contain no visible data, so they are dropped without being read.
     Spent,
@@ -41,13 +42,15 @@ pub enum CompactionReason {
     Dirty,
     /// There are no writes, and the compaction frees space.
     Idle,
-    /// The user requested it, by [`force_compaction`](crate::lsm::Engine::force_compaction) or [`compact_range`](crate::lsm::Engine::compact_range).
+    /// The user requested it, by [`force_compaction`](crate::lsm::Engine::force_compaction) or
+    /// [`compact_range`](crate::lsm::Engine::compact_range).
     Asked,
     /// A level has many adjacent small tables.
     Small,
     /// Scans and point lookups had to search many sorted runs in L0.
     Reads,
-    /// Indexes and filters take too much of the [budget](crate::Options::memory_bytes), so a table is rewritten with partitions.
+    /// Indexes and filters take too much of the [budget](crate::Options::memory_bytes), so a table is rewritten with
+    /// partitions.
     Memory,
 }
 

@@ -7,8 +7,8 @@ use std::path::Path;
 /// Bytes gathered before they are written to the file.
 pub(in crate::lsm) const WRITE_BUFFER_BYTES: usize = 256 << 10;
 
-/// Writes `buffer` to the file at `path`, at `offset`, and advances `offset`. The device starts writing at once, so that the final sync is
-/// short.
+/// Writes `buffer` to the file at `path`, at `offset`, and advances `offset`. The device starts writing at once, so
+/// that the final sync is short.
 ///
 /// # Errors
 /// Errors of the write; `offset` is then unchanged.

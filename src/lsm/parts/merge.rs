@@ -4,7 +4,8 @@
 //! that cannot change any read result (`compaction`). The operator's name is durably recorded in the MANIFEST before a
 //! keyspace's first operand, because a different operator could not interpret the operands.
 //!
-//! - The result of a read does not depend on earlier partial merges. The operator must guarantee this: see [`MergeOperator`].
+//! - The result of a read does not depend on earlier partial merges. The operator must guarantee this: see
+//!   [`MergeOperator`].
 //! - Operators run on reader and background threads with no lock held, and cannot write to the engine from a background
 //!   thread. A panic is caught and treated as a failed merge. The operator must keep its own state consistent after
 //!   one.
@@ -52,7 +53,8 @@ pub const OPERATOR_NAME_BYTES_MAX: usize = 255;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub trait MergeOperator: Send + Sync + 'static {
-    /// Returns its name, 1 to 255 bytes, which is stored with the data. Change the name when the operator's behaviour changes.
+    /// Returns its name, 1 to 255 bytes, which is stored with the data. Change the name when the operator's behaviour
+    /// changes.
     fn name(&self) -> &str;
 
     /// Applies `operands` (at least one, oldest first) to `base`, the key's previous value if it had one.
@@ -114,9 +116,11 @@ impl Merger {
         merged.filter(|merged| merged.len() <= VALUE_BYTES_MAX)
     }
 
-    /// Merges neighbours among `operands`, oldest first, as far as the operator can. A merged operand has the tag of its newest part.
+    /// Merges neighbours among `operands`, oldest first, as far as the operator can. A merged operand has the tag of
+    /// its newest part.
     ///
-    /// If merged operands grow, only neighbours of similar length are merged. So each byte is copied at most log2(n) times for n operands.
+    /// If merged operands grow, only neighbours of similar length are merged. So each byte is copied at most log2(n)
+    /// times for n operands.
     pub(in crate::lsm) fn join(&self, key: &[u8], operands: impl Iterator<Item = (Tag, Value)>) -> Vec<(Tag, Value)> {
         // Each part, with whether it can be merged with the one before.
         let mut parts: Vec<(Tag, Value, bool)> = Vec::new();
@@ -184,8 +188,8 @@ impl Merger {
 
 /// Adds numbers: values and operands are `i64`, 8 bytes little-endian; a missing value counts as 0.
 ///
-/// Overflow is checked. A sum outside of `i64` cannot be read until further operands bring it back into range; intermediate sums may exceed
-/// it. A value or operand of another length makes the key unreadable.
+/// Overflow is checked. A sum outside of `i64` cannot be read until further operands bring it back into range;
+/// intermediate sums may exceed it. A value or operand of another length makes the key unreadable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AddI64;
 

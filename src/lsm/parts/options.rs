@@ -23,8 +23,8 @@ pub(in crate::lsm) const FILTER_BITS_PER_KEY_MAX: u8 = 30;
 
 /// The data structure of a memtable.
 ///
-/// [`Options::default`](crate::Options::default) chooses [`Wide`](Self::Wide). `MemtableKind::default()` differs: it returns
-/// [`SkipList`](Self::SkipList), so name the variant that you want.
+/// [`Options::default`](crate::Options::default) chooses [`Wide`](Self::Wide). `MemtableKind::default()` differs: it
+/// returns [`SkipList`](Self::SkipList), so name the variant that you want.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MemtableKind {
     /// A B+tree of wide nodes that contain the first bytes of their keys. A lookup causes few cache misses.
@@ -48,8 +48,8 @@ pub enum Compression {
     /// zstd at level 3. Compresses better but is slower to write and read, so it suits levels that are rarely
     /// rewritten.
     ///
-    /// Without the crate's feature `zstd`, which is on by default, new blocks are compressed with LZ4 instead. Stored zstd blocks remain
-    /// readable.
+    /// Without the crate's feature `zstd`, which is on by default, new blocks are compressed with LZ4 instead. Stored
+    /// zstd blocks remain readable.
     Zstd = 3,
 }
 
@@ -110,7 +110,8 @@ pub struct Options {
     pub create_if_missing: bool,
     /// Refuses to open an existing engine. Default false.
     pub error_if_exists: bool,
-    /// How durable a write is when it returns, unless the write overrides it. Default [`Durability::Sync`]: acknowledged means on disk.
+    /// How durable a write is when it returns, unless the write overrides it. Default [`Durability::Sync`]:
+    /// acknowledged means on disk.
     pub durability: Durability,
     /// Total memory budget for the engine, covering the memtables of all keyspaces, the block cache, indexes, filters
     /// and compactions. Must be at least 4 MiB, and at least 1 MiB per flush or compaction thread. By default there is
@@ -153,7 +154,8 @@ pub struct Options {
     /// options.validate().unwrap();
     /// ```
     pub compression_per_level: Vec<Compression>,
-    /// Bloom filter bits for each key of a table. 0 (no filter) to 30, default 15: one false positive in about 1,400 reads.
+    /// Bloom filter bits for each key of a table. 0 (no filter) to 30, default 15: one false positive in about 1,400
+    /// reads.
     pub filter_bits_per_key: u8,
     /// Number of level 0 tables that triggers a compaction or, with [tiered](CompactionStyle::Tiered) compaction, the
     /// number of similarly sized sorted runs. 1 to 64, default 8. Lower values speed up scans under write load but

@@ -49,7 +49,8 @@ impl<E: Env> Reserve<E> {
         Reserve { env: env.clone(), path, bytes: Mutex::<E, _>::new(bytes), bytes_max: AtomicU64::new(BYTES_MAX) }
     }
 
-    /// Sets the full length so that a MANIFEST of `manifest_bytes` can be replaced. Returns true unless it was and stays a small one.
+    /// Sets the full length so that a MANIFEST of `manifest_bytes` can be replaced. Returns true unless it was and
+    /// stays a small one.
     pub(in crate::lsm) fn cover(&self, manifest_bytes: u64) -> bool {
         let more = if manifest_bytes > SMALL_MANIFEST_BYTES { manifest_bytes.next_power_of_two() } else { 0 };
         self.bytes_max.swap(BYTES_MAX + more, Ordering::Relaxed) > BYTES_MAX || more > 0
@@ -86,7 +87,8 @@ impl<E: Env> Reserve<E> {
         file.len()
     }
 
-    /// Frees some space on the device; returns false if no more can be lent. Up to `wanted` bytes come from the part for a large MANIFEST.
+    /// Frees some space on the device; returns false if no more can be lent. Up to `wanted` bytes come from the part
+    /// for a large MANIFEST.
     pub(in crate::lsm) fn lend(&self, wanted: u64) -> bool {
         let mut bytes = self.bytes.lock();
         let left = bytes.saturating_sub(wanted.min(bytes.saturating_sub(BYTES_MAX)).max(LOAN_BYTES));

@@ -9,12 +9,14 @@
 //!
 //! - **Invariant:** a borrowed value was current when the borrow began. Each value has a generation number, and a stale
 //!   slot is refreshed before use.
-//! - A replaced value lives as long as its readers, or until [`SwapCell::catch_up`]. A replacement updates the free slots. A reader updates
-//!   its own slot before it releases it, in case the value was replaced meanwhile.
+//! - A replaced value lives as long as its readers, or until [`SwapCell::catch_up`]. A replacement updates the free
+//!   slots. A reader updates its own slot before it releases it, in case the value was replaced meanwhile.
 //!
-//! **Checked by** `readers_of_all_shards_see_what_a_lock_would_show` and `a_replaced_value_is_kept_by_its_readers_alone`.
+//! **Checked by** `readers_of_all_shards_see_what_a_lock_would_show` and
+//! `a_replaced_value_is_kept_by_its_readers_alone`.
 //!
-//! Source: RocksDB `ColumnFamilyData::GetThreadLocalSuperVersion`, with shard hints instead of thread-local storage, which fibers share.
+//! Source: RocksDB `ColumnFamilyData::GetThreadLocalSuperVersion`, with shard hints instead of thread-local storage,
+//! which fibers share.
 
 use crate::env::{Env, Mutex, MutexGuard, RwLock};
 use std::ops::Deref;
@@ -179,8 +181,8 @@ mod tests {
         assert_eq!(alive.load(Ordering::SeqCst), 0);
     }
 
-    /// The same guarantees as a lock: readers never get a value older than the newest one before their call, and no value outlives its
-    /// readers.
+    /// The same guarantees as a lock: readers never get a value older than the newest one before their call, and no
+    /// value outlives its readers.
     #[test]
     fn readers_of_all_shards_see_what_a_lock_would_show() {
         let alive = Arc::default();

@@ -1,7 +1,8 @@
 //! [`Value`]: the bytes returned by a read, cheap to clone and independent of the engine's lifetime.
 //!
 //! Large values are slices of the cached block they were read from and keep that block alive. Values shorter than
-//! [`Value::ZERO_COPY_BYTES_MIN`] are copied, so that a kept small value does not pin a block. The shortest ones need no allocation.
+//! [`Value::ZERO_COPY_BYTES_MIN`] are copied, so that a kept small value does not pin a block. The shortest ones need
+//! no allocation.
 
 use bytes::Bytes;
 use std::cmp::Ordering;

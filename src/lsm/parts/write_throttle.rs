@@ -17,7 +17,8 @@ pub(in crate::lsm) struct WriteThrottle {
 }
 
 impl WriteThrottle {
-    /// Adds a write of `bytes` at an allowed rate of `rate` bytes per second. A rate of 0 means no limit, and clears the debt.
+    /// Adds a write of `bytes` at an allowed rate of `rate` bytes per second. A rate of 0 means no limit, and clears
+    /// the debt.
     #[inline]
     pub(in crate::lsm) fn note(&mut self, bytes: u64, rate: u64) {
         self.owed = match rate {

@@ -1,7 +1,8 @@
 //! Compares the engine with a `BTreeMap`: random operations, iterators in both directions, snapshots, reopening.
 //!
-//! Puts, merges, range deletes, ingests and expiring values use the same keys. In half of the runs a compaction filter removes the values
-//! of every seventh key at unpredictable times. Iterations then omit these keys, and gets accept every possible result.
+//! Puts, merges, range deletes, ingests and expiring values use the same keys. In half of the runs a compaction filter
+//! removes the values of every seventh key at unpredictable times. Iterations then omit these keys, and gets accept
+//! every possible result.
 
 use super::{by_hand, key, tiny, value};
 use crate::base::test_scale::scaled;

@@ -1,4 +1,5 @@
-//! Counts the reads of scans. Long scans read large ranges, short ones read only what they need, and neither changes the cache.
+//! Counts the reads of scans. Long scans read large ranges, short ones read only what they need, and neither changes
+//! the cache.
 
 use super::{key, value};
 use crate::lsm::{Compression, DB, Durability, Entry, Options, Statistics, WriteBatch};

@@ -9,7 +9,8 @@
 //! A tree is read without a lock through its super-version and changes under the engine's state lock ([`TreeState`]).
 //!
 //! - Tree IDs are never reused, so WAL replay can recognize operations on a dropped keyspace.
-//! - Entries of a tree with a sequence number up to `TreeState::flushed` are in its tables, all others in its memtables.
+//! - Entries of a tree with a sequence number up to `TreeState::flushed` are in its tables, all others in its
+//!   memtables.
 //! - The log is kept from the smallest [`CommitPosition`] at which a memtable of any tree begins.
 
 use super::skip_ranges::{SkipRangeReader, SkipRanges};
@@ -83,7 +84,8 @@ impl<E: Env> Tree<E> {
 
     /// Returns the skip ranges for a reader that sees everything up to `sees`.
     pub(in crate::lsm) fn notes(&self, sees: SeqNum) -> Option<SkipRangeReader> {
-        // After a filter removed an entry, an older snapshot still sees it, but other readers with the same sequence number do not.
+        // After a filter removed an entry, an older snapshot still sees it, but other readers with the same sequence
+        // number do not.
         let is_filtered = self.options.read().compaction_filter.is_some();
         (!is_filtered).then(|| SkipRangeReader { stretches: Arc::clone(&self.dead) as _, sees })
     }

@@ -52,7 +52,8 @@ impl<'a, E: Env> Below<'a, E> {
     }
 }
 
-/// Returns the newest entry of `key` in `table` that is older than `seq` and no operand: its sequence number and expiry time.
+/// Returns the newest entry of `key` in `table` that is older than `seq` and no operand: its sequence number and expiry
+/// time.
 fn base_in<E: Env>(table: &Arc<Table<E>>, key: &[u8], seq: SeqNum) -> Result<Option<(SeqNum, Expiry)>> {
     let mut iter = table.iter(true);
     iter.seek(key, Tag::seek(SeqNum(seq.0.saturating_sub(1))))?;

@@ -1,10 +1,11 @@
 //! Finds tables that can be dropped unread, because no reader sees any of their entries.
 //!
-//! - *Expired:* every entry is a tombstone that all readers see, or a value that has expired for all of them. No older version of a key
-//!   lies below, so the table hides nothing either.
-//! - *Covered:* range tombstones above, which all readers see, cover all keys of the table and are newer than all its entries. They also
-//!   cover everything that the table's own tombstones hide. The range tombstones stay until nothing lies below them. They must be in tables
-//!   themselves: a range tombstone that is only in the log may be lost with it, and the deleted data must then still exist.
+//! - *Expired:* every entry is a tombstone that all readers see, or a value that has expired for all of them. No older
+//!   version of a key lies below, so the table hides nothing either.
+//! - *Covered:* range tombstones above, which all readers see, cover all keys of the table and are newer than all its
+//!   entries. They also cover everything that the table's own tombstones hide. The range tombstones stay until nothing
+//!   lies below them. They must be in tables themselves: a range tombstone that is only in the log may be lost with it,
+//!   and the deleted data must then still exist.
 //!
 //! Sources: RocksDB `DeleteFilesInRange` and FIFO with a time to live; Pebble "delete-only compactions".
 
@@ -78,8 +79,8 @@ fn covered<E: Env>(
     under_ranges(of, busy, |above, under| is_covered(above, under, busy, oldest))
 }
 
-/// Picks a table that is mostly covered by range tombstones of a newer run or level. It is rewritten in its level, without the covered
-/// entries.
+/// Picks a table that is mostly covered by range tombstones of a newer run or level. It is rewritten in its level,
+/// without the covered entries.
 pub(super) fn pick_mostly<E: Env>(
     of: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,

@@ -8,9 +8,9 @@
 //! and the levels in between stay empty. With the default multiplier, the space overhead is about 10% plus L0 at any
 //! size.
 //!
-//! **Invariant:** all levels between a level and its output level are empty. If the base level moves down because data was deleted, or if
-//! tables written with other options lie above it, these tables are compacted first. **Tripped by** `compaction_skips_level`.
-//! **Checked by** `what_lies_above_the_base_level_goes_down_first`.
+//! **Invariant:** all levels between a level and its output level are empty. If the base level moves down because data
+//! was deleted, or if tables written with other options lie above it, these tables are compacted first. **Tripped by**
+//! `compaction_skips_level`. **Checked by** `what_lies_above_the_base_level_goes_down_first`.
 //!
 //! Source: RocksDB `level_compaction_dynamic_level_bytes`.
 

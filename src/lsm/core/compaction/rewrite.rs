@@ -1,5 +1,5 @@
-//! [`Rewrite`]: turns the entries that a flush or compaction reads into those that it writes. It keeps the entries that [`Retention`]
-//! selects, combines merge operands, removes expired values and applies the user's filter.
+//! [`Rewrite`]: turns the entries that a flush or compaction reads into those that it writes. It keeps the entries that
+//! [`Retention`] selects, combines merge operands, removes expired values and applies the user's filter.
 //!
 //! The caller passes entries in internal key order. A *stripe* is the range of sequence numbers between two adjacent
 //! snapshots, and a *run* is a sequence of adjacent operands for one key within one stripe.
@@ -8,10 +8,11 @@
 //!   operands are partially merged as far as the operator allows. The result takes the newest operand's sequence
 //!   number, because any reader that sees part of the run sees all of it.
 //! - A run never leaves its stripe, since a snapshot in between sees the older operands without the newer ones.
-//! - A value that has expired for all its readers becomes a tombstone, and removes the operands merged onto it before it expired. While
-//!   newer entries of the key may exist elsewhere, the tombstone stores the expiry time.
+//! - A value that has expired for all its readers becomes a tombstone, and removes the operands merged onto it before
+//!   it expired. While newer entries of the key may exist elsewhere, the tombstone stores the expiry time.
 //! - A run on a value that may still expire becomes a value with the same expiry time.
-//! - The filter sees puts and merge results that no snapshot from before the rewrite can see. A removed value becomes a tombstone.
+//! - The filter sees puts and merge results that no snapshot from before the rewrite can see. A removed value becomes a
+//!   tombstone.
 //! - Without an operator, or if it cannot merge the operands, the run is written unchanged.
 //! - A separated value is only loaded as a merge base or for the filter. If the filter keeps it, it stays in its blob
 //!   file.
@@ -60,7 +61,8 @@ pub(in crate::lsm) struct Rewrite<'a, E: Env> {
     values: Arc<ValueFiles<E>>,
     /// Returns when the value of a key in lower levels may expire, given the run above it.
     below: ExpiryBelow<'a>,
-    /// Returns true if newer entries of a key may exist outside the input. It must see every entry from before the readers were listed.
+    /// Returns true if newer entries of a key may exist outside the input. It must see every entry from before the
+    /// readers were listed.
     newer: HasNewer<'a>,
     run: OperandRun,
 }
@@ -80,7 +82,8 @@ struct OperandRun {
 }
 
 impl<'a, E: Env> Rewrite<'a, E> {
-    /// Writes the entries that `readers`, the oldest first, can see. `ranges` are the range tombstones over the entries.
+    /// Writes the entries that `readers`, the oldest first, can see. `ranges` are the range tombstones over the
+    /// entries.
     pub(in crate::lsm) fn new(
         env: &'a E,
         readers: Vec<ReadPoint>,
@@ -99,8 +102,8 @@ impl<'a, E: Env> Rewrite<'a, E> {
         Rewrite { env, retention, times, merger, filtering, has_filtered, values, below, newer, run }
     }
 
-    /// Sets the surroundings of the input. `below` returns when the value below a run may expire. `newer` returns true for keys that may have
-    /// newer entries outside the input.
+    /// Sets the surroundings of the input. `below` returns when the value below a run may expire. `newer` returns true
+    /// for keys that may have newer entries outside the input.
     pub(in crate::lsm) fn between(
         self,
         below: impl Fn(&[u8], &[Operand]) -> Expiry + 'a,
@@ -109,8 +112,8 @@ impl<'a, E: Env> Rewrite<'a, E> {
         Rewrite { below: Box::new(below), newer: Box::new(newer), ..self }
     }
 
-    /// Processes the next entry, and passes finished entries to `out`. `bottom` returns true if lower levels hold no older versions of its
-    /// key.
+    /// Processes the next entry, and passes finished entries to `out`. `bottom` returns true if lower levels hold no
+    /// older versions of its key.
     #[inline]
     pub(in crate::lsm) fn add(
         &mut self,
@@ -228,8 +231,8 @@ impl<'a, E: Env> Rewrite<'a, E> {
         self.values.get(key, reference, false)
     }
 
-    /// Merges the run onto a value that may still expire, and writes the result with the same expiry time. Returns false if an operand
-    /// outlives the value, or if the operator cannot merge them.
+    /// Merges the run onto a value that may still expire, and writes the result with the same expiry time. Returns
+    /// false if an operand outlives the value, or if the operator cannot merge them.
     fn become_expiring(&mut self, base: Read<'_>, bottom: bool, out: Out<'_>) -> Result<bool> {
         let (key, tag, stored) = base;
         let run = &self.run.operands;
@@ -315,7 +318,8 @@ impl OperandRun {
         self.operands.push(operand);
     }
 
-    /// Removes the operands that expired with their value at `expiry`, if it has expired. Returns true if operands remain.
+    /// Removes the operands that expired with their value at `expiry`, if it has expired. Returns true if operands
+    /// remain.
     fn is_left_by(&mut self, expiry: Option<u64>) -> bool {
         if let Some(expiry) = expiry {
             self.operands.reverse();

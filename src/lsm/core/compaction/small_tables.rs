@@ -1,7 +1,8 @@
 //! Merges adjacent small tables within a level, so that the file count scales with the data size rather than with the
 //! number of flushes.
 //!
-//! Tables that overlap nothing move down unchanged. With ascending keys and frequent flushes, no other compaction would ever join them.
+//! Tables that overlap nothing move down unchanged. With ascending keys and frequent flushes, no other compaction would
+//! ever join them.
 //!
 //! **Invariant:** no input makes up more than half of a merge, so each rewrite at least doubles the size of the table
 //! that holds a given byte until it is no longer small. Each merge outputs one table, so merging terminates.

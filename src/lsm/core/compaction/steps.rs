@@ -10,7 +10,8 @@
 //! Each resulting table overlaps just one table below, so compacting it only needs that much space and it is never
 //! split again. The picker selects these tables by its normal rules.
 //!
-//! **Invariant:** with room for its largest file, a leveled keyspace can free its garbage. **Tripped by** `space_compaction_undivided`.
+//! **Invariant:** with room for its largest file, a leveled keyspace can free its garbage. **Tripped by**
+//! `space_compaction_undivided`.
 //!
 //! **Limits:** tiered compactions are not split, nor are compactions from level 0 directly into level 1.
 
@@ -26,7 +27,8 @@ use crate::lsm::versions::version::overlapping;
 use crate::planted;
 use std::sync::Arc;
 
-/// Returns `compaction`, or its first step if it may write more than `room_bytes`. Returns `None` if it has to wait for running ones.
+/// Returns `compaction`, or its first step if it may write more than `room_bytes`. Returns `None` if it has to wait for
+/// running ones.
 pub(in crate::lsm) fn fit<E: Env>(
     env: &E,
     compaction: Compaction<E>,

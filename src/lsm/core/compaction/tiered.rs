@@ -1,16 +1,17 @@
-//! Tiered compaction: merges sorted runs of about the same size into one. Data is rewritten a few times in total, instead of a few times in
-//! each level. In return, reads search more runs, and merging all runs temporarily doubles the space.
+//! Tiered compaction: merges sorted runs of about the same size into one. Data is rewritten a few times in total,
+//! instead of a few times in each level. In return, reads search more runs, and merging all runs temporarily doubles
+//! the space.
 //!
-//! A run is the result of one flush or of one compaction within level 0, or a whole lower level. Runs are ordered by age, and only
-//! neighbours are merged. The picker tries in this order:
+//! A run is the result of one flush or of one compaction within level 0, or a whole lower level. Runs are ordered by
+//! age, and only neighbours are merged. The picker tries in this order:
 //!
 //! 1. Merge everything if the newer runs reach [`AMPLIFICATION_PERCENT`] of the oldest run's size, which bounds space
 //!    amplification.
 //! 2. Merge [`l0_compaction_files`](crate::Options::l0_compaction_files) or more neighbours of about the same size.
 //! 3. Merge the newest runs, so that there are at most half of [`l0_stall_files`](crate::Options::l0_stall_files) runs.
 //!
-//! - **Invariant:** the output lies directly above the next older run: in the lowest free level there, or in level 0 if none is free. A
-//!   directory written with one style can therefore be opened with the other.
+//! - **Invariant:** the output lies directly above the next older run: in the lowest free level there, or in level 0 if
+//!   none is free. A directory written with one style can therefore be opened with the other.
 //! - Runs that share no keys become one without being rewritten.
 //!
 //! **Checked by** `runs_of_one_size_are_merged_and_larger_ones_stay` and `every_set_of_options_gives_the_same_answers`.

@@ -2,8 +2,9 @@
 //!
 //! The transaction owns it, and dropping it releases all locks.
 //!
-//! - A read under a lock returns the newest commit. Other pessimistic transactions cannot change the key until the lock is released. Other
-//!   writers can, and the commit of this transaction detects such a change: the sequence number of the first read of each key is kept.
+//! - A read under a lock returns the newest commit. Other pessimistic transactions cannot change the key until the lock
+//!   is released. Other writers can, and the commit of this transaction detects such a change: the sequence number of
+//!   the first read of each key is kept.
 //! - An undo log records the previous state for every change to a lock or its read, so any earlier state can be
 //!   restored.
 
@@ -113,7 +114,8 @@ impl<E: Env> HeldLocks<E> {
         self.log.len()
     }
 
-    /// Undoes all but the first `len` changes. Releases locks taken since then, and downgrades locks that were shared before.
+    /// Undoes all but the first `len` changes. Releases locks taken since then, and downgrades locks that were shared
+    /// before.
     pub(in crate::lsm) fn truncate(&mut self, len: usize) {
         while self.log.len() > len {
             let Some(Change { key, before }) = self.log.pop() else { return };

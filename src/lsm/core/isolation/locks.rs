@@ -1,7 +1,7 @@
 //! [`LockTable`]: the key locks of an engine's pessimistic transactions.
 //!
-//! Transactions call it on their own threads, and wait here. The table identifies transactions by number and keys by name. A key need not
-//! exist to be locked.
+//! Transactions call it on their own threads, and wait here. The table identifies transactions by number and keys by
+//! name. A key need not exist to be locked.
 //!
 //! - Any number of transactions hold a lock in shared mode, or one holds it exclusively.
 //! - Waiters are served in FIFO order, except that a holder upgrading its shared lock goes ahead of non-holders, which
@@ -129,7 +129,8 @@ impl<E: Env> LockTable<E> {
         self.stripes[(hash % STRIPES) as usize].lock()
     }
 
-    /// Locks `key` of `tree` for `me`, which holds it in shared mode or not at all. Returns true if the transaction had to wait.
+    /// Locks `key` of `tree` for `me`, which holds it in shared mode or not at all. Returns true if the transaction had
+    /// to wait.
     ///
     /// # Errors
     /// `Deadlock`, or `TimedOut` if the lock is not free within `timeout`. The locks of `me` are unchanged.

@@ -3,8 +3,8 @@
 //! Point reads add to it directly, and iterators do so through [`Recorded`], possibly from other threads. It is
 //! validated at commit.
 //!
-//! - Ranges of a keyspace do not touch each other: overlapping or adjacent ranges are merged. A range with the same key at both ends is a
-//!   point.
+//! - Ranges of a keyspace do not touch each other: overlapping or adjacent ranges are merged. A range with the same key
+//!   at both ends is a point.
 //! - Nothing is removed from the set. It only grows, up to the transaction's memory limit.
 
 use super::recent_commits::Touched;
@@ -148,7 +148,8 @@ impl Ranges {
         }
     }
 
-    /// Adds the range from `low` to `edge`, which must not end before it begins. Returns the ranges that were merged with it.
+    /// Adds the range from `low` to `edge`, which must not end before it begins. Returns the ranges that were merged
+    /// with it.
     pub(in crate::lsm) fn join(&mut self, low: &[u8], edge: Edge<'_>) -> Joined {
         let before = self.before(low).filter(|(own, upper)| upper.edge(own).touches(low));
         let behind = self.ranges.range::<[u8], _>((Bound::Excluded(low), Bound::Unbounded));

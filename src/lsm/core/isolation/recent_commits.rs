@@ -4,8 +4,8 @@
 //! The commit leader only maintains it while some transaction is between its two validation passes ([`Checking`]), so
 //! other workloads pay nothing for it.
 //!
-//! - It holds every operation after some sequence number, in order, and records that number. A transaction with an older snapshot searches
-//!   the data instead.
+//! - It holds every operation after some sequence number, in order, and records that number. A transaction with an
+//!   older snapshot searches the data instead.
 
 use crate::base::key::{SeqNum, ValueKind};
 use crate::lsm::data::batch::format::Operation;
@@ -36,7 +36,8 @@ impl Written {
     }
 }
 
-/// The keys that an operation writes: one key, or a range up to but not including `end`. An empty `end` means no upper bound.
+/// The keys that an operation writes: one key, or a range up to but not including `end`. An empty `end` means no upper
+/// bound.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::lsm) struct Touched<'a> {
     pub(in crate::lsm) keyspace: u32,

@@ -5,19 +5,21 @@
 //! keep other writers from waiting on I/O or a memtable scan, it uses [`RecentCommits`] and only searches the data if
 //! those do not go back far enough.
 //!
-//! **Invariant:** while a snapshot at sequence number `s` is registered, the newest entry of every key written after `s` can be found with
-//! its sequence number, tombstones included. Flushes and compactions keep the newest version between two readers, and drop a tombstone only
-//! if every reader sees it (`Retention`). A key has therefore changed since `s` if and only if its newest entry is newer than `s`, wherever
-//! that entry lies. The transaction's snapshot stays registered until the check has finished.
+//! **Invariant:** while a snapshot at sequence number `s` is registered, the newest entry of every key written after
+//! `s` can be found with its sequence number, tombstones included. Flushes and compactions keep the newest version
+//! between two readers, and drop a tombstone only if every reader sees it (`Retention`). A key has therefore changed
+//! since `s` if and only if its newest entry is newer than `s`, wherever that entry lies. The transaction's snapshot
+//! stays registered until the check has finished.
 //!
 //! - A range tombstone counts as an entry of every key that it covers.
-//! - The closer a version of a key is to the active memtable, the newer it is. The first source that holds the key therefore decides.
+//! - The closer a version of a key is to the active memtable, the newer it is. The first source that holds the key
+//!   therefore decides.
 //! - A memtable that was full at `s`, and a table whose newest entry existed at `s`, cannot hold newer data.
-//! - Within a commit group, a transaction's reads are also compared with the writes of the batches before it. A failed transaction is
-//!   removed from the group, and has no effect on the others.
+//! - Within a commit group, a transaction's reads are also compared with the writes of the batches before it. A failed
+//!   transaction is removed from the group, and has no effect on the others.
 //!
-//! **Tripped by** `txn_validation_skipped`, `txn_tables_unchecked`, `txn_range_deletes_unchecked` and `txn_group_unchecked`. **Checked by**
-//! `a_deletion_conflicts_even_if_its_tombstone_has_reached_the_bottom`.
+//! **Tripped by** `txn_validation_skipped`, `txn_tables_unchecked`, `txn_range_deletes_unchecked` and
+//! `txn_group_unchecked`. **Checked by** `a_deletion_conflicts_even_if_its_tombstone_has_reached_the_bottom`.
 
 use super::shown;
 use crate::base::key::{SeqNum, Tag};
@@ -46,7 +48,8 @@ pub(in crate::lsm) struct Validation<E: Env> {
 }
 
 impl<E: Env> Validation<E> {
-    /// Creates the check of `reads`, taken at `since`, and of the reads under locks. Runs it against all visible commits.
+    /// Creates the check of `reads`, taken at `since`, and of the reads under locks. Runs it against all visible
+    /// commits.
     ///
     /// # Errors
     /// [`Conflict`](crate::ErrorKind::Conflict), or the error of a table that could not be read.
@@ -188,8 +191,8 @@ impl<E: Env> ChangeScan<'_, E> {
         Ok(())
     }
 
-    /// Returns the sequence number of the newest entry of `key`, or of a range tombstone over it. Searches only sources that may hold data
-    /// newer than `since`. Returns 0 if they have neither.
+    /// Returns the sequence number of the newest entry of `key`, or of a range tombstone over it. Searches only sources
+    /// that may hold data newer than `since`. Returns 0 if they have neither.
     fn newest(&self, key: &[u8]) -> Result<SeqNum> {
         let covered_at = SeqNum::MAX;
         planted!(self.core.env, "txn_range_deletes_unchecked" => let covered_at = SeqNum(0));
@@ -235,7 +238,8 @@ impl<E: Env> ChangeScan<'_, E> {
         std::iter::once(&self.current.memtable).chain(full.map(|full| &full.memtable))
     }
 
-    /// Returns the tables that hold entries newer than `since`, with their level. For any one key the newest table comes first.
+    /// Returns the tables that hold entries newer than `since`, with their level. For any one key the newest table
+    /// comes first.
     fn tables(&self) -> impl Iterator<Item = (usize, &Arc<Table<E>>)> {
         let since = self.since;
         planted!(self.core.env, "txn_tables_unchecked" => let since = SeqNum::MAX);

@@ -1,7 +1,8 @@
 //! [`records_of`] splits a WAL frame into its records.
 //!
 //! Consecutive commits share a frame until it is written to the operating system; see
-//! [`LogOptions::joined_bytes`](crate::log::LogOptions::joined_bytes). Every reader of the log uses this function, on any thread.
+//! [`LogOptions::joined_bytes`](crate::log::LogOptions::joined_bytes). Every reader of the log uses this function, on
+//! any thread.
 //!
 //! **Invariant:** each record is read at the position that its append returned, so a position cleanly separates the
 //! record that ends there from the one that starts there. **Tripped by** `wal_shared_frame_skipped`.

@@ -1,7 +1,8 @@
 //! [`WriteBatch`]: operations that commit together, in one log record, or not at all.
 //!
-//! The user builds a batch on any thread and passes it to [`Engine::write`](crate::lsm::Engine::write), which copies its bytes into the log
-//! unchanged. Building a batch never fails. If a key or value exceeds the limits of [`crate::base::limits`], the write is refused.
+//! The user builds a batch on any thread and passes it to [`Engine::write`](crate::lsm::Engine::write), which copies
+//! its bytes into the log unchanged. Building a batch never fails. If a key or value exceeds the limits of
+//! [`crate::base::limits`], the write is refused.
 
 pub mod format;
 pub(crate) mod frame;
@@ -68,7 +69,8 @@ impl WriteBatch {
         self.push(Operation { keyspace: 0, kind: ValueKind::Delete, key: key.as_ref(), value: &[] });
     }
 
-    /// Sets `key` to `value`, which expires `ttl` after the commit; see [`Engine::put_with_ttl`](crate::lsm::Engine::put_with_ttl).
+    /// Sets `key` to `value`, which expires `ttl` after the commit; see
+    /// [`Engine::put_with_ttl`](crate::lsm::Engine::put_with_ttl).
     pub fn put_with_ttl(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) {
         let value = ttl::format::encode(ttl, value.as_ref());
         let keyspace = DEFAULT_KEYSPACE;
@@ -174,7 +176,8 @@ impl WriteBatch {
         Ok(at)
     }
 
-    /// Returns the operation at offset `at`, which came from [`try_push`](Self::try_push) or [`positions`](Self::positions).
+    /// Returns the operation at offset `at`, which came from [`try_push`](Self::try_push) or
+    /// [`positions`](Self::positions).
     pub(in crate::lsm) fn operation_at(&self, at: usize) -> Operation<'_> {
         let operation = Operations::new(&self.operations[at..]).next().expect("an operation lies there");
         operation.expect("a batch holds what it encoded")
@@ -219,7 +222,8 @@ impl WriteBatch {
         !self.expiring.is_empty()
     }
 
-    /// Stamps the batch with its commit time `now`: each time to live becomes an expiry time, and each merge operand stores `now`.
+    /// Stamps the batch with its commit time `now`: each time to live becomes an expiry time, and each merge operand
+    /// stores `now`.
     ///
     /// # Errors
     /// The operands or the batch exceed their size limit with the added bytes.

@@ -9,8 +9,8 @@ use crate::lsm::parts::cold::{ColdStorage, last_used};
 use std::path::Path;
 
 impl ColdStorage {
-    /// Returns the cold storage with which the engine in directory `path` was last opened, for tools that know only this path. Returns
-    /// `None` if it never had a cold directory.
+    /// Returns the cold storage with which the engine in directory `path` was last opened, for tools that know only
+    /// this path. Returns `None` if it never had a cold directory.
     ///
     /// # Errors
     /// [`Corruption`](crate::ErrorKind::Corruption) if the `COLD` file is corrupt and cold tables may exist, or an I/O

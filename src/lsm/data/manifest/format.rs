@@ -518,8 +518,8 @@ fn record_at(bytes: &[u8], file_no: u64, offset: usize) -> Option<(&[u8], usize)
 /// Corruption found while decoding: the offset and a description.
 pub type Damage = (u64, &'static str);
 
-/// Decodes the whole of file `file_no`. Returns its edits in order and the offset where they end; a torn tail may follow. `key` belongs to
-/// its [`key_header`].
+/// Decodes the whole of file `file_no`. Returns its edits in order and the offset where they end; a torn tail may
+/// follow. `key` belongs to its [`key_header`].
 pub fn decode_file(bytes: &[u8], file_no: u64, key: Option<&FileKey>) -> Result<(Vec<VersionEdit>, u64), Damage> {
     let header = FileHeader::decode(bytes, file_no)?;
     if header.encrypted != key.is_some() {

@@ -133,7 +133,8 @@ fn set(blocks: &[Block], key: &[u8]) {
     }
 }
 
-/// Returns word and bit of each probe. Each probe takes nine bits of the low half of the hash, which is multiplied in between.
+/// Returns word and bit of each probe. Each probe takes nine bits of the low half of the hash, which is multiplied in
+/// between.
 #[inline]
 fn probes(hash: u64) -> impl Iterator<Item = (usize, u64)> {
     let mut state = hash as u32;

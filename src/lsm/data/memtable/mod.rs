@@ -3,7 +3,8 @@
 //! Entries are inserted by the commit leader or, in a wide memtable, by several writers at once. Any number of readers
 //! can look up and iterate concurrently without blocking. A flush starts after the last insert.
 //!
-//! - A reader sees an entry completely or not at all. It sees every entry whose `insert` returned before the read began.
+//! - A reader sees an entry completely or not at all. It sees every entry whose `insert` returned before the read
+//!   began.
 //! - Entries are never moved, changed or removed before the whole memtable is dropped.
 //! - An internal key is inserted once.
 //!

@@ -1,7 +1,8 @@
 //! [`ChunkPool`] recycles the memory of flushed memtables. Fresh memory costs a page fault per 4 KiB, which accounts
 //! for a quarter of a large write's time.
 //!
-//! The writer of a memtable takes chunks, and its last reader returns them. The lock is never held during an `Env` operation.
+//! The writer of a memtable takes chunks, and its last reader returns them. The lock is never held during an `Env`
+//! operation.
 //!
 //! New chunks are only mapped when the pool is empty, so pooling never raises peak memory usage. The pool is emptied
 //! when the write rate is low.

@@ -1,10 +1,12 @@
 //! [`SortedBatch`]: a large write batch that serves as a memtable. Its operations are not copied.
 //!
-//! The writer builds it on its own thread, before it waits for the commit leader. The leader only assigns the sequence numbers and replaces
-//! the empty memtable. A batch of a gigabyte is therefore neither copied nor inserted entry by entry while other writers wait.
+//! The writer builds it on its own thread, before it waits for the commit leader. The leader only assigns the sequence
+//! numbers and replaces the empty memtable. A batch of a gigabyte is therefore neither copied nor inserted entry by
+//! entry while other writers wait.
 //!
 //! - Nothing is ever inserted: the memtable is full from the start, and is flushed like any full memtable.
-//! - Its operations belong to one keyspace and contain no range deletes. Operation `i` has the sequence number `before + 1 + i`.
+//! - Its operations belong to one keyspace and contain no range deletes. Operation `i` has the sequence number
+//!   `before + 1 + i`.
 //! - The sequence numbers are assigned before any reader sees it.
 //!
 //! Lookups binary-search an array of operations. Each element caches the eight key bytes that follow the common prefix.
@@ -40,7 +42,8 @@ struct OperationRef {
 }
 
 impl SortedBatch {
-    /// Sorts `batch`, which must not be empty. Returns it as the error if it writes to several keyspaces or deletes ranges.
+    /// Sorts `batch`, which must not be empty. Returns it as the error if it writes to several keyspaces or deletes
+    /// ranges.
     pub(in crate::lsm) fn new(batch: WriteBatch) -> std::result::Result<SortedBatch, WriteBatch> {
         let keyspace = batch.operation_at(0).keyspace;
         let fits =

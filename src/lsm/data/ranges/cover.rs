@@ -1,12 +1,13 @@
 //! [`Uncovered`]: a cursor over one source that omits entries covered by range tombstones.
 //!
-//! It sits between a source and the merge, in both directions, and only if there are range tombstones. Otherwise reading has no extra cost.
-//! No reader at the cursor's sequence number or later sees the omitted entries in any version.
+//! It sits between a source and the merge, in both directions, and only if there are range tombstones. Otherwise
+//! reading has no extra cost. No reader at the cursor's sequence number or later sees the omitted entries in any
+//! version.
 //!
-//! - Entries covered by a tombstone of a newer source are skipped with a seek, because all of them are older. Whole blocks and tables are
-//!   never read.
-//! - For tombstones of the same source, sequence numbers are compared and covered entries are skipped one by one. After several in a row in
-//!   a memtable, the cursor seeks to the next keys written after the tombstone ([`Rewritten`]).
+//! - Entries covered by a tombstone of a newer source are skipped with a seek, because all of them are older. Whole
+//!   blocks and tables are never read.
+//! - For tombstones of the same source, sequence numbers are compared and covered entries are skipped one by one. After
+//!   several in a row in a memtable, the cursor seeks to the next keys written after the tombstone ([`Rewritten`]).
 //! - An iteration over a part of the key space reads no covered entries outside that part ([`Limits`]).
 
 use super::ends_behind;
@@ -61,7 +62,8 @@ impl Cover {
         Cover { layers: Arc::clone(layers), which, low, high, newest: SeqNum(0), known: false }
     }
 
-    /// Returns the newest tombstone over `key`, 0 if there is none. Afterwards `low` and `high` bound the span that contains `key`.
+    /// Returns the newest tombstone over `key`, 0 if there is none. Afterwards `low` and `high` bound the span that
+    /// contains `key`.
     #[inline]
     pub(in crate::lsm) fn over(&mut self, key: &[u8]) -> SeqNum {
         if !self.known || key < self.low.as_slice() || !ends_behind(&self.high, key) {
@@ -102,7 +104,8 @@ struct Newer {
 }
 
 impl Newer {
-    /// Returns the key ranges written under `tombstone`. Keys recorded after the first call are too new for this reader.
+    /// Returns the key ranges written under `tombstone`. Keys recorded after the first call are too new for this
+    /// reader.
     fn under(&mut self, tombstone: SeqNum) -> &[Stretch] {
         if self.of != tombstone {
             self.of = tombstone;
@@ -112,7 +115,8 @@ impl Newer {
     }
 }
 
-/// The part of the key space to iterate over: from `low` up to but not including `high`. An empty `high` means no upper bound.
+/// The part of the key space to iterate over: from `low` up to but not including `high`. An empty `high` means no upper
+/// bound.
 #[derive(Clone, Debug, Default)]
 pub(in crate::lsm) struct Limits {
     pub(in crate::lsm) low: Vec<u8>,
@@ -140,8 +144,8 @@ struct Uncovered {
 /// A cursor over one source, and the range tombstones of that source. For a memtable, also the keys written under them.
 pub(in crate::lsm) type Covering = (Box<dyn InternalIterator>, Vec<Layer>, Option<Arc<Rewritten>>);
 
-/// Wraps cursors so that they omit covered entries. The newest source comes first, and the iteration stays within `limits`. With
-/// `shown_backward` a planted bug returns covered entries in backward iteration.
+/// Wraps cursors so that they omit covered entries. The newest source comes first, and the iteration stays within
+/// `limits`. With `shown_backward` a planted bug returns covered entries in backward iteration.
 pub(in crate::lsm) fn uncovered(
     sources: Vec<Covering>,
     limits: Arc<Limits>,
@@ -380,7 +384,8 @@ mod tests {
         memtable.insert(&key(range.start), Tag::new(SeqNum(seq), ValueKind::RangeDelete), &key(range.end));
     }
 
-    /// Returns a cursor over the entries of `memtable` within `limits` that are visible at `seq`, and the counter of its moves.
+    /// Returns a cursor over the entries of `memtable` within `limits` that are visible at `seq`, and the counter of
+    /// its moves.
     fn walk(memtable: &AnyMemtable, seq: u64, limits: Limits) -> (Box<dyn InternalIterator>, Arc<AtomicUsize>) {
         let moves = Arc::new(AtomicUsize::new(0));
         let layers = memtable.ranges().into_iter().map(|set| Layer { sets: vec![set], seq: SeqNum(seq) }).collect();

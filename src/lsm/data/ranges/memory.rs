@@ -1,6 +1,7 @@
 //! [`MemoryRanges`]: a memtable's range tombstones, stored separately from its point entries.
 //!
-//! The commit leader adds tombstones, one at a time, while readers query them. If a memtable has none, a reader needs one load.
+//! The commit leader adds tombstones, one at a time, while readers query them. If a memtable has none, a reader needs
+//! one load.
 //!
 //! - A read sees every tombstone that was added before it began.
 //! - Tombstones are grouped into chunks, each at least twice as large as the next until they reach [`PIECE_MAX`].

@@ -1,4 +1,5 @@
-//! Range deletes: one tombstone for all keys from `begin` up to but not including `end`, in the log, in memory and in tables.
+//! Range deletes: one tombstone for all keys from `begin` up to but not including `end`, in the log, in memory and in
+//! tables.
 //!
 //! | file | content |
 //! |---|---|
@@ -16,7 +17,8 @@
 //!   `TableInfo::high`), and a tombstone hides every entry that it covers in lower sources.
 //! - An empty end means no upper bound. A range without keys is never written.
 //!
-//! **Tripped by** `range_tombstone_cut_short`. **Checked by** `a_range_is_gone_in_memory_in_tables_and_after_each_way_to_go_on`,
+//! **Tripped by** `range_tombstone_cut_short`. **Checked by**
+//! `a_range_is_gone_in_memory_in_tables_and_after_each_way_to_go_on`,
 //! `ranges_become_half_open_and_an_open_end_is_empty` and `ranges_without_keys_are_none`.
 
 mod cover;

@@ -4,8 +4,8 @@
 //! stripe matters. A tombstone can be dropped if every reader sees it and lower levels hold no older data in its range,
 //! because the same job drops the entries that it covers.
 //!
-//! - All fragments together cover exactly the ranges of the kept tombstones. A tombstone that extends beyond a table is cut there, and the
-//!   rest goes to the next table.
+//! - All fragments together cover exactly the ranges of the kept tombstones. A tombstone that extends beyond a table is
+//!   cut there, and the rest goes to the next table.
 
 use super::ends_behind;
 use super::format::Fragment;
@@ -18,8 +18,9 @@ use std::collections::VecDeque;
 pub(in crate::lsm) struct Fragments(VecDeque<Fragment>);
 
 impl Fragments {
-    /// Returns the tombstones of `set` that `readers` need; the readers ascend as in `Retention`. `is_bottom` returns true if lower levels
-    /// hold no older versions of the keys from its first argument up to but not including its second.
+    /// Returns the tombstones of `set` that `readers` need; the readers ascend as in `Retention`. `is_bottom` returns
+    /// true if lower levels hold no older versions of the keys from its first argument up to but not including its
+    /// second.
     pub(in crate::lsm) fn kept(
         set: &RangeTombstones,
         readers: &[SeqNum],

@@ -7,8 +7,8 @@
 //! - A tombstone has at most [`STRETCHES_MAX`] ranges. Beyond that, a new key extends the adjacent range with which it
 //!   shares the longer prefix.
 //! - A key is recorded before its entry is inserted, so the ranges contain every entry that a reader can see.
-//! - A key is recorded only for the newest tombstone over it. A reader for which that is the newest tombstone sees no key recorded for
-//!   others.
+//! - A key is recorded only for the newest tombstone over it. A reader for which that is the newest tombstone sees no
+//!   key recorded for others.
 
 use crate::base::key::SeqNum;
 use crate::env::{Env, RwLock};

@@ -21,7 +21,8 @@ pub(in crate::lsm) struct Tombstone {
     pub(in crate::lsm) seq: SeqNum,
 }
 
-/// A key range with the same tombstones throughout: from `low` up to but not including `high`. An empty `high` means no upper bound.
+/// A key range with the same tombstones throughout: from `low` up to but not including `high`. An empty `high` means no
+/// upper bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TombstoneSpan<'a> {
     pub(super) low: &'a [u8],
@@ -82,7 +83,8 @@ impl RangeTombstones {
     /// If `all` is empty, or if a tombstone covers no keys.
     pub(in crate::lsm) fn new(mut all: Vec<Tombstone>) -> RangeTombstones {
         assert!(!all.is_empty(), "a set of range tombstones has one");
-        // The input mostly consists of sorted sets. Without overlaps the bounds are then sorted too, and both sorts are cheap.
+        // The input mostly consists of sorted sets. Without overlaps the bounds are then sorted too, and both sorts are
+        // cheap.
         all.sort_by(|a, b| a.begin.cmp(&b.begin));
         let is_endless = all.iter().any(|one| one.end.is_empty());
         let ends = |one: &Tombstone| Some(Arc::clone(&one.end)).filter(|end| !end.is_empty());
@@ -164,16 +166,18 @@ impl RangeTombstones {
         held.map(|(leaf, _)| self.newest_over(leaf, SeqNum::MAX)).max().unwrap_or_default()
     }
 
-    /// Returns the end of the covered range that contains `key`. All keys from `key` up to this end are under tombstones that are visible
-    /// at `seq` and newer than `older`. An empty end means no upper bound; `None` means that `key` is not covered.
+    /// Returns the end of the covered range that contains `key`. All keys from `key` up to this end are under
+    /// tombstones that are visible at `seq` and newer than `older`. An empty end means no upper bound; `None` means
+    /// that `key` is not covered.
     pub(in crate::lsm) fn covered_until(&self, key: &[u8], older: SeqNum, seq: SeqNum) -> Option<&[u8]> {
         let first = self.bounds.count_to(key).checked_sub(1)?;
         let covered = (first..self.leaves).take_while(|leaf| self.newest_over(*leaf, seq) > older);
         covered.last().map(|leaf| self.leaf(leaf).1)
     }
 
-    /// Returns the covered ranges between `low` and `edge`, ascending, each with begin and end. Their keys are under tombstones that are
-    /// visible at `seq` and newer than `older`. The first and last range may extend beyond `low` and `edge`.
+    /// Returns the covered ranges between `low` and `edge`, ascending, each with begin and end. Their keys are under
+    /// tombstones that are visible at `seq` and newer than `older`. The first and last range may extend beyond `low`
+    /// and `edge`.
     pub(in crate::lsm) fn covered_between(
         &self,
         low: &[u8],

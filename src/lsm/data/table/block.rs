@@ -93,7 +93,8 @@ impl BlockBuilder {
         self.bytes_sharing(self.prefix_len)
     }
 
-    /// Returns the approximate length of the entries so far if `key` joins the block. A shorter common prefix makes every suffix longer.
+    /// Returns the approximate length of the entries so far if `key` joins the block. A shorter common prefix makes
+    /// every suffix longer.
     pub(super) fn bytes_beside(&self, key: &[u8]) -> usize {
         let first = self.entries.first().map_or(&[][..], |first| &self.keys[..first.key_end.min(self.prefix_len)]);
         self.bytes_sharing(common_len(first, key))
@@ -329,8 +330,8 @@ impl<'a> Block<'a> {
         order.then_with(|| entry.rest.cmp(target.rest)).then_with(|| entry.suffix_len.cmp(&target.suffix_len))
     }
 
-    /// Returns the newest entry of `key` at or below `tag` (see [`Tag::seek`]) with the range of its value; `hash` is `hash64(key, 0)`. If
-    /// there is none, the next block may hold an older version.
+    /// Returns the newest entry of `key` at or below `tag` (see [`Tag::seek`]) with the range of its value; `hash` is
+    /// `hash64(key, 0)`. If there is none, the next block may hold an older version.
     ///
     /// # Errors
     /// A failed check of an entry that was read.
@@ -380,7 +381,8 @@ impl<'a> Block<'a> {
         Ok(low)
     }
 
-    /// Reads entry `at`: replaces the contents of `key` with its user key, and returns its tag and the range of its value.
+    /// Reads entry `at`: replaces the contents of `key` with its user key, and returns its tag and the range of its
+    /// value.
     ///
     /// # Errors
     /// The check that failed.

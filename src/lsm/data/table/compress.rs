@@ -1,11 +1,11 @@
 //! Block compression: codecs, the decision to compress, and bounded decompression.
 //!
-//! Sealing a block calls this module ([`format`](super::format)). If a codec does not shrink a block by at least an eighth, the block is
-//! stored as is, and reading it is a plain slice. Decompression never writes or allocates past the stated length. That length is bounded by
-//! the maximum that the codec can produce from the payload.
+//! Sealing a block calls this module ([`format`](super::format)). If a codec does not shrink a block by at least an
+//! eighth, the block is stored as is, and reading it is a plain slice. Decompression never writes or allocates past the
+//! stated length. That length is bounded by the maximum that the codec can produce from the payload.
 //!
-//! Tables of level 0 are compressed too, although most are rewritten soon. This reduces writes, and a table that overlaps no other can move
-//! down unchanged.
+//! Tables of level 0 are compressed too, although most are rewritten soon. This reduces writes, and a table that
+//! overlaps no other can move down unchanged.
 
 use super::format::Damage;
 use super::zstandard;

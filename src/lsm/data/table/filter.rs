@@ -6,7 +6,8 @@
 //! page, which load in parallel. Blocking costs little accuracy: at 15 bits per key the false positive rate is 0.085%,
 //! versus 0.072% unblocked. Single-cache-line blocks would give 0.115%, above the documented 0.1%.
 //!
-//! Probes are 11-bit fields of `hash * odd constant`. Each product yields five fields, and a further multiplication yields the next five.
+//! Probes are 11-bit fields of `hash * odd constant`. Each product yields five fields, and a further multiplication
+//! yields the next five.
 
 use super::format::Damage;
 use crate::base::coding::{get_u32, put_u32};
@@ -34,8 +35,8 @@ fn block_of(hash: u64, blocks: usize) -> usize {
     (((hash >> 32) * blocks as u64) >> 32) as usize
 }
 
-/// Calls `visit` with each bit number of `hash`, and returns true if every call did. Stops after a group of five that contained a false: a
-/// branch for each bit would cost more in mispredictions than reading the bits.
+/// Calls `visit` with each bit number of `hash`, and returns true if every call did. Stops after a group of five that
+/// contained a false: a branch for each bit would cost more in mispredictions than reading the bits.
 #[inline]
 fn probe(hash: u64, probes: u8, mut visit: impl FnMut(usize) -> bool) -> bool {
     let mut product = hash;

@@ -1,7 +1,7 @@
 //! [`TableIterator`]: a cursor over one table, in both directions.
 //!
-//! A cursor belongs to one thread at a time. It holds its current block and copies only the key, because blocks store keys in parts. Moving
-//! within a block allocates nothing and reads nothing.
+//! A cursor belongs to one thread at a time. It holds its current block and copies only the key, because blocks store
+//! keys in parts. Moving within a block allocates nothing and reads nothing.
 //!
 //! **Read-ahead** starts after two consecutive moves to an adjacent block in the same direction. It begins at 16 KiB
 //! and doubles up to 256 KiB (less under a small memory budget), and never crosses a partition boundary. A compaction
@@ -329,8 +329,9 @@ impl<E: Env> TableIterator<E> {
         self.stand_on(self.view().len() - 1)
     }
 
-    /// Returns the tag to search for. If the table stores its entries without their sequence number, the result sorts before or after all
-    /// stored versions of a key. It sorts before them if `is_before` is true for `tag` and the actual tag of the entries.
+    /// Returns the tag to search for. If the table stores its entries without their sequence number, the result sorts
+    /// before or after all stored versions of a key. It sorts before them if `is_before` is true for `tag` and the
+    /// actual tag of the entries.
     #[inline]
     fn stored(&self, tag: Tag, is_before: fn(&Tag, &Tag) -> bool) -> Tag {
         match self.table.given() {

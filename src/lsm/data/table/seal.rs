@@ -80,7 +80,8 @@ impl<'a> Seal<'a> {
     /// Checks the sealed block `stored`, which was read at `offset`, and returns its decompressed payload.
     ///
     /// # Errors
-    /// The check that failed. The allocation is bounded by the maximum that the compression can produce from the payload.
+    /// The check that failed. The allocation is bounded by the maximum that the compression can produce from the
+    /// payload.
     pub fn unseal(&self, stored: &[u8], offset: u64) -> Result<Bytes, Damage> {
         if self.key.is_some() {
             return self.unseal_owned(stored.to_vec(), offset);
@@ -134,7 +135,8 @@ impl<'a> Seal<'a> {
         fields(stored, payload_len)
     }
 
-    /// Returns the length of the sealed block at the start of `bytes`, which lie at `offset`. The block ends where its check passes.
+    /// Returns the length of the sealed block at the start of `bytes`, which lie at `offset`. The block ends where its
+    /// check passes.
     pub fn find_end(&self, bytes: &[u8], offset: u64) -> Option<usize> {
         let payload_len_max = bytes.len().checked_sub(self.bytes())?.min(BLOCK_RAW_BYTES_MAX);
         // Compute the check only where the fields before it are plausible.

@@ -15,7 +15,8 @@
 //!   reading in the MANIFEST, which can yield an earlier time if the wall clock was set back in between.
 //! - A value expires at the latest when the engine has been open for its time to live.
 //!
-//! **Tripped by** `ttl_clock_goes_back`. **Checked by** `steps_of_the_wall_clock_change_nothing_while_the_engine_is_open` and
+//! **Tripped by** `ttl_clock_goes_back`. **Checked by**
+//! `steps_of_the_wall_clock_change_nothing_while_the_engine_is_open` and
 //! `a_wrong_wall_clock_neither_drops_nor_keeps_values`.
 //!
 //! **Limit:** a wall clock error of less than a year at open goes undetected.
@@ -59,7 +60,8 @@ impl Reading {
         let away = wall.saturating_sub(self.wall);
         match self.time {
             0 => (wall, 0),
-            // A wall clock that was behind at the last reading, and is right now, has leapt no further than to its own time.
+            // A wall clock that was behind at the last reading, and is right now, has leapt no further than to its own
+            // time.
             time if away > AWAY_MAX => {
                 let leap = away.min(wall.saturating_sub(time));
                 (time + leap, leap)
@@ -92,7 +94,8 @@ impl Clock {
         clock
     }
 
-    /// Returns the part of the current time that may be an error of the wall clock. Values that expire within it must not be removed.
+    /// Returns the part of the current time that may be an error of the wall clock. Values that expire within it must
+    /// not be removed.
     pub(in crate::lsm) fn leap(&self) -> u64 {
         self.leap.load(Ordering::Acquire)
     }
@@ -102,7 +105,8 @@ impl Clock {
         self.leap.store(0, Ordering::Release);
     }
 
-    /// Enables the clock, once `record` has stored the reading from which it begins. Called before the first expiring value is written.
+    /// Enables the clock, once `record` has stored the reading from which it begins. Called before the first expiring
+    /// value is written.
     ///
     /// # Errors
     /// Those of `record`. The clock is as before.
@@ -131,7 +135,8 @@ impl Clock {
         self.used.load(Ordering::Acquire)
     }
 
-    /// Returns the current time, or 0 if nothing ever expires. A reader calls this after it has loaded its data sources.
+    /// Returns the current time, or 0 if nothing ever expires. A reader calls this after it has loaded its data
+    /// sources.
     #[inline]
     pub(in crate::lsm) fn now<E: Env>(&self, env: &E) -> u64 {
         if self.is_used() { self.read(env) } else { 0 }

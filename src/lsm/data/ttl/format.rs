@@ -54,13 +54,14 @@ pub fn with_time(time: u64, value: &[u8]) -> Vec<u8> {
     [&time.min(TO_LIVE - 1).to_le_bytes()[..], value].concat()
 }
 
-/// Returns the expiry time of `bytes`, and the value. For an uncommitted value the time is at least 2^63. Returns `None` if there are fewer
-/// than 8 bytes.
+/// Returns the expiry time of `bytes`, and the value. For an uncommitted value the time is at least 2^63. Returns
+/// `None` if there are fewer than 8 bytes.
 pub fn decode(bytes: &[u8]) -> Option<(u64, &[u8])> {
     Some((get_u64(bytes, 0)?, &bytes[EXPIRY_BYTES..]))
 }
 
-/// Returns the time from `now` until a [decoded](decode) `expiry`. An uncommitted value has its whole time to live left.
+/// Returns the time from `now` until a [decoded](decode) `expiry`. An uncommitted value has its whole time to live
+/// left.
 pub(in crate::lsm) fn time_left(expiry: u64, now: u64) -> Duration {
     Duration::from_micros(if expiry & TO_LIVE == 0 { expiry.saturating_sub(now) } else { expiry & !TO_LIVE })
 }

@@ -6,12 +6,13 @@
 //!
 //! - Every reader evaluates expiry at one fixed time: its creation for a snapshot, transaction or iterator, the last
 //!   refresh for a read-only view, and the current time for a get.
-//! - A table records when its values expire ([`expiries`]), so that compactions free their space without further writes.
+//! - A table records when its values expire ([`expiries`]), so that compactions free their space without further
+//!   writes.
 //! - While the engine is open, the TTL clock runs independently of the wall clock. It is saved in the MANIFEST on
 //!   flush, compaction and close, and resumes from there on open.
 //! - An engine without expiring values never reads the clock. It uses time 0, at which nothing has expired.
-//! - An operand merged onto an expiring value expires with it. A merge after the expiry starts from an absent value (`operand`). The result
-//!   of a read does not depend on when the operands were combined.
+//! - An operand merged onto an expiring value expires with it. A merge after the expiry starts from an absent value
+//!   (`operand`). The result of a read does not depend on when the operands were combined.
 
 mod clock;
 pub mod expiries;
@@ -34,7 +35,8 @@ pub(in crate::lsm) fn alive(bytes: &Value, time: u64) -> Option<Value> {
     (expiry > time).then(|| bytes.slice_from(EXPIRY_BYTES..))
 }
 
-/// The read point of a reader: it sees all commits up to a sequence number, except values that have expired at a given time.
+/// The read point of a reader: it sees all commits up to a sequence number, except values that have expired at a given
+/// time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::lsm) struct ReadPoint {
     pub(in crate::lsm) seq: SeqNum,

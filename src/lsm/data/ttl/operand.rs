@@ -1,17 +1,17 @@
 //! [`Operand`]: a merge operand, which expires with the value below it.
 //!
-//! Once an engine has expiring values, each operand is stored with its commit time. Consider a value that expires at `e`, and its operands
-//! from oldest to newest:
+//! Once an engine has expiring values, each operand is stored with its commit time. Consider a value that expires at
+//! `e`, and its operands from oldest to newest:
 //!
 //! - Before `e` all operands are merged onto the value.
-//! - From `e` on the value is absent, and so are the operands before the first one that was committed at `e` or later. That operand and all
-//!   newer ones are merged onto an absent value. Sequence numbers define the order, since the commit times of concurrent commits may be
-//!   in another order.
+//! - From `e` on the value is absent, and so are the operands before the first one that was committed at `e` or later.
+//!   That operand and all newer ones are merged onto an absent value. Sequence numbers define the order, since the
+//!   commit times of concurrent commits may be in another order.
 //! - An operand without a commit time, from an earlier version, outlives the value.
 //!
-//! **Invariant:** merging operands early changes no result. [`join_alike`] merges those that expire together for every possible base. Only
-//! a commit in progress at `e` may count as before or after it. **Checked by** `operands_of_a_flush_are_joined_though_values_expire` and
-//! `what_is_merged_lives_as_long_as_what_it_is_merged_onto`.
+//! **Invariant:** merging operands early changes no result. [`join_alike`] merges those that expire together for every
+//! possible base. Only a commit in progress at `e` may count as before or after it. **Checked by**
+//! `operands_of_a_flush_are_joined_though_values_expire` and `what_is_merged_lives_as_long_as_what_it_is_merged_onto`.
 
 use super::format::{EXPIRY_BYTES, decode, with_time};
 use crate::base::key::{SeqNum, Tag, ValueKind};
@@ -73,7 +73,8 @@ impl Expiry {
         Expiry { first: 0, last: time }
     }
 
-    /// Returns true if the operand committed at `next` expires exactly if the older ones do, whose latest commit time is `before`.
+    /// Returns true if the operand committed at `next` expires exactly if the older ones do, whose latest commit time
+    /// is `before`.
     fn joins(self, before: u64, next: u64) -> bool {
         next <= before || next < self.first || self.last <= before
     }
@@ -85,8 +86,8 @@ pub(in crate::lsm) fn forget_expired(operands: &mut Vec<Operand>, expiry: u64) {
     operands.drain(..gone);
 }
 
-/// Merges adjacent `operands`, oldest first, with `join`. It merges only operands that expire together, for each possible expiry time of the
-/// value `below`.
+/// Merges adjacent `operands`, oldest first, with `join`. It merges only operands that expire together, for each
+/// possible expiry time of the value `below`.
 pub(in crate::lsm) fn join_alike(
     operands: impl Iterator<Item = Operand>,
     below: Expiry,

@@ -1,15 +1,17 @@
 //! Blob garbage collection: selects the files whose live values should be relocated.
 //!
-//! When a compaction encounters a reference to such a file, it writes the value to a new file. The old file is removed with its last
-//! reference, and a file without live values is removed directly. [`picker`](crate::lsm::core::compaction::picker) searches for tables that
-//! refer to such a file when the engine is idle, or earlier if there is much garbage.
+//! When a compaction encounters a reference to such a file, it writes the value to a new file. The old file is removed
+//! with its last reference, and a file without live values is removed directly.
+//! [`picker`](crate::lsm::core::compaction::picker) searches for tables that refer to such a file when the engine is
+//! idle, or earlier if there is much garbage.
 //!
 //! **Space bound.** In an idle engine, no blob file below level 0 is more than half garbage, so values take at most
 //! twice their size. Under write load a single file may reach three quarters, but `compaction::garbage` enforces a
 //! tighter limit on the keyspace as a whole.
 //!
-//! The selection is by garbage, not by age as in RocksDB's default (the oldest quarter). Values that never change are therefore never
-//! rewritten. [`Options::separated_value_bytes_min`](crate::Options::separated_value_bytes_min) documents the benefit of separation.
+//! The selection is by garbage, not by age as in RocksDB's default (the oldest quarter). Values that never change are
+//! therefore never rewritten. [`Options::separated_value_bytes_min`](crate::Options::separated_value_bytes_min)
+//! documents the benefit of separation.
 
 use super::{Live, ValueFiles};
 use crate::env::Env;
@@ -19,8 +21,8 @@ use crate::env::Env;
 pub(in crate::lsm) enum Urgency {
     /// For a compaction in an idle engine: more than half.
     Spare,
-    /// For a manual compaction, and for any compaction that encounters the file: more than half, or any amount if the file's encryption key
-    /// differs from that of new files.
+    /// For a manual compaction, and for any compaction that encounters the file: more than half, or any amount if the
+    /// file's encryption key differs from that of new files.
     Asked { key_id: u32 },
     /// For a separate compaction while there are writes: more than three quarters.
     Due,

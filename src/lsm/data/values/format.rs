@@ -33,8 +33,8 @@
 //!
 //! **Evolution.** Any other change needs a new version. A reader refuses a version that it does not know.
 //!
-//! **Example.** `k = "v"`, uncompressed, is the first record of file 1: `0c000000`, then `01 6b 76`, then the seal `00 03000000` and the
-//! CRC. The reference to it is `01 30 10`.
+//! **Example.** `k = "v"`, uncompressed, is the first record of file 1: `0c000000`, then `01 6b 76`, then the seal
+//! `00 03000000` and the CRC. The reference to it is `01 30 10`.
 
 use crate::base::checksum::crc32;
 use crate::base::coding::{Decoder, get_u32, get_u64, put_slice, put_u32, put_u64, put_varint};
@@ -103,8 +103,8 @@ pub fn put_header(out: &mut Vec<u8>, file_no: u64, key: Option<&KeyHeader>) {
     assert_eq!(out.len(), HEADER_BYTES);
 }
 
-/// Decodes the header of file `file_no`. Returns the key header of an encrypted file; together with the master keys it is enough to read
-/// the file.
+/// Decodes the header of file `file_no`. Returns the key header of an encrypted file; together with the master keys it
+/// is enough to read the file.
 ///
 /// # Errors
 /// The check that failed.
@@ -122,7 +122,8 @@ pub fn decode_header(header: &[u8], file_no: u64) -> Result<Option<KeyHeader>, D
     }
 }
 
-/// Appends the record of `value`, which will be at `offset` of the file that `seal` belongs to. `payload` is a scratch buffer.
+/// Appends the record of `value`, which will be at `offset` of the file that `seal` belongs to. `payload` is a scratch
+/// buffer.
 pub fn put_record(
     out: &mut Vec<u8>,
     (seal, offset): (Seal<'_>, u64),

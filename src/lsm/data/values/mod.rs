@@ -18,12 +18,15 @@
 //!
 //! - A reference points to a file in the same version (`ValueFiles`), and both are added in one MANIFEST edit.
 //! - The file and its directory entry are synced before that edit. Its number comes from the counter for tables.
-//! - At most one entry in the tables of a version refers to a value. The referenced bytes of a file therefore never exceed its length.
+//! - At most one entry in the tables of a version refers to a value. The referenced bytes of a file therefore never
+//!   exceed its length.
 //! - A file is removed once no version in use refers to it. Iterators, snapshots and checkpoints keep versions in use.
 //!
-//! [`validate_integrity`](crate::lsm::Engine::validate_integrity) checks all of these except the last, by following every reference.
+//! [`validate_integrity`](crate::lsm::Engine::validate_integrity) checks all of these except the last, by following
+//! every reference.
 //!
-//! Sources: WiscKey (Lu et al., FAST 2016); RocksDB `db/blob`; Pebble `internal/manifest/blob_metadata.go`, for the accounting by table.
+//! Sources: WiscKey (Lu et al., FAST 2016); RocksDB `db/blob`; Pebble `internal/manifest/blob_metadata.go`, for the
+//! accounting by table.
 
 mod collect;
 mod file;
@@ -131,8 +134,8 @@ impl<E: Env> Default for ValueFiles<E> {
 }
 
 impl<E: Env> ValueFiles<E> {
-    /// Returns the files after `removed` tables are replaced by `added` ones. The values of the added tables lie in these files or in
-    /// `new`.
+    /// Returns the files after `removed` tables are replaced by `added` ones. The values of the added tables lie in
+    /// these files or in `new`.
     ///
     /// # Errors
     /// The number of a missing file to which a table refers, or of a file with more references than records.

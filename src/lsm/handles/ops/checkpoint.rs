@@ -71,9 +71,10 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `dir` is not empty, [`Locked`](crate::ErrorKind::Locked) if it is in use,
-    /// or an I/O error. After an error the files in `dir` are removed as far as possible, and an engine refuses to open the rest. The
-    /// source engine is unharmed, unless its own log could not be written.
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `dir` is not empty,
+    /// [`Locked`](crate::ErrorKind::Locked) if it is in use, or an I/O error. After an error the files in `dir` are
+    /// removed as far as possible, and an engine refuses to open the rest. The source engine is unharmed, unless its
+    /// own log could not be written.
     ///
     /// # Durability
     /// The checkpoint is durable once this method returns. After a power loss before then, it is either complete or

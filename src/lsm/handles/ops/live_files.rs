@@ -1,11 +1,13 @@
 //! [`LiveFiles`]: a point-in-time snapshot of every keyspace's tables and the unflushed part of the WAL.
 //!
-//! Taken on the caller's thread while writers, flushes and compactions continue. Nothing is flushed, unless the engine has no log.
+//! Taken on the caller's thread while writers, flushes and compactions continue. Nothing is flushed, unless the engine
+//! has no log.
 //!
 //! - It pins table files by holding their versions, and keeps the WAL segments open.
 //! - It is captured under the MANIFEST lock, so the keyspaces, tables and WAL position are consistent and the WAL
 //!   cannot be truncated in between.
-//! - No table holds a commit after [`LiveFiles::seq`], which is read after the versions. The log is read up to that number.
+//! - No table holds a commit after [`LiveFiles::seq`], which is read after the versions. The log is read up to that
+//!   number.
 
 use super::dir_builder::TakeFrame;
 use crate::base::key::SeqNum;

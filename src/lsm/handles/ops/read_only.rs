@@ -5,9 +5,10 @@
 //! and its WAL records in memory. [`ReadOnly::refresh`] replays the new WAL tail into the same memtables, invisibly to
 //! existing readers, or rescans everything if the MANIFEST has changed.
 //!
-//! **Invariant:** a view is a prefix of the commit order: whole batches, with all keyspaces at one sequence number. It contains every
-//! commit that had reached the operating system when the scan began, that is, commits acknowledged at
-//! [`Durability::Os`](crate::lsm::Durability::Os) or more. **Tripped by** `read_only_looks_once` and `read_only_without_log`.
+//! **Invariant:** a view is a prefix of the commit order: whole batches, with all keyspaces at one sequence number. It
+//! contains every commit that had reached the operating system when the scan began, that is, commits acknowledged at
+//! [`Durability::Os`](crate::lsm::Durability::Os) or more. **Tripped by** `read_only_looks_once` and
+//! `read_only_without_log`.
 //!
 //! A scan can race with the writer, which follows three ordering rules: it only removes a table or WAL segment after a
 //! newer MANIFEST is in effect, only removes a MANIFEST after switching `CURRENT`, and only mentions a keyspace, merge
@@ -56,7 +57,8 @@ const ATTEMPTS: u32 = 20;
 const PAUSE_MIN: Duration = Duration::from_micros(100);
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// A read-only view of an engine's directory. Cheap to clone. Clones share one state, and a refresh of one refreshes all.
+/// A read-only view of an engine's directory. Cheap to clone. Clones share one state, and a refresh of one refreshes
+/// all.
 ///
 /// ```
 /// # let dir = tempfile::tempdir()?;
@@ -159,8 +161,9 @@ impl Engine<StdEnv> {
     ///
     /// # Errors
     /// [`InvalidArgument`](ErrorKind::InvalidArgument) if there is no engine or an option is out of range,
-    /// [`Corruption`](ErrorKind::Corruption) naming the file, [`Key`](ErrorKind::Key) if the engine is encrypted and a key is missing or
-    /// wrong, [`WouldBlock`](ErrorKind::WouldBlock) if the writer replaced its files faster than they could be opened, or an I/O error.
+    /// [`Corruption`](ErrorKind::Corruption) naming the file, [`Key`](ErrorKind::Key) if the engine is encrypted and a
+    /// key is missing or wrong, [`WouldBlock`](ErrorKind::WouldBlock) if the writer replaced its files faster than they
+    /// could be opened, or an I/O error.
     pub fn open_read_only(path: impl AsRef<Path>, options: Options) -> Result<ReadOnly> {
         Engine::open_read_only_in(StdEnv, path, options)
     }
@@ -214,8 +217,8 @@ impl<E: Env> Engine<E> {
 impl<E: Env> ReadOnly<E> {
     /// Catches up with the writer and returns the newest visible sequence number.
     ///
-    /// Existing iterators and values do not change. After a power loss of the writer's machine the sequence number may be lower than
-    /// before, because unsynced commits are lost.
+    /// Existing iterators and values do not change. After a power loss of the writer's machine the sequence number may
+    /// be lower than before, because unsynced commits are lost.
     ///
     /// # Errors
     /// As [`Engine::open_read_only`]. The view then keeps its previous state.

@@ -17,13 +17,15 @@
 //! Otherwise the commit fails with [`Conflict`](crate::ErrorKind::Conflict) and writes nothing. A transaction with no
 //! writes or locks serializes at its snapshot and never conflicts, nor does one with no reads.
 //!
-//! A pessimistic transaction avoids conflicts by locking. It locks the keys that it writes, and those that it reads with
-//! [`get_for_update`](Transaction::get_for_update) and [`get_for_share`](Transaction::get_for_share), which return the newest committed
-//! value. No other pessimistic transaction can change such a key before this one ends, so these reads cause no conflict between the two.
-//! Other reads use the snapshot and are checked at the commit, as in an optimistic transaction. Optimistic transactions and plain writes
-//! ignore locks: they succeed, and the pessimistic transaction that has read their key conflicts. Locks do not cover ranges.
+//! A pessimistic transaction avoids conflicts by locking. It locks the keys that it writes, and those that it reads
+//! with [`get_for_update`](Transaction::get_for_update) and [`get_for_share`](Transaction::get_for_share), which return
+//! the newest committed value. No other pessimistic transaction can change such a key before this one ends, so these
+//! reads cause no conflict between the two. Other reads use the snapshot and are checked at the commit, as in an
+//! optimistic transaction. Optimistic transactions and plain writes ignore locks: they succeed, and the pessimistic
+//! transaction that has read their key conflicts. Locks do not cover ranges.
 //!
-//! Source: Kung and Robinson, "On Optimistic Methods for Concurrency Control" (1981); for ranges FoundationDB's resolver.
+//! Source: Kung and Robinson, "On Optimistic Methods for Concurrency Control" (1981); for ranges FoundationDB's
+//! resolver.
 
 mod own_hints;
 mod retry;
@@ -110,8 +112,8 @@ pub const TXN_PLANTED_BUGS: &[(&str, &str)] = &[
 /// Options of one transaction; see [`Engine::transaction`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransactionOptions {
-    /// Lock keys that are written, or read for update or for share, so that other transactions wait instead of failing. The default, false,
-    /// suits rare conflicts.
+    /// Lock keys that are written, or read for update or for share, so that other transactions wait instead of failing.
+    /// The default, false, suits rare conflicts.
     pub pessimistic: bool,
     /// Timeout for acquiring one lock. Default 1 s. With zero, a contended lock fails immediately.
     pub lock_timeout: Duration,
@@ -138,8 +140,8 @@ pub struct Savepoint {
 /// A serializable transaction, which reads from one snapshot and commits its writes atomically. It keeps the engine
 /// open, and dropping it rolls it back.
 ///
-/// Reads see the engine at the beginning of the transaction, plus the transaction's own writes. An iterator sees the writes made before its
-/// creation.
+/// Reads see the engine at the beginning of the transaction, plus the transaction's own writes. An iterator sees the
+/// writes made before its creation.
 ///
 /// ```
 /// # let dir = tempfile::tempdir()?;
@@ -214,8 +216,8 @@ impl<E: Env> Transaction<E> {
     /// that was read under a lock, returns the latest committed value instead of the snapshot's.
     ///
     /// # Errors
-    /// As [`Engine::get`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the transaction would take more memory
-    /// than [`TransactionOptions::bytes_max`].
+    /// As [`Engine::get`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the transaction would take more
+    /// memory than [`TransactionOptions::bytes_max`].
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         self.get_at(self.default_tree(), key.as_ref())
     }
@@ -228,7 +230,8 @@ impl<E: Env> Transaction<E> {
         self.get_at(self.tree_of(keyspace)?, key.as_ref())
     }
 
-    /// Returns the value of each of `keys`, in their order, like a [`get`](Transaction::get) for each; see [`Engine::multi_get`].
+    /// Returns the value of each of `keys`, in their order, like a [`get`](Transaction::get) for each; see
+    /// [`Engine::multi_get`].
     ///
     /// # Errors
     /// Fails if [`get`](Transaction::get) would fail for any of the keys.
@@ -281,11 +284,11 @@ impl<E: Env> Transaction<E> {
         self.get_locked(self.tree_of(keyspace)?, key.as_ref(), Mode::Exclusive)
     }
 
-    /// Locks `key` in shared mode, and returns its newest committed value or the transaction's own. Other transactions may share the lock,
-    /// but no pessimistic one can change the key.
+    /// Locks `key` in shared mode, and returns its newest committed value or the transaction's own. Other transactions
+    /// may share the lock, but no pessimistic one can change the key.
     ///
-    /// In an optimistic transaction this is [`get`](Transaction::get). If two transactions share a lock and then write the key, they
-    /// deadlock. Read keys that you will write with [`get_for_update`](Transaction::get_for_update).
+    /// In an optimistic transaction this is [`get`](Transaction::get). If two transactions share a lock and then write
+    /// the key, they deadlock. Read keys that you will write with [`get_for_update`](Transaction::get_for_update).
     ///
     /// # Errors
     /// As [`get_for_update`](Transaction::get_for_update).
@@ -317,8 +320,8 @@ impl<E: Env> Transaction<E> {
         Ok(self.get_in(keyspace, key)?.is_some())
     }
 
-    /// Iterates over all keys in order, from either end; see [`Engine::iter`]. Only the keys and gaps that the iterator passes count as
-    /// read.
+    /// Iterates over all keys in order, from either end; see [`Engine::iter`]. Only the keys and gaps that the iterator
+    /// passes count as read.
     pub fn iter(&self) -> DbIterator {
         self.range::<[u8; 0]>(..)
     }
@@ -357,8 +360,9 @@ impl<E: Env> Transaction<E> {
     ///
     /// # Errors
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the key, the value or all writes together exceed a
-    /// [limit](crate::base::limits), or if the transaction would take more memory than [`TransactionOptions::bytes_max`]. In a pessimistic
-    /// transaction also as [`get_for_update`](Transaction::get_for_update). After an error the transaction is unchanged.
+    /// [limit](crate::base::limits), or if the transaction would take more memory than
+    /// [`TransactionOptions::bytes_max`]. In a pessimistic transaction also as
+    /// [`get_for_update`](Transaction::get_for_update). After an error the transaction is unchanged.
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
         let key = key.as_ref();
         let value = value.as_ref();
@@ -399,7 +403,8 @@ impl<E: Env> Transaction<E> {
         self.write(self.tree_of(keyspace)?, operation)
     }
 
-    /// Sets `key` to `value`, which expires `ttl` after the commit; see [`Engine::put_with_ttl`]. Before the commit it does not expire.
+    /// Sets `key` to `value`, which expires `ttl` after the commit; see [`Engine::put_with_ttl`]. Before the commit it
+    /// does not expire.
     ///
     /// # Errors
     /// As [`put`](Transaction::put).
@@ -430,12 +435,12 @@ impl<E: Env> Transaction<E> {
 
     /// Merges `operand` onto the value of `key`; see [`Engine::merge`].
     ///
-    /// A merge reads nothing, and so never conflicts. The exception is a second merge onto a key whose two operands the operator does not
-    /// combine. Reading the key afterwards counts as a read of the committed value.
+    /// A merge reads nothing, and so never conflicts. The exception is a second merge onto a key whose two operands the
+    /// operator does not combine. Reading the key afterwards counts as a read of the committed value.
     ///
     /// # Errors
-    /// As [`put`](Transaction::put) and [`Engine::merge`]. If the transaction has written the key before, the operator runs at once, and the
-    /// merge fails if the operator does.
+    /// As [`put`](Transaction::put) and [`Engine::merge`]. If the transaction has written the key before, the operator
+    /// runs at once, and the merge fails if the operator does.
     pub fn merge(&mut self, key: impl AsRef<[u8]>, operand: impl AsRef<[u8]>) -> Result<()> {
         self.merge_at(&self.default_tree().clone(), key.as_ref(), operand.as_ref())
     }
@@ -448,12 +453,12 @@ impl<E: Env> Transaction<E> {
         self.merge_at(self.tree_of(keyspace)?, key.as_ref(), operand.as_ref())
     }
 
-    /// Removes every key in `range`; an empty range has no effect. Other readers see the removal after the commit. Later writes of this
-    /// transaction into the range are kept.
+    /// Removes every key in `range`; an empty range has no effect. Other readers see the removal after the commit.
+    /// Later writes of this transaction into the range are kept.
     ///
-    /// A range delete reads nothing, and so never causes a conflict for this transaction. Other transactions that have read a key in the
-    /// range conflict if they commit later. Since locks do not cover ranges, it takes none and waits for none. A pessimistic transaction
-    /// that has locked and read a key in the range fails at its commit.
+    /// A range delete reads nothing, and so never causes a conflict for this transaction. Other transactions that have
+    /// read a key in the range conflict if they commit later. Since locks do not cover ranges, it takes none and waits
+    /// for none. A pessimistic transaction that has locked and read a key in the range fails at its commit.
     ///
     /// # Errors
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) as [`put`](Transaction::put).
@@ -487,7 +492,8 @@ impl<E: Env> Transaction<E> {
     /// application may have acted on them. Later savepoints become invalid.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the savepoint is invalid or belongs to another transaction.
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the savepoint is invalid or belongs to another
+    /// transaction.
     pub fn rollback_to(&mut self, savepoint: Savepoint) -> Result<()> {
         let Some(at) = self.savepoints.iter().position(|number| *number == savepoint.number) else {
             return Err(Error::invalid_argument("a savepoint that is gone, or of another transaction"));
@@ -529,9 +535,9 @@ impl<E: Env> Transaction<E> {
     /// This is safe because no later commit can survive a crash without them.
     ///
     /// # Errors
-    /// [`Conflict`](crate::ErrorKind::Conflict) names a key that the transaction has read, found or not, and that another writer has
-    /// changed since. Nothing was written, and running the transaction again may succeed. Otherwise as [`Engine::write_opt`], or an I/O
-    /// error of a table that the check reads.
+    /// [`Conflict`](crate::ErrorKind::Conflict) names a key that the transaction has read, found or not, and that
+    /// another writer has changed since. Nothing was written, and running the transaction again may succeed. Otherwise
+    /// as [`Engine::write_opt`], or an I/O error of a table that the check reads.
     ///
     /// # Durability
     /// As [`Engine::write_opt`].
@@ -624,7 +630,8 @@ impl<E: Env> Transaction<E> {
         Ok(keyspace.tree())
     }
 
-    /// Returns the value of `key` after the transaction's own writes. `below` reads the committed value if it is needed.
+    /// Returns the value of `key` after the transaction's own writes. `below` reads the committed value if it is
+    /// needed.
     fn own_or(
         &self,
         tree: &Arc<Tree<E>>,

@@ -33,7 +33,8 @@ impl OwnHints {
         self.writes.key_from(Bound::Included(low)).filter(|key| ends_behind(high, key))
     }
 
-    /// Returns the key after the last own key below `high`, or `low` if that is further. An empty `high` is the end of all keys.
+    /// Returns the key after the last own key below `high`, or `low` if that is further. An empty `high` is the end of
+    /// all keys.
     fn after_last_key(&self, low: Vec<u8>, high: &[u8]) -> Vec<u8> {
         let to = if high.is_empty() { Bound::Unbounded } else { Bound::Excluded(high) };
         self.writes.key_up_to(to).filter(|key| **key >= *low).map_or(low, |key| [key, b"\0"].concat())

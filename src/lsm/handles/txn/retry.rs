@@ -23,9 +23,11 @@ pub(super) fn pause<E: Env>(env: &E, attempt: u32) {
 }
 
 impl<E: Env> Engine<E> {
-    /// Runs `body` in a transaction and commits it. After a conflict `body` runs again in a new transaction, up to 20 times in total.
+    /// Runs `body` in a transaction and commits it. After a conflict `body` runs again in a new transaction, up to 20
+    /// times in total.
     ///
-    /// Because `body` may run several times, it should change nothing but the transaction. If it fails, nothing is written.
+    /// Because `body` may run several times, it should change nothing but the transaction. If it fails, nothing is
+    /// written.
     ///
     /// **Prefer [`try_transact`](Self::try_transact),** which can roll back with your own error type. Here every `Ok`
     /// commits, including `Ok(Err(..))`.
@@ -76,10 +78,11 @@ impl<E: Env> Engine<E> {
         }
     }
 
-    /// Replaces the value of `key` with the result of `update`, atomically with respect to all other writes. Returns the previous value.
+    /// Replaces the value of `key` with the result of `update`, atomically with respect to all other writes. Returns
+    /// the previous value.
     ///
-    /// `update` receives `None` if the key does not exist, and deletes the key by returning `None`. It runs again if another write of the
-    /// key came first, so it should have no side effects. The new value does not expire.
+    /// `update` receives `None` if the key does not exist, and deletes the key by returning `None`. It runs again if
+    /// another write of the key came first, so it should have no side effects. The new value does not expire.
     ///
     /// ```
     /// # let dir = tempfile::tempdir()?;
@@ -107,9 +110,11 @@ impl<E: Env> Engine<E> {
         self.replace(None, key.as_ref(), |value| Some(update(value))).map(|(before, _)| before)
     }
 
-    /// Sets `key` to `new` if its value is `expected`, atomically with respect to all other writes. Returns true if it was.
+    /// Sets `key` to `new` if its value is `expected`, atomically with respect to all other writes. Returns true if it
+    /// was.
     ///
-    /// `None` stands for a missing key: as `expected` it only creates the key, as `new` it deletes the key. The new value does not expire.
+    /// `None` stands for a missing key: as `expected` it only creates the key, as `new` it deletes the key. The new
+    /// value does not expire.
     ///
     /// ```
     /// # let dir = tempfile::tempdir()?;
@@ -125,14 +130,14 @@ impl<E: Env> Engine<E> {
     /// As [`Engine::get`] and [`Engine::write_opt`]. The key is left unchanged.
     ///
     /// # Durability
-    /// Determined by [`Options::durability`](crate::Options::durability). If it returns false, nothing was written, and the value it found may
-    /// not be durable yet.
+    /// Determined by [`Options::durability`](crate::Options::durability). If it returns false, nothing was written, and
+    /// the value it found may not be durable yet.
     pub fn compare_and_set(&self, key: impl AsRef<[u8]>, expected: Option<&[u8]>, new: Option<&[u8]>) -> Result<bool> {
         self.replace(None, key.as_ref(), |value| (value == expected).then_some(new)).map(|(_, is_set)| is_set)
     }
 
-    /// Replaces the value of `key` with the result of `decide`, unless that is `None`. Tries again after a conflict. Returns the previous
-    /// value, and true if it was replaced.
+    /// Replaces the value of `key` with the result of `decide`, unless that is `None`. Tries again after a conflict.
+    /// Returns the previous value, and true if it was replaced.
     ///
     /// Every conflict means that another write of the key succeeded, so there is always progress.
     fn replace<V: AsRef<[u8]>>(
@@ -167,7 +172,8 @@ impl<E: Env> Engine<E> {
 }
 
 impl<E: Env> Keyspace<E> {
-    /// Replaces the value of `key` with the result of `update` and returns the previous value; see [`Engine::fetch_update`].
+    /// Replaces the value of `key` with the result of `update` and returns the previous value; see
+    /// [`Engine::fetch_update`].
     ///
     /// # Errors
     /// As [`Engine::fetch_update`]; [`InvalidArgument`](ErrorKind::InvalidArgument) if the keyspace was dropped.

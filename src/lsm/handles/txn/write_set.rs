@@ -4,10 +4,10 @@
 //! view is built for its first iterator and kept in sync with the index from then on.
 //!
 //! - Operations are stored in a batch, in WAL format. The index maps each key to its latest operation.
-//! - A range delete removes the keys that it covers from the index. An indexed operation is therefore newer than every range delete of the
-//!   transaction, and each range delete is newer than all committed data.
-//! - The history records the position of each operation and the ones that it replaced. Undoing operations from the end restores each
-//!   earlier state.
+//! - A range delete removes the keys that it covers from the index. An indexed operation is therefore newer than every
+//!   range delete of the transaction, and each range delete is newer than all committed data.
+//! - The history records the position of each operation and the ones that it replaced. Undoing operations from the end
+//!   restores each earlier state.
 
 use super::write_view::WriteView;
 use crate::base::Result;
@@ -122,7 +122,8 @@ impl WriteSet {
         self.deleted.get(&keyspace).is_some_and(|deleted| !deleted.at.is_empty())
     }
 
-    /// Returns the range deletes of a keyspace that may meet `bounds`, as tombstones that are newer than all committed data.
+    /// Returns the range deletes of a keyspace that may meet `bounds`, as tombstones that are newer than all committed
+    /// data.
     pub(super) fn tombstones(&self, keyspace: u32, bounds: &Bounds) -> Option<RangeTombstones> {
         let ranges = self.deleted.get(&keyspace)?.ranges.meeting(bounds.low(), bounds.edge());
         let tombstone = |(low, edge): (&[u8], Edge<'_>)| {

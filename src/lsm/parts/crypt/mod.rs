@@ -30,10 +30,12 @@
 //! `force_compaction` rewrites every table that uses a different key, after which the old key is only needed for
 //! backups and `lost/`.
 //!
-//! **Invariant:** with a current key no byte of a key or value reaches the disk in the clear, and no two files have the same salt. The
-//! simulator checks both in every file on its disk. **Tripped by** `encryption_table_plain` and `encryption_salt_reused`.
+//! **Invariant:** with a current key no byte of a key or value reaches the disk in the clear, and no two files have the
+//! same salt. The simulator checks both in every file on its disk. **Tripped by** `encryption_table_plain` and
+//! `encryption_salt_reused`.
 //!
-//! Sources: RFC 5869; NIST SP 800-38D section 8.2.1; RocksDB `EncryptedEnv`, which has neither tags nor a key for each file.
+//! Sources: RFC 5869; NIST SP 800-38D section 8.2.1; RocksDB `EncryptedEnv`, which has neither tags nor a key for each
+//! file.
 
 pub mod format;
 
@@ -133,8 +135,8 @@ impl FileKey {
         self.key.seal(offset, associated, piece)
     }
 
-    /// Decrypts `piece` in place if `tag` matches `piece` and `associated` at `offset`. Otherwise returns false, and the contents of
-    /// `piece` are unusable.
+    /// Decrypts `piece` in place if `tag` matches `piece` and `associated` at `offset`. Otherwise returns false, and
+    /// the contents of `piece` are unusable.
     #[must_use]
     pub fn unseal(&self, offset: u64, associated: &[u8], piece: &mut [u8], tag: &[u8; TAG_BYTES]) -> bool {
         self.key.open(offset, associated, piece, tag)

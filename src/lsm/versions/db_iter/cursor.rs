@@ -286,7 +286,8 @@ impl Cursor {
             } else if cursor.iter.valid() && cursor.iter.key() >= cursor.bounds.low.as_slice() {
                 cursor.iter.next()?;
             } else {
-                // No entry within the bounds precedes the current one. Entries outside the bounds may be omitted, so seek.
+                // No entry within the bounds precedes the current one. Entries outside the bounds may be omitted, so
+                // seek.
                 let tag = cursor.view.newest();
                 cursor.iter.seek(&cursor.bounds.low, tag)?;
             }
@@ -378,8 +379,8 @@ impl Cursor {
         sought
     }
 
-    /// Returns the recorded dead range that contains `self.key`, in which this reader sees no entry. Called after several dead keys in a
-    /// row.
+    /// Returns the recorded dead range that contains `self.key`, in which this reader sees no entry. Called after
+    /// several dead keys in a row.
     #[cold]
     fn known_dead(&mut self, is_forward: bool) -> Option<KeySpan> {
         let span = self.stretch_around(&self.key)?;
@@ -507,8 +508,8 @@ impl Cursor {
         Ok(())
     }
 
-    /// Merges the versions of the current key, whose newest visible version is an operand. Returns false if all operands have expired with
-    /// the value below them. The iterator is then at that value.
+    /// Merges the versions of the current key, whose newest visible version is an operand. Returns false if all
+    /// operands have expired with the value below them. The iterator is then at that value.
     #[cold]
     fn merge_forward(&mut self) -> Result<bool> {
         self.key.clear();
@@ -557,7 +558,8 @@ impl Cursor {
         }
     }
 
-    /// Returns the expiry time of the current value, which is the result of a merge. Returns `None` if operands outlive the base.
+    /// Returns the expiry time of the current value, which is the result of a merge. Returns `None` if operands outlive
+    /// the base.
     pub(in crate::lsm) fn merged_expiry(&self) -> Option<u64> {
         if self.valid { self.merged_expiry } else { None }
     }
@@ -611,8 +613,8 @@ impl Cursor {
         Ok(())
     }
 
-    /// Buffers the value of `self.key`, which has many versions, and moves to the entry before that key. Returns [`Put`](ValueKind::Put) if
-    /// the key has a value, and [`Delete`](ValueKind::Delete) otherwise.
+    /// Buffers the value of `self.key`, which has many versions, and moves to the entry before that key. Returns
+    /// [`Put`](ValueKind::Put) if the key has a value, and [`Delete`](ValueKind::Delete) otherwise.
     #[cold]
     fn ask_newest(&mut self) -> Result<ValueKind> {
         self.iter.seek(&self.key, self.view.newest())?;
@@ -711,8 +713,8 @@ impl Cursor {
         Ok(())
     }
 
-    /// Adds the current visible version to the older ones of its key, whose combined kind is `found`. Returns the new combined kind: a put, a
-    /// delete or a merge.
+    /// Adds the current visible version to the older ones of its key, whose combined kind is `found`. Returns the new
+    /// combined kind: a put, a delete or a merge.
     fn add_version(&mut self, found: Option<ValueKind>, below: &mut Below) -> ValueKind {
         let tag = self.iter.tag();
         if tag.kind().is_merge() {

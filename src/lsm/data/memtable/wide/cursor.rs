@@ -4,8 +4,8 @@
 //! for changes before each step. If the permutation has grown it recomputes its position, and if the leaf was replaced
 //! it seeks again. A step therefore sees every entry whose insert returned before the step began.
 //!
-//! The entries of a leaf are scattered over the arena. When a forward step enters a leaf, it prefetches all following entries and the next
-//! leaf.
+//! The entries of a leaf are scattered over the arena. When a forward step enters a leaf, it prefetches all following
+//! entries and the next leaf.
 #![expect(unsafe_code, reason = "a pointer to an entry is good as long as its table is held")]
 
 use super::node::{Count, EntryRef, Header, Target};

@@ -6,10 +6,10 @@
 //!                leaf -> leaf -> leaf  ->  leaf             each with up to 14 entries, linked forwards
 //! ```
 //!
-//! **Invariants.** An entry is written once and never moves; separators are entries too. A node covers a fixed range, from its separator
-//! (in a leaf: its first entry) to the next separator. The range of a node's replacement may be smaller, never larger. All keys of the
-//! range share the first `skip` bytes. Published slots of a node never change; only the children of inner nodes and the `next` of leaves
-//! do. The writer keeps two orderings:
+//! **Invariants.** An entry is written once and never moves; separators are entries too. A node covers a fixed range,
+//! from its separator (in a leaf: its first entry) to the next separator. The range of a node's replacement may be
+//! smaller, never larger. All keys of the range share the first `skip` bytes. Published slots of a node never change;
+//! only the children of inner nodes and the `next` of leaves do. The writer keeps two orderings:
 //!
 //! 1. A reference is stored with `Release`, after the data that it points to. A new slot is published through the
 //!    node's *order*, a word that lists its slots in key order.
@@ -18,19 +18,21 @@
 //!    preceding leaf's `next` is pointed at the left node and the old leaf is marked as replaced. All of this happens
 //!    before `insert` returns.
 //!
-//! **Tripped by** `memtable_prefix_too_long` and `memtable_lookup_stops_at_leaf_end`. **Checked by** `src/lsm/data/memtable/wide/model.rs`.
+//! **Tripped by** `memtable_prefix_too_long` and `memtable_lookup_stops_at_leaf_end`. **Checked by**
+//! `src/lsm/data/memtable/wide/model.rs`.
 //!
-//! **A read misses no entry** whose insert returned before the read began. No node on its path was replaced before the read began, by
-//! induction from the root: otherwise ordering 2 would have updated all references to the node, and the read would have loaded its
-//! replacement. A node that was replaced later or never holds all entries of its range from before the read.
+//! **A read misses no entry** whose insert returned before the read began. No node on its path was replaced before the
+//! read began, by induction from the root: otherwise ordering 2 would have updated all references to the node, and the
+//! read would have loaded its replacement. A node that was replaced later or never holds all entries of its range from
+//! before the read.
 //!
 //! The target is within the range of every node on the path, because a reader reloads the order after loading a child.
 //! Separators are published first, so an unchanged order means that the child was not replaced by a narrower one.
 //! Otherwise the reader chooses again, at most 14 times, since an order cannot change more often. Nodes on the right
 //! edge can be split without being replaced, because every reference to the new part is new.
 //!
-//! **End of a leaf.** The first entry at or after a target may be in the next leaf. The reader compares whole keys there, since the target
-//! lies before that leaf's range. It skips smaller entries, which are being inserted meanwhile.
+//! **End of a leaf.** The first entry at or after a target may be in the next leaf. The reader compares whole keys
+//! there, since the target lies before that leaf's range. It skips smaller entries, which are being inserted meanwhile.
 //!
 //! **Writers.** `insert` assumes a single writer and panics if it detects another (see `writer`). Ascending keys are
 //! appended to the last leaf without a search and fill leaves completely. Concurrent inserts are in `shared`.

@@ -146,7 +146,8 @@ fn a_lookup_that_stops_at_the_end_of_a_leaf_misses_entries() {
 
 #[test]
 fn a_range_with_its_own_prefix_is_split_off() {
-    // The left half of the last leaf is replaced by a leaf that skips a prefix, while the target lies in the right half.
+    // The left half of the last leaf is replaced by a leaf that skips a prefix, while the target lies in the right
+    // half.
     const FILLED: &[&str] = &["k/aaaaaa", "k/bbbbb1", "k/bbbbb2", "k/bbbbb3", "k/bbbbb4"];
     for read in ALL {
         check(FILLED, &["k/bbbbb5", "k/bbbbb35"], read);

@@ -12,8 +12,8 @@
 //! | `Leaf::latch` | 4 | excludes other writers. A leaf takes 192 bytes, three cache lines |
 //! | `Inner::children` | 15 x 4 | one before the first separator, then one for each slot. 256 bytes, four lines |
 //!
-//! - A slot is written once, before the order that contains it is stored with `Release`. A reader that loads an order with `Acquire` may
-//!   therefore read the slots below its length, without atomics and without a second check.
+//! - A slot is written once, before the order that contains it is stored with `Release`. A reader that loads an order
+//!   with `Acquire` may therefore read the slots below its length, without atomics and without a second check.
 //! - An entry is written once, before the first slot that refers to it is published.
 //! - The target of a reference is written before the reference is stored with `Release`.
 #![expect(unsafe_code, reason = "a leaf module: nodes in an arena, read while other threads write")]
@@ -105,8 +105,8 @@ impl<'s> EntryRef<'s> {
 
     #[inline]
     pub(super) fn tag(self) -> Tag {
-        // SAFETY: an `EntryRef` is created only for a header that was completely written before any reference to it existed. Its memory lives
-        // as long as the store, which is borrowed.
+        // SAFETY: an `EntryRef` is created only for a header that was completely written before any reference to it
+        // existed. Its memory lives as long as the store, which is borrowed.
         unsafe { (*self.header).tag }
     }
 
@@ -150,7 +150,8 @@ impl BlankEntry<'_> {
         assert!(target.key.len() + value.len() == self.bytes);
         let key_len = target.key.len() as u32;
         let value_len = value.len() as u32;
-        // SAFETY: all writes stay within the allocation, which no other thread can reach. The header is aligned because the allocation is.
+        // SAFETY: all writes stay within the allocation, which no other thread can reach. The header is aligned because
+        // the allocation is.
         unsafe {
             self.start.cast::<Header>().write(Header { tag: target.tag, key_len, value_len });
             let key_at = self.start.add(size_of::<Header>()).as_ptr();
@@ -235,8 +236,8 @@ impl Keys {
             to += usize::from(other <= head);
         }
 
-        // The heads in this range are equal, so compare the entries, each at the cost of a cache miss. Begin with the first: they are often
-        // versions of one key, and most searches are for the newest.
+        // The heads in this range are equal, so compare the entries, each at the cost of a cache miss. Begin with the
+        // first: they are often versions of one key, and most searches are for the newest.
         let mut middle = from;
         while from < to {
             match (store.entry(self.entry(order, middle)).compare(target), count) {
@@ -376,13 +377,15 @@ impl Store {
 
     #[inline]
     pub(super) fn entry(&self, at: Ref<Header>) -> EntryRef<'_> {
-        // SAFETY: the reference was created for an entry of this store, and reached this thread by a release store and an acquiring load.
+        // SAFETY: the reference was created for an entry of this store, and reached this thread by a release store and
+        // an acquiring load.
         EntryRef { header: unsafe { self.arena.at(at.address) }.cast(), store: PhantomData }
     }
 
     #[inline]
     pub(super) fn leaf(&self, at: Ref<Leaf>) -> &Leaf {
-        // SAFETY: as for `entry`. A leaf is written before its address is stored. Afterwards only its atomics and unpublished slots change.
+        // SAFETY: as for `entry`. A leaf is written before its address is stored. Afterwards only its atomics and
+        // unpublished slots change.
         unsafe { &*self.arena.at(at.address).cast::<Leaf>() }
     }
 
@@ -409,7 +412,8 @@ impl Store {
     /// The caller is the only writer.
     pub(super) unsafe fn new_node<T>(&self, node: T) -> Ref<T> {
         const { assert!(align_of::<T>() == CACHE_LINE && !std::mem::needs_drop::<T>()) };
-        // SAFETY: the caller is the only writer. The allocation has the node's size and alignment, and no other thread can reach it.
+        // SAFETY: the caller is the only writer. The allocation has the node's size and alignment, and no other thread
+        // can reach it.
         unsafe {
             let (address, start) = self.arena.alloc_at(size_of::<T>(), align_of::<T>());
             start.cast::<T>().write(node);

@@ -1,7 +1,7 @@
 //! [`Permutation`]: the word through which a node of the wide memtable publishes its slots.
 //!
-//! Slots are filled in ascending order and never emptied, so a word with `n` positions contains the slots `0..n`. The word defines the
-//! position of each. The writer stores it and readers load it; here it is a plain value.
+//! Slots are filled in ascending order and never emptied, so a word with `n` positions contains the slots `0..n`. The
+//! word defines the position of each. The writer stores it and readers load it; here it is a plain value.
 //!
 //! Source: Masstree (Mao, Kohler, Morris: Cache Craftiness for Fast Multicore Key-Value Storage), 4.6.2.
 

@@ -3,7 +3,8 @@
 //! Each thread copies its entries and finds their leaves without locking, like a reader. Six out of seven inserts then
 //! only need the leaf's latch. The rest must split the leaf, which like allocation requires being the [`Writer`].
 //!
-//! 1. A leaf with room was never split, so its range is the one that the search saw. Only the holder of its latch adds to it.
+//! 1. A leaf with room was never split, so its range is the one that the search saw. Only the holder of its latch adds
+//!    to it.
 //! 2. A full leaf accepts no more entries, so the writer can split it without its latch.
 //! 3. New leaves stay latched until the split is complete. Otherwise an insert into one could return while the
 //!    preceding leaf still points to the old leaf, and a scan would miss the entry.

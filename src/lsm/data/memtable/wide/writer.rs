@@ -4,8 +4,8 @@
 //! a split publishing its right half before replacing the old node. [`Writer::split_leaf`] and [`Writer::hand_up`]
 //! implement both orderings.
 //!
-//! - A full leaf is split into halves, including the new entry. If the new entry follows all others in the last leaf, that leaf stays full
-//!   and gets a new neighbour. Inner nodes are split likewise.
+//! - A full leaf is split into halves, including the new entry. If the new entry follows all others in the last leaf,
+//!   that leaf stays full and gets a new neighbour. Inner nodes are split likewise.
 //! - A new node skips the prefix shared by the two bounds of its range, but only if that is at least 4 bytes longer
 //!   than the old node's prefix. Otherwise the existing heads still tell keys apart and are not worth recomputing.
 //! - Nodes at the edges of the tree have a range that is open on one side, so they skip nothing.
@@ -115,7 +115,8 @@ impl<'t> Writer<'t> {
         unsafe { self.store.new_entry(key.len() + value.len()) }
     }
 
-    /// Adds `entry` by a split of its leaf. Returns false if the leaf has room, because another writer has just made it.
+    /// Adds `entry` by a split of its leaf. Returns false if the leaf has room, because another writer has just made
+    /// it.
     pub(super) fn split_for(&self, target: &Target<'_>, entry: Ref<Header>) -> bool {
         let (path, at) = self.descend(target);
         let leaf = self.store.leaf(at);
@@ -313,7 +314,8 @@ impl<'t> Writer<'t> {
             // SAFETY: this is the only writer, and nothing was stored since `order` was loaded.
             unsafe { inner.insert(order, at, item, split.right) };
             if let Some(left) = split.left {
-                // Store the child after the order, so that a reader of this child also sees the order with its right neighbour.
+                // Store the child after the order, so that a reader of this child also sees the order with its right
+                // neighbour.
                 inner.replace(order, at, left);
             }
             return;

@@ -3,7 +3,8 @@
 //! Runs on the caller's thread. Writers, flushes and compactions continue.
 //!
 //! 1. Capture the [`LiveFiles`].
-//! 2. Read each of its tables once to compute the checksum. If the directory has no table with that number and checksum, copy it.
+//! 2. Read each of its tables once to compute the checksum. If the directory has no table with that number and
+//!    checksum, copy it.
 //! 3. Verify every block of a copy before giving it its final name.
 //! 4. Write the unflushed WAL records, sync the directories, and write the manifest last.
 
@@ -59,7 +60,8 @@ impl fmt::Display for BackupReport {
 }
 
 impl<E: Env> Engine<E> {
-    /// Adds a backup of all committed data, in all keyspaces, to the backup directory `dir`. Creates the directory if it is missing.
+    /// Adds a backup of all committed data, in all keyspaces, to the backup directory `dir`. Creates the directory if
+    /// it is missing.
     ///
     /// Backups are incremental: tables that an earlier backup in `dir` already has are shared, and the rest are copied
     /// and verified. Every table is read once either way. See [`backup`](super) for the directory layout, and
@@ -181,7 +183,8 @@ impl<E: Env> BackupWriter<'_, E> {
         write_file_atomic(self.core.env.disk(), &path, &bytes).map_err(|error| Error::io("write", &path, error))
     }
 
-    /// Returns the checksums of the tables for the planted bug `backup_manifest_first`, which writes the manifest before the tables.
+    /// Returns the checksums of the tables for the planted bug `backup_manifest_first`, which writes the manifest
+    /// before the tables.
     fn checksums(&self) -> Result<Vec<TableFile>> {
         let file = |table: &Arc<Table<E>>| {
             let file_no = table.info().file_no;

@@ -132,7 +132,8 @@ pub struct Outline {
 }
 
 impl Manifest {
-    /// Returns the manifest file of backup `number`. The state is encrypted with `key`, the key of the MANIFEST, if one is given.
+    /// Returns the manifest file of backup `number`. The state is encrypted with `key`, the key of the MANIFEST, if one
+    /// is given.
     pub fn encode(&self, number: u64, key: Option<&FileKey>) -> Vec<u8> {
         let mut payload = Vec::new();
         payload.push(1);

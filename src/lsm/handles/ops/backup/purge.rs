@@ -30,9 +30,9 @@ impl fmt::Display for PurgeReport {
 /// Removes all but the newest `keep` backups in `dir`, along with any tables and logs that are no longer referenced.
 ///
 /// # Errors
-/// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `keep` is 0; [`Locked`](crate::ErrorKind::Locked) if another process changes
-/// `dir`. [`Corruption`](crate::ErrorKind::Corruption) if the manifest of a kept backup cannot be read: its files are then unknown, so
-/// nothing is removed. After an I/O error the remaining backups are intact.
+/// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `keep` is 0; [`Locked`](crate::ErrorKind::Locked) if
+/// another process changes `dir`. [`Corruption`](crate::ErrorKind::Corruption) if the manifest of a kept backup cannot
+/// be read: its files are then unknown, so nothing is removed. After an I/O error the remaining backups are intact.
 ///
 /// # Durability
 /// The removal of a backup's manifest is durable before any file of the backup is removed.
@@ -55,7 +55,8 @@ fn purge_dir<E: Env>(env: &E, dir: &Path, keep: usize) -> Result<PurgeReport> {
     }
     let store = Store::new(env, dir);
 
-    // Return early for a directory without backups. Taking the lock would create a file in a directory that belongs to something else.
+    // Return early for a directory without backups. Taking the lock would create a file in a directory that belongs to
+    // something else.
     let numbers = store.numbers()?;
     if numbers.is_empty() {
         return Ok(PurgeReport::default());

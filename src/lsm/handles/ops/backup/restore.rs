@@ -53,9 +53,10 @@ impl fmt::Display for RestoreReport {
 /// no files with it.
 ///
 /// # Errors
-/// [`NotFound`](crate::ErrorKind::NotFound) if there is no such backup; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `target`
-/// is not empty; [`Corruption`](crate::ErrorKind::Corruption) naming the file of the backup and the offset; an I/O error. After an error
-/// the files in `target` are removed as far as possible. An engine refuses to open the rest.
+/// [`NotFound`](crate::ErrorKind::NotFound) if there is no such backup;
+/// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `target` is not empty;
+/// [`Corruption`](crate::ErrorKind::Corruption) naming the file of the backup and the offset; an I/O error. After an
+/// error the files in `target` are removed as far as possible. An engine refuses to open the rest.
 ///
 /// # Durability
 /// The database is durable once this function returns. After a power loss before then, it is either complete or fails

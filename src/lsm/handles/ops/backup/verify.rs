@@ -77,7 +77,8 @@ pub fn verify(dir: impl AsRef<Path>) -> Result<VerifyReport> {
     verify_in(&StdEnv, dir, None)
 }
 
-/// As [`verify`], in directory `dir` of `env`, with the `keys` of encrypted backups. A missing key is one of the reported problems.
+/// As [`verify`], in directory `dir` of `env`, with the `keys` of encrypted backups. A missing key is one of the
+/// reported problems.
 ///
 /// # Errors
 /// As [`verify`].

@@ -37,8 +37,8 @@ impl Ingests {
         Ingests { keys, told: None }
     }
 
-    /// Returns false if the ingest of table `number` certainly never installed it. The table was begun when `after` was the last commit.
-    /// The report gets a note in both cases.
+    /// Returns false if the ingest of table `number` certainly never installed it. The table was begun when `after` was
+    /// the last commit. The report gets a note in both cases.
     pub(super) fn counts<E: Env>(
         &mut self,
         env: &E,

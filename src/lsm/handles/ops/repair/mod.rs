@@ -51,8 +51,8 @@ use std::path::Path;
 pub struct RepairOptions {
     /// Only report what a repair would do; default false.
     pub dry_run: bool,
-    /// The options with which the directory is opened. They determine how new tables are written, and how much of the log is held in memory
-    /// at once.
+    /// The options with which the directory is opened. They determine how new tables are written, and how much of the
+    /// log is held in memory at once.
     pub options: Options,
 }
 
@@ -73,8 +73,9 @@ pub struct RepairOptions {
 /// ```
 ///
 /// # Errors
-/// [`Locked`](crate::ErrorKind::Locked) if the directory is open; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if it contains no
-/// engine, or an unfinished checkpoint or restore. After an I/O error, run the repair again.
+/// [`Locked`](crate::ErrorKind::Locked) if the directory is open;
+/// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if it contains no engine, or an unfinished checkpoint or
+/// restore. After an I/O error, run the repair again.
 ///
 /// # Durability
 /// The repair is durable once this function returns. After a power loss before then, the database cannot be opened

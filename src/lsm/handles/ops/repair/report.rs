@@ -19,8 +19,8 @@ pub struct Lost {
     pub what: String,
     /// True if entries are lost, and not only data that speeds up reading.
     pub loses_entries: bool,
-    /// The lost keys lie between these two. If a whole table is missing, these are its first and last key. `None` stands for either end of
-    /// the file.
+    /// The lost keys lie between these two. If a whole table is missing, these are its first and last key. `None`
+    /// stands for either end of the file.
     pub keys: (Option<Vec<u8>>, Option<Vec<u8>>),
 }
 

@@ -72,8 +72,8 @@ impl<E: Env> SavedValues<E> {
         Ok((Tag::new(tag.seq(), kind), Cow::Owned([expiry, &value].concat())))
     }
 
-    /// Reads table `number` at `path` as far as possible, and reports unreadable values by their keys. Returns true if the table can stay
-    /// nevertheless.
+    /// Reads table `number` at `path` as far as possible, and reports unreadable values by their keys. Returns true if
+    /// the table can stay nevertheless.
     pub(super) fn check(&self, env: &E, path: &Path, number: u64, report: &mut RepairReport) -> Result<bool> {
         let mut is_good = true;
         // A missing table was reported before.

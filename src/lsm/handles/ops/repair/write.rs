@@ -301,7 +301,8 @@ impl<E: Env> Work<'_, E> {
         self.write_sorted(keyspace, tree, from, level, self.options.table_bytes)
     }
 
-    /// Writes every entry once, with the newest range tombstones, to tables of about `table_bytes` whose key ranges are disjoint.
+    /// Writes every entry once, with the newest range tombstones, to tables of about `table_bytes` whose key ranges are
+    /// disjoint.
     fn write_sorted(
         &mut self,
         keyspace: u32,
