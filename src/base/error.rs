@@ -1,8 +1,8 @@
-//! The crate's one error: opaque, cheap to clone, with the name of the failed file or operation.
+//! The crate's error type, which is opaque, cheap to clone, and names the file or operation that failed.
 //!
-//! Every fallible public function returns [`Result`]. Programs decide by [`Error::kind`]; people read the message, which names the file
-//! and, for damage, the byte offset. An error is shared between the writers of a commit group and between a background thread and the
-//! callers it fails, so it is reference counted and never mutated.
+//! Every fallible public function returns [`Result`]. Match on [`Error::kind`] to handle an error. The message is meant
+//! for people, and includes the file and, for corruption, the byte offset. Errors are immutable and reference counted,
+//! because one may be delivered to a whole commit group or to everyone waiting for a background thread.
 
 use super::template::Template;
 use std::fmt;
@@ -13,28 +13,28 @@ use std::sync::Arc;
 /// The result of every fallible operation of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// The kind of a failure, for decisions of programs.
+/// The category of an error, for handling it programmatically.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ErrorKind {
     /// The operating system refused an operation.
     Io,
-    /// Stored bytes fail their checks. The file is intact up to `offset`.
+    /// Stored data is corrupt. The file is intact up to `offset`.
     Corruption {
-        /// The damaged file.
+        /// The corrupt file.
         file: PathBuf,
-        /// Byte offset of the first damaged unit (header, frame, block).
+        /// Byte offset of the first corrupt header, frame or block.
         offset: u64,
     },
     /// A transaction conflicted with another one, or a conditional append to a log with another writer.
     Conflict,
-    /// Another node leads the data now; this one executed nothing.
+    /// This node is no longer the leader, and did not execute the request.
     NotLeader,
     /// Transactions were waiting for each other's locks, and this one was aborted; it may be retried.
     Deadlock,
-    /// A lock was not free in time, or a cluster had no leader. Nothing was changed, and the operation may be retried.
+    /// A lock wait timed out, or the cluster had no leader. Nothing was changed, and the operation may be retried.
     TimedOut,
-    /// A file of Redis (RDB, AOF) is damaged, or has content that this program does not support. Nothing was loaded.
+    /// A Redis RDB or AOF file is corrupt or has unsupported content. Nothing was loaded.
     Persistence {
         /// The file.
         file: PathBuf,
@@ -59,17 +59,17 @@ pub enum ErrorKind {
     Remote,
     /// The requested item does not exist, or was removed.
     NotFound,
-    /// Stored bytes are encrypted, and the key is missing or different.
+    /// The data is encrypted, and the key is missing or wrong.
     Key,
     /// Code that others rely on has panicked, because of a bug in this crate or in code passed to it in options.
     Panicked,
-    /// A write of a replicated map has got no answer. It may have taken effect, or still may.
+    /// A write to a replicated map got no response. It may have been applied, or may still be.
     Unknown,
     /// A key or value in a typed map does not decode as the map's type. The stored bytes are intact.
     Decode,
 }
 
-/// A failure; [`Error::kind`] returns the part for decisions.
+/// An error from this crate. Use [`Error::kind`] to tell what went wrong.
 #[derive(Clone)]
 pub struct Error(Arc<Inner>);
 
@@ -79,9 +79,9 @@ struct Inner {
     source: Option<Box<dyn std::error::Error + Send + Sync>>,
     /// The file that the device has failed to read.
     unreadable: Option<PathBuf>,
-    /// It is damage of which other nodes have a copy.
+    /// Whether this is corruption that a replica can repair.
     is_repairable: bool,
-    /// The message says what to do about the damage.
+    /// Whether the message includes recovery advice.
     has_way_out: bool,
 }
 
@@ -130,7 +130,7 @@ impl Error {
         Error(Arc::new(Inner { unreadable, ..Inner::new(kind, message, Some(Box::new(source))) }))
     }
 
-    /// Reports damage at byte `offset` of `file`; `what` describes the failed check.
+    /// Reports corruption at byte `offset` of `file`; `what` describes the failed check.
     pub fn corruption(file: &Path, offset: u64, what: impl fmt::Display) -> Error {
         let message = format!("corruption in {} at offset {offset}: {what}", file.display());
         Error::new(ErrorKind::Corruption { file: file.to_path_buf(), offset }, message)
@@ -140,7 +140,7 @@ impl Error {
     #[doc(hidden)]
     pub const CANNOT_LOAD: Template = Template("cannot load {}, at offset {}: {}");
 
-    /// Reports that `file`, a file of Redis, cannot be loaded; `what` describes the content at byte `offset`, and the remedy.
+    /// Reports that a Redis file cannot be loaded; `what` describes the content at byte `offset`, and the remedy.
     pub fn persistence(file: &Path, offset: u64, what: impl fmt::Display) -> Error {
         let message = Error::CANNOT_LOAD.fill(&[&file.display(), &offset, &what]);
         Error::new(ErrorKind::Persistence { file: file.to_path_buf(), offset }, message)
@@ -161,7 +161,7 @@ impl Error {
         Error::new(ErrorKind::Conflict, format!("conflict: {what}"))
     }
 
-    /// Reports that this node no longer leads the data of a request.
+    /// Reports that this node is no longer the leader for the requested data.
     pub fn not_leader() -> Error {
         Error::new(ErrorKind::NotLeader, "this node no longer leads the group".into())
     }
@@ -237,10 +237,11 @@ impl Error {
         &self.0.kind
     }
 
-    /// Returns true if the same transaction may succeed when it runs again: [`Conflict`](ErrorKind::Conflict),
-    /// [`Deadlock`](ErrorKind::Deadlock), [`TimedOut`](ErrorKind::TimedOut). So may a read of damaged data that other nodes replace.
+    /// Returns true if a retry may succeed: after [`Conflict`](ErrorKind::Conflict), [`Deadlock`](ErrorKind::Deadlock)
+    /// or [`TimedOut`](ErrorKind::TimedOut), or after reading corrupt data that is being repaired from other nodes.
     ///
-    /// A refused conditional append to a log is a conflict that no repetition changes: its position is taken, or its writer is fenced.
+    /// A rejected conditional log append is a conflict but is not retryable, because its position is taken or its
+    /// writer is fenced.
     pub fn is_retryable(&self) -> bool {
         match self.0.kind {
             // The detail of a conditional append is its source.
@@ -261,7 +262,7 @@ impl Error {
         self.0.kind == ErrorKind::NoSpace || self.is_out_of_descriptors()
     }
 
-    /// Returns the file that fails its checks, or that the device cannot read.
+    /// Returns the file that is corrupt or unreadable, if any.
     #[doc(hidden)]
     pub fn damaged_file(&self) -> Option<&Path> {
         match &self.0.kind {
@@ -270,19 +271,19 @@ impl Error {
         }
     }
 
-    /// Adds the way out to a report of damage.
+    /// Attaches recovery advice to a corruption error.
     pub(crate) fn with_way_out(&self, way_out: &str, is_repairable: bool) -> Error {
         let inner = Inner::new(self.0.kind.clone(), format!("{self}; {way_out}"), None);
         Error(Arc::new(Inner { unreadable: self.0.unreadable.clone(), is_repairable, has_way_out: true, ..inner }))
     }
 
-    /// Returns true for damage whose message does not say yet what to do about it.
+    /// Returns true for a corruption error that has no recovery advice yet.
     #[doc(hidden)]
     pub fn lacks_way_out(&self) -> bool {
         self.damaged_file().is_some() && !self.0.has_way_out
     }
 
-    /// Returns true for damage of which other nodes have a copy.
+    /// Returns true for corruption that a replica can repair.
     pub(crate) fn is_repairable(&self) -> bool {
         self.0.is_repairable
     }

@@ -1,11 +1,12 @@
-//! [`Release`]: a release of AiDb, as far as its stored data differs from that of the one before.
+//! [`Release`]: the AiDb releases that changed the storage format.
 
 use super::{Error, Result};
 use std::fmt;
 use std::str::FromStr;
 use std::sync::OnceLock;
 
-/// A release that a program can [stay compatible with](crate::Options::compatible_with). Later releases compare as greater.
+/// A release that a database can [stay compatible with](crate::Options::compatible_with). Newer releases compare
+/// greater.
 ///
 /// ```
 /// let release: aidb::Release = "0.1.1".parse()?;
@@ -30,7 +31,7 @@ impl Release {
     pub const CURRENT: Release = Release::V0_2_0;
     const ALL: [Release; 4] = [Release::V0_1_0, Release::V0_1_1, Release::V0_2_0, Release::V0_3_0];
 
-    /// Returns the version of the protocol between its nodes.
+    /// Returns this release's cluster protocol version.
     #[doc(hidden)]
     pub const fn protocol(self) -> u32 {
         match self {
@@ -78,7 +79,7 @@ impl FromStr for Release {
     }
 }
 
-/// The reason why stored data needs a release: it uses one of that release's features.
+/// A format requirement: a feature that the data uses, and the release that introduced it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Need<'f> {
     /// The first release that reads the data.
@@ -87,7 +88,7 @@ pub struct Need<'f> {
     pub feature: &'f str,
 }
 
-/// The needs of one directory: for each release, the first of its features that the data has used. It only grows, and takes no lock.
+/// A database's format requirements: the first feature used from each release. Lock-free and append-only.
 #[derive(Debug, Default)]
 pub(crate) struct Needs([OnceLock<String>; Release::ALL.len()]);
 
@@ -96,7 +97,7 @@ impl Needs {
         self.0[need.release as usize].get_or_init(|| need.feature.to_owned());
     }
 
-    /// Returns the need of the latest release; `None` if every release reads the data.
+    /// Returns the newest requirement, or `None` if every release can read the data.
     pub(crate) fn highest(&self) -> Option<Need<'_>> {
         let need = |release: Release| Some(Need { release, feature: self.0[release as usize].get()? });
         Release::ALL.into_iter().rev().find_map(need)

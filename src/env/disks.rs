@@ -1,4 +1,4 @@
-//! [`StdDisk`]: the file system of the operating system, and directories [in memory](super::memory). The path determines which one is used.
+//! [`StdDisk`] routes each path to either the real file system or an [in-memory](super::memory) one.
 
 use super::memory::{self, MemoryFile, MemoryLock};
 use super::std::marks::OPEN_HOOK;
@@ -8,7 +8,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The file system of the operating system.
+/// The operating system's file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StdDisk;
 
@@ -89,7 +89,7 @@ impl Disk for StdDisk {
     }
 }
 
-/// An item of the operating system, or one in memory.
+/// Either a real or an in-memory resource.
 #[derive(Debug)]
 enum Backing<S, M> {
     System(S),
@@ -102,7 +102,7 @@ pub struct StdDirLock {
     _lock: Backing<SystemLock, MemoryLock>,
 }
 
-/// A file of the operating system.
+/// An open file, either on disk or in memory.
 pub struct StdFile(Backing<SystemFile, MemoryFile>);
 
 impl fmt::Debug for StdFile {

@@ -1,17 +1,17 @@
-//! Layer 1: the engine's interface to the world, as one trait.
+//! Layer 1: the `Env` trait, through which the engine accesses the outside world.
 //!
-//! [`Env`] is clock, disk, threads, locks and randomness. [`StdEnv`] uses the operating system, and the simulator computes all of it from a
-//! seed. The engine is generic over `Env` instead of using `dyn Env`. So it compiles to the same code as a hand-written one, and the
-//! simulator's hooks cost nothing in production: `benches/env_overhead.rs` compares the two. The network, which only nodes of a cluster
-//! need, is a trait beside it, [`Net`].
+//! [`Env`] provides clocks, the file system, threads, locks and randomness. [`StdEnv`] uses the operating system, while
+//! the simulator derives everything from a seed. The engine is generic over `Env` rather than using `dyn Env`, so the
+//! simulator's hooks cost nothing in production, which `benches/env_overhead.rs` measures. Only cluster nodes need a
+//! network, so that is a separate trait, [`Net`].
 //!
 //! **Invariant:** above this layer, all files, threads, clocks and random numbers come from `Env`, never from `std::fs`, `std::thread` or
 //! `std::time`. No lock of another crate is held during an `Env` operation (`.clippy.toml` and `tests/tidy.rs` check this). **Checked by**
 //! `.clippy.toml` and `the_same_seed_is_the_same_run`.
 //!
-//! **For implementors:** an operation may take any time and may switch to another thread, but it must not call back. Fault injection
-//! happens inside [`Disk`] and [`DiskFile`], so higher layers do not map files. A page fault cannot be injected, and a bad sector or a
-//! truncated file would end the process (SIGBUS).
+//! **For implementors:** an operation may take arbitrarily long and may switch threads, but must not call back into the
+//! caller. Faults are injected inside [`Disk`] and [`DiskFile`], so higher layers never memory-map files: page faults
+//! cannot be injected, and a bad sector or truncated file would kill the process with SIGBUS.
 
 mod blocking_pool;
 #[cfg(target_os = "linux")]
@@ -59,11 +59,11 @@ pub use wait_hook::{WaitHook, set_wait_hook, take_device_reads};
 use ::std::io;
 use ::std::time::Duration;
 
-/// Names of the first release.
+/// Aliases kept for compatibility with the first release.
 #[doc(hidden)]
 pub use wait_hook::{WaitHook as Aside, set_wait_hook as before_waiting};
 
-/// The environment of a program. Cheap to clone; clones are the same environment.
+/// Provides clocks, files, threads, locks and randomness. Clones are cheap and refer to the same environment.
 pub trait Env: Clone + Send + Sync + 'static {
     /// The lock behind [`Mutex`].
     type RawMutex: lock_api::RawMutex + Send + Sync + 'static;
@@ -71,7 +71,7 @@ pub trait Env: Clone + Send + Sync + 'static {
     type RawRwLock: lock_api::RawRwLock + Send + Sync + 'static;
     /// Waits for a notification under a [`Mutex`].
     type Condvar: EnvCondvar<Self::RawMutex>;
-    /// A started thread.
+    /// A handle for joining a spawned thread.
     type Join: EnvJoin;
     /// The file system.
     type Disk: Disk;
@@ -138,12 +138,12 @@ pub trait Env: Clone + Send + Sync + 'static {
     #[inline(always)]
     fn yield_point(&self) {}
 
-    /// Marks a point between two reads of shared state that other threads may replace. The simulator often delays a thread here, for as long
-    /// as they take.
+    /// Marks a possible race between two reads of shared state. The simulator often pauses a thread here for long
+    /// enough that others replace the state.
     #[inline(always)]
     fn race_point(&self) {}
 
-    /// Lets other threads run for a moment, in a loop with a limit.
+    /// Briefly yields to other threads. For use in bounded spin loops.
     #[inline(always)]
     fn relax(&self) {
         self.yield_point();
@@ -158,20 +158,20 @@ pub trait Env: Clone + Send + Sync + 'static {
         done()
     }
 
-    /// Returns a shard hint: a number that concurrent threads seldom share, to spread them over contended data. The behaviour of a program
-    /// never depends on it.
+    /// Returns a shard hint, a number that usually differs between concurrent threads and is used to reduce contention.
+    /// It never affects behavior.
     #[inline(always)]
     fn lane(&self) -> usize {
         0
     }
 
-    /// Stores `mark` for the calling thread, and returns the previous one, 0 at first. An environment may ignore it.
+    /// Sets a thread-local tag and returns the previous one, which is initially 0. An environment may ignore it.
     #[inline(always)]
     fn mark_thread(&self, _mark: usize) -> usize {
         0
     }
 
-    /// Returns the mark of the calling thread.
+    /// Returns the calling thread's tag.
     #[inline(always)]
     fn thread_mark(&self) -> usize {
         0
@@ -183,8 +183,8 @@ pub trait Env: Clone + Send + Sync + 'static {
         false
     }
 
-    /// Returns an internal limit of the program. This is `usual`, or a lower value in some simulated worlds, so that little data reaches
-    /// it. Every call with the same `name` returns the same value.
+    /// Returns the internal limit `name`, which is normally `usual`. Some simulations lower it so that small workloads
+    /// reach it. Every call with the same `name` returns the same value.
     #[inline(always)]
     fn limit(&self, _name: &'static str, usual: u64) -> u64 {
         usual
@@ -194,7 +194,7 @@ pub trait Env: Clone + Send + Sync + 'static {
     #[inline(always)]
     fn reached(&self, _mark: &'static str) {}
 
-    /// Shows an internal event to the checkers of the simulator, which know its type.
+    /// Reports an internal event to the simulator's checkers, which downcast it.
     #[doc(hidden)]
     #[inline(always)]
     fn observe(&self, _event: &dyn ::std::any::Any) {}

@@ -1,8 +1,8 @@
 //! [`StdEnv`]: the operating system as an [`Env`]. The only user of `std::fs`, `std::thread` and real time.
 //!
-//! Locks are `parking_lot`. On Unix positions are `pread`/`pwrite`, and a data sync is `fdatasync`. The directory lock is a lock (`flock`)
-//! on the file `LOCK`, which the system releases when the process dies. The calls that differ between systems are in `unix.rs` and
-//! `windows.rs`.
+//! Locks come from `parking_lot`. On Unix, I/O uses `pread`, `pwrite` and `fdatasync`. A directory is locked with
+//! `flock` on its `LOCK` file, which the kernel releases when the process dies. Platform-specific calls are in
+//! `unix.rs` and `windows.rs`.
 #![expect(clippy::disallowed_methods, reason = "this file is what the replacements are made of")]
 
 #[cfg(not(target_os = "linux"))]
@@ -51,11 +51,11 @@ pub fn plant(name: &'static str) {
     marks::PLANTED.set(name);
 }
 
-/// How often a thread yields its processor before it sleeps. This takes 0.1 to 0.2 ms on an idle system, about as long as a sync on a fast
-/// device. An idle processor takes longer to wake up, especially a virtual one.
+/// How many times a thread yields before sleeping. This takes 0.1 to 0.2 ms on an idle system, about as long as a sync
+/// on a fast disk. Waking an idle CPU takes longer, especially in a VM.
 const SPINS: u32 = 400;
 
-/// The operating system.
+/// The production environment, backed by the operating system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StdEnv;
 
@@ -159,7 +159,7 @@ fn count_forks() {
     system::on_fork(forked);
 }
 
-/// A thread of the operating system.
+/// A handle for joining an OS thread.
 #[derive(Debug)]
 pub struct StdJoin(JoinHandle<()>);
 
@@ -383,8 +383,8 @@ pub(super) struct SystemFile {
     window: parking_lot::Mutex<Window>,
 }
 
-/// Bytes written by one call. With larger ones the page cache looks for long runs of free pages, which are rare: this is up to four times
-/// slower than the same bytes in pieces.
+/// Maximum bytes per write call. Larger writes make the page cache search for long runs of free pages, which can be up
+/// to four times slower.
 const WRITE_BYTES: usize = 128 << 10;
 /// A page of the page cache, or a part of it.
 #[cfg(target_os = "linux")]

@@ -1,15 +1,16 @@
 //! Layer 3: the LSM key-value engine, [`Engine`].
 //!
-//! The crate's first page has its main types. This one adds merge operators ([`merge`]), compaction filters, events and details of
-//! statistics.
+//! The main types are re-exported at the crate root. This module adds merge operators ([`merge`]), compaction filters,
+//! events and detailed statistics.
 //!
-//! The source has five layers, each in a folder. A layer uses only those in the rows above it. `tests/tidy.rs` holds the code to this table.
+//! The source is organized into five layers, one per directory. Each may only use those listed above it, which
+//! `tests/tidy.rs` enforces.
 //!
 //! | layer | content |
 //! |---|---|
-//! | `parts` | names, encryption, cache, options, marks of damage |
-//! | `data` | tables, value files, manifest, memtables, batches, ranges, expiry |
-//! | `versions` | the data of a keyspace at one moment, and iterators |
+//! | `parts` | file names, encryption, block cache, options, corruption tracking |
+//! | `data` | tables, blob files, manifest, memtables, batches, range deletes, TTLs |
+//! | `versions` | point-in-time views of a keyspace, and iterators |
 //! | `core` | shared state, commit, flush, compaction, recovery, scrub |
 //! | `handles` | [`Engine`], keyspaces, snapshots, transactions, operations on the directory |
 //!
@@ -91,11 +92,11 @@ pub use self::{
     versions::db_iter,
 };
 
-/// Names of the first release.
+/// Aliases kept for compatibility with the first release.
 #[doc(hidden)]
 pub use self::{db_iter as iterator, internal_iterator as iter};
 
-/// Coverage marks of this layer; a campaign fails if it never reaches one of them.
+/// This layer's coverage points. A simulation campaign fails unless it reaches all of them.
 #[doc(hidden)]
 pub const MARKS: &[&str] = &[
     "lsm.backup",
@@ -150,7 +151,7 @@ pub const MARKS: &[&str] = &[
     "lsm.write_stop",
 ];
 
-/// Bugs that show only if a thread falls behind at a certain point, which scenarios cause: name and effect.
+/// Planted bugs, as (name, effect), that need a scenario to delay a thread at a specific point.
 #[doc(hidden)]
 pub const BEHIND_PLANTED_BUGS: &[(&str, &str)] = &[
     (
@@ -163,13 +164,12 @@ pub const BEHIND_PLANTED_BUGS: &[(&str, &str)] = &[
     ),
 ];
 
-/// Bugs that the simulator can switch on beside a compaction filter; profile engine rarely checks at the right time to find them: name and
-/// effect.
+/// Planted bugs, as (name, effect), that need a compaction filter and that the `engine` profile rarely catches.
 #[doc(hidden)]
 pub const FILTER_PLANTED_BUGS: &[(&str, &str)] =
     &[("filter_under_snapshot", "a filter takes what a snapshot sees that was made while the compaction ran")];
 
-/// Bugs that need several busy writers, which a scenario has: name and effect.
+/// Planted bugs, as (name, effect), that need a scenario with several busy writers.
 #[doc(hidden)]
 pub const PIPELINE_PLANTED_BUGS: &[(&str, &str)] = &[
     ("visible_before_earlier_group", "a writer publishes its commit while an earlier one is still being inserted"),
@@ -177,14 +177,14 @@ pub const PIPELINE_PLANTED_BUGS: &[(&str, &str)] = &[
     ("leader_beside_inserts", "the leader publishes commits and switches memtables while other writers still insert"),
 ];
 
-/// Bugs that show only if the disk is full at a certain point, which scenarios cause: name and effect.
+/// Planted bugs, as (name, effect), that need a scenario to fill the disk at a specific point.
 #[doc(hidden)]
 pub const FULL_PLANTED_BUGS: &[(&str, &str)] = &[(
     "manifest_refused_edit_whole",
     "an edit is refused although all of it was written, and a restart finds it in force",
 )];
 
-/// Bugs that show only with megabytes of data in an engine that is never idle, which scenarios have: name and effect.
+/// Planted bugs, as (name, effect), that need a scenario with megabytes of data and no idle time.
 #[doc(hidden)]
 pub const BOUND_PLANTED_BUGS: &[(&str, &str)] = &[
     ("memory_share_for_each_keyspace", "each keyspace takes the share of the memtables for itself"),
@@ -193,7 +193,8 @@ pub const BOUND_PLANTED_BUGS: &[(&str, &str)] = &[
     ("space_compaction_undivided", "a compaction that does not fit the disk is tried again and again"),
 ];
 
-/// Bugs of repairs that show only after a crash or damage at a certain point, which scenarios and kept cases cause: name and effect.
+/// Planted repair bugs, as (name, effect), that need a scenario or saved case with a precisely placed crash or
+/// corruption.
 #[doc(hidden)]
 pub const REPAIR_PLANTED_BUGS: &[(&str, &str)] = &[
     ("repair_moves_log_first", "the log is set aside before CURRENT names the MANIFEST that can do without it"),
@@ -207,7 +208,7 @@ pub const REPAIR_PLANTED_BUGS: &[(&str, &str)] = &[
     ),
 ];
 
-/// Bugs of ingests that show only if the disk answers after many seconds, which scenarios cause: name and effect.
+/// Planted ingest bugs, as (name, effect), that need a scenario where the disk stalls for many seconds.
 #[doc(hidden)]
 pub const INGEST_PLANTED_BUGS: &[(&str, &str)] =
     &[("ingests_wake_each_other", "ingests that wait for room look again whenever another one does, without end")];

@@ -9,7 +9,7 @@
 //!
 //! On a full device several memtables of a keyspace are flushed to one table, see [`disk_full`](super::disk_full).
 //!
-//! A failure up to step 2 changes nothing, and the flush is repeated: at once on request, otherwise with growing pauses.
+//! A failure up to step 2 changes nothing. The flush is retried with backoff, or immediately on request.
 
 use super::compaction::{Below, Hidden, LimitedWrites, Read, Rewrite, Writer, picker::table_options};
 use super::state::{Change, Core, State};

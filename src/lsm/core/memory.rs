@@ -1,17 +1,18 @@
 //! [`MemoryAccount`]: keeps the memory of an engine within its [`Budget`].
 //!
-//! - The commit leader sums up the active memtables from time to time, and switches the largest ones when they exceed their share.
+//! - The commit leader periodically totals the active memtables and switches the largest if they exceed their share.
 //!   So do a budget change and the idle flush thread, because there may be no further writes.
-//! - A switch waits while the full memtables of all keyspaces exceed theirs.
-//! - A new table gets partitions once the whole ones have used their share. Whole tables far beyond it are rewritten.
+//! - A switch waits while the immutable memtables of all keyspaces exceed their share.
+//! - New tables are partitioned once unpartitioned (*whole*) indexes have used up their share. If those far exceed it,
+//!   their tables are rewritten.
 //! - After each flush and compaction the cache gets the rest.
 //!
 //! **Invariant:** under any load the engine's memory stays within the budget. **Tripped by** `memory_share_for_each_keyspace`,
 //! `memory_indexes_stay_whole`.
 //!
-//! **Limits:** only the cache gives way, down to its least size. So these can exceed the budget: a batch that is larger than a memtable;
-//! memtables that iterators hold; the log that an open replays, if it was written under a larger budget; top indexes, at a
-//! four-thousandth of the data; and whole tables while the gate rules partitions out.
+//! **Limits:** only the cache can shrink, and only to its minimum size. The budget can therefore be exceeded by a batch
+//! larger than a memtable, memtables pinned by iterators, replay of a WAL written under a larger budget, top indexes
+//! (1/4000 of the data), and unpartitioned tables while format compatibility rules out partitions.
 
 use super::state::Core;
 use crate::base::Result;

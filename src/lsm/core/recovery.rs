@@ -1,16 +1,16 @@
-//! Opening a directory: find the durable data and check that it is complete before anything is changed.
+//! Recovery: loads the durable state on open, and verifies that it is complete before modifying anything.
 //!
 //! On the opener's thread, with the directory locked:
 //!
-//! 1. List the directory. If `CURRENT` is missing there must be no table; otherwise the pointer is lost, and nothing is changed.
-//! 2. `CURRENT` names the MANIFEST. Its edits give keyspaces, tables, last sequence number and log position. Each table and value file must
-//!    exist. If the MANIFEST refers to a cold directory, that is locked and listed too.
+//! 1. List the directory. If `CURRENT` is missing but tables exist, fail without changing anything.
+//! 2. Read the MANIFEST that `CURRENT` points to, which yields the keyspaces, tables, last sequence number and WAL
+//!    position. Every table and blob file must exist. If it refers to a cold directory, lock and list that too.
 //! 3. Replay the log from that position into memtables. Sequence numbers must continue without a gap. Operations that a keyspace's tables
 //!    already hold are skipped, and so are those of dropped keyspaces. The log must reach as far as the tables of each keyspace. It must
 //!    not continue after an ingest that the MANIFEST does not record.
 //! 4. Write a new MANIFEST with the same content, durably, and switch `CURRENT` to it.
-//! 5. Then remove the files that the MANIFEST does not name. After a crash at any point, the old or the new MANIFEST is in force, and both
-//!    agree.
+//! 5. Remove files that the MANIFEST does not list. A crash at any point leaves either the old or the new MANIFEST in
+//!    effect, and the two are equivalent.
 //!
 //! If the disk lacks space for step 4 even with the reserve, the engine opens under the old MANIFEST and serves reads. The first write does
 //! steps 4 and 5, and is refused while there is no space.

@@ -1,21 +1,24 @@
-//! [`Room`]: the free space of the disk, and the part of it that the engine needs to free more.
+//! [`Room`] tracks free disk space, and how much of it the engine needs in order to reclaim more.
 //!
-//! A delete frees space only after a flush and a compaction, and both write first. So the *reserve* is the sum of the memtables, of the
-//! largest file, which is [one step](super::compaction::steps) of a compaction, and of some slack for the log and for tombstones. As the
-//! free space approaches the reserve:
+//! A delete only frees space after a flush and a compaction, which both write first. The *reserve* therefore covers the
+//! memtables, the largest file (one compaction [step](super::compaction::steps)), and some slack for the WAL and
+//! tombstones. As free space approaches the reserve:
 //!
 //! 1. Less garbage is allowed, and large compactions run in steps.
 //! 2. The disk is *tight*: memtables are flushed early, and the log keeps no spare segments.
-//! 3. It is *nearly full*: the engine raises a flag. It still takes every write, and its owner refuses those that add data.
+//! 3. The disk is *nearly full*: the engine sets a flag but still accepts every write. It is up to the caller to reject
+//!    those that add data.
 //!
-//! On a small disk, flushes and compactions write smaller files, which keeps the reserve small. A file or a memtable from before that
-//! counts with an eighth of the disk at most. Otherwise data that an earlier release has written could leave no room for any write.
-//! The flag stays down until such a memtable is flushed: its flush may fill the disk for a moment, or never fit at all.
+//! On a small disk, flushes and compactions write smaller files to keep the reserve small. A larger pre-existing file
+//! or memtable counts for at most an eighth of the disk, since data from an older release could otherwise block all
+//! writes. The flag stays clear until such a memtable is flushed, because that flush may briefly fill the disk or never
+//! fit.
 //!
 //! The commit leader measures the disk after each MiB, and the other threads after each flush, compaction and idle second.
 //!
-//! **Limits:** the reserve is no file. If another program takes the space, only the [small reserve](super::disk_full) is left. On a full
-//! disk, such a large earlier file goes only after most of its data is deleted.
+//! **Limits:** this reserve is not backed by a file, so if another process takes the space, only the [small
+//! reserve](super::disk_full) remains. On a full disk, a large pre-existing file is only freed once most of its data is
+//! deleted.
 
 use super::memory::MemoryAccount;
 use crate::env::{Disk, Env};

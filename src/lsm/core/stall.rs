@@ -1,8 +1,9 @@
-//! [`WriteStall`]: slows writers down, and stops them, while flushes and compactions fall behind.
+//! [`WriteStall`] throttles and eventually stops writers when flushes and compactions fall behind.
 //!
-//! The switch of a memtable waits while there are too many full memtables, also for the [budget](super::memory), or too many runs in
-//! level 0. Long before that, each group sleeps in proportion to its bytes and the debt, 10 ms at most, without reading a clock. The engine
-//! of a node leaves both to its owner: see [`overdraft`](super::overdraft).
+//! A memtable switch blocks while there are too many sorted runs in level 0, or while immutable memtables exceed their
+//! count limit or [budget](super::memory). Well before that, each commit group sleeps for up to 10 ms, in proportion to
+//! its size and the compaction debt, without reading a clock. On a cluster node the caller does both instead; see
+//! [`overdraft`](super::overdraft).
 
 use super::compaction::DeleteProgress;
 use super::state::{Core, State};

@@ -125,7 +125,7 @@ pub(in crate::lsm) struct State<E: Env> {
     pub(in crate::lsm) obsolete_values: Vec<Arc<ValueFile<E>>>,
     /// The error of the last flush, until one succeeds.
     pub(in crate::lsm) flush_error: Option<Error>,
-    /// The error of the last compaction, until one succeeds. [Damage](TreeState::damage) stays with its tree.
+    /// The last compaction error, cleared on success. [Corruption](TreeState::damage) is tracked per tree.
     pub(in crate::lsm) compaction_error: Option<Error>,
     pub(in crate::lsm) poisoned: Option<Error>,
     pub(in crate::lsm) threads: Vec<E::Join>,
@@ -140,7 +140,7 @@ impl<E: Env> State<E> {
         }
     }
 
-    /// Lets all trees be compacted again. A compaction finds damage that is left.
+    /// Re-enables compaction in all trees. Any remaining corruption will be detected again.
     pub(in crate::lsm) fn forget_compaction_failures(&mut self) {
         self.compaction_error = None;
         self.compactions.corrupt.clear();

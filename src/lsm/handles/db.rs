@@ -1,4 +1,4 @@
-//! [`Engine`]: the user's handle. It passes calls to the other modules.
+//! [`Engine`]: the main database handle, which delegates to the other modules.
 //!
 //! Used on any thread. A call after [`close`](Engine::close) fails with [`Closed`](crate::ErrorKind::Closed). Existing iterators and values
 //! remain usable.
@@ -30,10 +30,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// An engine over the operating system.
+/// A database that runs on the real operating system. This is the type that most applications use.
 pub type DB = Engine<StdEnv>;
 
-/// A durable ordered map of byte strings. Cheap to clone. All clones are the same engine, which closes when the last one is dropped.
+/// A durable, ordered map of byte strings. Clones are cheap and share one engine, which closes when the last clone is
+/// dropped.
 ///
 /// ```
 /// # let dir = tempfile::tempdir()?;
@@ -63,14 +64,16 @@ impl<E: Env> std::fmt::Debug for Engine<E> {
 impl Engine<StdEnv> {
     /// Opens the engine in directory `path`, creating it unless [`Options::create_if_missing`] is off.
     ///
-    /// A process that forks should open the engine after the fork, because the engine's threads stay in the process that opened it. A
-    /// service may still become a daemon with its engine open: once the parent has ended, the child opens the directory again at its next
-    /// call. While the parent lives, calls in the child fail. Keyspaces, snapshots and transactions from before the fork always fail there.
+    /// If your process forks, open the database afterward, because its threads do not survive a fork. Daemonizing with
+    /// an open database is still supported: calls in the child fail while the parent is alive, and the first call after
+    /// it exits reopens the directory. Keyspaces, snapshots and transactions from before the fork never work in the
+    /// child.
     ///
     /// # Errors
-    /// [`Locked`](crate::ErrorKind::Locked) if the engine is already open, [`InvalidArgument`](crate::ErrorKind::InvalidArgument) for an
-    /// option out of range or a changed merge operator, [`Corruption`](crate::ErrorKind::Corruption) with the file if durable data is
-    /// damaged or missing, or an I/O error. A failed open loses nothing.
+    /// [`Locked`](crate::ErrorKind::Locked) if the database is already open,
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) for an out-of-range option or a changed merge operator,
+    /// [`Corruption`](crate::ErrorKind::Corruption) naming the file if durable data is corrupt or missing, or an I/O
+    /// error. A failed open never loses data.
     pub fn open(path: impl AsRef<Path>, options: Options) -> Result<DB> {
         Engine::open_in(StdEnv, path, options)
     }
@@ -188,13 +191,16 @@ impl<E: Env> Engine<E> {
         self.write(batch).map(|_| ())
     }
 
-    /// Sets `key` to `value` until `ttl` after the commit. Then the key has no value, as after a delete.
+    /// Sets `key` to `value` with a time to live (TTL). Once `ttl` has elapsed since the commit, the key reads as
+    /// deleted.
     ///
-    /// The time to live counts in microseconds. No step of the wall clock changes it while the engine is open. While the engine is closed, it
-    /// counts by the wall clock, unless that goes back. A leap ahead by more than a year may be an error: it hides values without removing
-    /// them, until the next write with a time to live, or the next merge. Iterators and snapshots keep seeing values that
-    /// had not expired when they were made. Compactions free the space. Operands [merged](Engine::merge) onto such a value expire with
-    /// it, and the next merge starts from an absent value. The expiry of a value is not a conflict for a transaction.
+    /// Iterators and snapshots keep seeing values that had not expired when they were created, and compaction
+    /// eventually frees the space. Operands [merged](Engine::merge) onto the value expire with it, and the next merge
+    /// starts from an absent value. Expiry does not cause transaction conflicts.
+    ///
+    /// The TTL has microsecond resolution and is unaffected by wall clock jumps while the database is open. Time spent
+    /// closed is measured by the wall clock, unless that went backward. A forward jump of more than a year may be a
+    /// clock error, so it hides values without deleting them until the next merge or write with a TTL.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -211,8 +217,8 @@ impl<E: Env> Engine<E> {
     /// As [`Engine::write_opt`]; the maximum length of the value is 8 bytes less than usual.
     ///
     /// # Durability
-    /// Determined by [`Options::durability`]. After an orderly close, expired values stay expired. After a crash they do too, if a flush or
-    /// compaction followed the expiry, or if the wall clock was not set back to before it.
+    /// Determined by [`Options::durability`]. Expired values stay expired after a clean shutdown. After a crash they
+    /// can only reappear if the wall clock was set back to before their expiry and no flush or compaction followed it.
     pub fn put_with_ttl(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Result<()> {
         let mut batch = WriteBatch::new();
         batch.put_with_ttl(key, value, ttl);
@@ -246,8 +252,8 @@ impl<E: Env> Engine<E> {
 
     /// Removes every key in `range` with one operation, whose cost does not depend on the number of keys.
     ///
-    /// Earlier snapshots still see the keys, and later writes to the range are visible. An empty range, such as one that ends before it
-    /// begins, is no operation. Compactions free the space of the keys.
+    /// Existing snapshots still see the keys, and later writes to the range are unaffected. An empty or inverted range
+    /// is a no-op. Compaction eventually frees the space.
     ///
     /// ```
     /// # let dir = tempfile::tempdir()?;
@@ -260,7 +266,7 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// As [`Engine::write_opt`]; both bounds have the limit of a key.
+    /// As [`Engine::write_opt`]. The key length limit applies to both bounds.
     ///
     /// # Durability
     /// Determined by [`Options::durability`].
@@ -273,15 +279,15 @@ impl<E: Env> Engine<E> {
     /// Returns the value of `key`.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the value was merged, and the operator is missing or cannot merge it.
-    /// Damage or an I/O error of a table that may have the key.
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the key has merge operands and the operator is missing
+    /// or fails. Corruption or an I/O error in a table that may hold the key.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         self.reader().get(key.as_ref())
     }
 
     /// Returns the value of each of `keys`, in their order, all as of one point in time.
     ///
-    /// This costs less than a get of each key, because neighbouring keys share the search, and adjacent blocks are read at once.
+    /// This is faster than separate gets, because nearby keys share a search and adjacent blocks are read together.
     ///
     /// ```
     /// # let dir = tempfile::tempdir()?;
@@ -294,15 +300,16 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// As [`Engine::get`], of any of the keys.
+    /// Fails if [`Engine::get`] would fail for any of the keys.
     pub fn multi_get<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Result<Vec<Option<Value>>> {
         self.reader().get_many(&Vec::from_iter(keys))
     }
 
-    /// Starts to read the block of `key` from the device, without waiting. Returns false while [`get`](Self::get) would wait for it.
+    /// Starts reading the block for `key` in the background. Returns false while [`get`](Self::get) would still block
+    /// on it.
     ///
-    /// One thread can keep many reads in flight this way. The result is an estimate: a get may need a further block, or a file of large
-    /// values, and the operating system may not tell. Errors are left to the get.
+    /// This lets one thread keep many reads in flight. The result is only a hint, because a get may need another block
+    /// or a blob file, and not every OS reports what is cached. Errors are reported by the get.
     pub fn prefetch(&self, key: impl AsRef<[u8]>) -> bool {
         let core = self.core();
         core.check_open().is_err() || core.tree.load(&core.env).prefetch(key.as_ref())
@@ -337,10 +344,11 @@ impl<E: Env> Engine<E> {
     /// Commits `batch`: all of its operations become visible at the same time.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if a key, a value or the batch exceeds its [limit](crate::base::limits):
-    /// nothing was written. [`Poisoned`](crate::ErrorKind::Poisoned) after an earlier write or sync failed. If this write's own append or
-    /// sync fails, that error: it is unknown until the next open whether the write survives. If writes must wait for a flush or compaction
-    /// that fails, its error: nothing was written.
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if a key, a value or the batch exceeds its
+    /// [limit](crate::base::limits), in which case nothing was written. [`Poisoned`](crate::ErrorKind::Poisoned) if an
+    /// earlier write or sync failed. If this write's own append or sync fails, that error is returned and the outcome
+    /// is unknown until the next open. If the write stalls on a flush or compaction that fails, that error is returned
+    /// and nothing was written.
     ///
     /// # Durability
     /// Determined by `options.durability` or else by [`Options::durability`], see [`Durability`]. Recovery never restores later writes
@@ -374,7 +382,7 @@ impl<E: Env> Engine<E> {
 
     /// Iterates over all keys in order, from either end, as of this moment: later writes are not visible.
     ///
-    /// An error (damage or I/O of a table, a closed engine) is the last item.
+    /// An error, such as corruption, failed I/O or a closed database, is returned as the last item.
     pub fn iter(&self) -> DbIterator {
         self.range::<[u8; 0]>(..)
     }
@@ -403,21 +411,21 @@ impl<E: Env> Engine<E> {
         self.reader().iter(Bounds::from_prefix(prefix.as_ref()))
     }
 
-    /// Takes a consistent view, which keeps the engine open.
+    /// Takes a consistent point-in-time snapshot, which keeps the engine open.
     pub fn snapshot(&self) -> Snapshot<E> {
         Snapshot::new(self.here().clone())
     }
 
-    /// Writes all memtables to tables and waits for it.
+    /// Flushes all memtables to tables and waits for completion.
     ///
     /// # Errors
-    /// The flush failed. It is repeated in the background, and nothing is lost.
+    /// The flush failed. It is retried in the background, and no data is lost.
     pub fn flush(&self) -> Result<()> {
         self.core().flush_and_wait(None)
     }
 
-    /// Flushes the data that only the log holds, so that its segments are not needed. Returns the number of their bytes that were freed or
-    /// kept for reuse. The active segment stays.
+    /// Flushes the memtables so that WAL segments can be released, and returns how many bytes were freed or recycled.
+    /// The active segment is kept.
     ///
     /// # Errors
     /// As [`flush`](Engine::flush).
@@ -430,8 +438,8 @@ impl<E: Env> Engine<E> {
 
     /// Flushes, then compacts every table down to the last level in use, and waits for it.
     ///
-    /// Afterwards all tables and the log are encrypted as [`Options::encryption`] determines for new files. Older keys are then needed for
-    /// backups only.
+    /// This also completes a key rotation: afterward all tables and the WAL follow the current [`Options::encryption`],
+    /// and older keys are only needed for backups.
     ///
     /// # Errors
     /// A flush or compaction failed; nothing is lost.
@@ -444,11 +452,11 @@ impl<E: Env> Engine<E> {
         core.drop_old_keys_of_log()
     }
 
-    /// Flushes the memtables if they have keys of `range`, compacts every table with such keys down to the last level in use, and waits for
-    /// it.
+    /// Flushes any memtables that overlap `range`, compacts all overlapping tables down to the last level in use, and
+    /// waits for completion.
     ///
-    /// This frees space after many deletes, and lets reads of the range search one place. Writes and background compactions continue
-    /// meanwhile; closing the engine stops it.
+    /// Use this to reclaim space after many deletes or to speed up reads in the range. Writes and background
+    /// compactions continue meanwhile, and closing the database cancels it.
     ///
     /// # Errors
     /// As [`Engine::force_compaction`].
@@ -457,7 +465,7 @@ impl<E: Env> Engine<E> {
         ManualCompaction::of_range(core, &core.tree, &Bounds::from_range(&range))
     }
 
-    /// Reads every table, and checks the directory, the MANIFEST and the rules of the levels. Problems are in the report.
+    /// Verifies every table, the directory, the MANIFEST and the level invariants. Problems are returned in the report.
     ///
     /// # Errors
     /// The directory could not be listed, or the engine is closed.
@@ -466,7 +474,7 @@ impl<E: Env> Engine<E> {
         IntegrityCheck::run(self.core())
     }
 
-    /// Returns whether a failure has ended all writes until the next open.
+    /// Returns whether a fatal error has disabled writes until the database is reopened.
     #[doc(hidden)]
     pub fn is_poisoned(&self) -> bool {
         self.core().halted.load(Ordering::Acquire)
@@ -488,7 +496,8 @@ impl<E: Env> Engine<E> {
         self.flushed_seq()
     }
 
-    /// Returns the commit up to which everything is in tables. These commits survive any crash, even without a [log](Options::wal).
+    /// Returns the sequence number up to which all commits are flushed. These survive any crash, even without a
+    /// [WAL](Options::wal).
     pub fn flushed_seq(&self) -> SeqNum {
         let core = self.core();
         // Read this before the memtables, which also have later commits.
@@ -498,8 +507,8 @@ impl<E: Env> Engine<E> {
         begins.min().map_or(seen, |begin| begin.min(seen))
     }
 
-    /// Returns the time by which values expire, in microseconds since 1970-01-01 UTC. It is 0 if no value ever had a time to live, and never
-    /// decreases. It differs from the wall clock if that was wrong.
+    /// Returns the TTL clock, in microseconds since 1970-01-01 UTC, or 0 if no value ever had a TTL. It never
+    /// decreases, and differs from the wall clock if that was wrong.
     pub fn clock(&self) -> u64 {
         let core = self.core();
         core.clock.now(&core.env)

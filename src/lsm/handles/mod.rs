@@ -1,4 +1,4 @@
-//! The types that programs hold, and most public calls.
+//! The handles that applications use, and most of the public API.
 //!
 //! | module | content |
 //! |---|---|
@@ -7,14 +7,14 @@
 //! | `txn` | transactions |
 //! | `reader`, `readable`, `byte_range` | the reads that these share, and their public traits |
 //! | `clear` | deleting a prefix or a whole keyspace |
-//! | `multi_get`, `ends`, `lifetime` | gets of many keys; first and last entry; remaining time of a value |
-//! | `repair_by_copy` | the damage that is known, the scrub, and tables that a copy has replaced |
-//! | `resources` | the budget of memory, and the space on the disk |
+//! | `multi_get`, `ends`, `lifetime` | batched lookups; first and last entry; remaining TTL |
+//! | `repair_by_copy` | corruption reports, scrubbing, and repair from a replica |
+//! | `resources` | the memory budget and disk space |
 //! | `sizes`, `pause` | size estimates and keyspace statistics; pausing compactions |
 //! | `export_guard` | keeps exports out of the compaction reserve |
-//! | `features` | the releases that the data needs |
+//! | `features` | the minimum release that the data requires |
 //! | `in_memory` | databases in memory |
-//! | `ops` | operations on the whole directory: checkpoints, backups, reading beside the writer, ingest, repair |
+//! | `ops` | checkpoints, backups, read-only access, ingest and repair |
 
 pub(super) mod builder;
 pub(super) mod byte_range;

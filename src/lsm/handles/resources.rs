@@ -1,4 +1,4 @@
-//! The calls about the memory of an engine, and about the space on its disk. See `core::memory` and `core::room`.
+//! APIs for managing an engine's memory and disk space. See `core::memory` and `core::room`.
 
 use super::db::Engine;
 use crate::base::Result;
@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 impl<E: Env> Engine<E> {
-    /// Changes how much memory the engine takes: the size at which memtables of the default keyspace are full, and that of the block cache.
-    /// A [budget](Options::memory_bytes) may allow less.
+    /// Resizes the default keyspace's memtable and the block cache. A [memory budget](Options::memory_bytes) may impose
+    /// lower limits.
     ///
-    /// Blocks that have no room any more go at once, a memtable that is too large with the next write. An engine that was opened without
-    /// a block cache goes on without one.
+    /// Excess blocks are evicted immediately, and an oversized memtable is flushed on the next write. This cannot
+    /// enable a block cache that was disabled at open.
     ///
     /// # Errors
     /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `memtable_bytes` is out of the range of
@@ -69,13 +69,13 @@ impl<E: Env> Engine<E> {
         Ok(())
     }
 
-    /// Returns the budget of memory in bytes, if there is one.
+    /// Returns the memory budget in bytes, if there is one.
     #[doc(hidden)]
     pub fn memory_budget(&self) -> Option<u64> {
         self.core().budget().map(|budget| budget.bytes)
     }
 
-    /// Sets the memory that the caller takes from the budget. The cache gives way.
+    /// Sets how much of the budget the application itself uses. The block cache shrinks accordingly.
     #[doc(hidden)]
     pub fn charge_memory(&self, bytes: u64) {
         let core = self.core();
@@ -102,14 +102,16 @@ impl<E: Env> Engine<E> {
         self.core().gauge.nearly_full_flag()
     }
 
-    /// Measures the disk for that flag, which an idle engine does not do by itself. Returns the reserve in bytes.
+    /// Measures free space and updates the nearly-full flag, which an idle engine does not do by itself. Returns the
+    /// reserve in bytes.
     #[doc(hidden)]
     pub fn measure_disk(&self) -> u64 {
         self.core().measure_room().reserve_bytes
     }
 
-    /// Flushes, and then rewrites every table, one after another. Unlike [`force_compaction`](Self::force_compaction) it lets other
-    /// compactions go on, and needs little free space. Before each step, `goes_on` gets the bytes that are left, and may end the work.
+    /// Flushes, then rewrites every table, one at a time. Unlike [`force_compaction`](Self::force_compaction), this
+    /// lets other compactions run and needs little free space. Before each step, `goes_on` receives the number of bytes
+    /// remaining and can return false to stop.
     ///
     /// After a stop, an error or a restart, the next call resumes the work. Once `goes_on` has accepted 0 bytes left,
     /// that call goes on to compact what was written in the meantime, so the count may rise once more.

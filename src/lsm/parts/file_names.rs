@@ -1,9 +1,11 @@
-//! Names in an engine's directory, and their kinds.
+//! File names in a database directory.
 //!
-//! `LOCK` (held while open), `CURRENT` (names the MANIFEST), `MANIFEST-NNNNNN`, `NNNNNN.sst` (tables), `NNNNNN.val` (value files), `wal/`
-//! (the log), `COLD` (names the second directory of the engine's tables, see `cold`), `INCOMPLETE` (while a checkpoint or restore fills the
-//! directory), `REPAIRING` (while a repair changes it), `lost/` (files set aside by repairs), `RESERVE` (space for a full device, see
-//! `reserve`). Numbers have at least six digits, come from one counter and are never reused. Files with any other name are left alone.
+//! The directory contains `LOCK` (held while open), `CURRENT` (points to the MANIFEST), `MANIFEST-NNNNNN`, `NNNNNN.sst`
+//! (tables), `NNNNNN.val` (blob files), `wal/`, `COLD` (points to the cold directory), `INCOMPLETE` (during a
+//! checkpoint or restore), `REPAIRING` (during a repair), `lost/` (files quarantined by repairs) and `RESERVE` (space
+//! for recovering from a full disk).
+//!
+//! File numbers have at least six digits, come from one counter and are never reused. Unknown files are left alone.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -20,9 +22,9 @@ pub(crate) const INCOMPLETE: &str = "INCOMPLETE";
 
 /// Marks a directory with an unfinished repair. It must not be opened before a repair has completed.
 pub(in crate::lsm) const REPAIRING: &str = "REPAIRING";
-/// The directory for files that repairs set aside.
+/// The directory for files quarantined by repairs.
 pub(in crate::lsm) const LOST_DIR: &str = "lost";
-/// The mark of a node's tables that have lost entries in a repair. It moves with them.
+/// Marker file for a node whose tables lost entries in a repair. It moves with the tables.
 pub const LOSSY: &str = "LOSSY";
 
 /// Space for recovering from a full device, see `reserve`.

@@ -1,25 +1,27 @@
-//! [`Gate`]: keeps earlier releases away from data that they would misread.
+//! [`Gate`] prevents older releases from opening data that they would misread.
 //!
-//! The layers above name each feature before they write its data. The engine then gives the MANIFEST a [`Mark`], with which no release
-//! before 0.2.0 opens the directory. Later releases read the mark, and refuse it if they lack its release. Checkpoints and backups carry it.
+//! Higher layers declare each format feature before using it. The engine then adds a format marker ([`Mark`]) to the
+//! MANIFEST. Releases before 0.2.0 refuse to open any database with a marker, and later ones refuse if it names a
+//! release that they do not know. Checkpoints and backups preserve the marker.
 //!
 //! **Invariants:**
-//! - The mark is durable before the first data of its feature is written. **Tripped by** `gate_mark_not_written`.
-//! - Under [`Options::compatible_with`](crate::Options::compatible_with) the directory opens in that release. So a later feature is refused.
-//!   A release that knows no marks would refuse the mark of its own features too, so the engine removes it, and writes none.
+//! - The marker is durable before any data that uses its feature is written. **Tripped by** `gate_mark_not_written`.
+//! - With [`Options::compatible_with`](crate::Options::compatible_with), the database remains readable by that release,
+//!   so newer features are rejected. If that release predates markers, it would refuse even a marker for its own
+//!   features, so the engine removes the marker and writes none.
 
 use crate::base::release::{Need, Needs, Release};
 use crate::base::{Error, Result};
 use std::path::Path;
 use std::sync::Arc;
 
-/// The first release that reads marks.
+/// The first release that understands format markers.
 const FIRST_WITH_MARKS: Release = Release::V0_2_0;
 
-/// A [`Need`] as a MANIFEST stores it. Its release may be later than this program.
+/// A format marker: a [`Need`] as stored in the MANIFEST. It may name a release newer than this build.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mark {
-    /// The number of the release, without blanks.
+    /// The release number, without spaces.
     pub release: String,
     /// The name of the feature.
     pub feature: String,
@@ -33,7 +35,7 @@ impl Mark {
     /// Returns the need of the data in `dir`.
     ///
     /// # Errors
-    /// This program lacks that release.
+    /// This build does not know that release.
     pub(in crate::lsm) fn need(&self, dir: &Path) -> Result<Need<'_>> {
         let Mark { release, feature } = self;
         let Ok(known) = release.parse() else {
@@ -71,10 +73,10 @@ impl Mark {
     }
 }
 
-/// An event for the simulator, which judges the programs of earlier releases by it.
+/// An event that the simulator uses to check how older releases should behave.
 #[derive(Clone, Copy, Debug)]
 pub enum GateEvent {
-    /// The engine opens a directory with a mark.
+    /// The engine opened a database that has a format marker.
     FoundMark,
     /// The engine has data that needs this release, or is about to.
     Needs(Release),
@@ -85,7 +87,7 @@ pub(in crate::lsm) struct Gate {
     compatible_with: Option<Release>,
     /// The needs of the data. They grow before the mark does.
     used: Arc<Needs>,
-    /// The needs that the MANIFEST in force has.
+    /// The requirements recorded in the current MANIFEST.
     marked: Needs,
 }
 
@@ -137,12 +139,12 @@ impl Gate {
         (writes_marks(self.compatible_with) && !self.marked.include(need.release)).then_some(need)
     }
 
-    /// Returns whether the MANIFEST in force keeps releases before `release` away.
+    /// Returns whether the current MANIFEST locks out releases before `release`.
     pub(in crate::lsm) fn has_mark_of(&self, release: Release) -> bool {
         self.marked.include(release)
     }
 
-    /// Returns the mark of the MANIFEST in force.
+    /// Returns the current MANIFEST's format marker.
     pub(in crate::lsm) fn mark(&self) -> Option<Mark> {
         self.marked.highest().map(Mark::of)
     }
@@ -157,8 +159,8 @@ pub(crate) fn writes_marks(compatible_with: Option<Release>) -> bool {
     compatible_with.is_none_or(|limit| limit >= FIRST_WITH_MARKS)
 }
 
-/// Forgives a mark for data that is stored already, if the disk has no room for it. The store has to open, so that keys can be deleted.
-/// The engine writes the mark as soon as there is room.
+/// Ignores an out-of-space error when marking data that already exists, because the database must open so that keys can
+/// be deleted. The marker is written as soon as there is space.
 #[cfg(feature = "command")]
 pub(crate) fn unless_full(marked: Result<()>) -> Result<()> {
     match marked {

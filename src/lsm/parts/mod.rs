@@ -1,15 +1,16 @@
-//! The parts of the engine that know nothing of its entries: names, encryption, the cache, options, marks of damage.
+//! Building blocks that do not depend on the entry format: file names, encryption, caching, options and corruption
+//! tracking.
 //!
 //! | module | content |
 //! |---|---|
-//! | `options`, `declarations`, `merge`, `compaction_filter`, `events` | the settings of users, and their code that the engine calls |
-//! | `file_names`, `file_writer`, `crypt` | names of files, their buffer, their encryption |
-//! | `cold`, `reserve`, `set_aside` | a second directory; space for a full device; files that wait for a repair |
-//! | `budget`, `cache`, `value` | the shares of the memory; blocks in memory; the values that reads return |
+//! | `options`, `declarations`, `merge`, `compaction_filter`, `events` | configuration and callbacks |
+//! | `file_names`, `file_writer`, `crypt` | file names, write buffering and encryption |
+//! | `cold`, `reserve`, `set_aside` | cold storage, the full-disk reserve and quarantine |
+//! | `budget`, `cache`, `value` | the memory budget, block cache and `Value` type |
 //! | `prefix_filter` | the rule that extracts key prefixes for Bloom filters |
-//! | `gate` | the mark that keeps earlier releases away |
-//! | `damage`, `second_look`, `device_watch` | the marks on damaged files; damage or a passing error at an open; reads that hang |
-//! | `counters`, `striped`, `timings`, `swap_cell`, `write_throttle` | counters, latencies, a cell for readers, the pace of writers |
+//! | `gate` | the format marker that locks out older releases |
+//! | `damage`, `second_look`, `device_watch` | corruption tracking, retries on open, and hung I/O detection |
+//! | `counters`, `striped`, `timings`, `swap_cell`, `write_throttle` | metrics, a read-mostly cell and throttling |
 
 pub(super) mod budget;
 pub mod cache;

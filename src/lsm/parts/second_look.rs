@@ -1,12 +1,13 @@
-//! Tells damage from a passing error when a directory does not open.
+//! Distinguishes corruption from transient errors when a database fails to open.
 //!
-//! | the open meets | then |
+//! | Failure | Response |
 //! |---|---|
-//! | bytes that fail their checks | the file leaves the system's cache, and is read twice more, after pauses |
-//! | a read that fails | attempts go on for ten seconds, with growing pauses |
-//! | the same, and other files of that kind fail too | the device is [out](is_out). That is never damage |
+//! | a checksum or format error | evict the file from the page cache and retry twice, with backoff |
+//! | a read error | retry for ten seconds, with backoff |
+//! | read errors on other files of that type too | treat it as a disk [outage](is_out), never as corruption |
 //!
-//! **Invariant:** an error counts as damage only after it has come again behind a pause. **Tripped by** `repair_trusts_first_error`.
+//! **Invariant:** an error only counts as corruption if it recurs after a delay. **Tripped by**
+//! `repair_trusts_first_error`.
 
 use super::damage::evict_around;
 use crate::base::{Error, ErrorKind, Result};
@@ -17,14 +18,15 @@ use std::time::Duration;
 
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// The pauses after which wrong bytes count as damage, and those for failed reads.
+/// How long to retry after verification failures, and after read errors.
 const CORRUPTION_PATIENCE: Duration = Duration::from_millis(300);
 const ERROR_PATIENCE: Duration = Duration::from_secs(10);
-/// The extensions of tables, value files and segments of logs. A test of the device reads so many files of each.
+/// File extensions of tables, blob files and log segments, and how many of each an outage check reads.
 const KINDS: [&str; 3] = ["sst", "val", "log"];
 const SAMPLES: usize = 4;
 
-/// Calls `open` until it succeeds, or its error stays. The result has a [damaged file](Error::damaged_file) only if that is confirmed.
+/// Retries `open` until it succeeds or the error proves persistent. The error only names a [corrupt
+/// file](Error::damaged_file) if that is confirmed.
 pub fn open_patiently<E: Env, T>(env: &E, is_stopping: impl Fn() -> bool, open: impl Fn() -> Result<T>) -> Result<T> {
     planted!(env, "repair_trusts_first_error" => return open());
     let mut pause = PAUSE_MIN;
@@ -65,7 +67,8 @@ pub fn open_patiently<E: Env, T>(env: &E, is_stopping: impl Fn() -> bool, open: 
     }
 }
 
-/// Returns whether the device fails the reads of several files of one kind in `dir`, and of none succeeds. A bad sector strikes one file.
+/// Detects a disk outage: reads of several files of one type in `dir` fail and none succeeds. A bad sector would only
+/// affect one file.
 pub fn is_out<E: Env>(env: &E, dir: &Path) -> bool {
     planted!(env, "repair_trusts_first_error" => return false);
     let Ok(entries) = env.disk().list(dir) else { return false };

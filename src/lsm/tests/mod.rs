@@ -1,4 +1,4 @@
-//! Tests of the whole engine over the operating system: the model, opening, and refused operations.
+//! Whole-engine tests on a real file system.
 #![allow(clippy::disallowed_methods, reason = "these tests damage real files and use real threads")]
 
 mod budget;

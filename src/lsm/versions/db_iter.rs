@@ -180,7 +180,7 @@ struct End {
     pending: bool,
 }
 
-/// Walks entries in key order, from both ends; see [`Engine::iter`](crate::lsm::Engine::iter).
+/// A double-ended iterator over entries in key order; see [`Engine::iter`](crate::lsm::Engine::iter).
 ///
 /// [`seek`](DbIterator::seek) moves the front, [`seek_for_prev`](DbIterator::seek_for_prev) the back. A [`Cursor`] moves freely and returns
 /// keys and values by reference, without a copy.
@@ -262,7 +262,7 @@ impl DbIterator {
     /// Moves the front, so that `next` returns the first entry at or after `key` that the back has not passed.
     ///
     /// # Errors
-    /// Damage or an I/O error of a table; the iterator is ended.
+    /// Corruption or an I/O error in a table, which ends the iteration.
     pub fn seek(&mut self, key: impl AsRef<[u8]>) -> Result<()> {
         self.seek_end(true, key.as_ref())
     }

@@ -1,4 +1,4 @@
-//! The data of a keyspace at one moment, and the ways to read it.
+//! Point-in-time views of a keyspace, and the read path.
 //!
 //! | module | content |
 //! |---|---|
@@ -6,7 +6,7 @@
 //! | `tree` | the changing state of one keyspace |
 //! | `estimate` | estimates of the key count and of the size of a key range |
 //! | `prefix_scan` | the tables that a scan within one key prefix has to read |
-//! | `read_debt` | the work that readers have wasted on a version |
+//! | `read_debt` | read-triggered compaction |
 //! | `cached` | point lookups that never read from disk |
 //! | `db_iter`, `skip_ranges` | cursors over visible entries; key ranges without live keys |
 

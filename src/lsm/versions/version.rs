@@ -1,11 +1,11 @@
 //! [`Version`]: an immutable set of tables by level. [`SuperVersion`]: a version with the memtables, which is everything that a reader
 //! needs.
 //!
-//! Made by flush and compaction under the engine's state lock, and read by all threads without a lock through an `Arc`.
+//! Flushes and compactions create versions under the state lock. Readers share them through an `Arc` without locking.
 //!
 //! - Level 0: newest first. Of two tables with overlapping keys, all entries of one are newer.
-//! - Its *runs* are ascending and disjoint, like a level each. A key's versions in one run are newer than those in the next. So a read
-//!   searches one table of each run, however many tables there are.
+//! - Level 0 is grouped into *sorted runs* of disjoint tables, and a key's versions in one run are newer than those in
+//!   the next. A lookup therefore searches one table per run, however many tables there are.
 //! - Every other level: ascending and disjoint in user keys, so at most one of its tables has a key.
 //! - For one key, versions in an upper level are newer than those in a lower one.
 //!

@@ -1,4 +1,4 @@
-//! [`Leader`]: the work of a commit under the leader's lock.
+//! [`Leader`]: the steps of a group commit that run under the leader's lock.
 //!
 //! 1. Check the leader's own commit.
 //! 2. Make room: sleep if writes are [slowed down](crate::lsm::core::stall), and switch full memtables.
@@ -31,9 +31,9 @@ use std::sync::atomic::Ordering;
 
 /// Bytes of a group at which the leader takes no more batches.
 const GROUP_BYTES_MAX: usize = 1 << 20;
-/// After writers have met, this many groups go through the pipeline. A lone writer is faster without it.
+/// Number of groups that use the pipeline after contention is seen. A single writer is faster without it.
 const CONTENDED_GROUPS: u32 = 64;
-/// The log's thread is woken after so many bytes of log, or so many times in a small segment.
+/// The WAL thread is woken after this many bytes, or this many times per segment if segments are small.
 const LOG_WAKE_BYTES: u64 = 1 << 20;
 const LOG_WAKES_PER_SEGMENT: u64 = 16;
 
@@ -51,7 +51,7 @@ pub(in crate::lsm) struct Leader<E: Env> {
     contended_groups: u32,
 }
 
-/// A group that the log has.
+/// A group that has been appended to the WAL.
 pub(super) struct Appended<E: Env> {
     /// The sequence number before it.
     pub(super) before: SeqNum,

@@ -1,7 +1,8 @@
-//! [`LeaderMemtables`]: the active memtable of each keyspace, as the commit leader writes and switches it.
+//! [`LeaderMemtables`]: the commit leader's view of each keyspace's active memtable.
 //!
-//! Before the next group, full memtables are switched. So are those that hold back too much of the log, and the largest ones when the
-//! [budget](crate::lsm::core::memory) or the [disk](crate::lsm::core::room) is short. A switch may [stall](crate::lsm::core::stall).
+//! Before each group, the leader switches memtables that are full or pin too much WAL, and the largest ones if
+//! [memory](crate::lsm::core::memory) or [disk space](crate::lsm::core::room) is low. A switch may
+//! [stall](crate::lsm::core::stall).
 //!
 //! - The leader writes to the memtables that readers see.
 //! - A memtable is switched only between two groups, with the pipeline drained, and only if it has entries.
@@ -28,9 +29,9 @@ use std::sync::Arc;
 const PREFETCHED_MAX: usize = 64;
 /// In a group with at least this many operations, the searches of the memtable are prefetched together.
 const PREFETCHED_TOGETHER_MIN: u64 = 4;
-/// The memory of an operation in a memtable beside its own bytes, about.
+/// Approximate memtable overhead per operation.
 const OPERATION_BYTES: u64 = 48;
-/// Memory and disk are checked after so many bytes, or after a smaller part of a small budget.
+/// Bytes written between memory and disk checks. A small budget shortens the interval.
 const CHECK_BYTES: u64 = 1 << 20;
 const CHECKS_PER_BUDGET: u64 = 128;
 
@@ -39,7 +40,7 @@ pub(in crate::lsm) struct LeaderMemtables<E: Env> {
     by_keyspace: BTreeMap<u32, LeaderMemtable<E>>,
     /// Keyspaces whose memtable must be switched.
     full: Vec<u32>,
-    /// The memory that commits have taken since the last check of memory and disk, about.
+    /// Approximate memory consumed by commits since the last check.
     unchecked_bytes: u64,
 }
 

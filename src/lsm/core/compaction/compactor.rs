@@ -1,11 +1,11 @@
 //! [`Compactor`]: a thread that picks compactions and runs them.
 //!
-//! It takes the first that is due of these:
+//! In priority order, it runs:
 //!
 //! 1. A compaction that the [`picker`] requires.
-//! 2. The rewrite of a table whose index takes too much of the budget of memory.
+//! 2. A rewrite of a table whose index takes too much of the memory budget.
 //! 3. An optional compaction, if the engine is idle.
-//! 4. A compaction that a read debt pays for.
+//! 4. A read-triggered compaction.
 //!
 //! If an input is corrupt, compactions in its keyspace stop until the data is repaired or [deleted](super::corruption).
 

@@ -1,13 +1,15 @@
-//! Bounds the garbage of a keyspace, whether the engine is idle or not. A pure function under the state lock, as the [`picker`] is.
+//! Bounds a keyspace's space amplification, even under constant load. Like the [`picker`], this is a pure function that
+//! runs under the state lock.
 //!
-//! Garbage is the space of values that no reader sees: [hidden](super::hidden) and expired ones in tables, and those in value files that
-//! no table refers to. While there is more than allowed, the compaction runs that frees the most for each byte that it reads.
+//! Garbage is data that no reader can see: [shadowed](super::hidden) or expired values in tables, and unreferenced
+//! values in blob files. While it exceeds the limit, this picks the compaction that frees the most per byte read.
 //!
-//! **Bound.** Garbage takes at most a quarter of a keyspace's files, or the size of four memtables. On a disk that fills up, the limit
-//! falls with the [free space](crate::lsm::core::room). Values that a snapshot sees are no garbage. In the tiered style only value files
-//! count. **Tripped by** `space_garbage_unbounded`.
+//! **Bound.** Garbage is limited to a quarter of a keyspace's files or four memtables' worth, and less as [free
+//! space](crate::lsm::core::room) runs out. Values visible to a snapshot do not count, and with tiered compaction only
+//! blob files do. **Tripped by** `space_garbage_unbounded`.
 //!
-//! Each such compaction moves the entries that hide garbage one level down, or removes references to a file. So a series of them ends.
+//! The process terminates, because each compaction moves shadowing entries one level down or removes references to a
+//! file.
 //!
 //! Sources: RocksDB's compensated sizes; Pebble's table statistics.
 
@@ -27,7 +29,7 @@ use std::sync::Arc;
 
 /// The share of garbage that is allowed.
 const PERCENT_MAX: u64 = 25;
-/// So many memtables of garbage are allowed in a small keyspace. With fewer, each of its flushes would rewrite all of it.
+/// Garbage allowed in a small keyspace, in memtables. With less, every flush would trigger a full rewrite.
 const MEMTABLES_ALLOWED: u64 = 4;
 /// Less garbage is never worth a compaction of its own.
 const BYTES_MIN: u64 = 1 << 20;

@@ -1,7 +1,7 @@
 //! [`Hidden`]: estimates how many bytes in older tables are hidden by newer entries. Compacting the two together frees these bytes.
 //!
-//! The number of deletes does not show this: a few deletes may hide more than a thousand small values. The thread that writes a table
-//! counts key by key and stores the sum. For a memtable the sum is computed from its keys.
+//! Counting deletes is not enough, because a few of them may hide more data than a thousand small values. The estimate
+//! is accumulated key by key while a table is written and stored in it. For a memtable it is computed from its keys.
 //!
 //! A key hides only its newest older version, which in turn accounts for those below it. So the sums of all tables add up to the garbage of
 //! their keyspace.
@@ -9,12 +9,12 @@
 //! Versions that a table retains only for a snapshot count towards that table's own sum. They become garbage once every
 //! reader sees the whole table, and rewriting it then frees them, even in the last level.
 //!
-//! The estimate samples twice, and deletes apart from puts:
+//! The estimate uses two-stage sampling, separately for deletes and puts:
 //!
 //! 1. Many keys are looked up in the filters and indexes that are in memory. A block over [`LARGE_BYTES`] counts as one value. In a small
 //!    table a key counts as an average entry.
-//! 2. Of the other keys that may have an older version, few are read: about 150 of 100,000. An average would be far off in a table with
-//!    counters and documents.
+//! 2. Of the remaining keys that may have an older version, a few are read from disk, about 150 in 100,000. An average
+//!    would be far off for a table that mixes small counters and large documents.
 //!
 //! Range tombstones are measured by the indexes in memory. Those do not show where the separated values of a table lie, so a sample of the
 //! short ranges is read.

@@ -7,8 +7,8 @@
 //! - It ends early if its index takes too much of the memory budget, or if the compaction [splits](super::steps).
 //! - It also ends before each [`untouched`] table, which stays in the output level.
 //! - Versions of one user key never span two output tables. A range tombstone that spans two is cut.
-//! - Large values go to separate files. Values that are already there stay, unless their file is mostly garbage.
-//!   One compaction moves only the worst files, since the old values stay on the disk until it ends.
+//! - Large values go to blob files, and stay there unless the file is mostly garbage. Each compaction only collects the
+//!   worst files, because the old copies occupy disk space until it finishes.
 //! - Outputs and their directory entries are durable before the MANIFEST names them. The output level determines the directory.
 //! - A compaction that fails or is interrupted removes its outputs and changes nothing.
 
@@ -330,7 +330,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         let filtered_after = written?;
 
         self.core.sync_dir(self.is_cold)?;
-        // Files of values lie in the engine's directory even if the tables are cold.
+        // Blob files stay in the main directory even if the tables are cold.
         if self.is_cold && !self.values.numbers().is_empty() {
             self.core.sync_dir(false)?;
         }

@@ -5,16 +5,16 @@
 //!
 //! - It holds tombstones or versions retained for a snapshot, or its values may have expired or are filtered.
 //! - Its directory or encryption key differs from the options.
-//! - It refers to a file of values that is mostly garbage or has another key.
+//! - It refers to a blob file that is mostly garbage or uses another key.
 //!
-//! Background compactions:
+//! The three modes interact differently with background compactions:
 //!
-//! - All data: they are held off until the end.
-//! - A key range: they are held off only while the inputs in one level are chosen, all at once. Data that other compactions move down
-//!   meanwhile also ends up below. Each level is compacted once, so writers cannot prolong the work.
+//! - A full compaction suspends them until it finishes.
+//! - A range compaction only suspends them while it picks all inputs for one level. Data that they move down in the
+//!   meantime ends up below as well. Each level is compacted once, so writers cannot prolong the work.
 //! - In steps: as for a key range, but one table at a time. So writers never wait for long, and the disk needs little free space. This
 //!   rewrites every table, and a later call resumes an interrupted [`Pass`].
-//! - Closing the engine ends all three.
+//! - Closing the engine cancels any of them.
 
 use super::job::CompactionJob;
 use super::pass::Pass;

@@ -7,9 +7,9 @@
 //! 3. The level with the highest score, if that is 1 or more. The score of level 0 is its number of tables relative to
 //!    [`Options::l0_compaction_files`]. The score of other levels is their bytes relative to their size in the tree's [`LevelSizes`].
 //! 4. Tables that mostly consist of tombstones or expired values, and a level 0 whose deletes free much for the bytes rewritten.
-//! 5. Tables that refer to files of values which are mostly garbage.
+//! 5. Tables that refer to blob files that are mostly garbage.
 //! 6. Many small neighbours ([`small_tables`]).
-//! 7. Level 0, if readers have wasted enough on it ([`read_debt`](crate::lsm::versions::read_debt)).
+//! 7. Level 0, if it has caused readers enough extra work ([`read_debt`](crate::lsm::versions::read_debt)).
 //!
 //! In an idle engine, level 0 and tables with fewer tombstones, or with range tombstones, are compacted too. This frees space without
 //! further writes, and later scans read one run instead of several. A level 0 that frees little waits for a long pause. Otherwise each
@@ -199,7 +199,7 @@ fn frees_space<E: Env>(table: &Table<E>) -> bool {
     deletes || !info.values.is_empty() || table.hidden_bytes() > 2 * info.file_bytes
 }
 
-/// Picks a table that refers to a file of values with much garbage, to move its live values to a new file. The worst file comes first.
+/// Picks a table that refers to a blob file with a lot of garbage, worst file first, to relocate its live values.
 ///
 /// Level 0 is skipped, because its tables are compacted soon anyway, and only together with tables that share their keys.
 pub(in crate::lsm) fn with_garbage<E: Env>(

@@ -1,4 +1,4 @@
-//! [`Compaction`]: one picked unit of work.
+//! [`Compaction`]: the plan for one compaction job.
 //!
 //! The picker creates it under the state lock, and it runs without the lock. Its inputs are marked busy meanwhile, so that each is in one
 //! compaction at a time.

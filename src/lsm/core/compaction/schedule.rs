@@ -1,4 +1,4 @@
-//! [`CompactionSchedule`]: the compactions that run, and the caller that keeps further ones from starting. Changed under the state lock.
+//! [`CompactionSchedule`] tracks running compactions and whether new ones are suspended. Guarded by the state lock.
 //!
 //! **Invariant:** one caller at a time holds compactions off. **Asserted in** `hold_off`.
 

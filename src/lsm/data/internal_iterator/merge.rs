@@ -11,9 +11,9 @@
 //! The valid children form a binary heap with the current one on top. A step moves that child and sifts it down. With a single child, every
 //! call goes straight to it.
 //!
-//! **Heads.** An element of the heap stores the number of its child, the tag, and 8 bytes of the key as a number in key order. These bytes
-//! follow a prefix that all keys in the heap share. They decide most comparisons, so that no child is accessed. A seek chooses the prefix.
-//! It is chosen again when a key lacks it, or when heads were often equal.
+//! **Heads.** Each heap element caches its child's index, its tag, and the 8 key bytes that follow the prefix shared by
+//! the whole heap, as an order-preserving integer. This settles most comparisons without touching the children. The
+//! prefix is chosen on a seek, and again when a key does not match it or ties become frequent.
 
 use super::InternalIterator;
 use crate::base::key::{Tag, same};

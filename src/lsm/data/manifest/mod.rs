@@ -1,12 +1,12 @@
-//! The MANIFEST: a log of version edits that defines the tables of the engine. The file `CURRENT` names it.
+//! The MANIFEST: a log of version edits that defines the set of live tables. `CURRENT` points to the active one.
 //!
 //! The holder of the engine's manifest lock writes it (open, flush, compaction). Only open reads it.
 //!
-//! - An edit counts once it is synced. After a failed write or sync nothing more is written, because the contents on disk are unknown until
-//!   the directory is opened again.
-//! - **On a full disk** an edit is refused without effect: the file is first extended with zeros, and then the record overwrites them. A
-//!   file system that never writes in place may still refuse the record and leave a part of it, but never all of it. No other record
-//!   overwrites this part, because it could use the same nonce. The next edit begins a new MANIFEST instead.
+//! - An edit takes effect once it is synced. After a failed write or sync nothing more is written, because the on-disk
+//!   state is unknown until the database is reopened.
+//! - **On a full disk** an edit fails cleanly, because the file is extended with zeros before the record overwrites
+//!   them. A copy-on-write file system may still fail the write and leave part of the record, but never all of it.
+//!   Overwriting that part could reuse a nonce, so the next edit starts a new MANIFEST instead.
 //! - A MANIFEST and its directory entry are durable before `CURRENT` names it. The older one is removed afterwards.
 //! - An open without space for a new MANIFEST inherits the old one. The first edit then begins a new one.
 
@@ -36,7 +36,7 @@ pub(in crate::lsm) struct Manifest<E: Env> {
     file: <E::Disk as Disk>::File,
     key: Option<FileKey>,
     end: u64,
-    /// Length of the file, including the zeros behind `end`.
+    /// File length, including the zero padding after `end`.
     file_bytes: u64,
     /// The last written sequence number up to which tables hold all commits, and the log position from which replay is needed.
     position: (SeqNum, Lsn),
@@ -132,7 +132,8 @@ impl<E: Env> Manifest<E> {
     /// Keeps MANIFEST `file_no` of an earlier process in force, for an engine that only reads until there is space for a new one. `position`
     /// and `settled` are its last values.
     ///
-    /// A sync of that process may have failed, so its last edit need not be durable. No file may be removed and no commit logged on its word.
+    /// A sync in that process may have failed, so the last edit may not be durable. No file may be deleted and no
+    /// commit logged on the basis of this MANIFEST.
     pub(in crate::lsm) fn inherit(
         env: &E,
         dir: &Path,

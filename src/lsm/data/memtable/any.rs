@@ -1,4 +1,4 @@
-//! [`AnyMemtable`]: the memtable that an engine's options name. It is chosen once and called without a virtual table.
+//! [`AnyMemtable`] wraps the configured memtable implementation, using static dispatch.
 //!
 //! Range tombstones are stored beside the entries ([`MemoryRanges`]), and a read of a key checks both.
 //!
@@ -125,7 +125,7 @@ impl AnyMemtable {
         matches!(&self.entries, Entries::Wide(table) if table.filter.as_ref().is_none_or(MemtableFilter::is_filled))
     }
 
-    /// Adds a few entries, which are no range tombstones. Other threads may do so meanwhile, but must not call [`insert`](Self::insert).
+    /// Adds a few point entries. May run concurrently with itself, but not with [`insert`](Self::insert).
     pub(in crate::lsm) fn insert_shared(&self, entries: &[NewEntry<'_>], relax: &dyn Fn()) {
         let Entries::Wide(table) = &self.entries else { unreachable!("the leader has checked the memtable") };
         for (key, ..) in entries {

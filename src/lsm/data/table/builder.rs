@@ -38,7 +38,7 @@ use crate::planted;
 use std::mem::take;
 use std::path::{Path, PathBuf};
 
-/// Maximal bytes of the entries in one block, since their offsets have 16 bits. A larger entry has a block of its own.
+/// Maximum size of a block's entries, since their offsets have 16 bits. A larger entry gets a block of its own.
 const JUMBO_BYTES_MIN: usize = 64 * 1024;
 
 /// Writes one table, entry by entry.
@@ -265,7 +265,7 @@ impl<E: Env> TableBuilder<E> {
         if self.block.estimated_bytes() >= self.options.block_bytes { self.cut_block() } else { Ok(()) }
     }
 
-    /// Adds range tombstones behind those added before. Their position relative to the entries does not matter.
+    /// Appends range tombstones. They can be added at any point relative to the point entries.
     ///
     /// # Panics
     /// If they overlap or are out of order.

@@ -1,4 +1,4 @@
-//! The bytes of a table. Little-endian, except where a column holds key bytes as a number.
+//! The table (SSTable) file format. Integers are little-endian, except for columns that hold key bytes as numbers.
 //!
 //! ```text
 //! file        := data blocks | filter? | index | range tombstones? | properties | key header? | footer  (no gap between them)
@@ -64,16 +64,15 @@
 //!   144  [8]  "AiDbSST" and a zero byte
 //! ```
 //!
-//! **Damage.** Every byte is covered by a CRC or tag, or is a fixed magic byte. Each check includes the position of its block, so it
-//! detects a flipped bit as well as a block from another place or file. There is no torn tail: a table is synced before anything names it,
-//! so every failed check is corruption.
+//! **Corruption.** Every byte is either covered by a CRC or authentication tag, or is part of the magic. Each check
+//! includes the block's position, so it detects misplaced blocks as well as flipped bits. A table is synced before
+//! anything refers to it, so there are no torn tails and every failed check means corruption.
 //!
 //! **Encryption.** Only sealed blocks contain keys and values. The numbers in the footer stay readable.
 //!
-//! **Evolution.** [`FormatVersion`] is append-only, and each version is read forever. Programs from before range tombstones refuse a table
-//! that has some. Programs from before files of values refuse a table that refers to them. Properties may be added without a new version. A
-//! new version may change anything, except the magic and the meaning of the last 16 bytes. A reader refuses a version that it does not
-//! know.
+//! **Evolution.** [`FormatVersion`] is append-only, and every version remains readable. Releases that predate range
+//! tombstones or blob files reject tables that use them. Properties can be added without a new version. A new version
+//! may change anything except the magic and the meaning of the last 16 bytes. Readers reject unknown versions.
 //!
 //! **Example.** `a = "1"` at sequence 5 in a block of its own: `0100 0100 00 000000 | 61 | 6c | (no heads) | 0000 |
 //! 0105000000000000 00 31`, then `00 16000000` and the CRC: prefix "a", an empty suffix, one entry of ten bytes.
@@ -220,12 +219,12 @@ pub struct BlockHandle {
     pub bytes: u64,
 }
 
-/// The name of the first release.
+/// Alias kept for compatibility with the first release.
 #[doc(hidden)]
 pub use self::BlockHandle as Handle;
 
 impl BlockHandle {
-    /// Returns the offset behind the last byte.
+    /// Returns the exclusive end offset.
     #[inline]
     pub fn end(self) -> u64 {
         self.offset + self.bytes
@@ -430,7 +429,7 @@ pub struct Properties {
     pub keyspace: Option<(u32, String)>,
     /// Set if entries are stored without their sequence number: it is higher than this one. Repair uses it too.
     pub ingested_after: Option<SeqNum>,
-    /// References to files of values, by ascending file numbers.
+    /// Blob file references, by ascending file number.
     pub values: Vec<ValueUse>,
     /// When values expire, if some do. The oldest tables with expiring values lack this property.
     pub expiries: Option<Expiries>,
@@ -599,7 +598,7 @@ pub(super) fn decode_prefix_filter(field: &[u8]) -> Result<Option<PrefixFilter>,
     if decoder.is_empty() { Ok(Some(filter)) } else { Err(MALFORMED) }
 }
 
-/// Appends a table's references to files of values.
+/// Appends a table's blob file references.
 pub(in crate::lsm) fn put_uses(out: &mut Vec<u8>, uses: &[ValueUse]) {
     put_varint(out, uses.len() as u64);
     for used in uses {

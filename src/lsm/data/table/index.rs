@@ -1,5 +1,5 @@
-//! The index of a table: finds the block that may hold a key. It is one flat array, searched in memory.
-//! A [partition](super::partition) has the same for some of the blocks, and the top index for the partitions.
+//! A table's block index: a flat in-memory array that maps a key to the block that may hold it. Each
+//! [partition](super::partition) uses the same structure for its blocks, and so does the top index for the partitions.
 //!
 //! The table's writer builds it. Every lookup and seek uses it, from any thread.
 //!

@@ -1,7 +1,7 @@
-//! The way from a key to its block: filter and index of a whole table, or top index and partition.
+//! Locates a key's block, using either the table's filter and index or its top index and one partition.
 //!
-//! Called on any thread. In a partitioned table each of these calls may read a partition, except for those that say otherwise. So only
-//! those may be called under the engine's state lock.
+//! These functions run on any thread and may read a partition from disk. Only those documented as doing no reads may be
+//! called under the engine's state lock.
 
 use super::Table;
 use super::block::Block;
@@ -73,7 +73,7 @@ impl<E: Env> Table<E> {
     /// Returns the newest entry of `key` with a sequence number of at most `seq`, tombstones included.
     ///
     /// # Errors
-    /// The block cannot be read or is damaged.
+    /// The block is unreadable or corrupt.
     pub fn get(&self, key: &[u8], seq: SeqNum) -> Result<Option<(Tag, Value)>> {
         let hash = hash64(key, 0);
         match self.find(key, hash, seq)? {

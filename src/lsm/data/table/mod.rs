@@ -1,7 +1,7 @@
 //! Tables: immutable sorted files (`NNNNNN.sst`).
 //!
-//! Flushes and compactions write a table with [`TableBuilder`], from entries in order. [`Table`] reads one, on any thread. [`mod@format`]
-//! holds the byte tables.
+//! Flushes and compactions write sorted entries with a [`TableBuilder`], and any thread can read the result through a
+//! [`Table`]. [`mod@format`] specifies the file format.
 
 mod block;
 mod builder;
@@ -68,7 +68,7 @@ impl TableOptions {
     }
 }
 
-/// The description of a table. It is the same when written, opened and verified.
+/// Table metadata, which is identical whether it comes from writing, opening or verifying the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TableInfo {
     /// The number in the file's name.
@@ -95,7 +95,7 @@ pub struct TableInfo {
     pub is_cold: bool,
     /// The number of the table's encryption key, 0 for none.
     pub key_id: u32,
-    /// References to files of values, by ascending file numbers.
+    /// Blob file references, by ascending file number.
     pub values: Vec<ValueUse>,
 }
 
@@ -105,7 +105,7 @@ impl TableInfo {
         self.file_bytes + self.values.iter().map(|used| used.bytes).sum::<u64>()
     }
 
-    /// Returns true if the table refers to the file of values `file_no`.
+    /// Returns true if the table refers to blob file `file_no`.
     pub(in crate::lsm) fn refers_to(&self, file_no: u64) -> bool {
         self.values.binary_search_by_key(&file_no, |used| used.file_no).is_ok()
     }

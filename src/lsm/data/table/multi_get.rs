@@ -3,8 +3,8 @@
 //! Keys come in ascending order, so that keys of one block are adjacent. Each block is looked up in the cache once. Missing blocks are read
 //! from the file, and blocks that lie close together share one read. The result is the same as for single lookups.
 //!
-//! A joint read has at most 256 KiB, unless it is a single block. It may include up to 8 KiB of unneeded blocks in a row, because reading
-//! them costs less than another read.
+//! A coalesced read covers at most 256 KiB, unless it is a single block. It may span gaps of up to 8 KiB, because
+//! reading them is cheaper than a separate read.
 
 use super::Table;
 use super::format::BlockHandle;
@@ -14,9 +14,9 @@ use crate::base::key::{SeqNum, Tag};
 use crate::env::Env;
 use crate::lsm::parts::value::Value;
 
-/// Maximal bytes of several blocks in one read.
+/// Maximum size of a coalesced read.
 const JOINED_BYTES_MAX: u64 = 256 * 1024;
-/// Maximal bytes between two blocks that share a read.
+/// Maximum gap between two blocks in a coalesced read.
 const GAP_BYTES_MAX: u64 = 8 * 1024;
 
 /// A key to look up.

@@ -1,9 +1,9 @@
 //! [`Table`]: an open table, for lookups from any thread.
 //!
-//! - Footer, properties, index, filter and range tombstones are read and checked on open and stay in memory. Of a table with
-//!   [partitions](super::partition), the top index takes the place of index and filter.
-//! - A block is checked when it is read from the file, not when it comes from the cache. Damage is an error that names the file and the
-//!   block's offset. Damaged bytes are never returned and never cached.
+//! - The footer, properties, index, filter and range tombstones are verified on open and stay in memory. A
+//!   [partitioned](super::partition) table keeps only its top index instead of the index and filter.
+//! - Blocks are verified when read from the file, but not on a cache hit. Corruption is reported with the file and
+//!   block offset, and corrupt bytes are never returned or cached.
 //! - The file stays open, so that it can be removed from its directory while readers continue.
 //!
 //! A [lookup](super::lookup) checks the filter, the index, one block (from the cache or with one read) and its fingerprint column. It
@@ -91,8 +91,8 @@ impl<E: Env> Table<E> {
     /// the key of an encrypted table.
     ///
     /// # Errors
-    /// The file cannot be read, is damaged, or was written under another number; [`Key`](crate::ErrorKind::Key) if its key is missing or
-    /// wrong.
+    /// The file is unreadable, corrupt or was written under another number, or [`Key`](crate::ErrorKind::Key) if its
+    /// key is missing or wrong.
     pub fn open(env: &E, path: &Path, file_no: u64, keys: Option<&KeyRing>, cache: BlockCache) -> Result<Table<E>> {
         let file = env.disk().open(path, OpenMode::Read).map_err(|error| Error::io("open", path, error))?;
         let (footer, version, footer_offset) = read_footer(&file, path, file_no)?;
@@ -236,7 +236,7 @@ impl<E: Env> Table<E> {
     /// Reads the whole file again and checks everything: checksums, order, counts, filter, index.
     ///
     /// # Errors
-    /// The first damage, with file and offset.
+    /// The first corruption found, with its file and offset.
     pub fn verify(&self) -> Result<TableInfo> {
         self.verify_paced(&mut |_| Ok(()))
     }
@@ -399,7 +399,7 @@ impl<E: Env> Table<E> {
         seal_of(&self.env, self.parts.info.file_no, self.key.as_ref())
     }
 
-    /// Reports damage in the block at `offset`.
+    /// Reports corruption in the block at `offset`.
     pub(super) fn damaged(&self, offset: u64, damage: Damage) -> Error {
         self.mark.note(Error::corruption(&self.path, offset, damage))
     }

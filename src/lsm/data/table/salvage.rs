@@ -1,14 +1,14 @@
-//! [`Salvage`]: reads the intact parts of a damaged table.
+//! [`Salvage`] reads the intact parts of a corrupt table.
 //!
-//! Repair and the tool that prints tables use it. Only a file that cannot be opened is an error. If reading a part fails even after a
-//! retry, the part counts as damaged.
+//! It is used by repair and by the CLI's table dump. The only error is failing to open the file. A part that is still
+//! unreadable after a retry counts as corrupt.
 //!
-//! - With a valid footer and index every intact block is found, wherever the damaged ones are.
-//! - The blocks of a damaged partition are found one after another, up to the first damaged one among them.
-//! - Otherwise blocks are found one after another from the start, because the seal shows where a block ends. All blocks behind the first
-//!   damaged one are then lost, since the start of the next one is unknown.
+//! - With a valid footer and index, every intact block is recovered.
+//! - If a partition is corrupt, its blocks are scanned sequentially up to the first corrupt one.
+//! - Otherwise the file is scanned from the start, using the block trailers to find boundaries. Everything after the
+//!   first corrupt block is lost, because the next boundary is unknown.
 //! - Properties and range tombstones are found in both cases.
-//! - If more than one byte of an encrypted table's key header is damaged, nothing in the table is readable.
+//! - If more than one byte of an encrypted table's key header is corrupt, nothing in the table is readable.
 
 use super::TableInfo;
 use super::block::Block;
@@ -31,7 +31,7 @@ pub struct Problem {
     pub offset: u64,
     /// Length in bytes; 0 if unknown.
     pub bytes: u64,
-    /// A description of the damage.
+    /// A description of the corruption.
     pub what: String,
     /// The last readable key before lost entries, if there is one.
     pub after: Option<Vec<u8>>,
@@ -41,7 +41,7 @@ pub struct Problem {
     pub loses_entries: bool,
 }
 
-/// The file of a table, readable or not.
+/// A table file that may be corrupt.
 pub struct Salvage<E: Env> {
     file: <E::Disk as Disk>::File,
     path: PathBuf,
@@ -106,7 +106,7 @@ impl<E: Env> Salvage<E> {
         &self.ranges
     }
 
-    /// Returns the damage found so far.
+    /// Returns the corruption found so far.
     pub fn problems(&self) -> &[Problem] {
         &self.problems
     }
@@ -178,7 +178,7 @@ impl<E: Env> Salvage<E> {
         }
     }
 
-    /// Reads the key header of an encrypted table, even if a damaged footer does not mention it.
+    /// Reads an encrypted table's key header, even if the footer is corrupt.
     fn read_key(&mut self, keys: Option<&KeyRing>) -> Result<()> {
         let bytes = KEY_HEADER_BYTES as u64;
         let Some(offset) = self.file_bytes.checked_sub(FOOTER_BYTES as u64 + bytes) else { return Ok(()) };
@@ -248,7 +248,7 @@ impl<E: Env> Salvage<E> {
         Ok((0..index.len()).map(|at| index.block(at)).collect())
     }
 
-    /// Returns the positions of the data blocks of a partitioned table, unless its top index is damaged.
+    /// Returns the data block positions of a partitioned table, unless its top index is corrupt.
     fn read_partitions(&mut self, footer: &Footer) -> std::result::Result<Vec<BlockHandle>, String> {
         let top = TopIndex::decode(&self.unsealed(footer.index)?, footer)?;
         let mut blocks = Vec::new();
@@ -265,7 +265,7 @@ impl<E: Env> Salvage<E> {
         Ok(blocks)
     }
 
-    /// Finds the blocks in a range of the file by their seals. The rest from the first damaged block on counts as one block.
+    /// Finds blocks in a file range by their trailers. Everything from the first corrupt block on counts as one block.
     fn find_blocks(&self, data: Range<u64>) -> Vec<BlockHandle> {
         let bytes = self.read(BlockHandle { offset: data.start, bytes: data.end - data.start }).unwrap_or_default();
         let mut blocks = Vec::new();

@@ -1,4 +1,4 @@
-//! [`ValueFile`]: an open file of values, for readers on any thread. `ValueFileWriter` writes one.
+//! [`ValueFile`]: an open blob file, readable from any thread. `ValueFileWriter` creates one.
 //!
 //! - Header and footer are checked on open. A record is checked whenever it is read from the file: its seal, position and key.
 //! - A record needs one read, and is offered to the block cache like a block.
@@ -23,7 +23,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The description of a file of values. It is the same when written and opened.
+/// Blob file metadata, which is identical whether it comes from writing or opening the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ValueFileInfo {
     /// The number in the file's name.
@@ -44,7 +44,7 @@ impl ValueFileInfo {
 /// Receives records: reference, key and value.
 pub type SeeRecord<'a> = &'a mut dyn FnMut(Reference, &[u8], &[u8]) -> Result<()>;
 
-/// An open file of values.
+/// An open blob file.
 pub struct ValueFile<E: Env> {
     env: E,
     file: <E::Disk as Disk>::File,
@@ -59,7 +59,8 @@ impl<E: Env> ValueFile<E> {
     /// Opens the file at `path`, which was written as number `file_no`. `keys` must contain the key of an encrypted file.
     ///
     /// # Errors
-    /// The file cannot be read, or its header or footer is damaged; [`Key`](crate::ErrorKind::Key) if its key is missing.
+    /// The file is unreadable or has a corrupt header or footer, or [`Key`](crate::ErrorKind::Key) if its key is
+    /// missing.
     pub fn open(env: &E, path: &Path, file_no: u64, keys: Option<&KeyRing>, cache: BlockCache) -> Result<ValueFile<E>> {
         let mut opened = ValueFile::unchecked(env, path, file_no, cache)?;
         opened.info.records = opened.check_ends()?.records;
@@ -83,8 +84,8 @@ impl<E: Env> ValueFile<E> {
         })
     }
 
-    /// As [`open`](Self::open), but also opens a file whose header or footer is damaged or cannot be read, even after a retry. That error
-    /// is returned beside the file.
+    /// Like [`open`](Self::open), but tolerates a corrupt or persistently unreadable header or footer, and returns that
+    /// error along with the file.
     ///
     /// # Errors
     /// The file cannot be opened, or its key is missing.
@@ -102,7 +103,7 @@ impl<E: Env> ValueFile<E> {
         let mut opened = ValueFile::unchecked(env, path, file_no, cache)?;
         match insist(|| opened.read_key(keys)) {
             Err(error) if *error.kind() == ErrorKind::Key => Err(error),
-            // If the header is damaged, encrypted records cannot be read. The returned damage reports that.
+            // With a corrupt header, encrypted records are unreadable, which the returned error reports.
             _ => Ok((opened, Some(damage))),
         }
     }
@@ -150,7 +151,7 @@ impl<E: Env> ValueFile<E> {
     /// Returns the value of `key` to which `reference` leads. With `fill_cache` the access is counted and the value is cached.
     ///
     /// # Errors
-    /// The record cannot be read, is damaged, or belongs to another key.
+    /// The record is unreadable, corrupt or belongs to another key.
     pub fn get(&self, reference: Reference, key: &[u8], fill_cache: bool) -> Result<Value> {
         let Reference { file_no, offset, .. } = reference;
         assert_eq!(file_no, self.info.file_no, "a reference to another file");
@@ -218,7 +219,7 @@ impl<E: Env> ValueFile<E> {
     /// Reads every record in order, and calls `see` with reference, key and value.
     ///
     /// # Errors
-    /// The first damage, or an error of `see`.
+    /// The first corruption found, or an error from `see`.
     pub fn records(&self, see: SeeRecord<'_>) -> Result<()> {
         let footer = self.check_ends()?;
         let mut at = HEADER_BYTES as u64;
@@ -263,7 +264,7 @@ impl<E: Env> fmt::Debug for ValueFile<E> {
     }
 }
 
-/// Writes a file of values, record by record.
+/// Writes a blob file, one record at a time.
 pub struct ValueFileWriter<E: Env> {
     env: E,
     file: <E::Disk as Disk>::File,

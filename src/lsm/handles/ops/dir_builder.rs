@@ -1,7 +1,7 @@
 //! [`EngineDirBuilder`]: fills a new engine directory, for checkpoints and restores.
 //!
-//! 1. The directory must be empty or missing. Lock it and write `INCOMPLETE` durably. Every open refuses the directory until the last step,
-//!    whatever a crash leaves in it.
+//! 1. Lock the directory, which must be empty or missing, and durably write `INCOMPLETE`. This prevents it from being
+//!    opened until the last step, even after a crash.
 //! 2. Write the tables and the log, each durably.
 //! 3. Write and sync the MANIFEST and the directory, and point `CURRENT` to it.
 //! 4. Remove `INCOMPLETE` durably.
@@ -116,7 +116,7 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
             log.append(&Append { kind, count, first_id: Some(first_id), tag, parts: &[payload] }).map(|_| ())
         })?;
         log.sync_to(log.end())?;
-        // Make the mark durable too, so that recovery never mistakes damage of the last record for a torn one.
+        // Sync the end marker too, so that recovery never mistakes a corrupt last record for a torn one.
         log.mark()?;
         log.sync_to(log.end())?;
         log.close()

@@ -6,7 +6,7 @@ use crate::planted;
 use std::io;
 use std::path::Path;
 
-/// Bytes copied in one piece.
+/// Size of the copy buffer.
 const PIECE_BYTES: u64 = 1 << 20;
 
 /// Whether a file was linked or copied.
@@ -38,7 +38,7 @@ fn is_refusal(error: &io::Error) -> bool {
     matches!(error.kind(), CrossesDevices | PermissionDenied | TooManyLinks | Unsupported)
 }
 
-/// Copies the first `bytes` of `from` to `to`, which must not exist, and syncs them. Passes each piece to `see`.
+/// Copies the first `bytes` of `from` to `to`, which must not exist, and syncs them. Passes each chunk to `see`.
 pub(super) fn copy<E: Env>(env: &E, from: &Path, to: &Path, bytes: u64, see: &mut dyn FnMut(&[u8])) -> Result<()> {
     let target = env.disk().open(to, OpenMode::CreateNew).map_err(|error| Error::io("create", to, error))?;
     let mut at = 0;
@@ -52,7 +52,7 @@ pub(super) fn copy<E: Env>(env: &E, from: &Path, to: &Path, bytes: u64, see: &mu
     target.sync(SyncKind::All).map_err(|error| Error::io("sync", to, error))
 }
 
-/// Reads the first `bytes` of `path` in pieces.
+/// Reads the first `bytes` of `path` in chunks.
 pub(super) fn read_pieces<E: Env>(
     env: &E,
     path: &Path,

@@ -1,4 +1,5 @@
-//! Sorted ingest: writes entries in key order straight into tables, without log and memtable. All entries become visible at once.
+//! Bulk loading. Sorted entries are written directly to tables, bypassing the WAL and memtable, and become visible
+//! atomically.
 //!
 //! Runs on the caller's thread:
 //!
@@ -10,12 +11,13 @@
 //!    table, and sync it. Then name the tables in the MANIFEST, with these numbers, in one edit.
 //!
 //! - **Atomic:** before that edit is durable, a crash leaves only orphans and a record without effect. Afterwards all entries are there.
-//! - Each table goes to the lowest level down to which no other table overlaps it. Data below it is older, and no level above holds its
-//!   keys. Only compactions move tables to levels of the cold directory. In level 0 the table must not lie between the sequence numbers of
-//!   another table, so memtables are flushed first.
+//! - Each table goes to the deepest level that it can reach without overlapping another table, so data below it is
+//!   older and no level above holds its keys. Only compactions move tables to cold levels. In level 0, its sequence
+//!   number must not fall within another table's range, so memtables are flushed first.
 //! - No other commit gets the same sequence numbers: the log contains them even if the tables are never installed.
-//! - The log continues behind that record only once the MANIFEST records the outcome of the ingest. That edit records it, or the next
-//!   opening does. A MANIFEST that lost the edit is detected this way, and the tables are not mistaken for orphans.
+//! - Nothing is logged after that record until the ingest's outcome is in the MANIFEST, written either by that edit or
+//!   by the next open. Recovery can therefore detect a MANIFEST that lost the edit, instead of mistaking the tables for
+//!   orphans.
 //! - An ingest that runs out of space is refused at any step. If the log already has its record, the next commit first records in the
 //!   MANIFEST that the ingest had no effect.
 
@@ -47,10 +49,12 @@ use std::sync::atomic::Ordering;
 const ENTRIES_BETWEEN_CHECKS: usize = 256;
 
 impl<E: Env> Engine<E> {
-    /// Sets keys to values in strictly ascending key order, all at once: the fast way to load much data.
+    /// Atomically bulk-loads entries, which must be in strictly ascending key order. This is the fastest way to load a
+    /// lot of data.
     ///
-    /// The entries go straight into tables, without the log. They become visible together. They are then newer than all writes before this
-    /// call and during it. Writers wait only for the last step, which is short unless they write to the same keys.
+    /// The entries are written directly to tables, bypassing the WAL. They become visible together and supersede all
+    /// writes made before or during the call. Other writers only wait for the final step, which is short unless they
+    /// write to the same keys.
     ///
     /// ```
     /// # let dir = tempfile::tempdir()?;
@@ -66,8 +70,8 @@ impl<E: Env> Engine<E> {
     /// [limit](crate::base::limits): nothing has changed. Otherwise as [`Engine::write_opt`].
     ///
     /// # Durability
-    /// As [`Durability::Sync`](crate::Durability::Sync): the entries survive a power loss once this method returns. After an earlier power
-    /// loss either all of them are there or none.
+    /// Like [`Durability::Sync`](crate::Durability::Sync), the entries are durable once this method returns. A power
+    /// loss before then leaves either all of them or none.
     pub fn ingest<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
         entries: impl IntoIterator<Item = (K, V)>,
@@ -145,7 +149,7 @@ struct Ingest<'a, E: Env> {
     tree: &'a Arc<Tree<E>>,
     /// Its first and last key.
     bounds: Bounds,
-    /// The files of values that its tables refer to.
+    /// The blob files that its tables refer to.
     values: Vec<Arc<ValueFile<E>>>,
 }
 
@@ -350,7 +354,7 @@ struct Staged<'a, E: Env> {
 }
 
 impl<E: Env> Staged<'_, E> {
-    /// Writes `entries` to tables and files of values, durably.
+    /// Durably writes `entries` to tables and blob files.
     fn write<K: AsRef<[u8]>, V: AsRef<[u8]>>(&mut self, entries: impl IntoIterator<Item = (K, V)>) -> Result<()> {
         let options = self.tree.options();
         let builder_bytes_max = self.core.budget().map_or(u64::MAX, |budget| budget.builder_bytes());

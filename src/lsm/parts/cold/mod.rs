@@ -1,19 +1,20 @@
-//! Hot and cold storage: the tables of the last levels lie in a second directory, on a larger and slower disk.
+//! Tiered storage, which keeps the bottom levels in a second, *cold* directory on a larger and slower disk.
 //!
 //! [`ColdStorage`] holds the user's options. This module determines which cold directory belongs to which engine. It runs when an engine is
 //! opened, on the caller's thread.
 //!
-//! - The level of a table determines where it is written, and the MANIFEST records where it lies. After a change of options, tables stay in
-//!   place until they are rewritten.
+//! - A table's level determines where it is written, and the MANIFEST records its location. If the options change,
+//!   tables stay in place until they are rewritten.
 //! - Each directory of a pair has a file `COLD` that names the other. Both hold the same random number. The file in the engine's directory
 //!   is written first, so a crash can only leave an empty cold directory without an owner.
-//! - **Invariant:** a cold directory belongs to one engine, and this is verified before anything changes. If one `COLD` is damaged, the
-//!   other one decides. A directory without `COLD` is accepted if it is empty. It is also accepted if the MANIFEST names tables in it,
-//!   which are then checked one by one.
+//! - **Invariant:** a cold directory belongs to one database, which is verified before anything is modified. If one
+//!   `COLD` file is corrupt, the other decides. A directory without one is accepted if it is empty, or if the MANIFEST
+//!   lists tables in it, which are then checked individually.
 //! - The random number identifies a directory that was moved. It also identifies a copy of the engine's directory, which is refused while
 //!   the original exists.
-//! - A directory with the [mark](crate::lsm::Mark) of a release and without a cold directory has a `COLD` too. It names no path, but the reason
-//!   for the mark, which earlier releases then print. This release reads it only to repair a lost MANIFEST.
+//! - A database with a [format marker](crate::lsm::Mark) but no cold directory also has a `COLD` file. In place of a
+//!   path it holds an explanation, which older releases print in their error. This release only reads it to repair a
+//!   lost MANIFEST.
 //!
 //! **Checked by** `two_engines_never_share_one`, `a_damaged_mark_does_not_make_orphans_foreign`, `both_directories_may_move` and
 //! `a_repair_restores_the_mark_of_a_lost_manifest`.
@@ -28,11 +29,11 @@ use format::Mark;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A second directory for the tables of the last levels, on a disk that is larger and slower than the engine's own.
+/// A second directory for the bottom levels, typically on a larger and slower disk.
 ///
-/// The last level holds nine tenths of a large tree, and its data is read least. Compactions write tables there. Memtables, the log, the
-/// MANIFEST and higher levels stay in the engine's directory. After a change of these options, tables move as they are rewritten;
-/// [`Engine::force_compaction`](crate::lsm::Engine::force_compaction) moves them at once.
+/// The last level holds 90% of a large database and is read least often. Compactions write its tables to the cold
+/// directory, while the WAL, MANIFEST and higher levels stay in the main one. After you change these options, tables
+/// move as they are rewritten, or immediately with [`Engine::force_compaction`](crate::lsm::Engine::force_compaction).
 ///
 /// - **To move the directory:** close the engine, move the directory with all its files, and open the engine with the new path.
 /// - **To stop using it:** open the engine with `levels: 0` and call [`force_compaction`](crate::lsm::Engine::force_compaction). From then on
@@ -54,11 +55,12 @@ use std::path::{Path, PathBuf};
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ColdStorage {
-    /// The directory, an absolute path in UTF-8, because the engine's directory stores it for tools. It is created if it is missing,
-    /// belongs to one engine, and holds nothing else.
+    /// The cold directory, which is created if missing and must be dedicated to this database. The path must be
+    /// absolute and valid UTF-8, because it is recorded in the main directory for tools.
     pub dir: PathBuf,
-    /// Number of levels written there, from the last one up. 0 to one less than [`Options::levels_max`](crate::lsm::Options::levels_max),
-    /// default 1. With 0 the directory is still read, and its tables move back as they are rewritten.
+    /// How many of the bottom levels are cold. Must be less than
+    /// [`Options::levels_max`](crate::lsm::Options::levels_max), default 1. With 0 the directory is still read, and its
+    /// tables move back as they are rewritten.
     pub levels: usize,
 }
 
@@ -95,7 +97,7 @@ impl ColdStorage {
 enum Said {
     /// The file is missing.
     Nothing,
-    /// The file is damaged, as described.
+    /// The file is corrupt, for the given reason.
     Damage(&'static str),
     Mark(Mark),
 }
@@ -108,7 +110,7 @@ impl Said {
         }
     }
 
-    /// As [`read`](Self::read), also for a file that only explains the mark of a release.
+    /// Like [`read`](Self::read), but also accepts a file that only explains a format marker.
     fn read_any<E: Env>(env: &E, dir: &Path) -> Result<Said> {
         let path = dir.join(COLD);
         match read_file(env.disk(), &path) {
@@ -123,7 +125,7 @@ impl Said {
     }
 }
 
-/// Returns the file `COLD` that explains the mark of a release.
+/// Returns the `COLD` file that explains a format marker.
 pub(in crate::lsm) fn explanation_of(mark: &gate::Mark) -> Mark {
     Mark { pair: 0, levels: 0, other: mark.explanation().into() }
 }
@@ -145,13 +147,13 @@ pub(in crate::lsm) fn explain_mark<E: Env>(env: &E, dir: &Path, mark: &gate::Mar
     }
 }
 
-/// Returns the mark that the file `COLD` explains.
+/// Returns the format marker that the `COLD` file explains.
 pub(in crate::lsm) fn explained_mark<E: Env>(env: &E, dir: &Path) -> Option<gate::Mark> {
     let there = Said::read_any(env, dir).ok()?.mark().filter(is_explanation)?;
     gate::Mark::from_explanation(there.other.to_str()?)
 }
 
-/// Removes the explanation of a mark that is gone. The tool of an earlier release would take it for a path.
+/// Removes the explanation of a removed format marker, which an older `aidb` CLI would mistake for a path.
 pub(in crate::lsm) fn remove_explanation<E: Env>(env: &E, dir: &Path) -> Result<()> {
     if !matches!(Said::read_any(env, dir)?, Said::Mark(there) if is_explanation(&there)) {
         return Ok(());

@@ -1,4 +1,4 @@
-//! The log of a backup: [`LogWriter`] and [`read_log`]. One file, written once and synced.
+//! [`LogWriter`] and [`read_log`] handle a backup's log, a single file that is written once and synced.
 
 use super::format::{
     Damage, LOG_HEADER_BYTES, LOG_RECORD_BYTES, LogFile, check_log_header, check_log_record, log_payload_bytes,

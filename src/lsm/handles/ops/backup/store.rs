@@ -44,7 +44,7 @@ impl<'a, E: Env> Store<'a, E> {
         self.tables_dir().join(format!("{:06}-{:016x}.sst", table.file_no, table.crc))
     }
 
-    /// As [`table_path`](Self::table_path), for a file of values.
+    /// Like [`table_path`](Self::table_path), for a blob file.
     pub(super) fn value_path(&self, file: &TableFile) -> PathBuf {
         self.table_path(file).with_extension("val")
     }
@@ -106,7 +106,7 @@ impl<'a, E: Env> Store<'a, E> {
         Ok(entries.iter().filter_map(|entry| parse_table(&entry.name, ".sst", entry.bytes)).collect())
     }
 
-    /// Lists the files of values with their actual lengths.
+    /// Lists the blob files with their actual lengths.
     pub(super) fn values(&self) -> Result<Vec<TableFile>> {
         let entries = self.entries(&self.tables_dir())?;
         Ok(entries.iter().filter_map(|entry| parse_table(&entry.name, ".val", entry.bytes)).collect())
