@@ -188,7 +188,8 @@ impl Error {
         Error::new(ErrorKind::Locked, message)
     }
 
-    /// As [`locked`](Self::locked), because of `error`. It includes a reason if this process itself has the directory open.
+    /// As [`locked`](Self::locked), because of `error`. It includes a reason if this process itself has the directory
+    /// open.
     pub fn locked_by(dir: &Path, error: &std::io::Error) -> Error {
         if error.get_ref().is_none() {
             return Error::locked(dir);

@@ -5,9 +5,9 @@
 //! simulator's hooks cost nothing in production, which `benches/env_overhead.rs` measures. Only cluster nodes need a
 //! network, so that is a separate trait, [`Net`].
 //!
-//! **Invariant:** above this layer, all files, threads, clocks and random numbers come from `Env`, never from `std::fs`, `std::thread` or
-//! `std::time`. No lock of another crate is held during an `Env` operation (`.clippy.toml` and `tests/tidy.rs` check this). **Checked by**
-//! `.clippy.toml` and `the_same_seed_is_the_same_run`.
+//! **Invariant:** above this layer, all files, threads, clocks and random numbers come from `Env`, never from
+//! `std::fs`, `std::thread` or `std::time`. No lock of another crate is held during an `Env` operation (`.clippy.toml`
+//! and `tests/tidy.rs` check this). **Checked by** `.clippy.toml` and `the_same_seed_is_the_same_run`.
 //!
 //! **For implementors:** an operation may take arbitrarily long and may switch threads, but must not call back into the
 //! caller. Faults are injected inside [`Disk`] and [`DiskFile`], so higher layers never memory-map files: page faults
@@ -76,8 +76,8 @@ pub trait Env: Clone + Send + Sync + 'static {
     /// The file system.
     type Disk: Disk;
 
-    /// Whether a test can switch [planted bugs](Env::planted) on. Code that asks through a virtual call checks this first, so that the
-    /// compiler removes its bugs.
+    /// Whether a test can switch [planted bugs](Env::planted) on. Code that asks through a virtual call checks this
+    /// first, so that the compiler removes its bugs.
     #[doc(hidden)]
     const HAS_PLANTED_BUGS: bool = true;
 
@@ -98,12 +98,12 @@ pub trait Env: Clone + Send + Sync + 'static {
     /// Blocks the calling thread for `duration`.
     fn sleep(&self, duration: Duration);
 
-    /// Returns 64 random bits. In production they are unpredictable, because keys depend on them, and come from the operating system each
-    /// time. In simulation the seed determines them.
+    /// Returns 64 random bits. In production they are unpredictable, because keys depend on them, and come from the
+    /// operating system each time. In simulation the seed determines them.
     fn rand_u64(&self) -> u64;
 
-    /// Returns a number that differs between a forked child and its parent. Handles made before the fork belong to the parent, whose
-    /// threads do not run in the child. Called by every get and put.
+    /// Returns a number that differs between a forked child and its parent. Handles made before the fork belong to the
+    /// parent, whose threads do not run in the child. Called by every get and put.
     #[inline(always)]
     fn forks(&self) -> u64 {
         0
@@ -149,7 +149,8 @@ pub trait Env: Clone + Send + Sync + 'static {
         self.yield_point();
     }
 
-    /// Spins until `done` returns true, for as long as that is cheaper than sleeping; returns the last result of `done`.
+    /// Spins until `done` returns true, for as long as that is cheaper than sleeping; returns the last result of
+    /// `done`.
     ///
     /// For an event that another thread causes within a fraction of a millisecond. `done` only reads atomics.
     #[inline]
@@ -199,7 +200,8 @@ pub trait Env: Clone + Send + Sync + 'static {
     #[inline(always)]
     fn observe(&self, _event: &dyn ::std::any::Any) {}
 
-    /// Returns true if the planted bug `name` is enabled. Only tests enable one, and in release builds this compiles to nothing.
+    /// Returns true if the planted bug `name` is enabled. Only tests enable one, and in release builds this compiles to
+    /// nothing.
     #[inline(always)]
     fn planted(&self, _name: &'static str) -> bool {
         false

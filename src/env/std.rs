@@ -44,8 +44,9 @@ pub(super) mod marks {
 }
 use marks::MARK;
 
-/// Enables the [planted bug](Env::planted) `name` for everything that the calling thread does over [`StdEnv`], and disables the previous
-/// one. An empty name enables none. For tests that must detect the bug. Builds without debug assertions contain no such bugs.
+/// Enables the [planted bug](Env::planted) `name` for everything that the calling thread does over [`StdEnv`], and
+/// disables the previous one. An empty name enables none. For tests that must detect the bug. Builds without debug
+/// assertions contain no such bugs.
 #[cfg(debug_assertions)]
 pub fn plant(name: &'static str) {
     marks::PLANTED.set(name);
@@ -140,7 +141,8 @@ impl Env for StdEnv {
 
     #[inline]
     fn lane(&self) -> usize {
-        // The stacks of threads are adjacent: 2 MiB each by default, 16 MiB in the server. Both give different low bits.
+        // The stacks of threads are adjacent: 2 MiB each by default, 16 MiB in the server. Both give different low
+        // bits.
         let here = 0u8;
         let stack = std::ptr::from_ref(&here).addr() >> 21;
         stack ^ stack >> 3
@@ -355,7 +357,8 @@ impl Drop for SystemLock {
         // A forked child inherits the parent's file, and the lock belongs to the parent.
         if self.holding.forks == StdEnv.forks() {
             with_held(|held| held.retain(|other| *other != self.holding));
-            // Closing is not enough: a child that another thread has just forked keeps the file open until it runs its program.
+            // Closing is not enough: a child that another thread has just forked keeps the file open until it runs its
+            // program.
             let _ = self.file.unlock();
         }
     }
@@ -478,7 +481,8 @@ impl DiskFile for SystemFile {
         use rustix::io::{Errno, ReadWriteFlags, preadv2};
         let Some(bytes) = std::num::NonZero::new(to.saturating_sub(from)) else { return true };
         let is_cached = |file: &File| {
-            // The advice comes first: a read of missing pages may read far ahead, and under older kernels it starts nothing.
+            // The advice comes first: a read of missing pages may read far ahead, and under older kernels it starts
+            // nothing.
             fadvise(file, from, Some(bytes), Advice::WillNeed)?;
             let waits = |at| {
                 preadv2(file, &mut [io::IoSliceMut::new(&mut [0])], at, ReadWriteFlags::NOWAIT) == Err(Errno::AGAIN)
@@ -500,7 +504,8 @@ impl DiskFile for SystemFile {
     #[cfg(target_os = "linux")]
     fn begin_writeback(&self, from: u64, to: u64) {
         use std::os::fd::AsRawFd;
-        // Use whole pages. A write to a page that is on its way to the device waits for the device, and the page is written twice.
+        // Use whole pages. A write to a page that is on its way to the device waits for the device, and the page is
+        // written twice.
         let from = from / PAGE_BYTES * PAGE_BYTES;
         let to = to / PAGE_BYTES * PAGE_BYTES;
         let (Ok(from), Ok(bytes)) = (i64::try_from(from), i64::try_from(to.saturating_sub(from))) else { return };
@@ -540,8 +545,8 @@ impl DiskFile for SystemFile {
 pub(super) mod tests {
     use super::*;
 
-    /// Runs the calling test again in its own process, because at a fork other tests' threads could hold locks. Returns true in that
-    /// process.
+    /// Runs the calling test again in its own process, because at a fork other tests' threads could hold locks. Returns
+    /// true in that process.
     pub(crate) fn is_alone(test: &str) -> bool {
         const ALONE: &str = "AIDB_TEST_ALONE";
         if std::env::var_os(ALONE).is_some() {
@@ -556,7 +561,8 @@ pub(super) mod tests {
 
     /// Runs `child` in a forked child without waiting for it; returns its process id.
     pub(crate) fn fork_off(child: impl FnOnce() -> u8) -> i32 {
-        // SAFETY: `child` only does operations that are allowed in the child of a process with threads, and the child ends here.
+        // SAFETY: `child` only does operations that are allowed in the child of a process with threads, and the child
+        // ends here.
         #[expect(unsafe_code, reason = "no safe function forks")]
         unsafe {
             let pid = libc::fork();

@@ -2,9 +2,12 @@
 //!
 //! One thread flushes, oldest memtable first. So the tables always hold a prefix in commit order.
 //!
-//! 1. The log is synced up to the memtable's end, because the MANIFEST must not refer to a position after the durable log.
-//! 2. The table is written and synced, with a value file if there are large values; then their directory entries are synced.
-//! 3. One edit of the MANIFEST adds both files, the sequence number and the log position. Then readers switch to the new table.
+//! 1. The log is synced up to the memtable's end, because the MANIFEST must not refer to a position after the durable
+//!    log.
+//! 2. The table is written and synced, with a value file if there are large values; then their directory entries are
+//!    synced.
+//! 3. One edit of the MANIFEST adds both files, the sequence number and the log position. Then readers switch to the
+//!    new table.
 //! 4. The log before that position is truncated.
 //!
 //! On a full device several memtables of a keyspace are flushed to one table, see [`disk_full`](super::disk_full).
@@ -134,7 +137,8 @@ impl<E: Env> FlushJob<'_, E> {
             Ok(table) => table,
             Err(error) => {
                 if !core.options.wal && core.space.is_full() {
-                    // The table may have got the reserve. The caller's own log would take that space as soon as it is free.
+                    // The table may have got the reserve. The caller's own log would take that space as soon as it is
+                    // free.
                     core.space.reserve.take_back(&table_path(&core.dir, number));
                 }
                 core.remove_unused_files(&[values.abandon(), vec![number]].concat());

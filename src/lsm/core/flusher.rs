@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// After this many idle rounds in a row the thread has done all that it can. It then sleeps for [`DORMANT`], or until the next write.
+/// After this many idle rounds in a row the thread has done all that it can. It then sleeps for [`DORMANT`], or until
+/// the next write.
 const IDLE_ROUNDS: u32 = 8;
 const DORMANT: Duration = Duration::from_secs(3600);
 
@@ -95,7 +96,8 @@ impl<'a, E: Env> Flusher<'a, E> {
             }
             seen = visible;
 
-            // The flag is set one round before the long sleep. So a commit sees the flag, or this thread sees the commit.
+            // The flag is set one round before the long sleep. So a commit sees the flag, or this thread sees the
+            // commit.
             core.is_dormant.store(idle_rounds >= IDLE_ROUNDS, Ordering::Relaxed);
             let timeout = if idle_rounds > IDLE_ROUNDS { DORMANT } else { IDLE };
             let has_timed_out = core.work.wait_for(&mut state, timeout);

@@ -7,8 +7,8 @@
 //!   their tables are rewritten.
 //! - After each flush and compaction the cache gets the rest.
 //!
-//! **Invariant:** under any load the engine's memory stays within the budget. **Tripped by** `memory_share_for_each_keyspace`,
-//! `memory_indexes_stay_whole`.
+//! **Invariant:** under any load the engine's memory stays within the budget. **Tripped by**
+//! `memory_share_for_each_keyspace`, `memory_indexes_stay_whole`.
 //!
 //! **Limits:** only the cache can shrink, and only to its minimum size. The budget can therefore be exceeded by a batch
 //! larger than a memtable, memtables pinned by iterators, replay of a WAL written under a larger budget, top indexes
@@ -205,8 +205,8 @@ impl MemoryAccount {
         builder.partition_above(share.saturating_sub(self.sizes().whole_bytes) as usize);
     }
 
-    /// Sets the size at which a new table of a lower level gets partitions. Its job replaces whole tables with `replaced_bytes` of memory,
-    /// and has written some with `written_bytes`.
+    /// Sets the size at which a new table of a lower level gets partitions. Its job replaces whole tables with
+    /// `replaced_bytes` of memory, and has written some with `written_bytes`.
     pub(in crate::lsm) fn plan_index_below<E: Env>(
         &self,
         core: &Core<E>,
@@ -224,7 +224,8 @@ impl MemoryAccount {
         builder.partition_above(left_bytes.min(bytes_max) as usize);
     }
 
-    /// Returns true if the whole tables of `sizes` take too much of the budget, and a rewrite would give them partitions.
+    /// Returns true if the whole tables of `sizes` take too much of the budget, and a rewrite would give them
+    /// partitions.
     pub(super) fn wants_rewrite<E: Env>(&self, core: &Core<E>, sizes: Sizes) -> bool {
         self.budget_for_partitions(core).is_some_and(|budget| sizes.whole_bytes > budget.whole_bytes_tolerated())
     }

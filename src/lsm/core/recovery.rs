@@ -5,15 +5,15 @@
 //! 1. List the directory. If `CURRENT` is missing but tables exist, fail without changing anything.
 //! 2. Read the MANIFEST that `CURRENT` points to, which yields the keyspaces, tables, last sequence number and WAL
 //!    position. Every table and blob file must exist. If it refers to a cold directory, lock and list that too.
-//! 3. Replay the log from that position into memtables. Sequence numbers must continue without a gap. Operations that a keyspace's tables
-//!    already hold are skipped, and so are those of dropped keyspaces. The log must reach as far as the tables of each keyspace. It must
-//!    not continue after an ingest that the MANIFEST does not record.
+//! 3. Replay the log from that position into memtables. Sequence numbers must continue without a gap. Operations that a
+//!    keyspace's tables already hold are skipped, and so are those of dropped keyspaces. The log must reach as far as
+//!    the tables of each keyspace. It must not continue after an ingest that the MANIFEST does not record.
 //! 4. Write a new MANIFEST with the same content, durably, and switch `CURRENT` to it.
 //! 5. Remove files that the MANIFEST does not list. A crash at any point leaves either the old or the new MANIFEST in
 //!    effect, and the two are equivalent.
 //!
-//! If the disk lacks space for step 4 even with the reserve, the engine opens under the old MANIFEST and serves reads. The first write does
-//! steps 4 and 5, and is refused while there is no space.
+//! If the disk lacks space for step 4 even with the reserve, the engine opens under the old MANIFEST and serves reads.
+//! The first write does steps 4 and 5, and is refused while there is no space.
 //!
 //! File numbers continue after the highest one in the MANIFEST and in both directories, so none is reused.
 
@@ -665,8 +665,9 @@ impl Replayed {
         if self.is_unsettled() { self.before_ingest } else { self.last_seq }
     }
 
-    /// Checks that the log, which ends at `end`, reaches as far as every keyspace's tables, which are written only from durable log
-    /// records. Otherwise a commit over several keyspaces could exist in part, and its sequence numbers would be reused.
+    /// Checks that the log, which ends at `end`, reaches as far as every keyspace's tables, which are written only from
+    /// durable log records. Otherwise a commit over several keyspaces could exist in part, and its sequence numbers
+    /// would be reused.
     pub(in crate::lsm) fn check_complete(&self, wal_dir: &Path, end: Lsn) -> Result<()> {
         let flushed = self.trees.values().map(|tree| tree.flushed.max(tree.newest)).max().unwrap_or_default();
         if flushed > self.last_seq {
@@ -677,7 +678,8 @@ impl Replayed {
         Ok(())
     }
 
-    /// Combines memtables and tables. Frames that are applied later go to the same memtables, until one of them is full.
+    /// Combines memtables and tables. Frames that are applied later go to the same memtables, until one of them is
+    /// full.
     pub(in crate::lsm) fn join<E: Env>(
         &mut self,
         env: &E,

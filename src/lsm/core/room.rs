@@ -14,7 +14,8 @@
 //! writes. The flag stays clear until such a memtable is flushed, because that flush may briefly fill the disk or never
 //! fit.
 //!
-//! The commit leader measures the disk after each MiB, and the other threads after each flush, compaction and idle second.
+//! The commit leader measures the disk after each MiB, and the other threads after each flush, compaction and idle
+//! second.
 //!
 //! **Limits:** this reserve is not backed by a file, so if another process takes the space, only the [small
 //! reserve](super::disk_full) remains. On a full disk, a large pre-existing file is only freed once most of its data is
@@ -33,7 +34,8 @@ const DATA_BYTES_MIN: u64 = 1 << 20;
 const SLACK_PART: u64 = 64;
 const SLACK_BYTES_MIN: u64 = 16 << 20;
 const SLACK_BYTES_MAX: u64 = 1 << 30;
-/// A file takes at most this part of the space. Half of the least limit is not yet a small table, which would be merged.
+/// A file takes at most this part of the space. Half of the least limit is not yet a small table, which would be
+/// merged.
 const FILE_PART: u64 = 16;
 const FILE_BYTES_MIN: u64 = 2 << 20;
 /// The reserve has at most this part of the space for memtables, and as much for a step.
@@ -47,7 +49,8 @@ pub(in crate::lsm) struct Room {
     pub(in crate::lsm) reserve_bytes: u64,
     /// The free bytes beyond the reserve.
     writable_bytes: u64,
-    /// The free bytes beyond all that a flush and a step may need. They are fewer only beside files or memtables that are too large.
+    /// The free bytes beyond all that a flush and a step may need. They are fewer only beside files or memtables that
+    /// are too large.
     spare_bytes: u64,
     /// The bytes that an export may take. It leaves room beyond the reserve for concurrent writes and their flush.
     #[cfg_attr(not(feature = "command"), expect(dead_code, reason = "only the server exports"))]
@@ -115,7 +118,8 @@ impl Room {
         (of_all as f64 * share) as u64
     }
 
-    /// Returns true if memtables of `bytes` should be flushed before they are full, to free their log or to fit the reserve.
+    /// Returns true if memtables of `bytes` should be flushed before they are full, to free their log or to fit the
+    /// reserve.
     pub(super) fn wants_flush_of(self, bytes: u64) -> bool {
         let is_large_for_tight_disk = self.is_tight && bytes >= (self.slack_bytes / 2).max(self.spare_bytes / 4);
         is_large_for_tight_disk || bytes >= self.unflushed_bytes_max

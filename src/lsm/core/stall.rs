@@ -36,8 +36,8 @@ impl WriteStall {
         self.is_last_memtable.store(is_last_memtable, Relaxed);
     }
 
-    /// Returns the current rate limit for writes in bytes per second; 0 means no limit. `fill` returns the size of the fullest active
-    /// memtable, as a fraction of its limit.
+    /// Returns the current rate limit for writes in bytes per second; 0 means no limit. `fill` returns the size of the
+    /// fullest active memtable, as a fraction of its limit.
     #[inline]
     pub(super) fn rate(&self, fill: impl FnOnce() -> f64) -> u64 {
         let by_tables = self.bytes_per_second.load(Relaxed);

@@ -1,9 +1,11 @@
 //! [`Core`]: the state shared by the handles, the commit leader and the background threads of one engine.
 //!
-//! - Lock order: leader, commit queue, manifest, state, snapshots, super-version. No I/O happens under the state or super-version lock.
+//! - Lock order: leader, commit queue, manifest, state, snapshots, super-version. No I/O happens under the state or
+//!   super-version lock.
 //! - The set of tables changes only through [`Core::install`]: first in the MANIFEST, durably, then in memory.
-//! - Rule 1: a failed write or sync of the log, the MANIFEST or the directory poisons the engine. Reads continue, and all writes are
-//!   refused. If the log or MANIFEST only refuses an operation, for lack of space or of a file descriptor, the engine is not poisoned.
+//! - Rule 1: a failed write or sync of the log, the MANIFEST or the directory poisons the engine. Reads continue, and
+//!   all writes are refused. If the log or MANIFEST only refuses an operation, for lack of space or of a file
+//!   descriptor, the engine is not poisoned.
 //! - A table's file is removed once no reader holds a version with it; its number is not reused.
 
 use super::commit::{CommitQueue, Leader};
@@ -154,7 +156,8 @@ impl<E: Env> State<E> {
 const WAITS_FOR_ITSELF: &str = "a compaction filter or merge operator, called by a flush or compaction, writes to, flushes, compacts or \
      closes the same engine, which might wait for that very flush or compaction: hand it to another thread";
 
-/// A flush looks at about this many trees on average to find the position from which the log is needed, while others wait.
+/// A flush looks at about this many trees on average to find the position from which the log is needed, while others
+/// wait.
 const TREES_PER_FLUSH: u64 = 256;
 
 /// Returns an edit for each tree that creates it from nothing.
@@ -221,7 +224,8 @@ impl<E: Env> Core<E> {
         ReadPoint { seq, time: self.clock.now(&self.env) }
     }
 
-    /// Returns the read points of all present and future readers, oldest first, as a flush or compaction has to assume them.
+    /// Returns the read points of all present and future readers, oldest first, as a flush or compaction has to assume
+    /// them.
     pub(in crate::lsm) fn readers(&self) -> Vec<ReadPoint> {
         let readers = self.snapshots.readers(|| self.at());
         let leap = self.clock.leap();
@@ -269,8 +273,8 @@ impl<E: Env> Core<E> {
         Err(Error::forked(&self.dir))
     }
 
-    /// Called in a forked process. Releases the files that would prevent another open there after the parent has ended. A lock that was
-    /// held at the fork stays locked here.
+    /// Called in a forked process. Releases the files that would prevent another open there after the parent has ended.
+    /// A lock that was held at the fork stays locked here.
     #[cold]
     pub(in crate::lsm) fn leave_to_parent(&self) {
         if let Some(mut locks) = self.dir_locks.try_lock() {
@@ -307,7 +311,8 @@ impl<E: Env> Core<E> {
         self.wake_all();
     }
 
-    /// Poisons the engine because `who`, a thread that others rely on, has panicked with `message`. Its change may be incomplete.
+    /// Poisons the engine because `who`, a thread that others rely on, has panicked with `message`. Its change may be
+    /// incomplete.
     pub(super) fn poison_after_panic(&self, who: &str, message: &str) {
         self.poison(&Error::panicked(who, message));
     }
@@ -325,8 +330,8 @@ impl<E: Env> Core<E> {
         done
     }
 
-    /// Fails if the caller is a compaction filter or merge operator on a thread that flushes or compacts. Any write may wait for such work,
-    /// and the thread would wait for itself.
+    /// Fails if the caller is a compaction filter or merge operator on a thread that flushes or compacts. Any write may
+    /// wait for such work, and the thread would wait for itself.
     #[inline]
     pub(in crate::lsm) fn check_caller(&self) -> Result<()> {
         if self.env.thread_mark() == self.mark() { Err(Error::invalid_argument(WAITS_FOR_ITSELF)) } else { Ok(()) }
@@ -447,13 +452,14 @@ impl<E: Env> Core<E> {
         })
     }
 
-    /// Makes a change of a tree's tables durable, then visible. `finish` makes further changes of the state at the same time.
+    /// Makes a change of a tree's tables durable, then visible. `finish` makes further changes of the state at the same
+    /// time.
     ///
     /// Returns false if the keyspace was dropped meanwhile: nothing has changed, and the new tables are removed.
     ///
     /// # Errors
-    /// The MANIFEST could not be written. If space was lacking, nothing has changed, and the new tables are removed. Otherwise the engine
-    /// is poisoned, and it is unknown until the next open whether the change applies.
+    /// The MANIFEST could not be written. If space was lacking, nothing has changed, and the new tables are removed.
+    /// Otherwise the engine is poisoned, and it is unknown until the next open whether the change applies.
     pub(in crate::lsm) fn install(&self, change: Change<E>, finish: impl FnOnce(&mut State<E>)) -> Result<bool> {
         let mut manifest = self.manifest.lock();
         let new = change.new_numbers();
@@ -542,7 +548,8 @@ impl<E: Env> Core<E> {
         }
     }
 
-    /// Returns the position from which the log is needed after `change`, or `None` if it does not move. `before` is the current one.
+    /// Returns the position from which the log is needed after `change`, or `None` if it does not move. `before` is the
+    /// current one.
     fn log_needed_after(&self, change: &Change<E>, before: (SeqNum, Lsn)) -> Option<CommitPosition> {
         let flushed = change.flushed.last();
         let needed = flushed.and_then(|full| self.log_needed_without(change.tree.id, full));
@@ -557,8 +564,8 @@ impl<E: Env> Core<E> {
         Some(CommitPosition { lsn: needed.lsn, seq: before.seq.max(newest.unwrap_or_default()) })
     }
 
-    /// Returns the position from which the log is needed once `full` and all older memtables of keyspace `id` are in a table. Returns `None`
-    /// if a later flush of a long series will tell.
+    /// Returns the position from which the log is needed once `full` and all older memtables of keyspace `id` are in a
+    /// table. Returns `None` if a later flush of a long series will tell.
     ///
     /// Commits in progress are after the end of every full memtable.
     fn log_needed_without(&self, id: u32, full: &Arc<ImmutableMemtable>) -> Option<CommitPosition> {
@@ -600,7 +607,8 @@ impl<E: Env> Core<E> {
             self.progress.notify_all();
         }
 
-        // If a new MANIFEST cannot be made for lack of space or descriptors, the old one continues to grow, and the next edit tries again.
+        // If a new MANIFEST cannot be made for lack of space or descriptors, the old one continues to grow, and the
+        // next edit tries again.
         if manifest.is_too_long(self.options.manifest_bytes_max)
             && let Err(error) = self.roll_manifest(manifest)
             && self.halted.load(Ordering::Acquire)
@@ -626,7 +634,8 @@ impl<E: Env> Core<E> {
         self.check_log_result(self.log.truncate_before(needed))
     }
 
-    /// Appends `edit`, to a new MANIFEST if the current one is full. If the device is full, uses space from the reserve.
+    /// Appends `edit`, to a new MANIFEST if the current one is full. If the device is full, uses space from the
+    /// reserve.
     fn append_edit(&self, manifest: &mut MutexGuard<'_, E, Manifest<E>>, edit: &VersionEdit) -> Result<()> {
         let mut append = || {
             if manifest.is_spoilt() {
@@ -697,7 +706,8 @@ impl<E: Env> Core<E> {
         Ok(())
     }
 
-    /// Removes obsolete tables and value files without readers. Then it gives the cache its size, and measures the disk.
+    /// Removes obsolete tables and value files without readers. Then it gives the cache its size, and measures the
+    /// disk.
     pub(in crate::lsm) fn purge_obsolete(&self) {
         self.snapshots.forget();
         let (tables, unused) = {

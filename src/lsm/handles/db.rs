@@ -1,7 +1,7 @@
 //! [`Engine`]: the main database handle, which delegates to the other modules.
 //!
-//! Used on any thread. A call after [`close`](Engine::close) fails with [`Closed`](crate::ErrorKind::Closed). Existing iterators and values
-//! remain usable.
+//! Used on any thread. A call after [`close`](Engine::close) fails with [`Closed`](crate::ErrorKind::Closed). Existing
+//! iterators and values remain usable.
 
 pub use crate::lsm::core::commit::CommitInfo;
 
@@ -225,8 +225,8 @@ impl<E: Env> Engine<E> {
         self.write(batch).map(|_| ())
     }
 
-    /// Merges `operand` onto the value of `key` with [`Options::merge_operator`], without reading the value first. The value keeps its
-    /// [expiry time](Engine::put_with_ttl).
+    /// Merges `operand` onto the value of `key` with [`Options::merge_operator`], without reading the value first. The
+    /// value keeps its [expiry time](Engine::put_with_ttl).
     ///
     /// ```
     /// # let dir = tempfile::tempdir()?;
@@ -239,8 +239,9 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// As [`Engine::write_opt`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if there is no operator, or a different one than
-    /// for earlier merges: nothing was written. If the operator cannot merge the operand, reads of the key report it.
+    /// As [`Engine::write_opt`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if there is no operator, or a
+    /// different one than for earlier merges: nothing was written. If the operator cannot merge the operand, reads of
+    /// the key report it.
     ///
     /// # Durability
     /// Determined by [`Options::durability`].
@@ -351,8 +352,8 @@ impl<E: Env> Engine<E> {
     /// and nothing was written.
     ///
     /// # Durability
-    /// Determined by `options.durability` or else by [`Options::durability`], see [`Durability`]. Recovery never restores later writes
-    /// without this one.
+    /// Determined by `options.durability` or else by [`Options::durability`], see [`Durability`]. Recovery never
+    /// restores later writes without this one.
     pub fn write_opt(&self, batch: WriteBatch, options: WriteOptions) -> Result<CommitInfo> {
         let core = self.core();
         let durability = options.durability.unwrap_or(core.options.durability);
@@ -533,8 +534,8 @@ impl<E: Env> Engine<E> {
 /// Calls for the command layer.
 #[cfg(feature = "command")]
 impl<E: Env> Engine<E> {
-    /// Commits a batch that is not empty, with [`Durability::Os`]. May call `ordered` before the batch is visible: the log then has it, and
-    /// later commits follow it. `ordered` must not wait for one of them.
+    /// Commits a batch that is not empty, with [`Durability::Os`]. May call `ordered` before the batch is visible: the
+    /// log then has it, and later commits follow it. `ordered` must not wait for one of them.
     pub(crate) fn write_in_order(&self, batch: WriteBatch, ordered: &mut dyn FnMut()) -> Result<CommitInfo> {
         let commit = PendingCommit { batch: Batch::Small(batch), durability: Durability::Os, check: None };
         self.core().finish_commit(self.core().begin_commit(commit, Some(ordered))?)

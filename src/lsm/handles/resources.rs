@@ -40,7 +40,8 @@ impl<E: Env> Engine<E> {
     /// continues without a cache.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the budget is too small; the engine is closed or poisoned.
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the budget is too small; the engine is closed or
+    /// poisoned.
     pub fn set_memory_budget(&self, memory_bytes: Option<usize>) -> Result<()> {
         let core = self.core();
         Options { memory_bytes, ..core.options.clone() }.validate()?;
@@ -95,8 +96,9 @@ impl<E: Env> Engine<E> {
         self.core().memory.spare_cache_bytes() as usize
     }
 
-    /// Returns a flag that is set while the free space of the disk is below the [reserve](crate::Statistics::disk_reserve_bytes). The
-    /// caller should then refuse writes that add data, so that deletes can still free space.
+    /// Returns a flag that is set while the free space of the disk is below the
+    /// [reserve](crate::Statistics::disk_reserve_bytes). The caller should then refuse writes that add data, so that
+    /// deletes can still free space.
     #[doc(hidden)]
     pub fn nearly_full_flag(&self) -> Arc<AtomicBool> {
         self.core().gauge.nearly_full_flag()

@@ -1,7 +1,8 @@
 //! [`PrefixFilter`]: the rule that extracts the key prefixes which a table adds to its Bloom filter.
 //!
-//! **Invariant:** if a key has the prefix `p`, so does every other key that starts with `p`. A scan whose keys all start
-//! with `p` therefore needs only the tables that contain `p`. **Checked by** `all_keys_of_a_range_share_its_prefix`.
+//! **Invariant:** if a key has the prefix `p`, so does every other key that starts with `p`. A scan whose keys all
+//! start with `p` therefore needs only the tables that contain `p`. **Checked by**
+//! `all_keys_of_a_range_share_its_prefix`.
 
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::{Error, Result};

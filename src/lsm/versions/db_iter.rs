@@ -1,7 +1,7 @@
 //! [`DbIterator`]: the user's iterator over keys in order, with their values at one sequence number.
 //!
-//! Owned by one thread at a time. It remains usable after the engine is closed, because it holds the memtables and tables that it reads. It
-//! does no I/O before the first step.
+//! Owned by one thread at a time. It remains usable after the engine is closed, because it holds the memtables and
+//! tables that it reads. It does no I/O before the first step.
 //!
 //! - An entry is returned once, from the front or from the back. Deleted and hidden entries are never returned.
 //! - After an error the iterator stays ended, in both directions.
@@ -10,8 +10,8 @@
 //!
 //! The merge of the sources (`ranges`) already omits entries that range tombstones hide.
 //!
-//! A transaction's iterator reads its own writes as one more source, whose entries have the sequence number `OWN`. A `ReadObserver` records the
-//! key ranges that it has read.
+//! A transaction's iterator reads its own writes as one more source, whose entries have the sequence number `OWN`. A
+//! `ReadObserver` records the key ranges that it has read.
 
 mod cursor;
 mod keys;
@@ -82,7 +82,8 @@ impl Bounds {
     }
 
     pub(crate) fn from_prefix(prefix: &[u8]) -> Bounds {
-        // The first key after the prefix: the last byte that is not 0xff is incremented, and the bytes after it are removed.
+        // The first key after the prefix: the last byte that is not 0xff is incremented, and the bytes after it are
+        // removed.
         let high = prefix.iter().rposition(|byte| *byte != 0xff).map(|at| {
             let mut high = prefix[..=at].to_vec();
             high[at] += 1;
@@ -182,8 +183,8 @@ struct End {
 
 /// A double-ended iterator over entries in key order; see [`Engine::iter`](crate::lsm::Engine::iter).
 ///
-/// [`seek`](DbIterator::seek) moves the front, [`seek_for_prev`](DbIterator::seek_for_prev) the back. A [`Cursor`] moves freely and returns
-/// keys and values by reference, without a copy.
+/// [`seek`](DbIterator::seek) moves the front, [`seek_for_prev`](DbIterator::seek_for_prev) the back. A [`Cursor`]
+/// moves freely and returns keys and values by reference, without a copy.
 pub struct DbIterator {
     source: Box<dyn Source>,
     view: ReadView,
@@ -228,8 +229,9 @@ impl DbIterator {
         self.open_cursor()
     }
 
-    /// Returns the key at which a walk from the front has passed `dead_max` deleted keys; `None` if it finds `live_max` other keys before, or
-    /// ends. The answer is an estimate, for callers that bound their work: it counts versions that this iterator does not see.
+    /// Returns the key at which a walk from the front has passed `dead_max` deleted keys; `None` if it finds `live_max`
+    /// other keys before, or ends. The answer is an estimate, for callers that bound their work: it counts versions
+    /// that this iterator does not see.
     #[cfg(feature = "command")]
     pub(crate) fn horizon(&self, mut live_max: usize, mut dead_max: usize) -> Result<Option<Vec<u8>>> {
         use crate::base::key::ValueKind;

@@ -1,5 +1,5 @@
-//! [`Version`]: an immutable set of tables by level. [`SuperVersion`]: a version with the memtables, which is everything that a reader
-//! needs.
+//! [`Version`]: an immutable set of tables by level. [`SuperVersion`]: a version with the memtables, which is
+//! everything that a reader needs.
 //!
 //! Flushes and compactions create versions under the state lock. Readers share them through an `Arc` without locking.
 //!
@@ -38,7 +38,8 @@ use crate::planted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Tables that are ascending and disjoint. A cursor over them holds one more reference to the slice, whatever its length.
+/// Tables that are ascending and disjoint. A cursor over them holds one more reference to the slice, whatever its
+/// length.
 pub(in crate::lsm) type Sorted<E> = Arc<[Arc<Table<E>>]>;
 
 /// The tables of an engine at one point in time.
@@ -58,7 +59,8 @@ pub(in crate::lsm) struct Version<E: Env> {
 }
 
 impl<E: Env> Version<E> {
-    /// Returns the version after removing and adding tables. The new files `values` may have values of the added tables.
+    /// Returns the version after removing and adding tables. The new files `values` may have values of the added
+    /// tables.
     pub(in crate::lsm) fn apply(
         &self,
         env: &E,
@@ -102,7 +104,8 @@ impl<E: Env> Version<E> {
         }
     }
 
-    /// Makes a version of tables in any order, without the values they refer to. The caller checks for [`overlap`](Version::overlap).
+    /// Makes a version of tables in any order, without the values they refer to. The caller checks for
+    /// [`overlap`](Version::overlap).
     pub(in crate::lsm) fn sorted(env: &E, mut levels: Vec<Vec<Arc<Table<E>>>>) -> Version<E> {
         let (top, below) = levels.split_first_mut().expect("there are levels");
         top.sort_by_key(|table| std::cmp::Reverse(table.info().seq_max));
@@ -231,7 +234,8 @@ impl<E: Env> Version<E> {
         Ok(None)
     }
 
-    /// Counts lookups that found nothing in the [sorted tables](Self::sorted_tables) `at`, by a thread with the shard hint `lane`.
+    /// Counts lookups that found nothing in the [sorted tables](Self::sorted_tables) `at`, by a thread with the shard
+    /// hint `lane`.
     #[inline]
     pub(in crate::lsm) fn count_misses(&self, at: usize, lane: usize, misses: Misses, counters: &Counters) {
         if misses.in_block > 0 {
@@ -304,7 +308,8 @@ impl<E: Env> Version<E> {
     }
 }
 
-/// Returns those of `tables`, ascending and disjoint, with keys from `low` to `edge`, or with range tombstones that cover some of them.
+/// Returns those of `tables`, ascending and disjoint, with keys from `low` to `edge`, or with range tombstones that
+/// cover some of them.
 pub(in crate::lsm) fn overlapping<'a, E: Env>(
     tables: &'a [Arc<Table<E>>],
     low: &[u8],
@@ -315,7 +320,8 @@ pub(in crate::lsm) fn overlapping<'a, E: Env>(
     &tables[from..from + count]
 }
 
-/// Sorts the tables of level 0, given newest first, into runs. Each table goes into the run directly above the newest run that it overlaps.
+/// Sorts the tables of level 0, given newest first, into runs. Each table goes into the run directly above the newest
+/// run that it overlaps.
 fn runs_of<E: Env>(newest_first: &[Arc<Table<E>>]) -> Vec<Vec<Arc<Table<E>>>> {
     let mut oldest_first: Vec<Vec<Arc<Table<E>>>> = Vec::new();
     for table in newest_first.iter().rev() {
@@ -348,8 +354,8 @@ pub(in crate::lsm) struct Misses {
     pub(in crate::lsm) in_block: u64,
 }
 
-/// Returns the entry by which one source decides about a key. This is the source's newest entry, or the range tombstone `cover`, if there
-/// is one. A range tombstone hides that entry and everything in older sources.
+/// Returns the entry by which one source decides about a key. This is the source's newest entry, or the range tombstone
+/// `cover`, if there is one. A range tombstone hides that entry and everything in older sources.
 #[inline]
 pub(in crate::lsm) fn under(cover: SeqNum, found: Option<(Tag, Value)>) -> Option<(Tag, Value)> {
     if cover == SeqNum(0) {
@@ -500,8 +506,8 @@ pub(in crate::lsm) struct SuperVersion<E: Env> {
 }
 
 impl<E: Env> SuperVersion<E> {
-    /// Returns the newest entry of `key` at or below `seq`, or that of a range tombstone over it. The first source with either of them
-    /// decides.
+    /// Returns the newest entry of `key` at or below `seq`, or that of a range tombstone over it. The first source with
+    /// either of them decides.
     #[inline]
     pub(in crate::lsm) fn get(&self, key: &[u8], seq: SeqNum, counters: &Counters) -> Result<Option<(Tag, Value)>> {
         self.find::<false>(key, seq, counters)
@@ -523,7 +529,8 @@ impl<E: Env> SuperVersion<E> {
         self.version.find::<CACHE_ONLY>(key, seq, counters)
     }
 
-    /// Starts to read the first block or partition that a lookup of `key` needs. Returns false while the lookup would wait for it.
+    /// Starts to read the first block or partition that a lookup of `key` needs. Returns false while the lookup would
+    /// wait for it.
     pub(in crate::lsm) fn prefetch(&self, key: &[u8]) -> bool {
         if self.is_in_memory(key, &[]) {
             return true;
@@ -578,7 +585,8 @@ impl<E: Env> SuperVersion<E> {
         Ok(cursor)
     }
 
-    /// Returns the expiry time of the value of `key`, if it has one; `found` is the newest entry that a reader with `view` sees.
+    /// Returns the expiry time of the value of `key`, if it has one; `found` is the newest entry that a reader with
+    /// `view` sees.
     pub(in crate::lsm) fn expiry(&self, key: &[u8], found: (Tag, Value), view: &ReadView) -> Result<Option<u64>> {
         let (tag, value) = found;
         match tag.kind() {
@@ -588,7 +596,8 @@ impl<E: Env> SuperVersion<E> {
         }
     }
 
-    /// Returns true if a reader with `view` sees a value of `key`; `found` is the newest entry that it sees. Reads no value file.
+    /// Returns true if a reader with `view` sees a value of `key`; `found` is the newest entry that it sees. Reads no
+    /// value file.
     pub(in crate::lsm) fn holds(&self, key: &[u8], found: (Tag, Value), view: &ReadView) -> Result<bool> {
         match found.0.kind() {
             ValueKind::Put | ValueKind::PutRef => Ok(true),
@@ -643,9 +652,9 @@ impl<E: Env> Source for SuperSource<E> {
 }
 
 impl<E: Env> SuperVersion<E> {
-    /// Returns cursors over all sources within `limits`, newest first. They omit entries that range tombstones hide from `view`.
-    /// The sources `first` come before them, each with its own range tombstones. If some sorted runs are `selected`, the
-    /// others contribute only their range tombstones.
+    /// Returns cursors over all sources within `limits`, newest first. They omit entries that range tombstones hide
+    /// from `view`. The sources `first` come before them, each with its own range tombstones. If some sorted runs are
+    /// `selected`, the others contribute only their range tombstones.
     fn cursors(
         &self,
         view: &ReadView,

@@ -62,7 +62,8 @@ pub(super) struct Appended<E: Env> {
 }
 
 impl<E: Env> Leader<E> {
-    /// Continues after `last_seq`, at the end of `log`. Unless it `is_settled`, the first commit begins with an edit of the MANIFEST.
+    /// Continues after `last_seq`, at the end of `log`. Unless it `is_settled`, the first commit begins with an edit of
+    /// the MANIFEST.
     pub(in crate::lsm) fn new(
         env: &E,
         trees: &BTreeMap<u32, TreeState<E>>,
@@ -101,7 +102,8 @@ impl<E: Env> Leader<E> {
         self.memtables.shrink_to_budget(core, self.last_seq);
     }
 
-    /// Records that the log has an ingest with the sequence numbers up to `seq`, and that the MANIFEST lacks its outcome.
+    /// Records that the log has an ingest with the sequence numbers up to `seq`, and that the MANIFEST lacks its
+    /// outcome.
     pub(in crate::lsm) fn begin_ingest(&mut self, env: &E, seq: SeqNum) {
         self.is_settled = false;
         planted!(env, "ingest_sequence_reused" => return);
@@ -114,7 +116,8 @@ impl<E: Env> Leader<E> {
         self.is_settled = true;
     }
 
-    /// Records the outcome of the last ingest in the MANIFEST, if it is not there yet. The log must not continue before.
+    /// Records the outcome of the last ingest in the MANIFEST, if it is not there yet. The log must not continue
+    /// before.
     ///
     /// # Errors
     /// There is still no space for the edit.
@@ -127,7 +130,8 @@ impl<E: Env> Leader<E> {
         Ok(())
     }
 
-    /// Commits `own` with the batches that wait behind it. Returns their writers, which the caller has to wake, and the result.
+    /// Commits `own` with the batches that wait behind it. Returns their writers, which the caller has to wake, and the
+    /// result.
     ///
     /// This is all the work under the commit lock, so profiles name it.
     #[inline(never)]
@@ -224,8 +228,8 @@ impl<E: Env> Leader<E> {
         (is_logged_by_caller || frees_space || deletes_corruption) && self.memtables.can_grow()
     }
 
-    /// Takes the batches that are committed with `own`. Batches that will be refused, that need the MANIFEST, or that become a memtable
-    /// themselves stay in the queue and lead later.
+    /// Takes the batches that are committed with `own`. Batches that will be refused, that need the MANIFEST, or that
+    /// become a memtable themselves stay in the queue and lead later.
     fn gather(&self, core: &Core<E>, own: &PendingCommit<E>) -> CommitGroup<E> {
         let mut group = CommitGroup::new();
         if matches!(own.batch, Batch::Large(_)) {
@@ -249,7 +253,8 @@ impl<E: Env> Leader<E> {
         group
     }
 
-    /// Removes the commits from `group` whose checks fail after `own` and the earlier commits, in this order. Their writers get the error.
+    /// Removes the commits from `group` whose checks fail after `own` and the earlier commits, in this order. Their
+    /// writers get the error.
     fn admit_group(&self, core: &Core<E>, own: &PendingCommit<E>, group: &mut CommitGroup<E>) {
         let mut admitted = 0;
         while let Some(commit) = group.get(admitted) {
@@ -364,7 +369,8 @@ impl<E: Env> Leader<E> {
     }
 }
 
-/// Appends one record for `own` and `group`, and returns its start and end. Without a log all records have the position of its end.
+/// Appends one record for `own` and `group`, and returns its start and end. Without a log all records have the position
+/// of its end.
 fn append_record<E: Env>(
     core: &Core<E>,
     first: SeqNum,

@@ -202,7 +202,8 @@ impl<E: Env> LeaderMemtables<E> {
         }
     }
 
-    /// Inserts `count` operations, which the log has from `position` on, and returns the sequence number of the last one.
+    /// Inserts `count` operations, which the log has from `position` on, and returns the sequence number of the last
+    /// one.
     pub(super) fn insert_all<'a>(
         &mut self,
         core: &Core<E>,
@@ -251,7 +252,8 @@ impl<E: Env> LeaderMemtables<E> {
         seq
     }
 
-    /// Replaces the empty memtable by `sorted`, which the log has from `position` on. Returns the sequence number of its last operation.
+    /// Replaces the empty memtable by `sorted`, which the log has from `position` on. Returns the sequence number of
+    /// its last operation.
     pub(super) fn replace_by_batch(
         &mut self,
         core: &Core<E>,

@@ -25,7 +25,8 @@ use std::time::Duration;
 
 /// After a pause of this length, level 0 is compacted for the sake of readers.
 const LONG_IDLE: Duration = Duration::from_secs(60);
-/// Longest wait for values to expire, because their clock also advances while the machine is suspended, and the wait does not.
+/// Longest wait for values to expire, because their clock also advances while the machine is suspended, and the wait
+/// does not.
 const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(3600);
 
 /// A keyspace and its tables.

@@ -1,23 +1,24 @@
-//! [`Hidden`]: estimates how many bytes in older tables are hidden by newer entries. Compacting the two together frees these bytes.
+//! [`Hidden`]: estimates how many bytes in older tables are hidden by newer entries. Compacting the two together frees
+//! these bytes.
 //!
 //! Counting deletes is not enough, because a few of them may hide more data than a thousand small values. The estimate
 //! is accumulated key by key while a table is written and stored in it. For a memtable it is computed from its keys.
 //!
-//! A key hides only its newest older version, which in turn accounts for those below it. So the sums of all tables add up to the garbage of
-//! their keyspace.
+//! A key hides only its newest older version, which in turn accounts for those below it. So the sums of all tables add
+//! up to the garbage of their keyspace.
 //!
 //! Versions that a table retains only for a snapshot count towards that table's own sum. They become garbage once every
 //! reader sees the whole table, and rewriting it then frees them, even in the last level.
 //!
 //! The estimate uses two-stage sampling, separately for deletes and puts:
 //!
-//! 1. Many keys are looked up in the filters and indexes that are in memory. A block over [`LARGE_BYTES`] counts as one value. In a small
-//!    table a key counts as an average entry.
+//! 1. Many keys are looked up in the filters and indexes that are in memory. A block over [`LARGE_BYTES`] counts as one
+//!    value. In a small table a key counts as an average entry.
 //! 2. Of the remaining keys that may have an older version, a few are read from disk, about 150 in 100,000. An average
 //!    would be far off for a table that mixes small counters and large documents.
 //!
-//! Range tombstones are measured by the indexes in memory. Those do not show where the separated values of a table lie, so a sample of the
-//! short ranges is read.
+//! Range tombstones are measured by the indexes in memory. Those do not show where the separated values of a table lie,
+//! so a sample of the short ranges is read.
 
 use super::Read;
 use super::delete_only::by_age;
@@ -215,7 +216,8 @@ impl<'v, E: Env> Hidden<'v, E> {
         self.measure_ranges(ranges, true);
     }
 
-    /// Adds the bytes that the range tombstones of `memtable` hide. Unless it `may_read`, separated values count as spread evenly.
+    /// Adds the bytes that the range tombstones of `memtable` hide. Unless it `may_read`, separated values count as
+    /// spread evenly.
     pub(in crate::lsm) fn note_ranges_of(&mut self, memtable: &AnyMemtable, may_read: bool) {
         let sets = memtable.ranges();
         let (ranges, _) = Fragments::of_all(sets.iter().map(|set| &**set)).take_before(None);
@@ -299,7 +301,8 @@ fn with_values<E: Env>(table: &Table<E>, bytes: u64) -> u64 {
     (u128::from(bytes) * u128::from(info.bytes_with_values()) / u128::from(info.file_bytes)) as u64
 }
 
-/// Returns the hidden bytes that `table` does not replace: those of deleted keys, and of values that have become much smaller.
+/// Returns the hidden bytes that `table` does not replace: those of deleted keys, and of values that have become much
+/// smaller.
 pub(super) fn deleted_by_table<E: Env>(table: &Table<E>) -> u64 {
     let info = table.info();
     let of_tombstones = (table.hidden_bytes() / info.entries.max(1)).saturating_mul(info.tombstones);

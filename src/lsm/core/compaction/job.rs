@@ -1,15 +1,18 @@
-//! [`CompactionJob`]: merges the inputs, writes the entries that [`Rewrite`] produces, and replaces the inputs with the outputs. Some
-//! inputs are only moved or dropped.
+//! [`CompactionJob`]: merges the inputs, writes the entries that [`Rewrite`] produces, and replaces the inputs with the
+//! outputs. Some inputs are only moved or dropped.
 //!
-//! Runs on a background thread, or on the caller's thread for a manual compaction. It holds a lock only to install the outputs.
+//! Runs on a background thread, or on the caller's thread for a manual compaction. It holds a lock only to install the
+//! outputs.
 //!
-//! - An output ends when it is large enough. From half of that size on it also ends where a table of the next level ends.
+//! - An output ends when it is large enough. From half of that size on it also ends where a table of the next level
+//!   ends.
 //! - It ends early if its index takes too much of the memory budget, or if the compaction [splits](super::steps).
 //! - It also ends before each [`untouched`] table, which stays in the output level.
 //! - Versions of one user key never span two output tables. A range tombstone that spans two is cut.
 //! - Large values go to blob files, and stay there unless the file is mostly garbage. Each compaction only collects the
 //!   worst files, because the old copies occupy disk space until it finishes.
-//! - Outputs and their directory entries are durable before the MANIFEST names them. The output level determines the directory.
+//! - Outputs and their directory entries are durable before the MANIFEST names them. The output level determines the
+//!   directory.
 //! - A compaction that fails or is interrupted removes its outputs and changes nothing.
 
 use super::corruption::{CorruptRange, SkipDeleted};
@@ -58,7 +61,8 @@ pub(super) struct CompactionJob<'a, E: Env> {
 }
 
 impl<'a, E: Env> CompactionJob<'a, E> {
-    /// Runs `compaction`, whose inputs are reserved, and releases them in every case. Returns with the state locked since the release.
+    /// Runs `compaction`, whose inputs are reserved, and releases them in every case. Returns with the state locked
+    /// since the release.
     pub(super) fn run_reserved(
         core: &'a Core<E>,
         compaction: &Compaction<E>,
@@ -322,7 +326,8 @@ impl<'a, E: Env> Outputs<'a, E> {
         MergingIterator::new(children)
     }
 
-    /// Writes all outputs durably. If the filter removed or changed an entry, returns the sequence number after which it filters.
+    /// Writes all outputs durably. If the filter removed or changed an entry, returns the sequence number after which
+    /// it filters.
     fn write(&mut self) -> Result<Option<SeqNum>> {
         let written = self.write_all().and_then(|filtered_after| self.values.finish().map(|()| filtered_after));
         // Close the file of an unfinished table, which is removed by its number.
@@ -468,8 +473,9 @@ impl<'a, E: Env> Outputs<'a, E> {
         Ok(self.builder.as_mut().expect("created above"))
     }
 
-    /// Ends the current table before a new `key` if it is large enough, or if it would overlap too much of the next level. From half of the
-    /// size on, it also ends where a table of the next level ends. Its later compaction then involves less of that level.
+    /// Ends the current table before a new `key` if it is large enough, or if it would overlap too much of the next
+    /// level. From half of the size on, it also ends where a table of the next level ends. Its later compaction then
+    /// involves less of that level.
     fn cut_before(&mut self, key: &[u8]) -> Result<()> {
         if self.compaction.reason == CompactionReason::Small {
             // Its picker has bounded the output. Parts of it might be small again, and be merged without end.

@@ -1,7 +1,7 @@
 //! [`ManualCompaction`]: a compaction of all data or of a key range, level by level down to the last one.
 //!
-//! Runs on the caller's thread. Afterwards each existing key is in one level. Tombstones and hidden versions remain only if a snapshot
-//! needs them. A table of the last level is rewritten only for one of these reasons:
+//! Runs on the caller's thread. Afterwards each existing key is in one level. Tombstones and hidden versions remain
+//! only if a snapshot needs them. A table of the last level is rewritten only for one of these reasons:
 //!
 //! - It holds tombstones or versions retained for a snapshot, or its values may have expired or are filtered.
 //! - Its directory or encryption key differs from the options.
@@ -12,8 +12,8 @@
 //! - A full compaction suspends them until it finishes.
 //! - A range compaction only suspends them while it picks all inputs for one level. Data that they move down in the
 //!   meantime ends up below as well. Each level is compacted once, so writers cannot prolong the work.
-//! - In steps: as for a key range, but one table at a time. So writers never wait for long, and the disk needs little free space. This
-//!   rewrites every table, and a later call resumes an interrupted [`Pass`].
+//! - In steps: as for a key range, but one table at a time. So writers never wait for long, and the disk needs little
+//!   free space. This rewrites every table, and a later call resumes an interrupted [`Pass`].
 //! - Closing the engine cancels any of them.
 
 use super::job::CompactionJob;
@@ -75,7 +75,8 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         ManualCompaction { core, tree }.compact_bounds(bounds)
     }
 
-    /// Compacts all current data, table by table. Before each step, `goes_on` gets the bytes that are left, and may end the work.
+    /// Compacts all current data, table by table. Before each step, `goes_on` gets the bytes that are left, and may end
+    /// the work.
     pub(in crate::lsm) fn in_steps(core: &Core<E>, goes_on: &mut dyn FnMut(u64) -> bool) -> Result<()> {
         core.check_caller()?;
         core.check_running()?;
@@ -152,8 +153,8 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         Ok(())
     }
 
-    /// Returns a test for tables of the last level that must be rewritten. They may hold obsolete entries, lie in the wrong directory, or
-    /// lack the encryption key or prefix filter of new tables.
+    /// Returns a test for tables of the last level that must be rewritten. They may hold obsolete entries, lie in the
+    /// wrong directory, or lack the encryption key or prefix filter of new tables.
     fn dirty(&self) -> impl Fn(&Table<E>) -> bool + use<'a, E> {
         let core = self.core;
         let all = core.clock.is_used() || self.tree.options().compaction_filter.is_some();
@@ -248,8 +249,8 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         picked.and_then(|picked| steps::fit(&self.core.env, picked.rewriting(), busy, room_bytes)).into()
     }
 
-    /// Runs the compaction that `claim` returns, once its inputs are free. No other compaction starts during the wait. Returns false if
-    /// there is none.
+    /// Runs the compaction that `claim` returns, once its inputs are free. No other compaction starts during the wait.
+    /// Returns false if there is none.
     fn compact_claimed(&self, claim: impl Fn(&PickerInput<'_, E>, &RunningCompactions<E>) -> Claim<E>) -> Result<bool> {
         let ManualCompaction { core, tree } = *self;
         let mut state = core.state.lock();

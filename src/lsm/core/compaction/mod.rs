@@ -1,9 +1,10 @@
 //! Compaction: reduces the number of tables that a read must search, and removes entries that no reader can see.
 //!
-//! [`picker`] decides what to compact, as a pure function under the state lock. `level_sizes` gives it target sizes, and `delete_only`
-//! the tables to drop unread. `garbage` bounds the wasted space, and `steps` fits a compaction into the free space. `tiered` replaces the
-//! picker if the user chose that style. `job` runs the compaction (I/O, on a background thread or on the caller's thread for a manual
-//! one), at the rate that `rate_limiter` allows. `compactor` is such a thread, `manual` has the calls, and `schedule` keeps them apart.
+//! [`picker`] decides what to compact, as a pure function under the state lock. `level_sizes` gives it target sizes,
+//! and `delete_only` the tables to drop unread. `garbage` bounds the wasted space, and `steps` fits a compaction into
+//! the free space. `tiered` replaces the picker if the user chose that style. `job` runs the compaction (I/O, on a
+//! background thread or on the caller's thread for a manual one), at the rate that `rate_limiter` allows. `compactor`
+//! is such a thread, `manual` has the calls, and `schedule` keeps them apart.
 //!
 //! [`Retention`] decides which entries survive, and [`Rewrite`] what is written for them. Flushes use both too.
 
@@ -44,9 +45,9 @@ use std::sync::Arc;
 
 /// Decides which entries a flush or compaction keeps, one by one in internal key order.
 ///
-/// The sequence numbers of readers divide the history into stripes. Within a stripe only the newest version of a key is visible, along with
-/// the versions that it is merged onto. Versions covered by a range tombstone of the stripe are not visible. A tombstone can go once every
-/// reader sees it and nothing older lies below it.
+/// The sequence numbers of readers divide the history into stripes. Within a stripe only the newest version of a key is
+/// visible, along with the versions that it is merged onto. Versions covered by a range tombstone of the stripe are not
+/// visible. A tombstone can go once every reader sees it and nothing older lies below it.
 pub(in crate::lsm) struct Retention {
     /// Ascending. The last one is the sequence number for all future readers.
     readers: Vec<SeqNum>,

@@ -5,28 +5,32 @@
 //! 1. Tables that can be dropped unread ([`spent`]).
 //! 2. The compaction that frees the most, in a keyspace with too much [`garbage`].
 //! 3. The level with the highest score, if that is 1 or more. The score of level 0 is its number of tables relative to
-//!    [`Options::l0_compaction_files`]. The score of other levels is their bytes relative to their size in the tree's [`LevelSizes`].
-//! 4. Tables that mostly consist of tombstones or expired values, and a level 0 whose deletes free much for the bytes rewritten.
+//!    [`Options::l0_compaction_files`]. The score of other levels is their bytes relative to their size in the tree's
+//!    [`LevelSizes`].
+//! 4. Tables that mostly consist of tombstones or expired values, and a level 0 whose deletes free much for the bytes
+//!    rewritten.
 //! 5. Tables that refer to blob files that are mostly garbage.
 //! 6. Many small neighbours ([`small_tables`]).
 //! 7. Level 0, if it has caused readers enough extra work ([`read_debt`](crate::lsm::versions::read_debt)).
 //!
-//! In an idle engine, level 0 and tables with fewer tombstones, or with range tombstones, are compacted too. This frees space without
-//! further writes, and later scans read one run instead of several. A level 0 that frees little waits for a long pause. Otherwise each
-//! burst of updates would rewrite ten times its size.
+//! In an idle engine, level 0 and tables with fewer tombstones, or with range tombstones, are compacted too. This frees
+//! space without further writes, and later scans read one run instead of several. A level 0 that frees little waits for
+//! a long pause. Otherwise each burst of updates would rewrite ten times its size.
 //!
-//! - **Invariant:** where two tables share a key, the one that stays in level 0 is newer than the one that leaves it. The tables of level 0
-//!   form *parts* that share no keys. A part is compacted whole, with every overlapping table of the output level. Several parts can
-//!   therefore be compacted at once.
-//! - In lower levels the picker chooses the table that overlaps the fewest bytes of the output level, relative to its own size. The first
-//!   key breaks ties.
-//! - Tombstones count only if all readers see them. Otherwise a tombstone kept by a snapshot would be compacted over and over.
-//! - A compaction includes every table of its output level that overlaps its inputs, and avoids tables and ranges of running compactions
-//!   ([`RunningCompactions`]).
+//! - **Invariant:** where two tables share a key, the one that stays in level 0 is newer than the one that leaves it.
+//!   The tables of level 0 form *parts* that share no keys. A part is compacted whole, with every overlapping table of
+//!   the output level. Several parts can therefore be compacted at once.
+//! - In lower levels the picker chooses the table that overlaps the fewest bytes of the output level, relative to its
+//!   own size. The first key breaks ties.
+//! - Tombstones count only if all readers see them. Otherwise a tombstone kept by a snapshot would be compacted over
+//!   and over.
+//! - A compaction includes every table of its output level that overlaps its inputs, and avoids tables and ranges of
+//!   running compactions ([`RunningCompactions`]).
 //! - Tables that overlap nothing are moved instead of rewritten, unless the output level lies in another directory.
 //!
 //! **Tripped by** `range_splits_level_0`, `compaction_skips_level` and `compactions_share_inputs`. **Checked by**
-//! `tables_of_level_0_that_share_no_keys_are_one_run_and_go_down_apart` and `a_table_that_goes_down_is_compressed_as_is_wanted_there`.
+//! `tables_of_level_0_that_share_no_keys_are_one_run_and_go_down_apart` and
+//! `a_table_that_goes_down_is_compressed_as_is_wanted_there`.
 //!
 //! Sources: LevelDB `db/version_set.cc`; RocksDB `kMinOverlappingRatio`; Pebble `l0_sublevels.go`.
 
@@ -81,7 +85,8 @@ pub(in crate::lsm) fn is_settled<E: Env>(version: &Version<E>, options: &Options
         && small_tables::find(version, options, |_, _| Some(())).is_none()
 }
 
-/// Picks the most urgent compaction of any tree whose inputs are all free. `oldest` is the read point that every reader has reached.
+/// Picks the most urgent compaction of any tree whose inputs are all free. `oldest` is the read point that every reader
+/// has reached.
 pub(in crate::lsm) fn pick<E: Env>(
     trees: &[PickerInput<'_, E>],
     busy: &RunningCompactions<E>,
@@ -121,7 +126,8 @@ pub(in crate::lsm) fn pick<E: Env>(
         .or_else(|| trees.iter().find_map(|of| small_tables::pick(of, busy)))
 }
 
-/// Picks a part of level 0 whose tombstones free much. It does not wait for more tables, which few writes would take hours to bring.
+/// Picks a part of level 0 whose tombstones free much. It does not wait for more tables, which few writes would take
+/// hours to bring.
 fn top_with_deletes<E: Env>(
     of: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
@@ -149,7 +155,8 @@ fn deletes_much<'t, E: Env>(tables: impl IntoIterator<Item = &'t Arc<Table<E>>>,
     deleted_bytes >= read_bytes / DELETED_COST_MAX
 }
 
-/// Picks an optional compaction, for an engine that has been idle for a while. Unless that `is_long`, it must free space.
+/// Picks an optional compaction, for an engine that has been idle for a while. Unless that `is_long`, it must free
+/// space.
 pub(in crate::lsm) fn pick_idle<E: Env>(
     trees: &[PickerInput<'_, E>],
     busy: &RunningCompactions<E>,
@@ -201,7 +208,8 @@ fn frees_space<E: Env>(table: &Table<E>) -> bool {
 
 /// Picks a table that refers to a blob file with a lot of garbage, worst file first, to relocate its live values.
 ///
-/// Level 0 is skipped, because its tables are compacted soon anyway, and only together with tables that share their keys.
+/// Level 0 is skipped, because its tables are compacted soon anyway, and only together with tables that share their
+/// keys.
 pub(in crate::lsm) fn with_garbage<E: Env>(
     of: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
@@ -223,8 +231,9 @@ pub(in crate::lsm) fn next_expiry<E: Env>(trees: &[PickerInput<'_, E>], now: u64
     tables.filter_map(|(_, table)| table.expiries()?.next(now)).min()
 }
 
-/// Picks a table if at least `percent` of its entries are tombstones that every reader sees, or values that have expired for every reader.
-/// Also picks a table whose entries hide more bytes than its compaction writes, and in an idle engine a table with range tombstones.
+/// Picks a table if at least `percent` of its entries are tombstones that every reader sees, or values that have
+/// expired for every reader. Also picks a table whose entries hide more bytes than its compaction writes, and in an
+/// idle engine a table with range tombstones.
 fn with_tombstones<E: Env>(
     of: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
@@ -259,7 +268,8 @@ pub(super) fn push_down<E: Env>(
     }
 }
 
-/// Returns true if `table` hides as many bytes as its compaction into the next level writes, or a fifth of that for [`IDLE_PERCENT`].
+/// Returns true if `table` hides as many bytes as its compaction into the next level writes, or a fifth of that for
+/// [`IDLE_PERCENT`].
 fn hides_much<E: Env>(of: &PickerInput<'_, E>, level: usize, table: &Table<E>, percent: u64) -> bool {
     let hidden = table.hidden_bytes();
     let info = table.info();
@@ -388,8 +398,8 @@ fn one_table<E: Env>(of: &PickerInput<'_, E>, level: usize, busy: &RunningCompac
     candidates.into_iter().find_map(|(_, table)| build(of, level, vec![Arc::clone(table)], busy))
 }
 
-/// Picks the tables `upper` of `level` and those that they overlap in the output level. Returns `None` if there are none, or if one is
-/// busy.
+/// Picks the tables `upper` of `level` and those that they overlap in the output level. Returns `None` if there are
+/// none, or if one is busy.
 pub(in crate::lsm) fn build<E: Env>(
     of: &PickerInput<'_, E>,
     level: usize,
@@ -435,8 +445,8 @@ pub(super) fn check_newer_stays<E: Env>(version: &Version<E>, taken: &[Arc<Table
     }
 }
 
-/// Returns true if the tables of `inputs` can form one level unchanged. They must share no keys, and already have the directory and
-/// compression of `output_level`.
+/// Returns true if the tables of `inputs` can form one level unchanged. They must share no keys, and already have the
+/// directory and compression of `output_level`.
 pub(super) fn may_move<E: Env>(of: &PickerInput<'_, E>, inputs: &[Inputs<E>], output_level: usize) -> bool {
     let is_cold = of.options.is_cold(output_level, of.version.levels().len());
     let compression = of.options.compression_of(output_level);

@@ -1,7 +1,7 @@
 //! [`Compaction`]: the plan for one compaction job.
 //!
-//! The picker creates it under the state lock, and it runs without the lock. Its inputs are marked busy meanwhile, so that each is in one
-//! compaction at a time.
+//! The picker creates it under the state lock, and it runs without the lock. Its inputs are marked busy meanwhile, so
+//! that each is in one compaction at a time.
 
 use super::level_sizes::bytes;
 use super::running::span;
@@ -108,7 +108,8 @@ impl<E: Env> Compaction<E> {
             && (self.output_level > 0 || !self.has_older_beside(low, edge))
     }
 
-    /// Returns true if newer data than the inputs may hold `key`: the memtables of `current`, or tables in upper levels.
+    /// Returns true if newer data than the inputs may hold `key`: the memtables of `current`, or tables in upper
+    /// levels.
     pub(in crate::lsm) fn has_newer(&self, current: &SuperVersion<E>, key: &[u8]) -> bool {
         let first = self.inputs.first().map_or(0, |(level, _)| *level);
         let is_input = |table: &Arc<Table<E>>| self.inputs().any(|(_, input)| Arc::ptr_eq(input, table));

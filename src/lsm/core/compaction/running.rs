@@ -1,8 +1,8 @@
 //! [`RunningCompactions`]: the inputs and output ranges of running compactions. Changed under the state lock.
 //!
 //! - **Invariant:** a table is in one compaction at a time.
-//! - **Invariant:** no two compactions write overlapping key ranges to one level. Disjoint inputs do not ensure this: an output may span a
-//!   gap between the inputs, and another compaction may move a table into that gap.
+//! - **Invariant:** no two compactions write overlapping key ranges to one level. Disjoint inputs do not ensure this:
+//!   an output may span a gap between the inputs, and another compaction may move a table into that gap.
 //!
 //! **Asserted in** `take`. **Tripped by** `compactions_share_inputs`.
 

@@ -1,15 +1,18 @@
 //! [`MergingIterator`]: merges several cursors into one, in both directions.
 //!
-//! It sits between the user's iterator (or a compaction) and the memtables, tables and levels. It belongs to one thread at a time.
+//! It sits between the user's iterator (or a compaction) and the memtables, tables and levels. It belongs to one thread
+//! at a time.
 //!
-//! - Entries are ordered by user key, then by descending tag, then by position in the list of children. The engine never creates equal
-//!   internal keys. If there are some, each is returned once, and in reverse order when moving backward.
-//! - When moving forward, the current child is at the current entry, and every other child at its first entry after it. When moving
-//!   backward, the others are at their last entry before it. A change of direction seeks all children except the current one.
+//! - Entries are ordered by user key, then by descending tag, then by position in the list of children. The engine
+//!   never creates equal internal keys. If there are some, each is returned once, and in reverse order when moving
+//!   backward.
+//! - When moving forward, the current child is at the current entry, and every other child at its first entry after it.
+//!   When moving backward, the others are at their last entry before it. A change of direction seeks all children
+//!   except the current one.
 //! - The first error of any child ends the iteration. The cursor is then invalid and repeats that error.
 //!
-//! The valid children form a binary heap with the current one on top. A step moves that child and sifts it down. With a single child, every
-//! call goes straight to it.
+//! The valid children form a binary heap with the current one on top. A step moves that child and sifts it down. With a
+//! single child, every call goes straight to it.
 //!
 //! **Heads.** Each heap element caches its child's index, its tag, and the 8 key bytes that follow the prefix shared by
 //! the whole heap, as an order-preserving integer. This settles most comparisons without touching the children. The

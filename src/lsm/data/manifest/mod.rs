@@ -38,7 +38,8 @@ pub(in crate::lsm) struct Manifest<E: Env> {
     end: u64,
     /// File length, including the zero padding after `end`.
     file_bytes: u64,
-    /// The last written sequence number up to which tables hold all commits, and the log position from which replay is needed.
+    /// The last written sequence number up to which tables hold all commits, and the log position from which replay is
+    /// needed.
     position: (SeqNum, Lsn),
     /// The last written sequence number up to which the outcome of ingests is known.
     settled: Option<SeqNum>,
@@ -60,8 +61,8 @@ pub(in crate::lsm) struct Prepared<E: Env> {
 }
 
 impl<E: Env> Manifest<E> {
-    /// Creates MANIFEST `file_no` durably, with `state` as its first record, and points `CURRENT` to it. Encrypts it with the current key
-    /// of `keys`.
+    /// Creates MANIFEST `file_no` durably, with `state` as its first record, and points `CURRENT` to it. Encrypts it
+    /// with the current key of `keys`.
     pub(in crate::lsm) fn create(
         env: &E,
         dir: &Path,
@@ -129,8 +130,8 @@ impl<E: Env> Manifest<E> {
         Ok(Prepared { manifest, dir: dir.to_path_buf(), current })
     }
 
-    /// Keeps MANIFEST `file_no` of an earlier process in force, for an engine that only reads until there is space for a new one. `position`
-    /// and `settled` are its last values.
+    /// Keeps MANIFEST `file_no` of an earlier process in force, for an engine that only reads until there is space for
+    /// a new one. `position` and `settled` are its last values.
     ///
     /// A sync in that process may have failed, so the last edit may not be durable. No file may be deleted and no
     /// commit logged on the basis of this MANIFEST.
@@ -176,7 +177,8 @@ impl<E: Env> Manifest<E> {
         self.orphans.as_deref()
     }
 
-    /// Returns true if the file exceeds `bytes_max`, and edits are at least half of it. A state beyond the limit is not rewritten at each edit.
+    /// Returns true if the file exceeds `bytes_max`, and edits are at least half of it. A state beyond the limit is not
+    /// rewritten at each edit.
     pub(in crate::lsm) fn is_too_long(&self, bytes_max: u64) -> bool {
         self.end > bytes_max && (self.first_end < REWRITE_BYTES_CHEAP || self.end >= 2 * self.first_end)
     }
@@ -184,8 +186,8 @@ impl<E: Env> Manifest<E> {
     /// Appends `edit` and syncs it.
     ///
     /// # Errors
-    /// If the MANIFEST has not [`failed`](Self::has_failed), there was no space: nothing has changed, and a later edit may succeed.
-    /// Otherwise this or an earlier write or sync failed.
+    /// If the MANIFEST has not [`failed`](Self::has_failed), there was no space: nothing has changed, and a later edit
+    /// may succeed. Otherwise this or an earlier write or sync failed.
     pub(in crate::lsm) fn append(&mut self, edit: &VersionEdit) -> Result<()> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
@@ -260,7 +262,8 @@ impl<E: Env> Manifest<E> {
         self.end
     }
 
-    /// Returns the sequence number up to which tables hold all commits, and the log position from which replay is needed.
+    /// Returns the sequence number up to which tables hold all commits, and the log position from which replay is
+    /// needed.
     pub(in crate::lsm) fn position(&self) -> (SeqNum, Lsn) {
         self.position
     }
@@ -320,7 +323,8 @@ pub(in crate::lsm) fn is_unchanged<E: Env>(env: &E, dir: &Path, (file_no, end): 
     read().is_ok() && next == [0; 16] && read_current(env, dir).is_ok_and(|current| current == file_no)
 }
 
-/// Reads the edits of MANIFEST `file_no`, and the offset where they end. `keys` must contain the key of an encrypted file.
+/// Reads the edits of MANIFEST `file_no`, and the offset where they end. `keys` must contain the key of an encrypted
+/// file.
 pub(in crate::lsm) fn read_manifest<E: Env>(
     env: &E,
     dir: &Path,

@@ -144,7 +144,8 @@ impl AnyMemtable {
         }
     }
 
-    /// Returns the sequence number of the newest range tombstone over `key` that is visible at `seq`; 0 if there is none.
+    /// Returns the sequence number of the newest range tombstone over `key` that is visible at `seq`; 0 if there is
+    /// none.
     #[inline]
     pub(in crate::lsm) fn cover(&self, key: &[u8], seq: SeqNum) -> SeqNum {
         self.ranges.newest(key, seq)

@@ -2,14 +2,15 @@
 //!
 //! Flushes and compactions use it on their background thread.
 //!
-//! - Entries come in strictly ascending internal key order (asserted). Keys and values are within `base::limits`. Range tombstones come in
-//!   order of their keys.
+//! - Entries come in strictly ascending internal key order (asserted). Keys and values are within `base::limits`. Range
+//!   tombstones come in order of their keys.
 //! - Bytes go to the file in order, through one buffer. Nothing is written twice.
-//! - [`TableBuilder::finish`] returns once the file is synced. The caller syncs the directory before it names the table anywhere.
+//! - [`TableBuilder::finish`] returns once the file is synced. The caller syncs the directory before it names the table
+//!   anywhere.
 //! - After an error every call returns the same error, and the caller abandons the file.
 //!
-//! A block is cut when it is full, before an entry that would make it a quarter too large, and before and after a jumbo entry (over 64
-//! KiB), which has a block of its own. The separator of a block is known once the next key arrives.
+//! A block is cut when it is full, before an entry that would make it a quarter too large, and before and after a jumbo
+//! entry (over 64 KiB), which has a block of its own. The separator of a block is known once the next key arrives.
 
 use super::block::{BlockBuilder, entry_bytes_max};
 use super::compress::Backoff;
@@ -156,7 +157,8 @@ impl<E: Env> TableBuilder<E> {
         self.cache = Some(cache.clone());
     }
 
-    /// Writes index and filter in partitions if together they exceed `whole_bytes_max`. Releases before 0.2.0 cannot read such a table.
+    /// Writes index and filter in partitions if together they exceed `whole_bytes_max`. Releases before 0.2.0 cannot
+    /// read such a table.
     ///
     /// # Panics
     /// If there are entries already.
@@ -283,8 +285,8 @@ impl<E: Env> TableBuilder<E> {
         }
     }
 
-    /// Adds a point tombstone for the first key of a table that has only range tombstones. It hides nothing more, but every table needs an
-    /// entry.
+    /// Adds a point tombstone for the first key of a table that has only range tombstones. It hides nothing more, but
+    /// every table needs an entry.
     fn add_first(&mut self) -> Result<()> {
         let first = self.ranges.first().expect("a table has an entry or a range tombstone");
         let key = first.begin.clone();
@@ -313,7 +315,8 @@ impl<E: Env> TableBuilder<E> {
     /// The file could not be written or synced. Its contents are then unknown, and the caller must remove it.
     ///
     /// # Durability
-    /// Once this method returns, the file's bytes survive a power loss. Its name survives only after a sync of the directory.
+    /// Once this method returns, the file's bytes survive a power loss. Its name survives only after a sync of the
+    /// directory.
     ///
     /// # Panics
     /// If there are no entries and no range tombstones.

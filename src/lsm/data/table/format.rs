@@ -177,7 +177,8 @@ pub(in crate::lsm) fn head_of(suffix: &[u8], width: usize) -> u64 {
     u64::from_be_bytes(padded)
 }
 
-/// Returns the head of `key` behind its first `skip` bytes: 8 bytes, padded with zeros. `key` has at least `skip` bytes.
+/// Returns the head of `key` behind its first `skip` bytes: 8 bytes, padded with zeros. `key` has at least `skip`
+/// bytes.
 #[inline]
 pub(crate) fn head_behind(key: &[u8], skip: usize) -> u64 {
     let suffix = &key[skip..];
@@ -435,7 +436,8 @@ pub struct Properties {
     pub expiries: Option<Expiries>,
     /// Approximate number of bytes that the entries hid when the table was written, in older tables and in this one.
     pub hidden_bytes: u64,
-    /// The latest expiry time of entries of kind [`Expired`](crate::base::key::ValueKind::Expired), or 0 if there are none.
+    /// The latest expiry time of entries of kind [`Expired`](crate::base::key::ValueKind::Expired), or 0 if there are
+    /// none.
     pub last_expired: u64,
 }
 

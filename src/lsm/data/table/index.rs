@@ -3,12 +3,13 @@
 //!
 //! The table's writer builds it. Every lookup and seek uses it, from any thread.
 //!
-//! - Block `i` holds the entries after separator `i - 1` up to separator `i`, in internal key order. If two blocks share a user key, the
-//!   separator carries the tag of its block's last entry. A lookup at any sequence number therefore reads one block.
+//! - Block `i` holds the entries after separator `i - 1` up to separator `i`, in internal key order. If two blocks
+//!   share a user key, the separator carries the tag of its block's last entry. A lookup at any sequence number
+//!   therefore reads one block.
 //! - Separators ascend strictly, and so do the ends of the blocks; [`Index::decode`] checks both.
 //!
-//! A search compares eight bytes of each separator, kept as integers in a separate array. It reads a whole separator only where those are
-//! equal.
+//! A search compares eight bytes of each separator, kept as integers in a separate array. It reads a whole separator
+//! only where those are equal.
 
 use super::format::{BlockHandle, Damage, SEAL_BYTES, head_of, put_u16};
 use crate::base::coding::{Decoder, put_u32, put_u64};
@@ -21,7 +22,8 @@ const HEADER_BYTES: usize = 8;
 const ENTRY_BYTES: usize = 8 + 8 + 4;
 const HEAD_BYTES: usize = 8;
 
-/// The tag of a separator that has the key of the only entry in its block. A scan then knows the key without reading a large value.
+/// The tag of a separator that has the key of the only entry in its block. A scan then knows the key without reading a
+/// large value.
 pub(super) fn sole_tag() -> Tag {
     Tag::new(SeqNum(0), ValueKind::Put)
 }
@@ -34,8 +36,8 @@ pub(super) fn separator<'k>(last: (&'k [u8], Tag), next: (&'k [u8], Tag)) -> (&'
     }
     let oldest = Tag::from_u64(0).expect("kind 0 is a tombstone");
     let common = last.0.iter().zip(next.0).take_while(|(a, b)| a == b).count();
-    // At the first difference the next key has the greater byte. Its prefix up to that byte separates the two, unless that is the whole
-    // key.
+    // At the first difference the next key has the greater byte. Its prefix up to that byte separates the two, unless
+    // that is the whole key.
     if common < last.0.len() && common + 1 < next.0.len() {
         return (&next.0[..=common], oldest);
     }

@@ -45,7 +45,8 @@ impl Resident {
         }
     }
 
-    /// Returns an index, and the position in it, of the separator before block `at` of `partition`. That is not the first block.
+    /// Returns an index, and the position in it, of the separator before block `at` of `partition`. That is not the
+    /// first block.
     #[inline]
     pub(super) fn separator_before<'a>(&'a self, partition: &'a TablePartition, at: usize) -> (&'a Index, usize) {
         match self {
@@ -82,7 +83,8 @@ impl<E: Env> Table<E> {
         }
     }
 
-    /// Returns the place of the newest entry of `key` at or below `seq`, unless filter or index rule it out. `hash` is `hash64(key, 0)`.
+    /// Returns the place of the newest entry of `key` at or below `seq`, unless filter or index rule it out. `hash` is
+    /// `hash64(key, 0)`.
     #[inline]
     pub(in crate::lsm) fn find(&self, key: &[u8], hash: u64, seq: SeqNum) -> Result<Option<EntryPlace>> {
         match self.resident() {
@@ -191,7 +193,8 @@ impl<E: Env> Table<E> {
         }
     }
 
-    /// Returns about how many bytes of the disk the entry of `key` at `place` takes, with its separated value. Leaves the cache as it is.
+    /// Returns about how many bytes of the disk the entry of `key` at `place` takes, with its separated value. Leaves
+    /// the cache as it is.
     pub(in crate::lsm) fn entry_bytes(&self, place: EntryPlace, key: &[u8], hash: u64) -> Result<Option<u64>> {
         let block = self.block(place.block, false)?;
         let Some((tag, value)) = self.search(place, &block, key, hash)? else { return Ok(None) };
@@ -217,8 +220,8 @@ impl<E: Env> Table<E> {
         Ok(SampledEntry { key, seq: self.given().unwrap_or(tag.seq()), block_entries: block.len() })
     }
 
-    /// Starts the next read that a lookup of `key` needs, and returns false while the lookup would wait for it. Returns `None` if the
-    /// table lacks the key. Errors are left to the lookup.
+    /// Starts the next read that a lookup of `key` needs, and returns false while the lookup would wait for it. Returns
+    /// `None` if the table lacks the key. Errors are left to the lookup.
     pub(in crate::lsm) fn prefetch(&self, key: &[u8], hash: u64) -> Option<bool> {
         if let Resident::Top(top) = self.resident() {
             let stored = top.index.block(top.index.find(key, Tag::seek(SeqNum::MAX))?);
@@ -233,7 +236,8 @@ impl<E: Env> Table<E> {
         Some(self.cached(block, false).is_some() || self.file.prefetch(block.offset, block.end()))
     }
 
-    /// Returns partition `number` from the cache or the file. With `fill_cache` the access is counted and the partition is cached.
+    /// Returns partition `number` from the cache or the file. With `fill_cache` the access is counted and the partition
+    /// is cached.
     #[inline]
     pub(super) fn partition(&self, top: &TopIndex, number: usize, fill_cache: bool) -> Result<Arc<TablePartition>> {
         let lane = fill_cache.then(|| self.lane());
@@ -288,8 +292,8 @@ impl<E: Env> Table<E> {
         bounds
     }
 
-    /// Returns the total length of the blocks that hold only keys from `begin` up to but not including `end`. An empty `end` means no upper
-    /// bound. It reads nothing, and so counts only whole partitions.
+    /// Returns the total length of the blocks that hold only keys from `begin` up to but not including `end`. An empty
+    /// `end` means no upper bound. It reads nothing, and so counts only whole partitions.
     pub(in crate::lsm) fn bytes_between(&self, begin: &[u8], end: &[u8]) -> u64 {
         let first = match begin <= self.info().smallest.0.as_slice() {
             true => 0,
@@ -298,8 +302,8 @@ impl<E: Env> Table<E> {
         self.bytes_from(first, end)
     }
 
-    /// As [`bytes_between`](Self::bytes_between), with the block or partition in which the range begins. So many short ranges sum up to
-    /// about their real size.
+    /// As [`bytes_between`](Self::bytes_between), with the block or partition in which the range begins. So many short
+    /// ranges sum up to about their real size.
     pub(in crate::lsm) fn bytes_across(&self, begin: &[u8], end: &[u8]) -> u64 {
         self.bytes_from(self.position_of(begin), end)
     }

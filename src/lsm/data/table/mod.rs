@@ -91,7 +91,8 @@ pub struct TableInfo {
     pub seq_max: SeqNum,
     /// Its range tombstones, whose sequence numbers count towards `seq_min` and `seq_max`; `None` if it has none.
     pub ranges: Option<RangeInfo>,
-    /// True if the table lies in the [cold directory](crate::ColdStorage). This comes from the MANIFEST, not from the file.
+    /// True if the table lies in the [cold directory](crate::ColdStorage). This comes from the MANIFEST, not from the
+    /// file.
     pub is_cold: bool,
     /// The number of the table's encryption key, 0 for none.
     pub key_id: u32,

@@ -1,7 +1,8 @@
 //! Looks up many keys of one table together, for `multi_get`.
 //!
-//! Keys come in ascending order, so that keys of one block are adjacent. Each block is looked up in the cache once. Missing blocks are read
-//! from the file, and blocks that lie close together share one read. The result is the same as for single lookups.
+//! Keys come in ascending order, so that keys of one block are adjacent. Each block is looked up in the cache once.
+//! Missing blocks are read from the file, and blocks that lie close together share one read. The result is the same as
+//! for single lookups.
 //!
 //! A coalesced read covers at most 256 KiB, unless it is a single block. It may span gaps of up to 8 KiB, because
 //! reading them is cheaper than a separate read.
@@ -36,8 +37,8 @@ struct InBlock<'k> {
 }
 
 impl<E: Env> Table<E> {
-    /// Calls `found` with the newest entry at or below `seq` of each of `keys` that has one, and with the key's position. The keys ascend.
-    /// Returns how many of them have passed the filter.
+    /// Calls `found` with the newest entry at or below `seq` of each of `keys` that has one, and with the key's
+    /// position. The keys ascend. Returns how many of them have passed the filter.
     pub(in crate::lsm) fn get_many(
         &self,
         keys: &mut dyn Iterator<Item = &LookupKey<'_>>,

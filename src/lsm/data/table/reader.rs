@@ -6,8 +6,8 @@
 //!   block offset, and corrupt bytes are never returned or cached.
 //! - The file stays open, so that it can be removed from its directory while readers continue.
 //!
-//! A [lookup](super::lookup) checks the filter, the index, one block (from the cache or with one read) and its fingerprint column. It
-//! holds no lock during the read.
+//! A [lookup](super::lookup) checks the filter, the index, one block (from the cache or with one read) and its
+//! fingerprint column. It holds no lock during the read.
 
 use super::block::Block;
 use super::filter::Filter;
@@ -87,8 +87,8 @@ impl Parts {
 }
 
 impl<E: Env> Table<E> {
-    /// Opens the table at `path`: reads and checks footer, index, filter and range tombstones, which stay in memory. `keys` must contain
-    /// the key of an encrypted table.
+    /// Opens the table at `path`: reads and checks footer, index, filter and range tombstones, which stay in memory.
+    /// `keys` must contain the key of an encrypted table.
     ///
     /// # Errors
     /// The file is unreadable, corrupt or was written under another number, or [`Key`](crate::ErrorKind::Key) if its
@@ -132,8 +132,8 @@ impl<E: Env> Table<E> {
         Ok(table)
     }
 
-    /// Sets the sequence number of every entry to `seq`, if the table was written before that number was known. Each key has one entry in
-    /// such a table.
+    /// Sets the sequence number of every entry to `seq`, if the table was written before that number was known. Each
+    /// key has one entry in such a table.
     pub fn with_seq(mut self, seq: SeqNum) -> Table<E> {
         if self.parts.info.seq_max == SeqNum(0) && seq > SeqNum(0) {
             self.given = Some(seq);
@@ -146,7 +146,8 @@ impl<E: Env> Table<E> {
         self.given
     }
 
-    /// Returns the sequence number of the newest range tombstone over `key` that is visible at `seq`; 0 if there is none.
+    /// Returns the sequence number of the newest range tombstone over `key` that is visible at `seq`; 0 if there is
+    /// none.
     #[inline]
     pub(in crate::lsm) fn cover(&self, key: &[u8], seq: SeqNum) -> SeqNum {
         self.parts.ranges.as_ref().map_or(SeqNum(0), |ranges| ranges.newest(key, seq))
@@ -241,7 +242,8 @@ impl<E: Env> Table<E> {
         self.verify_paced(&mut |_| Ok(()))
     }
 
-    /// As [`verify`](Self::verify). `before` gets the end of each data block before its read, and may delay or end the check.
+    /// As [`verify`](Self::verify). `before` gets the end of each data block before its read, and may delay or end the
+    /// check.
     pub(in crate::lsm) fn verify_paced(&self, before: &mut dyn FnMut(u64) -> Result<()>) -> Result<TableInfo> {
         let file = &self.file;
         let path = self.path.as_path();
@@ -309,7 +311,8 @@ impl<E: Env> Table<E> {
         &self.parts.resident
     }
 
-    /// Returns a data block from the cache or the file. With `fill_cache` the access is counted and the block is cached.
+    /// Returns a data block from the cache or the file. With `fill_cache` the access is counted and the block is
+    /// cached.
     pub(super) fn block(&self, handle: BlockHandle, fill_cache: bool) -> Result<Bytes> {
         if let Some(block) = self.cached(handle, fill_cache) {
             return Ok(block);
@@ -332,7 +335,8 @@ impl<E: Env> Table<E> {
         self.seal().unseal_owned(stored, handle.offset).or_else(|_| self.read_again(handle))
     }
 
-    /// Reads a block from the device, after it has failed its check. A cable or a controller may have changed a bit on its way.
+    /// Reads a block from the device, after it has failed its check. A cable or a controller may have changed a bit on
+    /// its way.
     #[cold]
     fn read_again(&self, handle: BlockHandle) -> Result<Bytes> {
         evict_around(&self.file, handle.offset..handle.end());
@@ -358,8 +362,8 @@ impl<E: Env> Table<E> {
         }
     }
 
-    /// Removes the blocks of a whole table from the cache, since it will not be read again. Returns false for a partitioned table, whose
-    /// blocks are unknown.
+    /// Removes the blocks of a whole table from the cache, since it will not be read again. Returns false for a
+    /// partitioned table, whose blocks are unknown.
     pub(in crate::lsm) fn forget_blocks(&self) -> bool {
         let Resident::Whole(whole) = &self.parts.resident else { return false };
         for at in whole.blocks() {

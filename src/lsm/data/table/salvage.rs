@@ -58,7 +58,8 @@ pub struct Salvage<E: Env> {
 }
 
 impl<E: Env> Salvage<E> {
-    /// Opens the table at `path`, which was written as number `file_no`. `keys` must contain the key of an encrypted table.
+    /// Opens the table at `path`, which was written as number `file_no`. `keys` must contain the key of an encrypted
+    /// table.
     ///
     /// # Errors
     /// The file cannot be opened; [`Key`](crate::ErrorKind::Key) if its key is missing or wrong.
@@ -89,7 +90,8 @@ impl<E: Env> Salvage<E> {
         self.footer.as_ref()
     }
 
-    /// Returns the properties, if they are readable. Without a valid footer they are known only after the blocks were read.
+    /// Returns the properties, if they are readable. Without a valid footer they are known only after the blocks were
+    /// read.
     pub fn properties(&self) -> Option<&Properties> {
         self.properties.as_ref()
     }
@@ -101,7 +103,8 @@ impl<E: Env> Salvage<E> {
         Some(self.footer.as_ref()?.info(self.file_bytes, key_id, self.properties.clone()?, ranges))
     }
 
-    /// Returns the range tombstones, if they are readable. Without a valid footer they are known only after the blocks were read.
+    /// Returns the range tombstones, if they are readable. Without a valid footer they are known only after the blocks
+    /// were read.
     pub fn ranges(&self) -> &[Fragment] {
         &self.ranges
     }
@@ -304,8 +307,9 @@ impl<E: Env> Salvage<E> {
                     in_data = false;
                     let payload = payload.unwrap_or_default();
                     self.properties = self.properties.take().or(Properties::decode(&payload).ok());
-                    // Filter, index and properties never decode as range tombstones: their first bytes would yield a fragment without a
-                    // sequence number, or with the number 0. Partitions and the top index begin with an index.
+                    // Filter, index and properties never decode as range tombstones: their first bytes would yield a
+                    // fragment without a sequence number, or with the number 0. Partitions and the top index begin with
+                    // an index.
                     if let Ok(ranges) = ranges::decode(&payload) {
                         self.ranges = ranges;
                     }

@@ -1,6 +1,7 @@
 //! [`ValueFile`]: an open blob file, readable from any thread. `ValueFileWriter` creates one.
 //!
-//! - Header and footer are checked on open. A record is checked whenever it is read from the file: its seal, position and key.
+//! - Header and footer are checked on open. A record is checked whenever it is read from the file: its seal, position
+//!   and key.
 //! - A record needs one read, and is offered to the block cache like a block.
 //! - The file stays open, so that it can be removed from its directory while readers continue.
 
@@ -56,7 +57,8 @@ pub struct ValueFile<E: Env> {
 }
 
 impl<E: Env> ValueFile<E> {
-    /// Opens the file at `path`, which was written as number `file_no`. `keys` must contain the key of an encrypted file.
+    /// Opens the file at `path`, which was written as number `file_no`. `keys` must contain the key of an encrypted
+    /// file.
     ///
     /// # Errors
     /// The file is unreadable or has a corrupt header or footer, or [`Key`](crate::ErrorKind::Key) if its key is
@@ -148,7 +150,8 @@ impl<E: Env> ValueFile<E> {
         &self.path
     }
 
-    /// Returns the value of `key` to which `reference` leads. With `fill_cache` the access is counted and the value is cached.
+    /// Returns the value of `key` to which `reference` leads. With `fill_cache` the access is counted and the value is
+    /// cached.
     ///
     /// # Errors
     /// The record is unreadable, corrupt or belongs to another key.
@@ -281,7 +284,8 @@ pub struct ValueFileWriter<E: Env> {
 }
 
 impl<E: Env> ValueFileWriter<E> {
-    /// Creates the file at `path`, which must not exist, encrypted with the current key of `keys`. The caller syncs the directory.
+    /// Creates the file at `path`, which must not exist, encrypted with the current key of `keys`. The caller syncs the
+    /// directory.
     ///
     /// # Errors
     /// The file exists or cannot be created.
@@ -346,7 +350,8 @@ impl<E: Env> ValueFileWriter<E> {
     /// The file could not be written or synced. The caller must remove it.
     ///
     /// # Durability
-    /// Once this method returns, the file's bytes survive a power loss. Its name survives only after a sync of the directory.
+    /// Once this method returns, the file's bytes survive a power loss. Its name survives only after a sync of the
+    /// directory.
     pub fn finish(mut self) -> Result<ValueFileInfo> {
         assert!(self.records > 0, "a file of values without one");
         let footer = Footer { records: self.records, end: self.bytes() };

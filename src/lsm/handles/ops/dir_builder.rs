@@ -37,12 +37,12 @@ pub(super) struct EngineDirBuilder<'a, E: Env> {
 }
 
 impl<'a, E: Env> EngineDirBuilder<'a, E> {
-    /// Calls `fill` to create an engine's directory in `dir`, and removes the new files if it fails. Log and MANIFEST are encrypted with
-    /// the current key of `keys`.
+    /// Calls `fill` to create an engine's directory in `dir`, and removes the new files if it fails. Log and MANIFEST
+    /// are encrypted with the current key of `keys`.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `dir` is not empty, [`Locked`](crate::ErrorKind::Locked) if it is in use;
-    /// errors of `fill`.
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `dir` is not empty,
+    /// [`Locked`](crate::ErrorKind::Locked) if it is in use; errors of `fill`.
     pub(super) fn fill<T>(
         env: &'a E,
         dir: &'a Path,
@@ -122,7 +122,8 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
         log.close()
     }
 
-    /// Completes the directory: writes the MANIFEST of number `file_no` with the contents of `edit`, and removes `INCOMPLETE`.
+    /// Completes the directory: writes the MANIFEST of number `file_no` with the contents of `edit`, and removes
+    /// `INCOMPLETE`.
     pub(super) fn finish(&self, file_no: u64, edit: &VersionEdit) -> Result<()> {
         assert_eq!(edit.wal_lsn, Some(Lsn(0)), "the log begins here");
         drop(Manifest::create(self.env, self.dir, file_no, edit, self.keys)?);

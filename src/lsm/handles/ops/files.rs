@@ -16,7 +16,8 @@ pub(super) enum Shared {
     Copied,
 }
 
-/// Links the immutable and durable file `from` of `bytes` to `to`. Copies it if the file system cannot link the two paths.
+/// Links the immutable and durable file `from` of `bytes` to `to`. Copies it if the file system cannot link the two
+/// paths.
 ///
 /// # Durability
 /// The bytes are durable. The name is durable once its directory is synced.

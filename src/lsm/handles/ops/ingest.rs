@@ -3,14 +3,16 @@
 //!
 //! Runs on the caller's thread:
 //!
-//! 1. Write and sync the tables. Every entry has the sequence number 0, because the final numbers are not known yet. Writers and readers
-//!    continue.
-//! 2. Flush memtables that hold any of the keys, since reads search memtables first. Wait for running compactions and start no others, so
-//!    that only flushes change the levels.
-//! 3. As commit leader, flush writes to these keys that arrived meanwhile. Append a log record that uses up one sequence number for each
-//!    table, and sync it. Then name the tables in the MANIFEST, with these numbers, in one edit.
+//! 1. Write and sync the tables. Every entry has the sequence number 0, because the final numbers are not known yet.
+//!    Writers and readers continue.
+//! 2. Flush memtables that hold any of the keys, since reads search memtables first. Wait for running compactions and
+//!    start no others, so that only flushes change the levels.
+//! 3. As commit leader, flush writes to these keys that arrived meanwhile. Append a log record that uses up one
+//!    sequence number for each table, and sync it. Then name the tables in the MANIFEST, with these numbers, in one
+//!    edit.
 //!
-//! - **Atomic:** before that edit is durable, a crash leaves only orphans and a record without effect. Afterwards all entries are there.
+//! - **Atomic:** before that edit is durable, a crash leaves only orphans and a record without effect. Afterwards all
+//!   entries are there.
 //! - Each table goes to the deepest level that it can reach without overlapping another table, so data below it is
 //!   older and no level above holds its keys. Only compactions move tables to cold levels. In level 0, its sequence
 //!   number must not fall within another table's range, so memtables are flushed first.
@@ -18,8 +20,8 @@
 //! - Nothing is logged after that record until the ingest's outcome is in the MANIFEST, written either by that edit or
 //!   by the next open. Recovery can therefore detect a MANIFEST that lost the edit, instead of mistaking the tables for
 //!   orphans.
-//! - An ingest that runs out of space is refused at any step. If the log already has its record, the next commit first records in the
-//!   MANIFEST that the ingest had no effect.
+//! - An ingest that runs out of space is refused at any step. If the log already has its record, the next commit first
+//!   records in the MANIFEST that the ingest had no effect.
 
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -66,8 +68,8 @@ impl<E: Env> Engine<E> {
     /// ```
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if a key does not follow the previous one, or if a key or value exceeds its
-    /// [limit](crate::base::limits): nothing has changed. Otherwise as [`Engine::write_opt`].
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if a key does not follow the previous one, or if a key or
+    /// value exceeds its [limit](crate::base::limits): nothing has changed. Otherwise as [`Engine::write_opt`].
     ///
     /// # Durability
     /// Like [`Durability::Sync`](crate::Durability::Sync), the entries are durable once this method returns. A power
@@ -196,7 +198,8 @@ impl<E: Env> Ingest<'_, E> {
         Ok(())
     }
 
-    /// Waits until the keyspace may flush another memtable. Compactions continue, because flushes of other writers may have filled level 0.
+    /// Waits until the keyspace may flush another memtable. Compactions continue, because flushes of other writers may
+    /// have filled level 0.
     fn wait_for_flush_room(&self) -> Result<()> {
         let Ingest { core, tree, .. } = *self;
         let mut state = core.state.lock();
@@ -251,7 +254,8 @@ impl<E: Env> Ingest<'_, E> {
         let end = self.append_nothing(SeqNum(before.0 + 1), count)?;
         leader.begin_ingest(&core.env, seq);
 
-        // Use the version from the time of the memtable check. Tables flushed since then are older than these and share no key.
+        // Use the version from the time of the memtable check. Tables flushed since then are older than these and share
+        // no key.
         let place = |(number, table): (u64, Table<E>)| {
             let level = lowest_level(&current.version, table.info(), &core.options);
             (level, Arc::new(table.with_seq(SeqNum(before.0 + number))))
@@ -270,7 +274,8 @@ impl<E: Env> Ingest<'_, E> {
         tree.dead.forget();
         planted!(core.env, "ingest_seen_early" => self.show(seq));
 
-        // Advance the visible sequence number once the tables are in place, but before another thread can lock the MANIFEST and read both.
+        // Advance the visible sequence number once the tables are in place, but before another thread can lock the
+        // MANIFEST and read both.
         let installed = self.sync_log(end).and_then(|()| core.install(change, |_| self.show(seq)));
         // The numbers are used even if the tables are not installed.
         self.show(seq);
@@ -329,8 +334,9 @@ enum Step<E: Env> {
     Done(CommitInfo),
 }
 
-/// Returns the lowest level that the table of `info` can go to: neither this level nor a higher one overlaps its entries or range
-/// tombstones, and the level does not belong in the cold directory. Returns 0 if there is no such level.
+/// Returns the lowest level that the table of `info` can go to: neither this level nor a higher one overlaps its
+/// entries or range tombstones, and the level does not belong in the cold directory. Returns 0 if there is no such
+/// level.
 fn lowest_level<E: Env>(version: &Version<E>, info: &TableInfo, options: &Options) -> usize {
     let (top, below) = version.levels().split_first().expect("there are levels");
     if top.iter().any(|table| info.meets(table.info())) {

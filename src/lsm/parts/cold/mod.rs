@@ -1,23 +1,23 @@
 //! Tiered storage, which keeps the bottom levels in a second, *cold* directory on a larger and slower disk.
 //!
-//! [`ColdStorage`] holds the user's options. This module determines which cold directory belongs to which engine. It runs when an engine is
-//! opened, on the caller's thread.
+//! [`ColdStorage`] holds the user's options. This module determines which cold directory belongs to which engine. It
+//! runs when an engine is opened, on the caller's thread.
 //!
 //! - A table's level determines where it is written, and the MANIFEST records its location. If the options change,
 //!   tables stay in place until they are rewritten.
-//! - Each directory of a pair has a file `COLD` that names the other. Both hold the same random number. The file in the engine's directory
-//!   is written first, so a crash can only leave an empty cold directory without an owner.
+//! - Each directory of a pair has a file `COLD` that names the other. Both hold the same random number. The file in the
+//!   engine's directory is written first, so a crash can only leave an empty cold directory without an owner.
 //! - **Invariant:** a cold directory belongs to one database, which is verified before anything is modified. If one
 //!   `COLD` file is corrupt, the other decides. A directory without one is accepted if it is empty, or if the MANIFEST
 //!   lists tables in it, which are then checked individually.
-//! - The random number identifies a directory that was moved. It also identifies a copy of the engine's directory, which is refused while
-//!   the original exists.
+//! - The random number identifies a directory that was moved. It also identifies a copy of the engine's directory,
+//!   which is refused while the original exists.
 //! - A database with a [format marker](crate::lsm::Mark) but no cold directory also has a `COLD` file. In place of a
 //!   path it holds an explanation, which older releases print in their error. This release only reads it to repair a
 //!   lost MANIFEST.
 //!
-//! **Checked by** `two_engines_never_share_one`, `a_damaged_mark_does_not_make_orphans_foreign`, `both_directories_may_move` and
-//! `a_repair_restores_the_mark_of_a_lost_manifest`.
+//! **Checked by** `two_engines_never_share_one`, `a_damaged_mark_does_not_make_orphans_foreign`,
+//! `both_directories_may_move` and `a_repair_restores_the_mark_of_a_lost_manifest`.
 
 pub mod format;
 
@@ -35,9 +35,11 @@ use std::path::{Path, PathBuf};
 /// directory, while the WAL, MANIFEST and higher levels stay in the main one. After you change these options, tables
 /// move as they are rewritten, or immediately with [`Engine::force_compaction`](crate::lsm::Engine::force_compaction).
 ///
-/// - **To move the directory:** close the engine, move the directory with all its files, and open the engine with the new path.
-/// - **To stop using it:** open the engine with `levels: 0` and call [`force_compaction`](crate::lsm::Engine::force_compaction). From then on
-///   leave [`Options::cold`](crate::lsm::Options::cold) out.
+/// - **To move the directory:** close the engine, move the directory with all its files, and open the engine with the
+///   new path.
+/// - **To stop using it:** open the engine with `levels: 0` and call
+///   [`force_compaction`](crate::lsm::Engine::force_compaction). From then on leave
+///   [`Options::cold`](crate::lsm::Options::cold) out.
 ///
 /// Checkpoints and backups hold all tables in one directory.
 ///
@@ -134,7 +136,8 @@ fn is_explanation(mark: &Mark) -> bool {
     mark.pair == 0 && mark.other.is_relative()
 }
 
-/// Writes the file `COLD` that explains `mark`, unless `dir` has a cold directory. The mark holds without it, so a failure is ignored.
+/// Writes the file `COLD` that explains `mark`, unless `dir` has a cold directory. The mark holds without it, so a
+/// failure is ignored.
 pub(in crate::lsm) fn explain_mark<E: Env>(env: &E, dir: &Path, mark: &gate::Mark) {
     let wanted = explanation_of(mark);
     let is_due = match Said::read_any(env, dir) {
@@ -174,8 +177,8 @@ impl<E: Env> Pair<E> {
     /// Locks the cold directory from the options for the engine in `dir`, whose MANIFEST names `named` cold tables.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if a required cold directory is missing, or belongs to another engine:
-    /// nothing has changed. [`Locked`](crate::ErrorKind::Locked), or an I/O error.
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if a required cold directory is missing, or belongs to
+    /// another engine: nothing has changed. [`Locked`](crate::ErrorKind::Locked), or an I/O error.
     pub(in crate::lsm) fn lock(
         env: &E,
         dir: &Path,
@@ -328,7 +331,8 @@ fn check<E: Env>(env: &E, dir: &Path, own: &Said, cold: &Path, theirs: &Said, na
     }
 }
 
-/// Returns true if the directory that `mark` names still holds an engine other than the one being opened. The latter's directory is locked.
+/// Returns true if the directory that `mark` names still holds an engine other than the one being opened. The latter's
+/// directory is locked.
 fn has_original<E: Env>(env: &E, mark: &Mark) -> bool {
     let there = Said::read(env, &mark.other).ok().and_then(Said::mark);
     let is_paired = there.is_some_and(|there| there.pair == mark.pair);

@@ -29,7 +29,8 @@ pub(super) struct LogWriter<E: Env> {
 }
 
 impl<E: Env> LogWriter<E> {
-    /// Creates the log of backup `number`, encrypted with the current key of `keys`. Replaces a log that an interrupted backup left.
+    /// Creates the log of backup `number`, encrypted with the current key of `keys`. Replaces a log that an interrupted
+    /// backup left.
     pub(super) fn create(store: &Store<'_, E>, number: u64, keys: Option<&KeyRing>) -> Result<LogWriter<E>> {
         let path = store.log_path(number);
         store.remove(&path)?;
@@ -74,12 +75,12 @@ impl<E: Env> LogWriter<E> {
     }
 }
 
-/// Calls `take` with each payload of the log of backup `number` and its offset, and checks all of the log. `keys` must contain the key of
-/// an encrypted log.
+/// Calls `take` with each payload of the log of backup `number` and its offset, and checks all of the log. `keys` must
+/// contain the key of an encrypted log.
 ///
 /// # Errors
-/// [`Corruption`](crate::ErrorKind::Corruption) naming the file and the offset; [`Key`](crate::ErrorKind::Key) if a key is missing or
-/// wrong; an error of the disk or of `take`.
+/// [`Corruption`](crate::ErrorKind::Corruption) naming the file and the offset; [`Key`](crate::ErrorKind::Key) if a key
+/// is missing or wrong; an error of the disk or of `take`.
 pub(super) fn read_log<E: Env>(
     store: &Store<'_, E>,
     number: u64,

@@ -1,7 +1,8 @@
 //! [`Store`]: file names in a backup directory, and reading its manifests.
 //!
-//! The names are `LOCK`, `BACKUP-NNNNNN`, `tables/NNNNNN-CCCCCCCCCCCCCCCC.sst` (number, then checksum in hexadecimal) and `.val`, and
-//! `logs/NNNNNN.log`. A file that is being written has `.tmp` appended. Files with other names are left alone.
+//! The names are `LOCK`, `BACKUP-NNNNNN`, `tables/NNNNNN-CCCCCCCCCCCCCCCC.sst` (number, then checksum in hexadecimal)
+//! and `.val`, and `logs/NNNNNN.log`. A file that is being written has `.tmp` appended. Files with other names are left
+//! alone.
 
 use super::format::{Manifest, Outline, TableFile};
 use crate::base::{Error, Result};
