@@ -1,21 +1,22 @@
-//! The frames that were appended but not yet written to the operating system.
+//! The log's write buffer, which stages appended frames until they are written to the OS.
 //!
-//! Appending threads fill a [`LogBuffer`] under the append lock: one copy and two short checksums a frame, no I/O. The thread with the I/O lock
-//! takes the content as a [`FrameBatch`] and leaves an empty buffer.
+//! Appenders fill a [`LogBuffer`] under the append lock, at a cost of one copy and two short checksums per frame and no
+//! I/O. The thread that holds the I/O lock drains it into a [`FrameBatch`].
 //!
-//! **Small appends share a frame** while it is staged, if [`LogOptions::joined_bytes`] allows it. Such a frame is open, and gets its header
-//! and checksums when it is closed. Each append has its own position within the frame.
+//! **Small appends share a frame** while it is buffered, if [`LogOptions::joined_bytes`] allows it. The frame stays
+//! *open*, without a header or checksums, until it is closed. Each append has its own position within it.
 //!
-//! **Space.** A frame is staged only where the active segment's file already has bytes, so the later write needs no space. If a frame does
-//! not fit, [`LogBuffer::push`] declines it before anything has changed. The caller then makes space under the I/O lock, or gets an error if
-//! the device is full. Space for one MARK is always kept free.
+//! **Space.** A frame is staged only if the active segment file is already allocated that far, so writing it later
+//! needs no new space. [`LogBuffer::push`] rejects a frame that does not fit, without side effects. The caller then
+//! allocates space under the I/O lock, or gets an error if the disk is full. Space for one MARK is always reserved.
 //!
-//! **During a roll** staging continues in the next segment at once. Up to [`ROLLING_BYTES`] of frames gather here while the old segment is
-//! synced and the new file is named.
+//! **During a roll**, staging switches to the next segment immediately. Up to [`ROLLING_BYTES`] of frames accumulate
+//! while the old segment is synced and the new file is renamed into place.
 //!
-//! **Invariants:** `start + bytes.len() == end`; no frame crosses the end of its segment; times never go back; no frame records a position
-//! after its own start as durable; all staged frames are in one segment; each append moves the end. **Asserted in** `pad` and
-//! `begin_frame`. **Checked by** `time_never_goes_back_along_the_log` and `segments_end_where_they_should_and_hold_their_footer`.
+//! **Invariants:** `start + bytes.len() == end`; no frame crosses the end of its segment; times never go back; no frame
+//! records a position after its own start as durable; all staged frames are in one segment; each append moves the end.
+//! **Asserted in** `pad` and `begin_frame`. **Checked by** `time_never_goes_back_along_the_log` and
+//! `segments_end_where_they_should_and_hold_their_footer`.
 
 use super::crypt::{KeyRing, KeyScope, SegmentKey, assign_key, current_key};
 use super::error::LogError;
@@ -34,14 +35,14 @@ use std::time::Duration;
 
 /// Payload of a MARK.
 pub(super) const MARK_PAYLOAD: [u8; 8] = [0; 8];
-/// Bytes of a MARK.
+/// Size of a MARK frame.
 const MARK_BYTES: u64 = frame_bytes(MARK_PAYLOAD.len() as u64);
 
 /// The frames between the last write and the end of the log.
 pub(super) struct LogBuffer {
     /// The encoded frames.
     bytes: Vec<u8>,
-    /// Records of the frames.
+    /// Number of buffered records.
     records: u64,
     /// The last frame, if more appends may join it.
     open: Option<Open>,
@@ -68,9 +69,9 @@ pub(super) struct LogBuffer {
     content_end: u64,
     /// The log is closed to appends; never reset.
     pub(super) closed: bool,
-    /// The segment has no name yet.
+    /// The segment file has not been renamed into place yet.
     rolling: bool,
-    /// End of the bytes that the segment's file has; frames must end before it.
+    /// End of the segment file's allocated space. Frames must end before it.
     room: u64,
     /// The latest possible end of the segment.
     limit: u64,
@@ -95,7 +96,7 @@ pub(super) struct Counts {
     pub(super) bytes: u64,
 }
 
-/// State of a stage before an append.
+/// The buffer state before an append.
 pub(super) struct Undo {
     end: u64,
     next_id: u64,
@@ -109,18 +110,18 @@ pub(super) struct Undo {
 pub(super) enum SpaceNeeded {
     /// None: the frame fits.
     Enough,
-    /// The file must have the bytes before this position.
+    /// The file must be allocated up to this position.
     Until(u64),
     /// The frame needs the next segment.
     Next,
 }
 
-/// Frames taken out of a stage.
+/// Frames drained from the buffer.
 #[derive(Default)]
 pub(super) struct FrameBatch {
     /// The frames.
     pub(super) bytes: Vec<u8>,
-    /// Records of the frames, except those of a direct frame.
+    /// Number of records, excluding those in a direct frame.
     pub(super) records: u64,
     /// Position of the first byte.
     pub(super) start: u64,
@@ -194,8 +195,8 @@ impl LogBuffer {
         self.room = self.limit.min(base_lsn + (file_bytes - HEADER_BYTES as u64) / ALIGN * ALIGN);
     }
 
-    /// Returns the space that a frame with a payload of `len` bytes needs. If it would be the first frame of the segment, the segment may
-    /// become longer.
+    /// Returns the space that a frame with a payload of `len` bytes needs. If it would be the first frame of the
+    /// segment, the segment may become longer.
     pub(super) fn wants(&mut self, len: usize) -> SpaceNeeded {
         let until = self.end + self.segment.frame_bytes(len as u64) + self.held_back();
         if until <= self.room {
@@ -219,7 +220,7 @@ impl LogBuffer {
         Undo { end, next_id, claimed, content_end, counts }
     }
 
-    /// Undoes the last append, whose frame was already taken out of the stage.
+    /// Rolls back the last append, whose frame has already been drained from the buffer.
     pub(super) fn undo_append(&mut self, undo: Undo) {
         let is_last = self.bytes.is_empty() && self.open.is_none() && self.index.is_none();
         assert!(is_last, "nothing was staged behind what is taken back");
@@ -242,7 +243,7 @@ impl LogBuffer {
         self.limit
     }
 
-    /// Returns true if the segment holds a frame of the caller.
+    /// Returns true if the segment contains a user frame.
     pub(super) fn has_content(&self) -> bool {
         self.content_end > self.segment.base_lsn
     }
@@ -252,9 +253,9 @@ impl LogBuffer {
         self.end + self.index.as_ref().map_or(0, |index| footer_frame_bytes(index.sparse.entries().len()))
     }
 
-    /// Ends the segment and continues in the next one, whose file has `file_bytes`. The staged frames go to `batch`. Returns the header of
-    /// the next segment, and the content of the ended one's FOOTER if it gets one. The space of the FOOTER lies before the next segment's
-    /// start.
+    /// Ends the segment and switches to the next one, whose file is `file_bytes` long. Drains the staged frames into
+    /// `batch`. Returns the new segment's header and the old segment's FOOTER contents, if any. The new segment starts
+    /// after the space reserved for that FOOTER.
     pub(super) fn end_segment<E: Env>(
         &mut self,
         env: &E,
@@ -282,7 +283,7 @@ impl LogBuffer {
         (next, ended)
     }
 
-    /// Continues after the segment of the next frame got its name; its file has `file_bytes`.
+    /// Resumes normal staging once the new segment file, `file_bytes` long, has been renamed into place.
     pub(super) fn begun(&mut self, file_bytes: u64) {
         self.rolling = false;
         self.set_room(file_bytes);
@@ -324,8 +325,8 @@ impl LogBuffer {
         self.segment.log_id
     }
 
-    /// Returns the log's time. The wall clock may step back, but the log's time does not. It advances at half speed until the wall clock
-    /// has caught up, so that records still age.
+    /// Returns the log's time. The wall clock may step back, but the log's time does not. It advances at half speed
+    /// until the wall clock has caught up, so that records still age.
     pub(super) fn time<E: Env>(&mut self, env: &E) -> u64 {
         let wall = env.wall().0;
         if wall >= self.ts {
@@ -347,7 +348,8 @@ impl LogBuffer {
         self.next_id
     }
 
-    /// Returns the position where a search for `what` begins in the segment of the next frame, or `None` while that segment cannot be read.
+    /// Returns the position where a search for `what` begins in the segment of the next frame, or `None` while that
+    /// segment cannot be read.
     pub(super) fn find(&self, what: Find) -> Option<Lsn> {
         if self.rolling {
             return None;
@@ -372,8 +374,8 @@ impl LogBuffer {
         durable >= self.content_end && self.claimed < self.content_end
     }
 
-    /// Stages an append, or returns `None` if there is no space for it. Without `crc`, the checksum of its payload, it is DATA that may
-    /// share a frame.
+    /// Stages an append, or returns `None` if it does not fit. `crc` is the payload checksum, and is omitted for DATA
+    /// that may share a frame.
     pub(super) fn push<E: Env>(
         &mut self,
         env: &E,
@@ -462,7 +464,8 @@ impl LogBuffer {
         assert_eq!(self.start + self.bytes.len() as u64, self.end, "bytes and positions agree");
     }
 
-    /// Stages only a frame's header. The caller takes the stage under the same lock and writes the payload after the header.
+    /// Stages only a frame header. The caller must drain the buffer under the same lock and write the payload after the
+    /// header.
     pub(super) fn push_direct<E: Env>(
         &mut self,
         env: &E,
@@ -508,7 +511,8 @@ impl LogBuffer {
         self.ids_contiguous && append.kind == FrameKind::Data
     }
 
-    /// Stages the space of a frame's header. Returns the header without the payload's checksum, or `None` if the frame does not fit.
+    /// Stages the space of a frame's header. Returns the header without the payload's checksum, or `None` if the frame
+    /// does not fit.
     fn begin_frame<E: Env>(
         &mut self,
         env: &E,
@@ -524,7 +528,7 @@ impl LogBuffer {
         }
 
         if self.bytes.is_empty() {
-            // The clock is read once a group.
+            // Read the clock once per group.
             let ts = self.time(env);
             self.behind = self.behind.map(|since| since.after(Duration::from_micros(2 * (ts - self.ts))));
             self.ts = ts;

@@ -1,13 +1,13 @@
-//! The segments of a log in order, as readers see them: [`SegmentChain`], [`SegmentMeta`] and start positions.
+//! The readers' view of a log as an ordered chain of segments: [`SegmentChain`], [`SegmentMeta`] and start positions.
 //!
-//! A cursor asks a [`SegmentChain`] which segment holds a position, opens the segment, and reads. [`LocalChain`] is the chain of a log that is being
-//! written; all its segments are local. The store has its own chain, which puts archived segments before the local ones. A read-only open
-//! has a chain that lists the directory.
+//! A cursor asks a [`SegmentChain`] which segment contains a position, then opens and reads it. [`LocalChain`] covers
+//! the local segments of a log that is open for writing. The record store's chain prepends its archived segments, and
+//! the read-only chain discovers segments by listing the directory.
 //!
 //! Called on any thread. Implementations hold a lock only during a search, never while frames are read.
 //!
 //! **Invariants**
-//! - Spans are numbered without a gap, and each but the last ends where the next begins.
+//! - Segments are numbered consecutively, and each one except the last ends where the next begins.
 //! - The visible end only grows, and truncated records stay truncated.
 //!
 //! **Tripped by** `aof_reader_past_durable`. **Checked by** `every_start_shows_what_the_model_shows`.
@@ -33,9 +33,9 @@ pub struct SegmentMeta {
     pub base_lsn: Lsn,
     /// Where the next segment begins; `None` while this one is being written.
     pub end_lsn: Option<Lsn>,
-    /// The first record number expected.
+    /// Expected ID of the first record.
     pub base_id: u64,
-    /// No later than its first frame's time, microseconds since 1970.
+    /// Lower bound on the first frame's timestamp, in microseconds since 1970.
     pub base_ts: u64,
     /// The salt of this generation of the file, or zeros if it is not known.
     pub salt: [u8; 16],
@@ -50,9 +50,9 @@ pub enum SegmentQuery {
     Number(u64),
     /// The last segment that begins at or before this position, else the oldest.
     Lsn(Lsn),
-    /// The last segment whose first expected record is this one or an earlier one, else the oldest.
+    /// The last segment whose base ID is at most this ID, or else the oldest.
     Id(u64),
-    /// The last segment whose time begins before this, microseconds since 1970, else the oldest.
+    /// The last segment whose base timestamp is before this time (microseconds since 1970), or else the oldest.
     Time(u64),
 }
 
@@ -86,7 +86,7 @@ pub enum Visibility {
     /// Records that survive a power loss. A record that was read never disappears.
     #[default]
     Durable,
-    /// Records that the operating system has. They survive the process, but a power loss may remove them.
+    /// Records written to the OS. They survive a process crash, but not necessarily a power loss.
     Written,
 }
 
@@ -95,7 +95,7 @@ pub enum Visibility {
 pub struct LogStart {
     /// Where the oldest kept segment begins.
     pub lsn: Lsn,
-    /// The oldest record kept; older ones in the oldest segment are not shown.
+    /// The oldest retained record. Earlier records in the same segment are hidden.
     pub id: u64,
 }
 
@@ -110,12 +110,12 @@ pub enum WaitOutcome {
     TimedOut,
 }
 
-/// The segments of a log, wherever they are.
+/// The ordered segments of a log, local or archived.
 pub trait SegmentChain<E: Env>: Send + Sync + 'static {
     /// Returns where the log begins.
     ///
     /// # Errors
-    /// A chain that lists a directory may fail to do so.
+    /// Fails if the chain needs to list a directory and cannot.
     fn first(&self) -> Result<LogStart>;
 
     /// Returns the end of the visible records, which is the end of a frame.
@@ -133,17 +133,17 @@ pub trait SegmentChain<E: Env>: Send + Sync + 'static {
     /// Opens a segment for reading. It stays readable while the reader is held, even if it is truncated.
     ///
     /// # Errors
-    /// [`NotFound`](crate::ErrorKind::NotFound) if the segment was dropped; errors of reading its header.
+    /// [`NotFound`](crate::ErrorKind::NotFound) if the segment was dropped, or any error from reading its header.
     fn open(&self, span: &SegmentMeta) -> Result<Arc<SegmentReader<E>>>;
 
-    /// Returns a frame at or before `at` in the segment being written, from which a search can begin. `None` if no such frame is known: the
-    /// segment is then read from its start.
+    /// Returns a frame at or before `at` in the segment being written, from which a search can begin. `None` if no such
+    /// frame is known: the segment is then read from its start.
     fn hint(&self, _at: SegmentQuery) -> Option<Lsn> {
         None
     }
 
-    /// Returns true if the file opened by `reader` is still that segment. Called after a bad frame, because another process may have
-    /// overwritten the file.
+    /// Returns true if the file opened by `reader` is still that segment. Called after a bad frame, because another
+    /// process may have overwritten the file.
     ///
     /// # Errors
     /// As [`first`](Self::first).
@@ -151,8 +151,8 @@ pub trait SegmentChain<E: Env>: Send + Sync + 'static {
         Ok(true)
     }
 
-    /// Fails if a bad frame at `lsn` is not damage: readers saw it before it was synced, and the log has failed since. Called after a bad
-    /// frame.
+    /// Called after reading a bad frame at `lsn`. Fails if the cause is not corruption: the frame became visible before
+    /// it was synced, and the log has since failed.
     ///
     /// # Errors
     /// The failure that poisoned the log.
@@ -160,8 +160,8 @@ pub trait SegmentChain<E: Env>: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Returns true if another process writes the log. That process may move or drop a segment between two listings, so an error counts
-    /// only if the next attempt meets it too.
+    /// Returns true if another process writes the log. The writer may move or drop a segment between two listings, so
+    /// an error should be reported only if it recurs on retry.
     fn is_foreign(&self) -> bool {
         false
     }

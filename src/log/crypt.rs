@@ -1,5 +1,5 @@
-//! Encryption of segments and archived objects: [`KeyRing`], supplied by the caller, and [`SegmentKey`], derived from it for one segment or
-//! object.
+//! Encryption for segments and archived objects. The caller supplies a [`KeyRing`], from which a [`SegmentKey`] is
+//! derived for each segment or object.
 //!
 //! Called by the append path under the append lock, by recovery and by readers; keys are immutable and shared freely.
 //!
@@ -9,27 +9,29 @@
 //! block        AES-256-GCM, nonce 00000000 | block number (8 bytes), associated data: the object's header
 //! ```
 //!
-//! **Why no nonce is used twice under one key.** Each segment has its own key. Log id, number and epoch distinguish it from every other
-//! segment of the log. The salt is fresh for each new segment, and distinguishes it from segments of a diverged copy of the directory.
-//! Under that key the nonce is the LSN, and a segment only ever holds one frame at an LSN: frames are encrypted when their position is
-//! assigned, under the append lock; nothing is appended to a recovered file (R1); a failed write poisons the log in this process (R7). A
-//! tail that recovery copies keeps its LSNs and is encrypted with the new segment's key. When the copy is tried twice, with and without the
-//! reserve, both attempts write the same bytes. An archived object has its own salt, fresh for each build, because the same block may
-//! compress differently.
+//! **Nonce uniqueness.** Each segment has its own key. The log ID, segment number and epoch distinguish it from the
+//! log's other segments, and a fresh salt distinguishes it from segments in a diverged copy of the directory. The nonce
+//! is the LSN, and a segment never holds two different frames at one LSN: frames are encrypted under the append lock
+//! when their position is assigned, a recovered file is never appended to (R1), and a failed write poisons the log in
+//! this process (R7). A tail copied by recovery keeps its LSNs but is encrypted with the new segment's key. If the copy
+//! is retried using the reserve, both attempts write identical bytes. An archived object gets a fresh salt every time
+//! it is built, because the same block may compress differently.
 //!
-//! **Protected:** payloads, against reading and against change. A frame fails to decrypt in another position or segment, or with another
-//! header. A plain frame in an encrypted segment fails too. **Not protected:** lengths, times, ids, tags and counts stay readable, in frame
-//! headers and in the index of a segment. An attacker who can write the directory can remove whole segments at either end of the log, or
-//! add an unencrypted segment after the last one.
+//! **Protected:** payload confidentiality and integrity. A frame fails to decrypt if it is moved to another position or
+//! segment or its header is altered, and a plaintext frame in an encrypted segment is rejected. **Not protected:**
+//! lengths, timestamps, IDs, tags and counts are readable in frame headers and the segment index. An attacker with
+//! write access to the directory can remove whole segments from either end of the log, or append an unencrypted
+//! segment.
 //!
-//! **The key check** is stored in the header of a segment or object. It distinguishes a wrong master key from damage. It is HKDF output, so
-//! it reveals nothing about the key.
+//! **The key check value** in the segment or object header distinguishes a wrong master key from corruption. It is HKDF
+//! output, so it reveals nothing about the key.
 //!
-//! **Rotation:** a segment keeps its key; the next one uses the ring's current key, or none. Old keys stay in the ring as long as segments
-//! or objects need them. Once a log is encrypted, the files of dropped plain segments are not reused.
+//! **Rotation:** an existing segment keeps its key, and the next one uses the ring's current key, if any. Old keys must
+//! stay in the ring while segments or objects need them. Once a log is encrypted, plaintext segment files are no longer
+//! recycled.
 //!
-//! **Limits:** one key encrypts at most 2^32 frames or blocks, because of the segment's size. GCM allows 2^61 messages with a 96-bit
-//! counter nonce, and 2^36 bytes a message. Sources: RFC 5869, NIST SP 800-38D section 8.2.1 (deterministic nonces).
+//! **Limits:** the segment size limits one key to 2^32 frames or blocks. GCM allows 2^61 messages with a 96-bit counter
+//! nonce, and 2^36 bytes per message. Sources: RFC 5869, NIST SP 800-38D section 8.2.1 (deterministic nonces).
 
 use super::error::LogError;
 use super::format::{FormatVersion, FrameHeader, KEY_CHECK_BYTES, SegmentHeader, TAG_BYTES, nonce};
@@ -45,9 +47,10 @@ use zeroize::Zeroizing;
 
 const KEY_BYTES: usize = 32;
 
-/// The caller's master keys by number, and the number of the key that new segments use.
+/// A set of master keys indexed by ID, along with the ID of the key used for new segments.
 ///
-/// Cloning is cheap. The keys are overwritten when the last clone is dropped. [`Debug`](fmt::Debug) shows their numbers only.
+/// Cloning is cheap. The keys are zeroized when the last clone is dropped, and [`Debug`](fmt::Debug) prints only their
+/// IDs.
 #[derive(Clone)]
 pub struct KeyRing(Arc<Keys>);
 
@@ -58,14 +61,14 @@ struct Keys {
 }
 
 impl KeyRing {
-    /// Makes a ring of `keys`, each with its number. New files are encrypted with the key numbered `current`. With 0 new files are plain,
-    /// and the keys still open the old ones.
+    /// Creates a ring from `keys`, given as ID and key pairs. New files are encrypted with key `current`. If that is 0,
+    /// new files are unencrypted and the keys are only used to read existing ones.
     ///
-    /// Keys are 32 random bytes; passwords are not stretched. Numbers are stored in the files and begin at 1. To rotate, add a key with a
-    /// new number and make it current.
+    /// Each key must be 32 random bytes, because no password stretching is applied. IDs start at 1 and are stored in
+    /// the files. To rotate, add a key with a new ID and make it current.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) for a number that is 0 or given twice, and for a `current` that is not among
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if an ID is 0 or duplicated, or if `current` is not among
     /// the keys.
     pub fn new(current: u32, keys: impl IntoIterator<Item = (u32, [u8; KEY_BYTES])>) -> Result<KeyRing> {
         let mut keys: Vec<_> = keys.into_iter().map(|(id, key)| (id, Zeroizing::new(key))).collect();
@@ -82,8 +85,8 @@ impl KeyRing {
         Ok(KeyRing(Arc::new(Keys { current, keys })))
     }
 
-    /// Reads a ring from the text of a key file. Each line has a number and 64 hexadecimal digits, and the last line is the current key. If
-    /// the last line is only `0`, new files are not encrypted.
+    /// Parses a key file. Each line holds a key ID and 64 hexadecimal digits, and the last line is the current key. If
+    /// the last line is just `0`, new files are not encrypted.
     ///
     /// ```
     /// let text = format!("1 {}\n2 {}\n", "0f".repeat(32), "a7".repeat(32));
@@ -93,7 +96,8 @@ impl KeyRing {
     /// ```
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) with the number of the line but not its content; as [`new`](KeyRing::new).
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) for a malformed line, giving its line number but not its
+    /// contents. Otherwise the same as [`new`](KeyRing::new).
     pub fn parse(text: &str) -> Result<KeyRing> {
         let mut current = None;
         let mut keys = Vec::new();
@@ -117,7 +121,7 @@ impl KeyRing {
         KeyRing::new(current.ok_or_else(|| Error::invalid_argument("there is no key in it"))?, keys)
     }
 
-    /// Returns the number of the key that new files use, 0 if they are not encrypted.
+    /// Returns the ID of the key used for new files, or 0 if they are not encrypted.
     pub fn current(&self) -> u32 {
         self.0.current
     }
@@ -168,7 +172,7 @@ pub enum Purpose {
     Segment,
     /// The blocks of an archived object.
     Object,
-    /// Files of another store with the same master keys, by that store's name for the kind of file.
+    /// Files in another store that shares the master keys. The string is that store's name for the file type.
     Other(&'static str),
 }
 
@@ -187,13 +191,13 @@ impl Purpose {
 pub struct KeyScope {
     /// The purpose of the key.
     pub purpose: Purpose,
-    /// Number of the master key, 0 = none.
+    /// Master key ID, or 0 for none.
     pub key_id: u32,
     /// Id of the log.
     pub log_id: [u8; 16],
     /// Number of the segment, or of another file.
     pub segment_no: u64,
-    /// Epoch of the log when it made the segment.
+    /// The log's epoch when the segment was created.
     pub epoch: u64,
     /// Fresh random bytes of this segment or object.
     pub salt: [u8; 16],
@@ -213,7 +217,8 @@ impl KeyScope {
     }
 }
 
-/// The key of one segment or one archived object. Overwritten when dropped; [`Debug`](fmt::Debug) shows nothing.
+/// The derived key for one segment or archived object. It is zeroized on drop and omitted from [`Debug`](fmt::Debug)
+/// output.
 pub struct SegmentKey {
     cipher: Aes256Gcm,
     check: [u8; KEY_CHECK_BYTES],
@@ -243,15 +248,15 @@ impl SegmentKey {
         self.check
     }
 
-    /// Encrypts `bytes` in place as message `number` and returns the tag, which also covers `associated`. Each `number` is used once for a
-    /// key.
+    /// Encrypts `bytes` in place as message `number` and returns the tag, which also authenticates `associated`. A
+    /// `number` must never be reused with the same key.
     pub fn seal(&self, number: u64, associated: &[u8], bytes: &mut [u8]) -> [u8; TAG_BYTES] {
         let sealed = self.cipher.encrypt_inout_detached(&nonce(number).into(), associated, bytes.into());
         sealed.unwrap_or_else(|_| unreachable!("a message is shorter than 64 GiB")).into()
     }
 
-    /// Decrypts `bytes` in place and returns true if the tag matches them and `associated`. Otherwise returns false, and the content of
-    /// `bytes` is meaningless.
+    /// Decrypts `bytes` in place and returns true if the tag matches them and `associated`. Otherwise returns false,
+    /// and the content of `bytes` is meaningless.
     #[must_use]
     pub fn open(&self, number: u64, associated: &[u8], bytes: &mut [u8], tag: &[u8; TAG_BYTES]) -> bool {
         self.cipher.decrypt_inout_detached(&nonce(number).into(), associated, bytes.into(), &(*tag).into()).is_ok()
@@ -263,8 +268,8 @@ impl SegmentKey {
         self.seal(lsn, &header.associated_data(), payload)
     }
 
-    /// Decrypts the stored bytes after the header of the frame at `lsn`, in place. The payload is all but the last [`TAG_BYTES`]. Returns
-    /// false if authentication fails.
+    /// Decrypts the stored bytes after the header of the frame at `lsn`, in place. The payload is all but the last
+    /// [`TAG_BYTES`]. Returns false if authentication fails.
     #[must_use]
     pub fn open_frame(&self, header: &FrameHeader, lsn: u64, stored: &mut [u8]) -> bool {
         match stored.split_last_chunk_mut::<TAG_BYTES>() {
@@ -280,7 +285,8 @@ fn expand(salt: &[u8], ikm: &[u8], info: &[u8], out: &mut [u8]) {
     derived.unwrap_or_else(|_| unreachable!("a few bytes"));
 }
 
-/// Returns the key of `scope`, or `None` if the file is not encrypted. `check` is the key check in the header of `file`.
+/// Returns the key of `scope`, or `None` if the file is not encrypted. `check` is the key check in the header of
+/// `file`.
 ///
 /// # Errors
 /// [`EncryptionError`](LogError::EncryptionError) if `keys` lacks the key, or has a different key with its number.
@@ -315,8 +321,8 @@ pub fn segment_key(keys: Option<&KeyRing>, header: &SegmentHeader, file: &Path) 
     find_key(keys, &KeyScope::of_segment(header), &header.key_check, file)
 }
 
-/// Assigns the ring's current key, if there is one, to a new segment, and returns the segment's key. Sets key id, key check and version in
-/// `header`; its other fields must be final.
+/// Assigns the ring's current key, if there is one, to a new segment, and returns the segment's key. Sets key id, key
+/// check and version in `header`; its other fields must be final.
 pub fn assign_key(keys: Option<&KeyRing>, header: &mut SegmentHeader) -> Option<SegmentKey> {
     assign_key_of(keys, keys.map_or(0, KeyRing::current), header)
 }

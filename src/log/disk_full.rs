@@ -1,19 +1,21 @@
-//! Full disks, also on file systems that never write in place (btrfs, ZFS), where overwriting old blocks needs space too.
+//! Disk-full handling, including on copy-on-write file systems (btrfs, ZFS), where overwrites also need space.
 //!
-//! Called on the log's write path; `log` describes the locks and their order.
+//! Part of the log's write path. The locks and the lock order are documented in `handle`.
 //!
-//! **Harmless failures.** A write that fails for lack of space has written some of its bytes, or none, after all earlier writes. The log
-//! later writes the same bytes to the same offset. Until then a complete frame there is one that was appended. An incomplete frame fails
-//! its checksum, which covers its position. So the bytes wait in the batch, and the log is not poisoned. A roll stops at the failed step
-//! and resumes later. Any other failed write means that the device is in trouble, and a failed sync may have lost pages. Both poison the
-//! log, even if the sync failed for lack of space.
+//! **Retryable failures.** A write that runs out of space has stored some or none of its bytes, beyond all earlier
+//! writes, and is later retried with the same bytes at the same offset. Until then, any complete frame there really was
+//! appended, and an incomplete one fails its checksum, which covers its position. The bytes can therefore stay pending
+//! in the batch without poisoning the log. Likewise, a roll pauses at the failed step and resumes later. Any other
+//! write error indicates a failing device, and a failed sync may have lost pages, so both poison the log, even if the
+//! sync failed for lack of space.
 //!
-//! **The waiting bytes are bounded.** While some wait, an append first tries to write them, and is refused if that fails.
+//! **Pending bytes are bounded.** An append first tries to write any pending bytes, and is rejected if that fails.
 //!
-//! **An append with an immediate write** is undone if the write fails. The append lock is held during the write, so no other thread has
-//! seen the frame. Part of the frame is then missing on disk, so no crash can restore it. If the missing part was only padding, or bytes
-//! that the file already had, the write counts as successful. The frame's position is cleared, durably, before another frame gets it.
-//! Otherwise a crash could leave the refused frame, completed by equal bytes of its successor.
+//! **A write-through append** is rolled back if its write fails. No other thread has seen the frame, because the append
+//! lock is held during the write, and a crash cannot resurrect it, because it is incomplete on disk. If the missing
+//! part is only padding, or bytes already in the file, the write counts as successful. The frame's position is durably
+//! cleared before it is reused. Otherwise, matching bytes from the next frame could complete the rejected one in a
+//! crash.
 
 use super::format::{FRAME_BYTES, frame_bytes};
 use super::handle::{ActiveSegment, LogInner};
@@ -28,7 +30,7 @@ use std::sync::atomic::Ordering;
 /// Payloads of this size and more are written from the caller's memory, without a copy.
 pub(super) const DIRECT_BYTES: usize = 256 << 10;
 
-/// The outcome of an append with an immediate write.
+/// The outcome of a write-through append.
 enum Pushed {
     Done(Appended),
     /// There is no space for the frame.
@@ -58,7 +60,7 @@ impl<E: Env> LogInner<E> {
         Ok(len)
     }
 
-    /// Handles a failed write that can be repeated: the log waits if space is lacking, and any other error poisons it.
+    /// Handles the failure of a retryable write. Running out of space stalls the log, and any other error poisons it.
     pub(super) fn fail_unless_full(&self, error: Error) -> Error {
         if *error.kind() != ErrorKind::NoSpace {
             return self.fail(error);
@@ -70,13 +72,13 @@ impl<E: Env> LogInner<E> {
         error
     }
 
-    /// Handles the failure of an operation that needs a file descriptor. The log is poisoned unless descriptors ran out, because then the
-    /// operation was not attempted.
+    /// Handles the failure of an operation that needs a file descriptor. The log is poisoned unless descriptors ran
+    /// out, because then the operation was not attempted.
     pub(super) fn fail_unless_busy(&self, error: Error) -> Error {
         if error.is_out_of_descriptors() { error } else { self.fail(error) }
     }
 
-    /// Writes the bytes that wait for space, so that new appends can join them.
+    /// Retries the bytes left pending by a full disk, so that appends can resume.
     #[cold]
     fn hand_over_rest(&self) -> Result<()> {
         self.relieve(self.end.load(Ordering::Acquire)).map_err(|error| self.refuse(error))?;
@@ -84,7 +86,7 @@ impl<E: Env> LogInner<E> {
         Ok(())
     }
 
-    /// Records that everything taken from the stage is written.
+    /// Records that everything drained from the buffer has been written.
     #[inline]
     pub(super) fn nothing_waits(&self) {
         if self.is_full.load(Ordering::Relaxed) {
@@ -93,7 +95,7 @@ impl<E: Env> LogInner<E> {
         }
     }
 
-    /// Keeps the part of `payload` that was not written because of `error`, with the other bytes that wait for space.
+    /// Adds the part of `payload` that `error` left unwritten to the pending bytes.
     pub(super) fn keep_payload(&self, io: &mut ActiveSegment<E>, payload: &Payload<'_>, error: Error) -> Result<()> {
         self.check().map_err(|_| error)?;
         if io.batch.bytes.is_empty() {
@@ -111,7 +113,8 @@ impl<E: Env> LogInner<E> {
         Ok(())
     }
 
-    /// Appends a frame and writes it to the operating system, or does neither. No roll is under way afterwards, unless `carries` is set.
+    /// Appends a frame and writes it to the operating system, or does neither. No roll is under way afterwards, unless
+    /// `carries` is set.
     pub(super) fn append_through(&self, append: &Append<'_>, carries: bool) -> Result<Appended> {
         let len = self.admit(append)?;
         let crc = if self.encrypts() { 0 } else { crc32c(&[], append.parts) };
@@ -194,8 +197,8 @@ impl<E: Env> LogInner<E> {
         Ok(Pushed::Done(appended))
     }
 
-    /// Removes the last frame, which begins at `lsn` and was not written, from the waiting bytes. `records` of its records are in the
-    /// batch.
+    /// Removes the last, unwritten frame, which starts at `lsn`, from the pending bytes. It contributed `records`
+    /// records to the batch.
     fn take_back(&self, io: &mut ActiveSegment<E>, lsn: u64, records: u64) {
         self.env.reached("aof.taken_back");
         io.refused = Some(io.refused.map_or(lsn, |before| before.min(lsn)));

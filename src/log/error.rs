@@ -1,12 +1,12 @@
-//! Errors specific to the log: [`LogError`], the typed source of the crate's one error.
+//! Log-specific errors. [`LogError`] is attached to the crate's error type as its source.
 //!
-//! Made by every module of this layer, and read by callers through [`LogError::of`].
+//! Any module in this layer may create one, and callers retrieve it with [`LogError::of`].
 
 use crate::base::{Error, ErrorKind};
 use std::fmt;
 use std::path::PathBuf;
 
-/// Failures that only a log has. Programs decide by [`Error::kind`]; this type has the details.
+/// Details of a log-specific failure. Applications should branch on [`Error::kind`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LogError {
@@ -60,9 +60,9 @@ pub enum LogError {
         /// The failure, without key material.
         what: &'static str,
     },
-    /// Too many bytes stayed unsynced, or too many segments unarchived, for too long.
+    /// Timed out waiting for unsynced bytes or unarchived segments to fall below their limit.
     Backpressure {
-        /// The exceeded limit, in words.
+        /// A description of the exceeded limit.
         what: &'static str,
         /// The current amount.
         have: u64,
@@ -75,7 +75,7 @@ pub enum LogError {
     SegmentFull {
         /// Size of the batch.
         bytes: u64,
-        /// The most that a segment holds.
+        /// The segment capacity.
         limit: u64,
     },
     /// The log has no segment to append to: it is poisoned, closed, or opened for reading.
@@ -85,16 +85,16 @@ pub enum LogError {
         /// The number of cursors allowed.
         limit: usize,
     },
-    /// `append_if` named an id that is not the next one.
+    /// The ID passed to `append_if` is not the next ID.
     NextId {
-        /// The id named.
+        /// The ID that the caller expected.
         expected: u64,
         /// The next id.
         next: u64,
     },
-    /// `append_if` was called with a fence lower than an earlier one.
+    /// `append_if` was called with a stale fencing token.
     Fenced {
-        /// The fence of the call.
+        /// The caller's fencing token.
         fence: u64,
         /// The highest one seen.
         highest: u64,

@@ -1,7 +1,8 @@
-//! The log's bytes: segment header and frame header, little-endian, with their checksums. Pure functions over slices.
+//! The log's on-disk format: little-endian, checksummed segment and frame headers. All functions are pure and operate
+//! on slices.
 //!
-//! Encoders are called by the writer and by recovery; decoders by recovery, tools and fuzz targets, on any thread and any
-//! input: they never panic and never allocate.
+//! The writer and recovery use the encoders. Recovery, tools and fuzz targets use the decoders, which accept any input
+//! on any thread and never panic or allocate.
 //!
 //! # A segment file
 //!
@@ -24,12 +25,12 @@
 //! | 40 | 8 | base LSN: of the first frame, and the end of the segment before |
 //! | 48 | 8 | base id: the first record number expected |
 //! | 56 | 8 | base time: microseconds since 1970, no later than the first frame's |
-//! | 64 | 8 | epoch: 1 more at each open of the log that makes a segment |
+//! | 64 | 8 | epoch: increases by 1 on every open that creates a segment |
 //! | 72 | 4 | key id, 0 = not encrypted; from version 2 |
 //! | 76 | 1 | codec, 0 = not compressed |
 //! | 77 | 3 | 0 |
 //! | 80 | 16 | salt: random, for this generation of the file |
-//! | 96 | 8 | number of the oldest segment kept when this one was made: names below are left over |
+//! | 96 | 8 | oldest retained segment number when this one was created; lower-numbered files are stale |
 //! | 104 | 8 | key check: derived from the segment's key, 0 if there is none; from version 2 |
 //! | 112 | 144 | 0 |
 //! | 256 | 3840 | ignored |
@@ -46,25 +47,26 @@
 //! | 15 | 1 | flags: 2 = tagged, from version 2; 1 = compressed is reserved |
 //! | 16 | 8 | id of the first record |
 //! | 24 | 8 | time: microseconds since 1970, never less than the frame before |
-//! | 32 | 4 | durable back: how far before this frame the log was known to be durable when it was made, in units of 8 |
+//! | 32 | 4 | durable back: distance back to the durable LSN when the frame was created, in units of 8 |
 //! | 36 | 4 | tag |
 //!
-//! The LSN of the frame at file offset `o` is `base LSN + o - 4096`. It takes part in the checksum, so a frame of an earlier generation of
-//! the file, of another log, or in the wrong place fails. The salt detects a case that the LSN cannot: the tail that an interrupted recovery
-//! copied into a file which is used again.
+//! The frame at file offset `o` has LSN `base LSN + o - 4096`. The checksum covers the LSN, so it rejects a frame that
+//! is misplaced or belongs to another log or an earlier generation of the file. The salt catches one case that the LSN
+//! cannot: a tail that an interrupted recovery copied into a file that is later reused.
 //!
-//! **Torn tail or damage.** The end is the first offset whose header or payload fails. In any but the last segment that is
-//! damage. In the last one it is a torn tail, unless a frame header behind it, at any multiple of 8, is good and says that
-//! the log was durable beyond that offset: then it is damage.
+//! **Torn tail or corruption.** Reading stops at the first invalid header or payload. In any segment but the last, that
+//! is corruption. In the last segment it is a torn tail, unless a valid frame header at any later multiple of 8 shows
+//! that the log was durable past that offset.
 //!
-//! **Tagged frames.** In a segment with a key id the payload of every DATA, META and REWRITE frame is AES-256-GCM ciphertext and the 16
-//! bytes behind it are its tag (`crypt` has nonce and associated data); such a frame without the flag is damage, so that nobody can put
-//! plain frames into an encrypted segment. MARK and FOOTER frames are never tagged. The archive stores the decrypted image of such a
-//! segment. There key id, key check and the 16 bytes are 0, so positions are the same in both.
+//! **Tagged frames.** In a segment with a key ID, every DATA, META and REWRITE payload is AES-256-GCM ciphertext
+//! followed by a 16-byte authentication tag (`crypt` defines the nonce and associated data). Such a frame without the
+//! flag is treated as corrupt, which prevents injecting plaintext frames. MARK and FOOTER frames are never tagged. The
+//! archive stores a decrypted image of the segment with the key ID, key check and tags set to 0, so positions are
+//! preserved.
 //!
-//! **Evolution.** A version is refused by programs that do not know it. Kinds 6 and up, flags, codecs and zero bytes are given meaning only
-//! by a new version. Each segment is written in the lowest version that has the features it needs, so programs that know only version 1
-//! read every log without index and keys.
+//! **Evolution.** Readers reject unknown versions. Only a new version may assign meaning to kinds 6 and up, flags,
+//! codecs or zero bytes. Each segment uses the lowest version that supports its features, so a version 1 reader can
+//! read any log that has no index or encryption.
 //!
 //! **Worked example.** Payload `hello`, kind 1, count 1, id 7, time 1,000,000 us, tag 3, at LSN 48 of a log whose id is sixteen
 //! bytes 1 and whose segment's salt is sixteen bytes 2, all before it durable:
@@ -74,17 +76,17 @@ use crate::base::checksum::{crc32c, locate_crc32c};
 use crate::base::coding::{get_u16, get_u32, get_u64};
 use std::fmt;
 
-/// Bytes of a segment header.
+/// Size of a segment header in bytes.
 pub const HEADER_BYTES: usize = 4096;
-/// Bytes of the segment header that the checksum covers, itself included.
+/// Size of the checksummed part of the segment header, including the checksum.
 pub const HEADER_CHECKED_BYTES: usize = 256;
-/// Bytes of a frame header.
+/// Size of a frame header in bytes.
 pub const FRAME_BYTES: usize = 40;
 /// Frames begin at multiples of this.
 pub const ALIGN: u64 = 8;
-/// Bytes after the payload of a tagged frame.
+/// Size of the authentication tag that follows a tagged frame's payload.
 pub const TAG_BYTES: usize = 16;
-/// Bytes of a segment's key check.
+/// Size of a segment's key check value.
 pub const KEY_CHECK_BYTES: usize = 8;
 /// The flag of a tagged frame.
 const FLAG_TAGGED: u8 = 2;
@@ -96,7 +98,7 @@ const _: () = assert!(112 + 144 == HEADER_CHECKED_BYTES && HEADER_CHECKED_BYTES 
 const _: () = assert!(4 + 4 + 4 + 2 + 1 + 1 + 8 + 8 + 4 + 4 == FRAME_BYTES);
 const _: () = assert!((FRAME_BYTES as u64).is_multiple_of(ALIGN) && (HEADER_BYTES as u64).is_multiple_of(ALIGN));
 
-/// A version of the bytes described above. Versions are only ever added, and each is read forever.
+/// The on-disk format version. Versions are only ever added, and all remain readable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum FormatVersion {
@@ -125,13 +127,14 @@ impl FormatVersion {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum FrameKind {
-    /// Records of the caller.
+    /// User records.
     Data = 1,
-    /// A durability mark; its payload is 8 bytes without meaning. The count is 1 if recovery wrote it after a copied tail, else 0.
+    /// A durability marker with an ignored 8-byte payload. The count is 1 if recovery wrote it after a copied tail, and
+    /// 0 otherwise.
     Mark = 2,
     /// The index of a sealed segment, its last frame. Never written in version 1.
     Footer = 3,
-    /// The caller's own bookkeeping.
+    /// User metadata.
     Meta = 4,
     /// Records that replace earlier ones of the same ids.
     Rewrite = 5,
@@ -144,36 +147,36 @@ impl FrameKind {
             .find(|kind| *kind as u8 == byte)
     }
 
-    /// Returns true for frames of the caller, false for the log's own.
+    /// Returns true for user frames and false for the log's internal frames.
     pub fn is_callers(self) -> bool {
         matches!(self, FrameKind::Data | FrameKind::Meta | FrameKind::Rewrite)
     }
 }
 
-/// Why bytes are not a segment header or a frame.
+/// The reason a segment header or frame failed to decode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Fewer bytes than a header has.
+    /// The input is shorter than a header.
     Short,
-    /// All zero: this place was never written.
+    /// All zeros: this range was never written.
     Blank,
     /// The header's checksum fails. It also covers the frame's position.
     HeaderChecksum,
-    /// The header is good and the payload's checksum fails.
+    /// The header is valid, but the payload checksum does not match.
     PayloadChecksum,
-    /// The header is good and its payload would end beyond the segment.
+    /// The header is valid, but the payload extends past the segment.
     Overrun,
-    /// The checksum is good and the magic is not.
+    /// The checksum matches, but the magic number is wrong.
     Magic,
-    /// The checksum is good, but this program does not know the version.
+    /// The checksum matches, but the version is unsupported.
     Version(u8),
-    /// The checksum is good and a reserved field, flag or kind is in use.
+    /// The checksum matches, but a reserved field, flag or kind is used.
     Reserved,
-    /// The checksum is good and fields contradict each other.
+    /// The checksum matches, but the fields are inconsistent.
     Contradiction,
-    /// The checksum is good and the frame is not encrypted, in an encrypted segment.
+    /// The checksum matches, but this is a plaintext frame in an encrypted segment.
     NotEncrypted,
-    /// The checksums are good, but the key does not decrypt the payload.
+    /// The checksums match, but the payload fails authentication.
     Authentication,
 }
 
@@ -196,7 +199,7 @@ impl fmt::Display for Fault {
 }
 
 impl Fault {
-    /// Returns true if no interrupted write can leave such bytes, because their checksum is good.
+    /// Returns true if the checksum matched, which rules out a torn write.
     pub fn is_never_torn(self) -> bool {
         match self {
             Fault::Short | Fault::Blank | Fault::HeaderChecksum | Fault::PayloadChecksum | Fault::Overrun => false,
@@ -217,15 +220,15 @@ pub struct SegmentHeader {
     pub segment_no: u64,
     /// LSN of the first frame.
     pub base_lsn: u64,
-    /// The first record number expected.
+    /// Expected ID of the first record.
     pub base_id: u64,
-    /// No later than the first frame's time, microseconds since 1970.
+    /// Lower bound on the first frame's timestamp, in microseconds since 1970.
     pub base_ts: u64,
-    /// Which open of the log made this segment, from 1.
+    /// Which open of the log created this segment, counting from 1.
     pub epoch: u64,
     /// Random salt of this generation of the file.
     pub salt: [u8; 16],
-    /// Number of the oldest segment kept when this one was made.
+    /// Number of the oldest retained segment when this one was created.
     pub first_no: u64,
     /// The master key that the segment's key is derived from, 0 = not encrypted.
     pub key_id: u32,
@@ -259,7 +262,7 @@ impl SegmentHeader {
     /// Reads a header from the start of `bytes`.
     ///
     /// # Errors
-    /// The [`Fault`]; `bytes` may hold anything.
+    /// Returns a [`Fault`] if `bytes` is invalid. Any input is safe to pass.
     pub fn decode(bytes: &[u8]) -> Result<SegmentHeader, Fault> {
         let checked = bytes.get(..HEADER_CHECKED_BYTES).ok_or(Fault::Short)?;
         if checked.iter().all(|byte| *byte == 0) {
@@ -306,8 +309,8 @@ impl SegmentHeader {
         Ok(header)
     }
 
-    /// If exactly one header differs from `bytes` in one byte and passes its checksum, returns it with the offset of that byte. For tools
-    /// that examine damage.
+    /// Attempts a single-byte repair, for diagnosing corruption. If exactly one such change to `bytes` passes the
+    /// checksum, returns its offset and the repaired header.
     pub fn repair(bytes: &[u8]) -> Option<(usize, SegmentHeader)> {
         let checked = bytes.get(..HEADER_CHECKED_BYTES)?;
         let stored = get_u32(checked, 0)?;
@@ -331,8 +334,8 @@ impl SegmentHeader {
     /// Checks that a decoded frame is allowed in this segment.
     ///
     /// # Errors
-    /// The [`Fault`]: a tagged frame in version 1 or of a kind that is never tagged, or a plain one of the caller in an
-    /// encrypted segment.
+    /// Returns a [`Fault`] if the frame is tagged in version 1, is tagged although its kind never is, or is a plaintext
+    /// user frame in an encrypted segment.
     pub fn admit(&self, frame: &FrameHeader) -> Result<(), Fault> {
         match frame.tagged {
             true if self.version < FormatVersion::V2 => Err(Fault::Reserved),
@@ -342,7 +345,7 @@ impl SegmentHeader {
         }
     }
 
-    /// Returns the bytes of a caller's frame with a payload of `len` in this segment: header, payload, tag, padding.
+    /// Returns the size in this segment of a user frame with `len` payload bytes, including header, tag and padding.
     pub fn frame_bytes(&self, len: u64) -> u64 {
         frame_bytes(if self.key_id == 0 { len } else { len + TAG_BYTES as u64 })
     }
@@ -397,7 +400,7 @@ pub struct FrameHeader {
     pub ts: u64,
     /// Distance back to the durable end of the log, in units of [`ALIGN`].
     pub durable_back: u32,
-    /// The caller's mark.
+    /// The caller-defined tag.
     pub tag: u32,
 }
 
@@ -410,7 +413,7 @@ impl FrameHeader {
         out
     }
 
-    /// Returns the header bytes that the tag of an encrypted frame covers beside the payload: bytes 8..40.
+    /// Returns header bytes 8..40, which an encrypted frame authenticates along with its payload.
     pub fn associated_data(&self) -> [u8; FRAME_BYTES - 8] {
         let mut out = [0; FRAME_BYTES - 8];
         out.copy_from_slice(&self.fields()[8..]);
@@ -436,7 +439,7 @@ impl FrameHeader {
     /// [`payload_is_good`](Self::payload_is_good).
     ///
     /// # Errors
-    /// The [`Fault`]; `bytes` may hold anything.
+    /// Returns a [`Fault`] if `bytes` is invalid. Any input is safe to pass.
     pub fn decode(bytes: &[u8], location: &FrameLocation) -> Result<FrameHeader, Fault> {
         let header: &[u8; FRAME_BYTES] = bytes.first_chunk().ok_or(Fault::Short)?;
         if header.iter().all(|byte| *byte == 0) {
@@ -448,8 +451,8 @@ impl FrameHeader {
         FrameHeader::decode_unchecked(header)
     }
 
-    /// Returns the headers that differ from `bytes` in one byte and pass their checksum at `location`, each with the offset of that byte: for
-    /// tools that examine damage.
+    /// Returns every single-byte repair of `bytes` that passes the checksum at `location`, as the byte's offset and the
+    /// repaired header. Used to diagnose corruption.
     pub fn repairs(bytes: &[u8], location: &FrameLocation) -> Vec<(usize, FrameHeader)> {
         let Some(header) = bytes.first_chunk::<FRAME_BYTES>() else { return Vec::new() };
         let stored = get_u32(header, 0).unwrap_or(0);
@@ -478,10 +481,10 @@ impl FrameHeader {
         repaired
     }
 
-    /// Reads a header's fields without its checksum: for tools that examine damage.
+    /// Decodes a header without verifying its checksum. Used to diagnose corruption.
     ///
     /// # Errors
-    /// The [`Fault`]; `bytes` may hold anything.
+    /// Returns a [`Fault`] if `bytes` is invalid. Any input is safe to pass.
     pub fn decode_unchecked(bytes: &[u8]) -> Result<FrameHeader, Fault> {
         let header: &[u8; FRAME_BYTES] = bytes.first_chunk().ok_or(Fault::Short)?;
         let word = |at| get_u32(header, at).ok_or(Fault::Short);
@@ -504,12 +507,13 @@ impl FrameHeader {
         }
     }
 
-    /// Returns true if `stored` matches the header's checksum. `stored` is the payload, followed by its tag if there is one.
+    /// Returns true if `stored` matches the header's checksum. `stored` is the payload, followed by its tag if there is
+    /// one.
     pub fn payload_is_good(&self, stored: &[u8]) -> bool {
         stored.len() as u64 == self.stored_bytes() && crc32c(&[], &[stored]) == self.payload_crc
     }
 
-    /// Returns the bytes of the payload and its tag.
+    /// Returns the combined size of the payload and tag.
     pub fn stored_bytes(&self) -> u64 {
         u64::from(self.len) + if self.tagged { TAG_BYTES as u64 } else { 0 }
     }
@@ -519,33 +523,35 @@ impl FrameHeader {
         frame_bytes(self.stored_bytes())
     }
 
-    /// Returns the position up to which the log was known to be durable when the frame at `lsn` was made, or `None` if it lies before the
-    /// log's start.
+    /// Returns the durable LSN at the time the frame at `lsn` was created, or `None` if it would precede the start of
+    /// the log.
     pub fn durable(&self, lsn: u64) -> Option<u64> {
         lsn.checked_sub(u64::from(self.durable_back) * ALIGN)
     }
 }
 
-/// Returns the nonce of the frame at `number`, an LSN, or of the block `number` of an archived object: four zeros, then the
-/// number in 8 bytes.
+/// Returns the nonce of the frame at `number`, an LSN, or of the block `number` of an archived object: four zeros, then
+/// the number in 8 bytes.
 pub fn nonce(number: u64) -> [u8; 12] {
     let mut out = [0; 12];
     out[4..].copy_from_slice(&number.to_le_bytes());
     out
 }
 
-/// Returns the bytes of a frame whose payload and tag take `stored`: header, these, padding.
+/// Returns the frame size, including header and padding, for `stored` bytes of payload and tag.
 pub const fn frame_bytes(stored: u64) -> u64 {
     (FRAME_BYTES as u64 + stored).next_multiple_of(ALIGN)
 }
 
-/// Returns the position of the byte at offset `at` in the payload of the frame at `lsn`. The first byte has the frame's position.
+/// Returns the position of the byte at offset `at` in the payload of the frame at `lsn`. The first byte has the frame's
+/// position.
 #[inline]
 pub const fn position_in(lsn: u64, at: usize) -> u64 {
     if at == 0 { lsn } else { lsn + (FRAME_BYTES + at) as u64 }
 }
 
-/// Returns false if `bytes` cannot be a frame header. It examines two fields only; the scan for later frames relies on it.
+/// Returns false if `bytes` cannot be a frame header. It examines two fields only; the scan for later frames relies on
+/// it.
 #[inline]
 pub fn may_be_frame(bytes: &[u8]) -> bool {
     match (get_u32(bytes, 8), get_u32(bytes, 12)) {
@@ -558,7 +564,7 @@ pub fn may_be_frame(bytes: &[u8]) -> bool {
     }
 }
 
-/// Names of the first release.
+/// Aliases kept for compatibility with the first release.
 #[doc(hidden)]
 impl SegmentHeader {
     pub fn place(&self, lsn: u64) -> FrameLocation {

@@ -2,38 +2,40 @@
 //!
 //! Called by [`Log::sync_for`](super::Log::sync_for) on the threads of the log's callers.
 //!
-//! Threads that need a sync *join* the generation that is gathering. One of them leads: it closes the generation, syncs everything that was
-//! appended by then, and releases the generation. Threads that join meanwhile belong to the next generation.
+//! Threads that need a sync *join* the open generation. One becomes the leader, which closes the generation, syncs
+//! everything appended so far, and releases the other threads. Threads that arrive in the meantime join the next
+//! generation.
 //!
-//! **Gathering.** A generation is complete when it has as many threads as the last sync served and found waiting. Released threads come
-//! back within microseconds, and a sync takes a hundred. The thread that completes a generation leads at once. If some threads stay away,
-//! the first one that found no leader leads after the duration of a sync, at most [`GATHER_MAX`]. Gathering then pauses, longer each time
-//! up to [`PAUSE_MAX`] generations, until a generation is complete. Waiting for as long as threads arrive would put more records into a
-//! sync, but fewer into a second.
+//! **Gathering.** Released threads return within microseconds while a sync takes about a hundred, so it pays to wait
+//! for them. A generation is complete once it has as many threads as the last sync served plus those it found waiting,
+//! and the thread that completes it leads immediately. If some never arrive, the first thread that found no leader
+//! takes over after one sync duration, capped at [`GATHER_MAX`]. Gathering then backs off, for up to [`PAUSE_MAX`]
+//! generations, until a generation is complete again. Waiting for as long as threads keep arriving would give larger
+//! groups but lower throughput.
 //!
 //! **Invariants**
 //! - A generation has one leader, and only one generation has a leader at a time.
-//! - If threads have joined and none leads, one of them was appointed to lead at a certain time.
-//! - A generation is released when everything that its threads had appended is durable, or when the log refuses all writes. It is also
-//!   released if its leader panics.
+//! - If threads are waiting without a leader, one of them has been appointed to lead at a deadline.
+//! - A generation is released when everything that its threads had appended is durable, or when the log refuses all
+//!   writes. It is also released if its leader panics.
 //!
 //! **Checked by** `who_is_released_is_durable_and_one_leads`, `nobody_waits_for_one_who_stays_away` and
 //! `who_waits_for_a_sync_that_panics_is_told`.
 //!
-//! **No wake-up is lost.** Threads wait in seats, each with its own lock, so that released threads do not queue for one lock. A thread
-//! waits for a number that is set under that lock and only grows.
+//! **No lost wakeups.** Waiters are sharded across *seats*, each with its own lock, so that released threads do not
+//! contend. A thread waits on a monotonic counter that is updated under that lock.
 
 use crate::env::{Condvar, Env, EnvCondvar, Mutex};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Seats of a generation; with more threads some share a seat.
+/// Number of seats per generation. Additional threads share seats.
 const SEATS: usize = 32;
 /// The longest time that a leader waits for its group.
 const GATHER_MAX: Duration = Duration::from_millis(1);
 /// While syncs are shorter than this, waiting threads spin instead of sleeping.
 const BRISK: Duration = Duration::from_micros(500);
-/// The most generations that are not gathered after an incomplete one.
+/// Maximum number of generations that skip gathering after an incomplete one.
 const PAUSE_MAX: u32 = 64;
 
 /// The threads that need a sync.
@@ -77,15 +79,15 @@ impl State {
     }
 }
 
-/// A place where some threads of a generation wait.
+/// A wait slot for some of a generation's threads.
 struct Seat<E: Env> {
     calls: Mutex<E, Calls>,
     called: Condvar<E>,
-    /// The last generation with a call for this seat. Threads poll it without the lock.
+    /// The last generation that signaled this seat. Polled without the lock.
     woken: AtomicU64,
 }
 
-/// The calls to the threads of a seat.
+/// The signals sent to a seat's threads.
 #[derive(Default)]
 struct Calls {
     /// The last generation that was released.
@@ -168,7 +170,7 @@ impl<E: Env> SyncGroup<E> {
         }
     }
 
-    /// Waits for a call, or for `patience`; spins first if syncs are brisk.
+    /// Waits for a signal, for at most `patience`. Spins first if syncs are fast.
     fn wait(&self, env: &E, waiter: WaiterId, patience: Option<Duration>, is_brisk: bool) -> Call {
         let seat = self.seat(waiter.generation, waiter.number);
         let until = patience.map(|patience| env.now().after(patience));
@@ -196,8 +198,8 @@ impl<E: Env> SyncGroup<E> {
         }
     }
 
-    /// Closes the generation of the caller, its leader, and returns the number of its threads. The leader must sync everything that was
-    /// appended before the call.
+    /// Closes the generation of the caller, its leader, and returns the number of its threads. The leader must sync
+    /// everything that was appended before the call.
     pub(super) fn close(&self) -> u64 {
         let mut state = self.state.lock();
         let joined = std::mem::take(&mut state.joined);
@@ -335,7 +337,8 @@ mod tests {
             group.end(served, Duration::from_micros(10));
         };
 
-        // The second leader waits for a thread that the first claimed to have served; after that the group no longer expects this thread.
+        // The second leader waits for a thread that the first claimed to have served; after that the group no longer
+        // expects this thread.
         lead(2);
         lead(1);
         assert_eq!(group.state.lock().pauses, 1);

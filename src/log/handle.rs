@@ -2,24 +2,29 @@
 //!
 //! Called from any number of threads; a clone is the same log. The caller holds the directory's lock.
 //!
-//! **Three places, three locks.** Frames wait in the `LogBuffer` (append lock: a copy and two checksums, no I/O). One write passes them to the
-//! operating system (I/O lock). A data sync makes them durable (sync lock), while the other two locks are free. A fourth lock is held
-//! during a roll. Order: rolls, I/O, then append or sync; the directory of segments last.
+//! **Locking.** A frame passes through three stages, each with its own lock. It is staged in the `LogBuffer` under the
+//! append lock (a copy and two checksums, no I/O), written to the OS under the I/O lock, and synced under the sync lock
+//! while the other two are free. A fourth lock is held during a roll. The lock order is roll, I/O, append or sync, and
+//! finally the segment list.
 //!
-//! **Group commit.** [`Log::sync_to`] makes one of the waiting threads the leader: it takes the staged frames, writes them and syncs.
-//! Threads that arrive meanwhile form the next `SyncGroup`.
+//! **Group commit.** [`Log::sync_to`] makes one of the waiting threads the leader: it takes the staged frames, writes
+//! them and syncs. Threads that arrive meanwhile form the next `SyncGroup`.
 //!
 //! **Invariants**
-//! - `durable <= written <= end`; each only grows. Acknowledgements follow positions (R8).
-//! - A segment is durable before the next one has a name (R4), and the next one's name before anything in it is acknowledged (R5).
-//! - Only one sync runs at a time. Some systems report a failure to one caller only, and every waiting thread must see it.
-//! - After a failed write or sync the log writes, syncs and acknowledges nothing (R7); `full` has the exceptions.
+//! - `durable <= written <= end`, and none of them decreases. Appends are acknowledged in LSN order (R8).
+//! - A segment is durable before the next is renamed into place (R4), and the rename is durable before anything in the
+//!   new segment is acknowledged (R5).
+//! - Only one sync runs at a time. Some systems report a failure to one caller only, and every waiting thread must see
+//!   it.
+//! - After a failed write or sync, the log stops writing, syncing and acknowledging (R7), unless a write ran out of
+//!   space or a file descriptor was unavailable.
 //! - Bytes before `written` are not written again, except frames that a roll carries to the next segment.
 //!
 //! **Tripped by** `aof_ack_later_appends`, `aof_roll_without_sync`, `aof_no_dir_sync_on_roll`, `aof_sync_beside_roll`,
 //! `aof_ignore_sync_error` and `aof_tail_after_failed_roll`.
 //!
-//! **Limits:** a frame of [`BATCH_BYTES_MAX`](crate::base::limits::BATCH_BYTES_MAX); positions of 63 bits.
+//! **Limits:** a frame holds at most [`BATCH_BYTES_MAX`](crate::base::limits::BATCH_BYTES_MAX), and positions are 63
+//! bits wide.
 
 use super::buffer::{FrameBatch, LogBuffer};
 use super::chain::{SegmentMeta, SegmentQuery};
@@ -46,8 +51,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// The physical log in one directory.
 ///
 /// # Durability
-/// Appended frames survive a process crash once [`write_out`](Log::write_out) has returned, and a power loss once [`sync_to`](Log::sync_to)
-/// has returned. Of later frames a prefix survives. Dropping a log neither writes nor syncs.
+/// Appended frames survive a process crash once [`write_out`](Log::write_out) returns, and a power loss once
+/// [`sync_to`](Log::sync_to) returns. Some prefix of the later frames also survives. Dropping a log neither writes nor
+/// syncs it.
 pub struct Log<E: Env>(pub(super) Arc<LogInner<E>>);
 
 impl<E: Env> Clone for Log<E> {
@@ -75,7 +81,7 @@ pub(super) struct LogInner<E: Env> {
     /// The reason why appended frames wait to be written.
     pub(super) full: Mutex<E, Option<Error>>,
     pub(super) is_full: AtomicBool,
-    /// The open has found no space for the whole reserve (R9), and none was found since.
+    /// The reserve (R9) has been incomplete since the log was opened, because the disk is full.
     pub(super) lacks_reserve: AtomicBool,
     pub(super) is_closed: AtomicBool,
     pub(super) end: AtomicU64,
@@ -85,7 +91,7 @@ pub(super) struct LogInner<E: Env> {
     pub(super) flushes: FlushStats<E>,
     /// Approximate bytes that a recent sync made durable.
     pub(super) sync_bytes: AtomicU64,
-    /// Log end from which a spare file is wanted; the largest number once a caller was asked to make it.
+    /// The LSN at which to request a spare file, or the maximum value once it has been requested.
     pub(super) spare_at: AtomicU64,
     pub(super) stats: Counters,
 }
@@ -95,13 +101,13 @@ pub(super) struct ActiveSegment<E: Env> {
     pub(super) active: Arc<SegmentFile<E>>,
     pub(super) file_bytes: u64,
     pub(super) written: u64,
-    /// The device was asked to start writing everything before this position.
+    /// Writeback has been started up to this position.
     pub(super) begun: u64,
     /// Records before `written`, counted from the open.
     pub(super) records: u64,
     /// Checksum of the active file's bytes before `written`; only if the segment will get a FOOTER.
     pub(super) crc: Option<Crc64>,
-    /// Frames taken from the stage; their position is `written`.
+    /// Frames drained from the buffer, starting at `written`.
     pub(super) batch: FrameBatch,
     /// The last large frame that was written in part for lack of space. `written` may be inside it.
     pub(super) partial: Range<u64>,
@@ -134,12 +140,12 @@ pub(super) fn count(counter: &AtomicU64, by: u64) {
 impl<E: Env> Log<E> {
     /// Opens the log in `dir`, creating it if there is none, and passes every kept frame to `replay`, oldest first.
     ///
-    /// Frames passed to `replay` are durable. A torn tail is cut off and reported. The caller holds the lock of `dir` or of a parent
-    /// directory.
+    /// Frames passed to `replay` are durable. A torn tail is cut off and reported. The caller holds the lock of `dir`
+    /// or of a parent directory.
     ///
     /// # Errors
-    /// [`Corruption`](crate::ErrorKind::Corruption) names the file and offset of missing or damaged data. An error of `replay` is passed
-    /// on. A failed open loses nothing and can be repeated.
+    /// [`Corruption`](crate::ErrorKind::Corruption) gives the file and offset of missing or corrupt data. Errors from
+    /// `replay` are propagated. A failed open loses nothing and can be retried.
     pub fn open(
         env: E,
         dir: &Path,
@@ -201,10 +207,11 @@ impl<E: Env> Log<E> {
     /// unless the log is encrypted.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) for a payload that is empty or too long, or a kind that is reserved for the
-    /// log. [`LogError::NextId`](super::LogError::NextId) for an id that is not the next one. [`NoSpace`](crate::ErrorKind::NoSpace) if the
-    /// device is full: nothing was appended, and the log continues once there is space. [`Poisoned`](crate::ErrorKind::Poisoned),
-    /// [`Closed`](crate::ErrorKind::Closed), and errors of the write.
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) for a payload that is empty or too long, or a kind that
+    /// is reserved for the log. [`LogError::NextId`](super::LogError::NextId) for an id that is not the next one.
+    /// [`NoSpace`](crate::ErrorKind::NoSpace) if the device is full: nothing was appended, and the log continues once
+    /// there is space. [`Poisoned`](crate::ErrorKind::Poisoned), [`Closed`](crate::ErrorKind::Closed), and errors of
+    /// the write.
     #[inline(never)]
     pub fn append(&self, append: &Append<'_>) -> Result<Appended> {
         let inner = &*self.0;
@@ -220,7 +227,8 @@ impl<E: Env> Log<E> {
         }
     }
 
-    /// As [`append`](Self::append), and also writes the frame to the operating system, where it survives a crash of the process.
+    /// As [`append`](Self::append), and also writes the frame to the operating system, where it survives a crash of the
+    /// process.
     ///
     /// # Errors
     /// As [`append`](Self::append). If the device is full, nothing was appended.
@@ -231,7 +239,8 @@ impl<E: Env> Log<E> {
         self.0.append_through(append, true)
     }
 
-    /// As [`append_through`](Self::append_through). No roll is under way when it returns, so the next sync only has to sync.
+    /// As [`append_through`](Self::append_through). No roll is under way when it returns, so the next sync only has to
+    /// sync.
     ///
     /// # Errors
     /// As [`append_through`](Self::append_through).
@@ -242,7 +251,8 @@ impl<E: Env> Log<E> {
         self.0.append_through(append, false)
     }
 
-    /// Reserves space for frames with `len` bytes of payload, as far as the file system writes in place.
+    /// Reserves space for frames with `len` payload bytes. The reservation holds only on file systems that overwrite in
+    /// place.
     ///
     /// # Errors
     /// After [`NoSpace`](crate::ErrorKind::NoSpace) nothing has changed. Otherwise as [`append`](Self::append).
@@ -253,8 +263,8 @@ impl<E: Env> Log<E> {
     /// Writes everything staged before the call to the operating system, where it survives a crash of the process.
     ///
     /// # Errors
-    /// After [`NoSpace`](crate::ErrorKind::NoSpace) the frames stay staged, and are written once there is space. Any other error of the
-    /// write poisons the log.
+    /// After [`NoSpace`](crate::ErrorKind::NoSpace) the frames stay staged, and are written once there is space. Any
+    /// other error of the write poisons the log.
     pub fn write_out(&self) -> Result<()> {
         self.0.write_to(self.0.end.load(Ordering::Acquire))
     }
@@ -262,9 +272,9 @@ impl<E: Env> Log<E> {
     /// Returns once everything before `end` survives a power loss; one sync serves all threads that wait for one.
     ///
     /// # Errors
-    /// The error of the write or sync, or [`Poisoned`](crate::ErrorKind::Poisoned): then it is unknown until the next open whether the
-    /// frames survive. After [`NoSpace`](crate::ErrorKind::NoSpace), if the log is not poisoned, the frames are still staged, and the call
-    /// can be repeated once there is space.
+    /// The error of the write or sync, or [`Poisoned`](crate::ErrorKind::Poisoned): then it is unknown until the next
+    /// open whether the frames survive. After [`NoSpace`](crate::ErrorKind::NoSpace), if the log is not poisoned, the
+    /// frames are still staged, and the call can be repeated once there is space.
     ///
     /// # Panics
     /// If `end` was not yet appended.
@@ -297,10 +307,10 @@ impl<E: Env> Log<E> {
 
     /// Writes a MARK if everything is durable and no frame records that yet. Call it when the log is idle.
     ///
-    /// With a MARK, recovery can distinguish damage in the last frames from a torn write. The MARK is not synced.
+    /// The MARK lets recovery distinguish corruption in the last frames from a torn write. It is not synced.
     ///
     /// # Errors
-    /// Errors of the write.
+    /// Any error from the write.
     pub fn mark(&self) -> Result<()> {
         let inner = &*self.0;
         inner.check()?;
@@ -314,14 +324,15 @@ impl<E: Env> Log<E> {
         inner.write_to(end)
     }
 
-    /// Returns the end of the last frame; everything appended is before it. The next append may still go into that frame: see
-    /// [`position`](Self::position).
+    /// Returns the end of the last frame; everything appended is before it. The next append may still go into that
+    /// frame: see [`position`](Self::position).
     pub fn end(&self) -> Lsn {
         Lsn(self.0.end.load(Ordering::Acquire))
     }
 
-    /// Returns the earliest position of the next append, and the id of its first record. Both are read under the append lock. Every append
-    /// that has returned is before this position. Every append that begins later sees all that the caller did before this call.
+    /// Returns the earliest position of the next append, and the id of its first record. Both are read under the append
+    /// lock. Every append that has returned is before this position. Every append that begins later sees all that the
+    /// caller did before this call.
     pub fn position(&self) -> (Lsn, u64) {
         let stage = self.0.stage.lock();
         (Lsn(stage.next_lsn()), stage.next_id())
@@ -347,18 +358,19 @@ impl<E: Env> Log<E> {
         self.0.stage.lock().ts()
     }
 
-    /// Returns the end of the records that the operating system has and readers can see; they survive a crash of the process. During a roll
-    /// this is the end of the old segment, even if later frames were already written.
+    /// Returns the end of the records that have been written to the OS and are visible to readers. They survive a
+    /// process crash. During a roll this stays at the end of the old segment, even if later frames have been written.
     pub fn written(&self) -> Lsn {
         Lsn(self.0.written.load(Ordering::Acquire))
     }
 
-    /// Returns the notifier for progress of [`written`](Self::written) or [`durable`](Self::durable), and for a poisoned or closed log.
+    /// Returns the notifier for progress of [`written`](Self::written) or [`durable`](Self::durable), and for a
+    /// poisoned or closed log.
     pub fn watch(&self) -> &Notifier<E> {
         &self.0.watch
     }
 
-    /// Returns the counters of flushes.
+    /// Returns the flush statistics.
     pub fn flushes(&self) -> &FlushStats<E> {
         &self.0.flushes
     }
@@ -368,20 +380,21 @@ impl<E: Env> Log<E> {
         self.0.segments.lock().infos()
     }
 
-    /// Seals the active segment if it holds a frame of the caller. Returns the position where the active segment begins afterwards.
+    /// Seals the active segment if it contains a user frame. Returns the start of the segment that is active
+    /// afterwards.
     ///
     /// # Durability
     /// Everything before the returned position survives a power loss.
     ///
     /// # Errors
-    /// [`NoSpace`](crate::ErrorKind::NoSpace) if the next segment has no space: nothing has changed. [`Closed`](crate::ErrorKind::Closed),
-    /// or as [`sync_to`](Self::sync_to).
+    /// [`NoSpace`](crate::ErrorKind::NoSpace) if the next segment has no space: nothing has changed.
+    /// [`Closed`](crate::ErrorKind::Closed), or as [`sync_to`](Self::sync_to).
     pub fn seal(&self) -> Result<Lsn> {
         self.0.roll(|stage| stage.has_content()).map_err(|error| self.0.refuse(error))
     }
 
-    /// Seals the active segment if less than an eighth of it is left. Call it in the background, so that appends do not find the segment
-    /// full; they continue meanwhile.
+    /// Seals the active segment if less than an eighth of it is left. Call it in the background, so that appends do not
+    /// find the segment full; they continue meanwhile.
     ///
     /// # Errors
     /// As [`seal`](Self::seal).
@@ -390,15 +403,16 @@ impl<E: Env> Log<E> {
         rolled.map(|_| ()).map_err(|error| self.0.refuse(error))
     }
 
-    /// Returns the start of a frame in the active segment from which a forward search finds `what`, or `None` if an older segment holds it.
+    /// Returns the start of a frame in the active segment from which a forward search finds `what`, or `None` if an
+    /// older segment holds it.
     pub fn find(&self, what: Find) -> Option<Lsn> {
         self.0.stage.lock().find(what)
     }
 
     /// Returns the end of the records that survive a power loss.
     ///
-    /// A position that is stored elsewhere must not be above it. After a power loss the log continues from its durable end, so later frames
-    /// would get positions that the other store takes for old ones.
+    /// Never persist a higher position elsewhere. After a power loss the log resumes from its durable end, so higher
+    /// positions are reused and the other store would mistake new frames for old ones.
     pub fn durable(&self) -> Lsn {
         Lsn(self.0.durable.load(Ordering::Acquire))
     }
@@ -408,13 +422,14 @@ impl<E: Env> Log<E> {
     /// The change is durable when the call returns. Each dropped segment costs a directory sync.
     ///
     /// # Errors
-    /// Errors of the directory; the log is poisoned then.
+    /// Fails, and poisons the log, if a directory operation fails.
     pub fn truncate_before(&self, lsn: Lsn) -> Result<()> {
         let inner = &*self.0;
         loop {
             // Lock again for each segment, because an append may wait for the next segment's file.
             let mut segments = inner.segments.lock();
-            // Check under the lock: a roll that fails while it holds the lock has closed the active segment and has no other.
+            // Check under the lock: a roll that fails while it holds the lock has closed the active segment and has no
+            // other.
             inner.check()?;
             let dropped = segments.drop_oldest_before(lsn.0);
             if let Ok(false) = dropped
@@ -436,36 +451,36 @@ impl<E: Env> Log<E> {
         self.0.segments.lock().locate(at)
     }
 
-    /// Opens segment `number` for reading. Its file is not written over while the reader is held (R11).
+    /// Opens segment `number` for reading. Its file is not recycled while the reader is held (R11).
     ///
     /// # Errors
-    /// [`NotFound`](crate::ErrorKind::NotFound) if the segment was dropped; errors of reading its header.
+    /// [`NotFound`](crate::ErrorKind::NotFound) if the segment was dropped, or any error from reading its header.
     pub fn open_segment(&self, number: u64) -> Result<Arc<SegmentReader<E>>> {
         self.0.segments.lock().open_reader(number)
     }
 
-    /// Returns true if the next segment's file should be made, because the active segment is filled far enough at `end`. Returns true once
-    /// a segment; that caller must arrange a call of [`prepare_spare`](Self::prepare_spare) soon.
+    /// Returns true, once per segment, when `end` is far enough into the active segment to preallocate the next file.
+    /// The caller must then schedule [`prepare_spare`](Self::prepare_spare) promptly.
     #[inline]
     pub fn tell_spare(&self, end: Lsn) -> bool {
         let at = &self.0.spare_at;
         end.0 >= at.load(Ordering::Relaxed) && at.swap(u64::MAX, Ordering::Relaxed) != u64::MAX
     }
 
-    /// Returns true if the active segment is filled far enough that the next one's file should be made.
+    /// Returns true if the active segment is full enough to preallocate the next file.
     pub fn wants_spare(&self) -> bool {
         let at = self.0.spare_at.load(Ordering::Relaxed);
         at == u64::MAX || self.0.end.load(Ordering::Acquire) >= at
     }
 
-    /// Makes a durable spare file with the length of a segment, filled with zeros, if there is none. Returns true if it made one. With the
-    /// spare, the next roll and the appends after it need no new space and sync fast. Call it in the background: it writes a whole segment
-    /// of zeros, but holds no lock that appends need. If syncs are rare, the space is only allocated, because zeros would cost as much as
-    /// the later writes.
+    /// Creates a durable, zero-filled, segment-sized spare file unless one exists, and returns whether it did. With a
+    /// spare, the next roll and subsequent appends need no new space and sync quickly. Call this in the background: it
+    /// writes a whole segment of zeros, although it does not block appends. If syncs are rare it only allocates the
+    /// space, because zeroing would cost as much as the later writes.
     ///
     /// # Errors
-    /// [`NoSpace`](crate::ErrorKind::NoSpace) if the device is full: nothing has changed. Errors of writing zeros; the log continues
-    /// without the spare.
+    /// [`NoSpace`](crate::ErrorKind::NoSpace) if the disk is full, in which case nothing has changed. If zeroing fails,
+    /// the log continues without the spare.
     pub fn prepare_spare(&self) -> Result<bool> {
         let inner = &*self.0;
         inner.check()?;
@@ -475,13 +490,14 @@ impl<E: Env> Log<E> {
         made.map(|()| true)
     }
 
-    /// Returns true if the active segment holds a frame of the caller.
+    /// Returns true if the active segment contains a user frame.
     pub fn has_content(&self) -> bool {
         self.0.stage.lock().has_content()
     }
 
-    /// Frees the space that was allocated ahead, except for the reserve (R9) and a small part. Call it when the log was idle for a while.
-    /// The next frames allocate space again, and the next spare is made when a quarter of a segment is filled.
+    /// Frees preallocated space, except for the reserve (R9) and a small margin. Call this when the log has been idle
+    /// for a while. Later appends allocate space again, and a new spare is created once a quarter of a segment is
+    /// filled.
     pub fn release_space(&self) {
         let inner = &*self.0;
         if inner.check().is_ok() {
@@ -489,7 +505,7 @@ impl<E: Env> Log<E> {
         }
     }
 
-    /// Fails while the disk has no space for the reserve that the open has used.
+    /// Fails until there is space to replenish the reserve that recovery used.
     #[cfg(feature = "cluster")]
     pub(crate) fn check_reserve(&self) -> Result<()> {
         self.0.check_reserve()
@@ -500,8 +516,8 @@ impl<E: Env> Log<E> {
         if self.0.is_full.load(Ordering::Acquire) { self.0.full.lock().clone() } else { None }
     }
 
-    /// Fails if a bad frame at `lsn`, which was written before, is not damage: a write or sync has failed since, and may have lost unsynced
-    /// frames.
+    /// Fails if a bad frame at `lsn` is explained by a later write or sync failure, which may have lost unsynced
+    /// frames, rather than by corruption.
     #[cold]
     pub(crate) fn check_synced(&self, lsn: Lsn) -> Result<()> {
         let inner = &*self.0;
@@ -523,7 +539,8 @@ impl<E: Env> Log<E> {
         self.0.check().err()
     }
 
-    /// Poisons the log and wakes all waiting threads, because `who`, a thread that others rely on, panicked with `message`.
+    /// Poisons the log and wakes all waiting threads, because `who`, a thread that others rely on, panicked with
+    /// `message`.
     pub(crate) fn poison_after_panic(&self, who: &str, message: &str) -> Error {
         let error = self.0.fail(Error::panicked(who, message));
         self.0.group.release_all();
@@ -551,8 +568,8 @@ impl<E: Env> Log<E> {
         }
     }
 
-    /// Poisons the log, and returns once no write or sync is under way. Then the directory lock can be released. Frames that were not
-    /// durable may be lost, as after a crash.
+    /// Poisons the log, and returns once no write or sync is under way. Then the directory lock can be released. Frames
+    /// that were not durable may be lost, as after a crash.
     pub fn abandon(&self) {
         let inner = &*self.0;
         let _no_roll = inner.rolling.lock();
@@ -564,8 +581,8 @@ impl<E: Env> Log<E> {
         inner.watch.notify();
     }
 
-    /// Refuses further appends, makes everything durable, writes a MARK, and frees the space that was allocated ahead, except for the
-    /// reserve (R9). Closing again does nothing.
+    /// Rejects further appends, syncs the log, writes a MARK, and frees all preallocated space except the reserve (R9).
+    /// This is idempotent.
     ///
     /// # Errors
     /// As [`sync_to`](Self::sync_to).
@@ -586,7 +603,8 @@ impl<E: Env> Log<E> {
         Ok(())
     }
 
-    /// Returns true once the log will not grow: it was closed, is poisoned, or belongs to the parent process. Takes no lock.
+    /// Returns true once the log will not grow: it was closed, is poisoned, or belongs to the parent process. Takes no
+    /// lock.
     pub(super) fn has_stopped(&self) -> bool {
         let inner = &*self.0;
         inner.is_closed.load(Ordering::Acquire) || inner.is_poisoned.load(Ordering::Acquire) || inner.is_forked()

@@ -1,7 +1,7 @@
-//! Counters of a log: [`FlushStats`], kept by the log core, and the snapshots returned to callers.
+//! Log metrics: the live [`FlushStats`] and the snapshots returned to callers.
 //!
-//! The leader of a flush records it once, under a separate lock that is held briefly. Appending threads never take it. A *flush* is one
-//! sync with the write before it: of a group, of a sealed segment, or of a close.
+//! The leader of a flush records it once, under a separate lock that is held briefly. Appending threads never take it.
+//! A *flush* is one sync with the write before it: of a group, of a sealed segment, or of a close.
 //!
 //! **Invariants:** `total == successful + failed` and `total` is the sum over the causes; `shortest <= longest`; each
 //! histogram holds one value for each successful flush. Sums are exact; histograms keep three digits. **Checked by**
@@ -66,8 +66,8 @@ struct Counts {
     bytes_each: Histogram<u32>,
 }
 
-/// A histogram with three digits over the whole range. Its memory grows with the largest value: 8 KiB for values to 2,047, 4 KiB more for
-/// each doubling.
+/// Creates a histogram with three significant digits. Its memory use depends on the largest value: 8 KiB up to 2,047,
+/// plus 4 KiB per doubling.
 fn histogram() -> Histogram<u32> {
     Histogram::new(3).unwrap_or_else(|_| unreachable!("three digits are allowed"))
 }
@@ -128,7 +128,8 @@ impl<E: Env> FlushStats<E> {
         self.records.load(Ordering::Acquire)
     }
 
-    /// Returns the counters. The caller, who knows the log's end and the clock, fills in the rates and the waiting records and bytes.
+    /// Returns the counters. The caller, who knows the log's end and the clock, fills in the rates and the waiting
+    /// records and bytes.
     pub fn snapshot(&self) -> FlushControllerMetrics {
         let counts = self.counts.lock();
         let of = |cause: FlushCause| counts.by_cause[cause as usize];
@@ -186,7 +187,7 @@ pub struct FlushControllerMetrics {
     pub pending_records: u64,
     /// Bytes of frames that were appended and are not durable.
     pub pending_bytes: u64,
-    /// Time of all successful flushes together.
+    /// Total duration of all successful flushes.
     pub flush_time_total: Duration,
     /// Time of the longest one.
     pub flush_time_longest: Duration,
@@ -204,7 +205,7 @@ pub struct FlushControllerMetrics {
     pub flush_bytes: Distribution,
 }
 
-/// A distribution of values. Percentiles keep at least two digits, those of flushes three.
+/// A distribution of values. Percentiles have at least two significant digits, or three for flush metrics.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Distribution {
     histogram: Option<Histogram<u32>>,

@@ -1,56 +1,55 @@
-//! Layer 2: the segmented append-only log, which the engine, the Raft layer and the store of records write to.
+//! Layer 2: the segmented append-only log used by the engine, the Raft layer and the record store.
 //!
-//! [`Log`] appends frames to segment files, syncs them for groups of callers, and recovers them after a crash. Each user has a log of its
-//! own in its own directory.
+//! [`Log`] appends frames to segment files, syncs them with group commit, and recovers them after a crash.
 //!
 //! ```text
-//! append -> buffer (in the process) -> write (in the system) -> sync (durable) -> roll -> truncate -> spare, written over
+//! append -> buffer (in process) -> write (OS cache) -> sync (durable) -> roll -> truncate -> recycle as a spare
 //! ```
 //!
 //! | file | job |
 //! |---|---|
-//! | `format` | the bytes |
-//! | `names` | the kind of each file in the directory |
+//! | `format` | on-disk format |
+//! | `names` | file names and types |
 //! | `buffer` | frames that are not yet written |
-//! | `segment` | segment files: making, naming, dropping, recycling |
+//! | `segment` | creating, renaming, dropping and recycling segment files |
 //! | `handle` | [`Log`]: the locks, and the state after a failure |
 //! | `group_commit` | one sync for all callers that wait |
-//! | `write` | writing frames, and making space for them |
-//! | `roll` | from one segment to the next |
+//! | `write` | write path and space allocation |
+//! | `roll` | segment rollover |
 //! | `disk_full` | writes that fail because the device is full |
 //! | `scan` | reading frames |
 //! | `read` | a segment open for reading |
 //! | `chain` | the segments in order, as readers see them |
-//! | `segment_lookup` | where to begin reading in a segment |
-//! | `view` | a directory that another process writes |
-//! | `tail` | the end of a log, frame by frame |
-//! | `verify` | checking every byte |
-//! | `recovery` | opening |
+//! | `segment_lookup` | seeking within a sealed segment |
+//! | `view` | read-only access to another process's log |
+//! | `tail` | reading the log tail |
+//! | `verify` | integrity checks |
+//! | `recovery` | opening and crash recovery |
 //! | `rewrite` | rewriting a recovered tail in place |
-//! | `salvage` | reading the intact part of a damaged log |
+//! | `salvage` | reading the intact part of a corrupt log |
 //! | `crypt` | keys, and the encryption of frames |
-//! | `sealed` | small files that the same keys encrypt |
+//! | `sealed` | small files encrypted with the same keys |
 //! | `index` | finding a record in a segment |
 //! | `notifier` | waking waiting readers |
 //! | `metrics` | counting flushes |
 //!
-//! **The rules**, referred to by number in these files:
+//! Each user has its own log directory. The code refers to these **rules** by number:
 //!
 //! - **R1** Nothing is appended to a file with a recovered tail: a new segment continues the log.
-//! - **R2** Each frame records how far the log was durable when the frame was made. A bad frame is damage if its segment is not the last,
-//!   or if a good frame records that the log was durable beyond it. Otherwise it is a torn tail.
-//! - **R3** Recovery syncs the frames after the last such record before it returns them, because they may be in the page cache only.
-//! - **R4** A segment is durable before the next one has a name.
+//! - **R2** Each frame records the durable LSN at the time it was created. A bad frame is corruption if it is not in
+//!   the last segment, or if a valid frame records a durable LSN past it. Otherwise it is a torn tail.
+//! - **R3** Recovery syncs frames past the last recorded durable LSN before returning them, as they may only be cached.
+//! - **R4** A segment is durable before the next one is renamed into place.
 //! - **R5** A segment's name is durable before anything in it is acknowledged as durable.
-//! - **R6** Segments and frames continue each other in number, position and, if asked for, id.
-//! - **R7** A failed write or sync poisons the log, and only a new open continues it. Exceptions are a write that fails for lack of space,
-//!   and an operation that was not attempted for lack of a file descriptor. Neither is acknowledged before it is done.
-//! - **R8** Acknowledgements follow positions.
-//! - **R9** A spare file is kept, so that a full disk still opens.
-//! - **R10** Every file of the directory is accounted for when it is opened.
-//! - **R11** A segment that is being read is unlinked, never written over.
+//! - **R6** Segments and frames are contiguous in number, position and, optionally, ID.
+//! - **R7** A failed write or sync poisons the log until it is reopened. The exceptions, a write that runs out of space
+//!   and an operation not attempted for lack of a file descriptor, are acknowledged only once they complete.
+//! - **R8** Appends are acknowledged in LSN order.
+//! - **R9** A spare file is kept in reserve so that the log can be opened on a full disk.
+//! - **R10** Opening the log accounts for every file in its directory.
+//! - **R11** A segment that is being read may be unlinked, but is never overwritten.
 //!
-//! Each rule has a planted bug that breaks it ([`PLANTED_BUGS`] and the lists beside it), and a checker of the simulator must find the bug.
+//! For each rule, [`PLANTED_BUGS`] or a sibling list has a bug that violates it, which the simulator must detect.
 
 mod buffer;
 pub mod chain;
@@ -96,7 +95,7 @@ pub(crate) use segment::random_bytes;
 pub use types::{Append, Appended, Find, Frame, LogOptions, LogStats, Lsn, RecoveryReport, SegmentInfo};
 pub use verify::{Damage, VerifyReport};
 
-/// Coverage marks of this layer; a campaign fails if it never reaches one of them.
+/// This layer's coverage points. A simulation campaign fails unless it reaches all of them.
 pub const MARKS: &[&str] = &[
     "aof.ahead",
     "aof.carried",
@@ -146,14 +145,15 @@ pub const FULL_PLANTED_BUGS: &[(&str, &str)] = &[
     ("aof_written_inside_frame", "the written end is inside a large frame that waits for space"),
 ];
 
-/// As [`PLANTED_BUGS`], for scenarios in which a file is damaged or torn at one particular place.
+/// Like [`PLANTED_BUGS`], for scenarios that corrupt or tear a file at a specific offset.
 pub const DAMAGE_PLANTED_BUGS: &[(&str, &str)] = &[
     ("aof_empty_gap_ignored", "lost entries of segments without records are not noticed, and cursors end there"),
     ("aof_entry_end_unchecked", "a segment that was cut back is archived although the manifest has another end for it"),
     ("aof_torn_byte_is_damage", "a check reports a write that lacks only its last byte as damage (R2)"),
 ];
 
-/// As [`PLANTED_BUGS`], in code that only users of [`crate::log::chain::SegmentChain`] and the store above it reach, or whose effect shows only there.
+/// Like [`PLANTED_BUGS`], for bugs that are only reachable or observable through [`crate::log::chain::SegmentChain`]
+/// and the record store.
 pub const STORE_PLANTED_BUGS: &[(&str, &str)] = &[
     ("aof_archive_attempt_forgotten", "an upload that was given up is forgotten, and its object stays"),
     ("aof_archive_collect_unlisted", "objects that are not committed as archived are deleted, listed or not"),
@@ -176,7 +176,7 @@ pub const STORE_PLANTED_BUGS: &[(&str, &str)] = &[
     ("aof_ttl_uses_wall_only", "ages are counted by the wall clock alone, which may step back"),
 ];
 
-/// As [`MARKS`], in code that only the users of [`crate::log::chain::SegmentChain`] and the store above it reach.
+/// Like [`MARKS`], for code that is only reachable through [`crate::log::chain::SegmentChain`] and the record store.
 pub const STORE_MARKS: &[&str] = &[
     "aof.archived",
     "aof.archived_read",

@@ -1,4 +1,4 @@
-//! The names in a log's directory and their kinds. Every file is accounted for when the log is opened (rule R10).
+//! File names and types in a log directory. Opening the log accounts for every file (rule R10).
 //!
 //! | name | content |
 //! |---|---|

@@ -1,14 +1,15 @@
 //! [`Notifier`] notifies threads and tasks that a log has grown.
 //!
-//! A notifier first publishes its change, then calls [`Notifier::notify`]. Notifiers are a leader after a sync or a write, the caller that
-//! poisons or closes the log, and the background thread. A waiter reads the log itself, because the watch carries no values. Called on any
-//! thread; wakers are called on the notifying thread, outside the lock.
+//! A thread publishes its change and then calls [`Notifier::notify`]. This is done by the group leader after a write or
+//! sync, by whoever poisons or closes the log, and by the background thread. Notifications carry no data, so waiters
+//! inspect the log themselves. Any thread may notify, and wakers run on that thread, outside the lock.
 //!
-//! **No wake-up is lost.** A waiter registers under the lock before it checks its condition. A notifier checks for waiters after it has
-//! published. Both sides have a fence between the two steps, so one of them sees the other. Without waiters, a notification costs a fence
-//! and one relaxed load.
+//! **No wake-up is lost.** A waiter registers under the lock before it checks its condition. A notifier checks for
+//! waiters after it has published. Both sides have a fence between the two steps, so one of them sees the other.
+//! Without waiters, a notification costs a fence and one relaxed load.
 //!
-//! Conditions run under the watch's lock. So a notifier must not hold a lock that a waiter's condition takes.
+//! Conditions are evaluated under the notifier's lock, so a notifying thread must not hold any lock that a condition
+//! takes.
 
 use crate::env::{Condvar, Env, EnvCondvar, Mono, Mutex};
 use std::collections::BTreeMap;
@@ -65,7 +66,7 @@ impl<E: Env> Notifier<E> {
 
     /// Blocks until `done` returns true, for at most `timeout`; returns the last result of `done`.
     ///
-    /// `done` is called under the watch's lock and must take no other.
+    /// `done` runs under the notifier's lock and must not take another.
     pub fn wait(&self, env: &E, timeout: Option<Duration>, mut done: impl FnMut() -> bool) -> bool {
         if done() {
             return true;
@@ -90,8 +91,8 @@ impl<E: Env> Notifier<E> {
         is_done
     }
 
-    /// Registers `waker` for the next notification, in place of the one that `key` stands for. The caller must check its condition again
-    /// afterwards, because earlier changes are not notified.
+    /// Registers `waker` for the next notification, in place of the one that `key` stands for. The caller must check
+    /// its condition again afterwards, because earlier changes are not notified.
     pub fn enter(&self, key: &mut WakerKey, waker: &Waker) {
         let mut wakers = self.wakers.lock();
         let number = *key.0.get_or_insert_with(|| {

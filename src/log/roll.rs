@@ -1,28 +1,29 @@
-//! The roll: from one segment to the next, while appends and writes continue.
+//! Segment rollover: switches to the next segment while appends and writes continue.
 //!
 //! 1. The staged frames and a FOOTER end the active segment. Later appends are staged for the next one.
-//! 2. The ended segment is synced (R4), then the header of the next one, whose file still has the name of a spare.
-//! 3. The next segment gets its name and becomes the active one.
+//! 2. The old segment is synced (R4), followed by the header of the next one, which is still a spare file.
+//! 3. The next segment is renamed into place and becomes active.
 //! 4. The directory is synced (R5).
 //!
-//! An append that finds the segment full does only the first step. The background thread, a caller that syncs, or an append without space
-//! does the others. The lock of rolls is held during the whole roll; the I/O lock only for writes and a rename, never during a sync.
+//! An append that finds the segment full performs only the first step, leaving the rest to the background thread, a
+//! syncing caller or an append that runs out of room. The roll lock is held throughout, but the I/O lock is held only
+//! for writes and the rename, never during a sync.
 //!
-//! **A sync waits** for the whole roll, because nothing in the next segment is acknowledged before its end.
+//! **A sync waits** for the roll to finish, because nothing in the next segment can be acknowledged until then.
 //!
-//! **A write to the operating system does not wait.** Between steps 1 and 3 its frames are *carried*: they are written after the FOOTER of
-//! the ended segment. An open after a crash finds them there, because a segment without a successor continues after its FOOTER. Before the
-//! next segment gets its name, the frames are written there as well. If the ended segment has no space for them, or if they are encrypted,
-//! the write waits for step 3.
+//! **A write to the OS does not wait.** Between steps 1 and 3 its frames are *carried*, meaning written after the old
+//! segment's FOOTER. Recovery finds them there, because it reads past the FOOTER of a segment that has no successor.
+//! They are also written to the next segment before it is renamed. If the old segment has no room for them, or they are
+//! encrypted, the write waits for step 3.
 //!
-//! **Frames that no caller waits for** are written *ahead*, to the next segment only. A later write to the operating system then waits for
-//! step 3.
+//! **Frames that no caller waits for** are written *ahead*, to the next segment only. A later write to the operating
+//! system then waits for step 3.
 //!
-//! **If a step fails** for lack of space or of a file descriptor, the roll stops there, and the next caller continues it. A step that panics
-//! poisons the log, because nobody can tell how much of it was done.
+//! **If a step fails** for lack of space or of a file descriptor, the roll stops there, and the next caller continues
+//! it. A step that panics poisons the log, because nobody can tell how much of it was done.
 //!
-//! **Invariant:** at each moment, the frames that callers know to be written are in segments that have a name. **Tripped by**
-//! `aof_carried_in_memory_only`.
+//! **Invariant:** at each moment, the frames that callers know to be written are in segments that have a name.
+//! **Tripped by** `aof_carried_in_memory_only`.
 
 use super::buffer::LogBuffer;
 use super::format::{ALIGN, FRAME_BYTES, FrameHeader, FrameKind, SegmentHeader};
@@ -39,7 +40,7 @@ use crate::planted;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The most bytes that are carried: at 80 MB/s, appends continue during a roll of 50 ms.
+/// Maximum number of carried bytes: enough to sustain 80 MB/s of appends through a 50 ms roll.
 const CARRIED_BYTES_MAX: u64 = 4 << 20;
 /// The file of an ended segment grows by this much for carried frames.
 const CARRIED_STEP_BYTES: u64 = 64 << 10;
@@ -53,7 +54,7 @@ pub(super) struct Ended<E: Env> {
     is_named: bool,
 }
 
-/// The successor of an ended segment, while its file has the name of a spare.
+/// The next segment, while it is still a spare file.
 pub(super) struct Next<E: Env> {
     pub(super) segment: Arc<SegmentFile<E>>,
     pub(super) file_bytes: u64,
@@ -67,8 +68,8 @@ pub(super) struct Next<E: Env> {
 }
 
 impl<E: Env> LogInner<E> {
-    /// Ends the active segment if `due` returns true, and begins the next one. Returns the start of the active segment. The caller holds no
-    /// lock.
+    /// Ends the active segment if `due` returns true, and begins the next one. Returns the start of the active segment.
+    /// The caller holds no lock.
     ///
     /// # Errors
     /// If the log is not poisoned, there is no next segment yet, and the active one continues.
@@ -90,7 +91,7 @@ impl<E: Env> LogInner<E> {
     /// Finishes a roll that was begun, and returns once none is under way.
     ///
     /// # Errors
-    /// Errors of the roll. If the log is not poisoned, the roll is still under way.
+    /// Fails if a step fails. Unless that poisoned the log, the roll is still in progress.
     pub(super) fn end_roll(&self) -> Result<()> {
         self.settle(&mut self.rolling.lock())
     }
@@ -265,8 +266,8 @@ impl<E: Env> LogInner<E> {
         batch.bytes.resize((end - batch.start) as usize, 0);
     }
 
-    /// Writes the staged frames after the end of the ended segment, and keeps them for the next one. Returns false if that is not possible;
-    /// frames before `target` may be carried already.
+    /// Writes the staged frames after the end of the ended segment, and keeps them for the next one. Returns false if
+    /// that is not possible; frames before `target` may be carried already.
     pub(super) fn carry(&self, io: &mut ActiveSegment<E>, target: u64) -> Result<bool> {
         self.write_end(io)?;
         if io.next.as_ref().is_some_and(Next::is_ahead) {
@@ -341,8 +342,8 @@ impl<E: Env> LogInner<E> {
         self.write_batch(io)
     }
 
-    /// Makes the next segment the active one, after the one that has `ended`. Returns the lock of the segments, which prevents drops of
-    /// earlier segments until the new name is durable.
+    /// Makes the next segment the active one, after the one that has `ended`. Returns the lock of the segments, which
+    /// prevents drops of earlier segments until the new name is durable.
     fn enter(&self, ended: &SegmentFile<E>) -> Result<MutexGuard<'_, E, Segments<E>>> {
         let mut io = self.io.lock();
         let Some(next) = &mut io.next else { unreachable!("only over a roll") };
@@ -419,7 +420,8 @@ impl<E: Env> Next<E> {
     }
 }
 
-/// Recomputes the header checksums of the frames in `bytes` for the segment of `header`. The first frame begins at `lsn`.
+/// Recomputes the header checksums of the frames in `bytes` for the segment of `header`. The first frame begins at
+/// `lsn`.
 fn reseal<E: Env>(env: &E, bytes: &mut [u8], lsn: u64, header: &SegmentHeader) {
     let mut at = 0;
     while at < bytes.len() {

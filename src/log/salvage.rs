@@ -1,13 +1,13 @@
-//! Reads the intact part of a damaged log's directory: every good frame in order, and the gaps between them.
+//! Salvages a corrupt log by reading every valid frame in order and reporting the gaps between them.
 //!
-//! Called by the repair of an engine or store, with the log closed. Nothing is changed. [`Log::open`](super::Log::open) refuses a damaged
-//! log. Salvage is for such a log when later records are still wanted.
+//! [`Log::open`](super::Log::open) rejects a corrupt log, so engine and store repair use this module to recover the
+//! records past the corruption. The log must be closed, and is not modified.
 //!
-//! - A frame counts if it passes every check at its position. Position, log and salt of the file are part of its checksum, so frames found
-//!   after damage belong to this log and are in order.
+//! - A frame is accepted if it passes every check at its position. Its checksum covers the position, log ID and file
+//!   salt, so frames found past corruption belong to this log and are in order.
 //! - A torn tail is not a gap, because no good frame follows it.
-//! - Bytes that cannot be read, even when the read is repeated, count as damaged.
-//! - A segment whose header is damaged in more than one byte is skipped.
+//! - Bytes that are still unreadable after retries are treated as corrupt.
+//! - A segment is skipped if more than one byte of its header is corrupt.
 
 use super::crypt::{KeyRing, segment_key};
 use super::format::{FrameHeader, HEADER_BYTES, SegmentHeader};
@@ -20,7 +20,7 @@ use crate::env::{Disk, Env, insist, read_file};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A stretch of the log without a good frame.
+/// A range of the log with no valid frames.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gap {
     /// The file, which may be missing.
@@ -31,11 +31,12 @@ pub struct Gap {
     pub from: Lsn,
     /// Position of the next good frame.
     pub to: Lsn,
-    /// The damage.
+    /// A description of the corruption.
     pub what: String,
 }
 
-/// Passes every good frame of the log in `dir` to `see`, in order, and returns the gaps. `keys` has the keys of encrypted segments.
+/// Passes every good frame of the log in `dir` to `see`, in order, and returns the gaps. `keys` has the keys of
+/// encrypted segments.
 ///
 /// # Errors
 /// The directory cannot be listed, a file cannot be opened, a key is missing or different, or `see` fails.
@@ -137,7 +138,7 @@ impl<E: Env> Salvage<'_, E> {
         let open = || LocalFile::open(self.env, &path);
         let file = Insistent(match limit {
             Some(_) => open()?,
-            // If the saved piece is unreadable, only the bytes in the file are left.
+            // If the saved chunk is unreadable, fall back to the file's contents.
             None => insist(|| open()?.restored(self.env, self.dir, header)).or_else(|_| open())?,
         });
         let key = segment_key(self.keys, header, &path)?.map(Arc::new);

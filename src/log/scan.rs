@@ -1,10 +1,10 @@
 //! Reads a segment's frames front to back, and searches for frames after a bad one.
 //!
-//! Called by recovery on the opening thread. Memory is limited to one window, or to one frame if that is larger. A length is used only if
-//! the header's checksum is good and the file is long enough.
+//! Called by recovery on the opening thread. Memory is limited to one window, or to one frame if that is larger. A
+//! length is used only if the header's checksum is good and the file is long enough.
 //!
-//! **Invariants:** [`FrameReader::next`] yields only frames whose header and payload are good and that end at or before the limit. After
-//! [`Step::Bad`] and [`Step::End`] its position does not change. **Tripped by** `aof_no_crc`.
+//! **Invariants:** [`FrameReader::next`] yields only frames whose header and payload are good and that end at or before
+//! the limit. After [`Step::Bad`] and [`Step::End`] its position does not change. **Tripped by** `aof_no_crc`.
 
 use super::crypt::SegmentKey;
 use super::format::{self, FRAME_BYTES, Fault, FrameHeader, HEADER_BYTES, SegmentHeader};
@@ -179,7 +179,8 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
         })
     }
 
-    /// Reads the next frame's header, or `None` at the limit. Its [`payload`](Self::payload) is available until the next call.
+    /// Reads the next frame's header, or `None` at the limit. Its [`payload`](Self::payload) is available until the
+    /// next call.
     pub(crate) fn advance(&mut self) -> Result<Option<Result<FrameHeader, Fault>>> {
         let lsn = self.lsn;
         self.payload = 0..0;

@@ -1,6 +1,7 @@
-//! Damage in an open log: [`Log::scrub_segment`] finds it, and [`Log::damage`] reports it until the segment is dropped.
+//! Scrubbing for an open log. [`Log::scrub_segment`] detects corruption, and [`Log::damage`] reports it until the
+//! segment is dropped.
 //!
-//! The owner of the log repairs it: it makes the content durable elsewhere, and truncates.
+//! The log's owner repairs it by persisting the data elsewhere and truncating the log.
 
 use super::Log;
 use super::read::ReadAt;
@@ -11,7 +12,7 @@ use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, insist};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The latest damaged segment of a log.
+/// The log's latest corrupt segment.
 pub(super) struct SegmentDamage<E: Env> {
     /// Its number, 0 for none.
     number: AtomicU64,
@@ -24,7 +25,7 @@ impl<E: Env> Default for SegmentDamage<E> {
     }
 }
 
-/// Gets the length of each read of a scrub, and may delay or end it.
+/// Rate limiter for a scrub. It is called with the size of each read, and may delay or cancel it.
 pub(crate) type Pace<'a> = &'a (dyn Fn(u64) -> Result<()> + Sync);
 
 struct Paced<'a>(&'a dyn ReadAt, Pace<'a>);
@@ -45,7 +46,7 @@ impl ReadAt for Paced<'_> {
 }
 
 impl<E: Env> Log<E> {
-    /// Reads a segment from the device if it is sealed, and records damage.
+    /// Reads a segment from the device if it is sealed, and records any corruption.
     pub(crate) fn scrub_segment(&self, segment: &SegmentInfo, pace: Pace<'_>) {
         let Some(end) = segment.end_lsn.filter(|end| *end <= self.durable()) else { return };
         match self.env().disk().open(&segment.path, OpenMode::Read) {
@@ -71,7 +72,8 @@ impl<E: Env> Log<E> {
         self.segments().first().is_some_and(|first| first.number <= number)
     }
 
-    /// Records the error of a read of segment `number`, if it is damage. The file of a dropped segment may have been reused meanwhile.
+    /// Records a read error for segment `number` if it indicates corruption. Dropped segments are ignored, because
+    /// their files may have been recycled.
     pub(crate) fn note_damage(&self, number: u64, error: &Error) {
         if error.damaged_file().is_some() && self.has_segment(number) {
             let mut last = self.0.damage.error.lock();
@@ -84,7 +86,7 @@ impl<E: Env> Log<E> {
         }
     }
 
-    /// Returns the number and the error of a damaged segment that the log still has.
+    /// Returns the number and error of a corrupt segment that is still in the log.
     pub(crate) fn damage(&self) -> Option<(u64, Error)> {
         let number = Some(self.0.damage.number.load(Ordering::Relaxed))
             .filter(|number| *number != 0 && self.has_segment(*number))?;

@@ -56,7 +56,8 @@ fn sealed(env: &TestEnv, info: &SegmentInfo) -> (Option<Footer>, Footer) {
     (footer, Footer { index, crc64: crc.value() })
 }
 
-/// Appends frames of all kinds and sizes, syncs some, and crashes now and then. Returns the number of segments with a footer.
+/// Appends frames of all kinds and sizes, syncs some, and crashes now and then. Returns the number of segments with a
+/// footer.
 fn live(env: &TestEnv, segment_bytes: u64) -> usize {
     let mut footers = 0;
     let mut random = 1u64;

@@ -1,19 +1,21 @@
-//! One segment file that is being written, and the directory of all of them.
+//! The active segment file, and management of the log's segment and spare files.
 //!
-//! [`SegmentFile`] is written under the log's I/O lock and synced outside it. [`Segments`] has its own lock, taken at rolls and truncations
-//! only.
+//! [`SegmentFile`] is written under the log's I/O lock and synced outside it. [`Segments`] has its own lock, taken at
+//! rolls and truncations only.
 //!
-//! **Making a segment** (rules R4, R5): take a file under a spare name; write and sync its header (and the copied tail); rename it to its
-//! segment name; sync the directory. Before the rename the directory shows no segment, and afterwards a complete one. So a bad header in a
-//! segment file is damage, never a torn creation.
+//! **Creating a segment** (rules R4, R5): take a spare file, write and sync its header and any copied tail, rename it
+//! to the segment name, and sync the directory. The segment appears atomically, so a bad segment header always means
+//! corruption rather than an interrupted creation.
 //!
-//! **Choice of the file:** first a dropped segment, whose blocks are allocated: a sync of overwritten bytes costs a third of one that grows
-//! the file. Otherwise a new file, filled with zeros some way ahead of the writes. If the device is full, the reserve: two short spares,
-//! kept only for this case, so that a full disk still opens (rule R9). The first open on a full disk takes one of them. Each later open
-//! copies the last segment to the other one, and keeps the file that it replaces as the next spare.
+//! **Choosing the file.** A recycled segment is preferred, because its blocks are allocated and syncing an overwrite
+//! costs a third as much as syncing a growing file. Otherwise a new file is zero-filled ahead of the writes. On a full
+//! disk the log falls back to the *reserve*, two short spares kept only so that it can still be opened (rule R9). The
+//! first such open takes one of them. Each later open copies the last segment to the other and keeps the replaced file
+//! as the next spare.
 //!
-//! **Invariant:** while the reserve is incomplete, the frames of the last segment and a MARK fit both its own file and a spare. So any
-//! number of opens need no space. **Tripped by** `aof_no_reserve`. **Checked by** `a_disk_that_stays_full_opens_any_number_of_times`.
+//! **Invariant:** while the reserve is incomplete, the frames of the last segment and a MARK fit both its own file and
+//! a spare. So any number of opens need no space. **Tripped by** `aof_no_reserve`. **Checked by**
+//! `a_disk_that_stays_full_opens_any_number_of_times`.
 
 use super::buffer::MARK_PAYLOAD;
 use super::crypt::KeyRing;
@@ -47,7 +49,7 @@ pub(super) const BLOCK_BYTES: u64 = 4096;
 const RESERVES: usize = 2;
 /// The MARK that an open may add to the frames that it copies.
 pub(super) const MARK_BYTES: u64 = frame_bytes(MARK_PAYLOAD.len() as u64);
-/// Buffer of a copy.
+/// Size of the copy buffer.
 const COPY_BYTES: usize = 256 << 10;
 
 type FileOf<E> = <<E as Env>::Disk as Disk>::File;
@@ -113,8 +115,8 @@ impl<E: Env> SegmentFile<E> {
         settle_full(&*self.file, bytes, offset, written).map_err(failed)
     }
 
-    /// Grows the file of `file_bytes` to at least `need` bytes, and somewhat more if there is space, up to `limit`. Returns its new length.
-    /// `stream` means large writes with rare syncs.
+    /// Grows the file of `file_bytes` to at least `need` bytes, and somewhat more if there is space, up to `limit`.
+    /// Returns its new length. `stream` means large writes with rare syncs.
     ///
     /// # Errors
     /// After [`ErrorKind::NoSpace`] the file is still usable.
@@ -134,7 +136,7 @@ impl<E: Env> SegmentFile<E> {
     }
 }
 
-/// Returns the most bytes that an idle segment's file has ahead. `segment_bytes` is the length of a whole segment.
+/// Returns the maximum preallocation for an idle segment, given the full segment size `segment_bytes`.
 pub(super) fn ahead_bytes_min(segment_bytes: u64) -> u64 {
     (segment_bytes / 8 / BLOCK_BYTES * BLOCK_BYTES).clamp(BLOCK_BYTES, AHEAD_BYTES_MIN)
 }
@@ -144,11 +146,11 @@ fn zero<F: DiskFile>(file: &F, path: &Path, from: u64, to: u64) -> Result<()> {
     write_zeros(file, from, to).map_err(|error| Error::io("write", path, error))
 }
 
-/// Makes a file of `bytes` zeros and syncs it; an unfinished file is removed. `stream` means large writes with rare syncs: then the space
-/// is only allocated.
+/// Makes a file of `bytes` zeros and syncs it; an unfinished file is removed. `stream` means large writes with rare
+/// syncs: then the space is only allocated.
 ///
 /// # Errors
-/// Errors of the disk.
+/// Any I/O error.
 pub(super) fn make_spare<E: Env>(env: &E, path: &Path, bytes: u64, stream: bool) -> Result<()> {
     let fill = |file: &FileOf<E>| {
         if stream {
@@ -169,7 +171,7 @@ pub(super) fn make_spare<E: Env>(env: &E, path: &Path, bytes: u64, stream: bool)
     })
 }
 
-/// Buffers frames and writes them in large pieces, for the copy of a recovered tail.
+/// Buffers frames and writes them in large chunks when copying a recovered tail.
 pub(super) struct TailWriter<'s, E: Env> {
     segment: &'s SegmentFile<E>,
     buffer: Vec<u8>,
@@ -243,7 +245,7 @@ impl<E: Env> SpareFile<E> {
         self.recycled
     }
 
-    /// Returns the file as the segment of `header`. It is one only after it was [named](Segments::name).
+    /// Wraps the file as a segment with `header`. It joins the log only once it is [renamed](Segments::name).
     pub(super) fn segment(&self, header: SegmentHeader) -> SegmentFile<E> {
         SegmentFile { file: self.file.clone(), path: self.path.clone(), header }
     }
@@ -311,7 +313,8 @@ impl<E: Env> Segments<E> {
         closed.chain(active.map(|active| info(active, None, self.active_bytes))).collect()
     }
 
-    /// Makes the segment of `header`, with frames written by `fill`. Content and name are durable afterwards.
+    /// Creates a segment with `header` and the frames written by `fill`, and syncs both the file and its directory
+    /// entry.
     ///
     /// # Errors
     /// After [`ErrorKind::NoSpace`] no change is left that affects a later attempt or open.
@@ -370,8 +373,8 @@ impl<E: Env> Segments<E> {
         }
     }
 
-    /// Returns true if new segments are encrypted and spare `number` may contain data of an unencrypted one, by its header or because its
-    /// header is torn.
+    /// Returns true if new segments are encrypted and spare `number` may contain data of an unencrypted one, by its
+    /// header or because its header is torn.
     fn holds_plain(&self, number: u64) -> Result<bool> {
         if !self.encrypts() {
             return Ok(false);
@@ -400,7 +403,8 @@ impl<E: Env> Segments<E> {
         }
     }
 
-    /// Takes a file for a new segment, with space for the appends during the roll. It makes no sync, because an append may wait for it.
+    /// Takes a file for a new segment, with space for the appends during the roll. It makes no sync, because an append
+    /// may wait for it.
     ///
     /// # Errors
     /// After [`ErrorKind::NoSpace`] nothing has changed.
@@ -447,8 +451,9 @@ impl<E: Env> Segments<E> {
         oldest.or(self.active.map(|active| active.segment_no))
     }
 
-    /// Writes header and tail to a file of `file_bytes`, and syncs them. Returns the file's new length, the end of its frames, and the
-    /// checksum of the written bytes. The file gets space for further frames, unless the device `is_full`.
+    /// Writes header and tail to a file of `file_bytes`, and syncs them. Returns the file's new length, the end of its
+    /// frames, and the checksum of the written bytes. The file gets space for further frames, unless the device
+    /// `is_full`.
     fn fill(
         &self,
         segment: &SegmentFile<E>,
@@ -474,8 +479,9 @@ impl<E: Env> Segments<E> {
         Ok((ahead, end_lsn, crc))
     }
 
-    /// Gives a complete file of `file_bytes` its segment name, replacing an unneeded segment of the same number, and returns its path.
-    /// Other threads may write to it at once, but their writes are durable only after [`sync_name`](Self::sync_name).
+    /// Renames a complete file of `file_bytes` to its segment name, replacing any obsolete segment with that number,
+    /// and returns the path. Other threads may write to it immediately, but nothing is durable until
+    /// [`sync_name`](Self::sync_name).
     pub(super) fn name(&mut self, segment: &SegmentFile<E>, file_bytes: u64) -> Result<PathBuf> {
         let number = segment.header.segment_no;
         assert!(self.closed.back().is_none_or(|last| last.number + 1 == number), "the chain has no gap");
@@ -492,8 +498,8 @@ impl<E: Env> Segments<E> {
         self.sync_dir()
     }
 
-    /// Truncates the file of the last closed segment to its end, because frames carried during the roll made it longer. A failure leaves
-    /// only a longer file.
+    /// Truncates the file of the last closed segment to its end, because frames carried during the roll made it longer.
+    /// A failure leaves only a longer file.
     pub(super) fn shorten_last(&mut self, file: &SegmentFile<E>) {
         let Some(last) = self.closed.back_mut() else { return };
         let kept = file.offset(last.end_lsn).next_multiple_of(BLOCK_BYTES).max(self.segment_bytes);
@@ -521,7 +527,7 @@ impl<E: Env> Segments<E> {
     /// Gives the longest spare at least `bytes`.
     ///
     /// # Errors
-    /// Errors of the disk; the spare stays usable.
+    /// I/O errors, after which the spare is still usable.
     pub(super) fn lengthen_longest(&mut self, bytes: u64) -> Result<()> {
         let longest = (0..self.spares.len()).max_by_key(|at| self.spares[*at].1);
         longest.map_or(Ok(()), |at| self.lengthen(at, bytes))
@@ -538,15 +544,16 @@ impl<E: Env> Segments<E> {
         Ok(())
     }
 
-    /// Gives the segment at `path` the name of a spare too, and returns its number. When a copy replaces the segment, its space then stays
-    /// with the log. Returns `None` if the file system has no links; the space is freed then.
+    /// Hard-links the segment at `path` as a spare, so that the log keeps its space when a copy replaces it. Returns
+    /// the spare's number, or `None` if the file system lacks hard links, in which case the space will be freed.
     pub(super) fn link_as_spare(&mut self, path: &Path) -> Option<u64> {
         let number = self.spare_next;
         self.spare_next += 1;
         self.env.disk().link(path, &self.path(&spare_name(number))).ok().map(|()| number)
     }
 
-    /// Makes the missing files of the reserve, and lengthens spares that were short segments. A full disk is not an error.
+    /// Makes the missing files of the reserve, and lengthens spares that were short segments. A full disk is not an
+    /// error.
     pub(super) fn ensure_reserve(&mut self) -> Result<()> {
         for at in 0..self.spares.len() {
             match self.lengthen(at, self.reserve_bytes()) {
@@ -582,7 +589,8 @@ impl<E: Env> Segments<E> {
         }
     }
 
-    /// Returns number and path for a new spare of full length, unless there is one beside the reserve or a thread is making one.
+    /// Returns the number and path for a new full-size spare, unless one already exists outside the reserve or is being
+    /// created.
     pub(super) fn spare_to_make(&mut self) -> Option<(u64, PathBuf)> {
         let full = self.spares.iter().filter(|(_, bytes)| *bytes >= self.segment_bytes).count();
         // With small segments the reserve's files have full length too, so do not count them.
@@ -606,8 +614,8 @@ impl<E: Env> Segments<E> {
 
     /// Drops or recycles the oldest segment if it ends at or before `lsn`; returns true if it did.
     ///
-    /// Each drop syncs the directory. Otherwise a power loss could leave a hole in the chain, or an old name on a file that is already
-    /// being overwritten.
+    /// Each drop syncs the directory. Otherwise a power loss could leave a hole in the chain, or an old name on a file
+    /// that is already being overwritten.
     pub(super) fn drop_oldest_before(&mut self, lsn: u64) -> Result<bool> {
         if self.is_unsynced {
             self.sync_dir()?;
@@ -635,7 +643,8 @@ impl<E: Env> Segments<E> {
             let spare = (self.spare_next, file_bytes);
             let to = self.path(&spare_name(spare.0));
             self.env.disk().rename(&path, &to).map_err(|error| Error::io("rename", &path, error))?;
-            // Readers must not see the segment even if the sync fails. Its file must not be overwritten before the sync.
+            // Readers must not see the segment even if the sync fails. Its file must not be overwritten before the
+            // sync.
             self.closed.pop_front();
             self.spare_next += 1;
             self.sync_dropped()?;
@@ -653,7 +662,8 @@ impl<E: Env> Segments<E> {
         self.sync_dir()
     }
 
-    /// Removes surplus spares, which crashes can leave. Once a log is encrypted, also removes spares of unencrypted segments.
+    /// Removes surplus spares, which crashes can leave. Once a log is encrypted, also removes spares of unencrypted
+    /// segments.
     pub(super) fn drop_spares(&mut self) -> Result<()> {
         for at in (0..self.spares.len()).rev() {
             let (number, _) = self.spares[at];
@@ -686,7 +696,8 @@ impl<E: Env> Segments<E> {
     /// Removes the names of dropped segments that came back because a directory sync had failed.
     pub(super) fn remove_stale(&self, numbers: &[u64]) -> Result<()> {
         for number in numbers {
-            // This is not a declared mark. Only a file system that loses names reaches it, and the simulated one journals them.
+            // This coverage point is not declared, because it needs a file system that loses directory updates, and the
+            // simulated one journals them.
             self.env.reached("aof.stale_name");
             let path = self.path(&segment_name(*number));
             self.env.disk().remove(&path).map_err(|error| Error::io("remove", &path, error))?;

@@ -1,7 +1,8 @@
-//! Where to begin reading in a sealed segment: [`SegmentLookup`], its sparse index in memory.
+//! [`SegmentLookup`], the in-memory sparse index used to seek within a sealed segment.
 //!
-//! Read from the segment's footer. If a crash ended the segment before it got a footer, one scan builds the index. The index is kept with
-//! the segment's reader, takes 24 bytes for each 4 KiB of frames, is immutable, and is shared by cursors.
+//! Read from the segment's footer. If a crash ended the segment before it got a footer, one scan builds the index. The
+//! index is kept with the segment's reader, takes 24 bytes for each 4 KiB of frames, is immutable, and is shared by
+//! cursors.
 
 use super::chain::SegmentQuery;
 use super::format::FrameKind;
@@ -70,7 +71,7 @@ impl SegmentLookup {
 }
 
 impl<E: Env, R: ReadAt> FrameReader<E, R> {
-    /// Reports damage of the frame at `lsn`.
+    /// Returns a corruption error for the frame at `lsn`.
     pub(crate) fn damage(&self, lsn: u64, what: impl std::fmt::Display) -> Error {
         let file = self.source().name().to_path_buf();
         super::LogError::CorruptedRecord { file, offset: self.offset(lsn), what: what.to_string() }.into()

@@ -1,10 +1,11 @@
-//! The end of a log, read frame by frame: [`LogTail`] for a log open in this process, and `ReadOnlyChain::replay` for a log of another process.
+//! Reads the log tail frame by frame, using [`LogTail`] for a log open in this process or `ReadOnlyChain::replay` for
+//! another process's log.
 //!
-//! A checkpoint or a backup copies the log from one position on while the writer continues. Called on any thread.
+//! Checkpoints and backups use this, on any thread, to copy the log from a given position while writes continue.
 //!
 //! **Invariants**
-//! - The segments of a tail are open from its creation, so a truncation does not affect it (R11).
-//! - A tail ends at the last frame that the operating system had when the tail was created.
+//! - A tail opens its segments when it is created, so truncation does not affect it (R11).
+//! - A tail ends at the last frame that had been written to the OS when it was created.
 //!
 //! **Checked by** `checkpoints_beside_writers_hold_a_prefix` and `backups_beside_writers_hold_a_prefix`.
 
@@ -18,7 +19,7 @@ use crate::base::{Error, Result};
 use crate::env::Env;
 use std::sync::Arc;
 
-/// The frames of a log from one position on, kept readable.
+/// The frames from a given position onward, pinned so that they stay readable.
 pub struct LogTail<E: Env> {
     log: Log<E>,
     from: Lsn,
@@ -28,10 +29,11 @@ pub struct LogTail<E: Env> {
 }
 
 impl<E: Env> Log<E> {
-    /// Returns the frames from `from` on that the operating system has; see [`write_out`](Log::write_out).
+    /// Returns the frames starting at `from` that have been written to the OS; see [`write_out`](Log::write_out).
     ///
     /// # Errors
-    /// [`NotFound`](crate::ErrorKind::NotFound) if some of them were dropped; errors of a roll, or of reading a segment's header.
+    /// [`NotFound`](crate::ErrorKind::NotFound) if any of them were dropped, or an error from finishing a roll or
+    /// reading a segment header.
     pub fn tail(&self, from: Lsn) -> Result<LogTail<E>> {
         // Frames written during a roll must be visible as well.
         self.finish_roll()?;
@@ -54,8 +56,8 @@ impl<E: Env> LogTail<E> {
     /// Passes each of the caller's frames to `replay`, oldest first.
     ///
     /// # Errors
-    /// [`Corruption`](crate::ErrorKind::Corruption) with the file and offset of a bad frame; the failure that poisoned the log, if that may
-    /// have lost a frame; errors of the disk or of `replay`.
+    /// [`Corruption`](crate::ErrorKind::Corruption) with the file and offset of a bad frame, or the failure that
+    /// poisoned the log if it may have lost that frame. I/O and `replay` errors are propagated.
     pub fn replay(&self, replay: &mut dyn FnMut(Frame<'_>) -> Result<()>) -> Result<()> {
         for (at, reader) in self.segments.iter().enumerate() {
             let base = reader.header().base_lsn;
@@ -97,24 +99,27 @@ impl FrameHeader {
 }
 
 impl<E: Env> ReadOnlyChain<E> {
-    /// Passes each of the caller's frames that ends after `from` to `replay`, oldest first, and returns the end of the last good frame.
+    /// Passes each of the caller's frames that ends after `from` to `replay`, oldest first, and returns the end of the
+    /// last good frame.
     ///
-    /// The replay reaches at least the frames that the operating system had at the start of the call. They survive the death of the writer,
-    /// but a power loss may remove the last of them. Frames in the writer's memory are not visible.
+    /// The replay covers at least the frames written to the OS before the call. These survive a writer crash, but a
+    /// power loss may drop the most recent ones. Frames still buffered by the writer are not visible.
     ///
     /// # Errors
-    /// [`NotFound`](crate::ErrorKind::NotFound) if frames from `from` on were dropped, before or during the call, or moved to the next
-    /// segment. Frames already passed to `replay` are good, and a later call on the same directory finds out what happened.
-    /// [`Corruption`](crate::ErrorKind::Corruption) with the file and offset of a bad frame before the last segment; errors of the disk or
-    /// of `replay`.
+    /// [`NotFound`](crate::ErrorKind::NotFound) if frames at or after `from` were dropped, before or during the call,
+    /// or moved to the next segment. Frames already passed to `replay` are valid, and a retry will see the new state.
+    /// [`Corruption`](crate::ErrorKind::Corruption) gives the file and offset of a bad frame before the last segment.
+    /// I/O and `replay` errors are propagated.
     pub fn replay(&self, from: Lsn, replay: &mut dyn FnMut(Frame<'_>) -> Result<()>) -> Result<Lsn> {
         self.replay_spans(&self.spans()?, from, Lsn(0), replay)
     }
 
-    /// Continues a [`replay`](Self::replay) of this chain that has ended at `end`, without reading earlier frames again.
+    /// Continues a [`replay`](Self::replay) of this chain that has ended at `end`, without reading earlier frames
+    /// again.
     ///
     /// # Errors
-    /// As [`replay`](Self::replay). [`NotFound`](crate::ErrorKind::NotFound) also if the log was opened again, which may have cut off frames.
+    /// As [`replay`](Self::replay). [`NotFound`](crate::ErrorKind::NotFound) also if the log was opened again, which
+    /// may have cut off frames.
     pub(crate) fn replay_after(&self, end: Lsn, replay: &mut dyn FnMut(Frame<'_>) -> Result<()>) -> Result<Lsn> {
         let before = self.opening();
         let spans = self.spans()?;
@@ -169,7 +174,7 @@ impl<E: Env> ReadOnlyChain<E> {
             let lsn = frames.lsn();
             let header = match frames.advance()? {
                 Some(Ok(header)) => header,
-                // The writer has written no further. This may also be damage, which only the writer's next open can distinguish.
+                // Either the end of the written data or corruption. Only the writer's next recovery can tell which.
                 Some(Err(_)) if span.end_lsn.is_none() => break,
                 Some(Err(_)) if !self.is_current(&reader)? => return Err(gone()),
                 Some(Err(fault)) => return Err(Error::corruption(reader.name(), frames.offset(lsn), fault)),

@@ -1,16 +1,17 @@
-//! [`TestEnv`]: the environment of all tests and fuzz targets that need more than [`StdEnv`], and no scheduler.
+//! [`TestEnv`], the environment for tests and fuzz targets that need more than [`StdEnv`] but no scheduler.
 //!
-//! The engine is compiled again for each environment. So a test that needs another fault or count adds it here, and implements no [`Env`].
+//! The engine is monomorphized for each environment, so a test that needs a new fault or counter should add it here
+//! instead of implementing [`Env`].
 //!
-//! | made by | files | monotonic clock | wall clock | random numbers |
+//! | constructor | files | monotonic clock | wall clock | random numbers |
 //! |---|---|---|---|---|
-//! | `default`, `below` | images, without directories | by hand | by hand | a fixed sequence |
-//! | `system` | of the operating system | runs | runs until it is set | a fixed sequence |
-//! | `in_memory` | below a new directory in memory | runs | by hand | one constant |
+//! | `default`, `below` | in-memory images, no directories | manual | manual | fixed sequence |
+//! | `system` | real | real | real until set | fixed sequence |
+//! | `in_memory` | under a new in-memory directory | real | manual | constant |
 //!
-//! Only images can crash. Writes go to their cache and are remembered as dirty. A sync copies dirty ranges to the durable content; a failed
-//! one forgets them, as kernels do. A power loss replaces the cache by the durable content, including names. The simulator adds torn
-//! sectors, reordering and threads.
+//! Only images can crash. Writes go to their cache and are remembered as dirty. A sync copies dirty ranges to the
+//! durable content; a failed one forgets them, as kernels do. A power loss replaces the cache by the durable content,
+//! including names. The simulator adds torn sectors, reordering and threads.
 
 mod disk;
 mod image;
@@ -81,7 +82,7 @@ struct State {
     after_list: Option<Box<dyn FnOnce() + Send>>,
 }
 
-/// An environment with clocks, faults and counts in the hands of a test. Clones share them.
+/// An environment whose clocks, faults and counters are controlled by the test. Clones share state.
 #[derive(Clone, Default)]
 pub struct TestEnv {
     disk: TestDisk,
@@ -99,7 +100,8 @@ impl TestEnv {
         TestEnv::new(Files::System, State { wall_runs: true, ..State::default() })
     }
 
-    /// Returns an environment in which the same calls write the same bytes. Its files go with the last clone.
+    /// Returns an environment in which the same calls always write the same bytes. Its files are deleted when the last
+    /// clone is dropped.
     pub fn in_memory() -> TestEnv {
         TestEnv::new(Files::in_memory(), State { wall: 1_700_000_000_000_000, ..State::default() })
     }
@@ -186,7 +188,8 @@ impl TestEnv {
         self.disk.state.lock().room = room;
     }
 
-    /// Makes these writes, as counted by [`writes`](Self::writes), store half of their bytes and fail for lack of space.
+    /// Makes these writes, as counted by [`writes`](Self::writes), store half of their bytes and fail for lack of
+    /// space.
     pub fn fill_at(&self, writes: Range<u64>) {
         self.disk.state.lock().full_at = writes;
     }

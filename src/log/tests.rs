@@ -1,4 +1,4 @@
-//! The log against a disk in memory: each rule holds, and breaks when its bug is planted.
+//! Tests the log on an in-memory disk: each rule holds, and is violated when its planted bug is enabled.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests start threads of their own")]
 
 use super::format::HEADER_BYTES;

@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use std::fmt;
 use std::path::PathBuf;
 
-/// A position in the log. It only grows, and counts bytes of frames (segment headers take none).
+/// A log sequence number: a monotonically increasing byte position that counts frames but not segment headers.
 ///
 /// A frame begins at a multiple of 8. An append within its payload has the position of its first byte.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -21,44 +21,47 @@ impl fmt::Display for Lsn {
     }
 }
 
-/// The longest payload that small appends share, for [`LogOptions::joined_bytes`]. It is long enough to make the frame's header cheap, and
-/// short enough to limit the loss by damage.
+/// Maximum payload size of a shared frame, for [`LogOptions::joined_bytes`]. It is large enough to amortize the header
+/// and small enough to limit the data lost to corruption.
 pub const JOINED_BYTES: usize = 16 << 10;
 
 /// Options of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogOptions {
-    /// Bytes of a segment file, header included. Default 64 MiB; at least 8 KiB and a multiple of 4096.
+    /// Segment file size in bytes, including the header. Must be a multiple of 4096 and at least 8 KiB. Defaults to 64
+    /// MiB.
     ///
-    /// Space is freed in whole segments; recovery reads the last one twice. A frame larger than a segment gets its own, longer segment.
+    /// Space is freed in whole segments; recovery reads the last one twice. A frame larger than a segment gets its own,
+    /// longer segment.
     pub segment_bytes: u64,
     /// How many dropped segments are kept for reuse. Default 1. More only helps if drops come in bursts.
     pub spare_segments: usize,
-    /// How many bytes [`append`](super::handle::Log::append) gathers before it writes them to the operating system. Default 128 KiB: they are
-    /// still in the processor's cache when the system copies them.
+    /// Number of bytes that [`append`](super::handle::Log::append) buffers before writing to the OS. Defaults to 128
+    /// KiB, so that the data is still in the CPU cache when the kernel copies it.
     ///
-    /// Limits the loss by a process crash for appends that no caller waited for.
+    /// This bounds how much a process crash can lose from appends that nobody waited for.
     pub buffer_bytes: usize,
-    /// Appends of [`FrameKind::Data`] share a frame until it is written, or until its payload would be longer than this. Default 0: each
-    /// append has its own frame. At most 64 KiB.
+    /// Appends of [`FrameKind::Data`] share a frame until it is written, or until its payload would be longer than
+    /// this. Default 0: each append has its own frame. At most 64 KiB.
     ///
-    /// The payload then has the appended batches back to back, and the caller must be able to separate them. Damage or a torn write loses
-    /// the whole frame. Encrypted frames are not shared.
+    /// The payload then holds the batches back to back, and the caller must be able to split them. Corruption or a torn
+    /// write loses the whole frame. Encrypted frames are never shared.
     pub joined_bytes: usize,
-    /// Whether each `first_id` must be the next id after the frame before, checked by appends and by recovery. The first id of a new log is
-    /// then 1. Default false: the caller numbers records in its own way.
+    /// Whether appends and recovery require each `first_id` to follow on from the previous frame, starting at 1 in a
+    /// new log. Defaults to false, which leaves numbering to the caller.
     pub ids_contiguous: bool,
-    /// Records before this id are known to have been durable. A log that ends before them is damaged, not torn. Default 0.
+    /// Records below this ID are known to have been durable, so a log that ends earlier is corrupt rather than torn.
+    /// Defaults to 0.
     pub ids_durable: u64,
-    /// The position where replay begins. Default 0. Closed segments that end at or before it are checked by their headers only; the last
-    /// segment is always read.
+    /// The position where replay begins. Default 0. Closed segments that end at or before it are checked by their
+    /// headers only; the last segment is always read.
     pub replay_from: Lsn,
     /// Whether a sealed segment ends with an index of its frames. Default false.
     pub index: bool,
     /// The keys that encrypt payloads; new segments use the current one. Default none: not encrypted.
     ///
-    /// They must include the key of every existing segment. Encryption may begin at any open, and applies segment by segment. The log can
-    /// be opened without keys again only when its encrypted segments are gone.
+    /// They must include the key of every existing segment. Encryption may begin at any open, and applies segment by
+    /// segment. The log can be opened without keys again only when its encrypted segments are gone.
     pub keys: Option<KeyRing>,
 }
 
@@ -108,7 +111,7 @@ impl LogOptions {
     }
 }
 
-/// One batch to append within one frame: it is recovered whole or not at all.
+/// A batch to append. It is stored in one frame and recovered atomically.
 #[derive(Clone, Copy, Debug)]
 pub struct Append<'a> {
     /// [`FrameKind::Data`], [`FrameKind::Meta`] or [`FrameKind::Rewrite`]; the other kinds are the log's own.
@@ -117,9 +120,10 @@ pub struct Append<'a> {
     pub count: u16,
     /// The first record's number, as the caller counts; `None` for the next id of a log whose ids are contiguous.
     pub first_id: Option<u64>,
-    /// A mark of the caller (a Raft group, a user).
+    /// A caller-defined tag, such as a Raft group or user.
     pub tag: u32,
-    /// The payload, concatenated; together at least 1 byte and at most [`BATCH_BYTES_MAX`](crate::base::limits::BATCH_BYTES_MAX).
+    /// The payload, concatenated; together at least 1 byte and at most
+    /// [`BATCH_BYTES_MAX`](crate::base::limits::BATCH_BYTES_MAX).
     pub parts: &'a [&'a [u8]],
 }
 
@@ -164,11 +168,11 @@ pub struct SegmentInfo {
     pub base_lsn: Lsn,
     /// Where the next segment begins; `None` for the one being written.
     pub end_lsn: Option<Lsn>,
-    /// The first record number expected.
+    /// Expected ID of the first record.
     pub base_id: u64,
-    /// No later than its first frame's time, microseconds since 1970.
+    /// Lower bound on the first frame's timestamp, in microseconds since 1970.
     pub base_ts: u64,
-    /// Which open of the log made it, from 1.
+    /// Which open of the log created it, counting from 1.
     pub epoch: u64,
     /// Random salt of this generation of the file.
     pub salt: [u8; 16],
@@ -212,7 +216,7 @@ pub struct RecoveryReport {
     pub frames: u64,
     /// How many segment files were found.
     pub segments: u64,
-    /// Bytes after `end` that look like frames the writer had not finished when it died.
+    /// Number of bytes after `end` that look like a torn write.
     pub torn_bytes: u64,
     /// Bytes before `end` that no frame recorded as durable. Recovery has made them durable.
     pub tail_bytes: u64,

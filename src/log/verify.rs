@@ -1,15 +1,17 @@
-//! Checks every byte of a log: [`verify`] a directory, and [`VerifyReport`].
+//! Full integrity check for a log. [`verify`] checks a directory and returns a [`VerifyReport`].
 //!
-//! Called by the store (`store/verify.rs`), the manifest and tools; reads only, on the calling thread. For each segment it checks the
-//! header and the zeros after it; every frame's header, payload and padding; the order of ids, times and positions; the footer's checksum
-//! over all of it; and that the segment ends where the next begins. The check continues after damage, so that one report lists all of it.
+//! The check is read-only, runs on the calling thread, and is used by the store (`store/verify.rs`), the manifest and
+//! tools. For each segment it covers the header and its zero padding; every frame's header, payload and padding; the
+//! ordering of IDs, timestamps and positions; the footer's whole-file checksum; and continuity with the next segment.
+//! It continues past corruption so that one report lists every problem.
 //!
-//! **If one byte was changed, its exact offset is reported.** A CRC is linear, so the difference between the stored and the computed
-//! checksum identifies the single byte that explains it. For any other change the report has the offset of the frame or header.
+//! **If one byte was changed, its exact offset is reported.** A CRC is linear, so the difference between the stored and
+//! the computed checksum identifies the single byte that explains it. For any other change the report has the offset of
+//! the frame or header.
 //!
-//! **Not damage:** bytes after the end of a segment, which are zeros or old content of a recycled file; and, in the last segment,
-//! unfinished frames of a writer that died, unless a frame records them as durable (R2). Such frames are counted as torn bytes.
-//! A write that was cut off may lack a single byte. That byte is then zero, or it lies at the end of its frame.
+//! **Two things are not corruption.** Bytes past the end of a segment are zeros or stale data in a recycled file.
+//! Incomplete frames in the last segment count as torn bytes, unless a frame records them as durable (R2). A torn write
+//! may be missing just one byte, which is then either zero or at the end of its frame.
 
 use super::format::{ALIGN, FRAME_BYTES, Fault as Bad, FrameHeader, FrameKind, HEADER_BYTES, SegmentHeader};
 use super::index::format::Footer;
@@ -26,12 +28,12 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-/// One damaged place.
+/// A corrupt location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
     /// The file or archived object.
     pub file: PathBuf,
-    /// The changed byte, if one byte explains the damage; otherwise the start of the damaged frame or header.
+    /// Offset of the corrupt byte if a single byte explains the mismatch, or else of the frame or header.
     pub offset: u64,
     /// The failed check.
     pub what: String,
@@ -42,7 +44,7 @@ pub struct Damage {
 pub struct VerifyReport {
     /// Segment files and images checked, those of the manifest included.
     pub segments: u64,
-    /// Good frames, the log's own included.
+    /// Number of valid frames, including internal ones.
     pub frames: u64,
     /// Records in good frames.
     pub records: u64,
@@ -50,14 +52,14 @@ pub struct VerifyReport {
     pub objects: u64,
     /// Bytes from the segments' starts to their ends.
     pub bytes: u64,
-    /// Bytes after the end that look like frames the writer had not finished when it died.
+    /// Number of bytes past the end that look like a torn write.
     pub torn_bytes: u64,
-    /// All damage, by segment and offset.
+    /// All corruption found, ordered by segment and offset.
     pub faults: Vec<Damage>,
 }
 
 impl VerifyReport {
-    /// Returns true if no damage was found.
+    /// Returns true if no corruption was found.
     pub fn is_clean(&self) -> bool {
         self.faults.is_empty()
     }
@@ -77,7 +79,7 @@ impl VerifyReport {
         self.faults.extend(other.faults);
     }
 
-    /// Adds an error of a read to the report, if it is damage.
+    /// Adds a read error to the report if it indicates corruption.
     ///
     /// # Errors
     /// Any other error.
@@ -88,10 +90,11 @@ impl VerifyReport {
     }
 }
 
-/// Checks all segments in `dir`, which no process may write meanwhile. Ids must be contiguous if `ids_contiguous` is set.
+/// Checks all segments in `dir`, which no process may write meanwhile. Ids must be contiguous if `ids_contiguous` is
+/// set.
 ///
 /// # Errors
-/// Errors of listing and reading. Damage is not an error: it is in the report.
+/// Fails if listing or reading fails. Corruption is returned in the report, not as an error.
 pub fn verify<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<VerifyReport> {
     look_at(env, dir, ids_contiguous).map(|(report, _)| report)
 }
@@ -145,18 +148,19 @@ fn look_at<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<(VerifyR
     Ok((report, chain.iter().map(|(_, header)| header.segment_no).collect()))
 }
 
-/// Checks every byte of the local segments and of the manifest of the store in `dir`, even while a process writes it; needs no keys.
-/// `Aof::verify_read_only` also checks archived segments.
+/// Checks every byte of the local segments and of the manifest of the store in `dir`, even while a process writes it;
+/// needs no keys. `Aof::verify_read_only` also checks archived segments.
 ///
-/// A writer may write, drop and reuse files during the check, so damage is reported only if a second check finds it in the same place.
+/// A writer may modify, drop or recycle files concurrently, so corruption is reported only if a second pass finds it in
+/// the same place.
 ///
 /// # Errors
-/// Errors of listing and reading. Damage is not an error: it is in the report.
+/// Fails if listing or reading fails. Corruption is returned in the report, not as an error.
 pub fn verify_store<E: Env>(env: &E, dir: &Path) -> Result<VerifyReport> {
     look_at_store(env, dir).map(|(report, _)| report)
 }
 
-/// How often the check of a store is repeated if its writer drops a listed segment.
+/// Maximum number of attempts when the writer drops a listed segment during the check.
 const ATTEMPTS: u32 = 10;
 
 /// As [`verify_store`]; also returns the numbers of the local segments.
@@ -200,7 +204,7 @@ pub(crate) fn verify_if_there<E: Env>(env: &E, dir: &Path, ids_contiguous: bool)
 /// Checks one segment, which ends at `end`.
 ///
 /// # Errors
-/// Errors of reading.
+/// Any read error.
 pub(crate) fn verify_segment<E: Env>(
     env: &E,
     file: &dyn ReadAt,
@@ -271,7 +275,7 @@ struct Check<'a, E: Env> {
     faults_before: usize,
     /// Whether this is a decrypted archived image; the footer's checksum does not apply to it.
     is_image: bool,
-    /// Damage of a payload that several single bytes would explain: its index in the report, and its range in the file.
+    /// Payload corruption with several possible single-byte causes: its index in the report and its file range.
     unclear: Option<(usize, Range<u64>)>,
 }
 
@@ -294,7 +298,7 @@ impl<'a, E: Env> Check<'a, E> {
         self.report.damage(self.file.name(), offset, what);
     }
 
-    /// Returns true if no damage was found in this segment so far.
+    /// Returns true if no corruption has been found in this segment so far.
     fn is_clean(&self) -> bool {
         self.report.faults.len() == self.faults_before
     }
@@ -326,7 +330,7 @@ impl<'a, E: Env> Check<'a, E> {
         Ok(())
     }
 
-    /// Uses the checksum in the footer at `lsn` to find the byte that explains the only damage.
+    /// Uses the checksum in the footer at `lsn` to pinpoint the corrupt byte, if there is only one fault.
     fn clear_up(&mut self, lsn: u64, header: &FrameHeader) -> Result<()> {
         let Some((fault, payload)) = self.unclear.take() else { return Ok(()) };
         let bytes = self.read(lsn + FRAME_BYTES as u64, header.len as usize)?;
@@ -465,7 +469,8 @@ impl<'a, E: Env> Check<'a, E> {
         Ok(None)
     }
 
-    /// Checks payload and padding. In the last segment, returns false for a frame whose write may have been interrupted.
+    /// Checks payload and padding. In the last segment, returns false for a frame whose write may have been
+    /// interrupted.
     fn payload(&mut self, lsn: u64, header: &FrameHeader, is_last: bool) -> Result<bool> {
         let at = lsn + FRAME_BYTES as u64;
         let stored = self.read(at, (header.frame_bytes() - FRAME_BYTES as u64) as usize)?;
@@ -501,7 +506,8 @@ impl<'a, E: Env> Check<'a, E> {
         Ok(true)
     }
 
-    /// Returns true if no later frame records the one at `lsn` as durable, and the file was not cut to its end, as a close does.
+    /// Returns true if no later frame records the one at `lsn` as durable, and the file was not cut to its end, as a
+    /// close does.
     fn may_be_unfinished(&self, lsn: u64, header: &FrameHeader) -> Result<bool> {
         let end = lsn + header.frame_bytes();
         let file_bytes = self.file.bytes();
@@ -527,8 +533,8 @@ impl<'a, E: Env> Check<'a, E> {
         self.next_id = self.ids_contiguous.then(|| header.first_id.saturating_add(u64::from(header.count)));
     }
 
-    /// Handles the end of the last segment's frames at `lsn`: it is clean, torn, or damaged before a position that a later frame records as
-    /// durable.
+    /// Classifies the end of the last segment at `lsn` as clean, torn, or corrupt (below a durable LSN recorded by a
+    /// later frame).
     fn end_of_last(&mut self, lsn: u64) -> Result<()> {
         let behind = scan_behind(self.env, self.file, self.header, self.file.bytes(), lsn)?;
         if behind.durable > lsn {

@@ -1,15 +1,17 @@
-//! Reads a log's directory without changing it: [`ReadOnlyChain`], beside a live writer or without one.
+//! Read-only access to a log directory through [`ReadOnlyChain`], with or without a live writer.
 //!
 //! Any number of processes may read. Nothing is locked, created, written or synced, and the writer does not notice.
 //!
-//! **Visible records.** The writer's own position is not known here. [`Visibility::Durable`] ends at the highest position that frames and
-//! segments record as durable (R2, R4). Once the writer is idle and has left a MARK, these are all durable frames. Without a writer, synced
-//! frames after the last such mark are hidden until the log is opened. [`Visibility::Written`] has all good frames.
+//! **Visibility.** The writer's in-memory position is unknown, so [`Visibility::Durable`] ends at the highest durable
+//! LSN recorded by frames and segments (R2, R4). That covers every durable frame once the writer goes idle and writes a
+//! MARK. Without a writer, synced frames past that LSN stay hidden until the log is reopened. [`Visibility::Written`]
+//! includes all valid frames.
 //!
-//! **Changes by the writer.** It rolls: the directory is listed again, even if it changed during a listing. It drops segments, which are
-//! then gone. It may overwrite a dropped segment that is still open here, header first and with another salt, so no frame of the new
-//! generation passes its checksum in the old one. If a file is no longer the same segment, a bad frame in it is reported as truncated. A
-//! reopened writer may replace the last segment by one of the same number, which has a different salt.
+//! **Concurrent changes.** When the writer rolls, even during a listing, the directory is listed again. Segments that
+//! it drops disappear. It may recycle a dropped segment that is still open here, but it writes the header first and
+//! uses a new salt, so new frames fail the old generation's checksum. A bad frame in a file that is no longer the same
+//! segment is reported as truncated. After reopening, the writer may replace the last segment with one that has the
+//! same number and a different salt.
 //!
 //! **Invariant:** the visible chain has no gaps, and was in the directory at one time. **Checked by**
 //! `a_roll_that_ends_under_a_look_hides_nothing` and `a_view_follows_a_writer_that_dies_and_comes_back`.
@@ -92,13 +94,14 @@ impl<E: Env> Seen<E> {
             let lsn = frames.lsn();
             match frames.advance()? {
                 Some(Ok(header)) => tail.durable = tail.durable.max(header.durable(lsn).unwrap_or(0)),
-                // The writer has written no further. This may also be damage, which only the writer's next open can distinguish.
+                // Either the end of the written data or corruption. Only the writer's next recovery can tell which.
                 Some(Err(_)) | None => break,
             }
         }
 
         tail.end = frames.lsn();
-        // During a roll the writer puts frames after the end of a segment. They are cut off once the next segment has its name.
+        // During a roll the writer puts frames after the end of a segment. They are cut off once the next segment has
+        // its name.
         match chain.file(&chain.dir.join(segment_name(last.segment_no + 1))) {
             Ok(_) => Err(Error::not_found(format_args!("{} is not the last any more", tail.reader.name().display()))),
             Err(error) if *error.kind() == ErrorKind::NotFound => Ok(()),
@@ -111,7 +114,7 @@ impl<E: Env> ReadOnlyChain<E> {
     /// Opens a view of the log in `dir`, with `keys` if it is encrypted.
     ///
     /// # Errors
-    /// [`Corruption`](crate::ErrorKind::Corruption) for a bad segment header or a missing segment; errors of the disk.
+    /// [`Corruption`](crate::ErrorKind::Corruption) for a bad segment header or a missing segment, or an I/O error.
     pub fn open(env: E, dir: &Path, keys: Option<KeyRing>) -> Result<ReadOnlyChain<E>> {
         let seen = Mutex::<E, _>::new(Seen { headers: Vec::new(), tail: None });
         let chain = ReadOnlyChain { dir: env.disk().absolute(dir), env, keys, seen };
@@ -119,7 +122,7 @@ impl<E: Env> ReadOnlyChain<E> {
         Ok(chain)
     }
 
-    /// Returns the number of the key of each segment, oldest first, 0 for a plain one.
+    /// Returns each segment's key ID, oldest first, with 0 for an unencrypted segment.
     pub fn key_ids(&self) -> Vec<u32> {
         self.seen.lock().headers.iter().map(|header| header.key_id).collect()
     }
@@ -175,7 +178,8 @@ impl<E: Env> ReadOnlyChain<E> {
         }
     }
 
-    /// Reads on in the last segment, without a listing. Returns false if the segments may have changed: that happens only at the two ends.
+    /// Reads on in the last segment, without a listing. Returns false if the segments may have changed: that happens
+    /// only at the two ends.
     fn read_on_unchanged(&self) -> bool {
         let mut seen = self.seen.lock();
         let is_there = |known: Option<&SegmentHeader>| {
@@ -271,7 +275,7 @@ impl<E: Env> SegmentChain<E> for ReadOnlyChain<E> {
         let path = self.dir.join(segment_name(reader.header().segment_no));
         match self.file(&path).and_then(|file| read_header(&file)) {
             Ok(Ok(header)) => Ok(header == *reader.header()),
-            // A file with a segment name has a complete header or a damaged one.
+            // A segment file's header is never partial, so it is either valid or corrupt.
             Ok(Err(_)) => Ok(true),
             Err(error) if *error.kind() == ErrorKind::NotFound => Ok(false),
             Err(error) => Err(error),

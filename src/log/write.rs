@@ -1,13 +1,14 @@
 //! The write path of [`Log`](super::Log): staging frames, making space, writing, leading a group.
 //!
-//! Called by the log's methods on the threads of its callers; `log` describes the locks, their order and the invariants.
+//! Runs on the caller's thread. The locks, lock order and invariants are documented in `handle`.
 //!
-//! **Space.** A frame is staged only where its segment's file already has bytes. Otherwise the appending thread makes space first: zeros
-//! after the file's end, or the next segment, whose file gets its space before the active segment is changed. If the device is full at that
-//! point, or the next file cannot be made, the append is refused and nothing has changed. `full` describes file systems where overwriting
-//! those bytes needs space too. Every other failed write or sync poisons the log.
+//! **Space.** A frame is staged only if its segment file is already allocated that far. Otherwise the appender first
+//! extends the file with zeros or rolls to the next segment, whose file is allocated before the active segment changes.
+//! If the disk is full or the file cannot be created, the append is rejected without side effects. `disk_full` handles
+//! file systems where overwrites also need space. Any other failed write or sync poisons the log.
 //!
-//! **One write a group:** its frames are copied into one buffer, which is cheaper for small records than a list of pieces (`pwritev`).
+//! **One write per group.** The frames are copied into a single buffer, which for small records is cheaper than
+//! vectored I/O (`pwritev`).
 //!
 //! **During a roll** `roll` determines which segment is written.
 
@@ -22,11 +23,11 @@ use crate::env::{DiskFile, Env, SyncKind};
 use crate::planted;
 use std::sync::atomic::Ordering;
 
-/// If a sync covers this many bytes, or this many are not durable yet, the space ahead is only allocated. Zeros save each sync a change of
-/// the file's block map, but cost as much as the data that overwrites them.
+/// Once a sync covers this many bytes, or this many are unsynced, space is preallocated without zeroing. Zeroing saves
+/// each sync a block map update, but costs as much as writing the data.
 const STREAM_BYTES: u64 = 128 << 10;
-/// The device is asked to start writing when half of the bytes that are not durable have been written since the last request, within these
-/// bounds. A small group is synced at once, and a stream costs few calls.
+/// Writeback starts once half of the unsynced bytes were written since it last started, clamped to these bounds. Small
+/// groups go straight to a sync, and streaming writes need few calls.
 const WRITEBACK_BYTES_MIN: u64 = 256 << 10;
 const WRITEBACK_BYTES_MAX: u64 = 2 << 20;
 /// Small parts of a direct payload are gathered up to this size, so that they are not written one by one.
@@ -105,7 +106,7 @@ impl<E: Env> LogInner<E> {
         Ok(end)
     }
 
-    /// Appends a frame through the stage.
+    /// Appends a frame through the write buffer.
     pub(super) fn append_staged(&self, append: &Append<'_>, len: usize, crc: Option<u32>) -> Result<Appended> {
         loop {
             let mut stage = self.stage.lock();
@@ -114,7 +115,8 @@ impl<E: Env> LogInner<E> {
                 let full = stage.len() >= self.options.buffer_bytes;
                 drop(stage);
                 if full && let Err(error) = self.relieve(appended.end.0) {
-                    // The frame was appended, and waits for space with the other staged ones. Only the next append is refused.
+                    // The frame was appended, and waits for space with the other staged ones. Only the next append is
+                    // refused.
                     self.check().map_err(|_| error)?;
                 }
                 return Ok(appended);
@@ -235,8 +237,8 @@ impl<E: Env> LogInner<E> {
         }
     }
 
-    /// Raises the segment's limit if the next one's file cannot be made for lack of a file descriptor, which is `error`. This lack is
-    /// temporary.
+    /// Raises the segment's limit if the next one's file cannot be made for lack of a file descriptor, which is
+    /// `error`. This lack is temporary.
     fn lengthen(&self, len: usize, error: Error) -> Result<()> {
         if !error.is_out_of_descriptors() || self.check().is_err() {
             return Err(error);
@@ -300,8 +302,8 @@ impl<E: Env> LogInner<E> {
         }
     }
 
-    /// Frees the space that was allocated ahead: all but a small part of the active segment, or all of it if the log is closed, and the
-    /// spares except the reserve. A failure costs only space.
+    /// Frees all spares except the reserve, and the active segment's preallocated space, keeping a small margin unless
+    /// the log is closed. A failure only wastes space.
     pub(super) fn trim(&self) {
         let mut rolling = self.rolling.lock();
         // Without a whole reserve the active segment's file is a part of it.
@@ -371,7 +373,7 @@ impl<E: Env> LogInner<E> {
         }
     }
 
-    /// Writes everything before `target`, although no caller waits for it, because the stage is full.
+    /// Writes everything before `target` to drain a full buffer, even though no caller is waiting.
     pub(super) fn relieve(&self, target: u64) -> Result<()> {
         let mut io = self.io.lock();
         self.check()?;
@@ -417,8 +419,8 @@ impl<E: Env> LogInner<E> {
         Ok(())
     }
 
-    /// Writes the batch taken from the stage, if there is one, to the active segment, or ahead to the next one. Frames without space stay
-    /// in the batch.
+    /// Writes the drained batch, if any, to the active segment or ahead to the next one. Frames that do not fit on disk
+    /// stay in the batch.
     pub(super) fn write_batch(&self, io: &mut ActiveSegment<E>) -> Result<()> {
         if io.batch.bytes.is_empty() {
             return Ok(());

@@ -1,31 +1,31 @@
-//! The payload of a FOOTER frame: the index of a sealed segment. Little-endian, as all of the log. Pure functions.
+//! The FOOTER frame payload, which holds a sealed segment's index. It is little-endian like the rest of the log, and
+//! all functions are pure.
 //!
-//! The log encodes it when it seals a segment with `LogOptions::index`. Readers, verification and the archive decode it, on any thread and
-//! any input. Decoding never panics, and allocates no more than the payload has.
+//! With `LogOptions::index`, the log encodes a footer when it seals a segment. Readers, verification and the archive
+//! decode it on any thread. Decoding accepts any input, never panics, and allocates no more than the payload size.
 //!
 //! | offset | size | field |
 //! |---|---|---|
 //! | 0 | 24 n | entries, oldest first: id (8), time (8), offset from the segment's base LSN (4), 0 (4) |
-//! | 24 n | 8 | frames of the caller (DATA, META, REWRITE) |
+//! | 24 n | 8 | number of user frames (DATA, META, REWRITE) |
 //! | + 8 | 8 | records: the sum of the counts of DATA frames |
-//! | + 16 | 8 | payload bytes of the caller's frames |
+//! | + 16 | 8 | total payload bytes in user frames |
 //! | + 24 | 8 | id of the first record of a DATA frame; if there is none, the next id |
 //! | + 32 | 8 | next id: after the last record of a DATA frame |
-//! | + 40 | 8 | time of the first frame of the caller, microseconds since 1970; 0 if there is none |
-//! | + 48 | 8 | time of the last frame of the caller; 0 if there is none |
+//! | + 40 | 8 | timestamp of the first user frame, microseconds since 1970; 0 if there is none |
+//! | + 48 | 8 | timestamp of the last user frame; 0 if there is none |
 //! | + 56 | 8 | CRC-64/NVME of the file from offset 0 to the start of the FOOTER frame, segment header included |
 //! | + 64 | 4 | n |
 //! | + 68 | 4 | length of this payload: 24 n + 72 |
 //!
-//! **Finding it.** The FOOTER is the last frame of its segment and ends without padding. So the four bytes before the segment's end are its
-//! payload's length, which gives the start of its frame. The frame is checked like any other, so a wrong length leads to bytes that fail
-//! the check.
+//! **Locating the footer.** The FOOTER is the last frame and has no padding, so the segment's last four bytes are its
+//! payload length, which gives the start of the frame. A wrong length is caught by the usual frame checksums.
 //!
-//! **Segments with a footer:** those of version 2 that were ended by a roll or a seal. Segments ended by a crash have none, nor have
-//! segments of a log without index.
+//! **Only version 2 segments** that were rolled or sealed have a footer. There is none if a crash ended the segment or
+//! indexing is disabled.
 //!
-//! **Entries** are as in [`SparseIndex`]: the first DATA frame, then each first one that begins 4096 bytes or more after the previous
-//! entry.
+//! **Entries** match [`SparseIndex`]: one for the first DATA frame, then one whenever a DATA frame starts at least 4096
+//! bytes after the previous entry.
 //!
 //! **Worked example.** One DATA frame of one record `hello`, id 7, time 1,000,000, at the base LSN, and a CRC-64 of 9:
 //! `0700000000000000 40420f0000000000 00000000 00000000 0100000000000000 0100000000000000 0500000000000000 0700000000000000
@@ -35,9 +35,9 @@ use super::super::format::{ALIGN, FRAME_BYTES, Fault, frame_bytes};
 use super::{IndexEntry, SegmentIndex, SparseIndex};
 use crate::base::coding::{Decoder, put_u32, put_u64};
 
-/// Bytes of an entry.
+/// Size of an index entry in bytes.
 pub const ENTRY_BYTES: usize = 24;
-/// Bytes of a footer's payload without entries.
+/// Size of the footer payload, excluding entries.
 pub const FOOTER_FIXED_BYTES: usize = 72;
 /// Bytes at the end of a segment that hold the length of its footer's payload.
 pub const FOOTER_LEN_BYTES: usize = 4;
@@ -46,12 +46,13 @@ const _: () = assert!(8 + 8 + 4 + 4 == ENTRY_BYTES && 8 * 8 + 4 + FOOTER_LEN_BYT
 const _: () = assert!(ENTRY_BYTES.is_multiple_of(ALIGN as usize) && FOOTER_FIXED_BYTES.is_multiple_of(ALIGN as usize));
 const _: () = assert!(FRAME_BYTES.is_multiple_of(ALIGN as usize), "a footer has no padding");
 
-/// Returns the bytes of the FOOTER frame of an index with `entries` entries.
+/// Returns the size of a FOOTER frame with `entries` index entries.
 pub const fn footer_frame_bytes(entries: usize) -> u64 {
     frame_bytes((entries * ENTRY_BYTES + FOOTER_FIXED_BYTES) as u64)
 }
 
-/// Returns the offset of the FOOTER frame, if there is one, in a segment that ends at offset `end` with the bytes `last`.
+/// Returns the offset of the FOOTER frame, if there is one, in a segment that ends at offset `end` with the bytes
+/// `last`.
 pub fn footer_start(last: [u8; FOOTER_LEN_BYTES], end: u64) -> Option<u64> {
     let len = u32::from_le_bytes(last);
     let is_len = len as usize >= FOOTER_FIXED_BYTES && (len as usize - FOOTER_FIXED_BYTES).is_multiple_of(ENTRY_BYTES);
@@ -97,7 +98,8 @@ impl Footer {
     /// Reads the payload of the FOOTER frame of a segment that begins at `base_lsn`.
     ///
     /// # Errors
-    /// [`Fault::Short`], [`Fault::Reserved`] or [`Fault::Contradiction`]; `payload` may hold anything.
+    /// [`Fault::Short`], [`Fault::Reserved`] or [`Fault::Contradiction`] if `payload` is invalid. Any input is safe to
+    /// pass.
     pub fn decode(payload: &[u8], base_lsn: u64) -> Result<Footer, Fault> {
         let (entries, fixed) = payload
             .len()

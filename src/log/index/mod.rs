@@ -1,17 +1,19 @@
-//! Finding a record or a time in a segment: [`SegmentIndex`], with a [`SparseIndex`] and a few counts.
+//! Lookup by record ID or timestamp within a segment. A [`SegmentIndex`] combines a [`SparseIndex`] with summary
+//! counts.
 //!
-//! The stage maintains the index of the segment being written, under the append lock. A sealed segment stores it in its footer. For a
-//! segment without a footer, a reader builds it by a scan. All three add the same frames, so the results are equal.
+//! The write buffer maintains the active segment's index under the append lock, a sealed segment stores it in its
+//! footer, and readers rebuild it by scanning if there is no footer. All three index the same frames, so the results
+//! are identical.
 //!
-//! **Invariants:** entries ascend in position and time. Every entry is the start of a DATA frame, and the first such frame has one. The
-//! next entry is the first DATA frame that begins [`STEP_BYTES`] or more after the last one. **Tripped by** `aof_index_points_past`.
-//! **Checked by** `entries_are_a_step_apart_and_found_from_both_sides`.
+//! **Invariants:** entries ascend in position and time. Every entry is the start of a DATA frame, and the first such
+//! frame has one. The next entry is the first DATA frame that begins [`STEP_BYTES`] or more after the last one.
+//! **Tripped by** `aof_index_points_past`. **Checked by** `entries_are_a_step_apart_and_found_from_both_sides`.
 
 pub mod format;
 
 use super::format::FrameKind;
 
-/// Minimum distance of two entries, in bytes of frames.
+/// Minimum distance between two entries, in bytes.
 pub const STEP_BYTES: u64 = 4096;
 
 /// The position of a DATA frame.
@@ -94,9 +96,9 @@ pub struct Noted {
 pub struct SegmentIndex {
     /// Entries by record and time.
     pub sparse: SparseIndex,
-    /// Frames of the caller.
+    /// Number of user frames.
     pub frames: u64,
-    /// Records of DATA frames.
+    /// Number of records in DATA frames.
     pub records: u64,
     /// Payload bytes of the caller's frames.
     pub payload_bytes: u64,

@@ -9,7 +9,7 @@
 //! | ... | the contents, encrypted by AES-256-GCM as message 0 |
 //! | 16 | the tag, which also covers the first 36 bytes |
 //!
-//! The key is derived as in [`crypt`](crate::log::crypt). A file that begins otherwise has its contents in the clear.
+//! The key is derived as described in [`crypt`](crate::log::crypt). A file without the magic prefix is plaintext.
 
 use crate::base::coding::{Decoder, put_u32};
 use crate::base::{Error, Result};
@@ -40,7 +40,7 @@ pub fn seal<E: Env>(env: &E, keys: Option<&KeyRing>, mut contents: Vec<u8>) -> V
 /// Returns the contents of the file at `path`, which has these `bytes`.
 ///
 /// # Errors
-/// The key is missing, or the file is damaged.
+/// Fails if the key is missing or the file is corrupt.
 pub fn unseal(keys: Option<&KeyRing>, path: &Path, bytes: &[u8]) -> Result<Vec<u8>> {
     let Some(rest) = bytes.strip_prefix(MAGIC) else { return Ok(bytes.to_vec()) };
     let damaged = || Error::corruption(path, 0, "it fails to decrypt");

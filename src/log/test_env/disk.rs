@@ -1,4 +1,5 @@
-//! [`TestDisk`]: the counts and faults that all kinds of [`Files`] have. Only images are really synced, since only they can crash.
+//! [`TestDisk`] adds counters and fault injection to every kind of [`Files`]. Only images are really synced, since only
+//! they can crash.
 
 use super::State;
 use super::image::ImageDisk;

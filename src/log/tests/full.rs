@@ -1,5 +1,5 @@
-//! A device that is full for a while, even for overwritten blocks, and a process without file descriptors. Appends may be refused, but the
-//! same handle continues afterwards.
+//! Tests a temporarily full disk, including failing overwrites, and file descriptor exhaustion. Appends may be
+//! rejected, but the handle stays usable.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Tests when the device is asked to start writing.
+//! Tests when writeback is started.
 
 use super::*;
 
