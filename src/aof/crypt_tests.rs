@@ -1,4 +1,4 @@
-//! Encrypted logs against a disk in memory: payloads are unreadable, no record is lost, and only the log's own bytes are accepted.
+//! Tests encrypted logs on an in-memory disk: payloads are unreadable, no record is lost, and tampering is rejected.
 
 use super::archive::image::archive_segment;
 use super::archive::object::ObjectReader;

@@ -1,4 +1,4 @@
-//! Names of the first release: the log was part of this module.
+//! Aliases for compatibility with the first release, in which the log was part of this module.
 #![allow(missing_docs, reason = "the present names have the documentation")]
 
 pub use super::cursor::From;

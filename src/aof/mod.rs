@@ -1,18 +1,19 @@
-//! Layer 3: [`Aof`], a store of records on the segmented log.
+//! Layer 3: [`Aof`], a record store built on the segmented log.
 //!
-//! The store gives records their ids, syncs them by strategy, keeps them by age and size, and archives sealed segments.
+//! The store assigns record IDs, syncs according to a flush strategy, applies age and size retention, and archives
+//! sealed segments.
 //!
 //! | file | job |
 //! |---|---|
 //! | `store` | [`Aof`] |
 //! | `record` | records within a frame |
-//! | `cursor` | records in order |
+//! | `cursor` | sequential reads |
 //! | `manifest` | the state of each segment |
-//! | `archive` | segments as objects in another place |
-//! | `tiered` | archived segments before local ones |
+//! | `archive` | segments in object storage |
+//! | `tiered` | one chain over archived and local segments |
 //! | `reader_pool` | limits on cursors and open segments |
 //!
-//! The rules R1 to R11, which files cite by number, are those of the log.
+//! Rules R1 to R11, cited in these files, are defined in the `log` module.
 
 pub mod archive;
 #[cfg(test)]

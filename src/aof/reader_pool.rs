@@ -1,12 +1,12 @@
-//! Limits for readers: [`ReaderPool`] counts cursors, keeps recently read segments open, and provides both.
+//! [`ReaderPool`] limits the number of cursors and caches recently read segments.
 //!
-//! [`ReaderPool`] is a chain over another chain. Cursors open segments through it and reuse the segments that were read recently, with their
-//! indexes. Called on any thread. Its lock is held while a small table is searched, and while a segment is opened.
+//! [`ReaderPool`] wraps another chain, so that cursors reuse open segments and their indexes. It is thread-safe, and
+//! holds its lock while searching a small table or opening a segment.
 //!
 //! **Invariants**
 //! - At most `cursors_max` cursors exist.
-//! - A segment that a cursor is reading (a pin) is never closed. So at most `segments_max` segments are open, or one for each cursor if
-//!   there are more cursors.
+//! - A segment that a cursor is reading (a pin) is never closed. So at most `segments_max` segments are open, or one
+//!   for each cursor if there are more cursors.
 //! - An idle segment is closed before it is truncated, so that its file can be reused.
 //!
 //! **Checked by** `readers_are_limited_and_segments_stay_open_for_the_next_one` and
@@ -103,7 +103,7 @@ impl<E: Env> ReaderPool<E> {
     /// Returns the record `id`.
     ///
     /// # Errors
-    /// [`LogError::Truncated`], [`LogError::NotYet`]; errors of reading.
+    /// [`LogError::Truncated`], [`LogError::NotYet`], or a read error.
     pub fn read(self: &Arc<Self>, id: u64) -> Result<Record> {
         let chain: Arc<dyn SegmentChain<E>> = self.clone();
         cursor::read_one(&chain, id)
@@ -163,8 +163,8 @@ impl<E: Env> SegmentChain<E> for ReaderPool<E> {
 
     fn open(&self, span: &SegmentMeta) -> Result<Arc<SegmentReader<E>>> {
         let known = self.table.lock().get(span.number).filter(|reader| reader.is_of(span));
-        // The span of an archived segment does not show whether a file that was opened before the segment left the disk is still that
-        // segment.
+        // The span of an archived segment does not show whether a file that was opened before the segment left the disk
+        // is still that segment.
         let known = match known {
             Some(reader) if span.salt == [0; 16] && !self.chain.is_current(&reader)? => None,
             known => known,

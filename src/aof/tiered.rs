@@ -2,8 +2,9 @@
 //!
 //! Cursors read through it and need not know where a segment is stored. Segments that are still on disk are read there.
 //!
-//! **Invariant:** a segment is among the archived ones before it leaves the disk. So a search looks at the local segments first, then at
-//! the archived ones, and always finds it. **Checked by** `cursor_reads_on_while_its_segment_is_archived_and_unlinked` and
+//! **Invariant:** a segment is among the archived ones before it leaves the disk. So a search looks at the local
+//! segments first, then at the archived ones, and always finds it. **Checked by**
+//! `cursor_reads_on_while_its_segment_is_archived_and_unlinked` and
 //! `a_tailing_reader_crosses_roll_truncation_and_archive`.
 
 use crate::ErrorKind;
@@ -16,21 +17,22 @@ use crate::log::types::Lsn;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The archived part of a log: where the log begins, and its archived segments. Called often, on any thread. All answers except
-/// [`open`](Self::open) come from memory.
+/// The archived part of a log: where the log begins, and its archived segments. Called often, on any thread. All
+/// answers except [`open`](Self::open) come from memory.
 pub trait ArchivedSegments: Send + Sync + 'static {
-    /// Returns the oldest record kept, or 0 if no limit is recorded. Readers skip earlier records of the oldest segment.
+    /// Returns the oldest record kept, or 0 if no limit is recorded. Readers skip earlier records of the oldest
+    /// segment.
     fn first_id(&self) -> u64;
 
-    /// Returns the archived segment at `at`, even if it is also on disk. Only segments with kept records count, and all of them have an
-    /// end.
+    /// Returns the archived segment at `at`, even if it is also on disk. Only segments with kept records count, and all
+    /// of them have an end.
     fn locate(&self, at: SegmentQuery) -> Option<SegmentMeta>;
 
     /// Opens the image of the archived segment `number`.
     ///
     /// # Errors
-    /// [`NotFound`](crate::ErrorKind::NotFound) if the segment was truncated; [`Corruption`](crate::ErrorKind::Corruption) if the object is
-    /// missing or damaged; errors of the archive.
+    /// [`NotFound`](crate::ErrorKind::NotFound) if the segment was truncated,
+    /// [`Corruption`](crate::ErrorKind::Corruption) if the object is missing or corrupt, or an archive error.
     fn open(&self, number: u64) -> Result<Box<dyn ReadAt>>;
 }
 

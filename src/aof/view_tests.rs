@@ -80,8 +80,8 @@ fn a_view_changes_nothing_and_sees_what_frames_say_is_durable() {
     assert_eq!(shown(all), [60]);
 }
 
-/// Returns a log in the middle of a roll, and a view opened before it. The later segment has no name yet. Its frames are after the end of
-/// the earlier segment, and are cut off there afterwards.
+/// Returns a log in the middle of a roll, and a view opened before it. The later segment has no name yet. Its frames
+/// are after the end of the earlier segment, and are cut off there afterwards.
 fn over_a_roll(segment_bytes: u64) -> (TestEnv, Arc<ReadOnlyChain<TestEnv>>, Lsn, Log<TestEnv>) {
     let env = TestEnv::default();
     let log = open_with(&env, segment_bytes);

@@ -1,12 +1,13 @@
-//! Decoded blocks of archived segments in memory: [`BlockCache`], limited in bytes.
+//! [`BlockCache`], a size-bounded in-memory cache of decoded blocks from archived segments.
 //!
 //! Called by readers on any thread. The lock is held for a map operation, never during a read of the archive.
 //!
-//! **Eviction:** the cache examines the `SEARCH` least recently used blocks, and evicts the first one whose segment has no reader. If all
-//! of these segments have readers, it evicts the least recently used block. Blocks returned to a reader stay valid after an eviction.
+//! **Eviction:** the cache examines the `SEARCH` least recently used blocks, and evicts the first one whose segment has
+//! no reader. If all of these segments have readers, it evicts the least recently used block. Blocks returned to a
+//! reader stay valid after an eviction.
 //!
-//! **Invariants:** the counted bytes are the sum of the blocks' sizes, and at most the limit. A block's content never changes.
-//! **Checked by** `the_longest_unused_goes_and_those_of_readers_last`.
+//! **Invariants:** the counted bytes are the sum of the blocks' sizes, and at most the limit. A block's content never
+//! changes. **Checked by** `the_longest_unused_goes_and_those_of_readers_last`.
 
 use crate::env::{Env, Mutex};
 use bytes::Bytes;
@@ -48,7 +49,7 @@ pub struct BlockCache<E: Env> {
 }
 
 impl<E: Env> BlockCache<E> {
-    /// Makes a cache for up to `bytes_max` bytes of blocks; 0 disables it.
+    /// Creates a cache that holds up to `bytes_max` bytes of blocks. A size of 0 disables it.
     pub fn new(bytes_max: usize) -> BlockCache<E> {
         let table = Mutex::<E, _>::new(Table::default());
         BlockCache { table, bytes_max, hits: AtomicU64::new(0), misses: AtomicU64::new(0) }

@@ -1,18 +1,19 @@
-//! An archive in a directory: [`FilesystemArchiveStorage`], each object a file whose path is its key.
+//! [`FilesystemArchiveStorage`], a directory-backed archive that stores each object as a file named by its key.
 //!
-//! Called as every [`ArchiveStorage`], on any thread. For a second disk or a mounted share, and as safe as that device is.
+//! It is intended for a second disk or a network share, and is as reliable as that device. Like any [`ArchiveStorage`],
+//! it can be called from any thread.
 //!
-//! **A put** writes the bytes to a temporary file in the object's directory and syncs it. It links the file to the object's name, which
-//! fails if the object exists. Then it removes the temporary name and syncs the directory. So an object is either absent or complete. On
-//! file systems without links, an empty file first reserves the object's name, and the temporary file replaces it. The keys of a log share
-//! a directory that only this log writes. Its temporary files come from interrupted puts, and are removed before the first put.
+//! **A put is atomic.** It writes and syncs a temporary file in the object's directory, hard-links it to the object's
+//! name (which fails if the object exists), removes the temporary name, and syncs the directory. Without hard links, it
+//! reserves the name with an empty file and renames the temporary file over it. Each log is the only writer of its
+//! directory, so any temporary files there are left over from interrupted puts and are removed before the first put.
 //!
-//! **The identity of the archive** is in the file `.archive` in the root: 32 random hexadecimal digits and a line feed. It is made when it
-//! is first needed. The root directory is made only when the archive is opened, so a root that is not mounted stays missing.
+//! **The archive ID** is 32 random hexadecimal digits and a newline, stored in `.archive` in the root and created on
+//! first use. The root is created only when the archive is opened, so an unmounted root is not recreated by accident.
 //!
-//! **Invariants:** every object is complete and was synced. No object is changed, and nothing outside the root is touched. **Checked by**
-//! `a_crash_anywhere_leaves_the_whole_object_or_none_and_no_litter`, `objects_are_put_once_read_by_range_listed_and_deleted` and
-//! `keys_that_reach_elsewhere_are_refused`.
+//! **Invariants:** every object is complete and was synced. No object is changed, and nothing outside the root is
+//! touched. **Checked by** `a_crash_anywhere_leaves_the_whole_object_or_none_and_no_litter`,
+//! `objects_are_put_once_read_by_range_listed_and_deleted` and `keys_that_reach_elsewhere_are_refused`.
 
 use super::{ArchiveId, ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
 use crate::base::{Error, Result};
@@ -33,7 +34,7 @@ const MARK: &str = ".archive";
 /// Longest key.
 const KEY_BYTES_MAX: usize = 1024;
 
-/// Objects as files under one directory.
+/// An archive that stores objects as files under one directory.
 ///
 /// ```
 /// use aidb::aof::archive::{ArchiveStorage, PutOutcome};
@@ -60,7 +61,7 @@ impl<E: Env> FilesystemArchiveStorage<E> {
     /// Opens the archive in `root`, creating the directory if there is none.
     ///
     /// # Errors
-    /// Errors of the disk.
+    /// Any I/O error.
     pub fn new(env: E, root: impl AsRef<Path>) -> Result<FilesystemArchiveStorage<E>> {
         let archive = FilesystemArchiveStorage::at(env, root.as_ref());
         let created = archive.env.disk().create_dir_all(&archive.root);
@@ -68,7 +69,7 @@ impl<E: Env> FilesystemArchiveStorage<E> {
         Ok(archive)
     }
 
-    /// Opens the archive in `root`. While that is missing, the archive is empty and takes no object.
+    /// Opens the archive in `root`. While the directory is missing, the archive is empty and rejects puts.
     pub(super) fn at(env: E, root: &Path) -> FilesystemArchiveStorage<E> {
         FilesystemArchiveStorage { root: env.disk().absolute(root), env, clean: Mutex::<E, _>::new(BTreeSet::new()) }
     }
@@ -152,7 +153,7 @@ impl<E: Env> FilesystemArchiveStorage<E> {
         Ok(PutOutcome::Created)
     }
 
-    /// Returns the identity of the archive. Makes it if it is missing or incomplete.
+    /// Returns the archive ID, creating it if it is missing or incomplete.
     fn mark(&self) -> io::Result<String> {
         let disk = self.env.disk();
         let path = self.root.join(MARK);
@@ -178,7 +179,7 @@ impl<E: Env> FilesystemArchiveStorage<E> {
 
         match self.publish(&temporary, &path) {
             Ok(()) => disk.sync_dir(&self.root).map(|()| mark),
-            // Another log has made the identity at the same time.
+            // Another log created the ID concurrently.
             Err(error) => {
                 let _ = disk.remove(&temporary);
                 read()?.ok_or(error)

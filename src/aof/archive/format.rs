@@ -1,12 +1,11 @@
-//! The bytes of an archived object: one sealed segment, compressed and encrypted in blocks that can be read alone. Pure
-//! functions over slices, little-endian.
+//! The archived object format: one sealed segment, compressed and encrypted in independently readable blocks.
 //!
-//! Encoders are called by [`object`](super::object)'s writer; decoders by its reader and fuzz targets, on any input: they never panic, and
-//! allocate at most a small multiple of the input's length.
+//! All functions are pure, and integers are little-endian. [`object`](super::object) uses the encoders and decoders.
+//! Decoders are fuzzed: they never panic, and allocate at most a small multiple of the input size.
 //!
-//! An object holds the **image** of a segment: its header, frames and footer as in the file, up to the end of the last frame. For an
-//! encrypted segment this is the decrypted image (see [`log::format`](crate::log::format)), in which every frame has the same offset as in
-//! the file. Encrypted frames would not compress. Because positions are equal, one reader serves files and objects.
+//! An object holds a segment's **image**: its header, frames and footer, up to the end of the last frame. Ciphertext
+//! does not compress, so an encrypted segment is decrypted first (see [`log::format`](crate::log::format)). Frame
+//! offsets are preserved, which lets one reader handle both files and objects.
 //!
 //! # An object
 //!
@@ -19,10 +18,10 @@
 //! | then | seal, 16 bytes |
 //! | end - 64 | trailer, 64 bytes |
 //!
-//! A block is compressed, or left raw if that is not smaller; then encrypted, and followed by its tag of 16 bytes. The number
-//! of a block is its nonce, and the header its associated data. The seal is the tag of an empty message of number 2^64 - 1,
-//! whose associated data are header, index, summary and the trailer's checksum of the image: it makes lengths, raw flags
-//! and summary as trustworthy as the blocks. Without a key there are no tags and the seal is 0.
+//! Each block is compressed unless that saves no space, then encrypted and followed by its 16-byte tag. The nonce is
+//! the block number and the associated data is the header. The seal authenticates lengths, raw flags and the summary:
+//! it is the tag of an empty message numbered 2^64 - 1, with the header, index, summary and image checksum from the
+//! trailer as associated data. Without a key, there are no tags and the seal is 0.
 //!
 //! # Header
 //!
@@ -78,10 +77,10 @@
 //! | 52 | 4 | CRC-32C of the object's salt and bytes 0..52 |
 //! | 56 | 8 | magic `AiDbObjE` |
 //!
-//! **Validity.** There is no torn object: stores put objects whole, and an upload is read back before it counts. Anything
-//! that fails is damage, or another object. A reader takes the header and the end, checks these, and then any block alone.
+//! **Validity.** Objects are never torn, because puts are atomic and read back before they are committed. A failed
+//! check means corruption or the wrong object. After checking the header and tail, a reader can read any block.
 //!
-//! **Evolution.** Zeros, codecs and versions are given meaning only by a new version, which older programs refuse.
+//! **Evolution.** Only a new version, which older readers reject, may add codecs or assign meaning to zero bytes.
 //!
 //! **Worked example.** The header of segment 7 of a log whose id is sixteen bytes 1, epoch 2, salt sixteen bytes 3, zstd, not encrypted, of
 //! an image of 5000 bytes; then an index of one raw block of 5000 bytes with checksum 0x04030201:
@@ -93,15 +92,15 @@ use crate::log::crypt::{KeyScope, Purpose};
 use crate::log::format::{HEADER_BYTES, KEY_CHECK_BYTES, TAG_BYTES};
 use std::fmt;
 
-/// Bytes of an object's header.
+/// Size of the object header in bytes.
 pub const OBJECT_HEADER_BYTES: usize = 128;
-/// Bytes of an image in a block.
+/// Uncompressed block size.
 pub const BLOCK_BYTES: usize = 64 << 10;
-/// Bytes of a block's entry in the index.
+/// Size of an index entry.
 pub const INDEX_ENTRY_BYTES: usize = 8;
-/// Bytes of the summary.
+/// Size of the summary.
 pub const SUMMARY_BYTES: usize = 56;
-/// Bytes of the trailer.
+/// Size of the trailer.
 pub const TRAILER_BYTES: usize = 64;
 /// The shortest object, which has no blocks.
 pub const OBJECT_BYTES_MIN: u64 = (OBJECT_HEADER_BYTES + SUMMARY_BYTES + TAG_BYTES + TRAILER_BYTES) as u64;
@@ -118,20 +117,20 @@ const _: () = assert!(88 + 40 == OBJECT_HEADER_BYTES && 4 + 4 == INDEX_ENTRY_BYT
 const _: () = assert!(8 + 4 + 4 + 4 + 4 + 8 + 8 + 8 + 4 + 4 + END_MAGIC.len() == TRAILER_BYTES);
 const _: () = assert!(((BLOCK_BYTES + TAG_BYTES) as u64) < RAW as u64);
 
-/// Why bytes are not a part of an archived object.
+/// The reason part of an archived object failed to decode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// Fewer bytes than the part needs.
     Short,
     /// The checksum fails.
     Checksum,
-    /// The magic is another one.
+    /// The magic number is wrong.
     Magic,
-    /// The checksum is good, but this program does not know the version.
+    /// The checksum matches, but the version is unsupported.
     Version(u8),
-    /// The checksum is good and a reserved field or codec is in use.
+    /// The checksum matches, but a reserved field or codec is used.
     Reserved,
-    /// The checksum is good and fields contradict each other or the object's length.
+    /// The checksum matches, but the fields are inconsistent with each other or with the object size.
     Contradiction,
 }
 
@@ -152,10 +151,10 @@ impl fmt::Display for Fault {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Codec {
-    /// Not at all.
+    /// No compression.
     #[default]
     Raw = 0,
-    /// Zstandard, each block a frame of its own.
+    /// Zstandard, with one frame per block.
     Zstd = 1,
 }
 
@@ -174,7 +173,7 @@ pub struct ObjectHeader {
     pub salt: [u8; 16],
     /// The master key that the object's key is derived from, 0 = not encrypted.
     pub key_id: u32,
-    /// Bytes of the segment's image.
+    /// Size of the segment image in bytes.
     pub image_bytes: u64,
     /// Distinguishes the right master key from a wrong one; 0 if there is none.
     pub key_check: [u8; KEY_CHECK_BYTES],
@@ -203,7 +202,7 @@ impl ObjectHeader {
     /// Reads a header from the start of `bytes`.
     ///
     /// # Errors
-    /// The [`Fault`]; `bytes` may hold anything.
+    /// Returns a [`Fault`] if `bytes` is invalid. Any input is safe to pass.
     pub fn decode(bytes: &[u8]) -> Result<ObjectHeader, Fault> {
         let header: &[u8; OBJECT_HEADER_BYTES] = bytes.first_chunk().ok_or(Fault::Short)?;
         if header[4..11] != MAGIC {
@@ -246,8 +245,8 @@ impl ObjectHeader {
         Ok(decoded)
     }
 
-    /// Finds the one changed byte that explains why the header at the start of `bytes` fails its checksum. Returns its offset and the
-    /// corrected header.
+    /// Finds the one changed byte that explains why the header at the start of `bytes` fails its checksum. Returns its
+    /// offset and the corrected header.
     pub fn repair(bytes: &[u8]) -> Option<(usize, ObjectHeader)> {
         let header: &[u8; OBJECT_HEADER_BYTES] = bytes.first_chunk()?;
         let stored = get_u32(header, 0)?;
@@ -256,7 +255,8 @@ impl ObjectHeader {
         repaired(header, flips_of_checksum(stored, found, 0).into_iter().chain(fields), ObjectHeader::decode)
     }
 
-    /// Returns the offsets in the stored block `number` where one changed byte would explain that its checksum is not `crc`.
+    /// Returns the offsets in the stored block `number` where one changed byte would explain that its checksum is not
+    /// `crc`.
     pub fn locate_in_block(&self, number: u64, stored: &[u8], crc: u32) -> Vec<usize> {
         let before = size_of_val(&number) + self.salt.len();
         let found = self.block_crc(number, stored);
@@ -316,8 +316,8 @@ pub fn put_entry(index: &mut Vec<u8>, stored_bytes: u32, raw: bool, crc: u32) {
 /// Reads an index whose object has `header` and an index at `index_offset`.
 ///
 /// # Errors
-/// [`Fault::Contradiction`] if the blocks do not exactly fill the space between header and index, or if a block cannot hold its part of the
-/// image.
+/// [`Fault::Contradiction`] if the blocks do not exactly fill the space between header and index, or if a block cannot
+/// hold its part of the image.
 pub fn decode_index(index: &[u8], header: &ObjectHeader, index_offset: u64) -> Result<Vec<Block>, Fault> {
     if index.len() as u64 != header.blocks().saturating_mul(INDEX_ENTRY_BYTES as u64) {
         return Err(Fault::Contradiction);
@@ -349,11 +349,11 @@ pub struct ObjectSummary {
     pub base_lsn: u64,
     /// Where the next segment begins.
     pub end_lsn: u64,
-    /// The first record number expected.
+    /// Expected ID of the first record.
     pub base_id: u64,
     /// The id after the last record.
     pub next_id: u64,
-    /// No later than the first frame's time, microseconds since 1970.
+    /// Lower bound on the first frame's timestamp, in microseconds since 1970.
     pub base_ts: u64,
     /// Time of the last frame.
     pub max_ts: u64,
@@ -376,7 +376,7 @@ impl ObjectSummary {
     /// Reads a summary of an image of `image_bytes` from the start of `bytes`.
     ///
     /// # Errors
-    /// The [`Fault`]; `bytes` may hold anything.
+    /// Returns a [`Fault`] if `bytes` is invalid. Any input is safe to pass.
     pub fn decode(bytes: &[u8], image_bytes: u64) -> Result<ObjectSummary, Fault> {
         let number = |at: usize| get_u64(bytes, 8 * at).ok_or(Fault::Short);
         let summary = ObjectSummary {
@@ -438,7 +438,7 @@ impl Trailer {
     /// Reads the trailer of an object of `object_bytes` and `salt` from the start of `bytes`.
     ///
     /// # Errors
-    /// The [`Fault`]; `bytes` may hold anything.
+    /// Returns a [`Fault`] if `bytes` is invalid. Any input is safe to pass.
     pub fn decode(bytes: &[u8], salt: &[u8; 16], object_bytes: u64) -> Result<Trailer, Fault> {
         let trailer: &[u8; TRAILER_BYTES] = bytes.first_chunk().ok_or(Fault::Short)?;
         if trailer[56..] != END_MAGIC {
@@ -466,8 +466,8 @@ impl Trailer {
         if lengths_agree { Ok(decoded) } else { Err(Fault::Contradiction) }
     }
 
-    /// Finds the one changed byte that explains why the trailer at the start of `bytes` cannot be decoded. Returns its offset and the
-    /// corrected trailer.
+    /// Finds the one changed byte that explains why the trailer at the start of `bytes` cannot be decoded. Returns its
+    /// offset and the corrected trailer.
     pub fn repair(bytes: &[u8], salt: &[u8; 16], object_bytes: u64) -> Option<(usize, Trailer)> {
         let trailer: &[u8; TRAILER_BYTES] = bytes.first_chunk()?;
         let stored = get_u32(trailer, 52)?;
@@ -488,8 +488,8 @@ fn flips_of_checksum(stored: u32, found: u32, at: usize) -> Option<Flip> {
     Some(Flip { at: at + byte, mask: *mask })
 }
 
-/// Returns the one-byte changes in `len` bytes that would explain why their checksum is `found` instead of `stored`. Changes in the first
-/// `before` bytes are skipped, and offsets are counted from `from` there.
+/// Returns the one-byte changes in `len` bytes that would explain why their checksum is `found` instead of `stored`.
+/// Changes in the first `before` bytes are skipped, and offsets are counted from `from` there.
 fn flips(stored: u32, found: u32, len: usize, before: usize, from: usize) -> impl Iterator<Item = Flip> {
     let flips = locate_crc32c(stored, found, len).into_iter();
     flips.filter_map(move |flip| Some(Flip { at: flip.at.checked_sub(before)? + from, ..flip }))
@@ -515,8 +515,8 @@ fn only<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
     if items.next().is_none() { Some(first) } else { None }
 }
 
-/// Finds the one changed byte that explains why the checksum of `bytes` is not `crc`; `bytes` has index, summary and seal. Returns its
-/// offset and the corrected bytes.
+/// Finds the one changed byte that explains why the checksum of `bytes` is not `crc`; `bytes` has index, summary and
+/// seal. Returns its offset and the corrected bytes.
 pub fn repair_index(salt: &[u8; 16], bytes: &[u8], crc: u32) -> Option<(usize, Vec<u8>)> {
     let flips = flips(crc, index_crc(salt, bytes), salt.len() + bytes.len(), salt.len(), 0);
     let flip = only(flips)?;

@@ -1,6 +1,6 @@
-//! Deletes objects from the archive: those of abandoned attempts, and those of segments that are no longer kept.
+//! Archive garbage collection: deletes objects from abandoned uploads and from expired or truncated segments.
 //!
-//! Steps of the [`Archiver`], on the store's background thread.
+//! The [`Archiver`] runs these steps on the store's background thread.
 //!
 //! ```text
 //! attempt abandoned -> delete -> commit collected -> at the next open: delete again -> commit dropped
@@ -8,14 +8,14 @@
 //! ```
 //!
 //! **Invariants**
-//! - Only objects listed in the manifest are deleted, never others found by listing the archive. Such an object may belong to an attempt
-//!   that is about to succeed, or to another copy of the log.
-//! - The key of an attempt stays listed as long as a late put may still create its object: until the object was deleted in two separate
-//!   runs of the store.
+//! - Only objects listed in the manifest are deleted, never others found by listing the archive. Such an object may
+//!   belong to an attempt that is about to succeed, or to another copy of the log.
+//! - The key of an attempt stays listed as long as a late put may still create its object: until the object was deleted
+//!   in two separate runs of the store.
 //! - An object is deleted when it has no reader, oldest first. It cannot be opened once its deletion is due.
 //!
-//! **Tripped by** `aof_archive_collect_unlisted`, `aof_archive_attempt_forgotten`, `aof_archive_remote_deleted_under_reader` and
-//! `aof_archive_expired_goes_on`.
+//! **Tripped by** `aof_archive_collect_unlisted`, `aof_archive_attempt_forgotten`,
+//! `aof_archive_remote_deleted_under_reader` and `aof_archive_expired_goes_on`.
 
 use super::upload::{Archiver, Progress, log_prefix, moved, with_status};
 use crate::aof::manifest::{Attempt, AttemptStatus, Edit, ManifestState, SegmentEntry, SegmentStatus};
@@ -115,7 +115,8 @@ impl<E: Env> Archiver<E> {
         Ok(Progress::Worked)
     }
 
-    /// Returns an attempt whose object must be deleted, and whether the manifest has this object as its segment's archived copy.
+    /// Returns an attempt whose object must be deleted, and whether the manifest has this object as its segment's
+    /// archived copy.
     fn due(&self, state: &ManifestState) -> Option<(String, Attempt, bool)> {
         let is_due = |key: &String, status| match status {
             AttemptStatus::Live => false,

@@ -1,4 +1,4 @@
-//! The archive was replaced by another one: nothing is put there, no local segment is lost, and archiving catches up later.
+//! Tests a swapped archive: nothing is uploaded to it, no local segment is lost, and archiving catches up later.
 
 use super::lifecycle_tests::{DIR, Store, archived, lose_manifest, new, open};
 use super::test_storage::TestStorage;

@@ -1,12 +1,12 @@
 //! Builds the archived object of a sealed segment: [`archive_segment`].
 //!
-//! Called by the store's background thread. Every frame is read, checked and, in an encrypted segment, decrypted on the way. So damage is
-//! found before the archived copy becomes the only one.
+//! Runs on the store's background thread. Every frame is read, verified and, if necessary, decrypted, so corruption is
+//! detected before the archived copy becomes the only one.
 //!
-//! **Invariants:** the image of an unencrypted segment equals the file up to the end of its last frame, byte for byte. The image of an
-//! encrypted one has every frame at the same offset. It differs in the key fields of its header, in payloads, tags and checksums of its
-//! frames, and in the CRC-64 of its footer, which covers the image. **Checked by** `an_archived_segment_reads_as_the_local_one` and
-//! `sealed_segments_leave_the_disk_and_are_read_as_before`.
+//! **Invariants:** the image of an unencrypted segment equals the file up to the end of its last frame, byte for byte.
+//! The image of an encrypted one has every frame at the same offset. It differs in the key fields of its header, in
+//! payloads, tags and checksums of its frames, and in the CRC-64 of its footer, which covers the image. **Checked by**
+//! `an_archived_segment_reads_as_the_local_one` and `sealed_segments_leave_the_disk_and_are_read_as_before`.
 
 use super::format::ObjectSummary;
 use super::object::{ObjectFile, ObjectSpec, ObjectWriter};
@@ -22,13 +22,13 @@ use crate::log::segment::frame_location;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Builds the object of the sealed `segment` in a temporary file at `path`. It is compressed with zstd's `compression_level` 1..=22 if
-/// there is one, and encrypted with the current key of `keys` if there are any.
+/// Builds the object of the sealed `segment` in a temporary file at `path`. It is compressed with zstd's
+/// `compression_level` 1..=22 if there is one, and encrypted with the current key of `keys` if there are any.
 ///
 /// # Errors
-/// [`Corruption`](crate::ErrorKind::Corruption) with the segment's file and the offset of a bad frame;
-/// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the segment is still being written; errors of the disk. The temporary file is
-/// removed.
+/// [`Corruption`](crate::ErrorKind::Corruption) with the file and offset of a bad frame,
+/// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the segment is still active, or an I/O error. The
+/// temporary file is removed on failure.
 pub fn archive_segment<E: Env>(
     env: &E,
     segment: &Arc<SegmentReader<E>>,

@@ -1,4 +1,4 @@
-//! The lifecycle of segments against a disk and an archive in memory: every crash, every fault of the archive, every planted bug.
+//! Tests the segment lifecycle on an in-memory disk and archive, with every crash point, archive fault and planted bug.
 
 use super::ArchiveStorage;
 use super::reconcile::{ReconcileReport, Source, prepare};

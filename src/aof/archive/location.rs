@@ -1,6 +1,7 @@
-//! Opens the storage that an operator names: a directory, or `s3://BUCKET/PREFIX`.
+//! Opens an operator-supplied storage location, which is either a directory or `s3://BUCKET/PREFIX`.
 //!
-//! The variables of AWS give keys, region and endpoint. An endpoint without TLS must be on this machine, unless `AWS_ALLOW_HTTP` is `true`.
+//! Credentials, region and endpoint come from the AWS environment variables. A non-TLS endpoint must be on this machine
+//! unless `AWS_ALLOW_HTTP` is `true`.
 
 use super::retrying::Retrying;
 use super::{ArchiveStorage, FilesystemArchiveStorage};
@@ -10,7 +11,7 @@ use std::sync::Arc;
 
 const S3: &str = "s3://";
 
-/// Returns whether a location is no directory.
+/// Returns whether a location is a URL rather than a directory.
 pub fn is_remote(location: &str) -> bool {
     location.contains("://")
 }
@@ -18,7 +19,7 @@ pub fn is_remote(location: &str) -> bool {
 /// Checks that this build can open a location.
 ///
 /// # Errors
-/// It cannot; the text says why.
+/// Fails with an explanation if the location is unsupported.
 pub fn check(location: &str) -> Result<()> {
     let why = match location.starts_with(S3) {
         true if !cfg!(feature = "s3") => "this program was built without S3; build it with --features s3",
@@ -31,7 +32,7 @@ pub fn check(location: &str) -> Result<()> {
 /// Opens a location. A missing directory is created.
 ///
 /// # Errors
-/// As [`check`]; the settings of S3 are wrong, or the disk fails.
+/// Same as [`check`], plus invalid S3 settings and I/O errors.
 pub fn open<E: Env>(env: E, location: &str) -> Result<Arc<dyn ArchiveStorage>> {
     check(location)?;
     #[cfg(feature = "s3")]
@@ -44,11 +45,11 @@ pub fn open<E: Env>(env: E, location: &str) -> Result<Arc<dyn ArchiveStorage>> {
     Ok(Arc::new(FilesystemArchiveStorage::new(env, location)?))
 }
 
-/// Opens a location for a long transfer. A missing directory stays missing. The outages of a bucket are waited out for minutes, unless
-/// the caller `gives_up`.
+/// Opens a location for a long transfer, without creating a missing directory. Requests are retried for several minutes
+/// during a bucket outage, unless `gives_up` returns true.
 ///
 /// # Errors
-/// As [`check`]; the settings of S3 are wrong.
+/// Same as [`check`], plus invalid S3 settings.
 pub fn connect<E: Env>(
     env: E,
     location: &str,

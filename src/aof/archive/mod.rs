@@ -3,9 +3,10 @@
 //! Called by the log's background thread (upload, collection) and by cursors (reads); implementations may block, retry
 //! and be called from several threads at once.
 //!
-//! **The log requires** that [`put_new`](ArchiveStorage::put_new) never replaces an object, and that an object which it has created can be
-//! [`read`](ArchiveStorage::read) until it is deleted. **The log does not assume** that a failed call had no effect, that its effect came
-//! before the error, or that bytes are returned unchanged. So it verifies uploads by reading them back.
+//! **The log requires** that [`put_new`](ArchiveStorage::put_new) never replaces an object, and that an object which it
+//! has created can be [`read`](ArchiveStorage::read) until it is deleted. **The log does not assume** that a failed
+//! call had no effect, that its effect came before the error, or that bytes are returned unchanged. So it verifies
+//! uploads by reading them back.
 
 #[cfg(feature = "s3")]
 pub mod s3;
@@ -48,7 +49,7 @@ use crate::base::Result;
 use std::fmt::Debug;
 use std::ops::Range;
 
-/// Names of the first release.
+/// Alias kept for compatibility with the first release.
 #[doc(hidden)]
 pub use self::ArchiveId as Place;
 #[doc(hidden)]
@@ -75,13 +76,13 @@ pub struct ObjectInfo {
 /// The identity of an archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ArchiveId {
-    /// Its location for people: a path or an address.
+    /// A human-readable location: a path or URL.
     pub name: String,
-    /// One line that stays the same as long as it is the same archive, whatever its name.
+    /// A single-line identifier that stays the same even if the archive is renamed.
     pub id: String,
 }
 
-/// The bytes of an object to be put. The storage reads them while it sends them.
+/// The contents of an object to upload, which the storage reads as it sends them.
 pub trait ObjectSource {
     /// Returns the object's length.
     fn bytes(&self) -> u64;
@@ -89,7 +90,7 @@ pub trait ObjectSource {
     /// Fills `buffer` from `offset`.
     ///
     /// # Errors
-    /// Errors of reading.
+    /// Any read error.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<()>;
 }
 
@@ -105,12 +106,12 @@ impl ObjectSource for &[u8] {
     }
 }
 
-/// A store of immutable objects under keys of `a-z0-9/-.`.
+/// A store of immutable objects, whose keys consist of the characters `a-z0-9/-.`.
 ///
 /// Errors are [`LogError::RemoteStorage`](crate::log::LogError::RemoteStorage) unless stated otherwise.
 pub trait ArchiveStorage: Debug + Send + Sync + 'static {
-    /// Returns the identity of the current archive. A log puts its segments only where its other segments are. By default `None`, which
-    /// disables the check.
+    /// Returns the archive's identity, which the log uses to make sure that all its segments go to the same archive.
+    /// The default returns `None`, which disables the check.
     ///
     /// # Errors
     /// The store could not be reached, or does not exist.

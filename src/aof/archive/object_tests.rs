@@ -1,4 +1,4 @@
-//! Archived objects against a store in memory: every combination of compression and encryption, and every damage.
+//! Tests archived objects in memory, with every combination of compression and encryption and every kind of corruption.
 
 use super::format::{BLOCK_BYTES, ObjectSummary};
 use super::object::{ObjectFile, ObjectReader, ObjectSpec, ObjectWriter};

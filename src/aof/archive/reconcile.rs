@@ -1,26 +1,28 @@
 //! Reconciles manifest, directory and archive when a store is opened.
 //!
-//! Called by the store's open on its thread, in two parts. [`prepare`] runs before the log is opened, because opening would begin a new log
-//! if files are missing. [`Prepared::reconcile`] runs after it.
+//! Runs on the opening thread in two phases. [`prepare`] runs before the log is opened, because opening would create a
+//! new log if files were missing, and [`Prepared::reconcile`] runs afterwards.
 //!
 //! | manifest | directory | result |
 //! |---|---|---|
 //! | none | empty | a new log |
 //! | none | segments | the manifest is rebuilt from the local segments, and from the archive for older ones |
-//! | of a log | empty | refused: the directory was lost, and a new log would take its name |
-//! | of a log | newest segments missing | refused, with the name of the file |
-//! | of a log | older ones missing | read from the archive if they are there, else refused, with the name of the file |
-//! | of a log | a segment ends elsewhere than its entry says | refused, with the name of the next file |
-//! | damaged | any | refused by the manifest, with the remedy |
+//! | present | empty | error: the directory was lost, and a new log would take its place |
+//! | present | newest segments missing | error naming the file |
+//! | present | older segments missing | read from the archive if possible, otherwise an error naming the file |
+//! | present | a segment's end disagrees with its entry | error naming the next file |
+//! | corrupt | any | manifest error that explains the remedy |
 //!
-//! **Rebuilding** goes backwards from the oldest local segment. The object of the segment before it must end where that begins, in position
-//! and id. A single candidate is accepted if the checksums of header, index and trailer are good. Of several candidates, each is read
-//! whole, and the first complete one is accepted, because the others were never finished. The entry gets both checksums from the object,
-//! and each later read is compared with them. Segments below the first gap are reported and left alone. The first id, the fence and the
-//! pins are lost with the manifest, so truncated records that were not yet deleted become visible again.
+//! **Rebuilding** works backwards from the oldest local segment, requiring each object to end at the position and ID
+//! where the next segment begins. A lone candidate is accepted if its header, index and trailer checksums match.
+//! Multiple candidates are read in full, and the first complete one is accepted, since the others are unfinished
+//! uploads. The entry takes both checksums from the object, and later reads are checked against them. Segments below
+//! the first gap are reported and left alone. The first ID, fence and pins are lost with the manifest, so records that
+//! were truncated but not yet deleted reappear.
 //!
-//! **Invariant:** this module deletes only temporary files, local files of truncated segments, and local files of archived segments before
-//! a gap. **Checked by** `every_crash_leaves_every_record_readable_once` and `a_truncation_that_was_cut_off_is_finished`.
+//! **Invariant:** this module deletes only temporary files, local files of truncated segments, and local files of
+//! archived segments before a gap. **Checked by** `every_crash_leaves_every_record_readable_once` and
+//! `a_truncation_that_was_cut_off_is_finished`.
 
 use super::identity::KnownArchive;
 use super::object::ObjectReader;
@@ -40,7 +42,7 @@ use std::sync::Arc;
 /// An archive that can restore a lost manifest.
 #[derive(Clone, Copy, Debug)]
 pub struct Source<'a> {
-    /// The store of objects.
+    /// The object store.
     pub storage: &'a Arc<dyn ArchiveStorage>,
     /// The common prefix of all keys.
     pub prefix: &'a str,
@@ -59,7 +61,8 @@ pub struct ReconcileReport {
     pub missing_local: u64,
     /// After a rebuild: numbers of segments below a gap in the archive. Their objects are left alone and not read.
     pub beyond_gap: Vec<u64>,
-    /// After a rebuild: number of this log's objects without an entry, because they are unfinished or their segments are also local.
+    /// After a rebuild: number of this log's objects without an entry, because they are unfinished or their segments
+    /// are also local.
     pub unlisted: u64,
 }
 
@@ -72,11 +75,12 @@ pub struct Prepared<E: Env> {
     missing_local: u64,
 }
 
-/// Opens the manifest of the store in `dir` and checks that the directory matches it. The caller holds the directory's lock.
+/// Opens the manifest of the store in `dir` and checks that the directory matches it. The caller holds the directory's
+/// lock.
 ///
 /// # Errors
-/// [`Corruption`](ErrorKind::Corruption) with the missing segment file, or with the damage of the manifest and the remedy; errors of the
-/// disk.
+/// [`Corruption`](ErrorKind::Corruption) naming the missing segment file, or describing the manifest corruption and its
+/// remedy. I/O errors are propagated.
 pub fn prepare<E: Env>(env: &E, dir: &Path) -> Result<Prepared<E>> {
     let disk = env.disk();
     disk.create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
@@ -146,9 +150,9 @@ impl<E: Env> Prepared<E> {
     /// Reconciles manifest, `log` and archive. A lost manifest is rebuilt, with the archive `source` if there is one.
     ///
     /// # Errors
-    /// [`Corruption`](ErrorKind::Corruption) with the file of a segment that neither the directory nor the archive has;
-    /// [`InvalidArgument`](ErrorKind::InvalidArgument) if there are archived segments and no `source`; errors of the archive, after which
-    /// the open can be repeated.
+    /// [`Corruption`](ErrorKind::Corruption) naming a segment that is in neither the directory nor the archive,
+    /// [`InvalidArgument`](ErrorKind::InvalidArgument) if there are archived segments but no `source`, or an archive
+    /// error, after which the open can be retried.
     pub fn reconcile(self, log: &Log<E>, source: Option<Source<'_>>) -> Result<(Arc<Manifest<E>>, ReconcileReport)> {
         let segments = log.segments();
         let Some(oldest) = segments.first() else { unreachable!("an open log has a segment") };
@@ -192,7 +196,8 @@ impl<E: Env> Prepared<E> {
         Ok(())
     }
 
-    /// Refuses local segments that end elsewhere than their entries say. A lost write can bring back an earlier header of the successor.
+    /// Refuses local segments that end elsewhere than their entries say. A lost write can bring back an earlier header
+    /// of the successor.
     fn check_ends(&self, env: &E, segments: &[SegmentInfo]) -> Result<()> {
         let state = self.manifest.state();
         planted!(env, "aof_entry_end_unchecked" => return Ok(()));
@@ -211,8 +216,8 @@ impl<E: Env> Prepared<E> {
 
     /// Searches for the objects of segments whose upload was under way, and whose files are missing.
     ///
-    /// A local file is removed only after the commit that its segment is archived. If that commit was lost to damage, a complete object
-    /// exists.
+    /// A local file is removed only after its segment is committed as archived, so a complete object exists even if
+    /// corruption destroyed that commit.
     fn adopt(&self, oldest: &SegmentInfo, source: Option<Source<'_>>) -> Result<()> {
         let state = self.manifest.state();
         let is_lost = |entry: &&SegmentEntry| {
@@ -333,7 +338,7 @@ fn choose(
         let read = inspect(source, log_id, number, end, candidate, candidates.len() > 1);
         match read {
             Ok(entry) => return Ok(Some(entry)),
-            // The object is unfinished, damaged or from another open of the log. Failures of the archive itself are returned instead.
+            // The object is incomplete, corrupt or from another epoch. Errors from the archive itself are propagated.
             Err(error) if error.is_corruption() || *error.kind() == ErrorKind::NotFound => {
                 tracing::warn!(%error, key = candidate.key, "an archived object is not taken");
             }

@@ -1,13 +1,13 @@
 //! Reading archived segments: [`RemoteSegments`] finds and opens them for a [`TieredChain`].
 //!
-//! Called by cursors on any thread. An archived segment is read like a local one, from the image in its object. Blocks come from the cache
-//! or from the archive. A read of the archive also fetches following blocks: 1 block after a jump, twice as many with each read that
-//! continues where the last one ended, at most 16 (1 MiB).
+//! Cursors on any thread read an archived segment's image just like a local file, with blocks coming from the cache or
+//! the archive. Readahead starts at 1 block after a seek and doubles with each sequential read, up to 16 blocks (1
+//! MiB).
 //!
 //! **Invariants**
 //! - A segment has one image while any reader holds it, and its object is not deleted meanwhile.
 //! - A segment cannot be opened once the deletion of its object is due.
-//! - If an object is missing or damaged, only the reads of its bytes fail, and their errors name its key.
+//! - A missing or corrupt object fails only the reads that need it, with errors that name its key.
 //!
 //! **Tripped by** `aof_archive_remote_deleted_under_reader`. **Checked by**
 //! `missing_or_damaged_objects_are_named_and_nothing_else_is_lost`.
@@ -32,11 +32,11 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
-/// Names of the first release.
+/// Alias kept for compatibility with the first release.
 #[doc(hidden)]
 pub use self::RemoteSegments as Remote;
 
-/// Most blocks read ahead with one read of the archive.
+/// Maximum readahead, in blocks.
 const AHEAD_BLOCKS_MAX: u64 = 16;
 
 /// The state of open segments.
@@ -59,7 +59,8 @@ pub struct RemoteSegments<E: Env> {
 }
 
 impl<E: Env> RemoteSegments<E> {
-    /// Reads the segments that `manifest` lists as archived in `storage`, with `keys`, and keeps up to `cache_bytes` of decoded blocks.
+    /// Reads the segments that `manifest` lists as archived in `storage`, with `keys`, and keeps up to `cache_bytes` of
+    /// decoded blocks.
     pub fn new(
         env: E,
         storage: Arc<dyn ArchiveStorage>,
@@ -133,18 +134,19 @@ impl<E: Env> RemoteSegments<E> {
         self.manifest.with(|state| state.entries.get(&number).is_some_and(is_archived))
     }
 
-    /// Returns true if the object of segment `number` was archived and another process has deleted it. That process does not know the
-    /// readers here.
+    /// Returns true if the object of segment `number` was archived and another process has deleted it. That process
+    /// does not know the readers here.
     pub(crate) fn has_lost(&self, number: u64) -> bool {
         self.manifest.refresh().is_ok() && !self.has(number)
     }
 
-    /// Reads the whole object of the archived segment `number`, bypassing the cache, and checks every byte of it. Adds all damage to
-    /// `report`, and returns true if there is none.
+    /// Verifies every byte of archived segment `number`, bypassing the cache. Adds any corruption to `report`, and
+    /// returns true if there was none.
     ///
     /// # Errors
     /// [`NotFound`](ErrorKind::NotFound) if the segment is not archived or is being deleted;
-    /// [`EncryptionError`](crate::log::LogError::EncryptionError) if the key is missing or different; the archive could not be reached.
+    /// [`EncryptionError`](crate::log::LogError::EncryptionError) if the key is missing or different; the archive could
+    /// not be reached.
     pub(crate) fn verify(&self, number: u64, report: &mut VerifyReport) -> Result<bool> {
         let _held = self.hold(number)?;
         let is_wanted = |entry: &&SegmentEntry| is_archived(entry);
@@ -167,7 +169,7 @@ impl<E: Env> RemoteSegments<E> {
         Ok(is_clean)
     }
 
-    /// Prevents that segments up to `number` are opened. Returns false if one still has a reader.
+    /// Prevents segments up to `number` from being opened. Returns false if one still has a reader.
     pub(super) fn close(&self, number: u64) -> bool {
         let mut open = self.open.lock();
         open.closed_below = open.closed_below.max(number + 1);
@@ -332,7 +334,8 @@ impl ArchivedSegments for Nowhere {
     }
 }
 
-/// Returns the segments of `log`, after the older ones that `manifest` lists as archived, which are read through `remote`.
+/// Returns the segments of `log`, after the older ones that `manifest` lists as archived, which are read through
+/// `remote`.
 pub fn chain<E: Env>(
     log: Log<E>,
     manifest: Arc<dyn ManifestSource>,
@@ -341,7 +344,8 @@ pub fn chain<E: Env>(
     joined(log.env().clone(), Arc::new(LocalChain(log)), manifest, remote)
 }
 
-/// Returns the segments of `local`, after the older ones that `manifest` lists as archived, which are read through `remote`.
+/// Returns the segments of `local`, after the older ones that `manifest` lists as archived, which are read through
+/// `remote`.
 pub fn joined<E: Env>(
     env: E,
     local: Arc<dyn SegmentChain<E>>,
@@ -374,8 +378,8 @@ impl<E: Env> ArchivedSegments for RemoteSegments<E> {
 
     fn locate(&self, at: SegmentQuery) -> Option<SegmentMeta> {
         self.manifest.with(|state| {
-            // A truncation drops local segments first. Archived segments below the first id must be hidden, otherwise the chain would have
-            // a gap.
+            // A truncation drops local segments first. Archived segments below the first id must be hidden, otherwise
+            // the chain would have a gap.
             let is_shown = |entry: &&SegmentEntry| is_archived(entry) && entry.next_id > state.first_id;
             let first = state.kept().find(is_shown)?.number;
             let last = state.kept().rfind(is_shown)?.number;

@@ -1,7 +1,7 @@
-//! [`Retrying`]: a storage that waits out the outages of a bucket, for transfers that would otherwise begin anew.
+//! [`Retrying`] rides out bucket outages, so that long transfers do not have to start over.
 //!
-//! The client of S3 repeats a request for some seconds. This repeats the whole call for minutes. A delete is not repeated, since no
-//! transfer depends on it.
+//! The S3 client retries a request for a few seconds, whereas this wrapper retries the whole call for minutes. Deletes
+//! are not retried, since no transfer depends on them.
 
 use super::{ArchiveId, ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
 use crate::base::Result;
@@ -13,16 +13,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// How long a call is repeated.
+/// How long to keep retrying a call.
 const RETRY_TIME: Duration = Duration::from_secs(300);
-/// The same while no connection has ever succeeded. The address may be wrong.
+/// How long to retry if no connection has ever succeeded, in which case the endpoint may be wrong.
 const CONNECT_TIME: Duration = Duration::from_secs(12);
 /// The first pause between two calls. Later ones grow to a sixteenth of the outage.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The beginning of the message about a connection that was refused.
 pub(super) const CANNOT_CONNECT: &str = "cannot connect";
 
-/// See the module.
+/// A storage wrapper that retries calls during an outage.
 pub(super) struct Retrying<E: Env> {
     env: E,
     storage: Arc<dyn ArchiveStorage>,
@@ -31,7 +31,7 @@ pub(super) struct Retrying<E: Env> {
 }
 
 impl<E: Env> Retrying<E> {
-    /// Before each repetition it asks whether the caller `gives_up`.
+    /// Creates the wrapper. `gives_up` is checked before each retry.
     pub(super) fn new(
         env: E,
         storage: Arc<dyn ArchiveStorage>,

@@ -1,7 +1,7 @@
 //! Moves sealed segments into the archive and off the disk: [`Archiver`], driven step by step.
 //!
-//! Owned by the store's background thread, which calls [`Archiver::step`] as long as there is work. Each step does one operation that may
-//! take long or fail: build, commit, put, read back a part, unlink, delete.
+//! Owned by the store's background thread, which calls [`Archiver::step`] as long as there is work. Each step does one
+//! operation that may take long or fail: build, commit, put, read back a part, unlink, delete.
 //!
 //! ```text
 //! build <no>.upload -> commit intent, with a key of its own -> put -> head, read back, compare -> commit archived
@@ -13,10 +13,11 @@
 //! - One upload at a time, oldest segment first, so the archived segments have no gap.
 //! - Nothing is put, deleted or unlinked unless the current archive is the known one.
 //! - Each attempt has its own key, which is in the manifest before the put.
-//! - A local file is removed only after its segment was committed as archived. That commit comes only after the object was read back whole
-//!   and its checksum matched the sent bytes.
-//! - After an error of the archive, the effect of the call is unknown. So the attempt is abandoned, and its key is never used again.
-//! - An object is deleted only if the manifest lists it, as an abandoned attempt or as a segment that is no longer kept.
+//! - A local file is removed only after its segment was committed as archived. That commit comes only after the object
+//!   was read back whole and its checksum matched the sent bytes.
+//! - After an archive error the outcome is unknown, so the attempt is abandoned and its key is never reused.
+//! - An object is deleted only if the manifest lists it, as an abandoned attempt or as a segment that is no longer
+//!   kept.
 //!
 //! **Tripped by** `aof_archive_key_reused`, `aof_archive_local_deleted_before_commit`, `aof_archive_without_verify`,
 //! `aof_archive_timeout_is_success` and `aof_archive_collect_unlisted`.
@@ -43,7 +44,7 @@ use std::time::Duration;
 /// Bytes read back in one step, and in one call.
 const VERIFY_STEP_BYTES: u64 = 32 << 20;
 const VERIFY_READ_BYTES: u64 = 4 << 20;
-/// First and longest pause after a failure; a random part of up to a half is subtracted.
+/// Minimum and maximum backoff after a failure. Jitter subtracts up to half.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
@@ -63,7 +64,7 @@ pub enum Progress {
 pub struct ArchiverOptions {
     /// The common prefix of all keys.
     pub prefix: String,
-    /// Number of archived segments that stay on the local disk, the newest ones.
+    /// Number of most recently archived segments to keep on the local disk.
     pub local_segments: usize,
     /// Number of consecutive failures that are reported as one.
     pub attempts_max: u32,
@@ -78,9 +79,9 @@ pub struct ArchiverOptions {
 pub struct ArchiveStats {
     /// Segments archived.
     pub archived: u64,
-    /// Bytes of their objects.
+    /// Total size of the archived objects, in bytes.
     pub archived_bytes: u64,
-    /// Attempts given up.
+    /// Number of abandoned upload attempts.
     pub abandoned: u64,
     /// Objects of abandoned attempts that were removed.
     pub collected: u64,
@@ -199,10 +200,11 @@ pub fn unarchived(state: &ManifestState, segments: &[SegmentInfo]) -> u64 {
 }
 
 impl<E: Env> Archiver<E> {
-    /// Continues the work on the segments of `log`, whose manifest is reconciled. Attempts from before this open are abandoned.
+    /// Continues the work on the segments of `log`, whose manifest is reconciled. Attempts from before this open are
+    /// abandoned.
     ///
     /// # Errors
-    /// Errors of the manifest.
+    /// Any manifest error.
     pub fn new(
         env: E,
         dir: PathBuf,
@@ -248,8 +250,8 @@ impl<E: Env> Archiver<E> {
     /// Does the next operation.
     ///
     /// # Errors
-    /// A permanent failure, or a temporary one that has repeated as often as the options allow, for the store's background errors. The next
-    /// call continues, after a pause that grows with each failure.
+    /// Returns a permanent failure, or a transient one that has reached the attempt limit, for the store to record as a
+    /// background error. The next call resumes after a backoff that grows with each failure.
     pub fn step(&mut self) -> Result<Progress> {
         if self.log.poisoned().is_some() || self.manifest.poisoned().is_some() {
             return Ok(Progress::Idle);
@@ -516,7 +518,8 @@ pub(super) fn with_status(entry: &SegmentEntry, status: SegmentStatus) -> Edit {
     Edit::Entry(SegmentEntry { status, ..entry.clone() })
 }
 
-/// Reads the object of `entry` back from offset `checked` on, for one step. Returns the offset reached, and the checksum up to it.
+/// Reads the object of `entry` back from offset `checked` on, for one step. Returns the offset reached, and the
+/// checksum up to it.
 ///
 /// # Errors
 /// [`LogError::RemoteStorage`] if the object is missing or differs from the sent bytes.

@@ -1,11 +1,11 @@
-//! Checks every byte of an archived object: [`verify_object`] reports the offset of each damage.
+//! Full integrity check for an archived object. [`verify_object`] reports the offset of each corruption.
 //!
-//! Called by [`RemoteSegments`](super::remote::RemoteSegments) when a store is verified. It bypasses the cache and reads a few blocks at a time. It
-//! continues after damage as far as the undamaged parts allow, so that one check reports all of it.
+//! [`RemoteSegments`](super::remote::RemoteSegments) calls this when a store is verified. It bypasses the cache, reads
+//! a few blocks at a time, and continues past corruption where possible so that one pass reports everything.
 //!
-//! **If one byte was changed, its exact offset is reported.** Header, trailer and index are repaired by their CRC-32C, which is linear, and
-//! the check continues with the repaired ones. A changed byte in a block is found by the block's checksum or, if several bytes would
-//! explain it, by the CRC-64 of the whole object. For any other change the report has the start of the damaged part.
+//! **Single-byte corruption is reported at its exact offset.** CRC-32C is linear, so the header, trailer and index can
+//! be repaired in memory and the check can continue. A corrupt byte in a block is located using the block checksum or,
+//! if that is ambiguous, the object's CRC-64. Other corruption is reported at the start of the affected part.
 
 use super::format::{self, Block, ObjectHeader, ObjectSummary, SEAL_NUMBER, SUMMARY_BYTES, TRAILER_BYTES, Trailer};
 use super::object::{ObjectReader, fetch};
@@ -23,11 +23,12 @@ use std::sync::Arc;
 /// How many blocks are read at once.
 const READ_BLOCKS: usize = 16;
 
-/// Reads and checks the whole object of `entry`, a segment of the log `log_id`. Returns all damage, by offset.
+/// Verifies the whole object for `entry`, a segment of log `log_id`. Returns all corruption, ordered by offset.
 ///
 /// # Errors
-/// [`NotFound`](crate::ErrorKind::NotFound) if the object does not exist; [`EncryptionError`](crate::log::LogError::EncryptionError) if the
-/// key is missing or different; the store could not be reached.
+/// [`NotFound`](crate::ErrorKind::NotFound) if the object does not exist;
+/// [`EncryptionError`](crate::log::LogError::EncryptionError) if the key is missing or different; the store could not
+/// be reached.
 pub(super) fn verify_object(
     storage: &Arc<dyn ArchiveStorage>,
     entry: &SegmentEntry,
@@ -71,7 +72,7 @@ impl ObjectCheck<'_> {
         fetch(&**self.storage, &self.entry.archived_key, range)
     }
 
-    /// Returns `decoded`, or else `repaired`, and reports the damage of the part `name`.
+    /// Returns `decoded`, or else falls back to `repaired` and reports the part `name` as corrupt.
     fn take<T>(
         &mut self,
         name: &str,
@@ -95,7 +96,7 @@ impl ObjectCheck<'_> {
         }
     }
 
-    /// Reads all parts except the blocks. Returns `None` if damage hides their location.
+    /// Reads everything but the blocks. Returns `None` if corruption makes them impossible to locate.
     fn parts(&mut self, log_id: &[u8; 16], keys: Option<&KeyRing>) -> Result<Option<Parts>> {
         let key = &self.entry.archived_key;
         let bytes = self.entry.archived_bytes;
@@ -171,7 +172,7 @@ impl ObjectCheck<'_> {
         let mut image_crc = Crc64::new();
         stored_crc.update(&start);
 
-        // The one block whose damage several bytes would explain.
+        // The one corrupt block with several possible single-byte causes.
         let mut unclear = None;
         for (group, blocks) in object.index().chunks(READ_BLOCKS).enumerate() {
             let (Some(first), Some(final_one)) = (blocks.first(), blocks.last()) else { break };
@@ -220,7 +221,7 @@ impl ObjectCheck<'_> {
         Ok(())
     }
 
-    /// Compares the checksums of an object without other damage.
+    /// Compares the whole-object checksums when no other corruption was found.
     fn sums(&mut self, trailer: &Trailer, mut stored: Crc64, image: Crc64, last: &[u8]) {
         let trailer_at = self.entry.archived_bytes - TRAILER_BYTES as u64;
         if stored.value() != trailer.stored_crc64 {
@@ -229,7 +230,7 @@ impl ObjectCheck<'_> {
             self.damage(trailer_at, "the image fails the object's checksum of it");
         }
         stored.update(last);
-        // Entries rebuilt by an older program have no checksum of the object.
+        // Entries rebuilt by an older release have no object checksum.
         let other_object = self.entry.archived_crc64 != 0 && stored.value() != self.entry.archived_crc64;
         if self.found.is_empty() && (other_object || trailer.image_crc64 != self.entry.original_crc64) {
             self.damage(0, "the object is another one than the manifest says: its checksum differs");

@@ -1,8 +1,9 @@
-//! Reading a log in order: [`Cursor`] starts at any record, crosses segments up to the visible end, and can follow the log as it grows.
+//! Reading a log in order: [`Cursor`] starts at any record, crosses segments up to the visible end, and can follow the
+//! log as it grows.
 //!
-//! Owned by one thread or task at a time. Any number of cursors read in parallel, and beside the writer. A cursor keeps one segment open (a
-//! reader) and one window of it in memory: 256 KiB, or one frame if that is larger. The window is read, not mapped, because mapping a page
-//! costs as much as copying it.
+//! A cursor belongs to one thread or task at a time, and any number can run concurrently with each other and the
+//! writer. Each keeps one segment open and buffers 256 KiB of it, or one frame if that is larger. It uses reads rather
+//! than mmap, because mapping a page costs as much as copying it.
 //!
 //! ```text
 //! Seek(from) -> locate a segment -> its index -> frames -> records -> end of the segment -> the next one -> ...
@@ -15,8 +16,8 @@
 //! - A frame's records are returned only if its checksums are good.
 //! - After an error a cursor yields nothing until [`seek`](Cursor::seek) is called.
 //!
-//! **Tripped by** `aof_reader_past_durable` and `aof_no_crc`. **Checked by** `every_start_shows_what_the_model_shows` and
-//! `damage_is_named_and_ends_the_cursor`.
+//! **Tripped by** `aof_reader_past_durable` and `aof_no_crc`. **Checked by** `every_start_shows_what_the_model_shows`
+//! and `damage_is_named_and_ends_the_cursor`.
 
 mod record;
 mod seek;
@@ -42,14 +43,14 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Names of the first release.
+/// Alias kept for compatibility with the first release.
 #[doc(hidden)]
 pub use self::CursorStart as From;
 
 /// How many times in a row a cursor looks for a segment that another process has moved.
 const MOVES_MAX: u32 = 3;
 
-/// The start of a cursor.
+/// Where a cursor starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CursorStart {
     /// The oldest record kept.
@@ -64,7 +65,7 @@ pub enum CursorStart {
     TailMinus(u64),
 }
 
-/// The end of a cursor. If several are set, the cursor stops at the first one.
+/// A cursor's stop condition. If several are set, it stops at the first one reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Until {
     /// Before the record with this id.
@@ -77,7 +78,7 @@ pub enum Until {
     Bytes(u64),
 }
 
-/// The ends of a cursor, and the records and bytes it has returned.
+/// A cursor's stop conditions, and the records and bytes returned so far.
 #[derive(Clone, Copy, Debug)]
 struct Ends {
     id: u64,
@@ -95,7 +96,8 @@ impl Default for Ends {
 }
 
 impl Ends {
-    /// Returns an id before which the cursor meets none of these ends. The records begin at `id` and take at most `bytes`.
+    /// Returns an id before which the cursor meets none of these ends. The records begin at `id` and take at most
+    /// `bytes`.
     fn open_until(&self, id: u64, ts: u64, bytes: usize) -> u64 {
         if self.reached_at(id, ts) || self.shown_bytes.saturating_add(bytes as u64) > self.bytes {
             return id;
@@ -115,7 +117,8 @@ struct Batch {
     at: usize,
     left: u16,
     id: u64,
-    /// Records before this id are neither the last one of the frame nor at an end of the cursor, so they need no further checks.
+    /// Records before this id are neither the last one of the frame nor at an end of the cursor, so they need no
+    /// further checks.
     open_until: u64,
     lsn: u64,
     ts: u64,
@@ -142,11 +145,11 @@ enum Next {
     Record(Range<usize>),
     /// No further record is visible.
     Nothing(Lsn),
-    /// An end set by the cursor's owner.
+    /// A stop condition was reached.
     Ended,
 }
 
-/// Reads records in order; see the module documentation.
+/// Reads records in ID order across segments, optionally tailing the log as it grows.
 ///
 /// Without [`follow`](Self::follow) it returns `None` at the visible end. A later call continues from there.
 ///
@@ -185,7 +188,7 @@ impl<E: Env> Cursor<E> {
         Cursor { _pass: Some(pass), ..self }
     }
 
-    /// Adds the end `until`.
+    /// Adds the stop condition `until`.
     pub fn until(mut self, until: Until) -> Cursor<E> {
         match until {
             Until::Id(id) => self.ends.id = self.ends.id.min(id),
@@ -211,7 +214,7 @@ impl<E: Env> Cursor<E> {
         self
     }
 
-    /// Restarts at `from`. The ends stay, and their counts restart at zero.
+    /// Restarts at `from`. Stop conditions are kept, but their record and byte counts are reset.
     pub fn seek(&mut self, from: CursorStart) {
         self.stand = Stand::Seek(from);
         self.wanted = SeekTarget::default();
@@ -224,8 +227,8 @@ impl<E: Env> Cursor<E> {
     /// Returns the next record, borrowed until the next call, without allocation or copy.
     ///
     /// # Errors
-    /// [`LogError::Truncated`] if it was truncated; [`Corruption`](crate::ErrorKind::Corruption) with file and offset; errors of reading;
-    /// for a following cursor, the failure that poisoned the log.
+    /// [`LogError::Truncated`] if the record was truncated, [`Corruption`](crate::ErrorKind::Corruption) with the file
+    /// and offset, or a read error. A following cursor also returns the failure that poisoned the log.
     #[inline]
     pub fn next_ref(&mut self) -> Option<Result<RecordRef<'_>>> {
         if let Some(record) = self.at_hand() {
@@ -252,8 +255,8 @@ impl<E: Env> Cursor<E> {
         }
     }
 
-    /// As [`next_ref`](Self::next_ref), but blocks for at most `timeout`, even if the cursor does not follow. Returns `None` after the
-    /// timeout.
+    /// As [`next_ref`](Self::next_ref), but blocks for at most `timeout`, even if the cursor does not follow. Returns
+    /// `None` after the timeout.
     ///
     /// # Errors
     /// As [`next_ref`](Self::next_ref).
@@ -307,10 +310,12 @@ impl<E: Env> Cursor<E> {
         self.prepare_unfused().map_err(|error| self.failed(error))
     }
 
-    /// Returns true if another attempt may succeed. A start that moves with the log may have been truncated while the log still exists.
+    /// Returns true if another attempt may succeed. A start that moves with the log may have been truncated while the
+    /// log still exists.
     ///
-    /// The file may also be gone although no record is missing: the segment was archived, or truncated with all records before the next one.
-    /// Beside another process the segment may be dropped while the cursor searches for its start; damage would be found again.
+    /// The file may also be gone without any record being missing, if the segment was archived or only records before
+    /// the next one were truncated. A writer in another process may drop the segment during a seek. Real corruption
+    /// will recur on retry.
     fn has_moved(&mut self, error: &Error) -> bool {
         let truncated = LogError::of(error);
         if matches!(self.stand, Stand::Seek(CursorStart::First | CursorStart::Time(_) | CursorStart::TailMinus(_)))
@@ -324,7 +329,8 @@ impl<E: Env> Cursor<E> {
         }
         let Some(LogError::Truncated { id, .. }) = truncated else { return false };
 
-        // The lost segment may be one before the wanted position or time. A new seek tells whether a position itself is gone.
+        // The lost segment may be one before the wanted position or time. A new seek tells whether a position itself is
+        // gone.
         if let Some(start) = self.wanted.unreached() {
             self.seek(start);
             return true;

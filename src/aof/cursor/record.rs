@@ -1,4 +1,4 @@
-//! The results of a cursor: [`RecordRef`] without a copy, [`Record`] with one.
+//! The records that a cursor yields: the borrowed [`RecordRef`] and the owned [`Record`].
 
 use crate::log::types::Lsn;
 use bytes::Bytes;
@@ -10,7 +10,7 @@ pub struct RecordRef<'a> {
     pub id: u64,
     /// Its start in the log; the first record of a batch has the position of the batch.
     pub lsn: Lsn,
-    /// Start time of its group of appends, microseconds since 1970; never goes back along the log.
+    /// Timestamp of the record's append group, in microseconds since 1970. Timestamps never decrease along the log.
     pub ts: u64,
     /// As appended.
     pub tag: u32,
@@ -33,10 +33,10 @@ pub struct Record {
     pub id: u64,
     /// Its start in the log; the first record of a batch has the position of the batch.
     pub lsn: Lsn,
-    /// Start time of its group of appends, microseconds since 1970; never goes back along the log.
+    /// Timestamp of the record's append group, in microseconds since 1970. Timestamps never decrease along the log.
     pub ts: u64,
     /// As appended.
     pub tag: u32,
-    /// As appended; may be empty. They are a separate allocation, so a kept record holds no other memory.
+    /// The record's contents, possibly empty. They are allocated separately, so keeping a record pins no other memory.
     pub bytes: Bytes,
 }

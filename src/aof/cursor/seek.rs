@@ -1,7 +1,7 @@
 //! How a cursor finds its first frame and moves from segment to segment.
 //!
-//! Part of [`Cursor`]. A seek asks the chain for the segment, and the segment's index for a frame at or before the target. [`SeekTarget`] then
-//! skips the records before the target.
+//! Part of [`Cursor`]. A seek asks the chain for the segment, and the segment's index for a frame at or before the
+//! target. [`SeekTarget`] then skips the records before the target.
 
 use super::*;
 use crate::log::format::{Fault, FrameHeader, position_in};
@@ -249,7 +249,8 @@ impl<E: Env> Cursor<E> {
         Ok(holder.is_some_and(|span| span.number > frames.source().header().segment_no && span.base_lsn.0 <= lsn))
     }
 
-    /// Returns the error for `fault` at the position of `frames`: damage, or the failure that poisoned the log before the frame was synced.
+    /// Returns the error for `fault` at the position of `frames`: either corruption, or the failure that poisoned the
+    /// log before the frame was synced.
     #[cold]
     pub(super) fn bad_frame(&self, frames: &Frames<E>, fault: Fault) -> Error {
         let lsn = frames.lsn();
@@ -257,8 +258,8 @@ impl<E: Env> Cursor<E> {
         checked.err().unwrap_or_else(|| frames.damage(lsn, format_args!("frame {fault}")))
     }
 
-    /// Handles the end of the reader's visible part: looks for more records here or in the next segment. Returns the result if there are
-    /// none.
+    /// Handles the end of the reader's visible part: looks for more records here or in the next segment. Returns the
+    /// result if there are none.
     pub(super) fn cross(&mut self) -> Result<Option<Next>> {
         let Stand::In(frames) = &mut self.stand else { unreachable!("only a segment has an end") };
         let lsn = frames.lsn();
@@ -266,7 +267,8 @@ impl<E: Env> Cursor<E> {
         let visible = self.chain.visible(self.visibility)?;
         let end = match frames.source().end_lsn() {
             Some(end) => Some(end),
-            // The segment was sealed, replaced or dropped. Its end is then the start of the next segment, unless that is gone too.
+            // The segment was sealed, replaced or dropped. Its end is then the start of the next segment, unless that
+            // is gone too.
             None => match self.chain.locate(SegmentQuery::Number(number))? {
                 Some(span) if !frames.source().is_of(&span) => return self.go_on_in(&span, lsn, visible),
                 Some(span) => span.end_lsn,
@@ -285,14 +287,16 @@ impl<E: Env> Cursor<E> {
         if end.is_none_or(|end| end.0 > lsn) {
             return match self.chain.locate(SegmentQuery::Number(number))? {
                 Some(_) => Ok(Some(Next::Nothing(visible))),
-                // The segment ended and was dropped after `visible` was read. Its file is still open here, and is read to its end.
+                // The segment ended and was dropped after `visible` was read. Its file is still open here, and is read
+                // to its end.
                 None if self.chain.visible(self.visibility)? > visible => Ok(None),
                 None => self.seek_again(),
             };
         }
 
         match self.chain.locate(SegmentQuery::Number(number + 1))? {
-            // A reopened writer begins a segment at the end of the known durable frames. It has the same frames as the old tail.
+            // A reopened writer begins a segment at the end of the known durable frames. It has the same frames as the
+            // old tail.
             Some(next) if next.base_lsn.0 <= lsn => self.go_on_in(&next, lsn, visible),
             Some(next) => {
                 let what = format_args!("segment begins at position {}, the one before ends at {lsn}", next.base_lsn);

@@ -1,7 +1,7 @@
 //! A cursor as a [`Stream`]: [`CursorStream`], for any executor.
 //!
-//! Reading blocks the polling thread, as file reads do; waiting at the visible end does not. The task registers its waker in the log's
-//! watch, then checks once more, so that no growth is missed.
+//! File reads block the polling thread, but waiting for new records does not. The task registers its waker with the
+//! log's notifier and then checks again, so that no append is missed.
 
 use super::*;
 use crate::log::notifier::WakerKey;
@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 
 /// Yields the records of a [`Cursor`].
 ///
-/// No waker exists for a log that another process writes. There the stream ends where a cursor that does not follow would.
+/// A log written by another process cannot wake the task, so the stream then ends where a non-following cursor would.
 #[derive(Debug)]
 pub struct CursorStream<E: Env> {
     cursor: Cursor<E>,
@@ -29,7 +29,7 @@ impl<E: Env> CursorStream<E> {
         match self.cursor.prepare()? {
             Next::Nothing(seen) if self.cursor.follow => match self.cursor.chain.is_open() {
                 Ok(true) => Ok(Next::Nothing(seen)),
-                // The close may have made its last records visible since the look.
+                // Closing may have made the last records visible since the previous check.
                 Ok(false) => match self.cursor.prepare()? {
                     Next::Nothing(_) => Ok(Next::Ended),
                     next => Ok(next),

@@ -1,8 +1,8 @@
-//! The bytes of the manifest: the payloads of its log's frames, little-endian. Pure functions over slices.
+//! The manifest format: little-endian frame payloads. All functions are pure and operate on slices.
 //!
-//! The manifest is a log of its own ([`log::format`](crate::log::format) describes its frames, with checksums, order and torn tails). Each
-//! META frame has the edits of one commit, which apply together or not at all. Each REWRITE frame has the edits that build the whole state
-//! from an empty one, so earlier frames are ignored. The first frame that applies is a REWRITE.
+//! The manifest is itself a log, so [`log::format`](crate::log::format) covers framing, checksums, ordering and torn
+//! tails. A META frame holds the edits of one atomic commit. A REWRITE frame is a snapshot: its edits rebuild the full
+//! state from scratch, so earlier frames are ignored. Replay always starts at a REWRITE.
 //!
 //! # Payload
 //!
@@ -27,11 +27,11 @@
 //! | 8 | attempt | key slice, segment number v, since v, status 1 byte |
 //! | 9 | attempt dropped | key slice |
 //!
-//! Status of an entry: 3 upload intent, 4 archived, 5 local deleted, 6 remote deleted. Status of an attempt: 1 live, 2 abandoned,
-//! 3 collected. Positions count bytes, times microseconds since 1970; CRC-64 is NVME.
+//! Status of an entry: 3 upload intent, 4 archived, 5 local deleted, 6 remote deleted. Status of an attempt: 1 live, 2
+//! abandoned, 3 collected. Positions count bytes, times microseconds since 1970; CRC-64 is NVME.
 //!
-//! **Validity.** A frame whose checksums are good and whose payload does not decode, or whose edits contradict the state
-//! ([`ManifestState::apply`](super::state::ManifestState::apply)), is damage, whatever lies behind it.
+//! **Validity.** A frame with valid checksums is corrupt, regardless of what follows it, if its payload does not decode
+//! or its edits contradict the state ([`ManifestState::apply`](super::state::ManifestState::apply)).
 //!
 //! **Evolution.** Other versions, tags and status bytes are refused; new ones come with a new version.
 //!
@@ -128,7 +128,7 @@ fn put_entry(out: &mut Vec<u8>, entry: &SegmentEntry) {
 /// Reads a payload.
 ///
 /// # Errors
-/// The reason; `payload` may hold anything.
+/// Returns the reason if `payload` is invalid. Any input is safe to pass.
 pub fn decode(payload: &[u8]) -> Result<Vec<Edit>, &'static str> {
     let mut decoder = Decoder::new(payload);
     match decoder.u8() {

@@ -1,26 +1,30 @@
-//! The durable metadata of a store: [`Manifest`] records the status of each segment and upload attempt, the first id, the fence and the
-//! pins.
+//! The durable metadata of a store: [`Manifest`] records the status of each segment and upload attempt, the first id,
+//! the fence and the pins.
 //!
-//! Called on any thread: commits come from the background thread, `append_if`, pins and truncation; cursors read the state. The caller
-//! holds the lock of the store's directory. Names of pins and keys of objects are not encrypted.
+//! Called on any thread: commits come from the background thread, `append_if`, pins and truncation; cursors read the
+//! state. The caller holds the lock of the store's directory. Names of pins and keys of objects are not encrypted.
 //!
-//! The manifest is a [`Log`] of its own in the directory [`MANIFEST_DIR`] of the store. So torn tails, failed syncs and full disks follow
-//! the log's rules, and no second recovery is needed. A commit costs one frame and one sync. From time to time the whole state is written
-//! as one frame, and the segments before it are dropped.
+//! The manifest is a separate [`Log`] in the store's [`MANIFEST_DIR`] subdirectory, so it reuses the log's recovery and
+//! its handling of torn tails, failed syncs and full disks. A commit costs one frame and one sync. Periodically, a
+//! snapshot of the state is written as a single frame and earlier segments are dropped.
 //!
 //! **Invariants**
-//! - The visible state is the state on disk: it changes after the commit is durable, and a commit applies whole or not at all.
+//! - The visible state is the state on disk: it changes after the commit is durable, and a commit applies whole or not
+//!   at all.
 //! - A commit with unknown outcome poisons the manifest: it accepts no commit until it is opened again.
-//! - The log of the manifest begins with a whole state; otherwise it is damaged. An empty manifest does not exist.
-//! - The cost of a commit depends on its edits, not on the size of the state. The edits are checked against the state, made durable, and
-//!   applied to it. The whole state is copied only if a caller holds an earlier [`state`](Manifest::state).
+//! - The manifest log begins with a snapshot, and is corrupt otherwise. An empty manifest is treated as absent.
+//! - The cost of a commit depends on its edits, not on the size of the state. The edits are checked against the state,
+//!   made durable, and applied to it. The whole state is copied only if a caller holds an earlier
+//!   [`state`](Manifest::state).
 //! - No file of the manifest is written while its lock is held, so `verify` reads stable files.
 //!
-//! **Tripped by** `aof_manifest_not_synced`. **Checked by** `an_unknown_outcome_poisons_and_a_full_disk_does_not_prevent_opening`,
+//! **Tripped by** `aof_manifest_not_synced`. **Checked by**
+//! `an_unknown_outcome_poisons_and_a_full_disk_does_not_prevent_opening`,
 //! `a_torn_commit_does_not_count_and_a_log_without_a_state_is_damaged`, `no_step_copies_the_state_of_the_manifest` and
 //! `looking_beside_commits_and_appends_finds_nothing`.
 //!
-//! **Limit:** a state of [`BATCH_BYTES_MAX`](crate::base::limits::BATCH_BYTES_MAX) bytes, about ten million archived segments.
+//! **Limit:** a state of [`BATCH_BYTES_MAX`](crate::base::limits::BATCH_BYTES_MAX) bytes, about ten million archived
+//! segments.
 
 pub mod format;
 pub mod state;
@@ -44,13 +48,13 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Names of the first release.
+/// Alias kept for compatibility with the first release.
 #[doc(hidden)]
 pub use self::ManifestSource as States;
 
-/// Bytes of a segment of the manifest's log.
+/// Segment size of the manifest log.
 const SEGMENT_BYTES: u64 = 256 << 10;
-/// The state is written again when the commits since the last time have this many times its size.
+/// A new snapshot is written once the commits since the last one reach this multiple of its size.
 const GROWTH_MAX: u64 = 4;
 /// A smaller state counts as this size.
 const STATE_BYTES_MIN: u64 = 16 << 10;
@@ -76,7 +80,7 @@ struct Writer {
     grown: u64,
 }
 
-/// Damage, with the remedy.
+/// A corruption message that includes the remedy.
 #[derive(Debug)]
 struct Damaged(String);
 
@@ -88,7 +92,7 @@ impl fmt::Display for Damaged {
 
 impl std::error::Error for Damaged {}
 
-/// Adds the remedy to an error of damage.
+/// Adds the remedy to a corruption error.
 pub(super) fn with_way_out(dir: &Path, error: Error) -> Error {
     if !error.is_corruption() {
         return error;
@@ -177,11 +181,11 @@ fn options() -> LogOptions {
 }
 
 impl<E: Env> Manifest<E> {
-    /// Opens the manifest of the store in `dir`. The second value is false if there is no manifest yet: [`create`](Self::create) then makes
-    /// it.
+    /// Opens the manifest of the store in `dir`. The second value is false if there is no manifest yet:
+    /// [`create`](Self::create) then makes it.
     ///
     /// # Errors
-    /// [`Corruption`](ErrorKind::Corruption) with the file and the remedy; errors of the disk.
+    /// [`Corruption`](ErrorKind::Corruption) with the file and the remedy, or an I/O error.
     pub fn open(env: E, dir: &Path) -> Result<(Manifest<E>, bool)> {
         let dir = env.disk().absolute(&dir.join(MANIFEST_DIR));
         let mut reading = Reading::new(&dir);
@@ -203,10 +207,10 @@ impl<E: Env> Manifest<E> {
         Ok((manifest, exists))
     }
 
-    /// Makes the manifest with the content `state`.
+    /// Creates the manifest with the initial `state`.
     ///
     /// # Errors
-    /// Errors of the disk.
+    /// Any I/O error.
     ///
     /// # Panics
     /// If a manifest exists.
@@ -220,13 +224,14 @@ impl<E: Env> Manifest<E> {
         self.rewrite(&mut writer)
     }
 
-    /// Returns the state as of the last commit. If a commit comes while the caller holds it, the whole state is copied. For frequent reads
-    /// use [`with`](Self::with).
+    /// Returns the state as of the last commit. If a commit comes while the caller holds it, the whole state is copied.
+    /// For frequent reads use [`with`](Self::with).
     pub fn state(&self) -> Arc<ManifestState> {
         self.state.lock().clone()
     }
 
-    /// Returns the result of `look` on the state as of the last commit. It runs under a lock, and must not call the manifest.
+    /// Returns the result of `look` on the state as of the last commit. It runs under a lock, and must not call the
+    /// manifest.
     pub fn with<R>(&self, look: impl FnOnce(&ManifestState) -> R) -> R {
         look(&self.state.lock())
     }
@@ -234,8 +239,8 @@ impl<E: Env> Manifest<E> {
     /// Makes `edits` durable, all or none, then applies them to the visible state. Does nothing without edits.
     ///
     /// # Errors
-    /// Errors of the disk. After [`NoSpace`](ErrorKind::NoSpace), if the manifest is not poisoned, nothing has changed. Otherwise the next
-    /// open determines whether the edits apply.
+    /// Any I/O error. After a [`NoSpace`](ErrorKind::NoSpace) that did not poison the manifest, nothing has changed.
+    /// Otherwise it is unknown until the next open whether the edits were applied.
     ///
     /// # Panics
     /// If an edit contradicts the state.
@@ -307,11 +312,11 @@ impl<E: Env> Manifest<E> {
         Ok(appended.lsn)
     }
 
-    /// Writes a mark that everything is durable, so that damage of the last commit can be distinguished from a torn write. Call it after a
-    /// while without commits.
+    /// Writes a durability marker, so that corruption in the last commit can be distinguished from a torn write. Call
+    /// this when the manifest has been idle for a while.
     ///
     /// # Errors
-    /// Errors of the write.
+    /// Any error from the write.
     pub fn mark(&self) -> Result<()> {
         let _no_look = self.writer.lock();
         self.log.mark()
@@ -320,7 +325,7 @@ impl<E: Env> Manifest<E> {
     /// Checks every byte of the manifest's files once; commits wait meanwhile.
     ///
     /// # Errors
-    /// Errors of listing and reading. Damage is not an error: it is in the report.
+    /// Fails if listing or reading fails. Corruption is returned in the report, not as an error.
     pub(in crate::aof) fn verify(&self) -> Result<VerifyReport> {
         let _no_commit = self.writer.lock();
         verify::verify_if_there(&self.env, &self.dir, false)
@@ -345,7 +350,7 @@ impl<E: Env> Manifest<E> {
     /// Refuses further commits. Closing again does nothing.
     ///
     /// # Errors
-    /// Errors of the last sync.
+    /// Any error from the final sync.
     pub fn close(&self) -> Result<()> {
         let _no_look = self.writer.lock();
         self.log.close()

@@ -1,14 +1,15 @@
 //! The content of the manifest: [`ManifestState`], and the [`Edit`]s that change it.
 //!
-//! Plain data. Only [`ManifestState::apply`] changes it. Edits come from this process, which asserts that they are legal, or from disk,
-//! where an illegal edit is damage.
+//! The state is plain data, modified only by [`ManifestState::apply`]. An illegal edit is an assertion failure if it
+//! comes from this process, and corruption if it comes from disk.
 //!
 //! **Invariants**, each checked by `apply`
-//! - Entries that are not [`SegmentStatus::RemoteDeleted`] are numbered without a gap, and each begins at the end of the one before, in
-//!   position and in id.
-//! - A status only advances: intent, archived, local deleted, remote deleted, forgotten. The oldest segment is the first to reach each of
-//!   the last two.
-//! - From the status archived on, an entry has the location of its object. Its description of the segment never changes.
+//! - Entries that are not [`SegmentStatus::RemoteDeleted`] are numbered without a gap, and each begins at the end of
+//!   the one before, in position and in id.
+//! - A status only advances: intent, archived, local deleted, remote deleted, forgotten. The oldest segment is the
+//!   first to reach each of the last two.
+//! - From the status archived on, an entry has the location of its object. Its description of the segment never
+//!   changes.
 //! - `first_id` and `fence` only grow.
 //!
 //! **Checked by** `illegal_edits_are_refused`.
@@ -47,23 +48,23 @@ pub struct SegmentEntry {
     pub base_lsn: Lsn,
     /// Where the next segment begins; for the active one, where the log ends.
     pub end_lsn: Lsn,
-    /// The first record number expected.
+    /// Expected ID of the first record.
     pub base_id: u64,
     /// The id after the last record.
     pub next_id: u64,
-    /// No later than the first frame's time, microseconds since 1970.
+    /// Lower bound on the first frame's timestamp, in microseconds since 1970.
     pub base_ts: u64,
     /// Time of the last frame; 0 if unknown.
     pub max_ts: u64,
     /// Number of records; 0 if unknown.
     pub records: u64,
-    /// Bytes of the segment, header included.
+    /// Segment size in bytes, including the header.
     pub original_bytes: u64,
     /// CRC-64/NVME of these bytes, decrypted; 0 if unknown.
     pub original_crc64: u64,
     /// Key of its object, empty if there is none.
     pub archived_key: String,
-    /// Bytes of its object.
+    /// Size of the archived object in bytes.
     pub archived_bytes: u64,
     /// CRC-64/NVME of its object.
     pub archived_crc64: u64,
@@ -149,7 +150,7 @@ pub struct ManifestState {
     pub fence: u64,
     /// The oldest record that each pin keeps.
     pub pins: BTreeMap<String, u64>,
-    /// Uploads that have not succeeded as far as known, by key.
+    /// Uploads that are not known to have succeeded, by key.
     pub attempts: BTreeMap<String, Attempt>,
     /// Segments with an upload that was at least begun, by number.
     pub entries: BTreeMap<u64, SegmentEntry>,

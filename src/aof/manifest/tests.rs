@@ -1,4 +1,5 @@
-//! The manifest against a disk in memory: commits are atomic and durable, the state is rewritten, and errors of damage name the remedy.
+//! Tests the manifest on an in-memory disk: commits are atomic and durable, snapshots are written, and corruption
+//! errors give the remedy.
 
 use super::*;
 use crate::log::test_env::TestEnv;

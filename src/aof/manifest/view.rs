@@ -1,16 +1,17 @@
 //! The manifest of a store that another process writes: [`ManifestView`].
 //!
-//! Called by readers on any thread, with or without a live writer. It reads the manifest's log through a [`ReadOnlyChain`], which changes
-//! nothing, and continues where the last read stopped.
+//! Called by readers on any thread, with or without a live writer. It reads the manifest's log through a
+//! [`ReadOnlyChain`], which changes nothing, and continues where the last read stopped.
 //!
-//! **The visible commits** are all written ones, including one whose sync is under way. A segment leaves the disk only after a commit. So a
-//! reader that lists the segments first and reads the manifest afterwards misses none.
+//! **The visible commits** are all written ones, including one whose sync is under way. A segment leaves the disk only
+//! after a commit. So a reader that lists the segments first and reads the manifest afterwards misses none.
 //!
 //! **Invariants**
 //! - The visible state is one that the writer had, or will have when its sync returns.
 //! - After an error the next refresh starts again from the beginning, and the visible state stays.
 //!
-//! **Checked by** `a_reader_hides_what_the_writer_truncates` and `a_changed_byte_of_an_object_or_of_the_manifest_is_named`.
+//! **Checked by** `a_reader_hides_what_the_writer_truncates` and
+//! `a_changed_byte_of_an_object_or_of_the_manifest_is_named`.
 
 use super::{ManifestSource, ManifestState, Reading, with_way_out};
 use crate::base::{Error, ErrorKind, Result};
@@ -88,7 +89,8 @@ impl<E: Env> ManifestView<E> {
         self.state.lock().clone()
     }
 
-    /// Returns the result of `look` on the state as of the last refresh. It runs under a lock, and must not call the view.
+    /// Returns the result of `look` on the state as of the last refresh. It runs under a lock, and must not call the
+    /// view.
     pub fn with<R>(&self, look: impl FnOnce(&ManifestState) -> R) -> R {
         look(&self.state.lock())
     }
@@ -96,7 +98,7 @@ impl<E: Env> ManifestView<E> {
     /// Reads the commits since the last refresh.
     ///
     /// # Errors
-    /// [`Corruption`](ErrorKind::Corruption) with file and offset; errors of the disk.
+    /// [`Corruption`](ErrorKind::Corruption) with the file and offset, or an I/O error.
     pub fn refresh(&self) -> Result<()> {
         let mut seen = self.seen.lock();
         let mut attempt = 0;

@@ -1,14 +1,15 @@
-//! The payload of a DATA frame of the store: `count` records (of the frame's header) back to back. Pure functions over slices.
+//! The store's DATA frame payload: `count` length-prefixed records, with the count taken from the frame header. All
+//! functions are pure and operate on slices.
 //!
 //! | size | what |
 //! |---|---|
 //! | 1 to 5 | length of the record: varint, seven bits a byte, low bits first, high bit set on all but the last |
 //! | length | the record, which may be empty |
 //!
-//! A single record has its length too. So it may be empty, and one decoder handles single records and batches.
+//! Even a lone record has a length prefix, so it may be empty and one decoder handles both records and batches.
 //!
-//! The records fill the payload exactly. The frame's checksums cover all of it: a payload that does not decode although they
-//! are good was not written by this store, and is damage.
+//! The records fill the payload exactly, and the frame checksums cover all of it. A payload that passes them but does
+//! not decode was not written by this store, and is treated as corrupt.
 //!
 //! **Evolution.** This layout does not change; another layout needs its own frame kind or flag.
 //!
@@ -17,11 +18,11 @@
 use crate::base::coding::{Decoder, varint_len};
 use crate::base::limits::BATCH_BYTES_MAX;
 
-/// Most bytes of a length.
+/// Maximum size of a length prefix.
 pub const LENGTH_BYTES_MAX: usize = 5;
-/// Most bytes of one record; with its length it fills a batch.
+/// Maximum record size. Together with its length prefix, such a record fills a batch.
 pub const RECORD_BYTES_MAX: usize = BATCH_BYTES_MAX - LENGTH_BYTES_MAX;
-/// Most records of one batch.
+/// Maximum number of records per batch.
 pub const RECORDS_MAX: usize = u16::MAX as usize;
 
 const _: () = assert!(varint_len(BATCH_BYTES_MAX as u64) <= LENGTH_BYTES_MAX);

@@ -1,15 +1,16 @@
-//! The age of records, robust against changes of the wall clock: [`Ages`].
+//! [`Ages`] computes record ages in a way that tolerates wall clock jumps.
 //!
-//! Used by the background thread under the lock of the retention state. Records have the log's time, which is the wall clock at the time of
-//! the append. That clock may be wrong: a board without a battery begins in 1970, or an operator sets another year for a moment.
+//! The background thread uses it under the retention lock. Records are stamped with the log's time, which is the wall
+//! clock at append. That clock can be wrong: a board without a battery boots in 1970, or an operator briefly sets the
+//! wrong year.
 //!
 //! **Invariants**
 //! - When the wall clock jumps ahead, records appended since the store was opened do not become older.
-//! - When it steps back for a while, records still expire: only a jump of the log's time counts, and that time does not step back behind the
-//!   last record.
+//! - When it steps back for a while, records still expire: only a jump of the log's time counts, and that time does not
+//!   step back behind the last record.
 //! - A record with a future time ages with the log's own time, which advances even while the wall clock is behind it.
-//! - Once the clock is set, a time before 2020 means that the clock was not set at the append. Such records from before the last open count
-//!   as old as the first later records with a correct time.
+//! - Once the clock is set, a time before 2020 means that the clock was not set at the append. Such records from before
+//!   the last open count as old as the first later records with a correct time.
 //!
 //! **Checked by** `a_leap_ahead_makes_no_record_older`, `retention_by_age_does_not_follow_a_clock_that_steps_back`,
 //! `a_record_of_the_future_ages_with_the_log` and `records_expire_although_the_clock_was_not_set_at_the_open`.

@@ -1,7 +1,7 @@
-//! The appends of an [`Aof`]. Variants wait for space, fail instead, are conditional, or wait until the record is durable.
+//! The [`Aof`] append methods, in blocking, non-blocking, conditional and synchronous variants.
 //!
-//! Called on any thread. The plain path checks for background errors and back-pressure (loads only), appends to the log (its one lock), and
-//! compares with the flusher's alarm (two loads).
+//! Called on any thread. The plain path checks for background errors and back-pressure (loads only), appends to the log
+//! (its one lock), and compares with the flusher's alarm (two loads).
 
 use super::super::manifest::Edit;
 use super::super::record::format::{LENGTH_BYTES_MAX, Length, RECORD_BYTES_MAX, RECORDS_MAX};
@@ -15,7 +15,8 @@ use crate::log::types::{Append, Appended};
 use crate::planted;
 use std::ops::Range;
 
-/// Batches with smaller records on average are joined first, because a checksum of many small parts costs more than the copy.
+/// Batches with smaller records on average are joined first, because a checksum of many small parts costs more than the
+/// copy.
 const SMALL_BYTES: usize = 1 << 10;
 
 impl<E: Env> Aof<E> {
@@ -25,17 +26,19 @@ impl<E: Env> Aof<E> {
     /// [`unarchived_segments_max`](super::AofConfig::unarchived_segments_max) segments are not archived.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) for a record that is too long; [`LogError::Backpressure`] after waiting for
-    /// [`pressure_timeout`](super::AofConfig::pressure_timeout); [`Poisoned`](crate::ErrorKind::Poisoned);
-    /// [`Closed`](crate::ErrorKind::Closed); errors of a write; or, once, an error of background work. After an error nothing was appended.
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the record is too large, [`LogError::Backpressure`]
+    /// after waiting for [`pressure_timeout`](super::AofConfig::pressure_timeout),
+    /// [`Poisoned`](crate::ErrorKind::Poisoned), [`Closed`](crate::ErrorKind::Closed), a write error, or a background
+    /// error, which is returned only once. Nothing is appended on error.
     ///
     /// # Durability
-    /// When the [`FlushStrategy`](super::FlushStrategy) syncs, or when a wait for the ticket has returned.
+    /// The record is durable once the [`FlushStrategy`](super::FlushStrategy) triggers a sync or a wait on the ticket
+    /// returns.
     pub fn append(&self, record: &[u8]) -> Result<Ticket<E>> {
         self.append_tagged(0, record)
     }
 
-    /// Appends one record with the caller's mark `tag`, which cursors return.
+    /// Appends one record with a caller-defined `tag`, which cursors return.
     ///
     /// # Errors
     /// As [`append`](Self::append).
@@ -60,7 +63,8 @@ impl<E: Env> Aof<E> {
     /// Appends up to 65,535 records, which are recovered together or not at all.
     ///
     /// # Errors
-    /// As [`append`](Self::append); [`InvalidArgument`](crate::ErrorKind::InvalidArgument) also for no records, or too many.
+    /// As [`append`](Self::append); [`InvalidArgument`](crate::ErrorKind::InvalidArgument) also for no records, or too
+    /// many.
     pub fn append_batch(&self, records: &[impl AsRef<[u8]>]) -> Result<Ticket<E>> {
         let appended = self.append_records(records)?;
         let count = records.len() as u64;
@@ -122,7 +126,8 @@ impl<E: Env> Aof<E> {
         Ok(appended.first_id..appended.first_id + 1)
     }
 
-    /// Makes the calling thread's append durable. The thread joins the group commit itself, and the flusher stays asleep.
+    /// Makes the calling thread's append durable. The thread joins the group commit itself, and the flusher stays
+    /// asleep.
     fn sync_own(&self, appended: &Appended) -> Result<()> {
         self.shared.tell_spare(appended);
         self.shared.log.sync_for(appended.end, self.shared.wait_cause)
@@ -130,11 +135,12 @@ impl<E: Env> Aof<E> {
 
     /// Appends one record if it gets the id `next_id`, and if no higher `fence` was ever passed.
     ///
-    /// For a writer that replaces another one: it uses a higher fence. From its first call on, every call with a lower fence is refused,
-    /// also after a crash. Other appends are not fenced.
+    /// Use this for writer failover. The new writer passes a higher fencing token, and from then on every call with a
+    /// lower token is rejected, even after a crash. The other append methods are not fenced.
     ///
     /// # Errors
-    /// [`LogError::Fenced`], [`LogError::NextId`]; errors of the manifest when the fence is raised; as [`append`](Self::append).
+    /// [`LogError::Fenced`], [`LogError::NextId`], a manifest error while raising the fence, or any error from
+    /// [`append`](Self::append).
     ///
     /// # Durability
     /// A raised fence survives a power loss before the record is appended, and stays if the record is refused.

@@ -1,4 +1,5 @@
-//! Tests of the store with an archive in a directory: segments that left the disk are readable, and are deleted when they expire.
+//! Tests of the store with an archive in a directory: segments that left the disk are readable, and are deleted when
+//! they expire.
 
 use super::super::archive::filesystem::FilesystemArchiveStorage;
 use super::super::cursor::CursorStart;

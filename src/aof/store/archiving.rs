@@ -1,4 +1,4 @@
-//! The store's use of the archive: made at open, driven by the background thread, read by cursors.
+//! Connects the store to its archive, which is set up on open, driven by the background thread and read by cursors.
 //!
 //! Without [`AofConfig::archive`](super::AofConfig::archive) these functions do nothing.
 
@@ -117,7 +117,8 @@ impl<E: Env> Archive<E> {
 }
 
 impl<E: Env> Shared<E> {
-    /// Archives, unlinks and deletes the segments that are due. A failure loses no record, and the archiver schedules the retry.
+    /// Archives, unlinks and deletes the segments that are due. A failure loses no record, and the archiver schedules
+    /// the retry.
     pub(super) fn archive_once(&self) {
         let Some(parts) = &self.archive.parts else { return };
         self.release_truncated();

@@ -1,11 +1,11 @@
-//! The background thread of a store: spare segments, retention, the archive, the idle mark.
+//! The store's background thread, which handles spare segments, retention, archiving and the idle durability marker.
 //!
-//! One thread a store, started by open and ended by close. It checks for work every
-//! [`background_interval`](super::AofConfig::background_interval), and at once when another thread announces some. An idle log without
-//! an archive or a limit of age has no such work, and its thread sleeps until the next append.
+//! Each store runs one from open to close. It checks for work every
+//! [`background_interval`](super::AofConfig::background_interval), and immediately when signaled. If the log is idle
+//! and has no archive or age limit, it sleeps until the next append.
 //!
-//! **After a failure** the error goes to the next caller and to the list of errors. The thread pauses, longer each time up to
-//! [`PAUSE_MAX`], and continues. Acknowledged records survive without any of its work.
+//! **After a failure**, the error is recorded and returned to the next caller, and the thread retries with a backoff of
+//! up to [`PAUSE_MAX`]. The durability of acknowledged records never depends on this thread.
 
 use super::Shared;
 use super::errors::Errors;
@@ -17,9 +17,10 @@ use std::time::Duration;
 /// First and longest pause after a failure.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// After this time without appends, the log gets a mark at its end.
+/// Idle time after which a durability marker is appended.
 const IDLE: Duration = Duration::from_secs(1);
-/// After this time without appends the thread has done all that it can. It then sleeps for [`DORMANT`], or until the next append.
+/// After this time without appends the thread has done all that it can. It then sleeps for [`DORMANT`], or until the
+/// next append.
 const SETTLED: Duration = Duration::from_secs(8);
 const DORMANT: Duration = Duration::from_secs(3600);
 /// How long no spare is made after a failure, usually for lack of space. Appends then make the space themselves.
@@ -134,7 +135,8 @@ impl<E: Env> Shared<E> {
         }
     }
 
-    /// Returns true if only an append can make work. The flag is set one round before, so an append sees it, or that round sees the append.
+    /// Returns true if only an append can make work. The flag is set one round before, so an append sees it, or that
+    /// round sees the append.
     fn may_sleep_long(&self, rounds: &Rounds) -> bool {
         let is_done = rounds.is_settled && rounds.full.is_none() && self.config.archive.is_none();
         let is_done = is_done && self.keeping.lock().retention.age.is_none();

@@ -1,7 +1,7 @@
 //! Back-pressure: appends wait when too many bytes are not durable, or too many segments not archived.
 //!
-//! Called on appending threads. Without pressure it costs three loads and a comparison. With pressure the thread sleeps on the log's watch.
-//! The watch is notified when more of the log is durable, when a segment is archived, and when the log ends.
+//! Runs on the appending thread, and normally costs three loads and a comparison. Under pressure the thread sleeps on
+//! the log's notifier, which fires when the durable end advances, a segment is archived, or the log stops.
 
 use super::Shared;
 use crate::base::{Error, Result};

@@ -1,8 +1,8 @@
 //! Every option of a store, with its unit, range, default and reason.
 //!
-//! Read once by [`Aof::open`](super::Aof::open), on the caller's thread. [`AofConfig::validate`] refuses values out of range and names the
-//! field. The configuration is not stored, so each open may use another one. The encryption keys must include those of the existing
-//! segments.
+//! Read once by [`Aof::open`](super::Aof::open), on the caller's thread. [`AofConfig::validate`] refuses values out of
+//! range and names the field. The configuration is not stored, so each open may use another one. The encryption keys
+//! must include those of the existing segments.
 
 use super::super::archive::ArchiveStorage;
 use crate::base::{Error, Result};
@@ -13,18 +13,18 @@ use std::time::Duration;
 
 /// When the store syncs records that no caller waits for.
 ///
-/// A wait for a [`Ticket`](super::Ticket) joins the next group commit at once, under every strategy. The strategy only determines when the
-/// log syncs on its own.
+/// A wait for a [`Ticket`](super::Ticket) joins the next group commit at once, under every strategy. The strategy only
+/// determines when the log syncs on its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FlushStrategy {
     /// After every append.
     Sync,
-    /// Written to the operating system within a millisecond, where records survive a crash of the process. Synced when 8 MiB or one second
-    /// of records wait.
+    /// Write to the OS within a millisecond, so that records survive a process crash, and sync once 8 MiB or one
+    /// second's worth of records are pending.
     Async,
-    /// When this many records wait (1 to 2^32). At the latest when a segment ends, when half of
-    /// [`pending_bytes_max`](AofConfig::pending_bytes_max) waits, or when the store is flushed or closed.
+    /// Sync once this many records are pending (1 to 2^32). A sync also happens when a segment ends, when half of
+    /// [`pending_bytes_max`](AofConfig::pending_bytes_max) is pending, and on flush or close.
     Batched(u64),
     /// This many milliseconds (1 to 3,600,000) after the first waiting record.
     Periodic(u64),
@@ -65,33 +65,39 @@ impl FlushStrategy {
     }
 }
 
-/// The age and size to keep. Segments beyond either limit are deleted whole, oldest first. Without a limit nothing is deleted.
+/// Age and size limits for retained records. Whole segments that exceed either limit are deleted, oldest first. With no
+/// limits, nothing is deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Retention {
-    /// Segments are dropped when all their records are older than this. Default none. A wall clock that jumps, or that was not set at the
-    /// device's start, does not drop records early. If it was ahead, records may be kept for up to twice as long.
+    /// Segments are dropped when all their records are older than this. Default none. A wall clock that jumps, or that
+    /// was not set at the device's start, does not drop records early. If it was ahead, records may be kept for up to
+    /// twice as long.
     pub age: Option<Duration>,
-    /// The oldest segments are dropped while the remaining ones, archived ones included, have at least this many bytes. Default none.
+    /// The oldest segments are dropped while the remaining ones, archived ones included, have at least this many bytes.
+    /// Default none.
     pub bytes: Option<u64>,
 }
 
-/// The archive for sealed segments, and the part of them that stays local.
+/// Options for archiving sealed segments and keeping some of them locally.
 #[derive(Clone, Debug)]
 pub struct ArchiveConfig {
-    /// The store of objects.
+    /// The object store.
     pub storage: Arc<dyn ArchiveStorage>,
-    /// The common prefix of all keys: `a-z0-9/-.`, 1 to 512 bytes, no `/` at either end. Default `aidb`. Logs may share it.
+    /// The common prefix of all keys: `a-z0-9/-.`, 1 to 512 bytes, no `/` at either end. Default `aidb`. Logs may share
+    /// it.
     pub prefix: String,
-    /// Number of archived segments that stay on the local disk, the newest ones. Default 1, so that tailing readers stay local.
+    /// Number of most recently archived segments to keep on the local disk. Default 1, so that tailing readers stay
+    /// local.
     pub local_segments: usize,
-    /// Bytes of decoded blocks of archived segments in the memory cache. Default 64 MiB; 0 disables the cache.
+    /// Size in bytes of the in-memory cache for decoded archive blocks. Default 64 MiB; 0 disables it.
     pub cache_bytes: usize,
-    /// Number of failed uploads of a segment before the error is reported; the uploads continue afterwards. 1 to 1,000, default 8.
+    /// Number of failed uploads of a segment before the error is reported; the uploads continue afterwards. 1 to 1,000,
+    /// default 8.
     pub attempts_max: u32,
 }
 
 impl ArchiveConfig {
-    /// Returns the defaults over `storage`.
+    /// Returns the default configuration for `storage`.
     pub fn new(storage: Arc<dyn ArchiveStorage>) -> ArchiveConfig {
         ArchiveConfig { storage, prefix: "aidb".into(), local_segments: 1, cache_bytes: 64 << 20, attempts_max: 8 }
     }
@@ -108,37 +114,39 @@ impl ArchiveConfig {
 /// ```
 #[derive(Clone, Debug)]
 pub struct AofConfig {
-    /// Bytes of a segment file, header included. A multiple of 4096 in 8 KiB..=4 GiB, default 64 MiB.
+    /// Segment file size in bytes, including the header. A multiple of 4096 in 8 KiB..=4 GiB, default 64 MiB.
     ///
     /// Space is freed, archived and expired in whole segments. A batch larger than a segment gets its own, longer one.
     pub segment_bytes: u64,
     /// When appended records become durable. Default every 1,000 records or 100 ms.
     pub flush_strategy: FlushStrategy,
-    /// Bytes gathered before they are written to the operating system. At most 1 GiB, default 1 MiB. Limits the loss by a process crash for
-    /// appends that no caller waited for.
+    /// Number of bytes buffered before writing to the OS. At most 1 GiB, default 1 MiB. This bounds how much a process
+    /// crash can lose from appends that nobody waited for.
     pub buffer_bytes: usize,
-    /// Bytes that may be appended but not yet durable. 4 KiB to 1 TiB, default 64 MiB. Beyond this, appends wait, and `try_append` returns
-    /// [`WouldBlock`](crate::ErrorKind::WouldBlock). One batch may exceed it.
+    /// Bytes that may be appended but not yet durable. 4 KiB to 1 TiB, default 64 MiB. Beyond this, appends wait, and
+    /// `try_append` returns [`WouldBlock`](crate::ErrorKind::WouldBlock). One batch may exceed it.
     pub pending_bytes_max: u64,
     /// Sealed but unarchived segments allowed before appends wait. Default 0: no limit, and the disk fills instead.
     pub unarchived_segments_max: usize,
     /// How long an append waits before it fails with [`LogError::Backpressure`]. At most one day, default 30 s.
     pub pressure_timeout: Duration,
-    /// Makes the next segment's file in advance, in the background. Default true, so that appends do not wait while zeros are written.
+    /// Whether to preallocate the next segment file in the background. Default true, so that appends do not wait for it
+    /// to be zeroed.
     pub preallocate: bool,
     /// Dropped segments kept for reuse. At most 64, default 1.
     pub spare_segments: usize,
-    /// Segment files kept open for reading. 1 to 65,536, default 64. Segments that cursors are reading stay open beyond this number.
+    /// Segment files kept open for reading. 1 to 65,536, default 64. Segments that cursors are reading stay open beyond
+    /// this number.
     pub open_segments_max: usize,
     /// Number of concurrent cursors. At least 1, default 1,024; beyond it, [`LogError::ReaderLimitExceeded`].
     pub readers_max: usize,
     /// The records to keep. Default all.
     pub retention: Retention,
-    /// Compression level of zstd for archived segments, 1 (fast) to 22. Default none: archived uncompressed. Without the crate's feature
-    /// `zstd`, which is on by default, segments are always archived uncompressed, but compressed ones can be read.
+    /// The zstd level for archived segments, from 1 (fastest) to 22. Default none, meaning uncompressed. Without the
+    /// default `zstd` feature, segments are always archived uncompressed, but compressed ones remain readable.
     pub compression_level: Option<i32>,
-    /// Keys that encrypt records, here and in the archive. Default none: not encrypted. An encrypted store needs the keys of all its
-    /// segments.
+    /// Keys that encrypt records, here and in the archive. Default none: not encrypted. An encrypted store needs the
+    /// keys of all its segments.
     pub encryption: Option<KeyRing>,
     /// The archive for sealed segments. Default none: they stay local.
     pub archive: Option<ArchiveConfig>,
@@ -195,7 +203,7 @@ impl AofConfig {
         }
     }
 
-    /// Returns the preset for cost: small memory, few syncs, archived segments compressed well.
+    /// Returns a low-cost preset with a small memory footprint, infrequent syncs and strong archive compression.
     pub fn cost() -> AofConfig {
         AofConfig {
             segment_bytes: 16 << 20,
@@ -212,7 +220,8 @@ impl AofConfig {
     /// Checks every field against its range.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) with the first field out of range, its value and its range.
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) with the first field out of range, its value and its
+    /// range.
     pub fn validate(&self) -> Result<()> {
         let bytes = self.segment_bytes;
         if !(8192..=1 << 32).contains(&bytes) || !bytes.is_multiple_of(4096) {

@@ -1,7 +1,7 @@
 //! [`DurableWatch`] follows the durable end of a store, on a thread or in a task.
 //!
-//! For replicators and consumers that may act only on durable records, instead of polling. Any number of watches may exist; without one,
-//! appends and syncs pay nothing.
+//! Replicators and consumers that must act only on durable records can use it instead of polling. Any number of watches
+//! may exist, and appends and syncs incur no overhead when there are none.
 
 use super::Shared;
 use crate::base::{Error, Result};
@@ -36,10 +36,12 @@ impl<E: Env> DurableWatch<E> {
         self.shared.durable_id()
     }
 
-    /// Blocks until the store is durable beyond `lsn` and returns the durable end, or `None` if `timeout` expired first.
+    /// Blocks until the store is durable beyond `lsn` and returns the durable end, or `None` if `timeout` expired
+    /// first.
     ///
     /// # Errors
-    /// [`Poisoned`](crate::ErrorKind::Poisoned) or [`Closed`](crate::ErrorKind::Closed): the store will not reach `lsn`.
+    /// [`Poisoned`](crate::ErrorKind::Poisoned) or [`Closed`](crate::ErrorKind::Closed): the store will not reach
+    /// `lsn`.
     pub fn wait_past(&mut self, lsn: Lsn, timeout: Option<Duration>) -> Result<Option<Lsn>> {
         let shared = &*self.shared;
         let over = || shared.log.durable() > lsn || shared.ended();
@@ -74,7 +76,7 @@ impl<E: Env> std::fmt::Debug for DurableWatch<E> {
     }
 }
 
-/// Made by [`DurableWatch::changed`].
+/// The future returned by [`DurableWatch::changed`].
 #[must_use = "futures do nothing unless awaited"]
 pub struct Changed<'w, E: Env = StdEnv>(&'w mut DurableWatch<E>);
 

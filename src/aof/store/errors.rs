@@ -1,7 +1,7 @@
-//! Errors of background work. Each is returned to one caller, and stays in a list.
+//! Background errors. Each is returned to one caller and also kept in a list.
 //!
-//! The flusher and the background thread add errors. The next append, flush or close returns the oldest one that was not returned yet.
-//! Appends check one flag. Errors that lose no record, such as a failed upload, are only listed.
+//! The flusher and the background thread add errors. The next append, flush or close returns the oldest one that was
+//! not returned yet. Appends check one flag. Errors that lose no record, such as a failed upload, are only listed.
 
 use crate::base::Error;
 use crate::env::{Env, Mutex};

@@ -1,15 +1,15 @@
 //! The flusher: the thread that syncs records which no caller waits for.
 //!
-//! One thread a store, started by open and ended by close. Callers that wait lead their own syncs. The flusher leads when the
-//! [`FlushStrategy`] requires it, when a task awaits a ticket, and when so many bytes wait that appends would soon block.
+//! Each store runs one from open to close. Blocking callers lead their own syncs, so the flusher leads only when the
+//! [`FlushStrategy`] requires it, a task awaits a ticket, or so many bytes are pending that appends would soon block.
 //!
-//! **Appends do not pay for it.** The flusher announces the position or record at which it wants to be woken ([`Alarm`]), and an append
-//! compares two numbers. *No wake-up is lost:* the alarm is set before the log's position is read under the append lock. An append that
-//! returned earlier is included in that position. An append that begins later sees the alarm.
+//! **Appends stay cheap.** The flusher publishes the position or record ID at which to wake it ([`Alarm`]), so an
+//! append only compares two numbers. No wakeup is lost, because the alarm is set before the log position is read under
+//! the append lock: earlier appends are included in that position, and later ones see the alarm.
 //!
-//! **A sync is due** when enough records wait, or enough bytes; when the strategy's delay has passed since the first waiting record was
-//! seen, regardless of other syncs; or when a task requests it. Under [`FlushStrategy::Async`] records are also written to the operating
-//! system, one [`WRITE_DELAY`] after they are seen.
+//! **A sync is due** when enough records wait, or enough bytes; when the strategy's delay has passed since the first
+//! waiting record was seen, regardless of other syncs; or when a task requests it. Under [`FlushStrategy::Async`]
+//! records are also written to the operating system, one [`WRITE_DELAY`] after they are seen.
 
 use super::Shared;
 use super::config::FlushStrategy;
@@ -63,7 +63,8 @@ impl<E: Env> Default for Flusher<E> {
 }
 
 impl<E: Env> Flusher<E> {
-    /// Wakes the flusher if an append has reached its alarm. `id` is the next id and `end` the log's end after the append.
+    /// Wakes the flusher if an append has reached its alarm. `id` is the next id and `end` the log's end after the
+    /// append.
     #[inline]
     pub(super) fn appended(&self, id: u64, end: Lsn) {
         if id >= self.alarm.id.load(Ordering::Relaxed) || end.0 >= self.alarm.end.load(Ordering::Relaxed) {

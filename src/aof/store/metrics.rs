@@ -1,7 +1,7 @@
 //! The metrics of a store: flush and performance counters, and both as Prometheus text.
 //!
-//! Called on any thread. A snapshot reads each counter separately, so the counters of a busy store may differ by a few records. Without
-//! concurrent operations they are exact.
+//! Called on any thread. A snapshot reads each counter separately, so the counters of a busy store may differ by a few
+//! records. Without concurrent operations they are exact.
 
 use super::{Aof, Shared};
 use crate::base::exposition::{Exposition, MetricKind};
@@ -10,7 +10,7 @@ use crate::log::metrics::{Distribution, FlushControllerMetrics};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Counters of a store since it was opened, except those of flushes.
+/// Store counters since open, excluding flush metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct PerformanceMetrics {
@@ -24,13 +24,13 @@ pub struct PerformanceMetrics {
     pub records_per_second: f64,
     /// Bytes of frames appended per second.
     pub bytes_per_second: f64,
-    /// Bytes of frames for each record.
+    /// Average frame bytes per record.
     pub average_record_bytes: f64,
     /// Appends that waited because of back-pressure.
     pub pressure_waits: u64,
     /// Appends that were refused with [`LogError::WouldBlock`](crate::log::LogError::WouldBlock).
     pub would_block: u64,
-    /// Errors of background work.
+    /// Number of background errors.
     pub background_errors: u64,
     /// Writes to the operating system.
     pub writes: u64,
@@ -44,7 +44,7 @@ pub struct PerformanceMetrics {
     pub segments_recycled: u64,
     /// Segments archived.
     pub segments_archived: u64,
-    /// Bytes of their objects.
+    /// Total size of the archived objects, in bytes.
     pub archived_bytes: u64,
     /// Sealed but unarchived segments, if there is an archive.
     pub segments_unarchived: u64,
@@ -90,8 +90,8 @@ impl<E: Env> Aof<E> {
         self.shared.performance()
     }
 
-    /// Returns all counters in the text format of Prometheus, version 0.0.4. Names begin with `aidb_aof_`. The server that exports the text
-    /// can add labels.
+    /// Returns all counters in the text format of Prometheus, version 0.0.4. Names begin with `aidb_aof_`. The server
+    /// that exports the text can add labels.
     #[inline(never)]
     pub fn prometheus(&self) -> String {
         let mut text = Text(Exposition::new("aidb_aof"));

@@ -1,6 +1,7 @@
-//! [`Aof`]: the log as a store of records, and the user's handle.
+//! [`Aof`], the public handle to a record store built on the log.
 //!
-//! Called on any thread. Each record has an id, counted from 1 without a gap; a batch is one frame of the log underneath.
+//! The store is thread-safe. Record IDs are consecutive from 1, and each batch is stored in one frame of the underlying
+//! log.
 //!
 //! | file | job |
 //! |---|---|
@@ -22,12 +23,13 @@
 //! | `errors` | passing errors of both threads to callers |
 //!
 //! **Invariants**
-//! - The store owns the directory from open to close. No thread of the store writes there afterwards, even while tickets exist.
+//! - The store owns the directory from open to close. No thread of the store writes there afterwards, even while
+//!   tickets exist.
 //! - An append takes one lock, the log's own, and reads no clock.
 //! - Records become durable in the order of their ids.
 //!
-//! **Checked by** `a_dropped_store_keeps_its_records_and_frees_the_directory`, `acknowledged_frames_survive_anything_that_is_promised` and
-//! `eight_threads_lose_nothing_and_leave_no_gap`.
+//! **Checked by** `a_dropped_store_keeps_its_records_and_frees_the_directory`,
+//! `acknowledged_frames_survive_anything_that_is_promised` and `eight_threads_lose_nothing_and_leave_no_gap`.
 
 mod ages;
 mod append;
@@ -97,9 +99,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// ```
 ///
 /// # Durability
-/// The records of a [`Ticket`] that was waited for, and all earlier ones, survive a power loss. Of the rest a prefix survives, in whole
-/// batches. [`FlushStrategy`] determines when the store syncs on its own. Dropping the last handle closes the store, but only
-/// [`close`](Aof::close) reports errors.
+/// Once a wait on a [`Ticket`] returns, its records and all earlier ones survive a power loss. Some prefix of the later
+/// batches also survives. [`FlushStrategy`] determines when the store syncs on its own. Dropping the last handle closes
+/// the store, but only [`close`](Aof::close) reports errors.
 pub struct Aof<E: Env = StdEnv> {
     shared: Arc<Shared<E>>,
     owner: Arc<Owner<E>>,
@@ -193,9 +195,10 @@ impl<E: Env> Aof<E> {
     /// Opens the store in directory `dir` of `env`, creating it if there is none.
     ///
     /// # Errors
-    /// [`Locked`](crate::ErrorKind::Locked) if the store is already open, [`InvalidArgument`](crate::ErrorKind::InvalidArgument) for a
-    /// field out of range, [`Corruption`](crate::ErrorKind::Corruption) with file and offset, or errors of the disk. A failed open loses
-    /// nothing and can be repeated.
+    /// [`Locked`](crate::ErrorKind::Locked) if the store is already open,
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if an option is out of range,
+    /// [`Corruption`](crate::ErrorKind::Corruption) with the file and offset, or an I/O error. A failed open loses
+    /// nothing and can be retried.
     pub fn open(env: E, dir: impl AsRef<Path>, config: AofConfig) -> Result<(Aof<E>, RecoveryReport)> {
         Self::open_dir(env, dir.as_ref(), config)
     }
@@ -242,7 +245,7 @@ impl<E: Env> Aof<E> {
     /// Blocks until everything appended before the call survives a power loss.
     ///
     /// # Errors
-    /// As [`Ticket::wait`]; or, once, an error of background work.
+    /// Same as [`Ticket::wait`], or a background error, which is returned only once.
     pub fn flush(&self) -> Result<()> {
         self.shared.take_background_error()?;
         self.shared.log.sync_to(self.shared.log.end())
@@ -268,8 +271,8 @@ impl<E: Env> Aof<E> {
         DurableWatch::new(&self.shared)
     }
 
-    /// Returns the latest errors of background work, at most 64, oldest first. The next append, flush or close also returns each of them
-    /// once. Errors of the archive are an exception, because its segments stay here until the archive accepts them.
+    /// Returns the last 64 background errors at most, oldest first. Each is also returned once by the next append,
+    /// flush or close, except for archive errors, since segments stay local until the archive accepts them.
     pub fn background_errors(&self) -> Vec<Error> {
         self.shared.errors.kept()
     }
@@ -283,7 +286,8 @@ impl<E: Env> Aof<E> {
     /// Seals the active segment, if it holds a record, so that it can be archived. Returns the start of the next one.
     ///
     /// # Errors
-    /// [`NoSpace`](crate::ErrorKind::NoSpace) if the next segment has no space: nothing has changed; or as [`flush`](Self::flush).
+    /// [`NoSpace`](crate::ErrorKind::NoSpace) if the next segment has no space: nothing has changed; or as
+    /// [`flush`](Self::flush).
     ///
     /// # Durability
     /// Everything before the returned position survives a power loss.
@@ -300,7 +304,8 @@ impl<E: Env> Aof<E> {
         &self.shared.dir
     }
 
-    /// Makes everything durable, refuses further appends, ends the threads and releases the directory. Closing again does nothing.
+    /// Makes everything durable, refuses further appends, ends the threads and releases the directory. Closing again
+    /// does nothing.
     ///
     /// # Errors
     /// As [`flush`](Self::flush). The directory is released in any case.
@@ -359,7 +364,8 @@ impl<E: Env> Shared<E> {
         self.manifest.commit(&[edit])
     }
 
-    /// Refuses further records because thread `name` has panicked: without it, records would not become durable, or not be archived.
+    /// Refuses further records because thread `name` has panicked: without it, records would not become durable, or not
+    /// be archived.
     fn died(&self, name: &str, message: &str) {
         self.background_failed(self.log.poison_after_panic(&format!("thread {name}"), message));
     }
@@ -389,8 +395,8 @@ impl<E: Env> Shared<E> {
         self.log.check_process().inspect_err(|_| self.leave_to_parent())
     }
 
-    /// Called in a forked process. Closes the files that would prevent another open there after the parent has ended. A lock that was held
-    /// at the fork stays locked here.
+    /// Called in a forked process. Closes the files that would prevent another open there after the parent has ended. A
+    /// lock that was held at the fork stays locked here.
     #[cold]
     fn leave_to_parent(&self) {
         if let Some(mut lock) = self.dir_lock.try_lock() {

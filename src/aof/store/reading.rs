@@ -1,6 +1,6 @@
 //! Reading a store: the methods of [`Aof`] that return cursors and records.
 //!
-//! Called on any thread, beside any number of appenders; see [`Cursor`].
+//! Reads may run on any thread, concurrently with any number of appenders; see [`Cursor`].
 
 use super::super::reader_pool::ReaderStats;
 use super::view::StoreView;
@@ -46,8 +46,8 @@ impl<E: Env> Aof<E> {
     /// Returns the record `id`, if it is durable.
     ///
     /// # Errors
-    /// [`Truncated`](crate::log::LogError::Truncated), [`NotYet`](crate::log::LogError::NotYet);
-    /// [`Corruption`](crate::ErrorKind::Corruption) with file and offset; errors of reading.
+    /// [`Truncated`](crate::log::LogError::Truncated), [`NotYet`](crate::log::LogError::NotYet),
+    /// [`Corruption`](crate::ErrorKind::Corruption) with the file and offset, or a read error.
     pub fn read(&self, id: u64) -> Result<Record> {
         self.shared.check_process()?;
         self.shared.readers.read(id)
@@ -62,13 +62,14 @@ impl<E: Env> Aof<E> {
 impl<E: Env> Aof<E> {
     /// Opens the store in `dir` for reading only, with or without a live writer.
     ///
-    /// Takes no lock and changes nothing. Truncated records are hidden. Archived segments are visible if `config` has their archive,
-    /// otherwise only local ones are. By default the end is the position that the log itself records as durable, see
-    /// [`ReadOnlyChain`](crate::log::view::ReadOnlyChain).
+    /// Takes no lock and changes nothing. Truncated records are hidden. Archived segments are visible if `config` has
+    /// their archive, otherwise only local ones are. By default the end is the position that the log itself records as
+    /// durable, see [`ReadOnlyChain`](crate::log::view::ReadOnlyChain).
     ///
     /// # Errors
-    /// [`NotFound`](crate::ErrorKind::NotFound) if the directory does not exist; [`Corruption`](crate::ErrorKind::Corruption) for a bad
-    /// segment header, a missing segment or a damaged manifest; errors of the disk.
+    /// [`NotFound`](crate::ErrorKind::NotFound) if the directory does not exist,
+    /// [`Corruption`](crate::ErrorKind::Corruption) for a bad segment header, missing segment or corrupt manifest, or
+    /// an I/O error.
     pub fn open_read_only(env: E, dir: impl AsRef<Path>, config: AofConfig) -> Result<AofReader<E>> {
         Self::open_dir_read_only(env, dir.as_ref(), config)
     }

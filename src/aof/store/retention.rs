@@ -1,7 +1,7 @@
 //! Truncation, pins and retention. All of them raise one number, the *first id*: the oldest visible record.
 //!
-//! Called by users on any thread and by the background thread. The first id is committed to the manifest, then whole segments before it are
-//! dropped. Earlier records in the first id's own segment stay on disk but are hidden.
+//! Called by users on any thread and by the background thread. The first id is committed to the manifest, then whole
+//! segments before it are dropped. Earlier records in the first id's own segment stay on disk but are hidden.
 //!
 //! **Invariants**
 //! - The first id only grows, and is never above the lowest pin or the id after the last durable record.
@@ -10,8 +10,8 @@
 //!
 //! **Tripped by** `aof_truncate_ignores_pins`, `aof_truncation_not_persisted` and `aof_ttl_uses_wall_only`.
 //!
-//! A local file can be unlinked while a cursor reads it, and the cursor continues (rule R11). Objects in the archive are deleted only when
-//! no cursor reads them.
+//! A local file can be unlinked while a cursor reads it, and the cursor continues (rule R11). Objects in the archive
+//! are deleted only when no cursor reads them.
 
 use super::super::manifest::{Edit, SegmentEntry};
 use super::ages::{Ages, Times};
@@ -25,7 +25,7 @@ use crate::planted;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-/// The most pins, and the most bytes of a pin's name.
+/// Maximum number of pins, and maximum pin name length in bytes.
 const PINS_MAX: usize = 1024;
 const PIN_NAME_BYTES_MAX: usize = 256;
 
@@ -42,7 +42,7 @@ impl<E: Env> Aof<E> {
     /// Space is freed in whole segments. An `id` below the oldest record changes nothing.
     ///
     /// # Errors
-    /// [`LogError::NotYet`] if `id` is above the next one; errors of the manifest or the directory.
+    /// [`LogError::NotYet`] if `id` is past the next ID, or a manifest or directory error.
     ///
     /// # Durability
     /// Once this has returned, the records stay removed after a power loss.
@@ -71,12 +71,13 @@ impl<E: Env> Aof<E> {
         Ok(())
     }
 
-    /// Keeps the records from `id` on until [`unpin`](Self::unpin), regardless of truncation and retention. An existing pin with the same
-    /// name moves, in either direction.
+    /// Keeps the records from `id` on until [`unpin`](Self::unpin), regardless of truncation and retention. An existing
+    /// pin with the same name moves, in either direction.
     ///
     /// # Errors
-    /// [`LogError::Truncated`] or [`LogError::NotYet`] for an `id` that is not between the oldest record and the next one;
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) for a name of over 256 bytes or the 1,025th pin; errors of the manifest.
+    /// [`LogError::Truncated`] or [`LogError::NotYet`] if `id` is not between the oldest record and the next one,
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) for a name over 256 bytes or a 1,025th pin, or a manifest
+    /// error.
     ///
     /// # Durability
     /// Once this has returned, the pin survives a power loss.
@@ -109,7 +110,7 @@ impl<E: Env> Aof<E> {
     /// Removes a pin; returns true if there was one.
     ///
     /// # Errors
-    /// Errors of the manifest; the pin then stays.
+    /// Any manifest error, in which case the pin remains.
     #[inline(never)]
     pub fn unpin(&self, name: &str) -> Result<bool> {
         let mut keeping = self.shared.keeping.lock();

@@ -1,4 +1,4 @@
-//! Tests of truncation, pins, retention, the fence and the manifest of the store, over the disk in memory.
+//! Tests truncation, pins, retention, fencing and the manifest on an in-memory disk.
 
 use super::super::manifest::SegmentStatus;
 use super::*;

@@ -1,6 +1,7 @@
 //! All segments, local and archived: the manifest's entries and the log's own list combined.
 //!
-//! Called on any thread. A segment is in one of the two lists at every moment, because it gets an entry before its file is removed.
+//! Called on any thread. A segment is in one of the two lists at every moment, because it gets an entry before its file
+//! is removed.
 
 use super::super::manifest::{ManifestState, SegmentEntry, SegmentStatus};
 use super::Shared;

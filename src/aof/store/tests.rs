@@ -1,4 +1,4 @@
-//! Tests of the store over the operating system and over the disk in memory.
+//! Tests the store on both the real file system and an in-memory disk.
 
 use super::super::record::format::Records;
 use super::*;
@@ -119,8 +119,8 @@ fn second_open_is_refused_and_too_many_records_too() {
 fn batches_of_any_size_come_back_as_they_were() {
     let env = TestEnv::default();
     let aof = Aof::open(env.clone(), "aof", config(FlushStrategy::Batched(1 << 20))).unwrap().0;
-    // Small batches are joined, and others are written in parts. Some are too large to be staged, with many small parts, few large ones, or
-    // both.
+    // Small batches are joined, and others are written in parts. Some are too large to be staged, with many small
+    // parts, few large ones, or both.
     let batches: [&[usize]; 5] =
         [&[5, 0, 700], &[9_000, 1, 40_000], &[2_000; 150], &[100_000, 300_000], &[10, 64 << 10, 20, 200_000, 3]];
     let mut want = Vec::new();
@@ -326,8 +326,8 @@ fn full_pipeline_refuses_or_waits_and_goes_on() {
 
     let refused = aof.try_append(&[1; 1000]).unwrap_err();
     assert_eq!((refused.kind(), LogError::of(&refused)), (&ErrorKind::WouldBlock, Some(&LogError::WouldBlock)));
-    // The clock of this environment stands still, so the test advances it. It does so repeatedly, because the waiter may read the clock
-    // late.
+    // The clock of this environment stands still, so the test advances it. It does so repeatedly, because the waiter
+    // may read the clock late.
     let is_refused = Arc::new(AtomicBool::new(false));
     let waiter = {
         let aof = aof.clone();

@@ -1,7 +1,8 @@
-//! [`Ticket`]: the position of an appended batch, and the means to wait until it is durable.
+//! A [`Ticket`] identifies an appended batch and lets the caller wait until it is durable.
 //!
-//! Every append returns a ticket, which the caller may drop at once. A waiting thread joins the group commit itself, without passing the
-//! work to another thread. A task that awaits a ticket wakes the flusher, which syncs for all tasks at once.
+//! Every append returns a ticket, which the caller may drop at once. A waiting thread joins the group commit itself,
+//! without passing the work to another thread. A task that awaits a ticket wakes the flusher, which syncs for all tasks
+//! at once.
 
 use super::Shared;
 use crate::base::Result;
@@ -59,8 +60,8 @@ impl<E: Env> Ticket<E> {
     /// Blocks until the batch survives a power loss. One sync serves all threads that wait for one.
     ///
     /// # Errors
-    /// Errors of the write or sync, or [`Poisoned`](crate::ErrorKind::Poisoned): then it is unknown until the next open whether the batch
-    /// survives.
+    /// A write or sync error, or [`Poisoned`](crate::ErrorKind::Poisoned). It is then unknown until the next open
+    /// whether the batch survived.
     pub fn wait(&self) -> Result<()> {
         self.shared.log.sync_for(self.appended.end, self.shared.wait_cause)
     }

@@ -1,8 +1,8 @@
 //! Checks every byte of a store: local segments, the manifest's segments, and whole archived objects.
 //!
-//! Runs on the calling thread. The store itself checks everything once, beside appends, cursors and background work: segments are kept open
-//! during their check, and commits of the manifest wait. Another process cannot hold files, so it repeats a check that finds damage.
-//! Segments truncated meanwhile are skipped.
+//! Runs on the calling thread. The writing process checks everything in one pass, concurrently with appends, cursors
+//! and background work, by holding each segment open and blocking manifest commits during their checks. Another process
+//! cannot pin files, so it repeats any check that finds corruption. Concurrently truncated segments are skipped.
 //!
 //! Local segments are checked before the archive: a segment that leaves the disk in between is archived by then.
 
@@ -34,8 +34,8 @@ fn kept(state: &ManifestState) -> Vec<(u64, u64)> {
     state.kept().map(|entry| (entry.number, entry.end_lsn.0)).collect()
 }
 
-/// Checks the objects of the archived segments among `kept`. Also checks the frames in those that are not `local`; without a list of local
-/// segments it checks no frames.
+/// Checks the objects of the archived segments among `kept`. Also checks the frames in those that are not `local`;
+/// without a list of local segments it checks no frames.
 fn look_at_archive<E: Env>(
     env: &E,
     remote: &RemoteSegments<E>,
@@ -91,7 +91,8 @@ fn look_at_local<E: Env>(
         Err(error) => error,
     };
 
-    // The segment's header is damaged. Checking the bare file finds the offset, but does not protect the file from being overwritten.
+    // The segment header is corrupt. Checking the raw file finds the offset, but does not prevent the file from being
+    // recycled.
     if opened.is_corruption() {
         let Some(file) = unless_gone(LocalFile::open(env, &segment.path))? else { return Ok(false) };
         verify::verify_segment(env, &file, end, false, &mut looked)?;
@@ -108,12 +109,12 @@ fn look_at_local<E: Env>(
 }
 
 impl<E: Env> Aof<E> {
-    /// Checks every byte of the store up to the written end, archived objects included, beside appends and cursors. After a failed write or
-    /// sync it checks up to the durable end, and counts the rest as torn. Commits of the manifest (truncation, pins, fences, the archive)
-    /// wait while the manifest is checked.
+    /// Verifies every byte up to the written end, including archived objects, while appends and cursors continue. After
+    /// a failed write or sync, it stops at the durable end and counts the rest as torn. Manifest commits (truncation,
+    /// pins, fences, archiving) block while the manifest is being checked.
     ///
     /// # Errors
-    /// Errors of reading. Damage is not an error: it is in the report.
+    /// Fails if reading fails. Corruption is returned in the report, not as an error.
     #[inline(never)]
     pub fn verify(&self) -> Result<VerifyReport> {
         let Shared { env, log, archive, manifest, .. } = &*self.shared;
@@ -133,13 +134,14 @@ impl<E: Env> Aof<E> {
         Ok(report)
     }
 
-    /// Checks every byte of the store in `dir`, and of its archived objects if `config` has its archive, with or without a live writer.
-    /// Takes no lock and changes nothing.
+    /// Checks every byte of the store in `dir`, and of its archived objects if `config` has its archive, with or
+    /// without a live writer. Takes no lock and changes nothing.
     ///
-    /// Keys are needed for archived objects only. If the manifest is damaged, the list of objects is lost, and none is checked.
+    /// Keys are needed only for archived objects. If the manifest is corrupt, the object list is unavailable and no
+    /// objects are checked.
     ///
     /// # Errors
-    /// Errors of listing and reading. Damage is not an error: it is in the report.
+    /// Fails if listing or reading fails. Corruption is returned in the report, not as an error.
     pub fn verify_read_only(env: E, dir: impl AsRef<Path>, config: &AofConfig) -> Result<VerifyReport> {
         Self::verify_dir(env, dir.as_ref(), config)
     }
@@ -168,11 +170,11 @@ fn unread_manifest(error: crate::Error, dir: &Path, mut report: VerifyReport) ->
 }
 
 impl<E: Env> AofReader<E> {
-    /// Checks every byte of the store's directory, and of its archived objects if the archive was configured. If the manifest is damaged,
-    /// the last known objects are checked.
+    /// Verifies every byte in the store's directory, and its archived objects if an archive is configured. If the
+    /// manifest is corrupt, the last known objects are checked.
     ///
     /// # Errors
-    /// Errors of reading. Damage is not an error: it is in the report.
+    /// Fails if reading fails. Corruption is returned in the report, not as an error.
     #[inline(never)]
     pub fn verify(&self) -> Result<VerifyReport> {
         let env = &self.view.env;

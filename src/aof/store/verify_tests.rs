@@ -1,5 +1,5 @@
-//! Tests of a store with all features enabled: each changed byte is reported, a check beside commits finds no damage, and encryption,
-//! compression, archive, retention and rebuilding work together.
+//! Tests a store with all features enabled: every corrupted byte is reported, concurrent commits cause no false
+//! positives, and encryption, compression, archiving, retention and rebuilding work together.
 
 use super::super::SegmentStatus;
 use super::super::archive::ArchiveStorage;
@@ -70,7 +70,8 @@ fn archive(aof: &Aof<TestEnv>) {
     assert!(aof.background_errors().is_empty(), "{:?}", aof.background_errors());
 }
 
-/// Runs retention and archive until `has_happened`. The background thread seals segments at its own pace, so one round may not do.
+/// Runs retention and archive until `has_happened`. The background thread seals segments at its own pace, so one round
+/// may not do.
 fn run_rounds_until(aof: &Aof<TestEnv>, event: &str, has_happened: impl Fn() -> bool) {
     super::archive_tests::eventually(event, || {
         aof.shared.retain_once().unwrap();

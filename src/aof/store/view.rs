@@ -1,8 +1,8 @@
-//! The chain of a read-only open: [`StoreView`] combines local segments, archived ones and the manifest. Another process writes all of
-//! them.
+//! The chain of a read-only open: [`StoreView`] combines local segments, archived ones and the manifest. Another
+//! process writes all of them.
 //!
-//! Called by cursors on any thread. Local segments are listed before the manifest is read. A segment that left the disk in between has an
-//! entry in the manifest by then, so none is missed.
+//! Called by cursors on any thread. Local segments are listed before the manifest is read. A segment that left the disk
+//! in between has an entry in the manifest by then, so none is missed.
 
 use super::super::tiered::TieredChain;
 use super::{AofConfig, archiving};

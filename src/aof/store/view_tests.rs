@@ -1,5 +1,5 @@
-//! Tests of the read-only open beside a live writer, and of verify: truncated records stay hidden, archived ones are readable, and a
-//! changed byte is reported.
+//! Tests read-only access and verification alongside a live writer: truncated records stay hidden, archived ones are
+//! readable, and corruption is reported.
 
 use super::super::archive::ArchiveStorage;
 use super::super::archive::test_storage::TestStorage;

@@ -1,7 +1,7 @@
 //! The settings for a bucket: [`S3Config`], its builder and its checks.
 //!
-//! Filled in by users; read by [`S3ArchiveStorage::new`](super::S3ArchiveStorage::new). Only [`S3Keys`] has access keys, and its `Debug`
-//! hides them.
+//! Filled in by users; read by [`S3ArchiveStorage::new`](super::S3ArchiveStorage::new). Only [`S3Keys`] has access
+//! keys, and its `Debug` hides them.
 
 use crate::base::{Error, Result};
 use std::fmt;
@@ -48,19 +48,21 @@ impl fmt::Debug for S3Keys {
 
 /// A bucket with its connection settings. Start with [`S3Config::builder`].
 ///
-/// **Keys** are taken from the first of these sources: `keys`; the profile named in `profile`; the environment (`AWS_ACCESS_KEY_ID`,
-/// `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`, or a web identity); the profile of `AWS_PROFILE`, else `default`, in `~/.aws/credentials`
-/// and `~/.aws/config`; the container's or the machine's metadata service, which renews them. Those of files and environment are read once.
+/// **Credentials** come from the first of these sources that has them: `keys`; the profile named by `profile`; the
+/// environment (`AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`, or a web identity); the
+/// `AWS_PROFILE` or `default` profile in `~/.aws/credentials` and `~/.aws/config`; and the container or instance
+/// metadata service, which refreshes them. Files and environment variables are read only once.
 ///
-/// **Rights needed:** put, get, delete and list. Without the right to list, S3 returns "forbidden" for a missing object.
+/// **Required permissions:** put, get, delete and list. Without list permission, S3 returns "forbidden" for a missing
+/// object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct S3Config {
     /// The bucket's name. It must exist.
     pub bucket: String,
-    /// The region; if `None`, `AWS_REGION`, `AWS_DEFAULT_REGION`, the profile's, else `us-east-1`.
+    /// The region. If `None`, falls back to `AWS_REGION`, `AWS_DEFAULT_REGION`, the profile, and finally `us-east-1`.
     pub region: Option<String>,
-    /// The address of the server, such as `https://minio.example:9000`; if `None`, `AWS_ENDPOINT_URL_S3`, `AWS_ENDPOINT_URL`, the
-    /// profile's, else that of AWS. It must not contain a user or password.
+    /// The endpoint URL, such as `https://minio.example:9000`, without a user name or password. If `None`, falls back
+    /// to `AWS_ENDPOINT_URL_S3`, `AWS_ENDPOINT_URL`, the profile, and finally AWS itself.
     pub endpoint: Option<String>,
     /// The common prefix of all keys, without a slash at its ends. Default: empty.
     pub prefix: String,
@@ -68,25 +70,28 @@ pub struct S3Config {
     pub keys: Option<S3Keys>,
     /// The profile that provides keys, region and endpoint. Default: none.
     pub profile: Option<String>,
-    /// Allows an endpoint of `http://`. Requests are still signed, but the network can read them. Default: false.
+    /// Allows an `http://` endpoint. Requests are still signed, but are not encrypted. Default: false.
     pub allow_http: bool,
-    /// True: the bucket is in the path (`https://host/bucket/key`), which all stores accept. False: it is in the host name, and an
-    /// `endpoint` must then include it. Default: true.
+    /// Whether to use path-style URLs (`https://host/bucket/key`), which all stores accept. If false, the bucket is
+    /// part of the host name, so a custom `endpoint` must include it. Default: true.
     pub path_style: bool,
-    /// Longer objects are put in parts. A put needs this much memory. `part_bytes..=5 GiB`, default 64 MiB.
+    /// Objects larger than this use a multipart upload. A put needs this much memory. Range `part_bytes..=5 GiB`,
+    /// default 64 MiB.
     pub multipart_bytes: u64,
-    /// The length of a part; [`PARTS_IN_FLIGHT`](super::PARTS_IN_FLIGHT) parts are in memory at once. It is raised if an object would have
-    /// more than 10,000 parts. `5 MiB..=5 GiB`, default 16 MiB.
+    /// Multipart upload part size, raised as needed to stay within 10,000 parts.
+    /// [`PARTS_IN_FLIGHT`](super::PARTS_IN_FLIGHT) parts are in memory at once. Range `5 MiB..=5 GiB`, default 16 MiB.
     pub part_bytes: u64,
     /// The timeout of one request, including its body. Default: 120 s, enough for 64 MiB at 5 Mbit/s.
     pub request_timeout: Duration,
     /// The timeout for connecting. Default: 5 s.
     pub connect_timeout: Duration,
-    /// The maximum number of attempts for a request, `1..=100`; no attempt begins later than 3 minutes after the first. Default: 6.
+    /// The maximum number of attempts for a request, `1..=100`; no attempt begins later than 3 minutes after the first.
+    /// Default: 6.
     pub attempts_max: u32,
-    /// The first pause before another attempt. Later pauses are random between this and twice the one before. Default: 100 ms.
+    /// The initial retry backoff. Each later delay is random, between this and twice the previous delay. Default: 100
+    /// ms.
     pub backoff_min: Duration,
-    /// The longest pause. Default: 15 s.
+    /// The maximum retry backoff. Default: 15 s.
     pub backoff_max: Duration,
 }
 

@@ -1,8 +1,9 @@
-//! Errors of a store without secrets: [`Failure`].
+//! [`Failure`] classifies S3 client errors and redacts secrets from them.
 //!
-//! Called for every error of the client. **Invariant:** of a response only the status, `<Code>` and `<Message>` are repeated, because the
-//! body of `SignatureDoesNotMatch` has the whole request, including a session token. Keys in use are also removed from the remaining text.
-//! **Checked by** `a_response_is_not_repeated_whole` and `no_key_is_shown_anywhere`.
+//! Every client error passes through here. **Invariant:** only the status, `<Code>` and `<Message>` of a response are
+//! quoted, because a `SignatureDoesNotMatch` body echoes the whole request, including the session token. Credentials
+//! are also redacted from the remaining text. **Checked by** `a_response_is_not_repeated_whole` and
+//! `no_key_is_shown_anywhere`.
 
 use super::config::S3Keys;
 use crate::aof::archive::retrying::CANNOT_CONNECT;
@@ -11,15 +12,16 @@ use crate::log::LogError;
 use object_store::client::{HttpError, HttpErrorKind};
 use std::error::Error as StdError;
 
-/// The most characters repeated from a response.
+/// Maximum number of characters quoted from a response.
 const WORDS_MAX: usize = 300;
 
-/// A reason for a refusal that another request form, or a later attempt, may avoid.
+/// Why a request was rejected, if a different request or a retry might succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
     /// Any other reason.
     Other,
-    /// The store may not support conditional puts: it says that something is not implemented, or that the request is bad.
+    /// The store may not support conditional puts: it says that something is not implemented, or that the request is
+    /// bad.
     Condition,
     /// The bucket requires a checksum for each object, for example because it has Object Lock.
     Checksum,
@@ -82,7 +84,7 @@ impl Failure {
         }
     }
 
-    /// Makes a failure with a message of this program.
+    /// Creates a failure with a locally generated message.
     pub(super) fn new(what: impl Into<String>, retryable: bool) -> Failure {
         Failure { what: what.into(), retryable, absent: false, conflict: false, refusal: Refusal::Other }
     }

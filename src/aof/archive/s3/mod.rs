@@ -1,31 +1,32 @@
-//! The archive in a bucket of S3 or of a compatible store: [`S3ArchiveStorage`].
+//! [`S3ArchiveStorage`], an archive backed by S3 or an S3-compatible object store.
 //!
 //! Called by the log's background thread and by cursors, on any thread, including threads of an asynchronous runtime.
 //!
-//! The network is outside of `Env` on purpose. The simulator has its own storage, and this client has its own small runtime, which starts
-//! and stops with the store. Calls pass their work to its threads and block until it is done. No other part of the log uses a runtime.
+//! The network is outside of `Env` on purpose. The simulator has its own storage, and this client has its own small
+//! runtime, which starts and stops with the store. Calls pass their work to its threads and block until it is done. No
+//! other part of the log uses a runtime.
 //!
 //! **Invariants**
-//! - An object is never replaced. A put in one request is conditional (`If-None-Match: *`). After a conflict the object is looked up: if it
-//!   exists, the result is [`PutOutcome::Exists`], otherwise the outcome is unknown. If a store does not support the condition, the key is
-//!   looked up first, as for an object in parts.
-//! - Not every store completes an upload in parts conditionally. So such a put first looks up the key, and checks the length when it is
-//!   done. No other writer can come between, because the log makes a new key for each attempt. A late completion can only meet an earlier
-//!   attempt of the same call, with the same bytes.
+//! - An object is never replaced. A single-request put is conditional (`If-None-Match: *`). After a conflict the object
+//!   is looked up: if it exists the result is [`PutOutcome::Exists`], and otherwise the outcome is unknown. If the
+//!   store lacks conditional puts, the key is looked up first, as for a multipart upload.
+//! - Not every store can complete a multipart upload conditionally, so the put looks up the key first and checks the
+//!   size afterwards. No other writer can race with it, because the log uses a new key for each attempt. A late
+//!   completion can only collide with an earlier try of the same call, which has the same bytes.
 //! - An error never means that the request had no effect. It says whether a later attempt may succeed.
 //! - Access keys never appear in errors, `Debug` output or log lines: see `failure`.
 //!
 //! **Checked by** `an_object_is_never_replaced`, `a_store_without_conditional_puts_gets_plain_ones`,
 //! `a_lost_reply_to_a_completion_is_looked_up`, `a_put_that_timed_out_may_land_late` and `no_key_is_shown_anywhere`.
 //!
-//! The client repeats requests with growing, random pauses, if they were refused with 5xx, 408 or 429 or not answered. It repeats a put
-//! only if the put cannot have arrived, or if repeating it is harmless.
+//! The client retries with jittered backoff after a 5xx, 408 or 429 status or no response. A put is retried only if it
+//! cannot have arrived or is harmless to repeat.
 //!
-//! **The dialect of a store** is learned from its refusals, and kept until the client is made again: a put without the condition, and a put
-//! with a checksum, which buckets with Object Lock require and some stores do not support.
+//! **Store capabilities** are inferred from rejected requests and remembered for the client's lifetime. Puts may drop
+//! the condition, or add a checksum, which Object Lock buckets require but some stores do not support.
 //!
-//! **Limits:** after a crash, parts of an incomplete upload stay in the bucket, invisible, until its lifecycle rule for incomplete uploads
-//! removes them. Set up such a rule.
+//! **Limits:** a crash can leave invisible parts from an incomplete multipart upload in the bucket. Configure a
+//! lifecycle rule to remove them.
 
 mod config;
 mod credentials;
@@ -63,7 +64,7 @@ pub const PARTS_IN_FLIGHT: usize = 4;
 /// The longest time between the first attempt of a request and the last, because signatures expire.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// A bucket as an archive. Cheap to share, and safe to call from several threads.
+/// An archive stored in an S3 bucket. It is thread-safe and cheap to share.
 pub struct S3ArchiveStorage {
     plain: Arc<AmazonS3>,
     /// The same client, with checksums.
@@ -76,9 +77,10 @@ pub struct S3ArchiveStorage {
 }
 
 impl S3ArchiveStorage {
-    /// Makes a client for the bucket of `config`. It sends no request, so a missing or forbidden bucket shows at the first call.
+    /// Creates a client for the bucket in `config`. No request is sent, so a missing or forbidden bucket is not
+    /// detected until the first call.
     ///
-    /// TLS uses the default provider of rustls. If the process has none yet, this call installs that of `ring`.
+    /// TLS uses the process's default rustls crypto provider. If there is none yet, this installs the `ring` provider.
     ///
     /// # Errors
     /// A field out of range, an incomplete pair of keys, a missing profile, or a thread that cannot be started.
@@ -110,7 +112,7 @@ impl S3ArchiveStorage {
         (self.config.attempts_max, self.config.backoff_min)
     }
 
-    /// Returns the client that puts objects in the store's dialect.
+    /// Returns the client whose puts this store accepts.
     fn store(&self) -> Arc<AmazonS3> {
         if self.wants_checksums.load(Ordering::Relaxed) { self.summing.clone() } else { self.plain.clone() }
     }
@@ -173,7 +175,8 @@ impl S3ArchiveStorage {
                 }
                 put.map_err(|_| refused)
             }
-            // Status 412 means that the object exists. Status 409 means that another request was changing it, with unknown outcome.
+            // Status 412 means that the object exists. Status 409 means that another request was changing it, with
+            // unknown outcome.
             Err(conflict) if conflict.conflict => match self.length(location)? {
                 Some(_) => Ok(PutOutcome::Exists),
                 None => Err(conflict),
@@ -203,7 +206,7 @@ impl S3ArchiveStorage {
         self.run(patiently(self.patience(), send)).map(drop)
     }
 
-    /// Puts an object in parts. The outer error comes from the source.
+    /// Performs a multipart upload. The outer error comes from the source.
     fn put_parts(&self, location: &Location, source: &dyn ObjectSource) -> Result<Result<PutOutcome, Failure>> {
         let bytes = source.bytes();
         match self.length(location) {
@@ -304,7 +307,7 @@ impl S3ArchiveStorage {
         Ok(())
     }
 
-    /// Abandons an upload in parts. If that fails, its parts stay until the bucket's lifecycle rule removes them.
+    /// Aborts a multipart upload. On failure, the parts remain until the bucket's lifecycle rule removes them.
     fn abort(&self, location: &Location, upload: &str) {
         let store = self.plain.clone();
         let at = location.clone();
@@ -434,8 +437,8 @@ fn part_bytes(bytes: u64, wanted: u64) -> u64 {
     wanted.max(bytes.div_ceil(PARTS_MAX))
 }
 
-/// Repeats a request with a body while the store reports that the body did not arrive in time. The client treats this report as a final
-/// refusal.
+/// Repeats a request with a body while the store reports that the body did not arrive in time. The client treats this
+/// report as a final refusal.
 async fn patiently<T, F>((attempts_max, pause): (u32, Duration), send: impl Fn() -> F) -> object_store::Result<T>
 where
     F: Future<Output = object_store::Result<T>>,
@@ -453,7 +456,7 @@ where
 
 /// Makes the client, with a checksum in each put if `summing` is set.
 fn client(config: &S3Config, access: &Access, summing: bool) -> Result<AmazonS3> {
-    // Ignore the result: the program may have chosen its ciphers already.
+    // Ignore the result, because the application may already have installed a crypto provider.
     #[allow(deprecated, reason = "ring has no post-quantum key exchange, but builds without cmake")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let options = ClientOptions::new()

@@ -1,13 +1,14 @@
 //! Reads keys, region and endpoint from the files `~/.aws/credentials` and `~/.aws/config`.
 //!
-//! Called by [`credentials`](super::credentials) with the text of both files. The parser reads the sections `[name]` of the first file, and
-//! `[default]` and `[profile name]` of the second. Lines have the form `key = value`; comments begin with `#` or `;` at the start of a line
-//! or after a space. Indented lines belong to the key above them and are skipped, with one exception: the address of S3 in the section
-//! `[services name]` of a profile, which is `s3 =`, and below it `endpoint_url = ...`. Repeated sections are merged, and of a repeated key
-//! the last value is used. The credentials file has priority over the other.
+//! Called by [`credentials`](super::credentials) with the text of both files. The parser reads the sections `[name]` of
+//! the first file, and `[default]` and `[profile name]` of the second. Lines have the form `key = value`; comments
+//! begin with `#` or `;` at the start of a line or after a space. Indented lines belong to the key above them and are
+//! skipped, with one exception: the address of S3 in the section `[services name]` of a profile, which is `s3 =`, and
+//! below it `endpoint_url = ...`. Repeated sections are merged, and of a repeated key the last value is used. The
+//! credentials file has priority over the other.
 //!
-//! Some profiles describe how to obtain keys (roles, processes, single sign-on). These are not supported and cause an error, so that no
-//! other keys are used by mistake.
+//! Some profiles describe how to obtain keys (roles, processes, single sign-on). These are not supported and cause an
+//! error, so that no other keys are used by mistake.
 
 use super::config::S3Keys;
 use std::fmt;

@@ -1,7 +1,7 @@
 //! The runtime of the S3 client, used through blocking calls: [`Runtime`] and [`Pending`].
 //!
-//! It has two threads, which start with the store and stop with it, without waiting. The caller's thread never enters the runtime. So calls
-//! work on any thread, including threads of another runtime, which they block.
+//! It has two threads, which start with the store and stop with it, without waiting. The caller's thread never enters
+//! the runtime. So calls work on any thread, including threads of another runtime, which they block.
 
 use crate::base::{Error, Result};
 use crate::env::{EnvCondvar, Mutex, StdCondvar, StdEnv};

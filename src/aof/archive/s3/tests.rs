@@ -1,4 +1,4 @@
-//! The store without a server: its messages, and its behaviour when no server answers.
+//! Tests the S3 storage without a server, covering error messages and an unreachable endpoint.
 
 use super::*;
 use crate::base::ErrorKind;
