@@ -1,13 +1,13 @@
-//! [`PersistenceConfig`]: settings for a program that stores its own data in files of Redis.
+//! [`PersistenceConfig`], the settings for an application that stores its own data in Redis file formats.
 //!
-//! The server has its own settings, with the names of Redis.
+//! The server has separate settings, which use Redis' names.
 
 use super::append_only::{AofSyncPolicy, AofWriter};
 use crate::base::Result;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The files that a program writes, and how often.
+/// Which persistence files an application writes, and how often.
 ///
 /// ```
 /// use aidb::persistence::PersistenceConfig;

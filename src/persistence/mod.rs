@@ -1,13 +1,13 @@
-//! Reads and writes the files of Redis: snapshots (RDB) and command logs (AOF).
+//! Reads and writes Redis persistence files: snapshots (RDB) and command logs (AOF).
 //!
-//! This layer has only codecs over bytes and the trait [`Env`](crate::env::Env), below `command`. It does not know how the server stores
-//! its data. The content of a file reaches a database piece by piece.
+//! This layer sits below `command` and consists only of codecs over bytes and the [`Env`](crate::env::Env) trait. It
+//! streams file contents to a database without knowing how the server stores its data.
 //!
 //! A file is loaded completely or not at all. Errors name the file and the offset.
 //!
 //! | module | content |
 //! |---|---|
-//! | [`value`] | a key's value, piece by piece, between files and databases |
+//! | [`value`] | streaming values between files and databases |
 //! | [`rdb`] | snapshots, and the payload of `DUMP` |
 //! | [`append_only`] | command logs |
 
@@ -16,7 +16,7 @@ mod config;
 pub mod rdb;
 pub mod value;
 
-/// Bugs of this layer that the simulator can switch on and must find, each with its effect. Kept cases have others.
+/// This layer's planted bugs, which the simulator must detect, and their effects. Saved cases cover additional ones.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cmdlog_batch_in_pieces", "the commands of a batch are logged as if they had nothing to do with each other"),
     ("cmdlog_begins_unnamed", "a first log that a crash has cut short looks like one whose manifest is lost"),
@@ -31,6 +31,6 @@ pub use append_only::{AofSyncPolicy, AofWriter, load_aof};
 pub use config::PersistenceConfig;
 pub use rdb::{DatabaseData, load_rdb, save_rdb};
 
-/// Names of the first release.
+/// Aliases kept for compatibility with the first release.
 #[doc(hidden)]
 pub use {crate::former_paths::psync, append_only as aof};

@@ -1,7 +1,8 @@
-//! Transfers a key's value between files and databases, piece by piece.
+//! Streams values between files and databases.
 //!
-//! The source of a value first passes its [`Shape`], and then its [`Piece`]s in order. So the receiver needs memory for only one piece.
-//! `DUMP`, `RESTORE`, snapshots and the loading of files all use this form, so each type has to implement only one.
+//! The sender passes a value's [`Shape`] followed by its [`Piece`]s in order, so the receiver only needs memory for one
+//! piece at a time. `DUMP`, `RESTORE`, snapshots and file loading all share this representation, so each data type
+//! implements it only once.
 //!
 //! | kind | pieces |
 //! |---|---|
@@ -14,7 +15,7 @@
 use super::rdb::module::{Field, ModuleHead};
 use crate::base::Error;
 
-/// Names of the first release.
+/// Aliases kept for compatibility with the first release.
 #[doc(hidden)]
 pub use self::{PieceError as Refusal, PieceResult as Taken};
 
@@ -41,7 +42,7 @@ pub struct Shape {
     pub first_expiry: Option<u64>,
 }
 
-/// The id of an entry of a stream.
+/// A stream entry ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId {
     /// Milliseconds since 1970.
@@ -61,7 +62,7 @@ pub struct StreamState {
     pub added: u64,
 }
 
-/// A part of a value; see the module.
+/// One unit of a streamed value, such as a string chunk, an element or a hash field.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Piece<'p> {
     /// The next bytes of a string.
@@ -101,7 +102,8 @@ pub enum Piece<'p> {
         /// The time when it last received an entry.
         active_ms: Option<u64>,
     },
-    /// An entry that the last consumer has received and not acknowledged. Before the first consumer of a group, it has no owner.
+    /// An entry that the last consumer has received and not acknowledged. Before the first consumer of a group, it has
+    /// no owner.
     Pending {
         /// Its id.
         id: StreamId,
@@ -143,7 +145,7 @@ pub struct Head<'h> {
     pub kind: Kind,
 }
 
-/// How much a key is used. A snapshot has the figure by which its server evicts keys, or none.
+/// A key's eviction metadata. A snapshot stores at most the metric that its server's eviction policy uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyUse {
     /// The seconds since its last use, for LRU.
@@ -162,10 +164,10 @@ pub trait Content {
         let _ = (name, value);
         Ok(())
     }
-    /// Receives the code of a library of functions.
+    /// Receives a function library's source code.
     ///
     /// # Errors
-    /// It is refused, and the file is not loaded. The same holds for the methods below.
+    /// Returning an error from this or any of the following methods aborts the load.
     fn library(&mut self, code: &[u8]) -> PieceResult;
     /// Starts a database, or continues it.
     fn database(&mut self, db: u64) -> PieceResult;
@@ -177,7 +179,7 @@ pub trait Content {
     fn size(&mut self, db: u64, keys: u64) {
         let _ = (db, keys);
     }
-    /// Receives the use of the next key, if the snapshot has it. By default it is ignored.
+    /// Receives the next key's eviction metadata, if the snapshot has any. Ignored by default.
     fn key_use(&mut self, used: KeyUse) {
         let _ = used;
     }
@@ -185,7 +187,7 @@ pub trait Content {
     fn key(&mut self, head: Head<'_>) -> PieceResult;
     /// Receives a piece of its value. A collection without pieces is empty, so its key does not exist.
     fn piece(&mut self, piece: Piece<'_>) -> PieceResult;
-    /// Starts a key whose value belongs to a module of Redis. By default it is refused.
+    /// Starts a key with a Redis module type. Rejected by default.
     #[doc(hidden)]
     fn module_key(&mut self, head: ModuleHead<'_>) -> PieceResult {
         Err(head.refusal())

@@ -1,13 +1,13 @@
-//! [`AppendFile`]: a file that whole commands are added to.
+//! [`AppendFile`] appends commands to a file atomically.
 //!
-//! **Invariants:** the file ends with the last append that succeeded. The operating system has each append when it returns, so it survives
-//! the end of the process. After a failed sync, or if half of a command could not be removed, nothing more is appended, since the content
-//! of the disk is unknown. Later syncs must fail too: the system reports a failure only once, and then treats the lost data as written.
-//! **Tripped by** `cmdlog_cut_before_sync`. **Checked by** `a_failed_sync_stops_the_log_until_it_was_written_anew` and
-//! `after_a_failed_write_appends_go_on_when_there_is_room`.
+//! **Invariants:** the file ends with the last successful append. Each append reaches the OS before it returns, so it
+//! survives a process crash. After a failed sync, or a partial command that could not be removed, the on-disk state is
+//! unknown and nothing more is appended. Later syncs must fail too, because the OS reports a failure only once and then
+//! treats the lost data as written. **Tripped by** `cmdlog_cut_before_sync`. **Checked by**
+//! `a_failed_sync_stops_the_log_until_it_was_written_anew` and `after_a_failed_write_appends_go_on_when_there_is_room`.
 //!
-//! **Truncation:** a file system may make a shorter length durable before the bytes in front of it. A power loss then turns those bytes
-//! into zeros. So the bytes are synced before the file is truncated, and the truncation before the next append.
+//! **Truncation:** a file system may persist the new length before the data below it, which a power loss then turns
+//! into zeros. The data is therefore synced before truncating, and the truncation before the next append.
 
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, SyncKind};
@@ -16,7 +16,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A file that commands are appended to; see the module.
+/// A command file that always ends with the last successful append.
 pub(super) struct AppendFile<E: Env> {
     env: E,
     file: Arc<<E::Disk as Disk>::File>,
@@ -28,8 +28,8 @@ pub(super) struct AppendFile<E: Env> {
 }
 
 impl<E: Env> AppendFile<E> {
-    /// Opens the file at `path`, which must be absolute, to append at `bytes`. The rest of the file is cut off. If there is no file, it is
-    /// created durably.
+    /// Opens the file at `path`, which must be absolute, to append at `bytes`. The rest of the file is cut off. If
+    /// there is no file, it is created durably.
     pub(super) fn open(env: &E, path: &Path, bytes: u64) -> Result<AppendFile<E>> {
         let disk = env.disk();
         let failed = |error| Error::io("open", path, error);
@@ -88,7 +88,7 @@ impl<E: Env> AppendFile<E> {
         Ok(())
     }
 
-    /// Removes the remains of a failed write.
+    /// Removes any partial data left by a failed write.
     fn take_back(&self) -> Result<()> {
         let failed = |error| Error::io("cut", &self.path, error);
         // A full disk usually writes nothing, so there is nothing to remove or sync.
@@ -100,8 +100,8 @@ impl<E: Env> AppendFile<E> {
         cut(&self.env, &self.file, self.bytes).map_err(failed).inspect_err(|error| *unsynced = Some(error.clone()))
     }
 
-    /// Returns a function that syncs everything appended so far, without a lock on this file. The caller passes its error to
-    /// [`broke`](Self::broke).
+    /// Returns a function that syncs everything appended so far, without a lock on this file. The caller passes its
+    /// error to [`broke`](Self::broke).
     pub(super) fn sync(&self) -> impl Fn() -> Result<()> + Send + 'static + use<E> {
         let file = self.file.clone();
         let path = self.path.clone();
@@ -128,7 +128,7 @@ impl<E: Env> AppendFile<E> {
     }
 }
 
-/// Truncates the file to `bytes`, durably; see the module.
+/// Durably truncates the file to `bytes`, syncing first so that a power loss cannot zero the retained data.
 fn cut<E: Env>(env: &E, file: &<E::Disk as Disk>::File, bytes: u64) -> io::Result<()> {
     planted!(env, "cmdlog_cut_before_sync" => return truncate(env, file, bytes));
     file.sync(SyncKind::Data)?;

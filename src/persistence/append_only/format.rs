@@ -5,17 +5,18 @@
 //! #TS:1700000000\r\n                                   an annotation between commands, which readers skip
 //! ```
 //!
-//! Numbers are decimal, without a sign. Only the lengths protect the bytes. If the last command is incomplete, the log was cut off there.
-//! Any other error means that it is damaged.
+//! Numbers are unsigned decimals. There is no checksum, so only the lengths can reveal errors. An incomplete last
+//! command means that the log was truncated, and any other error means that it is corrupt.
 //!
-//! **Limits:** 2^31 - 1 arguments of 4 GiB each; a comment of 1,024 bytes. Memory is allocated only for bytes that exist.
+//! **Limits:** 2^31 - 1 arguments of 4 GiB each; a comment of 1,024 bytes. Memory is allocated only for bytes that
+//! exist.
 //!
 //! Source: `loadSingleAppendOnlyFile` in `aof.c` of Redis 7.0.
 
 use crate::resp::decimal;
 use std::ops::Range;
 
-/// The most digits of a number.
+/// Maximum number of digits in a number.
 const DIGITS_MAX: usize = 10;
 const ARGS_MAX: u64 = i32::MAX as u64;
 const ARGUMENT_BYTES_MAX: u64 = u32::MAX as u64;
@@ -29,7 +30,7 @@ pub fn put_command<A: AsRef<[u8]>>(out: &mut Vec<u8>, args: &[A]) {
     }
 }
 
-/// Adds an annotation that the commands behind it were written in this second since 1970.
+/// Appends a timestamp annotation, in seconds since 1970, for the commands that follow.
 pub fn put_date(out: &mut Vec<u8>, seconds: u64) {
     out.extend_from_slice(format!("#TS:{seconds}\r\n").as_bytes());
 }
@@ -59,7 +60,7 @@ pub enum Found {
     Command(usize),
     /// A comment of this length.
     Remark(usize),
-    /// An incomplete item, with the least length that it will have.
+    /// An incomplete item, with a lower bound on its length.
     Part(u64),
 }
 
@@ -106,8 +107,8 @@ pub fn parse(bytes: &[u8], args: &mut Vec<Range<usize>>) -> Result<Found, Wrong>
     Ok(Found::Command(at))
 }
 
-/// Parses the line of a number that begins at `at` with `mark`. Returns the number and the start of the next line, or `None` if the line is
-/// incomplete.
+/// Parses the line of a number that begins at `at` with `mark`. Returns the number and the start of the next line, or
+/// `None` if the line is incomplete.
 fn number(bytes: &[u8], at: usize, mark: u8, max: u64) -> Result<Option<(u64, usize)>, Wrong> {
     let expected = if mark == b'*' { "'*', which begins a command" } else { "'$', which begins an argument" };
     match bytes.get(at) {

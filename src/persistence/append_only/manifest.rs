@@ -6,12 +6,12 @@
 //! file appendonly.aof.1.incr.aof seq 1 type h        no longer needed, to be removed
 //! ```
 //!
-//! Words come in pairs of a name and its value, in any order. Pairs with other names belong to later versions and are skipped. Lines that
-//! begin with `#` are comments. Names with spaces or special bytes are quoted.
+//! Each line consists of key-value pairs in any order. Unknown keys are skipped for forward compatibility, lines that
+//! start with `#` are comments, and names with spaces or special bytes are quoted.
 //!
-//! **Invariants:** there is at most one base. The increments are in the order of their numbers. All files are in the same directory. The
-//! manifest is replaced atomically, so a crash leaves the old or the new one. **Checked by** `what_is_wrong_is_named_with_its_line` and
-//! `writing_anew_keeps_the_data_at_every_step`.
+//! **Invariants:** there is at most one base. The increments are in the order of their numbers. All files are in the
+//! same directory. The manifest is replaced atomically, so a crash leaves the old or the new one. **Checked by**
+//! `what_is_wrong_is_named_with_its_line` and `writing_anew_keeps_the_data_at_every_step`.
 //!
 //! Source: `aofLoadManifestFromFile` in `aof.c` of Redis 7.0.
 
@@ -19,7 +19,7 @@ use crate::base::{Error, Result};
 use std::fmt::Write as _;
 use std::path::Path;
 
-/// The longest line, including its end.
+/// Maximum line length, including the terminator.
 const LINE_BYTES_MAX: usize = 1024;
 
 /// A file of the log.
@@ -31,7 +31,7 @@ pub struct Part {
     pub number: u64,
 }
 
-/// The files of a log; see the module.
+/// The list of a log's base, incremental and obsolete files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Manifest {
     /// The start of the log.
@@ -153,7 +153,7 @@ fn escaped(chars: &mut std::str::CharIndices<'_>) -> Option<char> {
         't' => '\t',
         'x' => {
             let digits = [chars.next()?.1, chars.next()?.1].map(|digit| digit.to_digit(16));
-            // This program never writes bytes beyond ASCII in this form.
+            // We never escape non-ASCII bytes this way.
             char::from_u32(digits[0]? * 16 + digits[1]?).filter(char::is_ascii)?
         }
         other => other,

@@ -4,12 +4,12 @@
 //! |---|---|
 //! | `format` | the format of commands |
 //! | `manifest` | the list of the log's files |
-//! | `read` | reads the commands of a file, and distinguishes a torn tail from damage |
+//! | `read` | reads a file's commands, and distinguishes a torn tail from corruption |
 //! | `load` | finds the files and loads them |
 //! | `append` | appends whole commands to a file |
 //! | `base` | writes a snapshot as commands |
-//! | `log` | the log of a server, and its rewrite |
-//! | `writer` | a log in one file, for programs |
+//! | `log` | the server's multi-part log, and rewriting it |
+//! | `writer` | a single-file log for applications |
 
 mod append;
 mod base;
@@ -32,6 +32,6 @@ pub use log::{CommandLog, LoggedCommand, Prepared, Switched};
 pub use read::{Reader, Step};
 pub use writer::{AofSyncPolicy, AofWriter, load_aof, load_aof_in};
 
-/// Names of the first release.
+/// Aliases kept for compatibility with the first release.
 #[doc(hidden)]
 pub use self::{load::LogPaths as Place, log::LoggedCommand as Entry};

@@ -427,7 +427,8 @@ fn a_writer_goes_on_behind_whole_commands() {
     assert_eq!(load_aof(dir.path().join("none")).unwrap_err().kind(), &ErrorKind::NotFound);
 }
 
-/// The only key of a snapshot was a hash whose fields had expired. The base got an empty string under an empty key instead.
+/// The only key of a snapshot was a hash whose fields had expired. The base got an empty string under an empty key
+/// instead.
 #[test]
 fn a_key_that_never_begins_is_not_in_the_base() {
     let dir = tempfile::tempdir().unwrap();
@@ -436,7 +437,8 @@ fn a_key_that_never_begins_is_not_in_the_base() {
     assert_eq!(file.finish().unwrap(), 0);
 }
 
-/// The disk refused the position of a replica during a rewrite. The old files went all the same, and no later sync wrote the position.
+/// The disk refused the position of a replica during a rewrite. The old files went all the same, and no later sync
+/// wrote the position.
 #[test]
 fn annotations_survive_a_rewrite_on_a_failing_disk() {
     let dir = dir_of(&["SET a 1"], 0);

@@ -1,7 +1,7 @@
-//! [`AofWriter`] and [`load_aof`]: a command log in one file, for programs that manage their own data.
+//! [`AofWriter`] and [`load_aof`] provide a single-file command log for applications that manage their own data.
 //!
-//! The server uses a log of several files ([`CommandLog`](super::CommandLog)). Redis can load both kinds. It can also load this one with
-//! `redis-cli --pipe`.
+//! The server uses a log of several files ([`CommandLog`](super::CommandLog)). Redis can load both kinds. It can also
+//! load this one with `redis-cli --pipe`.
 
 use super::append::AppendFile;
 use super::format::put_command;
@@ -13,13 +13,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// When commands are synced. With each policy, the operating system has a command when the call returns, so it survives the end of the
-/// process.
+/// When commands are synced. Under every policy a command reaches the OS before the call returns, so it survives a
+/// process crash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AofSyncPolicy {
     /// Before the call returns.
     Always,
-    /// Once a second. A power loss may take the last second.
+    /// Once per second. A power loss may lose the last second of writes.
     #[default]
     EverySecond,
     /// When the operating system chooses, and when the writer is dropped.
@@ -67,7 +67,7 @@ impl AofWriter {
     /// Opens the log at `path`, or creates it, to append after its last complete command. A torn tail is cut off.
     ///
     /// # Errors
-    /// [`Persistence`](crate::ErrorKind::Persistence) with the offset if the log is damaged; or the disk fails.
+    /// [`Persistence`](crate::ErrorKind::Persistence) with the offset if the log is corrupt, or an I/O error.
     pub fn new(path: impl AsRef<Path>, policy: AofSyncPolicy) -> Result<AofWriter> {
         AofWriter::open_in(StdEnv, path, policy)
     }
@@ -96,8 +96,8 @@ impl<E: Env> AofWriter<E> {
     /// Appends a command: its name and its arguments.
     ///
     /// # Errors
-    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if there are no words; or the device failed or is full, and nothing was
-    /// appended. After a failed sync, every append fails.
+    /// [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if the command is empty. On an I/O error or a full disk,
+    /// nothing is appended. After a failed sync, every append fails.
     ///
     /// # Durability
     /// According to the [policy](AofSyncPolicy).
@@ -175,8 +175,8 @@ impl<E: Env> Drop for AofWriter<E> {
 /// Reads the commands of a log, each as a list of words. An incomplete command or transaction at the end is skipped.
 ///
 /// # Errors
-/// [`Persistence`](crate::ErrorKind::Persistence) with the offset: the log is damaged, or has a word that is not UTF-8 text. Or the disk
-/// fails.
+/// [`Persistence`](crate::ErrorKind::Persistence) with the offset if the log is corrupt or an argument is not valid
+/// UTF-8, or an I/O error.
 pub fn load_aof(path: impl AsRef<Path>) -> Result<Vec<Vec<String>>> {
     load_aof_in(&StdEnv, path)
 }
@@ -210,7 +210,8 @@ pub fn load_aof_in<E: Env>(env: &E, path: impl AsRef<Path>) -> Result<Vec<Vec<St
 /// Receives each command with its offset.
 type Visit<'v> = &'v mut dyn FnMut(u64, &[&[u8]]) -> Result<()>;
 
-/// Visits each complete command with its offset. Returns the end of the last one, or the start of an incomplete transaction.
+/// Visits each complete command with its offset. Returns the end of the last one, or the start of an incomplete
+/// transaction.
 fn walk<E: Env>(env: &E, path: &Path, visit: Visit<'_>) -> Result<u64> {
     let Some(bytes) = len(env.disk(), path)? else { return Ok(0) };
     if begins_with_snapshot(env.disk(), path, bytes)? {

@@ -77,7 +77,7 @@ fn field(input: &mut Input<'_>, expiry: Option<u64>, give: &mut Give<'_>) -> Res
     input.explain(offset, give(Piece::Field { name: &name, value: &value, expiry }))
 }
 
-/// Reads a hash whose fields expire. Each time is stored as its distance from the first one plus 1, and 0 means none.
+/// Reads a hash with field expiry. Each expiry is stored as its offset from the earliest one plus 1, and 0 means none.
 fn timed(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Result<()> {
     let first = if form == types::HASH_TIMED { Some(input.u64()?) } else { None };
     for _ in 0..input.count()? {
@@ -93,7 +93,7 @@ fn timed(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Reads a hash whose fields expire, in the format of Valkey: the expiry follows each field, or -1.
+/// Reads a hash with field expiry in Valkey's encoding, where each field is followed by its expiry or -1.
 fn timed_behind(input: &mut Input<'_>, give: &mut Give<'_>) -> Result<()> {
     for _ in 0..input.count()? {
         let offset = input.offset();

@@ -1,4 +1,4 @@
-//! Format of an RDB file, which every server of the Redis family reads and writes.
+//! The RDB file format, shared by all Redis-compatible servers.
 //!
 //! ```text
 //! "REDIS" version, four digits | section ... | FF | CRC-64 of all before, u64 little-endian, or 0
@@ -7,30 +7,33 @@
 //! | section | what follows the byte |
 //! |---|---|
 //! | 0 to 27: a key | the byte is the type of the value; then the key as a string, and the value |
-//! | F3 | data of modules about the next key: a count; for each four bytes, then values as in F7. Valkey means something else by it |
+//! | F3 | module metadata for the next key: a count, then for each four bytes and values as in F7. Differs in Valkey |
 //! | F4 | sizes of a cluster slot: three lengths |
-//! | F5 | a library of functions: a string |
-//! | F7 | data of a module: see `module` |
-//! | F8, F9 | how long the next key was not used (a length), how often it is (a byte) |
-//! | FA | something about the file: two strings |
+//! | F5 | function library: a string |
+//! | F7 | module auxiliary data: see `module` |
+//! | F8, F9 | the next key's LRU idle time (a length) or LFU frequency (a byte) |
+//! | FA | auxiliary field: two strings |
 //! | FB | how many keys follow, and how many expire: two lengths |
-//! | FC, FD | when the next key is gone: milliseconds i64, or seconds i32, since 1970 |
-//! | FE | the database of what follows: a length |
+//! | FC, FD | the next key's expiry: milliseconds i64, or seconds i32, since 1970 |
+//! | FE | database selector: a length |
 //! | FF | the end |
 //!
-//! **Lengths** by the first two bits: 00 six more bits; 01 fourteen; `80` a u32 and `81` a u64 follow, big-endian; 11 what
-//! follows is no length but a special string. **Strings** are a length and as many bytes, or: `C0`, `C1`, `C2` the decimal
-//! digits of an i8, i16, i32; `C3` compressed: two lengths (stored, real), then LZF. All else is little-endian.
+//! **Lengths** are encoded according to their first two bits: 00 for a six-bit length, 01 for a fourteen-bit length,
+//! and 11 for a specially encoded string instead of a length. The bytes `80` and `81` introduce a big-endian u32 and
+//! u64. **Strings** are length-prefixed, except that `C0`, `C1` and `C2` store a decimal string as an i8, i16 or i32,
+//! and `C3` is followed by the compressed length, the uncompressed length and LZF data. Everything else is
+//! little-endian.
 //!
-//! **Version.** Servers do not use it to interpret the file. They only check that it is not above their own, and whether a checksum must
-//! follow the end: from 5 on. So [`VERSION`] is 1, which all accept, and there is a checksum nevertheless. This reader accepts every
-//! version, also above [`VERSION_MAX`], and refuses a key of an unknown type. If other data follows the snapshot, as in a command log, the version is [`VERSION_CHECKED`].
+//! **Version.** Servers use the version only to reject files newer than they support and to decide whether a checksum
+//! is required (version 5 and up). [`VERSION`] is therefore 1, which every server accepts, and a checksum is written
+//! anyway. Our reader accepts any version, even above [`VERSION_MAX`], but rejects keys of unknown types. If other data
+//! follows the snapshot, as in a command log, the version is [`VERSION_CHECKED`].
 //!
-//! **Valkey** since 9.0 begins with `VALKEY` and three digits, 080, and in `DUMP` says version 80. Its files differ in one type: 22 is a
-//! hash whose fields expire there, and none above it is known. It refuses the versions from 12 on, so its replicas get such hashes in its
-//! own form.
+//! **Valkey** 9.0 and later starts files with `VALKEY` and the three digits 080, and uses version 80 in `DUMP`. One
+//! type differs: 22 is a hash with field expiry, and no higher types are known. Valkey rejects versions 12 and up, so
+//! its replicas receive such hashes in its own encoding.
 //!
-//! **Validity:** a checksum that is there and not 0 is right. A file that ends early is refused, whatever it held.
+//! **Validity:** a checksum must match unless it is absent or 0. A truncated file is always rejected.
 
 /// The first bytes of a file.
 pub const MAGIC: &[u8] = b"REDIS";
@@ -38,12 +41,12 @@ pub const MAGIC: &[u8] = b"REDIS";
 pub const VERSION: u16 = 1;
 /// The version for readers that must know that a checksum follows, and the version in `DUMP`.
 pub const VERSION_CHECKED: u16 = 9;
-/// The version for files with expiring fields of hashes. Older servers refuse it, so they never meet a type that they do not know or
-/// interpret differently.
+/// The version for files with hash field expiry. Older servers reject it, so they never encounter a type that they
+/// would not recognize or would misinterpret.
 pub const VERSION_TIMED: u16 = 12;
 /// The newest version whose sections are known: Redis 8.8.
 pub const VERSION_MAX: u16 = 14;
-/// The first bytes of a file of Valkey 9.
+/// The magic prefix of a Valkey 9 file.
 pub(crate) const VALKEY: &[u8] = b"VALKEY";
 /// The first version of Valkey 9.
 pub(crate) const VALKEY_VERSION: u16 = 80;
@@ -64,7 +67,7 @@ pub(super) const EXPIRY_SECONDS: u8 = 0xfd;
 pub(super) const DATABASE: u8 = 0xfe;
 pub(super) const END: u8 = 0xff;
 
-/// The types of values. Those that this program writes come first. The others are compact encodings of small values.
+/// Value types. The ones we write come first, followed by compact encodings for small values.
 pub(super) mod types {
     pub(in super::super) const STRING: u8 = 0;
     pub(in super::super) const LIST: u8 = 1;
@@ -180,7 +183,7 @@ pub(super) fn put_compressed(out: &mut Vec<u8>, stored: u64, real: u64) {
     put_len(out, real);
 }
 
-/// Appends the id of a stream's entry in the form for keys.
+/// Appends a stream entry ID in its key encoding.
 pub(super) fn put_id(out: &mut Vec<u8>, ms: u64, seq: u64) {
     out.extend_from_slice(&ms.to_be_bytes());
     out.extend_from_slice(&seq.to_be_bytes());

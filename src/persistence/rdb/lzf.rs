@@ -1,4 +1,4 @@
-//! LZF, the compression of strings in RDB files: it copies up to 264 bytes from up to 8 KiB before.
+//! LZF string compression for RDB files. A back-reference copies up to 264 bytes from up to 8 KiB earlier.
 //!
 //! ```text
 //! 000LLLLL                     L + 1 bytes follow as they are
@@ -6,9 +6,10 @@
 //! 111ooooo LLLLLLLL oooooooo   copy L + 9 bytes from there
 //! ```
 //!
-//! A copy may overlap with its own output. Malformed input gives `None`, and never allocates more memory than valid input could.
+//! A copy may overlap with its own output. Malformed input gives `None`, and never allocates more memory than valid
+//! input could.
 
-/// The most bytes that a copy produces. It takes three.
+/// Maximum length of a back-reference, which takes three bytes to encode.
 const COPY_MAX: usize = 264;
 const DISTANCE_MAX: usize = 1 << 13;
 const LITERALS_MAX: usize = 32;

@@ -1,4 +1,4 @@
-//! Snapshots of Redis (RDB): files with the content of all databases at one moment, and the payload of `DUMP`.
+//! Redis snapshots (RDB): point-in-time files of all databases, and `DUMP` payloads.
 //!
 //! | file | content |
 //! |---|---|
@@ -9,7 +9,7 @@
 //! | `body`, `stream`, `packed`, `lzf` | read values in all encodings of the Redis family |
 //! | `module` | reads and writes the values of modules |
 //! | `write`, `save` | encode a snapshot, and write the file |
-//! | `strings` | files for programs: maps of strings |
+//! | `strings` | string-map snapshots for applications |
 //!
 //! **Limits:** a string, or a packed part of a collection, is read into memory as a whole. All other data is streamed.
 

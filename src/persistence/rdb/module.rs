@@ -1,6 +1,7 @@
 //! The values of Redis modules: an id, then tagged fields up to a 0. Only the module's type knows what the fields mean.
 //!
-//! The id and each tag are lengths. The tags 1 and 2 precede an integer, which is a length too, 3 a float, 4 a double, and 5 a string.
+//! The ID and tags use the RDB length encoding. Tags 1 and 2 precede a length-encoded integer, 3 a float, 4 a double
+//! and 5 a string.
 
 use super::format;
 use super::input::Input;
@@ -18,12 +19,13 @@ const STRING: u64 = 5;
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const VERSION_BITS: u64 = 10;
 
-/// Names a type: nine letters of six bits each, then the version of its fields.
+/// A module type ID: a name of nine six-bit characters, followed by the encoding version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ModuleId(pub(super) u64);
 
 impl ModuleId {
-    /// Stands for the arrays of Redis 8. They belong to no module, but readers get them as keys of one, without fields.
+    /// Placeholder for Redis 8 arrays. They are not a module type, but are passed to readers as module keys with no
+    /// fields.
     pub(crate) const ARRAY: ModuleId = ModuleId::new(b"array----", 0);
 
     pub(crate) fn without_version(self) -> ModuleId {
@@ -85,7 +87,7 @@ impl ModuleHead<'_> {
 pub enum Field<'f> {
     /// The first field.
     Begin(ModuleId),
-    /// A signed integer has the same bits.
+    /// An integer. Signed values are stored with the same bit pattern.
     Integer(u64),
     /// A float becomes a double.
     Double(f64),
@@ -103,7 +105,8 @@ pub enum Field<'f> {
 }
 
 impl Field<'_> {
-    /// Appends the field to the value of `key` in a file, or without a key to a payload. Only a string in one part is compressed.
+    /// Appends the field to the value of `key` in a file, or without a key to a payload. Only a string in one part is
+    /// compressed.
     pub fn put(self, out: &mut Vec<u8>, key: Option<&[u8]>, compresses: bool) {
         match self {
             Field::Begin(id) => {

@@ -7,8 +7,8 @@
 //! | intset | bytes of a number u32, numbers u32 | a number | |
 //! | zipmap | items u8 | length, name, length, unused u8, value, as many unused bytes | FF |
 //!
-//! If the header says 65,535 items (254 in a zipmap), their number is unknown. [`Items`] checks each length, and the totals at the end. So
-//! a collection that was read to its end is valid.
+//! If the header says 65,535 items (254 in a zipmap), their number is unknown. [`Items`] checks each length, and the
+//! totals at the end. So a collection that was read to its end is valid.
 
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use std::borrow::Cow;
@@ -51,7 +51,7 @@ pub(super) enum Form {
     Zipmap,
 }
 
-/// An iterator over a packed collection; see the module.
+/// An iterator over a packed collection, which validates each length and the final totals.
 #[derive(Clone, Debug)]
 pub(super) struct Items<'a> {
     form: Form,

@@ -1,7 +1,7 @@
-//! [`read_beside`]: reads a snapshot on a thread of its own, while the caller takes its content.
+//! [`read_beside`] decodes a snapshot on a background thread while the caller consumes it.
 //!
-//! Decoding, checksums and reading take about as long as storing the keys. The thread collects the content in parts of a few thousand items,
-//! of which [`PARTS_MAX`] may wait. Their order is that of the file.
+//! Reading, checksumming and decoding take about as long as storing the keys, so the two are pipelined. The thread
+//! sends batches of a few thousand items in file order, with at most [`PARTS_MAX`] queued.
 
 use super::module::{Field, ModuleHead, ModuleId};
 use crate::base::{Error, Result};
@@ -121,11 +121,11 @@ impl Part {
     }
 }
 
-/// The parts that wait, and the end.
+/// The queued batches and the final result.
 struct Queue<R> {
     parts: VecDeque<Part>,
     result: Option<Result<R>>,
-    /// The caller takes no more.
+    /// The caller has stopped consuming.
     is_over: bool,
 }
 
@@ -141,7 +141,7 @@ struct Sender<E: Env, R> {
 }
 
 impl<E: Env, R> Sender<E, R> {
-    /// Passes the part on if it is large enough, or if `always`. Waits while too many wait.
+    /// Sends the batch if it is large enough or `always` is set. Blocks while the queue is full.
     fn send(&mut self, always: bool) -> PieceResult {
         if !always && self.part.bytes.len() < PART_BYTES && self.part.items.len() < PART_ITEMS {
             return Ok(());
@@ -224,11 +224,11 @@ impl<E: Env, R> Content for Sender<E, R> {
     }
 }
 
-/// Calls `read` on a thread of its own, with a receiver whose content arrives at `content`, and calls `tick` from time to time. Returns the
-/// result of `read`. Errors name the file `name`.
+/// Runs `read` on a background thread, forwarding what it decodes to `content` and calling `tick` periodically. Returns
+/// the result of `read`. Errors refer to the file as `name`.
 ///
 /// # Errors
-/// Those of `read`; or `content` refuses a part, and the rest is not read.
+/// Fails if `read` fails or `content` rejects an item, in which case the rest is not read.
 pub fn read_beside<E: Env, R: Send + 'static>(
     env: &E,
     name: &Path,

@@ -1,4 +1,5 @@
-//! Streams in a file: packs of about a hundred entries, then the state of the stream, then its groups.
+//! The RDB encoding of streams: listpacks of about a hundred entries, then the stream metadata, then its consumer
+//! groups.
 //!
 //! ```text
 //! packs: count; each: its first id (a string of 16 bytes, big-endian), then a listpack
@@ -14,11 +15,11 @@
 //! [seconds, most ids, producers: count; each: name, count, each: request, id; two counters]    from type 26 on; skipped
 //! ```
 //!
-//! Numbers are encoded as lengths, unless noted otherwise. Pending entries are stored twice. Here each is returned once, with its consumer,
-//! so the pending entries of a group are held in memory during the read.
+//! Numbers are encoded as lengths, unless noted otherwise. Pending entries are stored twice. Here each is returned
+//! once, with its consumer, so the pending entries of a group are held in memory during the read.
 //!
-//! The written type has no entries without an owner. They go to the consumer with the empty name, as delivered at time 0, so that any claim
-//! takes them. The reader takes such entries for unowned again.
+//! The type that we write cannot represent unowned pending entries. They are assigned to a consumer with an empty name
+//! and a delivery time of 0, so that any claim succeeds, and the reader converts them back to unowned entries.
 
 use super::body::Give;
 use super::format::{big_endian, put_id, put_len, types};
@@ -185,7 +186,7 @@ fn group(
     Ok(())
 }
 
-/// A pending entry, with the time of its last delivery and the number of all.
+/// A pending entry, with its last delivery time and delivery count.
 type Delivery = (StreamId, (u64, u64));
 
 /// Reads a list of ids, and takes these entries from the `pending` ones of their group.
@@ -266,9 +267,10 @@ impl<'p> Pack<'p> {
     }
 }
 
-// --- writing ----------------------------------------------------------------------------------------------------------
+// ---
+// writing ----------------------------------------------------------------------------------------------------------
 
-/// The most entries of a pack.
+/// Maximum number of entries per listpack.
 const PACK_ENTRIES: u64 = 100;
 
 /// Returns the number of packs for `entries` entries.

@@ -1,4 +1,4 @@
-//! Snapshots for programs that have maps of strings instead of a server.
+//! Saves and loads string maps as RDB snapshots, for applications that do not run a server.
 
 use super::read::read_file;
 use super::save::Saver;
@@ -19,7 +19,7 @@ pub type DatabaseData = std::collections::HashMap<String, (Bytes, Option<u64>)>;
 /// The file survives a power loss once this returns. At any time, `path` is either the old file or the new one.
 ///
 /// # Errors
-/// The device fails.
+/// Any I/O error.
 ///
 /// # Example
 /// ```
@@ -56,8 +56,8 @@ pub(super) fn save<E: Env>(env: &E, path: &Path, databases: &[DatabaseData]) -> 
 /// Reads the databases of the file at `path`, written by [`save_rdb`] or by any Redis server. Expired keys are skipped.
 ///
 /// # Errors
-/// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) with the offset if the file is damaged, or has anything except strings with
-/// keys of UTF-8 text. The server and `aidb import` can load such files. Or the file cannot be read.
+/// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) with the offset if the file is corrupt or contains
+/// anything but strings with UTF-8 keys (use the server or `aidb import` for other data). I/O errors are propagated.
 pub fn load_rdb(path: impl AsRef<Path>) -> Result<Vec<DatabaseData>> {
     load(&StdEnv, path.as_ref())
 }

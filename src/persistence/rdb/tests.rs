@@ -1,4 +1,4 @@
-//! Tests snapshots of every encoding, built here byte by byte or by the writer, and damaged ones.
+//! Tests snapshots in every encoding, built byte by byte or by the writer, as well as corrupt ones.
 
 use super::read::read_whole;
 use super::strings::{load, save};
@@ -286,7 +286,8 @@ fn every_kind_comes_back_from_a_payload() {
     }
 }
 
-/// Redis 8.8 has dumped this stream. Of its two pending entries `XNACK` has returned one, and it has an idempotent producer.
+/// Redis 8.8 has dumped this stream. Of its two pending entries `XNACK` has returned one, and it has an idempotent
+/// producer.
 const STREAM_OF_REDIS_88: &str = "\
     1b01100000000000000001000000000000000139390000001400030100010101816102000102010001000101010401020101010001020104010201f4bd2666b1a201\
     000009dfff0203010401ff0381000001a2b16626be000101000003010167000081ffffffffffffffff02000000000000000100000000000000010500000000000000\

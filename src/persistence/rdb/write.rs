@@ -57,7 +57,7 @@ pub fn put_about(out: &mut Vec<u8>, name: &str, value: &str) {
     put_string(out, value.as_bytes());
 }
 
-/// Appends a library of functions.
+/// Appends a function library.
 pub fn put_library(out: &mut Vec<u8>, code: &[u8]) {
     out.push(format::LIBRARY);
     put_string(out, code);
@@ -77,13 +77,13 @@ pub fn put_database(out: &mut Vec<u8>, db: u64, keys: u64, expires: u64) {
 pub struct Body {
     shape: Shape,
     compresses: bool,
-    /// Whether expiring fields have the form of Valkey.
+    /// Whether to use Valkey's encoding for field expiry.
     is_valkey: bool,
     given: u64,
     stream: stream::Packer,
 }
 
-/// Appends what precedes a key: its expiry and its use.
+/// Appends the expiry and LRU/LFU metadata that precede a key.
 pub(super) fn put_key_front(out: &mut Vec<u8>, expiry: Option<u64>, used: KeyUse) {
     if let Some(expiry) = expiry {
         out.push(format::EXPIRY_MILLIS);
@@ -123,7 +123,7 @@ impl Body {
         Body::begin(out, shape, compresses, is_valkey)
     }
 
-    /// Starts a payload of `DUMP`.
+    /// Starts a `DUMP` payload.
     pub fn of_payload(out: &mut Vec<u8>, shape: Shape) -> Body {
         Body::of_payload_as(out, shape, true)
     }
@@ -185,7 +185,7 @@ impl Body {
         }
     }
 
-    /// Ends the value. Returns whether it has the announced number of pieces. If not, the output is damaged.
+    /// Finishes the value and returns whether it had the declared number of pieces. If not, the output is corrupt.
     #[must_use]
     pub fn end(self, out: &mut Vec<u8>) -> bool {
         match self.shape.kind {
