@@ -1,32 +1,32 @@
-//! [`Annotation`]: the position in a stream, as lines between the commands of an append-only file.
+//! An [`Annotation`] records the replication position as a comment line in an append-only file.
 //!
-//! Data in memory loses the records of [`position`](super::position) with its process. The command log repeats each change of them as an
-//! annotation, and [`AnnotatedPosition`] computes them again while the log is loaded. Redis and releases without replication skip
-//! annotations.
+//! An in-memory dataset loses its [`position`](super::position) records when the process exits. The command log
+//! therefore records each change to them as an annotation, and [`AnnotatedPosition`] reconstructs them during loading.
+//! Redis and releases without replication skip annotations.
 //!
 //! | annotation | meaning |
 //! |---|---|
-//! | `#PLACE:90:0` | with the next command or transaction the data is at offset 90, where the stream has selected database 0 |
+//! | `#PLACE:90:0` | after the next command or transaction, the data is at offset 90 with database 0 selected |
 //! | `#REACHED:90:0` | the data is at this position; the last bytes of the stream have changed nothing |
 //! | `#HISTORY:<id>,<former id>=<end>,.. <host> <port>` | the history; a master has no host and port |
 //! | `#HISTORY:` | the data belongs to no stream |
 //! | `#REPLACED` | all data was replaced, and this log lacks the new data |
 //!
-//! **Invariant:** a log gives a position only if its commands lead to exactly the data of that position. A command without `#PLACE`, as other
-//! programs append it, makes the position unknown. Behind `#REPLACED` no annotation counts, until a rewrite removes that file.
-//! **Checked by** `position_holds_only_with_its_commands`.
+//! **Invariant:** a log yields a position only if replaying it produces exactly the data at that position. A command
+//! without `#PLACE`, such as one appended by another program, makes the position unknown. Annotations after `#REPLACED`
+//! are ignored until a rewrite removes that file. **Checked by** `position_holds_only_with_its_commands`.
 
 use super::position::{FORMER_IDS_MAX, parse_master};
 use super::{FormerId, History, ReplicationId, StreamPosition};
 use crate::resp::decimal;
 
-/// The longest name of a master's host. An annotation with it fits the line of 1,024 bytes that Redis reads.
+/// Maximum length of a master's host name, chosen so that an annotation fits Redis' 1,024-byte line limit.
 pub const HOST_BYTES_MAX: usize = 255;
 
-/// A line of a command log about the stream; see the module.
+/// A command log comment that records replication state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Annotation {
-    /// The position behind the next batch.
+    /// The position after the next batch.
     Place(StreamPosition),
     /// The position now.
     Reached(StreamPosition),
@@ -53,7 +53,7 @@ impl Annotation {
         out.extend_from_slice(b"\r\n");
     }
 
-    /// Reads a line with its end. Returns `None` for other annotations, and for malformed ones.
+    /// Parses a line, including its terminator. Returns `None` for unrelated or malformed annotations.
     pub fn parse(line: &[u8]) -> Option<Annotation> {
         let line = std::str::from_utf8(line).ok()?.strip_suffix("\r\n")?;
         match line.split_once(':') {
@@ -105,12 +105,12 @@ fn parse_history(text: &str) -> Option<History> {
     (former.len() <= FORMER_IDS_MAX).then_some(History { id, former, master })
 }
 
-/// Follows the annotations of a log that is being loaded.
+/// Tracks the replication position from annotations while a log is loaded.
 #[derive(Debug, Default)]
 pub struct AnnotatedPosition {
     history: Option<History>,
     position: Option<StreamPosition>,
-    /// The position behind the next batch.
+    /// The position after the next batch.
     announced: Option<StreamPosition>,
     is_replaced: bool,
 }
@@ -134,7 +134,8 @@ impl AnnotatedPosition {
 
     /// Records that a command or a transaction is loaded. A `SELECT` alone has no data.
     pub fn end_batch(&mut self, has_data: bool) {
-        // A crash may cut a batch off and leave its annotation. The next process begins with a `SELECT`, which voids that annotation.
+        // A crash may cut a batch off and leave its annotation. The next process begins with a `SELECT`, which voids
+        // that annotation.
         let announced = self.announced.take();
         if has_data {
             self.position = announced;

@@ -1,7 +1,7 @@
-//! [`Backlog`]: the last bytes of a stream, in memory.
+//! [`Backlog`], the in-memory replication backlog.
 //!
-//! The stream appends to it under its lock. Bytes lie in chunks, each a whole number of appends, so that old ones are dropped without
-//! moving the others.
+//! The stream appends to it under its lock. Data is stored in chunks of whole appends, so that old data can be dropped
+//! without moving the rest.
 
 use std::collections::VecDeque;
 
@@ -10,14 +10,14 @@ const CHUNKS: u64 = 16;
 /// The largest chunk. A longer append has a chunk of its own.
 const CHUNK_BYTES_MAX: u64 = 64 << 10;
 
-/// Keeps the last bytes of a stream; see the module.
+/// Holds the most recent bytes of the replication stream.
 #[derive(Debug)]
 pub(super) struct Backlog {
     chunks: VecDeque<Chunk>,
     /// The memory of a dropped chunk, for the next one.
     spare: Vec<u8>,
     end: u64,
-    /// A chunk takes no further append from this length on.
+    /// A chunk is full once it reaches this size.
     chunk_bytes: usize,
 }
 
@@ -29,13 +29,13 @@ struct Chunk {
 }
 
 impl Backlog {
-    /// Creates an empty backlog behind `offset`, which is to have about `bytes`.
+    /// Creates an empty backlog that starts at `offset`, with a target size of `bytes`.
     pub(super) fn new(offset: u64, bytes: u64) -> Backlog {
         let chunk_bytes = (bytes / CHUNKS).clamp(1, CHUNK_BYTES_MAX) as usize;
         Backlog { chunks: VecDeque::new(), spare: Vec::new(), end: offset, chunk_bytes }
     }
 
-    /// Returns the offset before the first byte. Data at this offset can go on from here.
+    /// Returns the offset before the first byte, which is the earliest that a replica can resume from.
     pub(super) fn start(&self) -> u64 {
         self.chunks.front().map_or(self.end, |chunk| chunk.start)
     }
@@ -55,7 +55,7 @@ impl Backlog {
         self.end = chunk.start + chunk.bytes.len() as u64;
     }
 
-    /// Takes back the bytes of the last append, which begin behind `offset`.
+    /// Rolls back the last append, which started at `offset`.
     pub(super) fn take_back(&mut self, offset: u64) {
         let Some(chunk) = self.chunks.back_mut() else { return };
         assert!((chunk.start..=self.end).contains(&offset), "an append lies in one chunk");
@@ -63,8 +63,8 @@ impl Backlog {
         self.end = offset;
     }
 
-    /// Appends to `out` the bytes behind `from`, as far as `to`, until it has at least `bytes_max` bytes. Returns the offset of the last one;
-    /// `None` if the first ones are gone.
+    /// Copies the bytes between `from` and `to` into `out`, stopping once it holds at least `bytes_max`. Returns the
+    /// offset reached, or `None` if the start has been trimmed.
     pub(super) fn read(&self, from: u64, to: u64, bytes_max: usize, out: &mut Vec<u8>) -> Option<u64> {
         if from < self.start() {
             return None;

@@ -1,28 +1,30 @@
-//! [`DiskBacklog`]: the older bytes of a stream, in a log on disk. Replicas that were away for long go on from it, also after a restart.
+//! [`DiskBacklog`], the on-disk replication backlog, which allows a partial resync after a long disconnect or a
+//! restart.
 //!
 //! | frame | payload | meaning |
 //! |---|---|---|
-//! | `Data` | offset u64, bytes | the bytes of the stream behind `offset`: whole commands, or none in a frame that only takes back |
+//! | `Data` | offset u64, bytes | stream bytes after `offset`: whole commands, or empty for a pure rollback |
 //! | `Meta` | offset u64 | all earlier frames belong to another stream; this one begins at `offset` |
 //!
-//! The tag of a `Data` frame is a checksum of the stream's id. A backlog whose last frame belongs to no id of the data is dropped: the data
-//! was restored from elsewhere, or a server has run without this backlog.
+//! A `Data` frame's tag is a checksum of the replication ID. The backlog is discarded if its last frame matches none of
+//! the dataset's IDs, which means that the data was restored from elsewhere or a server ran without this backlog.
 //!
-//! Integers are little-endian. Frames follow each other without a gap. A frame that begins before the end of its predecessors takes back
-//! everything behind its offset: the store has refused that data, or a crash has lost it.
+//! Integers are little-endian, and frames are contiguous. A frame that starts before the current end rolls back
+//! everything after its offset, because the store rejected that data or lost it in a crash.
 //!
-//! The writer appends a frame before the store gets the data. Both then survive the end of the process, and at the next start
-//! `resume_at` takes back a frame without data. After a power loss the data may be ahead of the log. Then the
-//! backlog begins anew at the data.
+//! The writer appends a frame before writing to the store. Both survive a process crash, and on restart `resume_at`
+//! rolls back any frame whose data is missing. After a power loss the data may be ahead of the log, in which case the
+//! backlog restarts at the data's offset.
 //!
-//! **Invariant:** no frame has other commands than the data has at the same offsets. A write that has failed in the store may still be there
-//! after a restart, or another write may take its offsets. So its frame is taken back durably, and the next frame is appended only after
-//! the store has its data. A backlog that fails is removed, because it may have missed such a step. **Checked by**
-//! `bytes_survive_a_restart_unless_taken_back`, `a_write_takes_the_offsets_of_a_refused_one` and
-//! `a_backlog_that_cannot_take_back_is_removed`.
+//! **Invariant:** the backlog and the dataset never disagree about the commands at an offset. A write that failed in
+//! the store may reappear after a restart, or another write may reuse its offsets, so its frame is durably rolled back
+//! and the next frame is appended only after the store has its data. A backlog that fails is deleted, because it may
+//! have missed such a step. **Checked by** `bytes_survive_a_restart_unless_taken_back`,
+//! `a_write_takes_the_offsets_of_a_refused_one` and `a_backlog_that_cannot_take_back_is_removed`.
 //!
-//! **Limits:** `bytes_max` bytes, even if a reader needs older ones; whole segments are dropped. The backlog gives way to the data: its files
-//! take at most a quarter of the space that is free or its own. If that is too little for a few segments, it fails. An open reads all of it.
+//! **Limits:** whole segments are dropped beyond `bytes_max`, even if a reader still needs them. To leave room for
+//! data, the backlog uses at most a quarter of the free space (counting its own files as free), and fails if that
+//! cannot hold a few segments. Opening it reads the entire backlog.
 
 use super::{History, ReplicationId};
 use crate::base::coding::{get_u64, put_u64};
@@ -35,20 +37,20 @@ use std::path::{Path, PathBuf};
 
 const HEADER_BYTES: usize = 8;
 const SEGMENT_BYTES: u64 = 16 << 20;
-/// Little space or a low limit makes segments smaller, down to this size. Each new segment costs syncs.
+/// Segments shrink to this size when space or the limit is tight. Each new segment costs extra syncs.
 const SEGMENT_BYTES_TIGHT: u64 = 1 << 20;
-/// The backlog may take one of so many parts of the space.
+/// The backlog may use the available space divided by this number.
 const SPACE_PARTS: u64 = 4;
-/// Segments beyond the kept bytes: the parts of the first and of the last one, and the spares of the log.
+/// Overhead in segments: the partial first and last segments, and the log's spares.
 const SEGMENTS_BESIDE: u64 = 4;
-/// A new backlog has space for at least so many segments, so that it does not fail again at once.
+/// A new backlog requires room for this many segments, so that it does not fail again immediately.
 const SEGMENTS_AT_FIRST: u64 = 8;
 /// The smallest segment that a log takes.
 const SEGMENT_BYTES_MIN: u64 = 8 << 10;
 /// The index has an entry for about this many bytes.
 const INDEX_STEP_BYTES: u64 = 256 << 10;
 
-/// Keeps the older bytes of a stream; see the module.
+/// Stores the replication stream in an on-disk log for partial resyncs.
 pub struct DiskBacklog<E: Env> {
     log: Log<E>,
     dir: PathBuf,
@@ -76,7 +78,7 @@ struct Frames {
     tag: u32,
     index: VecDeque<Indexed>,
     index_step_bytes: u64,
-    /// Frames that begin at the offset or behind it, and lie before the position in the log, were taken back.
+    /// Rollbacks. Each cancels the frames that precede its LSN and start at or after its offset.
     undone: Vec<Indexed>,
 }
 
@@ -98,7 +100,7 @@ impl Frames {
         self.tag = tag;
     }
 
-    /// Takes back everything behind `offset` that lies before `lsn`.
+    /// Rolls back everything after `offset` that was logged before `lsn`.
     fn take_back(&mut self, offset: u64, lsn: Lsn) {
         while self.index.back().is_some_and(|last| last.offset >= offset) {
             self.index.pop_back();
@@ -150,12 +152,14 @@ fn no_space(why: &str) -> Error {
     Error::wrap(ErrorKind::NoSpace, std::io::Error::other(why))
 }
 
-/// Returns the space that a backlog in `dir` may take, if it has `own_bytes` now. A file system that tells no figure sets no limit.
+/// Returns the space budget for a backlog in `dir` that currently uses `own_bytes`. It is unlimited if the file system
+/// does not report free space.
 fn share_of_space<E: Env>(env: &E, dir: &Path, own_bytes: u64) -> u64 {
     env.disk().free_space(dir).map_or(u64::MAX, |free| free.saturating_add(own_bytes) / SPACE_PARTS)
 }
 
-/// Removes the files of a backlog, the newest segment first, so that the next open finds no bytes that the data may contradict.
+/// Removes the files of a backlog, the newest segment first, so that the next open finds no bytes that the data may
+/// contradict.
 fn remove_files<E: Env>(env: &E, dir: &Path) -> Result<()> {
     let disk = env.disk();
     let failed = |error| Error::io("remove the files of", dir, error);
@@ -167,12 +171,12 @@ fn remove_files<E: Env>(env: &E, dir: &Path) -> Result<()> {
 }
 
 impl<E: Env> DiskBacklog<E> {
-    /// Opens the backlog in `dir`, which is created if there is none. The caller holds the lock of a parent directory. `options` has the
-    /// keys that encrypt it.
+    /// Opens the backlog in `dir`, which is created if there is none. The caller holds the lock of a parent directory.
+    /// `options` has the keys that encrypt it.
     ///
     /// # Errors
-    /// The disk fails, or the backlog is damaged; its files are removed then. [`ErrorKind::NoSpace`] if there is none yet, and `bytes_max` is 0
-    /// or the disk is nearly full.
+    /// Fails on an I/O error or corruption, and then deletes the backlog's files. Returns [`ErrorKind::NoSpace`] if no
+    /// backlog exists yet and either `bytes_max` is 0 or the disk is nearly full.
     pub fn open(env: E, dir: &Path, bytes_max: u64, options: LogOptions) -> Result<DiskBacklog<E>> {
         env.disk().create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
         let share = share_of_space(&env, dir, 0);
@@ -212,10 +216,11 @@ impl<E: Env> DiskBacklog<E> {
         offset == self.frames.start || ids.any(|id| tag_of(id) == self.frames.tag && history.includes(id, offset))
     }
 
-    /// Goes on behind `offset`, the position of the data. Later bytes are taken back. If earlier ones are missing, the backlog begins here.
+    /// Resumes at `offset`, the dataset's position, rolling back any later bytes. If earlier bytes are missing, the
+    /// backlog restarts there.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Any I/O error.
     pub(super) fn resume_at(&mut self, offset: u64) -> Result<()> {
         if !(self.frames.start..=self.frames.end).contains(&offset) {
             return self.clear(offset);
@@ -226,10 +231,10 @@ impl<E: Env> DiskBacklog<E> {
         Ok(())
     }
 
-    /// Takes back the bytes behind `offset`, whose write has failed in the store.
+    /// Rolls back the bytes after `offset`, whose write failed in the store.
     ///
     /// # Durability
-    /// They do not return after a power loss.
+    /// The rollback survives a power loss.
     ///
     /// # Errors
     /// The disk is full or fails.
@@ -241,7 +246,7 @@ impl<E: Env> DiskBacklog<E> {
     /// Removes the files.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Any I/O error.
     pub(super) fn remove(self) -> Result<()> {
         self.log.abandon();
         remove_files(self.log.env(), &self.dir)
@@ -253,7 +258,7 @@ impl<E: Env> DiskBacklog<E> {
     /// The old bytes do not return after a power loss.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Any I/O error.
     pub(super) fn clear(&mut self, offset: u64) -> Result<()> {
         let mut payload = Vec::with_capacity(HEADER_BYTES);
         put_u64(&mut payload, offset);
@@ -263,10 +268,10 @@ impl<E: Env> DiskBacklog<E> {
         self.log.truncate_before(appended)
     }
 
-    /// Appends the bytes of the stream `id` behind `offset`.
+    /// Appends bytes from stream `id` at `offset`.
     ///
     /// # Durability
-    /// They survive the end of the process.
+    /// The bytes survive a process crash.
     ///
     /// # Errors
     /// The disk is full or fails.
@@ -319,7 +324,7 @@ impl<E: Env> DiskBacklog<E> {
         self.log.truncate_before(first.lsn)
     }
 
-    /// Returns a reader of the bytes behind `offset`; `None` if the first ones are gone.
+    /// Returns a reader that starts after `offset`, or `None` if that is outside the backlog.
     pub(super) fn reader(&self, offset: u64) -> Option<DiskReader<E>> {
         if offset < self.frames.start || offset > self.frames.end {
             return None;
@@ -333,7 +338,7 @@ impl<E: Env> DiskBacklog<E> {
         })
     }
 
-    /// Returns a function that makes all bytes up to now survive a power loss. Appends go on meanwhile.
+    /// Returns a function that syncs everything appended so far, without blocking appends.
     pub(super) fn syncer(&self) -> impl FnOnce() -> Result<()> + use<E> {
         let log = self.log.clone();
         let end = self.log.end();
@@ -341,7 +346,7 @@ impl<E: Env> DiskBacklog<E> {
     }
 }
 
-/// Reads older bytes while the backlog goes on.
+/// Reads the backlog concurrently with appends.
 pub(super) struct DiskReader<E: Env> {
     log: Log<E>,
     from: Lsn,
@@ -349,7 +354,8 @@ pub(super) struct DiskReader<E: Env> {
 }
 
 impl<E: Env> DiskReader<E> {
-    /// Appends to `out` the bytes from `offset` to `to`, until it has at least `bytes_max` bytes. Returns the offset of the last one.
+    /// Appends to `out` the bytes from `offset` to `to`, until it has at least `bytes_max` bytes. Returns the offset of
+    /// the last one.
     ///
     /// # Errors
     /// The bytes were dropped meanwhile, or the disk fails.

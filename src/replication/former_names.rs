@@ -1,4 +1,4 @@
-//! Names of the first release.
+//! Aliases kept for compatibility with the first release.
 #![allow(missing_docs, reason = "the present names have the documentation")]
 
 use super::Stream;

@@ -1,7 +1,7 @@
-//! Turns the commands of a write into bytes of the stream.
+//! Encodes a write's commands for the replication stream.
 //!
-//! `SELECT` precedes a command for another database than that of the command before. Commands that belong together stand in `MULTI` and
-//! `EXEC`: those of a transaction or a script, and those that one request comes to. So a replica shows all of them at once.
+//! `SELECT` is emitted whenever the database changes. Commands from the same transaction, script or request are wrapped
+//! in `MULTI` and `EXEC`, so that replicas apply them atomically.
 
 use crate::persistence::append_only::format::put_command;
 

@@ -1,17 +1,17 @@
-//! Layer 3: replication of Redis' kind, one stream of commands from a master to its replicas.
+//! Layer 3: Redis-style replication, in which a master sends a single command stream to its replicas.
 //!
 //! | module | content |
 //! |---|---|
-//! | [`position`] | the position in the stream that the data has, and the history of ids that tells which streams it belongs to |
-//! | [`annotation`] | both as lines of an append-only file, for data in memory |
+//! | [`position`] | the dataset's replication offset and its history of replication IDs |
+//! | [`annotation`] | the same state as AOF annotations, for in-memory datasets |
 //! | [`stream`] | the stream itself: one writer at a time, and replicas that read at their own pace |
-//! | [`framing`] | commands as bytes of the stream |
-//! | `backlog` | the last bytes of the stream, in memory |
-//! | [`disk`] | older ones, on disk |
+//! | [`framing`] | command encoding |
+//! | `backlog` | the in-memory backlog |
+//! | [`disk`] | the on-disk backlog |
 //! | [`psync`] | the handshake of a replica with its master |
 //!
-//! **Offsets** count the bytes of a stream, as in Redis: data *at* offset 90 contains the commands of the first 90 bytes, and a replica with
-//! it asks for byte 91 next.
+//! **Offsets** count the bytes of a stream, as in Redis: data *at* offset 90 contains the commands of the first 90
+//! bytes, and a replica with it asks for byte 91 next.
 
 pub mod annotation;
 mod backlog;
@@ -30,7 +30,7 @@ pub use framing::StreamCommand;
 pub use position::{FormerId, History, ReplicationId, StreamPosition};
 pub use stream::{CutOff, Reader, Stream, StreamReport, Turn};
 
-/// Bugs of this layer that the simulator can switch on and must find, each with its effect.
+/// This layer's planted bugs, which the simulator must detect, and their effects.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("repl_copy_before_insert", "a copy for a replica lacks a write that has ended its turn and is not visible yet"),
     ("repl_copy_beside_place", "a copy for a replica is taken while others write, and names another position"),

@@ -1,20 +1,20 @@
 //! [`StreamPosition`] and [`History`]: two records that say which commands of a replication stream the data contains.
 //!
-//! They lie between the elements of collections, under an epoch that no database has. Each batch of a stream writes the position together
-//! with its data, so after a crash both agree. A release without replication deletes both records when it opens the data. Then a replica
-//! copies everything again, and misses nothing.
+//! They are stored in the key range for collection elements, under an epoch that no database uses. Each batch writes
+//! the position atomically with its data, so the two agree after a crash. A release without replication deletes both
+//! records on open, which forces a full resync so that replicas miss nothing.
 //!
 //! | store key | value |
 //! |---|---|
 //! | `02 FFFFFFFF "p"` | version u8 = 1, offset u64, database u32 that the stream has selected there |
-//! | `02 FFFFFFFF "h"` | version u8 = 1, number of ids u8, for each from the newest: 20 bytes, end u64; then the master, as `host port`, or nothing |
-//! | `02 FFFFFFFF "o"` | version u8 = 1, number u64 of the last `REPLICAOF` that this group of a cluster has obeyed |
+//! | `02 FFFFFFFF "h"` | version u8 = 1, ID count u8, IDs newest first (20 bytes, end u64), optional master `host port` |
+//! | `02 FFFFFFFF "o"` | version u8 = 1, sequence number u64 of the last `REPLICAOF` applied by this cluster group |
 //!
-//! Integers are little-endian. The newest id has no end yet, stored as 0; an end is at least 1. Other values are refused, and mean that the
-//! data belongs to no known stream.
+//! Integers are little-endian. The newest id has no end yet, stored as 0; an end is at least 1. Other values are
+//! refused, and mean that the data belongs to no known stream.
 //!
-//! **Invariant:** data at offset `n` with an id is a prefix of this stream exactly if the id is the newest, or `n` is at most its end.
-//! **Checked by** `former_id_ends_where_the_next_began` and `only_a_known_past_goes_on`.
+//! **Invariant:** data at offset `n` with an id is a prefix of this stream exactly if the id is the newest, or `n` is
+//! at most its end. **Checked by** `former_id_ends_where_the_next_began` and `only_a_known_past_goes_on`.
 
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use std::fmt;
@@ -25,15 +25,15 @@ pub const EPOCH: u32 = u32::MAX;
 pub const POSITION_KEY: &[u8] = b"\x02\xff\xff\xff\xffp";
 /// Store key of the [`History`].
 pub const HISTORY_KEY: &[u8] = b"\x02\xff\xff\xff\xffh";
-/// Store key of the number of an order; see [`encode_order`].
+/// Store key for the last applied `REPLICAOF` sequence number; see [`encode_order`].
 pub const ORDER_KEY: &[u8] = b"\x02\xff\xff\xff\xffo";
-/// The former ids that a history keeps.
+/// Maximum number of previous IDs in a history.
 pub const FORMER_IDS_MAX: usize = 8;
 
 const VERSION: u8 = 1;
 const ID_BYTES: usize = 20;
 
-/// The name of a replication stream: 40 hexadecimal digits in Redis' protocol.
+/// A replication ID, written as 40 hexadecimal digits in the Redis protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicationId(pub [u8; ID_BYTES]);
 
@@ -74,7 +74,7 @@ impl fmt::Display for ReplicationId {
 /// The position of data in a stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamPosition {
-    /// The bytes of the stream that the data contains.
+    /// The number of stream bytes applied to the dataset.
     pub offset: u64,
     /// The database that the stream has selected there.
     pub database: u32,
@@ -99,14 +99,14 @@ impl StreamPosition {
     }
 }
 
-/// Encodes the number of the last order that a group of a cluster has obeyed.
+/// Encodes the sequence number of the last `REPLICAOF` that a cluster group applied.
 pub fn encode_order(number: u64) -> Vec<u8> {
     let mut out = vec![VERSION];
     put_u64(&mut out, number);
     out
 }
 
-/// Decodes the number of an order; `None` if the bytes are malformed.
+/// Decodes a `REPLICAOF` sequence number, or returns `None` if it is malformed.
 pub fn decode_order(bytes: &[u8]) -> Option<u64> {
     let mut decoder = Decoder::new(bytes);
     decoder.u8().filter(|&version| version == VERSION)?;
@@ -114,7 +114,7 @@ pub fn decode_order(bytes: &[u8]) -> Option<u64> {
     decoder.is_empty().then_some(order)
 }
 
-/// An id that the stream had before.
+/// A previous replication ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FormerId {
     /// The id.
@@ -140,7 +140,8 @@ impl History {
         History { id, former: Vec::new(), master: None }
     }
 
-    /// Gives the stream a new id from `offset` on, at which the data is. No earlier id reaches beyond it.
+    /// Switches to a new replication ID at `offset`, the dataset's current position. Earlier IDs end there at the
+    /// latest.
     ///
     /// # Panics
     /// `offset` is 0.
@@ -158,13 +159,14 @@ impl History {
         self.id = id;
     }
 
-    /// Returns whether data at `offset` of the stream `id` is also data of this stream. For the current id the caller has to know the end.
+    /// Returns whether stream `id` up to `offset` is a prefix of this stream. For the current ID, the caller must check
+    /// the end offset itself.
     pub fn includes(&self, id: ReplicationId, offset: u64) -> bool {
         id == self.id || self.former.iter().any(|former| former.id == id && offset <= former.end)
     }
 
-    /// Returns the id under which another server probably knows the data at `offset`. While nothing has been written under the current id,
-    /// that is the one before: a master gets a new id at each start.
+    /// Returns the ID by which another server most likely knows the data at `offset`. A master gets a new ID on every
+    /// start, so this is the previous ID until something is written under the current one.
     pub fn known_id(&self, offset: u64) -> ReplicationId {
         self.former.first().filter(|former| offset <= former.end).map_or(self.id, |former| former.id)
     }
@@ -172,7 +174,7 @@ impl History {
     /// Encodes the history.
     ///
     /// # Panics
-    /// There are more than [`FORMER_IDS_MAX`] former ids.
+    /// If there are more than [`FORMER_IDS_MAX`] previous IDs.
     pub fn encode(&self) -> Vec<u8> {
         assert!(self.former.len() <= FORMER_IDS_MAX);
         let mut out = vec![VERSION, 1 + self.former.len() as u8];

@@ -1,4 +1,5 @@
-//! [`Handshake`]: the conversation of a replica with its master, up to the snapshot or the stream of commands. It does no I/O.
+//! [`Handshake`], the replica's side of the replication handshake, up to the start of the snapshot or command stream.
+//! It performs no I/O.
 //!
 //! ```text
 //! replica                                    master
@@ -18,20 +19,21 @@
 //! The caller sends [`take_output`](Handshake::take_output) after each step, and passes received bytes to
 //! [`receive`](Handshake::receive). That consumes whole lines, and nothing beyond the last line of the handshake.
 //!
-//! **Limits:** a line of `LINE_BYTES_MAX` bytes.
+//! **Limits:** a line may be at most `LINE_BYTES_MAX` bytes long.
 //!
 //! Source: `syncWithMaster` and `readSyncBulkPayload` in `replication.c` of Redis 7.0.
 
 use crate::persistence::append_only::format::put_command;
 
-/// The longest line of a master. Errors are the longest ones.
+/// Maximum length of a line from the master. Error replies are the longest.
 const LINE_BYTES_MAX: usize = 4 << 10;
-/// The version of Valkey whose snapshots can be read. Valkey breaks off a snapshot with expiring fields for a replica that names none.
+/// The Valkey version whose snapshots we can read. Valkey aborts a snapshot with field expiry if the replica announces
+/// no version.
 const VALKEY_VERSION: &str = "9.0.0";
-/// The length of an id, and of the mark behind a snapshot.
+/// Length of a replication ID, and of the EOF marker after a snapshot.
 pub const ID_BYTES: usize = 40;
 
-/// The things that a replica tells its master.
+/// The parameters that a replica sends to its master.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Greeting {
     /// The user to log in as; empty for the default one.
@@ -42,33 +44,34 @@ pub struct Greeting {
     pub port: u16,
     /// The address at which clients reach this server, if it differs from that of the connection.
     pub address: String,
-    /// The id of the stream that the replica has a part of, and the offset of the next byte.
+    /// The replication ID and next offset to request for a partial resync.
     pub known: Option<(String, u64)>,
     /// Whether the other server is a replica that has to become the master.
     pub promotes: bool,
 }
 
-/// The things that a master tells a replica about its data. Other servers than `aikv` tell nothing, which counts as the default.
+/// The dataset status that a master reports to a replica. Only `aikv` reports it, and the default applies to other
+/// servers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[doc(hidden)]
 pub struct MasterCondition {
-    /// The number of the last restore of a backup in the past of its data, 0 for none.
+    /// ID of the last backup restore in the dataset's history, or 0 for none.
     pub restore: u64,
-    /// It has damaged files, so its copy may break off.
+    /// The master has corrupt files, so a full resync may abort.
     pub is_damaged: bool,
 }
 
 impl MasterCondition {
-    /// The capability by which a replica asks for it.
+    /// The capability that a replica announces to request this status.
     pub const CAPABILITY: &str = "condition";
 
-    /// Returns the text of the reply to that.
+    /// Returns the reply text that reports this status.
     pub fn reply(self) -> String {
         let restore = if self.restore == 0 { String::new() } else { format!(" restore={:016x}", self.restore) };
         format!("OK{restore}{}", if self.is_damaged { " damaged" } else { "" })
     }
 
-    /// Takes the words that it knows from a reply to an option.
+    /// Parses the recognized words in a `REPLCONF` reply.
     fn read(&mut self, line: &[u8]) {
         let Some(words) = line.strip_prefix(b"+OK ") else { return };
         for word in String::from_utf8_lossy(words).split(' ') {
@@ -92,12 +95,12 @@ pub enum SnapshotEnd {
 /// The result of a handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The stream goes on at the requested offset. It may have a new id from there on.
+    /// Partial resync: the stream continues at the requested offset, possibly under a new ID.
     Continue {
         /// The new id.
         id: Option<String>,
     },
-    /// A snapshot follows, then the stream.
+    /// Full resync: a snapshot follows, and then the stream.
     Copy {
         /// The id of the stream.
         id: String,
@@ -121,7 +124,7 @@ enum Awaited {
     },
 }
 
-/// A handshake under way; see the module.
+/// The replica's handshake state machine. The caller performs all I/O.
 #[derive(Clone, Debug)]
 pub struct Handshake {
     greeting: Greeting,
@@ -138,7 +141,7 @@ impl Handshake {
         Handshake { greeting, output, awaited: Awaited::Pong, condition: MasterCondition::default() }
     }
 
-    /// Returns the condition that the master has told.
+    /// Returns the status reported by the master.
     #[doc(hidden)]
     pub fn condition(&self) -> MasterCondition {
         self.condition
@@ -157,7 +160,7 @@ impl Handshake {
     /// Reads the whole lines in `bytes`. Returns the number of consumed bytes, and the outcome once there is one.
     ///
     /// # Errors
-    /// The master refuses, or does not follow the protocol. The text gives the reason and, if there is one, the solution.
+    /// Fails if the master rejects the handshake or violates the protocol. The message gives the cause and any remedy.
     pub fn receive(&mut self, bytes: &[u8]) -> Result<(usize, Option<Outcome>), String> {
         let mut consumed = 0;
         while let Some(end) = bytes[consumed..].iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n') {

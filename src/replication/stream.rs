@@ -1,27 +1,31 @@
-//! [`Stream`]: the commands that replicas copy, in the order in which the data took them.
+//! [`Stream`], the replication stream: the commands sent to replicas, in the order in which they were applied.
 //!
 //! ```text
 //! turn()                 one writer at a time
-//!   append(commands)     the backlog has them, replicas do not see them yet; returns the position that the data has to include
+//!   append(commands)     adds them to the backlog, hidden from replicas; returns the position to store
 //!   (the store logs data and position; it may show them only after the turn)
-//!   commit()             replicas see them; dropping the turn instead takes them back
+//!   commit()             replicas see them; dropping the turn instead rolls them back
 //! reader.read(..)        each replica reads at its own pace
 //! ```
 //!
-//! The last bytes are in memory, and with [`keep_on_disk`](Stream::keep_on_disk) more of them on disk.
+//! The most recent bytes are kept in memory, and [`keep_on_disk`](Stream::keep_on_disk) adds a longer on-disk backlog.
 //!
-//! The databases take a turn for every write while the stream is on. A turn comes after all other locks. A thread that waits for one sleeps
-//! on a condition variable, so that a server can use it otherwise.
+//! While the stream is enabled, every database write takes a *turn*, an exclusive write lock that is acquired after all
+//! other locks. Waiters sleep on a condition variable, so that the server can run other work in the meantime.
 //!
 //! **Invariants**
-//! - R1: data has exactly the commands before its position. One write has both.
-//! - R2: a replica sees only bytes whose data is in the store; with [`set_shows_synced`](Stream::set_shows_synced) only those that survive a
-//!   power loss.
-//! - R4: a copy is taken during a turn, once the store shows all earlier writes, so that it is of the position that it names.
-//! - R7: the backlog keeps every byte that a reader still needs, unless the reader lags by more than its limit: that of the backlog on
-//!   disk if there is one, and otherwise that of [`set_limits`](Stream::set_limits). Such a reader is cut off.
+//! - R1: the dataset reflects exactly the commands before its position, because data and position are written
+//!   atomically.
+//! - R2: a replica sees only bytes whose data is in the store; with [`set_shows_synced`](Stream::set_shows_synced) only
+//!   those that survive a power loss.
+//! - R4: a full resync snapshot is taken during a turn, once all earlier writes are visible, so it matches its stated
+//!   position.
+//! - R7: the backlog retains every byte that a reader needs, unless the reader exceeds the lag limit and is
+//!   disconnected. The limit is that of the on-disk backlog if there is one, and otherwise comes from
+//!   [`set_limits`](Stream::set_limits).
 //!
-//! **Tripped by** `repl_place_apart`, `repl_shown_early`, `server_stream_unsynced`, `repl_copy_beside_place` and `repl_cut_under_feed`.
+//! **Tripped by** `repl_place_apart`, `repl_shown_early`, `server_stream_unsynced`, `repl_copy_beside_place` and
+//! `repl_cut_under_feed`.
 
 use super::backlog::Backlog;
 use super::disk::DiskBacklog;
@@ -42,7 +46,7 @@ type Wake = Box<dyn Fn() + Send + Sync>;
 type Open<E> = Box<dyn Fn() -> Result<DiskBacklog<E>> + Send + Sync>;
 type Planted = Box<dyn Fn(&'static str) -> bool + Send + Sync>;
 
-/// A stream of commands; see the module.
+/// The replication stream, with one writer at a time and an independent reader for each replica.
 pub struct Stream<E: Env> {
     is_on: AtomicBool,
     /// The offset of the last byte whose data is written.
@@ -55,7 +59,7 @@ pub struct Stream<E: Env> {
     wake: OnceLock<Wake>,
     planted: Planted,
     disk: Mutex<E, OnDisk<E>>,
-    /// The offset before the first byte on disk; the greatest number without a backlog there.
+    /// The offset before the first byte on disk, or the maximum value if there is no on-disk backlog.
     disk_start: AtomicU64,
     /// The last write has failed in the store, so the next one goes to the backlog on disk only at its commit.
     has_failed_write: AtomicBool,
@@ -68,7 +72,7 @@ struct OnDisk<E: Env> {
 }
 
 impl<E: Env> OnDisk<E> {
-    /// Removes the backlog. After a lack of space it may begin anew.
+    /// Deletes the backlog. If it ran out of space, it may be recreated later.
     fn give_up(&mut self, error: &Error) {
         tracing::warn!(
             "the backlog on disk is given up, so replicas that were away may need a copy of all data: {error}"
@@ -95,14 +99,14 @@ struct Inner {
     shows_synced: bool,
     backlog: Backlog,
     backlog_bytes: u64,
-    /// The most bytes that a reader may lag behind; 0 for no limit.
+    /// Maximum reader lag in bytes, or 0 for no limit.
     lag_bytes_max: u64,
     /// The offset that each reader has reached.
     readers: BTreeMap<u64, u64>,
     next_reader: u64,
 }
 
-/// The figures of a stream.
+/// A snapshot of the stream's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamReport {
     /// The ids.
@@ -115,7 +119,7 @@ pub struct StreamReport {
     pub synced: u64,
 }
 
-/// The reason why a replica cannot go on reading: it lags too far behind, or the data was replaced.
+/// The error returned when a replica cannot continue, because it lags too far behind or the dataset was replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CutOff;
 
@@ -167,8 +171,8 @@ impl<E: Env> Stream<E> {
         self.disk.lock().open = Some(Box::new(open));
     }
 
-    /// Prepares the backlog on disk before the data gets another position or stream. If the data is at `offset` of the stream of `history`, the
-    /// bytes of that stream before it stay.
+    /// Prepares the on-disk backlog before the dataset changes position or stream. If the data is at `offset` in the
+    /// stream described by `history`, that stream's earlier bytes are kept.
     pub fn prepare(&self, offset: u64, history: Option<&History>) {
         let mut disk = self.disk.lock();
         if disk.backlog.is_none()
@@ -187,7 +191,7 @@ impl<E: Env> Stream<E> {
         });
     }
 
-    /// Changes the backlog on disk, if there is one. After a failure there is none: replicas go on from memory.
+    /// Applies a change to the on-disk backlog, if any. On failure it is dropped, and replicas are served from memory.
     fn change_disk(&self, disk: &mut OnDisk<E>, change: impl FnOnce(&mut DiskBacklog<E>) -> Result<()>) {
         let Some(backlog) = &mut disk.backlog else { return };
         let start = match change(backlog) {
@@ -211,7 +215,8 @@ impl<E: Env> Stream<E> {
         }
     }
 
-    /// Fits the backlog on disk to its limits and to the free space: it shrinks, ends, or begins anew. Must be called regularly.
+    /// Shrinks, deletes or recreates the on-disk backlog to fit its limits and the free space. Must be called
+    /// regularly.
     pub fn trim_disk(&self) {
         let may_begin = || self.is_on() && self.disk.lock().open.is_some();
         if self.has_disk() || may_begin() {
@@ -224,7 +229,8 @@ impl<E: Env> Stream<E> {
         }
     }
 
-    /// Makes the backlog on disk survive a power loss. Call it before the data is synced, so that the backlog is not behind.
+    /// Makes the backlog on disk survive a power loss. Call it before the data is synced, so that the backlog is not
+    /// behind.
     pub fn sync_disk(&self) {
         if self.has_disk() {
             let sync = self.disk.lock().backlog.as_ref().map(DiskBacklog::syncer);
@@ -258,8 +264,9 @@ impl<E: Env> Stream<E> {
         inner.visible() < inner.position.offset
     }
 
-    /// Begins the stream at the position of the data, or goes on with it there under another history. The caller makes sure that no write is
-    /// under way. If the id changes, readers are cut off, so that replicas ask again and learn of it.
+    /// Starts the stream at the dataset's position, or continues there with a new history. The caller must ensure that
+    /// no write is in progress. If the ID changes, readers are disconnected so that replicas reconnect and learn the
+    /// new one.
     pub fn begin(&self, history: History, position: StreamPosition) {
         let mut inner = self.inner.lock();
         let goes_on = self.is_on() && inner.position == position;
@@ -316,7 +323,7 @@ impl<E: Env> Stream<E> {
         }
     }
 
-    /// Returns the figures, for `INFO` and for the records in the store.
+    /// Returns the stream's state, for `INFO` and the stored replication records.
     pub fn report(&self) -> StreamReport {
         let inner = self.inner.lock();
         StreamReport {
@@ -327,7 +334,7 @@ impl<E: Env> Stream<E> {
         }
     }
 
-    /// Waits until no other thread writes, and lets none write before the turn ends.
+    /// Blocks until no other thread is writing, and excludes other writers until the turn ends.
     pub fn turn(&self) -> Turn<'_, E> {
         let mut inner = self.inner.lock();
         while inner.is_taken {
@@ -337,7 +344,8 @@ impl<E: Env> Stream<E> {
         Turn { stream: self, before: None, held_back: Vec::new() }
     }
 
-    /// Goes on for a replica whose data is at `offset` of the stream `id`. Returns the current id; `None` if it has to copy all data.
+    /// Attempts a partial resync for a replica at `offset` in stream `id`. Returns the current ID and a reader, or
+    /// `None` if a full resync is needed.
     pub fn resume(self: &Arc<Self>, id: ReplicationId, offset: u64) -> Option<(ReplicationId, Reader<E>)> {
         let mut inner = self.inner.lock();
         let start = inner.backlog.start().min(self.disk_start.load(Ordering::Acquire));
@@ -371,7 +379,8 @@ impl Inner {
         if self.shows_synced { self.synced.min(self.position.offset) } else { self.position.offset }
     }
 
-    /// Drops bytes that nobody needs, and cuts off readers that lag too far behind. Readers may get older bytes from disk if there are any.
+    /// Drops bytes that nobody needs, and cuts off readers that lag too far behind. Readers may get older bytes from
+    /// disk if there are any.
     fn trim(&mut self, has_disk: bool) {
         let end = self.backlog.end();
         if end - self.backlog.start() <= self.backlog_bytes {
@@ -397,36 +406,36 @@ impl Inner {
     }
 }
 
-/// The right to write; see [`Stream`]. If it is dropped without [`commit`](Self::commit), its append is taken back.
+/// Exclusive write access to a [`Stream`]. Dropping it without calling [`commit`](Self::commit) rolls back its append.
 pub struct Turn<'s, E: Env> {
     stream: &'s Stream<E>,
-    /// The selected database and the position before the append, and the position behind it.
+    /// The selected database and position before the append, and the position after it.
     before: Option<(Option<u32>, StreamPosition, StreamPosition)>,
     /// The appended bytes, if the backlog on disk gets them at the commit.
     held_back: Vec<u8>,
 }
 
 impl<E: Env> Turn<'_, E> {
-    /// Appends commands. Returns the position behind them, which the data must include in the same write.
+    /// Appends commands and returns the resulting position, which must be stored atomically with the data.
     ///
     /// # Panics
-    /// The turn has an append already.
+    /// If this turn has already appended.
     pub fn append<'a>(&mut self, commands: impl Iterator<Item = StreamCommand<'a>>) -> StreamPosition {
         self.write(|out, selected| put_commands(out, selected, commands))
     }
 
-    /// Appends commands that are about no database, such as `PING`; otherwise as [`append`](Self::append).
+    /// Like [`append`](Self::append), for commands such as `PING` that do not target a database.
     ///
     /// # Panics
-    /// The turn has an append already.
+    /// If this turn has already appended.
     pub fn append_bytes(&mut self, bytes: &[u8]) -> StreamPosition {
         self.write(|out, _| out.extend_from_slice(bytes))
     }
 
-    /// Appends bytes of this server's own master, behind which the stream has selected `database`.
+    /// Forwards bytes from this server's own master. `database` is the database selected after them.
     ///
     /// # Panics
-    /// The turn has an append already.
+    /// If this turn has already appended.
     pub fn pass_on(&mut self, bytes: &[u8], database: u32) -> StreamPosition {
         self.write(|out, selected| {
             out.extend_from_slice(bytes);
@@ -479,10 +488,10 @@ impl<E: Env> Turn<'_, E> {
         (inner.history.clone(), inner.position)
     }
 
-    /// Adds a reader that has a copy of the data as it is during this turn.
+    /// Adds a reader for a replica whose snapshot is taken during this turn.
     pub fn reader(&self, stream: &Arc<Stream<E>>) -> Reader<E> {
         let mut inner = self.stream.inner.lock();
-        // Programs that ignore the database that the copy names expect the next command to select one.
+        // Replicas that ignore the snapshot's selected database expect the next command to select one.
         if self.before.is_none() {
             inner.selected = None;
         }
@@ -490,7 +499,7 @@ impl<E: Env> Turn<'_, E> {
         stream.join(&mut inner, offset)
     }
 
-    /// Shows the append to readers. Its data is in the store.
+    /// Publishes the append to readers. Its data must already be in the store.
     pub fn commit(mut self) {
         let Some((_, position, next)) = self.before.take() else { return };
         if !self.held_back.is_empty() {
@@ -538,11 +547,11 @@ pub struct Reader<E: Env> {
 }
 
 impl<E: Env> Reader<E> {
-    /// Appends new bytes to `out`, until it has at least `bytes_max` bytes. Returns whether there are any. If not, the function of
-    /// [`Stream::on_append`] is called as soon as there are.
+    /// Appends new bytes to `out` until it holds at least `bytes_max`, and returns whether there were any. If not, the
+    /// [`Stream::on_append`] callback fires as soon as more arrive.
     ///
     /// # Errors
-    /// The replica has to copy all data again.
+    /// Fails if the replica needs a full resync.
     pub fn read(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<bool, CutOff> {
         let mut inner = self.stream.inner.lock();
         let reached = *inner.readers.get(&self.number).ok_or(CutOff)?;
@@ -582,7 +591,8 @@ impl<E: Env> Reader<E> {
         inner.readers.get(&self.number).is_none_or(|reached| *reached < start)
     }
 
-    /// Returns a function that tells whether the stream still has this reader. After that, its offsets mean nothing in the stream.
+    /// Returns a function that reports whether this reader is still attached. Once it is not, its offsets are
+    /// meaningless.
     #[doc(hidden)]
     pub fn probe(&self) -> impl Fn() -> bool + Send + Sync + use<E> {
         let stream = self.stream.clone();
@@ -708,7 +718,8 @@ mod tests {
         Some(String::from_utf8(bytes).unwrap())
     }
 
-    /// A write failed in the store, and was there after the restart. Replicas got the bytes of the next one, which the store had refused.
+    /// A write failed in the store, and was there after the restart. Replicas got the bytes of the next one, which the
+    /// store had refused.
     #[test]
     fn replicas_never_get_the_bytes_of_a_refused_write() {
         let env = TestEnv::below();
