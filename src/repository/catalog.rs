@@ -1,7 +1,8 @@
-//! Lists the backups of a [`Repository`] with their known damage, and chooses one to restore. It reads no piece.
+//! Lists the backups in a [`Repository`] with any known corruption, and selects one to restore, without reading any
+//! pieces.
 //!
-//! A piece is *usable* if it is there with its length, and has failed no check. Any usable piece with the same bytes stands in for a lost
-//! one. So a backup that sends a piece again mends the earlier backups too.
+//! A piece is *usable* if it exists with the right size and has not failed a check. Any usable piece with identical
+//! contents can replace a lost one, so re-uploading a piece also repairs earlier backups.
 
 use super::format::{BackupManifest, DAMAGED, Fingerprint, PieceId, StoredPiece};
 use super::{Repository, is_lost};
@@ -14,24 +15,24 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct ListedBackup {
     /// Its number.
     pub number: u64,
-    /// Its description, unless that is damaged.
+    /// The manifest, or an error if it is corrupt.
     pub manifest: Result<BackupManifest>,
-    /// Whether no damage to it is known.
+    /// Whether the backup has no known corruption.
     pub is_sound: bool,
 }
 
-/// The backup that a restore without a number takes.
+/// The backup to restore when no number is given.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Choice {
     /// There is no backup.
     Nothing,
-    /// This one.
+    /// The backup with this number.
     Backup(u64),
-    /// The newest one may be the wrong one. The text has the reason and the candidates.
+    /// The choice is ambiguous. The message gives the reason and the candidates.
     Unclear(String),
 }
 
-/// The pieces at one moment.
+/// A point-in-time listing of the stored pieces.
 pub(super) struct Inventory {
     /// The length of each.
     pub(super) pieces: BTreeMap<PieceId, u64>,
@@ -80,17 +81,17 @@ impl<E: Env> Repository<E> {
     /// Lists all backups, oldest first.
     ///
     /// # Errors
-    /// The storage fails.
+    /// Any storage error.
     pub fn catalog(&self) -> Result<Vec<ListedBackup>> {
         let mut all = self.judge(self.numbers()?, &self.inventory()?)?;
         all.retain(|backup| !backup.manifest.as_ref().is_err_and(|error| *error.kind() == ErrorKind::NotFound));
         Ok(all)
     }
 
-    /// Chooses for an operator: the newest backup, unless another one may be meant.
+    /// Selects a backup for a manual restore: the newest one, unless the choice is ambiguous.
     ///
     /// # Errors
-    /// The storage fails.
+    /// Any storage error.
     pub fn choose(&self) -> Result<Choice> {
         let all = self.catalog()?;
         Ok(self.newest_unless(&all, |newest| {
@@ -101,10 +102,10 @@ impl<E: Env> Repository<E> {
         }))
     }
 
-    /// Chooses for a server that has lost its data, and cannot ask. It ignores origins that never had keys.
+    /// Selects a backup for an unattended restore after data loss, ignoring origins that never had keys.
     ///
     /// # Errors
-    /// The storage fails.
+    /// Any storage error.
     pub fn choose_unattended(&self) -> Result<Choice> {
         let mut all = self.catalog()?;
         let origins: BTreeSet<u64> =
@@ -134,7 +135,7 @@ impl<E: Env> Repository<E> {
             Some(why) if !candidates.is_empty() => {
                 Choice::Unclear(format!("{}: {why}. The newest sound ones are:{candidates}", self.location))
             }
-            // Without a candidate, the restore itself names the damage.
+            // With no candidate, let the restore itself report the corruption.
             _ => Choice::Backup(newest.number),
         }
     }
@@ -144,7 +145,7 @@ impl Choice {
     /// Returns the number, if there is a backup.
     ///
     /// # Errors
-    /// The choice is unclear. The text ends with `advice`.
+    /// Fails if the choice is ambiguous, with a message that ends in `advice`.
     pub fn number(self, advice: &str) -> Result<Option<u64>> {
         match self {
             Choice::Nothing => Ok(None),

@@ -1,4 +1,4 @@
-//! Format of a repository of backups. Numbers are little-endian.
+//! The backup repository format. Integers are little-endian.
 //!
 //! ```text
 //! manifests/000007                              backup 7; an empty one says that this number was given up
@@ -7,10 +7,12 @@
 //! claims/000007-00000001                        empty: that attempt has begun, and later ones may use its pieces
 //! ```
 //!
-//! The name of a piece has its backup, the low 64 bits of its hash, and a serial: the attempt times 2^32, plus a count. An attempt is a
-//! random number from 1. Release 0.1.0 wrote a random number in place of the hash, and the count alone.
+//! A piece name consists of the backup number, the low 64 bits of its hash, and a serial number, which is the attempt
+//! times 2^32 plus a counter. The attempt is a random number of at least 1. Release 0.1.0 used a random number instead
+//! of the hash, and just the counter as the serial.
 //!
-//! Objects with other names are left alone. In a manifest, `v` is a varint, and slices and lists have their length in front, as a varint.
+//! Objects with other names are left alone. In a manifest, `v` is a varint, and slices and lists have their length in
+//! front, as a varint.
 //!
 //! | size | field |
 //! |---|---|
@@ -18,7 +20,7 @@
 //! | 4 | format version: 2 if it has settings, else 1 |
 //! | 8 | its origin: the random number of the server or cluster. A restore keeps the high 32 bits |
 //! | v, v | number of the backup; its time in milliseconds since 1970 |
-//! | v, v | about how many keys it has; the number of databases |
+//! | v, v | approximate key count; number of databases |
 //! | 1 | 1 if the users and each piece of the RDB file are [encrypted](crate::log::sealed::format), else 0 |
 //! | slice | the users, as the lines of an ACL file |
 //! | list | the files of the engine, each: its name as a slice, and a list of pieces |
@@ -29,8 +31,8 @@
 //!
 //! A piece is: the three parts of its name (v, 8, v), length v, XXH3-128 of its bytes (16).
 //!
-//! **Validity.** Objects appear whole, so any invalid byte is damage. Names of files consist of letters, digits, `-` and `.`, and begin
-//! with no dot. The format evolves by its version.
+//! **Validity.** Objects are written atomically, so any invalid byte is corruption. File names consist of letters,
+//! digits, `-` and `.`, and must not start with a dot. Format changes require a new version.
 //!
 //! Example: the piece above, with 5 bytes, begins `07 ab00000000000000 8280808010 05`.
 
@@ -49,7 +51,7 @@ pub(super) const MANIFESTS: &str = "manifests/";
 pub(super) const PIECES: &str = "pieces/";
 pub(super) const DAMAGED: &str = "damaged/";
 pub(super) const CLAIMS: &str = "claims/";
-/// The longest manifest; it describes more than 100 TB.
+/// Maximum manifest size, which is enough for more than 100 TB of data.
 pub(super) const MANIFEST_BYTES_MAX: u64 = 1 << 30;
 pub(super) const PIECE_BYTES_MAX: u64 = 64 << 20;
 const DATABASES_MAX: u64 = 1 << 16;
@@ -164,17 +166,17 @@ impl StoredPiece {
 /// The description of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupManifest {
-    /// Identifies the server or cluster that has made it.
+    /// Identifies the server or cluster that created the backup.
     pub origin: u64,
     /// Later backups have higher numbers.
     pub number: u64,
     /// The time of its data, in milliseconds since 1970.
     pub created_ms: u64,
-    /// About how many keys it has.
+    /// Approximate number of keys.
     pub keys: u64,
     /// The number of its server's databases.
     pub databases: usize,
-    /// The settings by which its server kept the data, by name.
+    /// The server's storage settings, by name.
     pub settings: BTreeMap<String, String>,
     pub(super) is_encrypted: bool,
     pub(super) users: Vec<u8>,
@@ -184,17 +186,17 @@ pub struct BackupManifest {
 }
 
 impl BackupManifest {
-    /// Returns the bytes of all its pieces.
+    /// Returns the total size of the backup's pieces.
     pub fn bytes(&self) -> u64 {
         self.pieces().map(|piece| piece.bytes).sum()
     }
 
-    /// Returns the bytes that were written for it.
+    /// Returns the number of bytes uploaded for this backup, excluding shared pieces.
     pub fn new_bytes(&self) -> u64 {
         self.pieces().filter(|piece| piece.id.backup == self.number).map(|piece| piece.bytes).sum()
     }
 
-    /// Returns whether `origin` is its own, or has come from the same data by restores.
+    /// Returns whether `origin` is this backup's origin or descends from the same data through restores.
     pub fn is_related_to(&self, origin: u64) -> bool {
         (self.origin ^ origin) >> 32 == 0
     }
@@ -204,7 +206,7 @@ impl BackupManifest {
         self.origin ^ (random >> 32).max(1)
     }
 
-    /// Returns whether its server had the data in memory.
+    /// Returns whether this is a backup of an in-memory server.
     pub fn is_of_memory(&self) -> bool {
         self.files.is_empty()
     }
@@ -213,7 +215,7 @@ impl BackupManifest {
         self.files.iter().flat_map(|(_, pieces)| pieces).chain(&self.dump)
     }
 
-    /// Returns its bytes.
+    /// Encodes the manifest.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         put_u64(&mut out, self.origin);
@@ -246,7 +248,7 @@ impl BackupManifest {
     /// Decodes the manifest of backup `number`.
     ///
     /// # Errors
-    /// The bytes are no such manifest; the text says why.
+    /// Returns the reason if the bytes are not a valid manifest for that backup.
     pub fn decode(bytes: &[u8], number: u64) -> Result<BackupManifest, &'static str> {
         let checked = bytes.split_last_chunk().filter(|(front, crc)| crc32(&[], &[front]).to_le_bytes() == **crc);
         let fields = checked.and_then(|(front, _)| front.strip_prefix(MAGIC)).ok_or("backup manifest checksum")?;

@@ -1,31 +1,35 @@
 //! Layer 5: [`Repository`], the backups of one server or cluster, in a directory or in a bucket.
 //!
 //! A backup has up to three parts:
-//! - the files of an engine, with the sequence number at which each group of slots is read. So tables of a later moment hold a cut;
-//! - an RDB file with the keys that are in no engine of this process: in memory, or at other nodes;
-//! - the users.
+//! - the engine's files, with the sequence number at which to read each slot group, so that tables captured later still
+//!   yield a consistent cut;
+//! - an RDB file with the keys that are not in a local engine, because they are in memory or on other nodes;
+//! - the ACL users.
 //!
-//! Files are cut into pieces. A backup shares the pieces of unchanged tables with the one before. The engine's own
-//! [backups](crate::backup) do the same, but need renames and locks, which a bucket lacks.
+//! Files are split into chunks called *pieces*, each stored as one object. Backups are incremental: the pieces of
+//! unchanged tables are shared with the previous backup. The engine's own [backups](crate::backup) are incremental too,
+//! but need renames and locks, which object stores lack.
 //!
 //! **Invariants:**
 //! - A backup exists once its manifest does. That is written last, and no object is ever replaced.
-//! - Creating the manifest decides among the writers of a number. A writer that finds an unfinished backup fences it off by an empty
-//!   manifest, and only then uses or deletes its pieces. So of two overlapping backups one fails, and neither harms the other.
-//! - A purge deletes manifests before their pieces. It keeps the newest backup, the only one whose pieces a running one may share.
+//! - Writers that race for a backup number are arbitrated by manifest creation. A writer that finds an unfinished
+//!   backup fences it with an empty manifest before reusing or deleting its pieces. When two backups overlap, one fails
+//!   and neither corrupts the other.
+//! - A purge deletes manifests before their pieces. It keeps the newest backup, the only one whose pieces a running one
+//!   may share.
 //! - No backup depends on a delete, or shares a piece that has failed a check.
 //!
 //! **Tripped by** [`PLANTED_BUGS`].
 //!
 //! | file | job |
 //! |---|---|
-//! | `format` | names of objects, and the bytes of a manifest |
+//! | `format` | object names and the manifest format |
 //! | `create` | adds a backup |
 //! | `remains` | the pieces of unfinished backups |
-//! | `scrub` | finds pieces that have rotted |
-//! | `catalog` | lists the backups with their damage, and chooses one |
-//! | `retention`, `purge` | the backups that stay; deletes the others |
-//! | `read`, `restore` | reads one back; fills the directory of a server with it |
+//! | `scrub` | detects corrupt pieces |
+//! | `catalog` | lists backups and their health, and selects one |
+//! | `retention`, `purge` | the retention policy; deleting expired backups |
+//! | `read`, `restore` | reading a backup; restoring it to a data directory |
 
 mod catalog;
 mod create;
@@ -62,10 +66,10 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("repository_shares_unread", "a new backup shares a piece that has rotted"),
 ];
 
-/// The file that marks a directory while a restore fills it. The engine refuses such a directory too.
+/// The marker file for a restore in progress. The engine also refuses to open a directory that contains it.
 pub const INCOMPLETE: &str = crate::lsm::file_names::INCOMPLETE;
 
-/// The backups at one location; see the module. Every call blocks.
+/// A set of incremental backups in a directory or bucket. All methods block.
 #[derive(Clone)]
 pub struct Repository<E: Env> {
     env: E,
@@ -81,7 +85,7 @@ pub fn is_repository<E: Env>(env: &E, location: &str) -> bool {
 }
 
 impl<E: Env> Repository<E> {
-    /// Opens a directory or `s3://BUCKET/PREFIX`. The `keys` of the data encrypt and decrypt its backups.
+    /// Opens a directory or `s3://BUCKET/PREFIX`. Backups are encrypted with the same `keys` as the data.
     ///
     /// # Errors
     /// As [`location::open`].
@@ -90,8 +94,8 @@ impl<E: Env> Repository<E> {
         repository.create_dir().map(|()| repository)
     }
 
-    /// As [`open`](Self::open), but a missing directory stays missing until the first backup. The outages of a bucket are waited out,
-    /// unless the caller `gives_up`.
+    /// Like [`open`](Self::open), but does not create a missing directory until the first backup. Requests are retried
+    /// during a bucket outage unless `gives_up` returns true.
     ///
     /// # Errors
     /// As [`location::connect`].
@@ -128,7 +132,7 @@ impl<E: Env> Repository<E> {
     /// Lists the numbers of all backups, oldest first.
     ///
     /// # Errors
-    /// The storage fails.
+    /// Any storage error.
     pub fn numbers(&self) -> Result<Vec<u64>> {
         Ok(complete(&self.manifests()?))
     }
@@ -136,7 +140,8 @@ impl<E: Env> Repository<E> {
     /// Reads the manifest of backup `number`, or of the newest one. It needs no keys.
     ///
     /// # Errors
-    /// [`NotFound`](crate::ErrorKind::NotFound) if there is none; it is damaged, or the storage fails.
+    /// [`NotFound`](crate::ErrorKind::NotFound) if there is no such backup. Also fails on a corrupt manifest or a
+    /// storage error.
     pub fn manifest(&self, number: Option<u64>) -> Result<BackupManifest> {
         let missing = |what: &str| Error::not_found(format_args!("there is no backup{what} in {}", self.location));
         let number = number.map_or_else(|| self.numbers()?.pop().ok_or_else(|| missing("")), Ok)?;
@@ -147,7 +152,7 @@ impl<E: Env> Repository<E> {
         BackupManifest::decode(&bytes, number).map_err(|what| Error::corruption(&self.path(&key), 0, what))
     }
 
-    /// Reads the manifest of a listed backup; `None` if it is damaged, or was deleted meanwhile.
+    /// Reads a listed backup's manifest, or returns `None` if it is corrupt or has since been deleted.
     fn intact_manifest(&self, number: u64) -> Result<Option<BackupManifest>> {
         match self.manifest(Some(number)) {
             Err(error) if is_lost(&error) => Ok(None),
@@ -158,17 +163,18 @@ impl<E: Env> Repository<E> {
     /// Reads the newest intact manifest of `origin`, if there is one.
     ///
     /// # Errors
-    /// The storage fails.
+    /// Any storage error.
     pub fn newest_of(&self, origin: u64) -> Result<Option<BackupManifest>> {
         let manifests = self.numbers()?.into_iter().rev().map(|number| self.intact_manifest(number));
         let is_other = |manifest: &BackupManifest| manifest.origin != origin;
         manifests.filter_map(Result::transpose).find(|read| !read.as_ref().is_ok_and(is_other)).transpose()
     }
 
-    /// Returns whether backup `number` of `origin` is here, or a later one that may have replaced it. A damaged manifest counts.
+    /// Returns whether the repository has backup `number` from `origin`, or a later one that may have replaced it. A
+    /// corrupt manifest counts as a match.
     ///
     /// # Errors
-    /// The storage fails.
+    /// Any storage error.
     pub fn has_reached(&self, number: u64, origin: u64) -> Result<bool> {
         for later in self.numbers()?.into_iter().filter(|later| *later >= number) {
             if self.intact_manifest(later)?.is_none_or(|manifest| manifest.is_related_to(origin)) {
@@ -199,12 +205,12 @@ impl<E: Env> Repository<E> {
     }
 }
 
-/// Returns whether an object is missing or damaged, and not just out of reach.
+/// Returns whether an object is missing or corrupt, rather than merely unreachable.
 fn is_lost(error: &Error) -> bool {
     error.is_corruption() || *error.kind() == ErrorKind::NotFound
 }
 
-/// Returns the numbers of the manifests that are no fences.
+/// Returns the numbers of all manifests except fences.
 fn complete(manifests: &BTreeMap<u64, u64>) -> Vec<u64> {
     manifests.iter().filter(|(_, bytes)| **bytes > 0).map(|(number, _)| *number).collect()
 }

@@ -1,7 +1,7 @@
 //! Deletes the backups that a [`Retention`] does not keep, and the objects that no backup needs.
 //!
-//! A target may refuse any delete, as a bucket with locked objects does. A backup whose manifest stays keeps its pieces. A damaged
-//! manifest has no origin, and keeps all pieces that it might name.
+//! Any delete may be denied, for example by Object Lock. If a manifest cannot be deleted, its pieces are kept. A
+//! corrupt manifest has no known origin, and protects every piece that it might reference.
 
 use super::format::{DAMAGED, manifest_key};
 use super::{Repository, Retention, complete};
@@ -11,7 +11,7 @@ use crate::env::Env;
 use crate::planted;
 use std::collections::BTreeSet;
 
-/// The number of refusals in a row after which the other objects of a kind are left alone.
+/// Number of consecutive failed deletes after which the remaining objects of that kind are skipped.
 const REFUSALS_MAX: usize = 4;
 
 impl<E: Env> Repository<E> {
@@ -26,8 +26,8 @@ impl<E: Env> Repository<E> {
         self.retain(&Retention::Count(keep), origin)
     }
 
-    /// Applies a `retention` to the backups of `origin`. Without one it applies it to all together, and also deletes damaged manifests
-    /// that are older than those that stay. Returns how many backups it has deleted.
+    /// Applies `retention` to the backups from `origin`, and returns the number deleted. With no origin, it applies to
+    /// all backups together and also deletes corrupt manifests older than the retained ones.
     ///
     /// # Errors
     /// The storage fails, or has refused a delete. The remaining backups are intact.

@@ -1,7 +1,7 @@
-//! [`OpenBackup`]: reads a backup key by key. Restores and checks take this one path.
+//! [`OpenBackup`] reads a backup key by key, for both restores and verification.
 //!
-//! The engine's files are fetched into a scratch directory, and the RDB file is read as it arrives. So encrypted data is on no disk in
-//! the clear. Each piece is compared with its hash. If that fails, another piece with the same bytes stands in.
+//! Engine files are downloaded to a scratch directory and the RDB file is streamed, so encrypted data never reaches
+//! disk as plaintext. Each piece is checked against its hash, and on a mismatch a duplicate is used instead.
 
 use super::Repository;
 use super::catalog::Inventory;
@@ -22,20 +22,20 @@ use std::io::{self, Cursor, Read};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-/// A backup that is being read; see the module.
+/// A backup that is open for restoring or verification.
 pub struct OpenBackup<E: Env> {
     pub(super) repository: Repository<E>,
     /// Listed when the first piece fails.
     inventory: OnceLock<Inventory>,
     /// The pieces that have failed their check.
     damaged: Mutex<E, Vec<PieceId>>,
-    /// Its description.
+    /// The backup's manifest.
     pub manifest: BackupManifest,
     /// Its users, as the lines of an ACL file.
     pub users: Vec<u8>,
 }
 
-/// Gets the work that is done, and all work.
+/// Progress callback, which receives the completed and total amounts of work.
 pub(super) type Progress<'p> = &'p mut dyn FnMut(u64, u64);
 
 impl<E: Env> Repository<E> {
@@ -57,10 +57,12 @@ impl<E: Env> Repository<E> {
 }
 
 impl<E: Env> OpenBackup<E> {
-    /// Fills the empty databases of each group of slots. The empty directory `scratch` needs space for the backup meanwhile.
+    /// Loads the backup into each slot group's empty databases. `scratch` must be an empty directory with room for the
+    /// backup.
     ///
     /// # Errors
-    /// The backup is damaged, or a storage fails. Some groups may have the data by then, so the caller drops all of them.
+    /// Fails if the backup is corrupt or on a storage error. Some groups may already hold data, so the caller must
+    /// discard all of them.
     pub fn load(
         &self,
         groups: &[Databases<E>],
@@ -71,8 +73,8 @@ impl<E: Env> OpenBackup<E> {
         load_from(groups, context, |content| self.read(content, scratch, progress))
     }
 
-    /// Reads every key as [`load`](Self::load) does, and returns their number. It marks the damaged pieces that it meets, so that
-    /// no later backup shares them. If all pieces are sound, it removes their marks.
+    /// Reads every key like [`load`](Self::load) and returns the key count. Corrupt pieces are marked so that later
+    /// backups do not share them. If all pieces are intact, their markers are cleared.
     ///
     /// # Errors
     /// As [`load`](Self::load).
@@ -80,7 +82,7 @@ impl<E: Env> OpenBackup<E> {
         let mut count = KeyCount(0);
         let read = self.read(&mut count, scratch, progress);
         let damaged = std::mem::take(&mut *self.damaged.lock());
-        // Ignore the results: the caller may only have the right to read.
+        // Ignore errors, because the caller may have read-only permissions.
         for id in damaged {
             if self.repository.mark_damaged(id).is_err() {
                 break;
@@ -92,7 +94,7 @@ impl<E: Env> OpenBackup<E> {
         read.map(|()| count.0)
     }
 
-    /// Returns the parts of the RDB file. It has all keys of a backup that [is of memory](BackupManifest::is_of_memory).
+    /// Returns the RDB file in chunks. For an [in-memory backup](BackupManifest::is_of_memory), it contains every key.
     pub fn dump(&self) -> impl Iterator<Item = Result<Vec<u8>>> {
         self.manifest.dump.iter().map(|piece| self.unseal(&piece.id.key(), self.fetch(piece)?))
     }

@@ -1,8 +1,8 @@
-//! The remains of unfinished backups: a later attempt uses their pieces, or deletes them.
+//! Leftovers from unfinished backups, whose pieces a later attempt either reuses or deletes.
 //!
-//! **Invariant:** no backup uses a piece that another process deletes. An attempt writes its own claim, and then uses only pieces whose
-//! claims are still there. A process that deletes remains deletes their claims first, and then stops if it sees the claim or the manifest
-//! of another attempt. So at least one of the two notices the other. **Checked by**
+//! **Invariant:** no backup uses a piece that another process deletes. An attempt writes its own claim and then reuses
+//! only pieces whose claims still exist. A process that cleans up leftovers deletes their claims first, and stops if it
+//! then sees another attempt's claim or manifest, so at least one of the two notices the other. **Checked by**
 //! `an_overtaken_backup_fails_and_the_next_one_removes_its_remains` and
 //! `an_attempt_uses_earlier_pieces_only_if_they_are_sound_and_claimed`.
 
@@ -43,8 +43,8 @@ impl<E: Env> Repository<E> {
         Ok((newest, manifests.keys().chain(&unfinished).max().map_or(1, |last| last.saturating_add(1))))
     }
 
-    /// Deletes `pieces` of the attempt `own` and of those that it has fenced off, unless another attempt may use them. The claim of `own`
-    /// goes too.
+    /// Deletes `pieces` from attempt `own` and the attempts that it fenced, unless another attempt may be using them.
+    /// Also deletes the claim for `own`.
     pub(super) fn discard(&self, own: Claim, pieces: &[PieceId]) -> Result<()> {
         let claims: BTreeSet<Claim> = pieces.iter().filter_map(|id| id.claim()).chain([own]).collect();
         for claim in &claims {
@@ -64,7 +64,7 @@ impl<E: Env> Repository<E> {
         Ok(self.manifests()?.range(own.backup..).next().is_some())
     }
 
-    /// Deletes the `unused` remains and the claims up to a complete backup. Later attempts use none of them.
+    /// Deletes the `unused` leftovers and all claims up to a completed backup, since later attempts cannot use them.
     pub(super) fn sweep(&self, number: u64, unused: impl Iterator<Item = PieceId>) {
         for id in unused {
             if let Err(error) = self.storage.delete(&id.key()) {

@@ -1,9 +1,9 @@
-//! [`Retention`]: decides which backups stay.
+//! [`Retention`] decides which backups to keep.
 //!
 //! **Invariants:**
-//! - The newest backup stays.
-//! - Only periods with a backup count. So neither a long stop nor a jump of the clock deletes the history.
-//! - A backup without keys replaces none that has some, and a damaged one replaces no sound one.
+//! - The newest backup is always kept.
+//! - Only periods that contain a backup count, so neither long downtime nor a clock jump erases the history.
+//! - An empty backup never displaces one with keys, and a corrupt backup never displaces an intact one.
 //!
 //! **Checked by** `the_newest_backups_stay_beside_the_periods`, `a_jump_of_the_clock_costs_one_period` and
 //! `empty_and_damaged_backups_replace_no_better_one`.
@@ -11,25 +11,25 @@
 use super::format::BackupManifest;
 use std::collections::BTreeSet;
 
-/// The rule by which backups stay.
+/// A backup retention policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Retention {
-    /// The newest ones, at least 1.
+    /// Keep this many of the newest backups (at least 1).
     Count(usize),
-    /// The newest one of each period. Of the shortest kind of period, the latest one keeps all its backups.
+    /// Keep the newest backup in each period, and every backup in the most recent of the shortest periods.
     Periods(Vec<Periods>),
     /// As [`Periods`](Retention::Periods), and also as many of the newest backups as there are periods.
     CountAndPeriods(Periods),
 }
 
-/// The latest periods of one length.
+/// The most recent retention periods of a given length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Periods {
-    /// Their number.
+    /// The number of periods.
     pub count: usize,
-    /// The length of each, at least 1.
+    /// The period length in milliseconds (at least 1).
     pub length_ms: u64,
-    /// The start of one period, since 1970.
+    /// The start of any one period, in milliseconds since 1970.
     pub offset_ms: u64,
 }
 
@@ -40,7 +40,8 @@ impl Periods {
 }
 
 impl Retention {
-    /// Returns the numbers of those `backups` that stay. They come newest first, each with whether it is sound.
+    /// Returns the numbers of the `backups` to keep. The input is ordered newest first, with a flag for whether each is
+    /// intact.
     pub(super) fn kept(&self, backups: &[(&BackupManifest, bool)]) -> BTreeSet<u64> {
         let among = |(needs_keys, needs_soundness): (bool, bool)| {
             let rivals = backups

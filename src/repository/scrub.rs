@@ -1,8 +1,8 @@
-//! Reads a share of the old pieces during each backup, and marks those that have rotted.
+//! Scrubs a subset of the existing pieces during each backup, and marks the corrupt ones.
 //!
-//! The share needs no state. The name of a piece gives it a time in each cycle of six days, and the first backup after that time reads it.
-//! Each backup also reads about [`TURN_BYTES`] in turns, so a small repository is read whole each time. Damage comes in bunches: after
-//! one finding, the backup reads every piece that it may share.
+//! The schedule is stateless. A piece's name assigns it a time in a six-day cycle, and the first backup after that time
+//! checks it. Each backup also checks about [`TURN_BYTES`] in rotation, so a small repository is fully scrubbed every
+//! time. Corruption tends to cluster, so after one failure the backup checks every piece that it might share.
 
 use super::Repository;
 use super::catalog::Inventory;
@@ -53,7 +53,7 @@ impl<E: Env> Repository<E> {
         Ok(failed)
     }
 
-    /// Returns those `pieces` that are damaged. With `are_shared`, those that are out of reach count too.
+    /// Returns the corrupt `pieces`. If `are_shared` is set, inaccessible ones are included.
     fn check_all(&self, pieces: Pieces, are_shared: bool, go_on: &dyn Fn() -> Result<()>) -> Result<Vec<PieceId>> {
         let mut failed = Vec::new();
         for (id, fingerprint @ (_, bytes)) in pieces {
