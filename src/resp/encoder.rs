@@ -1,10 +1,12 @@
-//! Replies as bytes: one method for each RESP type. If RESP2 lacks the type, the method writes its RESP2 replacement.
+//! The reply encoder, with one method per RESP type. Types that RESP2 lacks fall back to their RESP2 equivalents.
 //!
-//! Each session owns one [`Encoder`] and lends it to the running command, on whichever thread runs the session. The header of an aggregate
-//! comes first: [`Encoder::array`] announces `len` elements, and the caller then writes exactly this many replies.
+//! Each session owns one [`Encoder`] and lends it to the running command, on whichever thread runs the session. The
+//! header of an aggregate comes first: [`Encoder::array`] announces `len` elements, and the caller then writes exactly
+//! this many replies.
 //!
-//! **Invariants:** a reply is appended whole. CR and LF never reach a simple string or an error, so text from a client cannot forge a
-//! second reply. **Checked by** `every_type_in_both_protocols` and `line_ends_in_text_cannot_forge_a_reply`.
+//! **Invariants:** a reply is appended whole. CR and LF never reach a simple string or an error, so text from a client
+//! cannot forge a second reply. **Checked by** `every_type_in_both_protocols` and
+//! `line_ends_in_text_cannot_forge_a_reply`.
 
 /// The protocol version a session speaks, chosen by `HELLO`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,11 +28,11 @@ pub struct Encoder {
     codes: Vec<(String, u64)>,
 }
 
-/// The most different codes that are counted between two calls. A program could invent any number of them.
+/// Maximum number of distinct error codes tracked between collections, since an application could invent any number.
 const CODES_MAX: usize = 32;
 
 impl Encoder {
-    /// Makes an empty encoder for `protocol`.
+    /// Creates an empty encoder for `protocol`.
     pub fn new(protocol: Protocol) -> Encoder {
         Encoder { protocol, out: Vec::new(), errors: 0, codes: Vec::new() }
     }
@@ -87,7 +89,8 @@ impl Encoder {
         self.out.extend_from_slice(reply);
     }
 
-    /// Inserts a header before the bytes written since `start`, for headers with numbers that are known only afterwards.
+    /// Inserts a header before the bytes written since `start`, for headers with numbers that are known only
+    /// afterwards.
     pub fn before(&mut self, start: usize, head: impl FnOnce(&mut Encoder)) {
         let end = self.out.len();
         head(self);
@@ -128,7 +131,7 @@ impl Encoder {
         self.head(b':', value);
     }
 
-    /// Writes a string of any bytes.
+    /// Writes a binary-safe bulk string.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
         self.out.reserve(bytes.len() + 16);
@@ -140,10 +143,10 @@ impl Encoder {
     /// Writes a string of `len` bytes that comes in parts: `write` appends them with [`raw`](Self::raw).
     ///
     /// # Errors
-    /// Errors of `write`. The caller must then [remove](Self::truncate) the bytes written so far.
+    /// Propagates errors from `write`. The caller must then [remove](Self::truncate) the partial reply.
     ///
     /// # Panics
-    /// If the parts have another total length.
+    /// If the parts do not add up to the declared length.
     pub fn bulk_in_parts<E>(&mut self, len: usize, write: impl FnOnce(&mut Encoder) -> Result<(), E>) -> Result<(), E> {
         self.out.reserve(len + 32);
         self.length(b'$', len);
@@ -204,8 +207,8 @@ impl Encoder {
         self.length(self.resp3_or(b'>', b'*'), len);
     }
 
-    /// Writes a floating point number in the shortest form that parses to the same value, formatted as in Redis 7.2 and later (RESP2: as a
-    /// string).
+    /// Writes a floating point number in the shortest form that parses to the same value, formatted as in Redis 7.2 and
+    /// later (RESP2: as a string).
     pub fn double(&mut self, value: f64) {
         let mut digits = [0; 20];
         // Most scores are whole numbers up to 2^52.
@@ -237,7 +240,7 @@ impl Encoder {
         });
     }
 
-    /// Writes text for people, `format` being `"txt"` or `"mkd"` (RESP2: a string).
+    /// Writes a verbatim string whose `format` is `"txt"` or `"mkd"` (RESP2: a bulk string).
     pub fn verbatim(&mut self, format: &str, text: &[u8]) {
         assert_eq!(format.len(), 3, "a verbatim string's format has three letters");
         match self.protocol {

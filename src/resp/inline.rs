@@ -1,8 +1,8 @@
 //! Inline commands: a line of words, as typed into telnet, with the quoting of a Redis command line.
 //!
-//! Words are separated by white space. Inside `"..."`, `\n \r \t \b \a \xHH` and `\` before any other byte are escapes. Inside `'...'`,
-//! only `\'` is one. A closing quote must be followed by white space or the end of the line. Unquoting never makes a word longer, so each
-//! word is rewritten in place and stays a range of the read buffer.
+//! Words are separated by white space. Inside `"..."`, `\n \r \t \b \a \xHH` and `\` before any other byte are escapes.
+//! Inside `'...'`, only `\'` is one. A closing quote must be followed by white space or the end of the line. Unquoting
+//! never makes a word longer, so each word is rewritten in place and stays a range of the read buffer.
 //!
 //! Source: `sdssplitargs` of Redis 7.0.
 

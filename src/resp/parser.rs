@@ -1,8 +1,8 @@
 //! Splits the read buffer into requests, as byte ranges, without copying, and examines each byte only once.
 //!
-//! A session appends the bytes of the socket to its buffer, calls [`Parser::parse`], and executes the complete requests. Then
-//! [`Parser::consume`] returns the number of bytes to drop from the front of the buffer. The rest is the beginning of a request. The parser
-//! remembers its position, even inside a line or a long string.
+//! A session appends the bytes of the socket to its buffer, calls [`Parser::parse`], and executes the complete
+//! requests. Then [`Parser::consume`] returns the number of bytes to drop from the front of the buffer. The rest is the
+//! beginning of a request. The parser remembers its position, even inside a line or a long string.
 //!
 //! ```text
 //! buffer:  *2\r\n$3\r\nGET\r\n$1\r\na\r\n*3\r\n$3\r\nSET\r\n$1\r\nb
@@ -10,13 +10,14 @@
 //!          `-- complete request ------´`-- begun: args_left = 2, bulk_len = Some(1)
 //! ```
 //!
-//! **Invariants:** splitting the input differently yields the same requests and the same error (a property test). Memory grows with the
-//! bytes received, never with a number that the peer announced. The work is linear in the bytes received. **Checked by**
-//! `any_split_gives_the_same_requests` and `announced_sizes_allocate_nothing`.
+//! **Invariants:** splitting the input differently yields the same requests and the same error (a property test).
+//! Memory grows with the bytes received, never with a number that the peer announced. The work is linear in the bytes
+//! received. **Checked by** `any_split_gives_the_same_requests` and `announced_sizes_allocate_nothing`.
 //!
 //! **Limits:** see [`Limits`]. An error ends the connection: requests before it are answered, then the error is sent.
 //!
-//! Source: `processInlineBuffer` and `processMultibulkBuffer` of Redis 7.0, with the error texts that clients and tests expect.
+//! Source: `processInlineBuffer` and `processMultibulkBuffer` of Redis 7.0, with the error texts that clients and tests
+//! expect.
 
 use std::fmt;
 
@@ -25,11 +26,11 @@ use super::inline;
 /// Limits for the requests of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Longest line: an inline command, or a count. Default 64 KiB.
+    /// Maximum length of an inline command or a count line. Default 64 KiB.
     pub line_bytes_max: usize,
-    /// Most arguments of one request. Default 2^31 - 1. Memory is allocated only for arguments that have arrived.
+    /// Maximum number of arguments per request. Default 2^31 - 1. Memory is allocated only as arguments arrive.
     pub args_max: i64,
-    /// Longest argument in bytes. Default 512 MiB, the setting `proto-max-bulk-len`.
+    /// Maximum argument size in bytes (`proto-max-bulk-len`). Default 512 MiB.
     pub bulk_bytes_max: i64,
     /// Whether the stricter limits for unauthenticated clients apply: 10 arguments of 16 KiB each.
     pub unauthenticated: bool,
@@ -51,22 +52,22 @@ const SPANS_KEPT_MAX: usize = 8192;
 const UNAUTHENTICATED_ARGS_MAX: i64 = 10;
 const UNAUTHENTICATED_BULK_BYTES_MAX: i64 = 16 * 1024;
 
-/// A protocol error of a peer; its text is that of Redis, without the leading `ERR `.
+/// A protocol violation by the peer. The message matches Redis', without the leading `ERR `.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProtocolError {
-    /// An inline command longer than a line may be.
+    /// An inline command exceeds the line length limit.
     InlineTooBig,
     /// An inline command with an unmatched quote.
     UnbalancedQuotes,
-    /// A line announcing arguments that is longer than a line may be.
+    /// A multibulk count line exceeds the line length limit.
     MultibulkLineTooBig,
-    /// A number of arguments that is not a number, or out of range.
+    /// The argument count is malformed or out of range.
     MultibulkLength,
     /// Too many arguments for a client that has not authenticated.
     UnauthenticatedMultibulkLength,
-    /// A line announcing a string that is longer than a line may be.
+    /// A bulk length line exceeds the line length limit.
     BulkLineTooBig,
-    /// Another byte instead of `$`.
+    /// Expected `$`, but found this byte.
     ExpectedBulk(u8),
     /// A string length that is not a number, or out of range.
     BulkLength,
@@ -139,17 +140,18 @@ enum Step {
 }
 
 impl Parser {
-    /// Makes a parser for a new connection.
+    /// Creates a parser for a new connection.
     pub fn new(limits: Limits) -> Parser {
         Parser { limits, ..Parser::default() }
     }
 
-    /// Parses `buffer` until `requests_max` requests are complete or they span `bytes_max` bytes. Returns the number of complete requests.
-    /// `buffer` begins where the last [`consume`](Self::consume) left it. Words of inline commands are unquoted in place.
+    /// Parses `buffer` until `requests_max` requests are complete or they span `bytes_max` bytes. Returns the number of
+    /// complete requests. `buffer` begins where the last [`consume`](Self::consume) left it. Words of inline commands
+    /// are unquoted in place.
     ///
     /// # Errors
-    /// The input violates the protocol. Requests that were complete before that point can still be executed; nothing after it is ever
-    /// parsed.
+    /// The input violates the protocol. Requests that were complete before that point can still be executed; nothing
+    /// after it is ever parsed.
     pub fn parse(
         &mut self,
         buffer: &mut [u8],
@@ -186,7 +188,8 @@ impl Parser {
         Args { spans: &self.spans[start..self.ends[index]], buffer }
     }
 
-    /// Drops the complete requests and returns the number of bytes that the caller must remove from the front of its buffer.
+    /// Drops the complete requests and returns the number of bytes that the caller must remove from the front of its
+    /// buffer.
     pub fn consume(&mut self) -> usize {
         let consumed = self.consumable;
         let complete = self.ends.last().copied().unwrap_or(0);
@@ -204,8 +207,8 @@ impl Parser {
         consumed
     }
 
-    /// Returns the number of missing bytes of the current argument, given the buffer's length. The buffer needs at least this much more
-    /// space.
+    /// Returns the number of missing bytes of the current argument, given the buffer's length. The buffer needs at
+    /// least this much more space.
     pub fn missing(&self, buffer_len: usize) -> usize {
         match self.bulk_len {
             Some(len) => (self.at + len as usize + 2).saturating_sub(buffer_len),
@@ -213,7 +216,8 @@ impl Parser {
         }
     }
 
-    /// Returns the memory that the current request needs in addition to the buffer, for its ranges and for a list of slices.
+    /// Returns the memory that the current request needs in addition to the buffer, for its ranges and for a list of
+    /// slices.
     pub fn memory(&self) -> usize {
         self.spans.len() * (size_of::<Span>() + size_of::<&[u8]>())
     }
@@ -288,8 +292,8 @@ impl Parser {
         Ok(Some(u32::try_from(len).map_err(|_| ProtocolError::BulkLength)?))
     }
 
-    /// Reads the number after the type byte of the line that begins at `at`, and returns it with the start of the next line. Returns `None`
-    /// if the line is not complete. The inner `None` is a line without a valid number.
+    /// Reads the number after the type byte of the line that begins at `at`, and returns it with the start of the next
+    /// line. Returns `None` if the line is not complete. The inner `None` is a line without a valid number.
     #[inline]
     fn count_line(
         &mut self,
@@ -415,8 +419,8 @@ fn integer(text: &[u8]) -> Option<i64> {
     }
 }
 
-/// Parses `input` in pieces of `chunk_bytes` bytes. Returns every request, and the error that ended the parsing, if there was one. For
-/// tests and fuzz targets: any two chunk sizes must give the same result.
+/// Parses `input` in chunks of `chunk_bytes`, and returns all requests and the error that stopped parsing, if any.
+/// Tests and fuzz targets use it to check that the chunk size does not affect the result.
 pub fn requests_of(input: &[u8], chunk_bytes: usize, limits: Limits) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
     let mut parser = Parser::new(limits);
     let mut buffer = Vec::new();
