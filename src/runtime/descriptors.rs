@@ -4,11 +4,11 @@
 const FILES_RESERVED: u64 = 512;
 /// Otherwise, this fraction of all descriptors is reserved.
 const FILES_RESERVED_PART: u64 = 4;
-/// Each table keeps its file open, and much data under a small budget has many tables.
+/// Each table keeps its file open, and a large dataset on a small memory budget has many tables.
 const TABLES_MAX: u64 = 1 << 18;
 
-/// Returns true if a new connection uses one of the last file descriptors, which are reserved for the storage. The system assigns the
-/// lowest free descriptor, so all lower ones are in use.
+/// Returns true if a new connection uses one of the last file descriptors, which are reserved for the storage. The
+/// system assigns the lowest free descriptor, so all lower ones are in use.
 pub fn takes_reserved(connection: &impl std::os::fd::AsRawFd) -> bool {
     use rustix::process::{Resource, getrlimit};
     let number = u64::try_from(connection.as_raw_fd()).unwrap_or_default();

@@ -1,10 +1,11 @@
-//! Layer 2: the interface to the world beyond [`Env`]: tasks, timers, sockets and signals.
+//! Layer 2: abstractions for the tasks, timers, sockets and signals that [`Env`] does not cover.
 //!
-//! The nodes of a cluster are generic over a [`Platform`], which has both. The server has no type parameter for it. The crate that compiles
-//! the server names one [`Runtime`] as `Host`, and one environment as `HostEnv`. This crate names [`Tokio`]. The simulator compiles the
-//! server a second time, and names its fibers.
+//! Cluster nodes are generic over a [`Platform`], which combines an environment and a runtime. The server is not
+//! generic. Instead, the crate that compiles it aliases a [`Runtime`] as `Host` and an environment as `HostEnv`. This
+//! crate uses [`Tokio`], and the simulator compiles the server a second time against its own fibers.
 //!
-//! **For implementors:** a waker must not switch threads, because the channels of tokio call it under locks of their own.
+//! **For implementors:** a waker must not switch threads, because tokio's channels call it while holding internal
+//! locks.
 
 mod descriptors;
 mod replayed;
@@ -28,7 +29,8 @@ use tokio::sync::mpsc;
 
 use crate::env::{Env, StdEnv};
 
-/// An environment with tasks and sockets: [`StdEnv`], or that of the simulator. Its default value belongs to the calling thread.
+/// An environment with tasks and sockets: either [`StdEnv`] or the simulator's. The default value is the calling
+/// thread's environment.
 pub trait Platform: Env + Default {
     /// Its tasks, timers and sockets.
     type Runtime: Runtime;
@@ -39,12 +41,14 @@ pub trait Platform: Env + Default {
         Self::default()
     }
 
-    /// Returns whether a panic with this payload is the end of a simulated process. Code that catches panics has to let it pass.
+    /// Returns whether this panic payload represents a simulated process crash. Code that catches panics must propagate
+    /// it.
     fn is_crash(_payload: &(dyn Any + Send)) -> bool {
         false
     }
 
-    /// Runs code of the user whose panic the caller reports as an error. A simulated test does not fail by that panic.
+    /// Runs user code and catches any panic, for the caller to report as an error. The panic does not fail a simulation
+    /// test.
     ///
     /// # Errors
     /// The payload of the panic.
@@ -58,16 +62,17 @@ impl Platform for StdEnv {
     type Runtime = Tokio;
 }
 
-/// Runs the tasks of a server. A value is the handle by which plain threads reach them.
+/// Runs a server's tasks. A value of this type is a handle that lets ordinary threads access the runtime.
 pub trait Runtime: Clone + Send + Sync + 'static {
-    /// A reading of the clock of timers.
+    /// An instant on the timer clock.
     type Instant: Copy + Ord + Send + Sync + Add<Duration, Output = Self::Instant> + Sub<Output = Duration>;
     /// A TCP connection.
     type Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static;
-    /// A TCP socket that listens.
+    /// A listening TCP socket.
     type Listener: Listener<Stream = Self::Stream>;
 
-    /// Runs `main` and its tasks on `threads` threads, or on one for each core if that is 0. Tasks that outlive `main` are dropped.
+    /// Runs `main` and its tasks on `threads` threads, or on one for each core if that is 0. Tasks that outlive `main`
+    /// are dropped.
     ///
     /// # Errors
     /// The system cannot create the threads.
@@ -84,7 +89,8 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     /// Runs `work` on a plain thread as if a task had called it.
     fn enter<T>(&self, work: impl FnOnce() -> T) -> T;
 
-    /// Blocks the calling thread until `future` completes. A task calls this inside [`block_in_place`](Self::block_in_place).
+    /// Blocks the calling thread until `future` completes. A task calls this inside
+    /// [`block_in_place`](Self::block_in_place).
     fn block_on<F: Future>(&self, future: F) -> F::Output;
 
     /// Starts a task. The name appears in the traces of the simulator.
@@ -96,11 +102,12 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     /// Runs long or blocking work while the other tasks of this thread continue elsewhere.
     fn block_in_place<T>(work: impl FnOnce() -> T) -> T;
 
-    /// Limits the threads that reads of the device may add, for a process with little memory. Each thread calls the function before its next
-    /// work, and may call it again. Only the first limit has an effect.
+    /// Limits the extra threads spawned for disk reads, to save memory. Each thread calls the given function before its
+    /// next job, possibly more than once. Only the first limit takes effect.
     fn limit_threads(_spare_threads_max: usize, _prepare_thread: fn()) {}
 
-    /// Moves the other tasks of this thread to another one. Long work calls this repeatedly, since that thread may become busy too.
+    /// Moves the other tasks of this thread to another one. Long work calls this repeatedly, since that thread may
+    /// become busy too.
     fn yield_thread();
 
     /// Lets other tasks run first.
@@ -109,7 +116,7 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     /// Returns the stack size of the calling task.
     fn stack_bytes() -> usize;
 
-    /// Reads the clock of timers.
+    /// Returns the current time on the timer clock.
     fn now() -> Self::Instant;
 
     /// Completes at `deadline`.
@@ -130,10 +137,10 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     /// Marks the packets of a socket and of its connections for the firewall and the routing rules.
     ///
     /// # Errors
-    /// The system has no marks, or the process lacks the right.
+    /// Fails if the OS does not support socket marks or the process lacks permission.
     fn set_mark(listener: &Self::Listener, mark: u32) -> io::Result<()>;
 
-    /// Connects to `address`, from `source` if one is given. Small writes leave without delay.
+    /// Connects to `address`, optionally binding to `source`, with Nagle's algorithm disabled.
     ///
     /// # Errors
     /// No process listens there, or the address cannot be reached.
@@ -145,32 +152,32 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     /// The system cannot determine it.
     fn local_address(stream: &Self::Stream) -> io::Result<SocketAddr>;
 
-    /// Looks up the addresses of a name. Blocks.
+    /// Resolves a host name, blocking the calling thread.
     ///
     /// # Errors
-    /// The name is not known.
+    /// Fails if the name cannot be resolved.
     fn look_up(host: &str) -> io::Result<Vec<IpAddr>>;
 
-    /// Returns whether this machine has an address.
+    /// Returns whether the IP address belongs to this machine.
     fn has_address(ip: IpAddr) -> bool;
 
     /// Raises the limits of the process so that it can hold `count` connections, as far as the system permits.
     fn allow_connections(count: usize);
 
-    /// Receives the signals of the process from now on.
+    /// Subscribes to the process's signals.
     ///
     /// # Errors
-    /// The system refuses a handler.
+    /// Fails if a signal handler cannot be installed.
     fn signals() -> io::Result<mpsc::UnboundedReceiver<Signal>>;
 
-    /// Writes a line to the standard output. A closed output is no error.
+    /// Writes a line to standard output, ignoring a closed pipe.
     fn print(line: &str);
 }
 
-/// How a socket listens.
+/// Options for a listening socket.
 #[derive(Clone, Copy, Debug)]
 pub struct ListenOptions {
-    /// The most connections that wait to be accepted.
+    /// Maximum number of connections waiting to be accepted.
     pub backlog: u32,
     /// Whether an IPv6 socket leaves the IPv4 addresses to other sockets.
     pub only_v6: bool,
@@ -187,7 +194,7 @@ pub enum Signal {
     Hangup,
 }
 
-/// A listening socket, of the system or of a simulated network.
+/// A real or simulated listening socket.
 pub trait Listener: Send + Sync + 'static {
     /// Carries the bytes of one connection; dropped when it ends.
     type Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static;
@@ -198,7 +205,7 @@ pub trait Listener: Send + Sync + 'static {
     /// The system cannot determine the address.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 
-    /// Completes with the next connection and its peer's address. If the future is dropped before that, no connection is lost.
+    /// Accepts the next connection and returns it with the peer's address. This is cancel safe.
     ///
     /// # Errors
     /// This connection failed. Others may still arrive.
@@ -209,21 +216,23 @@ pub trait Listener: Send + Sync + 'static {
         self.local_addr()
     }
 
-    /// Returns true if a connection uses a file descriptor that is reserved for the storage. Such a connection is refused.
+    /// Returns true if a connection uses a file descriptor that is reserved for the storage. Such a connection is
+    /// refused.
     fn is_one_too_many(&self, _stream: &Self::Stream) -> bool {
         false
     }
 
-    /// Configures a connection. A peer that disappears silently is detected after twice `keepalive`; zero disables this.
+    /// Configures a connection. A peer that disappears silently is detected after twice `keepalive`; zero disables
+    /// this.
     fn prepare(&self, _stream: &Self::Stream, _keepalive: Duration) {}
 }
 
-/// A network that connects nodes: that of the system, or a simulated one. It is the listener of a node at the same time.
+/// A real or simulated network between nodes, which also acts as the local node's listener.
 pub trait Network: Listener {
     /// Looks up the addresses of another node. Names are looked up for each attempt to connect.
     ///
     /// # Errors
-    /// The name is not known.
+    /// Fails if the name cannot be resolved.
     fn look_up(&self, host: &str, port: u16) -> impl Future<Output = io::Result<Vec<SocketAddr>>> + Send {
         let ip = host.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, port));
         async move {
@@ -234,7 +243,7 @@ pub trait Network: Listener {
         }
     }
 
-    /// Connects to the node that listens at `address`. The caller may drop the future earlier; then nothing is left of the connection.
+    /// Connects to the node at `address`. Dropping the future cancels the attempt and leaves no connection behind.
     ///
     /// # Errors
     /// No node listens there, or it cannot be reached.

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A connection of which some bytes were read already. They come first again.
+/// A connection that replays bytes already read from it before yielding new ones.
 pub struct Replayed<IO> {
     first: Vec<u8>,
     at: usize,

@@ -1,4 +1,4 @@
-//! [`Tokio`]: the tasks and timers of tokio, and the sockets and signals of the operating system.
+//! [`Tokio`], the production runtime, which uses tokio's tasks and timers with OS sockets and signals.
 
 use std::io::{self, Write as _};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -16,22 +16,22 @@ use super::threads::POOL;
 use super::{ListenOptions, Listener, Network, Runtime, Signal};
 use crate::env::{Condvar, EnvCondvar, Mutex, StdEnv, set_read_hook, set_wait_hook};
 
-/// Name and stack size of each thread. Matching a script's patterns may need a deep stack; the system provides only the pages that are
-/// used.
+/// Name and stack size of each thread. Matching a script's patterns may need a deep stack; the system provides only the
+/// pages that are used.
 const THREAD: &str = "aikv";
 const STACK_BYTES: usize = 16 << 20;
 /// Stack size of threads in runtimes that an embedder started, unless it chose a larger one.
 const STACK_BYTES_DEFAULT: usize = 2 << 20;
 /// How long a task waits for another thread to take over. The runtime may have no thread left.
 const PATIENCE: Duration = Duration::from_millis(10);
-/// How long a thread without work stays. While too many exist, reads wait in place.
+/// How long an idle thread is kept. While there are too many threads, reads block in place.
 const IDLE_THREAD_TIME: Duration = Duration::from_secs(1);
 /// How long the process waits at exit for the remaining tasks, on which nothing depends.
 const LAST_TASKS_TIME: Duration = Duration::from_millis(200);
 /// Unanswered keep-alive probes after which a connection ends.
 const PROBES: u32 = 3;
 
-/// The runtime of production.
+/// The production runtime.
 #[derive(Clone, Debug)]
 pub struct Tokio(Handle);
 

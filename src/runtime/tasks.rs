@@ -1,8 +1,9 @@
 //! Timers, tasks and events on any [`Platform`].
 //!
-//! **Invariant:** a run depends on nothing but its platform, so that the simulator can replay it. Channels, `Notify` and the traits for
-//! I/O come from tokio, since they need no runtime. Every `select!` is `biased`, and no `watch` channel is used: both draw random numbers
-//! of their own. `tests/tidy.rs` checks this. **Checked by** `the_server_keeps_to_its_host` and `the_same_seed_is_the_same_run`.
+//! **Invariant:** a run depends only on its platform, so that the simulator can replay it. Channels, `Notify` and the
+//! I/O traits come from tokio, since they need no runtime. Every `select!` is `biased` and `watch` channels are not
+//! used, because both would otherwise generate their own random numbers. `tests/tidy.rs` enforces this. **Checked by**
+//! `the_server_keeps_to_its_host` and `the_same_seed_is_the_same_run`.
 
 use std::marker::PhantomData;
 use std::net::{IpAddr, SocketAddr};
@@ -17,10 +18,10 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{Platform, Runtime};
 
-/// Longer timers are cut to this, so that no deadline overflows.
+/// Timers are clamped to this duration so that deadlines cannot overflow.
 const FOREVER: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
-/// A reading of the clock of timers.
+/// An instant on the timer clock.
 #[derive(Clone)]
 pub struct Instant<P: Platform>(<P::Runtime as Runtime>::Instant);
 
@@ -107,7 +108,7 @@ pub async fn timeout_at<P: Platform, F: Future>(deadline: Instant<P>, future: F)
     }
 }
 
-/// A task that can be ended from outside.
+/// A handle to a task that can be aborted.
 pub struct Task<P>(Arc<TaskState>, PhantomData<P>);
 
 #[derive(Default)]
@@ -117,7 +118,7 @@ struct TaskState {
 }
 
 impl<P: Platform> Task<P> {
-    /// Starts a task. It goes on if the handle is dropped.
+    /// Spawns a task. Dropping the handle detaches it.
     pub fn spawn(name: &'static str, task: impl Future<Output: Send> + Send + 'static) -> Self {
         let state = Arc::new(TaskState::default());
         let own = state.clone();
@@ -132,7 +133,7 @@ impl<P: Platform> Task<P> {
         Task(state, PhantomData)
     }
 
-    /// Makes the task drop its future when it waits next.
+    /// Aborts the task, which drops its future the next time it yields.
     pub fn abort(&self) {
         self.0.aborted.notify_one();
     }
@@ -153,7 +154,7 @@ impl fmt::Display for Abandoned {
     }
 }
 
-/// Starts `work` on a thread that may block, and completes with its result. The work goes on if the future is dropped.
+/// Runs `work` on a blocking thread and returns its result. Dropping the future does not cancel the work.
 pub fn unblock<P: Platform, R: Send + 'static, W: FnOnce() -> R + Send + 'static>(
     name: &'static str,
     work: W,
@@ -170,7 +171,7 @@ pub fn unblock<P: Platform, R: Send + 'static, W: FnOnce() -> R + Send + 'static
 /// Looks up the addresses of `host`, which is a name or an address.
 ///
 /// # Errors
-/// The name is not known.
+/// Fails if the name cannot be resolved.
 pub async fn resolve<P: Platform>(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let ips = match host.parse::<IpAddr>() {
         Ok(ip) => vec![ip],

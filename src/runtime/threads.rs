@@ -1,11 +1,12 @@
-//! [`ThreadPool`]: bounds the threads that [`Tokio`](super::Tokio) starts for reads of the device.
+//! [`ThreadPool`] limits the threads that [`Tokio`](super::Tokio) spawns for disk reads.
 //!
-//! A task that waits for the device hands the other tasks of its thread to another thread. Each thread needs memory for its stack and its
-//! allocator's cache, and a small container has no room for hundreds. Beyond the limit a read therefore waits in place. That cannot
-//! deadlock, since no read depends on another task. Other waits always hand over.
+//! A task that blocks on the disk hands its thread's other tasks to another thread. Each thread needs memory for its
+//! stack and allocator cache, and a small container cannot afford hundreds, so reads past the limit block in place.
+//! This cannot deadlock, since no read depends on another task. Other blocking operations always hand off.
 //!
-//! The runtime starts more threads than reads wait, because a woken thread may not have run yet when the next one is needed. So the reads
-//! get half of the limit, and at the full limit all reads wait in place until idle threads have ended.
+//! The runtime spawns more threads than there are blocked reads, because a woken thread may not have run yet when the
+//! next one is needed. Reads therefore get half of the limit, and at the full limit they all block in place until idle
+//! threads exit.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,7 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// The threads of the process's runtime.
 pub(super) static POOL: ThreadPool = ThreadPool::new();
 
-/// See the module.
+/// Counts runtime threads and blocked disk reads in order to enforce the thread limit.
 pub(super) struct ThreadPool {
     threads: AtomicUsize,
     /// The reads that have handed over their thread's tasks.
@@ -57,7 +58,7 @@ impl ThreadPool {
         self.threads.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Runs a `read` of the device: inside `hand_over` if the limit allows that, and otherwise in place.
+    /// Runs a disk `read` inside `hand_over` if the limit allows, and in place otherwise.
     pub(super) fn read(&self, read: &mut dyn FnMut(), hand_over: impl FnOnce(&mut dyn FnMut())) {
         let Some(limit) = self.limit.get() else { return hand_over(read) };
         let spare_threads = self.threads.load(Ordering::Relaxed).saturating_sub(limit.workers);
