@@ -1,13 +1,13 @@
-//! Reading one segment, local or archived: [`ReadAt`], and [`SegmentReader`] over it.
+//! Reads one local or archived segment, using a [`SegmentReader`] on top of a [`ReadAt`] source.
 //!
 //! The same code reads a local segment file and the image of an archived one, through [`ReadAt`]. Readers are shared:
-//! [`Log::open_segment`](super::handle::Log::open_segment) returns the existing reader while any caller holds it. The log does not overwrite a
-//! file that is being read (R11). It unlinks the file, and the reader keeps its bytes.
+//! [`Log::open_segment`](super::handle::Log::open_segment) returns the existing reader while any caller holds it. The
+//! log does not overwrite a file that is being read (R11). It unlinks the file, and the reader keeps its bytes.
 //!
-//! Called on any thread; reads take no lock of the writer.
+//! Reads may run on any thread and take none of the writer's locks.
 //!
-//! **Invariant:** while a reader is held, the bytes of a sealed segment, and the written bytes of the active one, do not change.
-//! **Tripped by** `aof_recycle_under_reader`.
+//! **Invariant:** while a reader is held, the bytes of a sealed segment, and the written bytes of the active one, do
+//! not change. **Tripped by** `aof_recycle_under_reader`.
 
 use super::chain::SegmentMeta;
 use super::crypt::{KeyRing, SegmentKey, segment_key};
@@ -26,12 +26,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 type FileOf<E> = <<E as Env>::Disk as Disk>::File;
 
-/// Bytes with random access: a segment file, or the image of an archived segment.
+/// A random-access byte source: a segment file or an archived segment image.
 pub trait ReadAt: Send + Sync {
     /// Reads up to `buffer.len()` bytes at `offset`; fewer only at the end.
     ///
     /// # Errors
-    /// Errors of reading, with the name of the file or object.
+    /// Read errors, which name the file or object.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize>;
 
     /// Returns the length at the time of the open; a segment being written may have grown.
@@ -117,7 +117,8 @@ impl<E: Env> LocalFile<E> {
         Ok(LocalFile { file, path: path.to_path_buf(), bytes, saved: None })
     }
 
-    /// Reads the last segment of the log in `dir`, whose header is `header`, as the next open of the log will restore it.
+    /// Reads the last segment of the log in `dir`, whose header is `header`, as the next open of the log will restore
+    /// it.
     pub(super) fn restored(self, env: &E, dir: &Path, header: &SegmentHeader) -> Result<LocalFile<E>> {
         Ok(LocalFile { saved: saved_piece(env, dir, header)?, ..self })
     }
@@ -153,12 +154,13 @@ pub struct SegmentReader<E: Env> {
 }
 
 impl<E: Env> SegmentReader<E> {
-    /// Opens the segment in `source`. Its number must be `number`, and it must end at `end` unless it is being written. `keys` has its key
-    /// if it is encrypted.
+    /// Opens the segment in `source`. Its number must be `number`, and it must end at `end` unless it is being written.
+    /// `keys` has its key if it is encrypted.
     ///
     /// # Errors
-    /// [`EncryptionError`](super::LogError::EncryptionError) for a missing or different key; [`Corruption`](crate::ErrorKind::Corruption)
-    /// if the header is bad or belongs to another segment; errors of reading.
+    /// [`EncryptionError`](super::LogError::EncryptionError) if the key is missing or wrong,
+    /// [`Corruption`](crate::ErrorKind::Corruption) if the header is invalid or belongs to another segment, or a read
+    /// error.
     pub fn new(
         env: E,
         source: Box<dyn ReadAt>,
@@ -239,12 +241,14 @@ impl<E: Env> SegmentReader<E> {
         HEADER_BYTES as u64 + (lsn.0 - self.header.base_lsn)
     }
 
-    /// Returns a reader of the frames that begin at or after `from` and end at or before `limit`. A frame must begin at `from`.
+    /// Returns a reader of the frames that begin at or after `from` and end at or before `limit`. A frame must begin at
+    /// `from`.
     pub(crate) fn frames(self: &Arc<Self>, from: u64, limit: u64) -> FrameReader<E, Arc<SegmentReader<E>>> {
         FrameReader::new(&self.env, self.clone(), &self.header, u64::MAX, from, limit).with_key(self.key.clone())
     }
 
-    /// Returns the footer of the segment, which ends at `end`, and the position of its frame; `None` if there is no good footer.
+    /// Returns the footer of the segment, which ends at `end`, and the position of its frame; `None` if there is no
+    /// good footer.
     ///
     /// # Errors
     /// As [`ReadAt::read_at`].
@@ -270,7 +274,7 @@ impl<E: Env> SegmentReader<E> {
     /// Returns the sparse index of the segment, which ends at `end`.
     ///
     /// # Errors
-    /// As [`ReadAt::read_at`]; damage found by a scan.
+    /// Same as [`ReadAt::read_at`], plus any corruption found while scanning.
     pub(crate) fn lookup(self: &Arc<Self>, end: Lsn) -> Result<Arc<SegmentLookup>> {
         if let Some(lookup) = &*self.lookup.lock() {
             return Ok(lookup.clone());

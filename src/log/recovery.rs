@@ -1,34 +1,37 @@
 //! Opens a log's directory: classifies its files, checks the chain, replays the frames, and begins a new segment.
 //!
-//! Called once by [`Log::open`](super::Log::open) on its thread, before anything else touches the directory. A crash may interrupt any
-//! step, and the next open starts again. So no data is overwritten or dropped before its successor is durable.
+//! [`Log::open`](super::Log::open) runs recovery once, on the calling thread, before anything else touches the
+//! directory. A crash may interrupt any step, in which case the next open starts over, so nothing is overwritten or
+//! dropped until its replacement is durable.
 //!
 //! 1. List the directory. Unknown names are left alone and reported (R10).
-//! 2. Read all segment headers: numbers without a gap, one log id, ascending base LSNs (R6). A bad header is damage. Segments with numbers
-//!    below the last one's `first_no` were dropped and their names came back; their content is ignored.
-//! 3. Read every segment but the last. It ends exactly at its successor's base LSN, and it was synced before the successor was made (R4),
-//!    so a bad frame is damage (R2). Its frames are replayed as they are read.
-//! 4. Read the last segment to the first bad frame, `X`. If a later good frame records that the log was durable beyond `X`, then `X` is
-//!    damage (R2). Otherwise the log ends there, torn or clean.
-//! 5. Let `D` be the highest position that a good frame records as durable. The frames from `D` to `X` may be in the page cache only, even
-//!    after a failed sync. Make them durable before any caller sees them (R3): copy them into the new segment, whose base LSN is `D` and
-//!    which continues the log. The old bytes are not overwritten. A crash during an overwrite could leave garbage that looks like a torn
-//!    tail. A MARK after the copy records that it is durable. If the copied frames include a FOOTER, its segment had no successor and
-//!    continues, so a MARK of the same length replaces the FOOTER.
-//! 6. Name the new segment and sync the directory (R5). It replaces the last segment if that had no frames before `D`, otherwise it follows
-//!    it. No frame is ever appended to a file with a recovered tail (R1).
+//! 2. Read all segment headers, and check for consecutive numbers, a single log ID and ascending base LSNs (R6). A bad
+//!    header is corruption. Segments numbered below the last segment's `first_no` are dropped files that reappeared,
+//!    and are ignored.
+//! 3. Read and replay every segment but the last. Each ends exactly at its successor's base LSN and was synced before
+//!    the successor was created (R4), so a bad frame is corruption (R2).
+//! 4. Read the last segment up to the first bad frame, `X`. If a later valid frame records a durable LSN past `X`, it
+//!    is corruption (R2). Otherwise the log ends there, cleanly or with a torn write.
+//! 5. Let `D` be the highest durable LSN recorded by a valid frame. Frames from `D` to `X` may exist only in the page
+//!    cache, even after a failed sync, so they must be made durable before the caller sees them (R3). Copy them into a
+//!    new segment with base LSN `D`, followed by a MARK that records the copy as durable. They are not rewritten in
+//!    place, because a crash could then leave garbage that looks like a torn tail. A FOOTER among them belongs to a
+//!    segment that never got a successor, and is replaced by a MARK of the same length.
+//! 6. Rename the new segment into place and sync the directory (R5). It replaces the last segment if that had no frames
+//!    before `D`, and follows it otherwise. A file with a recovered tail is never appended to (R1).
 //! 7. Replay the last segment.
 //!
-//! **After a failed directory sync** names may exist in the cache only, and a later sync need not write them. Only the last segment's name
-//! is at risk, because a segment gets frames and a successor only after its name is durable. Two kinds of segments may never have been
-//! appended to: an empty one, and one with a MARK of step 5 at its very end. Such a segment is copied whole, and the copy replaces it under
-//! a new directory entry. On a full disk the only space for that copy may be the former one, so there a later sync has to be trusted.
+//! **After a failed directory sync**, directory entries may exist only in the cache, and a later sync is not guaranteed
+//! to write them. Only the last segment is at risk, because a segment gets frames or a successor only once its entry is
+//! durable. If it may never have been appended to, because it is empty or ends with the MARK from step 5, it is
+//! replaced by a full copy under a new entry. On a full disk the previous copy may be the only space available, in
+//! which case a later sync has to be trusted.
 //!
-//! **A log that is opened again and again** would get a file for each run. So from the open [`OPENS_APART`] on, a short last segment is
-//! copied whole too.
+//! **A frequently reopened log** would gain one file per run, so starting with open number [`OPENS_APART`], a short
+//! last segment is also replaced by a full copy.
 //!
-//! **On a full disk** both copies use the reserve (R9), and the last segment is copied whole if it fits there. Only a tail that does not
-//! fit is rewritten in place, as `rewrite` describes.
+//! **On a full disk** both copies use the reserve (R9), and the last segment is copied whole if it fits there. Only a
+//! tail that does not fit is rewritten in place, as `rewrite` describes.
 
 use super::buffer::{MARK_PAYLOAD, Position};
 use super::crypt::{KeyRing, SegmentKey, assign_key, assign_key_of, segment_key};
@@ -51,12 +54,12 @@ use crate::planted;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Number of opens that each begin a segment, however short the last one is.
+/// Number of opens that always start a new segment, however short the last one is.
 const OPENS_APART: u64 = 8;
 /// A segment is short below this many bytes of frames, and below an eighth of its full length.
 const SHORT_BYTES: u64 = 256 << 10;
 
-/// Number and bytes of a file that can be reused.
+/// Number and size of a reusable file.
 type Spare = (u64, u64);
 
 /// The callback that receives the frames.
@@ -88,9 +91,9 @@ struct Seen {
     next_id: u64,
     /// The highest position that a frame records as durable.
     durable: u64,
-    /// End of the last frame of the caller.
+    /// End of the last user frame.
     content_end: u64,
-    /// Number of frames of the caller.
+    /// Number of user frames.
     frames: u64,
     /// Whether the last frame is a MARK that recovery wrote after a copied tail.
     copied: bool,
@@ -161,7 +164,7 @@ pub(super) fn recover<E: Env>(env: &E, dir: &Path, options: &LogOptions, replay:
             let begun = opening.continue_after(last, end, &seen, &mut segments)?;
             let stays = segments.closed.back().is_some_and(|closed| closed.header == last.segment.header);
             match spare {
-                // The copy has found no space, and the file is still a segment.
+                // The copy ran out of space, so the file is still a segment.
                 Some(number) if stays => segments.remove_spare(number)?,
                 spare => dropped.extend(spare.map(|number| (number, last.file_bytes))),
             }
@@ -212,7 +215,7 @@ impl<E: Env> Found<E> {
         BorrowedFile { file: &self.segment.file, path: &self.segment.path, bytes: self.file_bytes }
     }
 
-    /// Damage at `lsn`.
+    /// Returns a corruption error at `lsn`.
     fn damage(&self, lsn: u64, what: impl std::fmt::Display) -> Error {
         Error::corruption(&self.segment.path, self.segment.offset(lsn), what)
     }
@@ -290,8 +293,9 @@ impl<E: Env> Opening<'_, E> {
         Ok(())
     }
 
-    /// Sets up the directory of segments with its spares. The second value lists spares that were segments before the chain. They must not
-    /// be overwritten until a segment with a higher `first_no` has a durable name, because until then their old names may come back.
+    /// Sets up the directory of segments with its spares. The second value lists spares that were segments before the
+    /// chain. They must not be overwritten until a segment with a higher `first_no` has a durable name, because until
+    /// then their old names may come back.
     fn segments(&self, listing: &Listing, chain: &[Found<E>]) -> Result<(Segments<E>, Vec<Spare>)> {
         let first_no = chain.first().map_or(0, |found| found.segment.header.segment_no);
         let mut dropped = Vec::new();
@@ -337,10 +341,11 @@ impl<E: Env> Opening<'_, E> {
         Ok((segments, dropped))
     }
 
-    /// Syncs the directory before a former copy of the last segment is overwritten, or the last segment gets a second name.
+    /// Syncs the directory before the previous copy of the last segment is overwritten or the last segment is
+    /// hard-linked.
     ///
-    /// An earlier open may have crashed between its rename and its sync. On the device the former copy is then still the segment, and the
-    /// present one still a spare.
+    /// An earlier open may have crashed between its rename and its sync. On disk, the previous copy would then still be
+    /// the segment and the current one still a spare.
     fn settle_names(&self, segments: &mut Segments<E>) -> Result<()> {
         planted!(self.env, "aof_replaced_before_dir_sync" => return Ok(()));
         segments.sync_dir()
@@ -441,7 +446,8 @@ impl<E: Env> Opening<'_, E> {
         is_short && header.epoch >= self.env.limit("aof.opens_apart", OPENS_APART)
     }
 
-    /// Gives `last` the name of a spare too, if a copy replaces it and the reserve needs its space. Returns the number of the spare.
+    /// Hard-links `last` as a spare if a copy will replace it and the reserve needs its space. Returns the spare's
+    /// number.
     fn keep_as_spare(&self, last: &Found<E>, seen: &Seen, segments: &mut Segments<E>) -> Result<Option<u64>> {
         if seen.durable != last.segment.header.base_lsn || !segments.is_short_of_reserve() {
             return Ok(None);
@@ -537,7 +543,8 @@ impl<E: Env> Opening<'_, E> {
         Ok((made, position(header, end_lsn, seen.content_end.max(header.base_lsn))))
     }
 
-    /// Seals a segment whose copied tail kept its old encryption (or none), and begins the first one with the current key.
+    /// Seals a segment whose copied tail kept its old encryption (or none), and begins the first one with the current
+    /// key.
     fn begin_with_current_key(
         &self,
         copied: PreparedSegment<E>,
@@ -586,8 +593,8 @@ impl<E: Env> Opening<'_, E> {
 
     /// Returns the header of the segment that continues the log at `base_lsn`.
     ///
-    /// The segment uses the current key, except when it `copies` frames at a point where encryption begins or ends. Encryption changes the
-    /// length of a frame, and a copy must keep positions.
+    /// The segment uses the current key, except when it `copies` frames at a point where encryption begins or ends.
+    /// Encryption changes the length of a frame, and a copy must keep positions.
     fn successor(&self, old: &SegmentHeader, base_lsn: u64, seen: &Seen, copies: bool) -> SegmentHeader {
         assert!(base_lsn >= old.base_lsn, "a segment takes over after its predecessor's start");
         let replaces = base_lsn == old.base_lsn;

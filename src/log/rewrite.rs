@@ -1,13 +1,14 @@
-//! Rewrites a recovered tail in place, on a device without space for a copy of it; step 5 of `recovery`.
+//! Rewrites a recovered tail in place when the disk has no room for a copy (step 5 of `recovery`).
 //!
-//! A power loss may leave garbage wherever bytes are being written, and frames of the tail may have been acknowledged as durable. So each
-//! piece of the tail is first saved in a spare, durably. If an open finds a saved piece of the last segment, it writes the piece again
-//! before it reads that segment or touches a spare. Repeating this is harmless, because no frame is appended to a recovered segment (R1).
+//! A power loss can garble any range that is being written, and the tail may contain frames acknowledged as durable.
+//! Each chunk is therefore first saved durably in a spare file, as in a doublewrite buffer. If recovery finds a saved
+//! chunk for the last segment, it restores the chunk before reading the segment or touching any spare. This is
+//! idempotent, because a recovered segment is never appended to (R1).
 //!
-//! **A saved piece** is a spare with the header of its segment, except that the epoch is 0 and the base LSN is the piece's position. One
-//! MARK follows, and its payload is the bytes of the piece.
+//! **A saved chunk** is a spare file with the segment's header, except that the epoch is 0 and the base LSN is the
+//! chunk's position. A single MARK follows, with the chunk as its payload.
 //!
-//! Readers that change nothing, such as views, `verify` and salvage, see the last segment with its saved piece in place ([`saved_piece`]).
+//! Read-only users such as views, `verify` and salvage overlay the saved chunk on the last segment ([`saved_piece`]).
 
 use super::format::{ALIGN, FRAME_BYTES, FrameHeader, FrameKind, HEADER_BYTES, SegmentHeader};
 use super::names::{Listing, spare_name};
@@ -20,15 +21,16 @@ use crate::planted;
 use std::io;
 use std::path::Path;
 
-/// The longest piece.
+/// Maximum chunk size.
 const PIECE_BYTES_MAX: u64 = 1 << 20;
-/// Bytes of a spare before the piece.
+/// Offset of the chunk in the spare file.
 const BEFORE_PIECE: u64 = HEADER_BYTES as u64 + FRAME_BYTES as u64;
 
 /// Rewrites the bytes `from..end` of `segment` in place, durably.
 ///
 /// # Errors
-/// `full`, the error of the failed copy, if there is no spare either; errors of writing. The next open continues.
+/// Returns `full`, the error from the failed copy, if there is no spare either. Write errors are propagated. The next
+/// open resumes the work.
 pub(super) fn rewrite<E: Env>(
     segments: &mut Segments<E>,
     segment: &SegmentFile<E>,
@@ -58,7 +60,7 @@ pub(super) fn rewrite<E: Env>(
     Ok(())
 }
 
-/// Rewrites `from..end` of `segment` in place, in pieces of `step` bytes. Each piece is passed to `save` first.
+/// Rewrites `from..end` of `segment` in place in `step`-byte chunks, passing each to `save` first.
 fn each_piece<E: Env>(
     segment: &SegmentFile<E>,
     from: u64,
@@ -104,26 +106,26 @@ fn put<E: Env>(segment: &SegmentFile<E>, lsn: u64, piece: &[u8]) -> Result<()> {
     segment.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &segment.path, error))
 }
 
-/// Writes the piece of `segment` again that is saved in the spare at `path` with `header`. Does nothing if the spare has none.
+/// Restores the chunk of `segment`, if any, that is saved in the spare at `path` with `header`.
 pub(super) fn restore<E: Env>(env: &E, segment: &SegmentFile<E>, path: &Path, header: &SegmentHeader) -> Result<()> {
     if !is_piece_of(&segment.header, header) {
         return Ok(());
     }
-    // The rewrite of a piece begins only after it is saved whole, so an incomplete one needs no repair.
+    // A chunk is rewritten only once it is fully saved, so an incomplete one needs no repair.
     match read_piece(env, path, header).map_err(|error| Error::read(path, error))? {
         Some(piece) => put(segment, header.base_lsn, &piece),
         None => Ok(()),
     }
 }
 
-/// Returns true if a spare with the header `saved` may hold a piece of `segment`.
+/// Returns true if a spare with header `saved` may hold a chunk of `segment`.
 fn is_piece_of(segment: &SegmentHeader, saved: &SegmentHeader) -> bool {
     saved.epoch == 0
         && (saved.log_id, saved.salt) == (segment.log_id, segment.salt)
         && saved.base_lsn >= segment.base_lsn
 }
 
-/// Reads the piece in the spare at `path`, whose header is `header`. Returns `None` if it is not whole.
+/// Reads the chunk from the spare at `path` with `header`, or returns `None` if it is incomplete.
 fn read_piece<E: Env>(env: &E, path: &Path, header: &SegmentHeader) -> io::Result<Option<Vec<u8>>> {
     let spare = env.disk().open(path, OpenMode::Read)?;
     let mut frame = [0; FRAME_BYTES];
@@ -150,7 +152,7 @@ pub(super) struct SavedPiece {
 }
 
 impl SavedPiece {
-    /// Replaces the bytes of the piece in `buffer`, which was read at `offset` of the segment file.
+    /// Overlays the chunk on `buffer`, which was read from the segment file at `offset`.
     pub(super) fn put_over(&self, buffer: &mut [u8], offset: u64) {
         let from = self.offset.max(offset);
         let to = (self.offset + self.bytes.len() as u64).min(offset + buffer.len() as u64);
@@ -161,10 +163,10 @@ impl SavedPiece {
     }
 }
 
-/// Returns the saved piece of the last segment of the log in `dir`, whose header is `last`, for readers that change nothing.
+/// Returns the saved chunk for the last segment in `dir`, whose header is `last`, without modifying anything.
 ///
 /// # Errors
-/// Errors of the disk, except for a spare that is gone meanwhile.
+/// I/O errors. A concurrently removed spare is not an error.
 pub(super) fn saved_piece<E: Env>(env: &E, dir: &Path, last: &SegmentHeader) -> Result<Option<SavedPiece>> {
     let listed = env.disk().list(dir).map_err(|error| Error::io("list", dir, error))?;
     for (number, _) in Listing::classify(listed).spares {

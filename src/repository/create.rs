@@ -2,12 +2,13 @@
 //!
 //! 1. Fence off unfinished backups, and claim the next number.
 //! 2. Write the RDB file, if there are keys outside the engine.
-//! 3. [Scrub](super::scrub) a share of the old pieces.
-//! 4. Read every file of the engine. Share the sound pieces that the newest backup has. Check the blocks of other files, and write them.
+//! 3. [Scrub](super::scrub) a subset of the existing pieces.
+//! 4. Read every engine file. Reuse intact pieces from the newest backup, and verify the blocks of other files before
+//!    uploading them.
 //! 5. Check that the target lists every piece, and create the manifest.
 //!
-//! A piece is not written if it is among the [remains](super::remains) of an earlier attempt. After a failure in a directory the remains
-//! are deleted, so that a full disk gets its space back.
+//! Pieces [left over](super::remains) from an earlier attempt are not uploaded again. If a backup to a directory fails,
+//! the leftovers are deleted to free disk space.
 
 use super::Repository;
 use super::catalog::Inventory;
@@ -26,14 +27,14 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-/// The length of a piece, in KiB. It is one request to a bucket.
+/// Piece size in KiB. Each piece is one object store request.
 const PIECE_KIB: u64 = 8 << 10;
 
-/// The data of one moment.
+/// The point-in-time data to back up.
 pub struct BackupSource<'s, E: Env> {
     /// Identifies the server or cluster.
     pub origin: u64,
-    /// That moment, in milliseconds since 1970.
+    /// The snapshot time, in milliseconds since 1970.
     pub now_ms: u64,
     /// The keys and libraries of this process.
     pub snapshots: Vec<DatabaseSnapshot>,
@@ -45,20 +46,21 @@ pub struct BackupSource<'s, E: Env> {
     pub users: Vec<u8>,
 }
 
-/// The facts about a backup that its server adds.
+/// Server-supplied metadata for a backup.
 #[derive(Default)]
 pub struct BackupContext {
-    /// The settings by which the server keeps its data.
+    /// The server's storage settings.
     pub settings: BTreeMap<String, String>,
-    /// The number of its last backup here; 0 for none. Without that or a later one, the target is the wrong one.
+    /// The number of the server's last backup here, or 0 for none. A target without that or a later backup is rejected
+    /// as the wrong one.
     pub last_number: u64,
 }
 
 /// A new backup.
 pub struct CreatedBackup {
-    /// Its description.
+    /// The backup's manifest.
     pub manifest: BackupManifest,
-    /// The number of earlier pieces that have failed their check meanwhile.
+    /// Number of existing pieces found to be corrupt during this backup.
     pub damaged_pieces: usize,
 }
 
@@ -85,7 +87,7 @@ impl<E: Env> Repository<E> {
     /// As [`create_with`](Self::create_with), without a context.
     ///
     /// # Errors
-    /// As there.
+    /// Same as `create_with`.
     pub fn create(
         &self,
         source: BackupSource<'_, E>,
@@ -94,10 +96,11 @@ impl<E: Env> Repository<E> {
         self.create_with(source, BackupContext::default(), is_cancelled).map(|created| created.manifest)
     }
 
-    /// Adds a backup of `source`. Between two pieces it asks whether it `is_cancelled`.
+    /// Creates a backup of `source`, checking `is_cancelled` between pieces.
     ///
     /// # Errors
-    /// The storage fails, a table is damaged, or another process has begun a backup meanwhile. Earlier backups are intact.
+    /// Fails on a storage error, a corrupt table, or a concurrent backup by another process. Earlier backups are
+    /// unaffected.
     ///
     /// # Durability
     /// The backup survives a power loss once this returns. Until then it is complete or absent.
@@ -153,7 +156,7 @@ impl<E: Env> Upload<E> {
         self.inventory.pieces.iter().filter(|(id, _)| id.backup > self.newest).map(|(id, bytes)| (*id, *bytes))
     }
 
-    /// Writes the claim. Remains that have piled up beyond any use are deleted first.
+    /// Writes the claim, first deleting leftovers if too many have accumulated to be useful.
     fn begin(&self, engine: Option<&Engine<E>>) -> Result<()> {
         let attempts: BTreeSet<u64> = self.remains().map(|(id, _)| id.backup).collect();
         let bytes: u64 = self.remains().map(|(_, bytes)| bytes).sum();
@@ -166,7 +169,8 @@ impl<E: Env> Upload<E> {
         Ok(())
     }
 
-    /// Checks that the attempt is still the latest one, and that the target has kept its pieces. A share may be unmounted at any time.
+    /// Checks that the attempt is still the latest one, and that the target has kept its pieces. A share may be
+    /// unmounted at any time.
     fn check_arrival(&self, manifest: &BackupManifest) -> Result<()> {
         let pieces = self.repository.pieces()?;
         // A purge may have removed the fence of a very slow writer.
@@ -204,7 +208,8 @@ impl<E: Env> Upload<E> {
         Error::conflict(format_args!("another process has begun a backup in {}", self.repository.location))
     }
 
-    /// Returns the pieces of the newest backup that may be shared, and the number of pieces that have failed their check.
+    /// Returns the pieces of the newest backup that may be shared, and the number of pieces that have failed their
+    /// check.
     fn scrub(&self, now_ms: u64) -> Result<(SharedPieces, usize)> {
         if self.newest == 0 {
             return Ok(Default::default());
@@ -323,7 +328,7 @@ impl<E: Env> Upload<E> {
                 pieces.push(*piece);
                 continue;
             }
-            // Otherwise backups of a damaged table would push the good ones out.
+            // Otherwise, backups of a corrupt table would displace the good ones.
             verify.take().map_or(Ok(()), |verify| verify())?;
             pieces.push(self.put(buffer)?);
         }

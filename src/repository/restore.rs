@@ -1,11 +1,11 @@
-//! Fills the directory of a single server with a backup, for `aidb restore` and for a server that starts empty.
+//! Restores a backup into a standalone server's data directory, for `aidb restore` and for servers that start empty.
 //!
-//! The data is built in a directory within the new one, and then moved up. Until then the file `INCOMPLETE` keeps every server away.
-//! After its first line, that file lists the files of the restore that belong to no engine.
+//! The data is built in a subdirectory and then moved into place. Until then, an `INCOMPLETE` marker file prevents
+//! servers from starting there. After its first line, the marker lists the restore's non-engine files.
 //!
-//! **Invariant:** after a crash the directory has all of the backup, or that mark. A restore deletes only the remains of an earlier one.
-//! **Checked by** `a_restore_replaces_its_own_remains_and_nothing_else` and
-//! `wrong_targets_and_unfinished_restores_are_refused_at_the_start`.
+//! **Invariant:** after a crash, the directory contains either the whole backup or the marker. A restore deletes
+//! nothing but leftovers from an earlier restore. **Checked by** `a_restore_replaces_its_own_remains_and_nothing_else`
+//! and `wrong_targets_and_unfinished_restores_are_refused_at_the_start`.
 
 use super::read::Progress;
 use super::{INCOMPLETE, OpenBackup};
@@ -22,30 +22,30 @@ use std::sync::Arc;
 
 /// The file in which a server keeps the origin of its backups. It begins with that number, in hexadecimal digits.
 pub const ORIGIN_FILE: &str = "backup-origin";
-/// The file that tells one restore from another, by a random number in hexadecimal digits. Replicas compare it with their master's.
+/// The file that identifies a restore with a random hexadecimal number. Replicas compare it with their master's.
 #[doc(hidden)]
 pub const RESTORE_FILE: &str = "restore-id";
-/// The file with the settings by which a restored directory holds its data. Each line has a name, a blank and a value.
+/// The file that holds a restored directory's storage settings, with one space-separated name and value per line.
 pub const SETTINGS_FILE: &str = "restored-settings";
 /// The first line of that file, until a server has started there.
 pub const UNUSED_LINE: &str = "# No server has started here yet.\n";
 /// The settings that a backup records. A restore ignores all others.
 pub const RECORDED_SETTINGS: [&str; 8] =
     ["aclfile", "appenddirname", "appendfilename", "appendfsync", "appendonly", "dbfilename", "engine", "save"];
-/// The file with the users, unless the backup names another one.
+/// The default name of the ACL file.
 pub const USERS_FILE: &str = "users.acl";
-/// The same for the RDB file.
+/// The default name of the RDB file.
 pub const DUMP_FILE: &str = "dump.rdb";
 const WORK_DIR: &str = "restore.tmp";
 const MARK_TEXT: &str = "A restore into this directory has not finished.\n";
-/// Files that a restore leaves before its mark.
+/// Files that a restore creates before its marker.
 const TRACES: [&str; 2] = ["LOCK", "INCOMPLETE.tmp"];
 
 /// The contents of a restored directory. A name that comes from a backup must be [free](is_free_name).
 pub struct RestorePlan<'p> {
     /// The directory. It is created if it is missing.
     pub dir: &'p Path,
-    /// The name of the RDB file, for a backup that is of memory. Without one, the keys go into an engine.
+    /// The RDB file name for an in-memory backup. If unset, the keys are restored into an engine.
     pub dump: Option<&'p str>,
     /// Further files, with their contents.
     pub files: Vec<(&'p str, Vec<u8>)>,
@@ -53,7 +53,7 @@ pub struct RestorePlan<'p> {
     pub allows_others: bool,
 }
 
-/// Draws the [`RESTORE_FILE`] for a [`RestorePlan`].
+/// Generates a random [`RESTORE_FILE`] for a [`RestorePlan`].
 #[doc(hidden)]
 pub fn restore_mark<E: Env>(env: &E) -> (&'static str, Vec<u8>) {
     (RESTORE_FILE, format!("{:016x}\n", env.rand_u64().max(1)).into())
@@ -68,19 +68,20 @@ pub fn is_free_name(name: &str) -> bool {
     !is_taken && !is_of_engine(name.as_ref()) && !name.contains(['/', '\\']) && !name.contains(char::is_control)
 }
 
-/// Returns whether `dir` has files of an engine, other than the remains of a restore.
+/// Returns whether `dir` contains engine files other than leftovers from a restore.
 ///
 /// # Errors
-/// The disk fails.
+/// Any I/O error.
 pub fn has_engine<D: Disk>(disk: &D, dir: &Path) -> io::Result<bool> {
     Ok(split_remains(disk, dir)?.1.iter().any(|entry| is_of_engine(&entry.name)))
 }
 
 impl<E: Env> OpenBackup<E> {
-    /// Fills a directory. Returns the number of keys that have expired meanwhile, as far as it has read them.
+    /// Restores the backup into a directory. Returns how many of the keys that it read have since expired.
     ///
     /// # Errors
-    /// The directory has other data or is in use, the backup is damaged, or a storage fails. The call can be repeated.
+    /// Fails if the directory holds other data or is in use, if the backup is corrupt, or on a storage error. The call
+    /// can be retried.
     ///
     /// # Durability
     /// The directory survives a power loss once this returns.
@@ -88,7 +89,7 @@ impl<E: Env> OpenBackup<E> {
         self.restore_for(None, plan, progress)
     }
 
-    /// As [`restore`](Self::restore), in forms that the release `compatible_with` reads.
+    /// Like [`restore`](Self::restore), but writes formats that release `compatible_with` can read.
     ///
     /// # Errors
     /// As [`restore`](Self::restore), or the backup has keys that need a later release.
@@ -103,7 +104,7 @@ impl<E: Env> OpenBackup<E> {
         let failed = |error| Error::io("restore into", dir, error);
         disk.create_dir_all(dir).map_err(failed)?;
 
-        // The first check keeps the file of the lock out of a foreign directory.
+        // Check before locking, to avoid creating a lock file in an unrelated directory.
         plan.remains(disk)?;
         let _lock = lock(disk, dir)?;
         let remains = plan.remains(disk)?;
@@ -124,7 +125,8 @@ impl<E: Env> OpenBackup<E> {
         Ok(expired)
     }
 
-    /// Fills the empty `databases` of a server, whose directory `dir` needs space for the tables of the backup meanwhile.
+    /// Loads the backup into a server's empty `databases`. Its directory `dir` needs temporary space for the backup's
+    /// tables.
     ///
     /// # Errors
     /// As [`load`](Self::load).
@@ -180,7 +182,7 @@ impl<E: Env> OpenBackup<E> {
 }
 
 impl RestorePlan<'_> {
-    /// Lists the remains of an earlier restore. Fails if anything else is in the way.
+    /// Lists leftovers from an earlier restore. Fails if anything else is in the way.
     fn remains<D: Disk>(&self, disk: &D) -> Result<Vec<DirEntry>> {
         let (remains, others) = split_remains(disk, self.dir).map_err(|error| Error::io("list", self.dir, error))?;
         let Some(entry) = others.iter().find(|entry| !self.allows_others || is_of_engine(&entry.name)) else {

@@ -1,4 +1,4 @@
-//! Tests of repositories: sharing, damage, overlapping writers, and a crash at every change.
+//! Tests piece sharing, corruption, concurrent writers, and a crash at every write.
 
 use super::*;
 use crate::aof::archive::{ObjectSource, PutOutcome};

@@ -1,8 +1,9 @@
-//! Checks that the current archive is the one that has a log's segments: [`KnownArchive`].
+//! [`KnownArchive`] checks that the configured archive is the one that holds the log's segments.
 //!
-//! The store's background thread calls it before every put and deletion in the archive, and before it removes a local file whose segment is
-//! archived. An open that rebuilds the manifest calls it too. A disk that is not mounted leaves an empty directory behind, and a wrong
-//! address may lead to another bucket of the same name. Segments put there would be missing once the right archive is back.
+//! An unmounted disk leaves an empty directory behind, and a wrong endpoint may have another bucket with the same name.
+//! Segments uploaded there would be missing once the right archive returned. The background thread therefore runs this
+//! check before every put or delete and before removing an archived segment's local file. It also runs when an open
+//! rebuilds the manifest.
 //!
 //! The file `ARCHIVE` in the store's directory holds the [`id`](super::ArchiveId::id) of the archive, and a line feed.
 //!
@@ -14,7 +15,8 @@
 //! | none, or another id | some | if it has the newest, the oldest or the middle one: the archive was moved, or is older than this file |
 //!
 //! **Invariant:** the id of an archive is stored only after the archive was found to be the right one. **Checked by**
-//! `an_archive_that_is_not_mounted_is_named_once_and_gets_nothing` and `an_archive_that_has_the_segments_is_the_one_whatever_it_says`.
+//! `an_archive_that_is_not_mounted_is_named_once_and_gets_nothing` and
+//! `an_archive_that_has_the_segments_is_the_one_whatever_it_says`.
 
 use super::{ArchiveId, ArchiveStorage};
 use crate::aof::manifest::{Manifest, ManifestState, SegmentEntry, SegmentStatus};
@@ -39,7 +41,8 @@ impl KnownArchive {
         KnownArchive { path: dir.join(ARCHIVE), id: None }
     }
 
-    /// Accepts `storage` as the archive of a store that has no known archive and no archived segments. Does not look for segments there.
+    /// Accepts `storage` as the archive of a store that has no known archive and no archived segments. Does not look
+    /// for segments there.
     pub(super) fn begin<E: Env>(
         &mut self,
         env: &E,

@@ -1,15 +1,16 @@
 //! Archived objects: [`ObjectWriter`] builds one from a segment, and [`ObjectReader`] reads any part of one.
 //!
-//! Called by the store's background thread (writing, verification) and by cursors (reading). A writer is used by one thread at a time, a
-//! reader by any number. [`format`](mod@super::format) describes the bytes.
+//! Called by the store's background thread (writing, verification) and by cursors (reading). A writer is used by one
+//! thread at a time, a reader by any number. [`format`](mod@super::format) describes the bytes.
 //!
-//! A writer streams into a temporary file, because an object's length must be known before the put. It keeps a few blocks and the index in
-//! memory, 8 bytes a block. The file is not synced: after a crash it is removed and built again. A reader keeps only the index in memory.
-//! Callers that need blocks again keep the result of [`ObjectReader::block`].
+//! The writer streams to a temporary file, because a put needs the object size up front. It keeps only a few blocks and
+//! the index (8 bytes per block) in memory. The file is not synced, since it is deleted and rebuilt after a crash. The
+//! reader keeps only the index in memory, so callers that reuse blocks should cache the result of
+//! [`ObjectReader::block`].
 //!
 //! **Invariants**
 //! - Every returned byte was checked by the CRC-32C of its block, and with a key by the block's tag.
-//! - A reader requests only ranges inside the object, and allocates no more than a block for a block.
+//! - A reader only requests ranges inside the object, and allocates at most one block size per block.
 //! - An image is the same whether it was encrypted, compressed, both or neither.
 //!
 //! **Checked by** `any_change_gives_the_image_or_a_named_error`, `images_come_back_from_every_combination` and
@@ -53,7 +54,7 @@ pub struct ObjectSpec<'a> {
     pub segment_no: u64,
     /// The segment's epoch.
     pub epoch: u64,
-    /// Bytes of the image; exactly this many must be pushed.
+    /// Image size. Exactly this many bytes must be pushed.
     pub image_bytes: u64,
     /// Zstandard level 1..=22, or none for no compression.
     pub compression_level: Option<i32>,
@@ -85,7 +86,7 @@ impl<E: Env> ObjectWriter<E> {
     /// Begins the object of `spec` in a new file at `path`, replacing an old one.
     ///
     /// # Errors
-    /// [`CompressionError`](LogError::CompressionError) for a level that zstd does not have; errors of the disk.
+    /// [`CompressionError`](LogError::CompressionError) for an invalid zstd level, or an I/O error.
     pub fn create(env: &E, path: &Path, spec: &ObjectSpec<'_>) -> Result<ObjectWriter<E>> {
         let mut header = ObjectHeader {
             codec: if spec.compression_level.is_some() { Codec::Zstd } else { Codec::Raw },
@@ -126,7 +127,7 @@ impl<E: Env> ObjectWriter<E> {
     /// Adds the next bytes of the image.
     ///
     /// # Errors
-    /// Errors of the disk.
+    /// Any I/O error.
     ///
     /// # Panics
     /// If more bytes are pushed than the spec has.
@@ -148,7 +149,8 @@ impl<E: Env> ObjectWriter<E> {
         self.image_crc.update(&self.block);
         let mut packed = None;
         if let Some(compressor) = &mut self.compressor {
-            // The buffer is one byte shorter than the block, so compression fails exactly when the block does not become smaller.
+            // The buffer is one byte shorter than the block, so compression fails exactly when the block does not
+            // become smaller.
             let room = &mut self.packed[..self.block.len() - 1];
             packed = compressor.compress_to_buffer(&self.block, room).ok();
         }
@@ -202,7 +204,7 @@ impl<E: Env> ObjectWriter<E> {
     /// Ends the object with `summary` and returns it, ready to be put.
     ///
     /// # Errors
-    /// Errors of the disk.
+    /// Any I/O error.
     ///
     /// # Panics
     /// If fewer bytes were pushed than the spec has, or if `summary` contradicts it.
@@ -267,7 +269,7 @@ impl<E: Env> ObjectFile<E> {
     /// Removes the temporary file.
     ///
     /// # Errors
-    /// Errors of the disk.
+    /// Any I/O error.
     pub fn remove(self, env: &E) -> Result<()> {
         drop(self.file);
         remove_if_there(env, &self.path)
@@ -295,7 +297,7 @@ fn compression_error(file: &Path, offset: u64, what: &dyn std::fmt::Display) -> 
     LogError::CompressionError { file: file.to_path_buf(), offset, what: what.to_string() }.into()
 }
 
-/// Reads an archived object; any number of threads at once.
+/// A thread-safe reader for an archived object.
 #[derive(Debug)]
 pub struct ObjectReader {
     storage: Arc<dyn ArchiveStorage>,
@@ -311,11 +313,12 @@ pub struct ObjectReader {
 }
 
 impl ObjectReader {
-    /// Opens the object `key` of `bytes` bytes, with `keys` if it is encrypted. It takes two reads, or three for a large object.
+    /// Opens the object `key` of `bytes` bytes, with `keys` if it is encrypted. It takes two reads, or three for a
+    /// large object.
     ///
     /// # Errors
-    /// [`Corruption`](crate::ErrorKind::Corruption) with the object and the offset of damaged or missing bytes;
-    /// [`EncryptionError`](LogError::EncryptionError) if the key is missing or different; or errors of the store.
+    /// [`Corruption`](crate::ErrorKind::Corruption) with the object and offset of corrupt or missing bytes,
+    /// [`EncryptionError`](LogError::EncryptionError) if the key is missing or wrong, or a storage error.
     pub fn open(
         storage: Arc<dyn ArchiveStorage>,
         key: &str,
@@ -400,7 +403,7 @@ impl ObjectReader {
     /// Checks that this is segment `segment_no` of the log `log_id`.
     ///
     /// # Errors
-    /// [`Corruption`](crate::ErrorKind::Corruption) with the number and log of the segment that it is.
+    /// [`Corruption`](crate::ErrorKind::Corruption), identifying the segment and log that were found instead.
     pub fn expect(&self, log_id: &[u8; 16], segment_no: u64) -> Result<()> {
         if self.header.log_id != *log_id {
             return Err(Error::corruption(&self.path, 0, "the object holds a segment of another log"));
@@ -453,7 +456,7 @@ impl ObjectReader {
     /// Reads block `number` of the image.
     ///
     /// # Errors
-    /// [`Corruption`](crate::ErrorKind::Corruption) with the object and the block's offset in it; or errors of the store.
+    /// [`Corruption`](crate::ErrorKind::Corruption) with the object and block offset, or a storage error.
     ///
     /// # Panics
     /// If the block does not exist.
@@ -485,7 +488,7 @@ impl ObjectReader {
     /// Reads and checks the whole object, and returns its CRC-64/NVME.
     ///
     /// # Errors
-    /// As [`block`](Self::block), for the first damaged block.
+    /// Same as [`block`](Self::block), for the first corrupt block.
     pub fn verify(&self) -> Result<u64> {
         let mut stored_crc = Crc64::new();
         let mut image_crc = Crc64::new();

@@ -1,10 +1,10 @@
 //! [`CommandFile`]: writes a snapshot as commands, which any server can load as the base of a log.
 //!
-//! It takes keys piece by piece, as the writer of RDB files does, and holds at most one command in memory: 64 elements or 64 KiB of them,
-//! or 1 MiB of a string. The expiry of a key follows its value.
+//! Like the RDB writer, it streams each value. It buffers at most one command: 64 elements, 64 KiB of elements, or 1
+//! MiB of a string. A key's expiry is written after its value.
 //!
-//! **Limits:** commands cannot make a deleted entry of a stream pending, so such entries are no longer pending after a load. RDB files keep
-//! them.
+//! **Limits:** commands cannot make a deleted entry of a stream pending, so such entries are no longer pending after a
+//! load. RDB files keep them.
 
 use super::append::AppendFile;
 use super::format::{put_argument, put_command, put_count};
@@ -14,13 +14,13 @@ use crate::env::Env;
 use crate::persistence::value::{Kind, Piece, Shape, StreamId, StreamState};
 use std::path::{Path, PathBuf};
 
-/// The most elements of one command, and the bytes of elements that complete it.
+/// Maximum number of elements per command, and the total element size at which a command is emitted.
 const ELEMENTS_MAX: usize = 64;
 const ELEMENTS_BYTES_MAX: usize = 64 << 10;
-/// The most bytes of a string in one command, and of a write.
+/// Maximum size of a string chunk in one command, and of a write.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Writes a snapshot as commands; see the module.
+/// Writes a snapshot as commands, for use as an AOF base file.
 pub struct CommandFile<E: Env> {
     file: AppendFile<E>,
     dir: PathBuf,
@@ -61,7 +61,7 @@ impl<E: Env> CommandFile<E> {
     /// Creates the file at `path`.
     ///
     /// # Errors
-    /// The device failed or is full.
+    /// Fails on an I/O error or a full disk.
     pub fn create(env: &E, path: &Path) -> Result<CommandFile<E>> {
         CommandFile::create_guarded(env, path, ExportGuard::default())
     }

@@ -6,9 +6,10 @@
 //! | `appendonly.aof` beside the directory, and no manifest | that file, from a server before Redis 7 |
 //! | neither | empty |
 //!
-//! **Refused** are damage, a command that cannot be applied, a bad manifest, and a missing file. The error names file and offset, and no file is changed.
-//! **Accepted** is a torn tail of the last non-empty file, in a command or in a transaction. It is skipped, and
-//! [`CommandLog`](super::CommandLog) cuts it off. A transaction runs only once its end was read.
+//! Loading **fails** on corruption, a command that cannot be applied, a bad manifest or a missing file. The error gives
+//! the file and offset, and nothing is modified. A torn command or transaction at the end of the last non-empty file is
+//! **tolerated**: it is skipped, and [`CommandLog`](super::CommandLog) truncates it. A transaction is applied only once
+//! it has been read in full.
 //!
 //! Source: `loadAppendOnlyFiles` in `aof.c` of Redis 7.0.
 
@@ -60,10 +61,10 @@ pub trait Replay {
     /// The command cannot be applied, which ends the load. The text names it.
     fn command(&mut self, args: &[&[u8]]) -> Result<(), String>;
 
-    /// Is called behind each transaction, and behind each command outside of one.
+    /// Called after each transaction, and after each command outside a transaction.
     fn end_batch(&mut self) {}
 
-    /// Takes an annotation: a line that begins with `#`, with its end.
+    /// Receives an annotation: a line that starts with `#`, including its terminator.
     fn remark(&mut self, _line: &[u8]) {}
 }
 
@@ -81,7 +82,7 @@ pub struct Files {
 pub struct Loaded {
     /// The number of commands.
     pub commands: u64,
-    /// Bytes of all files.
+    /// Total size of all files in bytes.
     pub bytes: u64,
     /// The file with a torn tail that was skipped, and the offset of that tail.
     pub torn: Option<(PathBuf, u64)>,
@@ -154,8 +155,9 @@ impl Files {
     /// Passes the whole content of the log to `replay`, in order.
     ///
     /// # Errors
-    /// [`Persistence`](crate::ErrorKind::Persistence) with file and offset: damage, or a command that `replay` refuses. Unless
-    /// `takes_torn`, a torn tail is also an error. Errors of the disk are returned too. `replay` keeps the content before the error.
+    /// [`Persistence`](crate::ErrorKind::Persistence) with the file and offset for corruption, a command that `replay`
+    /// rejects, or a torn tail unless `takes_torn` is set. I/O errors are propagated. Anything already passed to
+    /// `replay` is not rolled back.
     pub fn load<E: Env>(&self, env: &E, paths: &LogPaths, takes_torn: bool, replay: &mut dyn Replay) -> Result<Loaded> {
         let parts = self.paths(paths);
         let mut loaded = Loaded::default();

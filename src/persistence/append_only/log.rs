@@ -1,7 +1,7 @@
-//! [`CommandLog`]: the command log of a server, in a directory with several files. It can be rewritten.
+//! [`CommandLog`], the server's multi-part append-only file (AOF), with support for rewrites.
 //!
-//! Sessions append under their key locks, so the log has the order of the changes. The commands of a batch form one transaction, so half a
-//! batch is never loaded.
+//! Sessions append under their key locks, so the log has the order of the changes. The commands of a batch form one
+//! transaction, so half a batch is never loaded.
 //!
 //! **A rewrite** replaces the logged commands with the data itself:
 //!
@@ -11,19 +11,20 @@
 //! finish           the base is complete and durable: the manifest names it and the new increment; remove the earlier files
 //! ```
 //!
-//! After a crash between any two steps, the log loads to the same data. An increment is synced before the first write to the next one, so
-//! that a power loss leaves no gap. A log that starts with existing data ([`CommandLog::begin`]) gets its manifest only in the first
-//! `finish`. Until then, a manifest marks its files for removal.
+//! A crash between any two steps leaves a log that loads the same data. Each incremental file (*increment*) is synced
+//! before the next is written, so a power loss leaves no gap. A log started on existing data ([`CommandLog::begin`])
+//! gets its real manifest at the first `finish`. Until then, a placeholder manifest marks its files for removal.
 //!
-//! **After a failed sync** the system may return bytes that are not on the disk, and that no later sync writes. This affects the next
-//! process too. So [`CommandLog::open`] continues with a copy of the last non-empty file.
+//! **After a failed sync**, reads may return cached bytes that are not on disk and that no later sync will write. This
+//! outlives the process, so [`CommandLog::open`] continues from a copy of the last non-empty file.
 //!
-//! **In the same process**, the content of the last increment on disk is unknown after a failed sync, so nothing more is appended. If the
-//! data is still in memory, a rewrite solves this: it removes the increment, and appends continue.
+//! **In the same process**, the content of the last increment on disk is unknown after a failed sync, so nothing more
+//! is appended. If the data is still in memory, a rewrite solves this: it removes the increment, and appends continue.
 //!
-//! **Invariants:** a file exists before the manifest names it. Appends go to the last file. If the end of an increment is unknown, nothing
-//! is written after it until a new base replaces it. No command follows data that was [replaced](CommandLog::outdate). **Tripped by**
-//! `cmdlog_manifest_first`. **Checked by** `a_failed_sync_stops_the_log_until_it_was_written_anew` and
+//! **Invariants:** a file exists before the manifest names it. Appends go to the last file. If the end of an increment
+//! is unknown, nothing is written after it until a new base replaces it. No command follows data that was
+//! [replaced](CommandLog::outdate). **Tripped by** `cmdlog_manifest_first`. **Checked by**
+//! `a_failed_sync_stops_the_log_until_it_was_written_anew` and
 //! `no_command_follows_replaced_data_before_the_base_has_it`.
 
 use super::append::AppendFile;
@@ -38,7 +39,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The most memory kept for reuse by appends.
+/// Maximum buffer capacity retained between appends.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 /// The suffix of files that are not part of the log yet.
 const TEMPORARY: &str = ".tmp";
@@ -46,7 +47,7 @@ const TEMPORARY: &str = ".tmp";
 /// One command of a batch: the number of its database, and its bytes from [`put_command`].
 pub type LoggedCommand<'a> = (u32, &'a [u8]);
 
-/// A log of commands in a directory; see the module.
+/// A multi-part AOF: a base file, incremental files and a manifest in one directory.
 pub struct CommandLog<E: Env> {
     env: E,
     paths: LogPaths,
@@ -68,7 +69,7 @@ struct Writing<E: Env> {
     outdated: Option<u64>,
     /// The database of the last command in the file.
     selected: Option<u32>,
-    /// Whether annotations tell when commands were written, and the second that the last one names.
+    /// Whether timestamp annotations are enabled, and the last timestamp written.
     is_dated: bool,
     dated_seconds: u64,
     /// Annotations that go in front of the next append, and whether there ever were any.
@@ -118,11 +119,11 @@ impl<E: Env> fmt::Debug for CommandLog<E> {
 }
 
 impl<E: Env> CommandLog<E> {
-    /// Continues the log in `files` after it was `loaded`. Cuts off its torn tail, converts the file of an older server, and creates
-    /// missing files.
+    /// Continues the log in `files` after it was `loaded`. Cuts off its torn tail, converts the file of an older
+    /// server, and creates missing files.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Any I/O error.
     pub fn open(env: E, paths: LogPaths, files: Files, loaded: &Loaded) -> Result<CommandLog<E>> {
         let disk = env.disk();
         let dir = paths.dir();
@@ -174,8 +175,8 @@ impl<E: Env> CommandLog<E> {
         Ok(log)
     }
 
-    /// Starts a log for existing data, and replaces any other log. From one moment on, the caller sends all changes to it, and writes the
-    /// data of that moment as the base.
+    /// Starts a log for existing data, replacing any previous log. The caller must write a point-in-time snapshot as
+    /// the base and append every later change.
     ///
     /// # Errors
     /// The disk fails, or the existing manifest is malformed.
@@ -231,7 +232,7 @@ impl<E: Env> CommandLog<E> {
         }
     }
 
-    /// Says whether annotations are to tell in which second commands were written (`aof-timestamp-enabled`).
+    /// Enables or disables timestamp annotations (`aof-timestamp-enabled`).
     pub fn set_dated(&self, is_dated: bool) {
         self.writing.lock().is_dated = is_dated;
     }
@@ -239,15 +240,16 @@ impl<E: Env> CommandLog<E> {
     /// Appends the commands of one batch. A load runs all of them or none.
     ///
     /// # Durability
-    /// The commands survive the end of the process. They survive a power loss after the next [`sync`](Self::sync).
+    /// The commands survive a process crash immediately, and a power loss after the next [`sync`](Self::sync).
     ///
     /// # Errors
-    /// The device is full or failed, and nothing was appended. After a failed sync, every append fails until the log is rewritten.
+    /// The device is full or failed, and nothing was appended. After a failed sync, every append fails until the log is
+    /// rewritten.
     pub fn append<'a>(&self, entries: impl Iterator<Item = LoggedCommand<'a>>) -> Result<()> {
         self.append_behind(|_| (), entries)
     }
 
-    /// As [`append`](Self::append). `annotate` adds lines that stand directly before the first command or `MULTI`.
+    /// Like [`append`](Self::append), but `annotate` adds lines immediately before the first command or `MULTI`.
     ///
     /// # Errors
     /// As [`append`](Self::append).
@@ -316,7 +318,7 @@ impl<E: Env> CommandLog<E> {
         if writing.room.is_empty() && writing.deferred.is_empty() { Ok(()) } else { writing.write(writing.selected) }
     }
 
-    /// Keeps the lines that `annotate` adds for the next append that succeeds. They stand in front of it.
+    /// Queues the lines added by `annotate`, to be written just before the next successful append.
     pub fn defer_annotations(&self, annotate: impl FnOnce(&mut Vec<u8>)) {
         let mut writing = self.writing.lock();
         annotate(&mut writing.deferred);
@@ -345,13 +347,14 @@ impl<E: Env> CommandLog<E> {
         self.writing.lock().stopped.is_some()
     }
 
-    /// Records that all data was replaced. A load would apply further commands to the old data, so they fail until the log is rewritten.
+    /// Records that all data was replaced. A load would apply further commands to the old data, so they fail until the
+    /// log is rewritten.
     pub(crate) fn outdate(&self) {
         let mut writing = self.writing.lock();
         writing.outdated = Some(writing.number);
     }
 
-    /// Returns whether the log lacks data that has replaced its own.
+    /// Returns whether the dataset was replaced and the log has not been rewritten since.
     pub fn is_outdated(&self) -> bool {
         self.writing.lock().outdated.is_some()
     }
@@ -359,7 +362,8 @@ impl<E: Env> CommandLog<E> {
     /// Makes everything appended or deferred before the call durable.
     ///
     /// # Errors
-    /// The device refused the deferred annotations, or the sync failed. After a failed sync, appends fail until the log is rewritten.
+    /// The device refused the deferred annotations, or the sync failed. After a failed sync, appends fail until the log
+    /// is rewritten.
     pub fn sync(&self) -> Result<()> {
         let (annotated, sync, number) = {
             let writing = &mut *self.writing.lock();
@@ -387,7 +391,7 @@ impl<E: Env> CommandLog<E> {
     /// Creates the next increment, for [`switch`](Self::switch).
     ///
     /// # Errors
-    /// The disk fails, and the log is unchanged.
+    /// Any I/O error, in which case the log is unchanged.
     pub fn prepare(&self) -> Result<Prepared<E>> {
         let mut manifest = self.manifest.lock();
         let part = self.paths.increment(manifest.next_number());
@@ -402,15 +406,16 @@ impl<E: Env> CommandLog<E> {
         Ok(Prepared { file, number })
     }
 
-    /// Directs appends to the new increment. The caller has exclusive access to the databases, and writes their content at this moment as
-    /// the new base.
+    /// Directs appends to the new increment. The caller has exclusive access to the databases, and writes their content
+    /// at this moment as the new base.
     ///
     /// # Errors
-    /// The disk fails, and the log is unchanged.
+    /// Any I/O error, in which case the log is unchanged.
     pub fn switch(&self, prepared: Prepared<E>) -> Result<Switched> {
         self.sync_last()?;
         let mut writing = self.writing.lock();
-        // Annotations that are left belong to a file with an unknown end. Nothing is appended until that file is removed.
+        // Annotations that are left belong to a file with an unknown end. Nothing is appended until that file is
+        // removed.
         writing.deferred.clear();
         let before = std::mem::replace(&mut writing.file, prepared.file);
         writing.number = prepared.number;
@@ -419,11 +424,11 @@ impl<E: Env> CommandLog<E> {
         Ok(Switched { number: prepared.number, base: self.paths.temporary_base(prepared.number) })
     }
 
-    /// Replaces all files before the increment with the new base, which must be complete and durable. `is_snapshot` means that it is an RDB
-    /// file.
+    /// Replaces all files before the increment with the new base, which must be complete and durable. `is_snapshot`
+    /// means that it is an RDB file.
     ///
     /// # Errors
-    /// The disk fails. The log is in its state before or after the call.
+    /// Any I/O error, which leaves the log in either its old or its new state.
     pub fn finish(&self, switched: Switched, is_snapshot: bool) -> Result<()> {
         let disk = self.env.disk();
         let dir = self.paths.dir();
@@ -577,15 +582,15 @@ fn take_dir<E: Env>(env: &E, dir: &Path) -> Result<<E::Disk as Disk>::DirLock> {
     Ok(lock)
 }
 
-/// Syncs the log's directory. An earlier process may have died before its last manifest was durable, and files are removed according to
-/// that manifest.
+/// Syncs the log's directory. An earlier process may have died before its last manifest was durable, and files are
+/// removed according to that manifest.
 fn settle_names<E: Env>(env: &E, dir: &Path) -> Result<()> {
     planted!(env, "cmdlog_names_unsettled" => return Ok(()));
     env.disk().sync_dir(dir).map_err(|error| Error::io("sync directory", dir, error))
 }
 
-/// Replaces the last non-empty increment with a durable copy of its valid part, whose length `whole` returns. It is not truncated in place,
-/// since a crash could then destroy the bytes before the cut.
+/// Replaces the last non-empty increment with a durable copy of its valid part, whose length `whole` returns. It is not
+/// truncated in place, since a crash could then destroy the bytes before the cut.
 fn renew_last<E: Env>(env: &E, dir: &Path, manifest: &Manifest, whole: &dyn Fn(&Path) -> Result<u64>) -> Result<()> {
     const CHUNK_BYTES: u64 = 1 << 20;
     let disk = env.disk();
@@ -645,7 +650,7 @@ fn write_manifest<E: Env>(env: &E, paths: &LogPaths, manifest: &Manifest) -> Res
     write_file_atomic(disk, &path, &bytes).map_err(failed)
 }
 
-/// Names of the first release.
+/// Aliases kept for compatibility with the first release.
 #[doc(hidden)]
 impl<E: Env> CommandLog<E> {
     pub fn append_remarks(&self, annotate: impl FnOnce(&mut Vec<u8>)) -> Result<()> {

@@ -1,11 +1,13 @@
 //! [`Reader`]: reads the commands of a log file in order. The file may have any length.
 //!
-//! It holds a part of the file in memory, at least 256 KiB, or the longest command. The file must not change meanwhile.
+//! It buffers at least 256 KiB, or the longest command if that is larger. The file must not change while it is being
+//! read.
 //!
-//! **Torn tail or damage?** If the last command is incomplete, the machine stopped during its write, and the command is cut off. But a
-//! wrong length in the middle of the file looks the same, since the command then seems to extend beyond the end. So the reader searches for
-//! a whole command after the start of the incomplete one, followed by another command or by the end of the file. If it finds one, the log
-//! is damaged there, and nothing is cut off. An argument that contains a piece of a log may cause a false alarm, but never a loss of data.
+//! **Torn tail or corruption?** An incomplete last command normally means a crash during the write, and is truncated. A
+//! corrupt length in the middle of the file looks the same, because the command then appears to run past the end. The
+//! reader therefore searches past the start of the incomplete command for a complete one that is followed by another
+//! command or the end of the file. If it finds one, it reports corruption and nothing is truncated. An argument that
+//! itself contains log data can cause a false positive, but never data loss.
 
 use super::format::{Found, parse};
 use crate::base::{Error, Result};
@@ -29,7 +31,7 @@ pub enum Step {
     Torn,
 }
 
-/// Reads a log; see the module.
+/// A buffered, sequential reader for the commands in one log file.
 #[derive(Debug)]
 pub struct Reader<'p, F> {
     file: F,
@@ -49,7 +51,7 @@ impl<'p, F: DiskFile> Reader<'p, F> {
     /// Opens the log at `path`, whose commands begin at `offset`.
     ///
     /// # Errors
-    /// The disk fails.
+    /// Any I/O error.
     pub fn open<D: Disk<File = F>>(disk: &D, path: &'p Path, offset: u64) -> Result<Reader<'p, F>> {
         let opened = disk.open(path, OpenMode::Read).and_then(|file| Ok((file.len()?, file)));
         let (file_bytes, file) = opened.map_err(|error| Error::io("open", path, error))?;
@@ -61,7 +63,7 @@ impl<'p, F: DiskFile> Reader<'p, F> {
     /// Reads the next command.
     ///
     /// # Errors
-    /// [`Persistence`](crate::ErrorKind::Persistence): the log is damaged. Or the disk fails.
+    /// [`Persistence`](crate::ErrorKind::Persistence) if the log is corrupt, or an I/O error.
     pub fn step(&mut self) -> Result<Step> {
         self.step_with(&mut |_| ())
     }
@@ -125,7 +127,7 @@ impl<'p, F: DiskFile> Reader<'p, F> {
         read.map_err(|error| Error::read(self.path, error))
     }
 
-    /// Distinguishes a torn tail from damage.
+    /// Distinguishes a torn tail from corruption.
     fn torn(&mut self) -> Result<Step> {
         let torn = self.offset();
         if let Some(next) = self.find_behind(torn)? {

@@ -1,7 +1,7 @@
 //! [`Input`]: reads a snapshot in order, and keeps its position and checksum.
 //!
-//! Lengths are not trusted. Those of a file are checked against the rest of the file before memory is allocated. For a stream from a master,
-//! memory grows with the bytes that arrive.
+//! Lengths are not trusted. Those of a file are checked against the rest of the file before memory is allocated. For a
+//! stream from a master, memory grows with the bytes that arrive.
 
 use super::format::{self, COMPRESSED, First, INT_8, INT_16, INT_32};
 use super::lzf;
@@ -19,7 +19,7 @@ const UNKNOWN: u64 = u64::MAX;
 /// Reads bytes at an offset. It returns fewer than requested only at the end.
 pub type ReadAt<'i> = dyn Fn(&mut [u8], u64) -> io::Result<usize> + 'i;
 
-/// A position in a file, or in a stream whose end is not known; see the module.
+/// A buffered, checksumming reader over a snapshot file or a stream of unknown length.
 pub struct Input<'i> {
     name: &'i Path,
     read_at: &'i ReadAt<'i>,
@@ -31,7 +31,7 @@ pub struct Input<'i> {
     at: usize,
     summed: usize,
     sum: Crc64,
-    /// Whether types have their meaning of Valkey 9.
+    /// Whether to interpret types as Valkey 9 does.
     pub(super) is_valkey: bool,
 }
 
@@ -46,7 +46,7 @@ impl<'i> Input<'i> {
         Input::new(name, 0, UNKNOWN, read_at)
     }
 
-    /// Returns bytes that were read ahead, behind [`offset`](Self::offset).
+    /// Returns the buffered bytes past [`offset`](Self::offset).
     pub fn read_ahead(&self) -> &[u8] {
         &self.buffer[self.at..]
     }

@@ -16,11 +16,12 @@ struct Next {
     expiry: Option<u64>,
 }
 
-/// Reads the file at `path` into `content`. From time to time it calls `progress` with the bytes read so far, and the length of the file.
+/// Reads the file at `path` into `content`. From time to time it calls `progress` with the bytes read so far, and the
+/// length of the file.
 ///
 /// # Errors
-/// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) with the offset if the file is damaged, or has data that this program does not
-/// know; or it cannot be read. `content` has then received only a part.
+/// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) with the offset if the file is corrupt or contains
+/// unsupported data, or an I/O error. `content` will have received only part of the snapshot.
 pub fn read_file<E: Env>(
     env: &E,
     path: &Path,
@@ -247,8 +248,8 @@ pub(super) fn unreadable(key: &[u8], what: &str) -> String {
     format!("key {key:?} has {what}: remove such keys before the dump is made")
 }
 
-/// Skips data that a module has stored outside of the keys: its id, two lengths that state whether it loads before or after the keys, and
-/// values up to a 0.
+/// Skips data that a module has stored outside of the keys: its id, two lengths that state whether it loads before or
+/// after the keys, and values up to a 0.
 fn skip_module_data(input: &mut Input<'_>) -> Result<()> {
     let module = ModuleId(input.len()?);
     skip_lens(input, 2)?;
@@ -265,7 +266,8 @@ fn skip_key_data(input: &mut Input<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Skips an array of Redis 8: the number of its elements, a flag with an optional cursor, and each element as index, tag and value.
+/// Skips an array of Redis 8: the number of its elements, a flag with an optional cursor, and each element as index,
+/// tag and value.
 fn skip_array(input: &mut Input<'_>) -> Result<()> {
     const STRING: u64 = 0;
     const INTEGER: u64 = 1;
@@ -347,10 +349,11 @@ fn read_form(input: &mut Input<'_>) -> Result<(u8, Kind)> {
     Ok((form, kind))
 }
 
-/// Reads a payload of `DUMP` with a value of a known type: encoding, value, version, checksum. [`is_whole`] checks the last two.
+/// Reads a payload of `DUMP` with a value of a known type: encoding, value, version, checksum. [`is_whole`] checks the
+/// last two.
 ///
 /// # Errors
-/// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) if the payload is damaged, or a piece is refused.
+/// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) if the payload is corrupt or a piece is rejected.
 pub fn read_payload(payload: &[u8], give: &mut Give<'_>) -> Result<()> {
     read_within(payload, |input| {
         let (form, _) = read_form(input)?;
@@ -359,10 +362,10 @@ pub fn read_payload(payload: &[u8], give: &mut Give<'_>) -> Result<()> {
     })
 }
 
-/// Reads the libraries of functions from a payload of `FUNCTION DUMP`. [`is_whole`] checks its end.
+/// Reads the function libraries from a `FUNCTION DUMP` payload. Use [`is_whole`] to check its footer.
 ///
 /// # Errors
-/// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) if the payload is damaged, or has other content.
+/// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) if the payload is corrupt or contains anything else.
 pub fn read_libraries(payload: &[u8]) -> Result<Vec<Vec<u8>>> {
     read_within(payload, |input| {
         let mut libraries = Vec::new();

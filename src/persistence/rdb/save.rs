@@ -1,4 +1,5 @@
-//! [`Saver`]: writes a snapshot to disk, or passes it on as it grows. A file gets its name only once it is complete and durable.
+//! [`Saver`] writes a snapshot to disk or streams it to a sink. A file is renamed into place only once it is complete
+//! and durable.
 
 use super::format::{self, VERSION};
 use super::module::Field;
@@ -21,9 +22,10 @@ pub type Sink = Box<dyn FnMut(&[u8]) -> Result<()>>;
 /// How a file is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SaveOptions {
-    /// Whether long strings are compressed, which takes processor time and saves space.
+    /// Whether to compress long strings, trading CPU time for space.
     pub compresses: bool,
-    /// Whether the file ends with a checksum of its content. Without one, damage is noticed only where the structure is broken.
+    /// Whether to end the file with a checksum. Without one, corruption is detected only if it breaks the file
+    /// structure.
     pub has_checksum: bool,
 }
 
@@ -33,7 +35,7 @@ impl Default for SaveOptions {
     }
 }
 
-/// Writes a snapshot; see the module. If it is dropped before its end, no file remains.
+/// Writes a snapshot to a file or sink. Dropping it unfinished leaves no file behind.
 pub struct Saver<E: Env> {
     target: Target<E>,
     version: u16,
@@ -62,16 +64,16 @@ impl<E: Env> Saver<E> {
     /// Creates a snapshot for `path`, whose directory must exist.
     ///
     /// # Errors
-    /// The device fails.
+    /// Any I/O error.
     pub fn create(env: &E, path: &Path) -> Result<Saver<E>> {
         Saver::create_as(env, path, VERSION)
     }
 
-    /// As [`create`](Self::create), with another version: [`VERSION_CHECKED`](format::VERSION_CHECKED) if other data will follow the
-    /// snapshot.
+    /// As [`create`](Self::create), with another version: [`VERSION_CHECKED`](format::VERSION_CHECKED) if other data
+    /// will follow the snapshot.
     ///
     /// # Errors
-    /// The device fails.
+    /// Any I/O error.
     pub fn create_as(env: &E, path: &Path, version: u16) -> Result<Saver<E>> {
         Saver::create_guarded(env, path, version, ExportGuard::default())
     }
@@ -112,7 +114,7 @@ impl<E: Env> Saver<E> {
         self.options
     }
 
-    /// Starts a key, in the form that the version and the options of this snapshot ask for.
+    /// Starts a key, using the encoding that the snapshot's version and options require.
     pub(crate) fn begin_key(&mut self, key: &[u8], expiry: Option<u64>, used: KeyUse, shape: Shape) -> Body {
         put_key_front(&mut self.out, expiry, used);
         Body::of_key_in(&mut self.out, self.version, key, None, shape, self.options.compresses)
@@ -129,7 +131,7 @@ impl<E: Env> Saver<E> {
     /// Writes the collected bytes once they are large enough. Call it after every few pieces.
     ///
     /// # Errors
-    /// The device fails.
+    /// Any I/O error.
     #[inline]
     pub fn spill(&mut self) -> Result<()> {
         if self.out.len() < BUFFER_BYTES { Ok(()) } else { self.write() }
@@ -158,7 +160,7 @@ impl<E: Env> Saver<E> {
     /// A file survives a power loss once this returns.
     ///
     /// # Errors
-    /// The device fails. The old file is unchanged, unless the last step has failed, which makes the rename durable.
+    /// Any I/O error. The old file is unchanged, unless only the final sync of the rename failed.
     pub fn finish(mut self) -> Result<u64> {
         self.out.push(format::END);
         self.write()?;

@@ -1,4 +1,5 @@
-//! Finds keys, region and endpoint in the configuration, the environment, the profile or the metadata service, in this order.
+//! Resolves credentials, region and endpoint from the configuration, environment, profile or metadata service, in that
+//! order.
 //!
 //! Called once when a store is made. The environment and the files are arguments, so that tests can supply their own.
 
