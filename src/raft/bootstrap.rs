@@ -1,8 +1,8 @@
-//! [`bootstrap()`]: creates the log of the node that has the data with which a cluster begins.
+//! [`bootstrap()`]: creates the Raft log for the node that holds a new cluster's seed data.
 //!
-//! Such a log begins after an entry that stands for the data. Its index is drawn, so that two nodes with different data never take them for
-//! the same: see [`RecoveringReplica`](super::recovering::RecoveringReplica). No log has what precedes that entry, so all other nodes get a
-//! snapshot.
+//! The log starts after a base entry that represents the seed data. Its index is random so that two nodes seeded with
+//! different data never appear identical (see [`RecoveringReplica`](super::recovering::RecoveringReplica)). No log
+//! contains anything before that entry, so every other node receives a snapshot.
 
 use super::log::{BASE, LogConfig, NodeLog};
 use super::node::NodeConfig;
@@ -12,16 +12,16 @@ use crate::env::Env;
 use crate::log::KeyRing;
 use std::path::Path;
 
-/// Draws the entry that stands for the data with which a cluster begins.
+/// Picks a random base entry to represent a new cluster's seed data.
 pub fn first_entry<E: Env>(env: &E) -> EntryId {
     EntryId { index: BASE.index + 1 + (env.rand_u64() >> 32), term: BASE.term }
 }
 
-/// Creates the log of a node in the empty directory `dir`, encrypted by `keys`. The state machines of its `groups` groups have applied
-/// `first`.
+/// Creates a node's log in the empty directory `dir`, encrypted with `keys`. The state machines of all `groups` groups
+/// must have applied `first`.
 ///
 /// # Durability
-/// The log survives a power loss once this returns, so the data must do so before.
+/// The log survives a power loss once this returns, so the data must already be durable.
 ///
 /// # Errors
 /// The device fails.

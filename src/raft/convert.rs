@@ -1,6 +1,7 @@
-//! Converts entries, messages and members to the types of the crate `raft`, and back.
+//! Converts entries, messages and memberships to and from the `raft` crate's types.
 //!
-//! The crate never reads the bytes of a change of the members, which are those of [`MemberChange`]: it only sees the type of their entry.
+//! raft-rs never parses the payload of a membership change, which is an encoded [`MemberChange`]. It only sees the
+//! entry type.
 
 use super::members::{MemberChange, Members, NewRole, is_change};
 use super::types::{Entry, EntryId, ReplicaId};

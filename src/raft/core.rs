@@ -1,42 +1,44 @@
-//! [`RaftCore`]: the Raft algorithm of one replica, by the crate `raft`, with guards around it.
+//! [`RaftCore`]: one replica's Raft algorithm, a guarded wrapper around the `raft` crate (raft-rs).
 //!
-//! Only this module and `convert` name the crate. The node's worker owns a `RaftCore` and passes it messages and ticks.
-//! [`RaftCore::begin`] and [`RaftCore::end`] then yield the messages to send, the state to sync in a frame shared with other groups, and
-//! the committed entries.
+//! Only this module and `convert` use raft-rs directly. A Raft worker owns the `RaftCore` and feeds it messages and
+//! ticks. [`RaftCore::begin`] and [`RaftCore::end`] then produce the outgoing messages, the state to sync in a log
+//! frame shared with other groups, and the committed entries.
 //!
-//! | the crate | here |
+//! | raft-rs behavior | Guard |
 //! |---|---|
 //! | panics on a heartbeat whose commit index is beyond the last entry | [`RaftCore::step`] reports the loss of data |
-//! | panics if the applied index is above the stored commit index | it starts with the higher of both |
-//! | forwards proposals of a follower, whose outcome nobody learns | only a leader [proposes](RaftCore::propose) |
-//! | answers no `read_index` before a leader's first entry has committed | a node [leads](RaftCore::lead) from then on |
+//! | panics if the applied index is above the stored commit index | start from the higher of the two |
+//! | forwards follower proposals without reporting their outcome | only a leader [proposes](RaftCore::propose) |
+//! | ignores `read_index` until the leader's first entry commits | a node only [leads](RaftCore::lead) after that |
 //! | answers `read_index` with an older index if the context is still in use | each context is used once |
-//! | draws election timeouts from the thread's random numbers | each step sets them from the seed and the term |
-//! | waits for ever for a follower that was sent a snapshot | [`RaftCore::report_snapshot_failure`] makes it probe the follower again |
-//! | misses that such a follower has caught up if it had acknowledged that index before | [`RaftCore::step`] reports it |
-//! | drops proposals during a transfer of the leadership | nothing is proposed [then](RaftCore::is_transferring) |
-//! | applies changes of members late, which is unsafe after a crash | the frame that commits one has a STATE (D8), and the next waits (D16) |
-//! | appends an empty entry in place of a second change | [`RaftCore::change`] refuses to |
-//! | lets a leader go on that has applied its own removal, and panics at its next entry | it steps down first |
+//! | takes election timeouts from the thread-local RNG | each step derives them from the seed and the term |
+//! | waits forever for a follower that was sent a snapshot | [`RaftCore::report_snapshot_failure`] resumes probing |
+//! | misses that follower catching up if it acknowledged the index earlier | [`RaftCore::step`] reports it |
+//! | drops proposals during a leadership transfer | nothing is proposed [during one](RaftCore::is_transferring) |
+//! | applies membership changes late (not crash-safe) | the committing frame has a STATE (D8); the next waits (D16) |
+//! | replaces a second pending change with an empty entry | [`RaftCore::change`] refuses a second change |
+//! | keeps leading after applying its own removal, then panics on the next entry | the leader steps down first |
 //! | sends the entries of a group's only voter before its vote is durable | [`RaftCore::begin`] holds them back |
-//! | takes a message of term 0 for a local one, and panics on some | [`RaftCore::step`] drops it |
-//! | skips or refuses parts of a change that no leader appends | [`RaftCore::changed_by`] reports it before it is applied |
-//! | acknowledges no entry while it has requested a snapshot | [`repair`] asks in a way of its own |
+//! | treats a message with term 0 as local, and may panic | [`RaftCore::step`] drops it |
+//! | skips or rejects parts of an invalid change | [`RaftCore::changed_by`] reports it before it is applied |
+//! | stops acknowledging entries while it requests a snapshot | [`repair`] uses its own request |
 //! | panics if it cannot read an entry | the follower gets a snapshot, or [`RaftCore::check_log`] stops the node |
-//! | gives the vote of an empty replica to any candidate | [`RecoveringReplica`] ignores elections (D13) |
+//! | lets an empty replica vote for any candidate | [`RecoveringReplica`] ignores elections (D13) |
 //!
-//! **Invariants:** no message leaves before the state that it depends on is durable (D1). The crate makes one exception: a leader sends
-//! entries early, but counts itself only once they are durable here too. Committed entries are returned only when they are durable here, so
-//! the state machine never has an entry that this log may lose. **Tripped by** `raft_vote_before_sync` and `raft_ack_before_sync`.
-//! **Checked by** `entries_are_handed_out_when_they_are_durable_here`.
+//! **Invariants:** no message is sent before the state it depends on is durable (D1). The one exception is that a
+//! leader sends entries early, but it counts itself toward the quorum only after syncing them. Committed entries are
+//! returned only once they are locally durable, so the state machine never applies an entry that this log could lose.
+//! **Tripped by** `raft_vote_before_sync` and `raft_ack_before_sync`. **Checked by**
+//! `entries_are_handed_out_when_they_are_durable_here`.
 //!
-//! **Preferred leader.** One node of each group has a shorter election timeout, so that leaders are spread when all nodes run.
+//! **Preferred leader.** One node in each group has a shorter election timeout, which spreads leaders across the
+//! cluster when all nodes are up.
 //!
-//! **A recovering replica** (`RecoveringReplica`) has lost its log or never had one. It gives no vote and starts no election before it has caught
-//! up: see [`RecoveringReplica`].
+//! **A recovering replica** has lost its log or never had one. It neither votes nor campaigns until it has caught up;
+//! see [`RecoveringReplica`].
 //!
-//! **A node whose data ends before its log begins** has lost some data, but no vote and no log entry. It still votes and acknowledges
-//! entries. It applies none, and asks for a snapshot: see [`repair`].
+//! **A replica whose applied index precedes its log** has lost data, but no votes or log entries. It keeps voting and
+//! acknowledging entries, but stops applying them and requests a snapshot; see [`repair`].
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", 3, 6.4, 9.6 and 10.2.1.
 
@@ -66,15 +68,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Ticks between heartbeats.
 const HEARTBEAT_TICKS: usize = 2;
-/// The shortest election timeout in ticks; the longest is twice as much.
+/// Minimum election timeout in ticks. The maximum is twice this.
 const ELECTION_TICKS: usize = 10;
-/// How many of the ticks in between belong to the preferred leader.
+/// Number of ticks at the start of the election timeout range that are reserved for the preferred leader.
 const PREFERRED_TICKS: u64 = 3;
-/// After more ticks of silence, a node does not get the leadership.
+/// A node that has been silent for longer than this is not eligible for a leadership transfer.
 const SILENT_TICKS: u64 = 5;
-/// The most ticks for which a node tolerates silence.
+/// Maximum number of ticks for which timeouts can be suspended.
 const SUSPENDED_TICKS_MAX: u64 = 200;
-/// The most entries that the next leader may lack.
+/// Maximum number of entries by which a transfer target may lag.
 const LAG_ENTRIES_MAX: u64 = 1000;
 
 /// The replica of a group that a [`RaftCore`] runs.
@@ -89,7 +91,7 @@ pub(super) struct ReplicaConfig {
     pub(super) preferred: NodeId,
 }
 
-/// One replica of a group, see the module.
+/// A raft-rs node for one replica, plus the state that its guards need.
 pub(super) struct RaftCore<E: Env> {
     node: RawNode<Stored<E>>,
     is_preferred: bool,
@@ -101,19 +103,19 @@ pub(super) struct RaftCore<E: Env> {
     full: BTreeSet<ReplicaId>,
     /// The context of the last read index. Each is used once.
     last_read_context: u64,
-    /// The generation that the next state of the log names, once a snapshot is installed.
+    /// The generation to record in the next STATE after a snapshot is installed.
     next_generation: Option<Generation>,
-    /// The entry after which a new cluster begins, until the log does so too. Another node has the data.
+    /// A new cluster's base entry, held until the local log starts there too. Another node has the seed data.
     bootstrap_offer: Option<Message>,
     /// Set until the replica has recovered, and may vote.
     recovering: Option<RecoveringReplica>,
-    /// Committed entries from a change of the members on, until the durable state knows that it is committed (D8).
+    /// Committed entries from a membership change onward, held until the durable commit index covers it (D8).
     committed: VecDeque<Entry>,
-    /// The latest past that another node, a recovering one, has reported.
+    /// The highest past term reported by a recovering peer.
     past_elsewhere: u64,
     /// Recovery requests and replies. They depend on no durable state.
     recovery_messages: Vec<Message>,
-    /// Ticks for which silent nodes have no effect, since some node is writing a large entry.
+    /// Remaining ticks for which timeouts are suspended because a node is writing a large entry.
     suspended_ticks: u64,
     /// Set from the end of the leader's process until the next election.
     succession: Option<Succession>,
@@ -169,7 +171,8 @@ impl<E: Env> RaftCore<E> {
             repair: Repair::default(),
         };
 
-        // A crash may have come between the first snapshot and the state that ends the recovery. The replica may be a voter by now.
+        // The replica may have crashed between its first snapshot and the STATE that ends recovery, and may be a voter
+        // by now.
         let has_snapshot = nodes == 0 && core.members().contains(own);
         planted!(core.log(), "raft_restored_replica_abstains" => let has_snapshot = false);
         let may_vote = is_alone || has_snapshot;
@@ -183,7 +186,7 @@ impl<E: Env> RaftCore<E> {
         Ok(core)
     }
 
-    /// Sets the election timeout. The crate draws its own whenever the term or the role changes.
+    /// Sets the election timeout, overriding the random one that raft-rs picks on every term or role change.
     fn set_timeout(&mut self) {
         let raft = &self.node.raft;
         let drawn = hash64(b"election", self.seed ^ raft.term.rotate_left(32) ^ raft.id);
@@ -243,7 +246,7 @@ impl<E: Env> RaftCore<E> {
     /// Replies to a recovering replica with the term of this one.
     fn handle_recovery_request(&mut self, request: &Message) {
         if self.has_changed_members() {
-            // Later members may rely on the lost replica too, and it does not know them: a new replica must take its place.
+            // Newer members that the lost replica does not know about may rely on it, so it must be replaced.
             return;
         }
 
@@ -283,8 +286,8 @@ impl<E: Env> RaftCore<E> {
         Ok(())
     }
 
-    /// Returns the entry after which a new cluster begins, if this log has to begin there, as the offer of a snapshot. The caller
-    /// [installs](Self::install_snapshot) it with an empty generation, and the replica then lacks the data.
+    /// Returns a new cluster's base entry as a snapshot offer, if this log must start there. The caller
+    /// [installs](Self::install_snapshot) it with an empty generation, which leaves the replica without data.
     pub(super) fn bootstrap_offer(&self) -> Option<Message> {
         self.bootstrap_offer.clone()
     }
@@ -319,8 +322,8 @@ impl<E: Env> RaftCore<E> {
         self.set_timeout();
     }
 
-    /// Makes a leader send its heartbeats in the same ticks as the other groups of its worker, so that they share their packets. Call it
-    /// after each tick, with the worker's count of them.
+    /// Aligns a leader's heartbeats with those of the worker's other groups so that they share packets. Call it after
+    /// each tick with the worker's tick count.
     pub(super) fn align_heartbeats(&mut self, ticks: usize) {
         if !ticks.is_multiple_of(HEARTBEAT_TICKS) {
             return;
@@ -339,8 +342,8 @@ impl<E: Env> RaftCore<E> {
         self.suspended_ticks = self.suspended_ticks.max(1);
     }
 
-    /// Keeps the durable commit index up to date, so that a restart applies the entries without a leader. Call it at each tick. The index
-    /// goes into each frame with entries, and gets a frame of its own after a tick without any.
+    /// Keeps the durable commit index current so that a restarted node can apply entries without a leader. Call it on
+    /// every tick. The index is added to each frame that carries entries, and gets its own frame after an idle tick.
     pub(super) fn record_commit(&mut self) {
         let last = self.last();
         let is_idle = self.last_at_tick == Some(last);
@@ -362,7 +365,8 @@ impl<E: Env> RaftCore<E> {
         self.node.store().log.hard_state().commit
     }
 
-    /// Starts a [`Succession`] if the leader was on `node`, whose process has ended. `first` chooses the voter with the first turn.
+    /// Starts a [`Succession`] if the leader was on `node`, whose process has exited. `first` selects the voter that
+    /// campaigns first.
     pub(super) fn node_ended(&mut self, node: NodeId, first: usize) {
         let (leader, term) = self.leader();
         if self.is_leader() || leader.is_none_or(|leader| leader.node() != node) {
@@ -412,7 +416,7 @@ impl<E: Env> RaftCore<E> {
             return self.handle_recovery_reply(&message);
         }
 
-        // The crate takes a message of term 0 for a local one.
+        // raft-rs would treat a message with term 0 as local.
         if message.term == 0 || self.ignores(&message) || self.bootstrap_offer.is_some() {
             return Ok(());
         }
@@ -519,8 +523,9 @@ impl<E: Env> RaftCore<E> {
         leads.then_some(raft.term)
     }
 
-    /// Installs a snapshot: `offer` replaces log and data up to its index, and the state machine has that data as `generation`, with its
-    /// members. Returns false if the log does not need it, the replica is none of the members (D13), or the leader has changed since.
+    /// Installs a snapshot that the state machine has stored as `generation`, replacing the log and data up to the
+    /// index in `offer`. Returns false if the log does not need it, this replica is not among its members (D13), or the
+    /// leader has changed.
     pub(super) fn install_snapshot(&mut self, offer: Message, (generation, members): (Generation, Members)) -> bool {
         assert_eq!(offer.kind, MessageKind::InstallSnapshot);
         if self.ignores(&offer) {
@@ -571,8 +576,8 @@ impl<E: Env> RaftCore<E> {
         self.node.raft.prs().has_quorum(&replicas.map(|replica| replica.0).chain(own).collect())
     }
 
-    /// Lists the other replicas with a full disk, if this one leads and so many are full or silent that no entry commits. `is_full` is the
-    /// state of this node.
+    /// If this replica is the leader and too many replicas are full or unresponsive to commit, returns the peers whose
+    /// disks are full. `is_full` describes the local disk.
     pub(super) fn commits_blocked_by(&self, is_full: bool) -> Option<Vec<ReplicaId>> {
         let is_any_full = is_full || !self.full.is_empty();
         if !self.is_leader() || !is_any_full {
@@ -617,12 +622,12 @@ impl<E: Env> RaftCore<E> {
         self.set_timeout();
     }
 
-    /// Transfers the leadership to `replica` once that has all entries. After an election timeout without success, this one goes on leading.
+    /// Transfers leadership to `replica` once it has caught up. The transfer is aborted after one election timeout.
     pub(super) fn transfer_leader(&mut self, replica: ReplicaId) {
         self.node.transfer_leader(replica.0);
     }
 
-    /// Returns whether a transfer of the leadership blocks proposals.
+    /// Returns whether a leadership transfer is blocking proposals.
     pub(super) fn is_transferring(&self) -> bool {
         self.node.raft.lead_transferee.is_some()
     }
@@ -702,7 +707,8 @@ impl<E: Env> RaftCore<E> {
         self.last()
     }
 
-    /// Asks other nodes to confirm that this one still leads (ReadIndex). Returns the context that the confirmation will carry.
+    /// Asks other nodes to confirm that this one still leads (ReadIndex). Returns the context that the confirmation
+    /// will carry.
     ///
     /// # Panics
     /// The node does not [lead](Self::lead).
@@ -729,7 +735,7 @@ impl<E: Env> RaftCore<E> {
         }
 
         let mut others: Vec<ReplicaId> = members.voters().filter(|replica| *replica != own).collect();
-        // Among equals take the next in a ring, which spreads the load.
+        // Break ties in ring order to spread the load.
         others.sort_by_key(|replica| (Reverse(self.contact_tick_of(*replica)), *replica < own, *replica));
         others.truncate(members.voters().count() / 2);
         others.into_iter().map(|replica| replica.0).collect()
@@ -746,7 +752,8 @@ impl<E: Env> RaftCore<E> {
         self.node.raft.raft_log.applied()
     }
 
-    /// Records that the state machine has applied everything up to `index`, the last of which has `changed` the members.
+    /// Records that the state machine has applied everything up to `index`. `changed` is set if that entry was a
+    /// membership change.
     pub(super) fn applied(&mut self, index: u64, changed: Option<(MemberChange, Members)>) {
         self.node.mut_store().applied = index;
         if let Some((change, members)) = changed {
@@ -754,7 +761,7 @@ impl<E: Env> RaftCore<E> {
         }
         self.node.advance_apply_to(index);
 
-        // An entry of a term after the past completes the recovery.
+        // Recovery completes on applying an entry from a term later than any the lost replica took part in.
         let term = self.term_at(index).unwrap_or(0);
         if self.recovering.as_ref().is_some_and(|recovering| recovering.is_later(term)) {
             self.join();

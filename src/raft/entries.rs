@@ -1,12 +1,13 @@
-//! [`EntryIndex`]: the index of a group's log. It has the position of each entry on disk, and keeps the last entries in memory.
+//! [`EntryIndex`]: maps each entry in a group's log to its position on disk, and caches the newest entries.
 //!
-//! The group's log owns it and changes both together. Followers that are nearly caught up and the state machine read entries from memory;
-//! older entries come from disk.
+//! The group's log owns the index and keeps it in sync. The state machine and nearly caught-up followers are served
+//! from the cache, while older entries are read from disk.
 //!
-//! **Invariants:** terms never decrease along the log. The entries in memory are the last ones, without a gap. **Asserted in** `push`.
-//! **Checked by** `memory_has_the_last_entries`.
+//! **Invariants:** terms never decrease along the log, and the cached entries are a contiguous suffix of it.
+//! **Asserted in** `push`. **Checked by** `memory_has_the_last_entries`.
 //!
-//! **Limits:** 24 bytes of memory for each entry, and [`RECENT_BYTES_MAX`] for their data, or less if the state machine says so.
+//! **Limits:** 24 bytes of memory per entry, plus up to [`RECENT_BYTES_MAX`] of cached data. The state machine may set
+//! a lower limit.
 
 use super::members::is_change;
 use super::types::{Entry, EntryId};
@@ -15,11 +16,12 @@ use crate::log::format::FRAME_BYTES;
 use ::bytes::Bytes;
 use std::collections::VecDeque;
 
-/// Bytes of data in memory. The last entry always stays, however long it is.
+/// Maximum size of the entry cache. The last entry is always cached, whatever its size.
 pub(super) const RECENT_BYTES_MAX: usize = if cfg!(test) { 256 } else { 64 << 20 };
-/// The limit until the state machine has named one. An open reads the whole log.
+/// Cache limit until the state machine sets one, needed because opening reads the whole log.
 const FIRST_RECENT_BYTES_MAX: usize = 1 << 20;
-/// After a truncation, the index keeps memory for this many times its entries, and counts at least [`CAPACITY_ENTRIES_MIN`] of them.
+/// After truncation, the index keeps capacity for this multiple of its length or of [`CAPACITY_ENTRIES_MIN`], whichever
+/// is larger.
 const CAPACITY_FACTOR: usize = 4;
 const CAPACITY_ENTRIES_MIN: usize = 1024;
 
@@ -41,7 +43,7 @@ impl EntryLocation {
     }
 }
 
-/// The index of a group's log, see the module.
+/// The disk positions of a group's entries, and a cache of the newest ones.
 #[derive(Debug)]
 pub(super) struct EntryIndex {
     /// The entry before the first one.
@@ -129,7 +131,8 @@ impl EntryIndex {
         self.changes.retain(|change| *change < index);
     }
 
-    /// Makes `base` the entry before the first one. The later entries stay only if the log has `base`: otherwise they follow another entry.
+    /// Moves the log base to `base`. Later entries are kept only if the log contains `base`, because otherwise they
+    /// belong to a divergent history.
     pub(super) fn move_base(&mut self, base: EntryId) {
         if self.term(base.index) == Some(base.term) {
             self.compact(base.index);

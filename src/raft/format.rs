@@ -1,50 +1,50 @@
-//! Format of the log that a node keeps for its groups.
+//! On-disk format of the Raft log that a node's groups share.
 //!
-//! The payload of each frame of the log is a list of records, back to back, little-endian. A frame survives whole or not at all, and one
-//! round of a node writes one frame.
+//! Each frame's payload is a sequence of little-endian records. Frames are atomic, and each round writes one frame.
 //!
 //! | size | field |
 //! |---|---|
-//! | 4 | number of the group, from 1 |
+//! | 4 | group ID, from 1 |
 //! | 1 | kind: 1 STATE, 2 ENTRIES; others are reserved and refused |
 //! | 3 | 0 |
-//! | ... | as the kind says |
+//! | ... | body, depending on the kind |
 //!
 //! STATE, the durable Raft state of a replica:
 //!
 //! | size | field |
 //! |---|---|
-//! | 8 | number of the replica: that of its node in the low 16 bits, the count of the node's earlier replicas above |
+//! | 8 | replica ID: the node ID in the low 16 bits, and the count of the node's earlier replicas above them |
 //! | 4 | generation of its data, from 1 |
 //! | 4 | 1 while the replica is recovering, else 0 |
 //! | 8, 8, 8 | term, vote (0 for none), commit index |
-//! | 8, 8 | index and term of the base: entries up to there are gone, and all are if it lies behind the last or another term stands there |
+//! | 8, 8 | base index and term: drops entries up to it, or all of them if it is past the end or its term differs |
 //!
-//! A STATE of term 0 is a *tombstone*. It begins an empty replica, and drops all earlier records of the group (D7).
+//! A STATE with term 0 is a *tombstone*. It starts an empty replica and discards the group's earlier records (D7).
 //!
-//! ENTRIES, which replace every entry from the first of them on:
+//! ENTRIES, which overwrites the log from its first index onward:
 //!
 //! | size | field |
 //! |---|---|
 //! | 8 | term of the entry before them |
 //! | 8 | index of the first |
-//! | 4 | how many, at least 1 |
+//! | 4 | entry count, at least 1 |
 //! | ... | each: term (8), kind (1: 0 DATA, 1 MEMBERS; others are reserved and refused), length (4), data |
 //!
-//! The data of MEMBERS changes the members of the group; without changes it ends their joint state:
+//! A MEMBERS entry holds a membership change. An empty change leaves joint consensus:
 //!
 //! | size | field |
 //! |---|---|
-//! | 8 | 0, `members`. No other data begins so |
+//! | 8 | 0, `members`. No other entry data has this prefix |
 //! | 1 | number of changes |
-//! | 1, 8 | each: new role (1 votes, 2 learns, 3 goes), number of the replica |
+//! | 1, 8 | each: new role (1 voter, 2 learner, 3 removed), replica ID |
 //!
-//! **Validity.** The frame has a checksum, so that anything else found here is damage which that has missed, or a program error. Entries
-//! continue those before them: their first index is at most one behind the last, and the term before them is the one that stands there.
-//! The log may begin anywhere: what is needed of the frames before is a STATE further on. The format evolves by new kinds.
+//! **Validity.** Frames are checksummed, so a malformed record means either undetected corruption or a bug. Entries
+//! must continue the log: the first index is at most one past the last, and the preceding term must match the log. The
+//! log may start at any frame, because a later STATE repeats whatever is needed from earlier ones. The format evolves
+//! by adding record kinds.
 //!
-//! Example: entry 2 of term 1 with the data `hi`, in group 1, is `01000000 02 000000 0100000000000000 0200000000000000 01000000
-//! 0100000000000000 00 02000000 6869`.
+//! Example: entry 2 of term 1 with the data `hi`, in group 1, is
+//! `01000000 02 000000 0100000000000000 0200000000000000 01000000 0100000000000000 00 02000000 6869`.
 
 use super::members::{MemberChange, is_change};
 use super::types::{Entry, EntryId, Generation, GroupId, HardState, ReplicaId};
@@ -54,9 +54,9 @@ use std::ops::Range;
 
 /// Bytes of a record before its body.
 const HEAD_BYTES: usize = 8;
-/// Bytes of a STATE with its head.
+/// Size of a STATE record, including its header.
 pub const STATE_BYTES: usize = HEAD_BYTES + 8 + 8 + 5 * 8;
-/// Bytes of an entry before its data.
+/// Size of an entry header.
 pub const ENTRY_HEAD_BYTES: usize = 13;
 const _: () = assert!(ENTRY_HEAD_BYTES == size_of::<u64>() + size_of::<u8>() + size_of::<u32>());
 
@@ -72,7 +72,7 @@ const MEMBERS: u8 = 1;
 pub struct State {
     /// The replica that it belongs to.
     pub replica: u64,
-    /// The copy of the data that belongs to the log.
+    /// The data generation that this log applies to.
     pub life: Generation,
     /// Whether the replica is recovering: it may have lost votes and acknowledgements, so no node relies on it yet.
     pub is_new: bool,
@@ -83,7 +83,7 @@ pub struct State {
 }
 
 impl State {
-    /// Returns the state of an empty `replica` that takes the place of all earlier ones of its node.
+    /// Returns the state of an empty `replica` that supersedes all earlier replicas on its node.
     pub fn tombstone(replica: ReplicaId, generation: Generation) -> State {
         State {
             replica: replica.0,

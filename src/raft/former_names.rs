@@ -1,4 +1,4 @@
-//! Methods under their names of the first release.
+//! Compatibility aliases for method names from the first release.
 
 use super::{Generation, GroupId, LeaderTerm, Members, Node, OnConfirmed, StoppedGroup, TargetMembership};
 use crate::base::Result;

@@ -1,16 +1,17 @@
-//! [`GroupShared`] and [`GroupDriver`]: one group on a node. Other threads see the [`GroupShared`], and the rounds drive the [`GroupDriver`].
+//! One Raft group on a node: [`GroupShared`] is visible to other threads, and [`GroupDriver`] is owned by the worker.
 //!
-//! One round serves all groups of a worker, see [`Node`](super::Node). It calls the functions of [`GroupDriver`] in this order:
+//! Each round serves all of a worker's groups (see [`Node`](super::Node)) and calls the [`GroupDriver`] in this order:
 //!
 //! ```text
 //! receive messages, tick -> propose staged writes -> begin_round, and one frame for all groups is written -> end_round
 //! ```
 //!
-//! **Leadership** lasts for a term, [`LeaderTerm`]. It begins when the node has applied every earlier entry. When it ends, the state machine
-//! learns of it before it gets an entry of another leader. A leader may also [transfer] it.
+//! **Leadership** lasts for one [`LeaderTerm`] and starts once the node has applied every earlier entry. When it ends,
+//! the state machine is notified before it sees an entry from another leader. A leader may also [transfer] it.
 //!
-//! **Write stalls.** No round waits for one. A leader applies its entries all the same, and its owner admits no more writes. A follower
-//! defers its entries, and reports that to the leader. Writers then wait too, if no majority is left without such followers.
+//! **Write stalls** never block a round. A stalled leader keeps applying entries while the layer above stops admitting
+//! writes. A stalled follower defers applying and tells the leader, where writers also wait if no quorum is possible
+//! without stalled followers.
 
 mod confirms;
 mod repair;
@@ -44,13 +45,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 const APPLY_AGAIN_TICKS: u32 = 10;
 /// Ticks for which a node with readers keeps its log short after the disk has refused it space.
 const THRIFT_TICKS: u32 = 50;
-/// Committed entries, and their bytes, that a follower buffers until the next tick: one batch applies as fast as one entry.
+/// Maximum count and size of the committed entries that a follower buffers until the next tick. Applying a batch is as
+/// fast as applying one entry.
 const HELD_ENTRIES: usize = 16;
 const HELD_BYTES: usize = 1 << 20;
-/// The most other members whose progress all threads see.
+/// Maximum number of peers whose progress is published to other threads.
 const MATCH_INDEXES_MAX: usize = 32;
 
-/// The state of a group that all threads see; 0 stands for none.
+/// Group state shared between threads. 0 means none.
 pub(super) struct GroupShared<E: Env> {
     pub(super) id: GroupId,
     /// The number of this node's replica.
@@ -80,10 +82,10 @@ pub(super) struct GroupShared<E: Env> {
     pub(super) members: Mutex<E, Members>,
     /// The last target membership.
     pub(super) target: Mutex<E, Option<TargetMembership>>,
-    /// The number of the last target with other members, and of the one that this leader has fulfilled.
+    /// Sequence numbers of the last target that changed the members, and of the last one that this leader reached.
     pub(super) target_number: AtomicU64,
     pub(super) settled: AtomicU64,
-    /// The program reads this replica even without a leader.
+    /// The application reads from this replica even without a leader.
     pub(super) has_readers: AtomicBool,
     /// The group keeps its log short on a full disk. That frees a file only if all groups of the node do so.
     pub(super) has_thrift: AtomicBool,
@@ -179,7 +181,7 @@ pub(super) struct GroupDriver<E: Env> {
     pub(super) lead: Option<LeaderTerm>,
     /// The last entry proposed, or the last one in the log when the leadership began.
     proposed: u64,
-    /// A change of the members waits until the staged writes are proposed.
+    /// A membership change is waiting for the staged writes to be proposed.
     pub(super) is_change_deferred: bool,
     pub(super) confirms: Confirms,
     /// A message has arrived for the next round.
@@ -225,8 +227,8 @@ impl<E: Env> GroupDriver<E> {
         }
     }
 
-    /// Replaces the replica by an empty one with a higher number, and adds its tombstone to `frame`. Once that is durable, the caller
-    /// [drops](Self::drop_former_data) the data.
+    /// Replaces the replica by an empty one with a higher number, and adds its tombstone to `frame`. Once that is
+    /// durable, the caller [drops](Self::drop_former_data) the data.
     ///
     /// # Errors
     /// As [`RaftCore::new`].
@@ -331,7 +333,8 @@ impl<E: Env> GroupDriver<E> {
         self.core.node_ended(node, self.group.id.index());
     }
 
-    /// Returns whether a round has work here other than the tick, and clears the mark of new messages. The caller must run that round.
+    /// Returns whether this group has work other than the tick, and clears the new-message flag. The caller must then
+    /// run the round.
     pub(super) fn take_input_mark(&mut self) -> bool {
         std::mem::take(&mut self.has_input) || self.confirms.queued_count() > 0
     }
@@ -453,9 +456,9 @@ impl<E: Env> GroupDriver<E> {
         }
     }
 
-    /// Proposes the staged writes if a caller has asked for confirmation, or if `always` is set. It also records what must happen before
-    /// the callers get their answers. `reserve` reserves space for an entry of the given size. Without space the node steps down: writers
-    /// learn that the outcome is unknown, and the other nodes can serve reads.
+    /// Proposes the staged writes if a caller has requested confirmation or `always` is set, and records what each
+    /// caller is waiting for. `reserve` reserves log space for an entry of the given size. If there is none, the node
+    /// steps down, so that writers see an unknown outcome and the other nodes can serve reads.
     ///
     /// # Errors
     /// The device fails.
@@ -513,7 +516,8 @@ impl<E: Env> GroupDriver<E> {
         self.core.begin(frame, &mut |message| group.send(message, catching_up, send))
     }
 
-    /// Continues once the frame is durable at `lsn`: sends the other messages, applies committed entries, and answers requests.
+    /// Continues once the frame is durable at `lsn`: sends the other messages, applies committed entries, and answers
+    /// requests.
     pub(super) fn end_round(
         &mut self,
         ready: PendingReady,
@@ -568,7 +572,8 @@ impl<E: Env> GroupDriver<E> {
         is_awaited || has_change || self.committed.len() >= HELD_ENTRIES || self.unapplied_bytes() >= HELD_BYTES
     }
 
-    /// Applies committed entries to the state machine. If the disk is full, or a follower has a write stall, a later tick tries again.
+    /// Applies committed entries to the state machine. If the disk is full, or a follower has a write stall, a later
+    /// tick tries again.
     fn apply(&mut self) -> Result<()> {
         let is_stalled = self.group.machine.is_stalled();
         self.core.set_stalled(is_stalled);
@@ -584,7 +589,7 @@ impl<E: Env> GroupDriver<E> {
 
     /// Applies the next committed entries in one batch. A full disk begins a pause instead.
     fn apply_batch(&mut self) -> Result<()> {
-        // A change of the members takes effect before the next entry, and an anchor is held before it.
+        // End the batch at a membership change or an anchor, since both must take effect before the next entry.
         let ends_batch = |entry: &Entry| is_change(&entry.data) || self.is_anchor(entry);
         let count = self.committed.iter().position(ends_batch).map_or(self.committed.len(), |at| at + 1);
         let batch = &self.committed[..count];

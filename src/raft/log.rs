@@ -1,17 +1,19 @@
-//! The Raft state and entries of all groups of a node, in one segmented log.
+//! One segmented log that stores the Raft state and entries for all groups on a node.
 //!
 //! ```text
 //! group.stage(..) for each group with new state -> ONE frame -> log.write(frame) -> group.written(..)
 //! ```
 //!
-//! Each round of the node writes one frame: its hard states and entries survive together or not at all (D3). The frame is synced before any
-//! message that depends on it leaves (D1). The rounds of a group own its [`GroupLog`]; all threads share the [`NodeLog`].
+//! Each round writes one frame, so its hard states and entries are persisted atomically (D3). The frame is synced
+//! before any message that depends on it is sent (D1). Each [`GroupLog`] is owned by the group's worker, while the
+//! [`NodeLog`] is shared between threads.
 //!
-//! **Truncation.** Groups belong to *workers*, and one thread runs the rounds of a worker. When a worker needs nothing more of a file, it
-//! appends the states of its groups with their new bases, and syncs them. Then everything before the remaining entries and those states can
-//! be deleted. So an idle group never keeps old files. Whole files are deleted, so the log can begin anywhere.
+//! **Truncation.** Each group belongs to a single-threaded *worker*. When a worker no longer needs a segment, it
+//! appends and syncs the state of all its groups with their new bases. Everything before those states and the remaining
+//! entries can then be deleted, so an idle group never pins old segments. Because whole segments are deleted, the log
+//! can start at any frame.
 //!
-//! **A full disk.** The last file may hold most of the log. When its entries are not needed, the log begins another one.
+//! **Full disk.** The active segment may hold most of the log, so the log rolls over once its entries are not needed.
 //!
 //! **Limits:** opening reads the whole log.
 
@@ -44,7 +46,8 @@ const AHEAD_BYTES_MAX: u64 = 1 << 20;
 const AHEAD_PART: u64 = 16;
 /// The fraction of it that is reserved for votes and terms.
 const VOTES_PART: usize = 4;
-/// A log that was opened on a full disk has only 64 KiB. So entries up to this size, such as deletes, leave less for votes and terms.
+/// A log opened on a full disk has only 64 KiB, so entries up to this size (deletes, for example) may leave a smaller
+/// reserve for votes and terms.
 const SHORT_BYTES: usize = 32 << 10;
 const SHORT_VOTES_BYTES: usize = 8 << 10;
 
@@ -168,10 +171,11 @@ impl<E: Env> NodeLog<E> {
         NodeLog::open_with(env, dir, log_config, None, None)
     }
 
-    /// Opens the log in `dir`, or creates one, which `keys` encrypt. With a `base`, the groups of a new log begin after that entry.
+    /// Opens or creates the log in `dir`, encrypted with `keys`. If `base` is set, a new log's groups start after it.
     ///
     /// # Errors
-    /// A key is missing, the log is damaged, or belongs to another node or another number of groups, or the device fails.
+    /// Fails if an encryption key is missing, if the log is corrupt or belongs to a different node or group count, or
+    /// on an I/O error.
     pub(super) fn open_with(
         env: &E,
         dir: &Path,
@@ -229,7 +233,8 @@ impl<E: Env> NodeLog<E> {
         Ok(())
     }
 
-    /// Begins a later group of `worker`, whose data is that of `generation`. From then on only programs that know the group can open the log.
+    /// Starts one of the deferred groups of `worker`, using the data in `generation`. Afterwards, only binaries that
+    /// know about the group can open the log.
     ///
     /// # Errors
     /// As [`write`](Self::write).
@@ -300,8 +305,8 @@ impl<E: Env> NodeLog<E> {
     /// The frame survives a power loss once the call returns.
     ///
     /// # Errors
-    /// The disk is full, or there is no file descriptor left: the caller may write the frame again, and a second copy does no harm. If the
-    /// device fails, its contents are unknown, and the node must stop (D4).
+    /// If the disk is full or file descriptors are exhausted, the caller may retry, since a duplicate frame is
+    /// harmless. After an I/O error the log's contents are unknown and the node must stop (D4).
     pub(super) fn write(&self, frame: &[u8]) -> Result<Lsn> {
         if frame.is_empty() {
             return Ok(Lsn(0));
@@ -348,8 +353,8 @@ impl<E: Env> NodeLog<E> {
         Ok(appended.lsn)
     }
 
-    /// Drops the entries of the `groups` of `worker`, each up to its index. It does so only if that frees a file, and there is space to
-    /// record it.
+    /// Drops entries up to the given index for each of the `groups` of `worker`, but only if that frees a segment and
+    /// there is space to record it.
     ///
     /// # Errors
     /// The device fails.
@@ -374,7 +379,7 @@ impl<E: Env> NodeLog<E> {
             self.wants_roll.store(true, Ordering::Relaxed);
         }
 
-        // New bases cost a sync, which pays only if the worker leaves a file.
+        // New bases cost a sync, which is only worthwhile if the worker releases a segment.
         let mut boundaries = files.iter().skip(1).map(|file| file.base_lsn.0);
         let last_passed = boundaries.rfind(|boundary| *boundary <= needed);
         let frees_file = last_passed.is_some_and(|boundary| boundary > self.needed[worker].load(Ordering::Acquire));
@@ -392,8 +397,8 @@ impl<E: Env> NodeLog<E> {
         Ok(())
     }
 
-    /// Syncs the state of each group, with its index as the new base. Idle groups get one too, since their last state may lie in a file
-    /// that is deleted. On a full disk nothing changes.
+    /// Syncs the state of each group, with its index as the new base. Idle groups get one too, since their last state
+    /// may lie in a file that is deleted. On a full disk nothing changes.
     fn move_bases(&self, groups: &mut [(&mut GroupLog<E>, u64)]) -> Result<()> {
         let mut frame = Vec::new();
         for (group, index) in groups.iter_mut() {
@@ -479,8 +484,8 @@ impl<E: Env> GroupLog<E> {
         }
     }
 
-    /// Returns the log of an empty `replica` that takes the place of this one, and adds its tombstone to `frame`. The frame must be durable
-    /// before any other one of the group, and before the data of this log is dropped (D7).
+    /// Returns the log of an empty `replica` that takes the place of this one, and adds its tombstone to `frame`. The
+    /// frame must be durable before any other one of the group, and before the data of this log is dropped (D7).
     pub(super) fn successor(&self, frame: &mut Vec<u8>, replica: ReplicaId, generation: Generation) -> GroupLog<E> {
         assert!(generation > self.state.life && self.staged.is_none(), "{generation:?} behind {:?}", self.state);
 
@@ -506,7 +511,7 @@ impl<E: Env> GroupLog<E> {
         Error::corruption(&self.dir, self.log.end().0, what)
     }
 
-    /// Returns whether a segment is damaged. Truncation repairs that.
+    /// Returns whether a segment is corrupt. Truncating past it repairs the log.
     pub(super) fn is_damaged(&self) -> bool {
         self.log.damage().is_some()
     }
@@ -526,7 +531,7 @@ impl<E: Env> GroupLog<E> {
         self.has_begun
     }
 
-    /// Sets the copy of the data for a group that has not begun.
+    /// Sets the data generation for a group that has not started.
     pub(super) fn set_generation(&mut self, generation: Generation) {
         assert!(!self.has_begun);
         self.state.life = generation;
@@ -537,7 +542,7 @@ impl<E: Env> GroupLog<E> {
         ReplicaId(self.state.replica)
     }
 
-    /// Returns the copy of the data that belongs to the log.
+    /// Returns the data generation that this log applies to.
     pub(super) fn generation(&self) -> Generation {
         self.state.life
     }
@@ -571,7 +576,7 @@ impl<E: Env> GroupLog<E> {
     pub(super) fn index_before_last(&self, bytes: u64) -> u64 {
         let position = self.log.end().0.saturating_sub(bytes);
 
-        // Search by halves: positions grow with the index.
+        // Binary search: positions increase with the index.
         let mut low = self.entries.base().index;
         let mut high = self.entries.last().index;
         while low < high {
@@ -594,14 +599,14 @@ impl<E: Env> GroupLog<E> {
         }
     }
 
-    /// Adds a hard state to `frame`, and `entries`, which replace all from the first of them on. Both take effect once they are
-    /// [written](Self::written).
+    /// Adds a hard state and `entries` to `frame`, overwriting the log from the first entry onward. Both take effect
+    /// once [written](Self::written).
     pub(super) fn stage(&mut self, frame: &mut Vec<u8>, hard_state: Option<HardState>, entries: Vec<Entry>) {
         self.put(frame, hard_state.map(|hard| State { hard, ..self.state }), entries);
     }
 
-    /// As [`stage`](Self::stage), for an installed snapshot: the log restarts after `base` with the data of `generation`, which is durable
-    /// (D6).
+    /// As [`stage`](Self::stage), for an installed snapshot: the log restarts after `base` with the data of
+    /// `generation`, which is durable (D6).
     pub(super) fn stage_restored(
         &mut self,
         frame: &mut Vec<u8>,
@@ -701,7 +706,7 @@ impl<E: Env> GroupLog<E> {
         Ok(found)
     }
 
-    /// Reads the data of an entry that is not in memory. Damage marks its segment.
+    /// Reads an uncached entry's data from disk, and flags the segment if it is corrupt.
     fn read_from_disk(&self, location: EntryLocation) -> Result<Bytes> {
         let data = insist(|| self.read_at(location));
         if let Err(error) = &data {
@@ -710,7 +715,7 @@ impl<E: Env> GroupLog<E> {
         data
     }
 
-    /// Opens a file of the log, and waits for a file descriptor if there is none: without its entries no group makes progress.
+    /// Opens a segment, retrying while file descriptors are exhausted, because no group can progress without it.
     fn open_segment(&self, number: u64) -> Result<Arc<SegmentReader<E>>> {
         for _ in 0..OPENS_MAX {
             match self.log.open_segment(number) {

@@ -1,4 +1,4 @@
-//! [`StateMachine`]: the data that a group replicates, as the rounds of a node see it, and the outcome of requests for confirmation.
+//! The [`StateMachine`] trait that a Raft group replicates, and the outcomes of confirmation requests.
 
 use super::members::Members;
 use super::types::{Entry, EntryId, Generation};
@@ -12,7 +12,7 @@ pub use self::{
     Confirmation as Fate, LeaderTerm as Lead, OnConfirmed as Answer, SnapshotReader as Held, not_leader as lost,
 };
 
-/// The term that a node leads. No other node leads the same term.
+/// A term in which this node is the leader. Each term has at most one leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LeaderTerm(pub u64);
 
@@ -25,10 +25,10 @@ pub enum Confirmation {
     Lost,
 }
 
-/// Receives the outcome. It runs on the thread of the rounds and must not block.
+/// Callback that receives the outcome. It runs on the Raft worker thread and must not block.
 pub type OnConfirmed = Box<dyn FnOnce(Confirmation) + Send>;
 
-/// The data that a group replicates. Rounds call it, one call at a time, unless a method says otherwise.
+/// The state that a group replicates. The Raft worker calls one method at a time, unless a method says otherwise.
 pub trait StateMachine: Send + Sync + 'static {
     /// Switches to the data of `generation`, and drops all other generations.
     ///
@@ -36,8 +36,8 @@ pub trait StateMachine: Send + Sync + 'static {
     /// The device fails.
     fn switch_to(&self, generation: Generation) -> Result<()>;
 
-    /// Returns the last entry applied to `generation`, or the default for none. Entries lost in a crash are applied again. Any thread may
-    /// call it.
+    /// Returns the last entry applied to `generation`, or the default for none. Entries lost in a crash are applied
+    /// again. Any thread may call it.
     ///
     /// # Errors
     /// The device fails.
@@ -58,8 +58,8 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Returns a generation that was never used. The background thread calls it.
     fn new_life(&self) -> Generation;
 
-    /// Adds a part returned by [`SnapshotReader::read`] to `generation`. Returns where the next part begins, or none at the end. By then
-    /// all parts must be durable. The background thread calls it.
+    /// Adds a part returned by [`SnapshotReader::read`] to `generation`. Returns where the next part begins, or none at
+    /// the end. By then all parts must be durable. The background thread calls it.
     ///
     /// # Errors
     /// The part is malformed, or the device fails or is full.
@@ -71,10 +71,10 @@ pub trait StateMachine: Send + Sync + 'static {
     /// The device fails. The next [`switch_to`](Self::switch_to) drops the rest.
     fn forget(&self, generation: Generation) -> Result<()>;
 
-    /// Prepares for an entry of another node, before the log has it.
+    /// Prepares for an entry received from another node, before it is appended to the log.
     ///
     /// # Errors
-    /// There is no space or no file descriptor: the entry arrives again. After any other error the node stops.
+    /// If disk space or file descriptors run out, the entry is redelivered. Any other error stops the node.
     fn admit(&self, _: &Entry) -> Result<()> {
         Ok(())
     }
@@ -82,7 +82,7 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Applies committed entries in order, all or none. Entries without data belong to Raft itself.
     ///
     /// # Errors
-    /// There is no space or no file descriptor: the caller tries again. The device fails: the node stops.
+    /// If disk space or file descriptors run out, the caller retries. An I/O error stops the node.
     fn apply(&self, entries: &[Entry]) -> Result<()>;
 
     /// Returns whether [`apply_with`](Self::apply_with) records the members, so that they may change.
@@ -90,7 +90,8 @@ pub trait StateMachine: Send + Sync + 'static {
         false
     }
 
-    /// Returns the members that were recorded with the [applied](Self::applied) entry of `generation`; none if no entry was applied.
+    /// Returns the members that were recorded with the [applied](Self::applied) entry of `generation`; none if no entry
+    /// was applied.
     ///
     /// # Errors
     /// The device fails.
@@ -98,8 +99,8 @@ pub trait StateMachine: Send + Sync + 'static {
         Ok(None)
     }
 
-    /// As [`apply`](Self::apply), which it replaces. The group has these `members` as of the last entry. Record them in the batch that also
-    /// records its index: no crash may separate them (D8).
+    /// Called in place of [`apply`](Self::apply), with the group's `members` as of the last entry. Store them in the
+    /// same batch as the applied index so that a crash cannot separate the two (D8).
     ///
     /// # Errors
     /// As [`apply`](Self::apply).
@@ -107,21 +108,22 @@ pub trait StateMachine: Send + Sync + 'static {
         self.apply(entries)
     }
 
-    /// Returns the next entry to propose, if writes were staged in this leader's term. The caller repeats the call until it returns none.
+    /// Returns the next entry to propose, if writes were staged in this leader's term. The caller repeats the call
+    /// until it returns none.
     fn staged(&self, lead: LeaderTerm) -> Option<Vec<u8>>;
 
-    /// Reports that this node begins to lead, and that its next entry gets `next_index`.
+    /// Reports that this node has become leader and that its next entry will have `next_index`.
     #[doc(hidden)]
     fn lead_begins(&self, _next_index: u64) {}
 
-    /// Takes the next index for an entry of Raft itself. Returns false while staged writes rely on getting that index.
+    /// Claims the next index for a Raft-internal entry. Returns false while staged writes rely on getting that index.
     #[doc(hidden)]
     fn yield_index(&self) -> bool {
         true
     }
 
-    /// Reports that writes cannot commit for lack of disk space, or, with `Ok`, that they can again. In between, stage only writes that
-    /// free space. Any thread may call it.
+    /// Reports that writes cannot commit for lack of disk space, or, with `Ok`, that they can again. In between, stage
+    /// only writes that free space. Any thread may call it.
     fn has_room(&self, _: Result<()>) {}
 
     /// Returns whether the disk is nearly full. The log then keeps no entries for lagging nodes.
@@ -130,28 +132,31 @@ pub trait StateMachine: Send + Sync + 'static {
         false
     }
 
-    /// Reports the memory that the log of this group takes, and returns how many bytes of entries it may keep there.
+    /// Reports the memory used by this group's log, and returns how many bytes of entries it may cache.
     #[doc(hidden)]
     fn share_memory(&self, _held_bytes: usize) -> usize {
         usize::MAX
     }
 
-    /// Returns whether the data takes further entries only at the cost of memory. A follower then puts them off, and tells its leader.
+    /// Returns whether the state machine is in a write stall, where further entries only accumulate in memory. A
+    /// stalled follower defers them and notifies its leader.
     #[doc(hidden)]
     fn is_stalled(&self) -> bool {
         false
     }
 
-    /// Reports that the leadership `lead` is lost. Discard the writes staged since; entries of other leaders may follow.
+    /// Reports that the leadership `lead` is lost. Discard the writes staged since; entries of other leaders may
+    /// follow.
     fn lost(&self, lead: LeaderTerm);
 }
 
 /// A snapshot of a state machine.
 pub trait SnapshotReader: Send + Sync {
-    /// Reads about 1 MiB from the position that [`StateMachine::restore`] returned, or from the beginning if `from` is empty.
+    /// Reads about 1 MiB from the position that [`StateMachine::restore`] returned, or from the beginning if `from` is
+    /// empty.
     ///
     /// # Errors
-    /// The device fails, or the data at that position is damaged. Damage further on only ends the part early.
+    /// Fails on an I/O error or corruption at the start position. Corruption further on only ends the chunk early.
     fn read(&self, from: &[u8]) -> Result<Bytes>;
 }
 

@@ -1,13 +1,14 @@
-//! [`Members`]: the replicas of a group and their roles. An entry of the log changes them, a `MemberChange`.
+//! [`Members`]: a group's replicas and their roles, which change through `MemberChange` log entries.
 //!
 //! ```text
 //! voters 1 2 3 -> add learner 4 -> joint state: majorities of 1 2 3 and of 1 2 4 -> voters 1 2 4
 //! ```
 //!
-//! A new replica learns first (D14): it gets all data, and no majority counts it. Then one change replaces the voters by way of a *joint state*,
-//! in which each decision needs a majority of the former voters and one of the next. A change without roles ends that state.
+//! A new replica starts as a learner (D14), which receives all data but does not count toward a quorum. A single change
+//! then replaces the voters using *joint consensus*, during which every decision needs a majority of both the outgoing
+//! and the incoming voters. An empty change leaves the joint state.
 //!
-//! **Invariant:** the crate `raft` derives the same members from each change; `core` compares both. **Checked by**
+//! **Invariant:** the `raft` crate derives the same membership from each change, which `core` verifies. **Checked by**
 //! `a_change_that_no_leader_appends_is_an_error` and `members_change_and_nothing_is_lost`.
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", 4.3.
@@ -21,22 +22,22 @@ use std::collections::{BTreeMap, BTreeSet};
 #[doc(hidden)]
 pub use self::TargetMembership as Wish;
 
-/// A voter. In a joint state, one that votes after it too.
+/// A voter. During joint consensus, an incoming voter.
 const VOTES: u8 = 1;
 /// Gets all data, and does not vote.
 const LEARNS: u8 = 2;
-/// Has a vote among the former voters, until the joint state ends.
+/// An outgoing voter, until the joint state ends.
 const VOTED: u8 = 4;
-/// A former voter that learns from the end of the joint state on.
+/// An outgoing voter that becomes a learner when the joint state ends.
 const LEARNS_LATER: u8 = 8;
-/// The two sums of roles that a replica can have, both in a joint state.
+/// The two valid role combinations, which only occur during joint consensus.
 const STAYS_VOTER: u8 = VOTED | VOTES;
 const BECOMES_LEARNER: u8 = VOTED | LEARNS_LATER;
 
-/// Begins the data of an entry that changes the members. A state machine never proposes such data.
+/// Prefix of a membership change entry. A state machine never proposes data with this prefix.
 const CHANGE: &[u8] = b"\0members";
 
-/// The replicas of a group as of an entry of its log.
+/// A group's membership as of a log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
     roles: BTreeMap<ReplicaId, u8>,
@@ -44,7 +45,7 @@ pub struct Members {
 }
 
 impl Members {
-    /// Returns the members with which the nodes `1..=nodes` begin a group.
+    /// Returns the initial membership, in which nodes `1..=nodes` are voters.
     pub fn initial(nodes: u64) -> Members {
         Members { roles: (1..=nodes).map(|node| (ReplicaId(node), VOTES)).collect(), changed_at: 0 }
     }
@@ -56,7 +57,7 @@ impl Members {
         roles.values().all(is_known).then_some(Members { roles, changed_at })
     }
 
-    /// Lists the replicas, each with the sum of its roles: 1 votes, 2 learns, 4 votes until the joint state ends, 8 learns from then on.
+    /// Lists the replicas with their role bits: 1 voter, 2 learner, 4 outgoing voter, 8 learner after the joint state.
     pub fn roles(&self) -> impl ExactSizeIterator<Item = (ReplicaId, u8)> + '_ {
         self.roles.iter().map(|(replica, role)| (*replica, *role))
     }
@@ -70,27 +71,27 @@ impl Members {
         self.roles.keys().copied()
     }
 
-    /// Lists the voters; in a joint state, the next ones.
+    /// Lists the voters. During joint consensus, these are the incoming voters.
     pub fn voters(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         self.with(VOTES)
     }
 
-    /// Lists the former voters in a joint state. There are none otherwise.
+    /// Lists the outgoing voters. Empty except during joint consensus.
     pub fn former_voters(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         self.with(VOTED)
     }
 
-    /// Lists the replicas that get all data and do not vote.
+    /// Lists the learners, which receive all data but do not vote.
     pub fn learners(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         self.with(LEARNS)
     }
 
-    /// Lists the former voters that learn once the joint state ends.
+    /// Lists the outgoing voters that become learners when the joint state ends.
     pub(super) fn next_learners(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         self.with(LEARNS_LATER)
     }
 
-    /// Returns whether decisions need two majorities.
+    /// Returns whether the group is in joint consensus, where decisions need two majorities.
     pub fn is_joint(&self) -> bool {
         self.former_voters().next().is_some()
     }
@@ -100,12 +101,12 @@ impl Members {
         self.roles.contains_key(&replica)
     }
 
-    /// Returns whether `replica` votes, also after a joint state.
+    /// Returns whether `replica` is a voter and will remain one after any joint state ends.
     pub fn votes(&self, replica: ReplicaId) -> bool {
         self.roles.get(&replica).is_some_and(|role| role & VOTES != 0)
     }
 
-    /// Returns the index of the entry that changed the members last; 0 if none did.
+    /// Returns the index of the last membership change, or 0 if there was none.
     pub fn changed_at(&self) -> u64 {
         self.changed_at
     }
@@ -123,8 +124,8 @@ impl Members {
             && same(self.learners().collect(), &target.learners)
     }
 
-    /// Returns whether a leader of these members may append `change`: it names each replica once, leaves a voter, and ends a joint state if
-    /// and only if there is one.
+    /// Returns whether `change` is valid for this membership: it names each replica once, keeps at least one voter, and
+    /// ends a joint state if and only if there is one.
     pub(super) fn allow(&self, change: &MemberChange) -> bool {
         let named: BTreeSet<ReplicaId> = change.0.iter().map(|(replica, _)| *replica).collect();
         let is_well_formed = named.len() == change.0.len() && !named.contains(&ReplicaId(0));
@@ -144,13 +145,13 @@ impl Members {
                 *role = if *role & LEARNS_LATER != 0 { LEARNS } else { *role & !VOTED };
             }
         } else if change.is_joint() {
-            // The present voters become the former ones.
+            // The current voters become the outgoing voters.
             for role in roles.values_mut().filter(|role| **role & VOTES != 0) {
                 *role |= VOTED;
             }
         }
 
-        // A former voter keeps that vote until the joint state ends, whatever its new role is.
+        // An outgoing voter keeps its vote until the joint state ends, whatever its new role is.
         for (replica, new_role) in &change.0 {
             let role = roles.entry(*replica).or_default();
             let voted = *role & VOTED;
@@ -174,8 +175,9 @@ pub struct TargetMembership {
     pub voters: Vec<ReplicaId>,
     /// The replicas that get all data and do not vote.
     pub learners: Vec<ReplicaId>,
-    /// The highest [count](ReplicaId::count) that any replica had when the target was set. A member with a higher one shows that the target
-    /// is out of date, and a leader then waits for a newer one. `None` if replicas are not counted.
+    /// The highest [count](ReplicaId::count) that any replica had when the target was set. A member with a higher one
+    /// shows that the target is out of date, and a leader then waits for a newer one. `None` if replicas are not
+    /// counted.
     pub count_max: Option<u64>,
 }
 
@@ -201,7 +203,7 @@ impl TargetMembership {
         self.count_max.is_some_and(|count_max| members.all().any(|replica| replica.count() > count_max))
     }
 
-    /// Returns a target replica that is no member yet.
+    /// Returns a target replica that is not a member yet.
     pub(super) fn missing(&self, members: &Members) -> Option<ReplicaId> {
         self.all().find(|replica| !members.contains(*replica))
     }
@@ -230,7 +232,7 @@ impl NewRole {
     const ALL: [NewRole; 3] = [NewRole::Votes, NewRole::Learns, NewRole::Goes];
 }
 
-/// A change of the members: the new role of each replica that it names. See [`mod@format`](super::format) for its bytes.
+/// A membership change: a new role for each listed replica. See [`mod@format`](super::format) for the encoding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct MemberChange(pub(super) Vec<(ReplicaId, NewRole)>);
 
@@ -265,7 +267,7 @@ impl MemberChange {
         out
     }
 
-    /// Reads the data of an entry. Returns `None` if it is no change, or malformed.
+    /// Decodes an entry's data. Returns `None` if it is malformed or not a membership change.
     pub(super) fn decode(data: &[u8]) -> Option<MemberChange> {
         let mut from = Decoder::new(data.strip_prefix(CHANGE)?);
         let count = from.u8()?;
@@ -280,7 +282,7 @@ impl MemberChange {
     }
 }
 
-/// Returns the entry as state machines see it: a change of the members is Raft's own, and has no data.
+/// Returns the entry as state machines see it. Membership changes are internal to Raft, so their data is removed.
 pub(super) fn without_change(entry: Entry) -> Entry {
     if is_change(&entry.data) { Entry { data: Bytes::new(), ..entry } } else { entry }
 }
@@ -290,7 +292,7 @@ pub(super) fn is_change(data: &[u8]) -> bool {
     data.starts_with(CHANGE)
 }
 
-/// An event at a replica. The checkers of the simulator get it in a pair, after its group.
+/// A membership event on a replica. The simulator's checkers receive it as a (group, event) pair.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub enum MemberEvent {

@@ -1,21 +1,22 @@
-//! Layer 3: Raft. Nodes agree on the order of entries in each of many groups, and never lose a committed entry.
+//! Layer 3: multi-group Raft. Nodes agree on the order of entries in each group and never lose a committed entry.
 //!
-//! Entries are plain bytes here. A [`StateMachine`] gives them their meaning, and a [`Net`](crate::env::Net) carries the messages.
+//! Entries are opaque bytes in this layer. A [`StateMachine`] interprets them, and a [`Net`](crate::env::Net) carries
+//! the messages. An entry is applied once it is both committed and locally durable.
 //!
 //! | file | content |
 //! |---|---|
-//! | [`node`] | the calls of a node's owner |
-//! | `node/round`, `node/worker`, `outbox` | the rounds of all groups: receive messages, propose, write, commit, apply |
-//! | `node/background` | the work that rounds need not wait for: files of the log, flushes, snapshots |
-//! | `group` | the part of one group in a round: leadership and its transfer, requests for confirmation, truncation |
-//! | [`machine`] | the interface of the replicated data |
-//! | `pin`, `succession` | a transfer of the leadership waits for work in progress; the election after a leader's process has ended |
-//! | `core`, `convert` | the algorithm, by the crate `raft`, with guards around it |
-//! | [`members`], `reconfigure` | the replicas of a group, and how its leader changes them |
-//! | `bootstrap` | the log of the node that has the data with which a cluster begins |
+//! | [`node`] | the node's public API |
+//! | `node/round`, `node/worker`, `outbox` | worker *rounds*: receive, propose, write, commit, apply |
+//! | `node/background` | background work: log segments, flushes, snapshots |
+//! | `group` | per-group work in a round: leadership, transfers, confirmation requests, truncation |
+//! | [`machine`] | the state machine trait |
+//! | `pin`, `succession` | delaying a leadership transfer for in-flight work; fast failover when a leader exits |
+//! | `core`, `convert` | a guarded wrapper around the `raft` crate (raft-rs) |
+//! | [`members`], `reconfigure` | group membership and membership changes |
+//! | `bootstrap` | creates the log for the node that holds a new cluster's seed data |
 //! | `recovering` | recovery of a replica that has lost its log, or never had one |
-//! | `core/repair`, `group/repair` | a replica with damaged data gets a copy, while it goes on logging and voting |
-//! | `group/splice`, `snapshot/relay` | a snapshot from the readable parts of several damaged replicas |
+//! | `core/repair`, `group/repair` | resyncs a corrupt replica while it keeps appending and voting |
+//! | `group/splice`, `snapshot/relay` | assembles a snapshot from the readable parts of several corrupt replicas |
 //! | `log`, `replay`, `entries`, [`mod@format`] | durable state: terms, votes and entries of all groups, in one log |
 //! | `stopped` | reads the log of a stopped node |
 //! | `snapshot` | sends snapshots to nodes that are too far behind for entries |
@@ -23,41 +24,40 @@
 //!
 //! **Rules**, which comments cite by number:
 //!
-//! - D1: no vote, vote request or acknowledgement leaves before the state that it depends on is synced. A leader counts itself only then.
-//! - D3: a vote or term and the entries of the same round lie in one frame.
+//! - D1: no vote, vote request or acknowledgement is sent before the state it depends on is synced. A leader counts
+//!   itself toward the quorum only after that sync.
+//! - D3: a round's term, vote and entries are written in one frame.
 //! - D4: a failed write or sync stops the node. A full disk only makes it refuse entries.
-//! - D5: the batch that applies entries also records the index of the last one. The log is truncated only up to the index that the state
-//!   machine has made durable.
-//! - D6: a snapshot is durable, under a new generation, before the log names that generation.
-//! - D7: a replica that has lost or dropped its log gets a successor under a new number. The tombstone with that number is synced before
-//!   any data is deleted. No message creates a replica.
-//! - D8: the members are part of the applied state. A frame in which the commit index passes a change of the members also has the STATE
-//!   that shows it. The change takes effect after that, so a replica that confirms a later change never forgets that this one is committed.
-//! - D10: when the outcome of a request is unknown, the client loses its connection. It gets no error that it would retry.
+//! - D5: the batch that applies entries also records the index of the last one. The log is truncated only up to the
+//!   index that the state machine has made durable.
+//! - D6: a snapshot is durable under a new generation before the log refers to that generation.
+//! - D7: a replica that has lost or dropped its log is replaced by one with a new ID. The tombstone with that ID is
+//!   synced before any data is deleted. Messages never create replicas.
+//! - D8: membership is part of the applied state. The frame in which the commit index passes a membership change also
+//!   holds a STATE that records this. The change takes effect afterwards, so a replica that acknowledges a later change
+//!   never forgets that this one is committed.
+//! - D10: when a request's outcome is unknown, the client is disconnected rather than sent an error it would retry.
+//! - D13: a replica votes and campaigns only after it has a snapshot that lists it as a member.
+//! - D14: a new member starts as a learner. Only one change is in progress at a time, and no leader removes itself.
+//! - D16: a change is complete once a majority of voters know it is committed. Only then may the next one start or a
+//!   removed member be deleted, because otherwise a single later failure could halt the group permanently.
 //!
-//! - D13: a replica votes and starts elections only after it has a snapshot whose members name it.
-//! - D14: a new member learns before it votes. One change is under way at a time, and no leader removes itself.
-//! - D16: a change is finished once a majority of the voters knows that it is committed. Only then does the next one begin, and only then
-//!   may a former member be deleted. Otherwise a single later death could stop the group for good.
-//!
-//! The state machine gets an entry once it is committed, and durable here.
-//!
-//! **To change the members** of a group while it serves:
+//! **Online membership changes** use these calls:
 //!
 //! | call | effect |
 //! |---|---|
-//! | [`Node::open`] with [`NodeConfig::nodes`] 0 | an empty node, which may join groups. Its number is new to the cluster |
-//! | [`Node::set_target`] at all nodes, and after each start | the leader brings the members to the [`TargetMembership`], step by step |
-//! | [`Node::members`] | the present [`Members`]: voters, learners, and whether two majorities decide |
-//! | [`Node::settled`] | the members match the target: nodes that are no members any more may be closed and deleted |
+//! | [`Node::open`] with [`NodeConfig::nodes`] 0 | opens an empty node that can join groups; its ID must be new |
+//! | [`Node::set_target`] on all nodes, and after each restart | the leader steps toward the [`TargetMembership`] |
+//! | [`Node::members`] | the current [`Members`]: voters, learners, and whether the group is in joint consensus |
+//! | [`Node::settled`] | the members match the target, so removed nodes can be closed and deleted |
 //! | [`Node::renew`] | a node that stays drops its replica of one group, or prepares a new one |
 //!
-//! To replace a dead node, set a target with a new one instead: a majority of the voters is enough. The [`Net`](crate::env::Net) must reach
-//! every node that is named by a target or sends messages.
+//! To replace a dead node, set a target that lists a new node in its place, which only needs a majority of voters. The
+//! [`Net`](crate::env::Net) must reach every node that appears in a target or sends messages.
 //!
-//! **Limits.** Until the members of a group first change, an initial node with an emptied directory takes part
-//! again once it has reached all others; later it must join as a new node. A node with an older copy of its directory must not take part:
-//! the transport refuses it by [`Node::identity`].
+//! **Limits.** Before a group's first membership change, an initial node whose directory was wiped can rejoin once it
+//! has contacted all the others. After that, it must join as a new node. A node restored from a stale copy of its
+//! directory must not participate, and the transport rejects it using [`Node::identity`].
 
 mod bootstrap;
 mod convert;
@@ -105,7 +105,7 @@ pub use self::{
     types::{Life, Mark},
 };
 
-/// Coverage marks of this layer; a campaign that never reaches one of them fails.
+/// This layer's coverage points. A simulation campaign fails if it misses any of them.
 pub const MARKS: &[&str] = &["raft.log_cut", "raft.replica_renewed", "raft.snapshot_offered", "raft.snapshot_taken"];
 
 /// Bugs that a test can switch on in this layer, each with its effect.

@@ -1,25 +1,28 @@
-//! [`Node`]: a node's replicas of all groups. It works in rounds: receive messages, write one frame, send replies, apply committed entries.
+//! [`Node`]: hosts one replica of each group. It works in *rounds*, each of which receives messages, writes one log
+//! frame, sends replies and applies committed entries.
 //!
-//! Groups belong to [Raft workers](NodeConfig::lanes). One thread for each worker calls [`Node::run`], and another thread calls
-//! [`Node::run_background`]. A simulator calls [`Node::round`] and [`Node::background_round`] itself. Any thread may call the other
-//! methods, which never wait for a device.
+//! Groups are divided among [Raft workers](NodeConfig::lanes). One thread per worker calls [`Node::run`], and one more
+//! calls [`Node::run_background`]. A simulator calls [`Node::round`] and [`Node::background_round`] directly. The other
+//! methods can be called from any thread and never block on disk I/O.
 //!
 //! ```text
-//! round  receive messages, tick -> propose the staged writes of each group as ONE entry -> send the leaders' messages
-//!        -> write ONE frame for all groups, one sync -> send the other messages -> apply committed entries -> answer requests
+//! round  receive messages, tick -> propose each group's staged writes as ONE entry -> send the leaders' messages
+//!        -> write and sync ONE frame for all groups -> send the other messages -> apply -> answer requests
 //! ```
 //!
-//! **Confirmation.** A caller that has staged writes or read data [asks](Node::confirm) whether they hold. They do once an entry proposed after
-//! the request is applied; without such an entry, a majority confirms that the node still leads. A majority that commits an entry of a term
-//! knows of no later term, so a read before the proposal missed no write.
+//! **Confirmation.** After staging writes or reading data, a caller [requests confirmation](Node::confirm). The request
+//! succeeds once an entry proposed after it is applied or, if there is no such entry, once a majority confirms that
+//! this node is still the leader. A majority that commits an entry has seen no later term, so a read made before the
+//! proposal cannot have missed a write.
 //!
-//! **Batching.** Each round and each message has a fixed cost. So requests that arrive while others are in flight wait for each other, for
-//! a millisecond at most. Followers apply entries in batches when no caller waits for them.
+//! **Batching.** Rounds and messages have a fixed cost, so requests that arrive while others are in flight are batched
+//! for up to a millisecond. Followers apply entries in batches when no caller is waiting for them.
 //!
-//! **The log** is truncated behind two positions: the entries that the state machines have not made durable (D5), and those that another
-//! node lacks. The second counts only while the log is shorter than [`NodeConfig::log_bytes`]. A node further behind receives a snapshot.
+//! **Log truncation** retains the entries that the state machines have not made durable (D5). While the log is smaller
+//! than [`NodeConfig::log_bytes`], it also retains those that another node still needs. A node that falls further
+//! behind receives a snapshot.
 //!
-//! **Limits:** at most 64 MiB of messages wait for a round. More are dropped, and Raft repeats them.
+//! **Limits:** at most 64 MiB of messages are queued for a round. The excess is dropped, and Raft retransmits it.
 
 mod background;
 #[cfg(feature = "replicated")]
@@ -58,15 +61,15 @@ pub use self::NodeConfig as Member;
 
 /// The time between two ticks of the algorithm. An election starts after ten to twenty ticks without a leader.
 const TICK: Duration = Duration::from_millis(100);
-/// The interval at which a stopping node checks whether its leaderships are still pinned.
+/// How often a stopping node checks whether any group it leads is still pinned.
 const PIN_PAUSE: Duration = Duration::from_millis(5);
 
 /// The identity and settings of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeConfig {
-    /// The node's own number.
+    /// This node's ID.
     pub number: NodeId,
-    /// The number of initial nodes of the cluster, which are numbered from 1. 0 for a node that has joined the cluster since.
+    /// The initial cluster size, with nodes numbered from 1. Use 0 for a node that joined later.
     pub nodes: u64,
     /// The number of Raft workers: threads that run rounds, each for its share of the groups.
     pub lanes: usize,
@@ -81,7 +84,7 @@ impl NodeConfig {
     }
 }
 
-/// A node's replicas of all groups; see the [module](self).
+/// A multi-group Raft node that hosts one replica of each group. The [module docs](self) describe its threading.
 ///
 /// # Example
 /// Three nodes in one process, over a network that is a function call, count together:
@@ -198,21 +201,22 @@ pub struct Node<E: Env> {
     large_entries: LargeEntries,
     /// No leadership moves only because another node is preferred.
     keeps_leads: AtomicBool,
-    /// The node transfers all its leaderships.
+    /// The node is transferring leadership of all groups.
     is_stopping: AtomicBool,
     has_ended: AtomicBool,
 }
 
 impl<E: Env> Node<E> {
-    /// Opens a node whose log lies in `dir`, or creates the log there. Each of `machines` gets a group. The node does nothing before its
-    /// first round.
+    /// Opens or creates a node with its log in `dir` and one group for each of `machines`. The node is inactive until
+    /// its first round.
     ///
-    /// All nodes must begin with the same state machines. A new cluster begins when all nodes have reached each other. A node that lost its
-    /// log takes part again once it has reached all others and has caught up, unless [members](Self::set_target) have changed: then it
-    /// joins under a new number.
+    /// All nodes must start with the same state machines. A new cluster starts once all nodes have contacted each
+    /// other. A node that lost its log rejoins after contacting all the others and catching up, unless the
+    /// [membership](Self::set_target) has changed, in which case it must join under a new ID.
     ///
     /// # Errors
-    /// The log is damaged, belongs to another node, or lacks entries that a state machine has; or the device fails.
+    /// Fails if the log is corrupt, belongs to another node or lacks entries that a state machine has applied, or on an
+    /// I/O error.
     pub fn open(
         env: E,
         dir: &Path,
@@ -223,9 +227,9 @@ impl<E: Env> Node<E> {
         Node::open_with(env, dir, config, net, machines, 0, None)
     }
 
-    /// As [`open`](Self::open), with a log that is encrypted by `keys`, which each node has of its own. The last `later` groups wait until they
-    /// are told to [begin](Self::begin), and a log without them can be opened. So a new version adds groups to a cluster while some nodes run
-    /// the previous one, which knows nothing of them.
+    /// Like [`open`](Self::open), but encrypts the log with this node's own `keys`. The last `later` groups are
+    /// deferred until [begin](Self::begin) is called and may be absent from the log. This lets a new version add groups
+    /// during a rolling upgrade, while some nodes do not know about them yet.
     ///
     /// # Errors
     /// As [`open`](Self::open), or a key is missing.
@@ -292,23 +296,24 @@ impl<E: Env> Node<E> {
         })
     }
 
-    /// Returns the node's own number.
+    /// Returns this node's ID.
     pub fn number(&self) -> NodeId {
         self.config.number
     }
 
-    /// Returns how often the node has waited for a sync of its log, and for how long in all.
+    /// Returns the number of log syncs that the node has waited for, and their total duration.
     pub(crate) fn syncs(&self) -> (u64, Duration) {
         self.log.syncs()
     }
 
-    /// Returns the permanent, unique number of this node's log. A node that returns with another number has lost its votes and
-    /// acknowledgements.
+    /// Returns the permanent, unique ID of this node's log. A node that comes back with a different one has lost its
+    /// votes and acknowledgements.
     pub fn identity(&self) -> u64 {
         self.log.identity()
     }
 
-    /// Returns whether the log is so new that no node relies on it. Only then may a node return under another [identity](Self::identity).
+    /// Returns whether the log is so new that no node relies on it. Only then may a node return under another
+    /// [identity](Self::identity).
     pub fn is_new(&self) -> bool {
         let is_new = |group: &Arc<GroupShared<E>>| group.is_new.load(Ordering::Acquire);
         if self.config.nodes == 0 {
@@ -319,13 +324,15 @@ impl<E: Env> Node<E> {
         initial_groups.iter().any(|group| is_new(group) && group.replica().count() == 0)
     }
 
-    /// Returns whether the replica of a group gives no vote yet, since its log is new. Once this is false, it stays so after a crash.
+    /// Returns whether the group's replica cannot vote yet because its log is new. Once false, this stays false across
+    /// crashes.
     #[doc(hidden)]
     pub fn is_recovering(&self, group: GroupId) -> bool {
         self.group(group).is_new.load(Ordering::Acquire)
     }
 
-    /// Keeps leaderships where they are. Otherwise each group returns to its preferred leader. A stopping node still transfers them.
+    /// Disables automatic transfers back to each group's preferred leader. A node still transfers leadership when it
+    /// shuts down.
     pub fn keep_leads(&self) {
         self.keeps_leads.store(true, Ordering::Relaxed);
     }
@@ -349,14 +356,15 @@ impl<E: Env> Node<E> {
         self.group(group).is_transferring.load(Ordering::SeqCst)
     }
 
-    /// Pins the leadership of `group`. Check afterwards that this node [leads](Self::lead), and [transfers](Self::is_transferring) nothing.
+    /// Pins the leadership of `group`. Afterwards, check that this node is the [leader](Self::lead) and is not
+    /// [transferring](Self::is_transferring) leadership.
     #[doc(hidden)]
     pub fn pin(&self, group: GroupId) -> LeadPin {
         self.group(group).pins.pin()
     }
 
-    /// Reports that the process of another node has ended. The groups that it led elect a leader at once. A false report deposes no leader
-    /// that still reaches a majority.
+    /// Reports that another node's process has exited, so that the groups it led hold an election immediately. A false
+    /// report cannot depose a leader that still reaches a majority.
     #[doc(hidden)]
     pub fn node_ended(&self, node: NodeId) {
         for worker in &self.workers {
@@ -374,7 +382,7 @@ impl<E: Env> Node<E> {
         (leader != 0).then_some(NodeId(leader))
     }
 
-    /// Returns whether a part of the data was lost. The node has its whole log, and requests a snapshot.
+    /// Returns whether some data was lost. The log is intact, and the node requests a snapshot.
     pub fn lacks_data(&self) -> bool {
         self.workers.iter().any(|worker| worker.state.lock().lacks_data())
     }
@@ -390,8 +398,8 @@ impl<E: Env> Node<E> {
         (group.applied.load(Ordering::Relaxed), group.last.load(Ordering::Relaxed))
     }
 
-    /// Begins one of the later groups of [`open_with`](Self::open_with), for good; does nothing if it has begun. The group elects a leader once all
-    /// initial nodes have begun it. Call it only when every node knows the group.
+    /// Permanently starts a group deferred by [`open_with`](Self::open_with), unless it has already started. The group
+    /// elects a leader once all initial nodes have started it. Call this only when every node knows about the group.
     pub fn begin(&self, group: GroupId) {
         if !self.has_begun(group) {
             let worker = self.worker_of(group);
@@ -405,7 +413,8 @@ impl<E: Env> Node<E> {
         self.group(group).has_begun.load(Ordering::Acquire)
     }
 
-    /// Returns the members of a group, as far as this node has applied its log. A node that joins knows none before its first snapshot.
+    /// Returns a group's membership as of the local applied index. It is empty on a joining node until the first
+    /// snapshot.
     pub fn members(&self, group: GroupId) -> Members {
         self.group(group).members.lock().clone()
     }
@@ -415,10 +424,12 @@ impl<E: Env> Node<E> {
         self.group(group).replica()
     }
 
-    /// Replaces this node's replica of a group by the empty `replica`, and drops its data. Does nothing unless the number is higher.
+    /// Replaces this node's replica of a group with the empty `replica` and drops its data. Does nothing unless the new
+    /// ID is higher.
     ///
-    /// The present replica must be no member any more, see [`settled`](Self::settled). Its number is never used again (D7). The change
-    /// takes effect in the next round, unless the disk is full: repeat the call until [`replica`](Self::replica) shows it.
+    /// The current replica must no longer be a member (see [`settled`](Self::settled)), and its ID is never reused
+    /// (D7). The change takes effect in the next round unless the disk is full, so retry until
+    /// [`replica`](Self::replica) reflects it.
     ///
     /// # Panics
     /// `replica` belongs to another node.
@@ -431,10 +442,10 @@ impl<E: Env> Node<E> {
         }
     }
 
-    /// Sets the replicas that a group should have, and replaces the last target. Call it on every node: the leader brings the members
-    /// there step by step, and its successor goes on. Targets are not stored.
+    /// Sets a group's target membership, replacing the previous target. Call it on every node, because the leader moves
+    /// toward the target step by step and a new leader must be able to continue. Targets are not persisted.
     ///
-    /// All nodes must run a version that knows changes of members.
+    /// All nodes must run a version that supports membership changes.
     ///
     /// # Panics
     /// The target has no voter, or the state machine does not [record](StateMachine::keeps_members) members.
@@ -460,9 +471,10 @@ impl<E: Env> Node<E> {
         self.worker_of(group).inbox.lock().targets.push((group, number, target));
     }
 
-    /// Returns whether this node leads a group whose members match the last target, and a majority knows it. Only then may a replica that
-    /// is no member any more be deleted (D16). After a [target](Self::set_target) with other members it takes a tenth of a second at least.
-    /// A leader that lacks the latest target judges by an older one.
+    /// Returns whether this node leads the group, its membership matches the latest target, and a majority knows this.
+    /// Only then may a removed replica be deleted (D16). Settling takes at least 100 ms after a
+    /// [target](Self::set_target) with different members is set. A leader that has not been given the latest target
+    /// compares against an older one.
     pub fn settled(&self, group: GroupId) -> bool {
         let group = self.group(group);
         let target_number = group.target_number.load(Ordering::Acquire);
@@ -476,8 +488,8 @@ impl<E: Env> Node<E> {
         match_indexes.iter().filter(|matched| matched.load(Ordering::Relaxed) >= index).count()
     }
 
-    /// Returns the notifier for changes of [`lead`](Self::lead), [`leader`](Self::leader) and [`is_transferring`](Self::is_transferring), and for the
-    /// end of the node.
+    /// Returns the notifier that fires when [`lead`](Self::lead), [`leader`](Self::leader) or
+    /// [`is_transferring`](Self::is_transferring) changes, and when the node stops.
     pub fn watch(&self) -> &Notifier<E> {
         &self.watch
     }
@@ -486,8 +498,8 @@ impl<E: Env> Node<E> {
         &self.workers[group.index() % self.workers.len()]
     }
 
-    /// Receives messages that another node passed to [`Net::send`]. Returns false if they are malformed or for another node; then none of them
-    /// takes effect. Messages for replicas that are not here are ignored.
+    /// Receives messages that another node passed to [`Net::send`]. Returns false if they are malformed or for another
+    /// node; then none of them takes effect. Messages for replicas that are not here are ignored.
     pub fn receive(&self, message: &[u8]) -> bool {
         let Some(messages) = decode_messages(message) else { return false };
         let is_valid = |message: &Message| message.receiver().node() == self.number() && message.has_rising_terms();
@@ -519,7 +531,7 @@ impl<E: Env> Node<E> {
         group.has_begun.load(Ordering::Acquire) && group.replica() == replica
     }
 
-    /// Asks for confirmation of everything that the caller has staged and read under `lead` of `group` before this call.
+    /// Requests confirmation of everything that the caller has staged or read in `group` under `lead` so far.
     pub fn confirm(&self, group: GroupId, lead: LeaderTerm, answer: OnConfirmed) {
         let worker = self.worker_of(group);
         let mut inbox = worker.inbox.lock();
@@ -556,7 +568,8 @@ impl<E: Env> Node<E> {
         }
     }
 
-    /// Transfers all leaderships to other nodes, so that they need no election when this one stops. Waits for `time` at most.
+    /// Transfers leadership of all groups to other nodes, so that stopping this one does not force an election. Waits
+    /// for at most `time`.
     pub fn transfer_leads(&self, time: Duration) {
         self.is_stopping.store(true, Ordering::Release);
         let until = self.env.now().after(time);
@@ -592,7 +605,7 @@ impl<E: Env> Node<E> {
         }
     }
 
-    /// Ends a worker: gives up its leaderships and answers all requests. The other workers end too.
+    /// Stops a worker, which steps down in all its groups and answers all requests. The other workers stop too.
     fn end(&self, worker: usize) {
         // A closed inbox takes no further request.
         self.close();
@@ -615,7 +628,8 @@ impl<E: Env> Node<E> {
     }
 }
 
-/// Switches `machine` to the data that `log` names, and starts the algorithm on both. The cluster began with `initial_nodes` nodes.
+/// Switches `machine` to the data that `log` names, and starts the algorithm on both. The cluster began with
+/// `initial_nodes` nodes.
 fn start_replica<E: Env>(
     machine: &dyn StateMachine,
     mut log: GroupLog<E>,
@@ -638,7 +652,7 @@ fn start_replica<E: Env>(
     RaftCore::new(log, ReplicaConfig { replica, nodes, members, preferred }, applied, seed)
 }
 
-/// Returns an error after which the data cannot be written any more, and only logs any other.
+/// Propagates errors that leave the data unwritable, and logs all others.
 pub(super) fn warn_unless_fatal(error: Error, what: &str) -> Result<()> {
     if matches!(error.kind(), ErrorKind::Poisoned | ErrorKind::Panicked) {
         return Err(error);

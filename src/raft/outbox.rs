@@ -1,11 +1,11 @@
-//! [`Outbox`]: the outgoing messages of a round, joined by the node that receives them.
+//! [`Outbox`]: a round's outgoing messages, batched by destination node.
 
 use super::types::GroupId;
 use super::wire::format::{Message, put_message};
 use crate::env::{Net, NodeId};
 use std::collections::BTreeMap;
 
-/// Messages to one node are joined up to about this size.
+/// Approximate maximum size of a message batch.
 const JOINED_BYTES: usize = 1 << 20;
 
 pub(super) struct Outbox<'n> {

@@ -1,12 +1,12 @@
-//! [`LeadPin`]: work in progress under a leadership, for which a transfer of that leadership waits.
+//! [`LeadPin`]: a guard that delays a leadership transfer until in-flight work completes.
 //!
-//! A write may commit before its caller asks for confirmation. If the leadership moved in between, the caller would learn that the outcome
-//! is unknown, and a committed reply would be lost without any fault. So callers pin the leadership before they start, and unpin it once they
-//! have the answer.
+//! A write can commit before its caller requests confirmation. If leadership moved in between, the caller would see an
+//! unknown outcome for a committed write even though nothing failed. Callers therefore pin leadership before they
+//! start, and unpin it once they have the answer.
 //!
-//! **Invariant:** either a caller sees that a transfer has begun, or the transfer sees the pin. Both write their own flag before they read
-//! the other one, in sequential consistency. **No checker:** the simulator does not switch threads between bare atomics.
-//! `a_transfer_waits_for_pinned_work` covers one order.
+//! **Invariant:** either the caller sees that a transfer has started, or the transfer sees the pin. Each writes its own
+//! flag before reading the other's, with sequentially consistent ordering. **No checker:** the simulator does not
+//! switch threads between bare atomics. `a_transfer_waits_for_pinned_work` covers one order.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,15 +1,15 @@
-//! The leader of a group brings its members to the [`TargetMembership`], one step a tick. A step that breaks off goes on under the next
-//! leader.
+//! Moves a group toward its [`TargetMembership`]. The leader takes one step per tick, and the next leader resumes an
+//! interrupted step.
 //!
-//! | found, in this order | step |
+//! | Condition (first match) | Step |
 //! |---|---|
-//! | a member is newer than the target | wait for the target that has named it |
+//! | a member is newer than the target | wait for the target that added it |
 //! | no majority knows yet that the last change is committed | wait (D16) |
-//! | the members are in a joint state | end it; a leader without a vote after it hands over first |
-//! | a target replica is no member | add it as a learner, which gets a snapshot |
-//! | each target voter has almost all entries, and a majority of them is active | change to the target by a joint state |
+//! | the group is in joint consensus | leave it; a leader that would lose its vote transfers leadership first |
+//! | a target replica is not a member | add it as a learner, which receives a snapshot |
+//! | all target voters are nearly caught up, and a majority is active | switch to the target by joint consensus |
 //!
-//! A dead voter stays until its successor has the data: to remove it first gains nothing.
+//! A dead voter stays until its replacement has the data, because removing it earlier gains nothing.
 
 use super::group::GroupDriver;
 use super::members::{MemberChange, TargetMembership};
@@ -27,7 +27,7 @@ impl<E: Env> GroupDriver<E> {
         self.target = Some((number, target));
     }
 
-    /// Takes the next step to the target, see the module.
+    /// Proposes the next membership change toward the target, if one is possible now.
     pub(super) fn change_members(&mut self) {
         let Some((number, target)) = &self.target else { return };
         let members = self.core.members();
@@ -67,7 +67,7 @@ impl<E: Env> GroupDriver<E> {
             return keeps_vote.then(MemberChange::end_of_joint);
         }
 
-        // A new member learns before it votes (D14).
+        // A new member starts as a learner (D14).
         if let Some(missing) = target.missing(members) {
             return Some(MemberChange::learner(missing));
         }

@@ -1,24 +1,25 @@
-//! [`RecoveringReplica`]: a recovering replica. It starts with an empty log, in a new cluster or in place of a replica that was lost.
+//! [`RecoveringReplica`]: a replica that starts with an empty log, either in a new cluster or in place of a lost one.
 //!
-//! Other nodes may rely on votes and acknowledgements of the lost replica, which this one does not know. So it asks all other nodes for
-//! their terms. The latest is its *past*. Every vote and acknowledgement of the lost replica lies in a term up to there, since one that no
-//! other node received has no effect.
+//! Other nodes may rely on votes and acknowledgements that the lost replica gave and this one knows nothing about. It
+//! therefore asks every other node for its term, and calls the highest its *past*. Every vote or acknowledgement that
+//! matters was given in or before that term, because one that no other node received has no effect.
 //!
-//! - If the past is the first term, no node has voted yet, and the cluster begins. If one node has been [given data](super::bootstrap()), the
-//!   others begin after the entry that stands for that data. So they lack it, do not start an election, and get a snapshot first.
-//! - Otherwise a later term must begin, in which the lost replica had no part. The leader learns of the past and transfers its leadership.
-//!   The replica ignores all messages of terms up to its past. Later it acknowledges entries, but it gives no vote and starts no election
-//!   until it has applied an entry of such a later term. Then recovery is complete.
+//! - If the past is the first term, no node has voted yet and the cluster is new. If one node was [seeded with
+//!   data](super::bootstrap()), the others start after the entry that represents it. Since they lack that data, they do
+//!   not campaign until they have received a snapshot.
+//! - Otherwise the group needs a later term in which the lost replica took no part, so the leader transfers leadership
+//!   when it learns the past. The replica ignores all messages from terms up to its past. It acknowledges later
+//!   entries, but neither votes nor campaigns until it has applied one, which completes recovery.
 //!
-//! **Why this is enough.** A leader after the past was elected without the lost replica. Take any majority that acknowledged an entry, and
-//! remove the lost replica: it still shares a node with the majority of voters. So the leader has every committed entry. The recovering
-//! replica has them too, once it has the first entry of that term.
+//! **Why this is safe.** Any leader of a term after the past was elected without the lost replica. A majority that
+//! acknowledged an entry still overlaps that leader's voters even with the lost replica removed, so the leader has
+//! every committed entry. So does the recovering replica, once it has the first entry of that term.
 //!
-//! **A replica that joins a group** has no initial members to ask, and no past: its number is new (D7). It votes after its first snapshot
-//! (D13).
+//! **A replica that joins a group** has no initial members to ask and no past, because its ID is new (D7). It may vote
+//! after its first snapshot (D13).
 //!
-//! **Limits:** all other initial members must answer, which they do until the members of the group first change. If a majority has lost its
-//! data, no leader can be elected.
+//! **Limits:** all other initial members must answer, which they stop doing after the group's first membership change.
+//! If a majority has lost its data, no leader can be elected.
 //!
 //! **Tripped by** `raft_wiped_node_votes` and `raft_past_of_lowest_term`.
 
@@ -31,7 +32,7 @@ use crate::env::NodeId;
 use ::bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// A recovering replica, see the module.
+/// Collects the peers' terms to determine when a replica with an empty log may safely participate.
 #[derive(Debug)]
 pub(super) struct RecoveringReplica {
     own: NodeId,
@@ -40,7 +41,7 @@ pub(super) struct RecoveringReplica {
     context: Bytes,
     /// The first answer of each node.
     terms: BTreeMap<NodeId, u64>,
-    /// The entry after which the cluster begins, as some nodes have answered.
+    /// The new cluster's base index, as reported by each node that knows it.
     bases: BTreeMap<NodeId, u64>,
 }
 
@@ -82,8 +83,8 @@ impl RecoveringReplica {
         }
     }
 
-    /// Returns the index after which the new cluster begins, with the node that has the data up to there; `None` if it begins empty. The
-    /// log of this replica begins after `own`.
+    /// Returns the node that has the seed data and the cluster's base index, or `None` if the cluster starts empty.
+    /// `own` is this replica's base index.
     ///
     /// # Errors
     /// Several nodes were given data.
@@ -139,7 +140,8 @@ pub(super) fn reply_to(request: &Message, term: u64, base: u64) -> Message {
     let mut reply = Message::new(MessageKind::RecoveryReply, request.to, request.from, term);
     reply.context = request.context.clone();
 
-    // Before the first election, the base is that of the cluster. Programs of the first release see only a later term, and wait.
+    // Before the first election, the log base is the cluster's base. Nodes on the first release only see a later term,
+    // and wait.
     if term == BASE.term && base > BASE.index {
         reply.index = base;
         reply.term = term + 1;

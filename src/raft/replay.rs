@@ -1,6 +1,7 @@
-//! [`Replays`]: restores the groups of a node from the frames of the log, in order.
+//! [`Replays`]: rebuilds each group's state by replaying the log frames in order.
 //!
-//! The log may begin anywhere. The first entries found count as the beginning of their group until a STATE gives the base.
+//! The log may start at any frame, so the first entries found are treated as the start of their group until a STATE
+//! record supplies the base.
 
 use super::entries::EntryIndex;
 use super::format::{self, Record, State};
@@ -105,7 +106,7 @@ impl<'a, E: Env> Replays<'a, E> {
     }
 }
 
-/// Fails if a state in the log at `dir` is not of the node `own`.
+/// Fails if a STATE in the log at `dir` belongs to a node other than `own`.
 fn check_owner(dir: &Path, state: &State, own: NodeId) -> Result<()> {
     let owner = ReplicaId(state.replica).node();
     if owner == own {

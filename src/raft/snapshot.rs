@@ -1,18 +1,19 @@
-//! [`Snapshots`]: sends the data of a group to a node whose next entries the leader has already compacted, and receives such data.
+//! [`Snapshots`]: sends and receives a group's data when a follower needs entries that the leader has compacted.
 //!
 //! ```text
-//! leader    has compacted the entries: sends OFFER (index, term), and holds a snapshot of its current data
-//! follower  sends PULL from the first key on -> stores each CHUNK in a new generation -> PULL from its end on -> .. -> an empty CHUNK: all is durable
-//!           -> the next state in the log names that generation, and its sync is the switch (D6) -> the old generation is dropped
+//! leader    sends OFFER (index, term) and holds a snapshot of its current data
+//! follower  PULL from the first key -> store each CHUNK in a new generation -> PULL the next -> ..
+//!           -> empty CHUNK: all is durable -> sync a STATE with that generation (D6) -> drop the old generation
 //! ```
 //!
-//! The rounds of the group offer a snapshot and switch to a completed one. All other work runs on the thread of
-//! [`Node::run_background`](super::Node::run_background), so that elections and writes go on. Lost, duplicate and late messages do no
-//! harm: only the part requested last counts, and requests and offers are repeated each second.
+//! The Raft worker offers snapshots and switches to completed ones. Everything else runs on the
+//! [`Node::run_background`](super::Node::run_background) thread so that elections and writes continue. Lost, duplicate
+//! and late messages are harmless, because only the most recently requested chunk is accepted, and requests and offers
+//! are retried every second.
 //!
-//! **Invariants:** the data of an offer is exactly that of its index. A generation that the log does not name is useless. It is dropped
-//! when its transfer is given up, and when the node starts. **Tripped by** `raft_snapshot_beside_index`, `raft_snapshot_keeps_unfinished`
-//! and `raft_life_named_early`.
+//! **Invariants:** an offered snapshot holds exactly the data as of its index. A generation that the log does not refer
+//! to is garbage, and is dropped when its transfer is abandoned and at startup. **Tripped by**
+//! `raft_snapshot_beside_index`, `raft_snapshot_keeps_unfinished` and `raft_life_named_early`.
 //!
 //! **Limits:** a group receives one snapshot at a time, the latest one offered.
 
@@ -35,10 +36,10 @@ use std::time::Duration;
 
 /// The time after which an unanswered offer or request is repeated.
 const REPEAT: Duration = Duration::from_secs(1);
-/// The time of silence after which a transfer is given up.
+/// Inactivity timeout for a transfer.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// The snapshot transfers of a group, see the module.
+/// A group's incoming and outgoing snapshot transfers.
 pub(super) struct Snapshots<E: Env> {
     env: E,
     group: GroupId,
@@ -49,7 +50,7 @@ pub(super) struct Snapshots<E: Env> {
     anchored: Mutex<E, Option<Anchored>>,
     /// The bytes of all parts that have arrived.
     pub(super) received_bytes: AtomicU64,
-    /// A read of the whole data has met damage.
+    /// Reading a snapshot ran into corruption.
     pub(super) is_unreadable: AtomicBool,
     /// A transfer to this node has failed for lack of space.
     pub(super) lacks_space: AtomicBool,
@@ -112,8 +113,8 @@ impl<E: Env> Snapshots<E> {
         self.net.send(message.receiver().node(), bytes.into());
     }
 
-    /// Offers the data of the anchor, or the current data. For that, the state machine has applied exactly the entries up to the offer's
-    /// index. The group's rounds call it.
+    /// Offers the data held at the anchor, or else the current data, in which case the applied index must equal the
+    /// offer's index. Called by the Raft worker.
     pub(super) fn offer(&self, offer: &Message) {
         let now = self.env.now();
         let data = self.data_at_anchor(offer.index).unwrap_or_else(|| self.machine.hold());
@@ -124,7 +125,8 @@ impl<E: Env> Snapshots<E> {
         self.send(offer);
     }
 
-    /// Repeats unanswered offers, and drops those for which `is_awaited` returns false. Returns the replicas that were silent for too long.
+    /// Repeats unanswered offers, and drops those for which `is_awaited` returns false. Returns the replicas that were
+    /// silent for too long.
     pub(super) fn repeat_offers(&self, is_awaited: impl Fn(ReplicaId) -> bool) -> Vec<ReplicaId> {
         let now = self.env.now();
         let mut silent = Vec::new();
@@ -160,7 +162,8 @@ impl<E: Env> Snapshots<E> {
         snapshot.is_complete.then(|| (snapshot.offer.clone(), snapshot.generation))
     }
 
-    /// Ends the transfer of a [completed](Self::completed) snapshot. Unless the log has `named` its generation, the data is dropped.
+    /// Ends the transfer of a [completed](Self::completed) snapshot. Unless the log has `named` its generation, the
+    /// data is dropped.
     pub(super) fn end(&self, named: Option<Generation>) {
         let mut incoming = self.incoming.lock();
         let Some(snapshot) = incoming.take() else { return };
@@ -178,7 +181,8 @@ impl<E: Env> Snapshots<E> {
             MessageKind::InstallSnapshot => self.accept_offer(message),
             MessageKind::FetchSnapshot => self.send_part(&message),
             _ => {
-                // A part may be that of a holder, for a follower of this node. A refusal has no data.
+                // The chunk may come from a holder and be destined for one of this node's followers. A refusal has no
+                // data.
                 let is_relayed = self.relay_part(&message);
                 if !is_relayed && !message.refuses {
                     self.receive_part(&message)?;
@@ -227,7 +231,7 @@ impl<E: Env> Snapshots<E> {
             }
         }
 
-        // Each snapshot gets a generation of its own, so that it keeps no key of another one.
+        // Each snapshot gets a fresh generation so that it inherits no keys from another.
         planted!(self.env, "raft_snapshot_keeps_unfinished" => if let Some(older) = incoming.as_mut() {
             older.offer = offer;
             older.next = Bytes::new();

@@ -1,4 +1,4 @@
-//! [`StoppedLog`]: reads the log of a stopped node, for tools.
+//! [`StoppedLog`]: offline access to a stopped node's log, for tools.
 
 use super::format::{self, Record};
 use super::log::{BASE, GroupLog, LogConfig, NodeLog};
@@ -22,12 +22,12 @@ impl<E: Env> StoppedLog<E> {
     /// Opens the log in `dir` of any node. It truncates a torn tail, as a starting node does.
     ///
     /// # Errors
-    /// There is no log, or it is damaged.
+    /// Fails if the log is missing or corrupt.
     pub fn open(env: &E, dir: &Path) -> Result<StoppedLog<E>> {
         StoppedLog::open_encrypted(env, dir, None)
     }
 
-    /// As [`open`](Self::open), of a log that `keys` have encrypted.
+    /// Like [`open`](Self::open), for a log encrypted with `keys`.
     ///
     /// # Errors
     /// As [`open`](Self::open), or a key is missing.
@@ -72,7 +72,7 @@ impl<E: Env> StoppedLog<E> {
 }
 
 impl<E: Env> StoppedGroup<E> {
-    /// Returns the copy of the data that belongs to the log.
+    /// Returns the data generation that this log applies to.
     pub fn generation(&self) -> Generation {
         self.0.generation()
     }
@@ -82,7 +82,8 @@ impl<E: Env> StoppedGroup<E> {
         self.0.is_new()
     }
 
-    /// Returns whether the node has no data of the group: no leader has sent it a snapshot since it joined or dropped its replica.
+    /// Returns whether the node has no data for the group, because it has received no snapshot since it joined or
+    /// dropped its replica.
     pub fn is_empty(&self) -> bool {
         self.base() == EntryId::default()
     }
@@ -102,7 +103,7 @@ impl<E: Env> StoppedGroup<E> {
         self.0.entries().term(entry.index) == Some(entry.term)
     }
 
-    /// Reads the entries after the one at `index`. Those that change the members have no data here.
+    /// Reads the entries after `index`. Membership changes are returned with empty data.
     ///
     /// # Errors
     /// The device fails.

@@ -1,11 +1,12 @@
-//! [`Succession`]: the election after the leader's process has ended, which need not wait for a timeout.
+//! [`Succession`]: fast failover, which holds an election without waiting for a timeout when the leader's process
+//! exits.
 //!
-//! Each follower that learns of the end forgets its leader, so that it grants pre-votes. The voters then ask for pre-votes in turns, one
-//! each tick, since two candidates at once would split the vote. The first one asks at once, and again at the next tick: the others may
-//! have learned of the end a moment later.
+//! A follower that learns of the exit forgets its leader so that it can grant pre-votes. The voters then take turns
+//! requesting pre-votes, one per tick, because simultaneous candidates would split the vote. The first voter asks
+//! immediately and again on the next tick, in case the others learned of the exit slightly later.
 //!
-//! A false report costs only messages. Followers that still reach the leader ignore pre-votes, and its next heartbeat ends the succession.
-//! So does a new term: from then on the election timeout counts again.
+//! A false report only costs messages: followers that still reach the leader ignore pre-votes, and its next heartbeat
+//! cancels the succession. A new term also cancels it, after which the normal election timeout applies.
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", 9.6.
 
@@ -14,10 +15,10 @@ const TICKS_MAX: usize = 8;
 /// The ticks that a voter leaves to another one which may win.
 const YIELD_TICKS: usize = 2;
 
-/// The turns of one voter, see the module.
+/// Tracks when it is one voter's turn to campaign.
 #[derive(Debug)]
 pub(super) struct Succession {
-    /// The term of the leader that has ended.
+    /// The term of the leader that exited.
     pub(super) term: u64,
     /// The position of this voter among the `voters` that are left.
     rank: usize,

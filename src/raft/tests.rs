@@ -1,10 +1,10 @@
-//! Three nodes in one thread, each with two groups in separate workers, with disks in memory. The network loses, duplicates, delays and
-//! reorders messages. Nodes lose power, some lose their disks, and disks are full at times.
+//! Randomized single-threaded tests of three nodes with in-memory disks, each running two groups on separate workers.
+//! The network drops, duplicates, delays and reorders messages, and nodes suffer power loss, disk loss and full disks.
 //!
-//! A seed determines each run. Logs are short, so that they are truncated, and nodes that were away receive a snapshot. **Checked** for
-//! each group: a term has one leader. All nodes apply the same entries at the same indexes. A confirmed write is never lost. A confirmed
-//! read has seen every write that was confirmed before it began. Once the network is healed, new writes are confirmed, and all nodes have
-//! the same data.
+//! Each run is determined by its seed. Logs are kept short to force truncation and snapshots. **Checked** for each
+//! group: a term has one leader, all nodes apply the same entries at the same indexes, a confirmed write is never lost,
+//! and a confirmed read sees every write confirmed before it began. Once the network heals, new writes are confirmed
+//! and all nodes converge.
 
 use super::machine::{Confirmation, LeaderTerm, SnapshotReader, StateMachine};
 use super::members::Members;
@@ -447,8 +447,8 @@ impl Cluster {
         }
     }
 
-    /// Runs for a while, heals the network and checks that every confirmed number is there. Returns how many were confirmed before, whether
-    /// a node received a snapshot, and how many disks were lost.
+    /// Runs for a while, heals the network and checks that every confirmed number is there. Returns how many were
+    /// confirmed before, whether a node received a snapshot, and how many disks were lost.
     fn run(mut self) -> (usize, bool, usize) {
         for _ in 0..STEPS {
             self.step(false);
@@ -506,8 +506,9 @@ fn three_nodes_agree_whatever_happens() {
     assert!(disks_lost > 5, "{disks_lost} disks were lost");
 }
 
-/// Bugs that the tests of a single file find. Those of the log need a power loss at one exact moment. Those of the core need a snapshot of
-/// entries that the follower has, a replica that lost its data, and a death at one exact moment. Two need a replica that is dropped.
+/// Bugs that the tests of a single file find. Those of the log need a power loss at one exact moment. Those of the core
+/// need a snapshot of entries that the follower has, a replica that lost its data, and a death at one exact moment. Two
+/// need a replica that is dropped.
 const BY_UNITS: [&str; 9] = [
     "raft_member_commit_not_synced",
     "raft_restored_replica_abstains",
@@ -780,8 +781,8 @@ fn planted_bugs_are_found() {
     };
     let find = |bug| (0..200).find(|seed| catch_unwind(AssertUnwindSafe(|| cluster(*seed, bug).run())).is_err());
 
-    // The simulator covers votes before their sync, as here a power loss happens only between two rounds, and old proofs, which are seldom
-    // late enough here. Only there does a leader fail in the middle of a snapshot.
+    // The simulator covers votes before their sync, as here a power loss happens only between two rounds, and old
+    // proofs, which are seldom late enough here. Only there does a leader fail in the middle of a snapshot.
     let is_simulated = |bug: &str| {
         bug.starts_with("raft_vote_") || ["raft_old_proof_counts", "raft_snapshot_keeps_unfinished"].contains(&bug)
     };

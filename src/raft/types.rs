@@ -1,4 +1,4 @@
-//! The types of consensus: entries, their positions in the log, and the durable state of a node.
+//! Basic Raft types: entries, log positions and durable state.
 
 use crate::env::NodeId;
 use ::bytes::Bytes;
@@ -7,7 +7,7 @@ use ::bytes::Bytes;
 #[doc(hidden)]
 pub use self::{EntryId as Mark, Generation as Life};
 
-/// A group of replicas, each on another node, that share one log. Counted from 1.
+/// Identifies a Raft group, a set of replicas on different nodes that share one log. Numbered from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GroupId(pub u32);
 
@@ -26,10 +26,10 @@ impl GroupId {
     }
 }
 
-/// A replica of a group, by a number that no other replica of the group has or had (D7).
+/// Identifies a replica. IDs are never reused within a group (D7).
 ///
-/// The low 16 bits are the number of its node. The bits above count the replicas that the node has had, from 0. A replica that has lost its
-/// log has lost its votes, so its successor has another number.
+/// The low 16 bits are the node ID, and the remaining bits count the node's replicas from 0. A replica that loses its
+/// log also loses its votes, so its replacement gets a different ID.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReplicaId(pub u64);
 
@@ -65,7 +65,8 @@ impl std::fmt::Display for ReplicaId {
     }
 }
 
-/// An index in the log of a group, and the term of the leader that appended the entry there. Two logs that share a mark are equal up to it.
+/// A log index and the term of the leader that appended the entry. Two logs that contain the same entry ID are
+/// identical up to that entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EntryId {
     /// Counted from 1.
@@ -74,8 +75,8 @@ pub struct EntryId {
     pub term: u64,
 }
 
-/// One copy of a group's data on a node. The number is unique among all groups of the node, and each copy received from another node gets a
-/// new one.
+/// Identifies one copy of a group's data on a node. Generations are unique across the node's groups, and each received
+/// snapshot gets a new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Generation(pub u32);
 
@@ -83,7 +84,7 @@ impl Generation {
     /// The lowest number.
     pub const FIRST: Generation = Generation(1);
 
-    /// Returns the generation with which a node begins a group.
+    /// Returns a group's initial generation.
     pub fn first_of(group: GroupId) -> Generation {
         Generation(group.0)
     }
@@ -94,7 +95,7 @@ impl Generation {
 pub struct Entry {
     /// Its position.
     pub mark: EntryId,
-    /// The proposed data; empty for the entry with which each leader begins.
+    /// The proposed data. Empty for the no-op entry that starts each leader's term.
     pub data: Bytes,
 }
 

@@ -1,7 +1,7 @@
-//! Changes of the members, as the algorithm appends, checks and applies them.
+//! Proposing, validating and applying membership changes.
 //!
-//! **Invariants:** one change is under way at a time (D14), and the next begins only once a majority knows that it is committed (D16).
-//! **Tripped by** `raft_change_before_known`.
+//! **Invariants:** only one change is in progress at a time (D14), and the next starts only after a majority knows that
+//! it is committed (D16). **Tripped by** `raft_change_before_known`.
 
 use super::RaftCore;
 use crate::base::{Error, Result};
@@ -17,8 +17,8 @@ impl<E: Env> RaftCore<E> {
         self.members().changed_at() > 0 || self.node.store().log.entries().next_change(0).is_some()
     }
 
-    /// Returns whether a majority of the voters is known to know that the last change of the members is committed, so that the next one may
-    /// begin (D16).
+    /// Returns whether a majority of voters have reported the last membership change as committed, which allows the
+    /// next one to start (D16).
     pub(in crate::raft) fn is_change_known(&self) -> bool {
         let changed_at = self.members().changed_at();
         let raft = &self.node.raft;
@@ -31,10 +31,11 @@ impl<E: Env> RaftCore<E> {
         is_known && !raft.has_pending_conf()
     }
 
-    /// Appends an entry that changes the members. It takes effect when it is applied.
+    /// Appends a membership change, which takes effect when it is applied.
     ///
     /// # Panics
-    /// The node does not [lead](Self::lead), or an earlier change is not applied yet: the crate would append an empty entry instead.
+    /// The node does not [lead](Self::lead), or an earlier change is not applied yet: the crate would append an empty
+    /// entry instead.
     pub(in crate::raft) fn change(&mut self, change: &MemberChange) {
         assert!(self.lead().is_some() && !self.node.raft.has_pending_conf(), "one change at a time, by a leader (D14)");
 
@@ -50,7 +51,7 @@ impl<E: Env> RaftCore<E> {
     /// Returns the members after `entry`, if it changes them.
     ///
     /// # Errors
-    /// No leader appends such a change to these members.
+    /// Fails if the change is invalid for the current membership.
     pub(in crate::raft) fn changed_by(&self, entry: &Entry) -> Result<Option<(MemberChange, Members)>> {
         let Some(change) = MemberChange::decode(&entry.data) else { return Ok(None) };
         let index = entry.mark.index;
@@ -64,7 +65,7 @@ impl<E: Env> RaftCore<E> {
         Ok(Some((change, members)))
     }
 
-    /// Makes a committed change of the members count for elections and commits.
+    /// Activates a committed membership change for elections and commit quorums.
     pub(super) fn take_effect(&mut self, change: &MemberChange, members: Members) {
         if self.is_leader() && !members.contains(self.own()) {
             // Another leader has appended the change. The crate would go on leading, and panic at its next entry.

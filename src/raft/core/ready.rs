@@ -1,13 +1,15 @@
-//! The output of the algorithm in a round: messages, state to sync, and committed entries.
+//! Processes the raft-rs `Ready` in each round: outgoing messages, state to sync, and committed entries.
 //!
 //! ```text
-//! begin: send the messages that depend on no new state, stage the frame -> the frame is synced -> end: send the others, return entries
+//! begin: send the messages that depend on no new state, stage the frame
+//! -> sync the frame -> end: send the other messages, return committed entries
 //! ```
 //!
 //! **Invariants:**
-//! - No message leaves before the state that it depends on is durable (D1). A leader's entries depend only on its term and vote.
-//! - Committed entries are returned only when they are durable here.
-//! - A change of the members is returned only when the durable state shows that it is committed (D8).
+//! - No message is sent before the state it depends on is durable (D1). A leader's entries depend only on its term and
+//!   vote.
+//! - Committed entries are returned only once they are locally durable.
+//! - A membership change is returned only once the durable state shows that it is committed (D8).
 //!
 //! **Tripped by** `raft_vote_before_sync` and `raft_member_commit_not_synced`. **Checked by**
 //! `entries_are_handed_out_when_they_are_durable_here`.
@@ -24,7 +26,7 @@ use crate::raft::wire::format::{Message, MessageKind};
 use ::raft::eraftpb as proto;
 use ::raft::{ReadState, Ready};
 
-/// A ready state of the crate whose frame is not durable yet.
+/// A raft-rs `Ready` whose frame is not durable yet.
 pub(in crate::raft) struct PendingReady {
     ready: Ready,
     restored: Option<(Generation, EntryId)>,
@@ -39,8 +41,8 @@ pub(in crate::raft) struct Committed {
     pub(in crate::raft) restored: Option<(Generation, EntryId)>,
     /// Committed entries, each returned once, in order.
     pub(in crate::raft) entries: Vec<Entry>,
-    /// Read indexes: the context of the request, and the index up to which the read must see. Each proves that the node led at the time of
-    /// the request.
+    /// Confirmed reads, as the request context and the index that the read must observe. Each proves that this node was
+    /// the leader when the request was made.
     pub(in crate::raft) read_indexes: Vec<(u64, u64)>,
 }
 
@@ -56,7 +58,8 @@ impl<E: Env> RaftCore<E> {
         has_output || owes_state || self.node.has_ready()
     }
 
-    /// Sends the messages that may leave at once, and adds to `frame` the state that must be durable before [`end`](Self::end).
+    /// Sends the messages that need no sync, and adds to `frame` the state that must be durable before
+    /// [`end`](Self::end).
     pub(in crate::raft) fn begin(&mut self, frame: &mut Vec<u8>, send: &mut dyn FnMut(Message)) -> PendingReady {
         for message in std::mem::take(&mut self.recovery_messages) {
             send(message);
@@ -104,7 +107,7 @@ impl<E: Env> RaftCore<E> {
         HardState { term: hard.term, vote: hard.vote, commit: hard.commit }
     }
 
-    /// Returns the hard state that belongs into the frame with these `entries`, if any. A new commit index alone usually needs no sync.
+    /// Returns the hard state to write alongside `entries`, if any. A new commit index alone usually needs no sync.
     fn take_hard_state_to_sync(&mut self, current: HardState, has_voted: bool, entries: &[Entry]) -> Option<HardState> {
         let owes_commit = std::mem::take(&mut self.owes_commit);
         let records_commit = self.last_at_tick.is_some() && !entries.is_empty();
@@ -117,8 +120,9 @@ impl<E: Env> RaftCore<E> {
         log.joins().then_some(log.hard_state())
     }
 
-    /// Returns whether the commit index `committed` passes a change of the members, in the log or among new `entries`, and the durable state
-    /// does not show it. The state then goes into the same frame (D8): this replica may be about to confirm a later change.
+    /// Returns whether `committed` covers a membership change, in the log or in `entries`, that the durable commit
+    /// index does not. If so, the state must go into the same frame (D8), because this replica may be about to
+    /// acknowledge a later change.
     fn passes_change(&self, committed: u64, entries: &[Entry]) -> bool {
         let log = &self.node.store().log;
         planted!(log, "raft_member_commit_not_synced" => return false);
@@ -128,7 +132,7 @@ impl<E: Env> RaftCore<E> {
             || entries.iter().any(|entry| is_change(&entry.data) && entry.mark.index <= committed)
     }
 
-    /// Takes the generation and the base that this frame gives to the log: those of an installed snapshot, or of a repair.
+    /// Takes the new generation and log base that this frame records after a snapshot install or a repair.
     fn take_restored(&mut self, ready: &Ready) -> Option<(Generation, EntryId)> {
         let snapshot = ready.snapshot().get_metadata();
         let base = EntryId { index: snapshot.index, term: snapshot.term };
@@ -145,7 +149,8 @@ impl<E: Env> RaftCore<E> {
         Some((generation, base))
     }
 
-    /// Sends a message of the crate. A snapshot is one of the anchor, or else of the current data, however old the message is.
+    /// Sends a raft-rs message. However old the message is, a snapshot refers to the anchor if there is one, and
+    /// otherwise to the current data.
     fn send(&self, message: proto::Message, send: &mut dyn FnMut(Message)) {
         let mut message = message_from_proto(message);
         if message.kind == MessageKind::InstallSnapshot {
@@ -157,7 +162,8 @@ impl<E: Env> RaftCore<E> {
         send(message);
     }
 
-    /// Continues once the frame is durable at `lsn`: sends the remaining messages, and returns what is committed by then.
+    /// Continues once the frame is durable at `lsn`: sends the remaining messages, and returns what is committed by
+    /// then.
     pub(in crate::raft) fn end(&mut self, pending: PendingReady, lsn: Lsn, send: &mut dyn FnMut(Message)) -> Committed {
         let PendingReady { mut ready, restored, held_back } = pending;
         self.log().written(lsn);
@@ -194,7 +200,7 @@ impl<E: Env> RaftCore<E> {
         }
     }
 
-    /// Returns the committed entries up to the first change of the members that the durable state does not know to be committed (D8).
+    /// Returns the committed entries that precede the first membership change not yet durably marked committed (D8).
     fn release_committed(&mut self) -> Vec<Entry> {
         let log = &self.node.store().log;
         debug_assert!(

@@ -1,25 +1,26 @@
-//! Repair of a replica whose data is damaged or lost, while its log is whole.
+//! Repairs a replica whose data is corrupt or lost but whose log is intact.
 //!
 //! ```text
-//! follower  reports its fitness in each reply -> the leader answers with its own -> stops applying, and asks for a snapshot
-//! leader    offers one, and goes on sending entries
-//! follower  stores it in a new generation -> its log names that, and keeps all later entries -> applies those
+//! follower  reports its fitness in each reply -> learns the leader's -> stops applying and requests a snapshot
+//! leader    offers one and keeps sending entries
+//! follower  stores it in a new generation -> records that in its log, keeping all later entries -> applies them
 //! ```
 //!
 //! **Invariants:**
-//! - The replica keeps its term, its vote and every entry after the snapshot. It logs and votes throughout, so a majority may count on it.
-//!   **Tripped by** `repair_stops_logging`.
-//! - Its data never goes back to an earlier entry.
-//! - It starts an election only under members that its log confirms.
+//! - The replica keeps its term, its vote and every entry after the snapshot. It continues to append and vote, so it
+//!   still counts toward a quorum. **Tripped by** `repair_stops_logging`.
+//! - Its data is never rolled back to an earlier entry.
+//! - It campaigns only with a membership that its log confirms.
 //!
-//! **An empty replica** may have entries that no replica with data has. It then refuses their pre-votes, so it has to lead. It has lost the
-//! members with its data, and learns them from such a pre-vote. Once elected it passes its entries on, and hands over. **Tripped by**
-//! `repair_keeps_last_entries`.
+//! **An empty replica** may hold entries that no replica with data has. It then rejects their pre-votes, so it must
+//! become leader itself. Because it lost the membership along with its data, it learns it from one of those pre-votes.
+//! Once elected, it replicates its entries and transfers leadership. **Tripped by** `repair_keeps_last_entries`.
 //!
-//! The crate cannot change its applied index or its members at will. So the algorithm [restarts](RaftCore::restart) from the durable state,
-//! which is as safe as a crash.
+//! raft-rs does not allow resetting the applied index or the membership, so the algorithm [restarts](RaftCore::restart)
+//! from the durable state, which is as safe as crash recovery.
 //!
-//! **Limit:** a leader of an earlier release knows only the crate's request. The replica acknowledges no entry until that is answered.
+//! **Limit:** a leader running an older release only understands the raft-rs snapshot request, and the replica
+//! acknowledges no entries until that request is answered.
 
 use super::{ELECTION_TICKS, RaftCore, Stored};
 use crate::base::Result;
@@ -32,11 +33,12 @@ use crate::raft::wire::format::{Condition, Fitness, Message, MessageKind, decode
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// A leader that has not reported its condition in so many ticks is of an earlier release. One without a heartbeat is gone.
+/// After this many ticks, a leader that has not reported its condition is assumed to run an older release, and one that
+/// has sent no heartbeat is assumed dead.
 const ANSWER_TICKS: u64 = 20;
 /// The ticks between two requests, in which the leader drops its last offer.
 const BACK_OFF_TICKS: u64 = 10;
-/// An empty leader steps down after so many ticks without a successor.
+/// An empty leader steps down after this many ticks without a successor.
 const RELAY_TICKS: u64 = 100;
 
 /// The state of a repair, and the conditions of the other replicas.
@@ -50,7 +52,7 @@ pub(super) struct Repair {
     anchor: Option<EntryId>,
     /// The followers that are not fit, or are stalled.
     followers: BTreeMap<ReplicaId, Condition>,
-    /// The leader, since this replica has not been fit.
+    /// The leader's state, tracked while this replica is unfit.
     source: Option<Source>,
     /// The term whose leader is asked for a snapshot.
     requested_in: Option<u64>,
@@ -62,7 +64,7 @@ pub(super) struct Repair {
     pub(super) replacement: Option<(Generation, EntryId)>,
 }
 
-/// A leader, as a replica knows it by its heartbeats.
+/// What a replica knows about the leader from its heartbeats.
 #[derive(Clone, Copy)]
 struct Source {
     term: u64,
@@ -275,9 +277,9 @@ impl<E: Env> RaftCore<E> {
 
     /// Does the work of a tick that sends messages.
     pub(super) fn tick_repair(&mut self) {
-        // The data with which a cluster begins is on one disk, so no write may commit before its copy.
+        // The seed data exists on only one disk, so no write may commit until it has been replicated.
         let is_first_copy = self.lacks_data() && self.node.store().log.entries().base().term == BASE.term;
-        // A leader of an earlier release reports no condition, and knows only the request of the crate.
+        // A leader on an older release reports no condition and only understands the raft-rs request.
         let has_earlier_leader = self.repair.source.is_some_and(|source| source.fitness.is_none());
         planted!(self.log(), "repair_stops_logging" => let has_earlier_leader = true);
         if is_first_copy || (has_earlier_leader && self.repair.requested_in.is_some()) {
@@ -295,7 +297,8 @@ impl<E: Env> RaftCore<E> {
         }
     }
 
-    /// Asks for a snapshot while the replica `wants` one and the leader can give it. Returns whether the algorithm has restarted.
+    /// Requests a snapshot while the replica `wants` one and the leader can provide it. Returns whether the algorithm
+    /// was restarted.
     pub(in crate::raft) fn ask_for_snapshot(&mut self, wants: bool) -> Result<bool> {
         let (leader, term) = self.leader();
         let is_due = self.ticks >= self.repair.backs_off_until;
@@ -321,7 +324,7 @@ impl<E: Env> RaftCore<E> {
         }
 
         match source.fitness {
-            // A leader that reports nothing for so long is of an earlier release.
+            // A leader that has reported nothing for this long runs an older release.
             None => source.last_tick - source.first_tick >= ANSWER_TICKS,
             // Only a spliced snapshot is possible, which is that of the anchor.
             Some(Fitness::Unreadable) => {
@@ -351,7 +354,7 @@ impl<E: Env> RaftCore<E> {
             && self.has_entry(EntryId { index: offer.index, term: offer.log_term })
     }
 
-    /// Goes on with the data of `generation`, which is the snapshot of `offer`.
+    /// Switches to the data in `generation`, which holds the snapshot from `offer`.
     pub(in crate::raft) fn replace_data(
         &mut self,
         offer: Message,
@@ -370,7 +373,7 @@ impl<E: Env> RaftCore<E> {
         Ok(())
     }
 
-    /// Goes on without data, in the empty `generation`.
+    /// Discards the data and switches to the empty `generation`.
     pub(in crate::raft) fn discard_data(&mut self, generation: Generation) -> Result<()> {
         self.repair.replacement = Some((generation, self.applied_entry()));
         self.restart(self.applied_to(), self.members().clone(), true)
@@ -406,7 +409,7 @@ impl<E: Env> RaftCore<E> {
         Ok(())
     }
 
-    /// Returns the members as of the entry `to`, given the `members` as of `from`; none if a change in the log does not fit them.
+    /// Replays the membership changes between `from` and `to` on top of `members`. Returns `None` if one is invalid.
     fn replay_changes(&self, mut members: Members, from: u64, to: u64) -> Result<Option<Members>> {
         let log = &self.node.store().log;
         let mut index = from;
@@ -423,7 +426,7 @@ impl<E: Env> RaftCore<E> {
         Ok(Some(members))
     }
 
-    /// Starts the algorithm anew as a follower, with `members` as of the entry `applied`. It returns all later entries again.
+    /// Restarts the algorithm as a follower with `members` as of entry `applied`. All later entries are redelivered.
     fn restart(&mut self, applied: u64, members: Members, lacks_data: bool) -> Result<()> {
         assert!(!self.node.has_ready(), "all state is durable");
 

@@ -1,4 +1,4 @@
-//! [`Stored`]: the log and the applied state of a replica, as the crate `raft` reads them.
+//! [`Stored`]: exposes a replica's log and applied state to the `raft` crate.
 
 use super::{ELECTION_TICKS, HEARTBEAT_TICKS};
 use crate::base::{Error, Result};
@@ -11,11 +11,11 @@ use ::raft::eraftpb as proto;
 use ::raft::{Config, GetEntriesContext, RaftState, RawNode, Storage, StorageError};
 use std::cell::OnceCell;
 
-/// The most bytes of entries in one message, unless a single entry is longer.
+/// Maximum entry bytes per message, unless a single entry is larger.
 const MESSAGE_BYTES_MAX: u64 = 1 << 20;
-/// The most messages with entries that one follower has not acknowledged.
+/// Maximum number of unacknowledged append messages per follower.
 const MESSAGES_IN_FLIGHT_MAX: usize = 64;
-/// The most bytes of committed entries that the crate returns at once, unless a single entry is longer.
+/// Maximum bytes of committed entries that raft-rs returns at once, unless a single entry is larger.
 const COMMITTED_BYTES_MAX: u64 = 4 << 20;
 
 /// The log as the crate sees it.

@@ -1,4 +1,4 @@
-//! Tests of the guards. Beside each one, they show the behaviour of the crate that it guards against.
+//! Tests for the guards around raft-rs. Each also demonstrates the raft-rs behavior that it guards against.
 
 use super::*;
 use crate::log::test_env::TestEnv;

@@ -1,11 +1,11 @@
-//! [`Confirms`]: the requests for confirmation of one group, from their arrival to their answer.
+//! [`Confirms`]: tracks one group's confirmation requests from arrival to completion.
 //!
 //! ```text
 //! queued -> a round proposes an entry, or asks for a read index -> in flight -> the entry is applied -> answered
 //! ```
 //!
-//! **Invariant:** a request counts only on an entry or a read index that the leader has started after the request arrived. **Tripped by**
-//! `raft_old_proof_counts`.
+//! **Invariant:** a request is confirmed only by an entry or read index that the leader issued after it arrived.
+//! **Tripped by** `raft_old_proof_counts`.
 
 use crate::env::Env;
 use crate::planted;
@@ -48,7 +48,7 @@ impl Confirms {
         !self.in_flight.is_empty()
     }
 
-    /// Takes the queued requests of `lead`, and fails those of other leaderships.
+    /// Takes the queued requests for `lead`, and fails those from other terms.
     pub(super) fn take_queued(&mut self, lead: LeaderTerm) -> Vec<(LeaderTerm, OnConfirmed)> {
         let queued = std::mem::take(&mut self.queued);
         let (current, stale): (Vec<_>, Vec<_>) = queued.into_iter().partition(|(term, _)| *term == lead);
@@ -62,7 +62,8 @@ impl Confirms {
         self.in_flight.push(pending);
     }
 
-    /// Records that a majority has confirmed the read index with this `context`. Its requests now wait for the entry at `index`.
+    /// Records that a majority has confirmed the read index with this `context`. Its requests now wait for the entry at
+    /// `index`.
     pub(super) fn record_read_index(&mut self, env: &impl Env, context: u64, index: u64) {
         planted!(env, "raft_old_proof_counts" => for pending in &mut self.in_flight {
             pending.read_context = pending.read_context.map(|awaited| awaited.min(context));

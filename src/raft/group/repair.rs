@@ -1,4 +1,5 @@
-//! The steps of a repair in the rounds of a group. The node's owner finds the damage and gives a [`RepairOrder`]; `core::repair` has the rules.
+//! Drives replica repair from a group's rounds. The layer above detects corruption and issues a [`RepairOrder`]; the
+//! protocol is described in `core::repair`.
 
 use super::GroupDriver;
 use crate::base::Result;
@@ -8,7 +9,7 @@ use crate::raft::types::{EntryId, ReplicaId};
 use crate::raft::wire::format::{Fitness, Message, MessageKind};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering::Relaxed};
 
-/// The next step of a replica that is damaged or empty.
+/// The next step for a corrupt or empty replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RepairOrder {
     /// It asks for a snapshot.
@@ -22,11 +23,11 @@ pub(crate) enum RepairOrder {
 /// The state of a repair that all threads see.
 #[derive(Default)]
 pub(in crate::raft) struct RepairFlags {
-    /// The generation that lies in a damaged file, 0 for none.
+    /// The generation with data in a corrupt file, or 0 for none.
     pub(in crate::raft) damaged: AtomicU32,
     pub(in crate::raft) order: AtomicU8,
     pub(in crate::raft) is_slow: AtomicBool,
-    /// Reads of the device hang, so work under the leadership may never end.
+    /// Disk reads are hanging, so work started as leader may never finish.
     pub(in crate::raft) is_hanging: AtomicBool,
     pub(in crate::raft) lacks_data: AtomicBool,
     /// The replica holds an anchor, see `splice`.
@@ -86,7 +87,7 @@ impl<E: Env> GroupDriver<E> {
     fn update_fitness(&mut self, is_damaged: bool) {
         let flags = &self.group.repair;
 
-        // The mark of a failed read ends with the damage.
+        // Clear the failed-read flag once the corruption is gone.
         let is_unreadable = self.group.snapshots.is_unreadable.fetch_and(is_damaged, Relaxed);
         let fitness = if is_damaged && is_unreadable {
             Fitness::Unreadable

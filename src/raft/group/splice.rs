@@ -1,18 +1,20 @@
-//! A *spliced* snapshot: when each replica is damaged somewhere, the leader joins one from their readable parts.
+//! *Spliced* snapshots: when every replica is partly corrupt, the leader assembles a snapshot from their readable
+//! parts.
 //!
 //! ```text
-//! leader     cannot read all its data, and has a damaged follower: appends an empty entry, the *anchor*
-//! each one   that is damaged applies up to the anchor, and holds its data there. A follower then applies no more, and asks for a snapshot
-//! leader     offers the one of the anchor, and relays each part that it cannot read from another replica: see `snapshot::relay`
+//! leader            has unreadable data and a corrupt follower: appends an empty entry, the *anchor*
+//! corrupt replicas  apply up to the anchor and hold their data there; followers then pause and request a snapshot
+//! leader            offers the anchor's snapshot, relaying unreadable chunks from other replicas (`snapshot::relay`)
 //! ```
 //!
-//! The first follower that has the snapshot is fit. It gets the leadership, and repairs the others as usual. A replica that lags or is new
-//! gets the same snapshot.
+//! The first follower to install the snapshot is healthy again, takes over leadership, and repairs the others in the
+//! usual way. Lagging and new replicas receive the same snapshot.
 //!
-//! **Invariant:** all parts of a snapshot are of one index, and no range is left out. **Tripped by** `repair_skips_unreadable_range`.
+//! **Invariant:** all parts of a snapshot are taken at the same index, and no range is omitted. **Tripped by**
+//! `repair_skips_unreadable_range`.
 //!
-//! **Limits:** a range that no replica can read ends the attempt, and the pause before the next one doubles. Replicas of releases before
-//! 0.2.0 hold no anchor.
+//! **Limits:** if no replica can read some range, the attempt fails and the backoff doubles. Releases before 0.2.0 do
+//! not hold anchors.
 
 use super::GroupDriver;
 use super::repair::RepairOrder;
@@ -23,12 +25,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// The ticks in which the replicas learn each other's conditions.
 const CONDITION_TICKS: u64 = 15;
-/// A leader drops its anchor after so many ticks without a transfer.
+/// A leader drops its anchor after this many ticks without a transfer.
 const IDLE_TICKS: u64 = 30;
-/// The pause between two attempts. It doubles after each that has found a range without a readable copy, up to half an hour.
+/// Backoff between attempts. It doubles, up to half an hour, whenever a range is unreadable on every replica.
 const PAUSE_TICKS_MIN: u64 = 30;
 const PAUSE_TICKS_MAX: u64 = 18_000;
-/// The most failures that count, which bounds the shift of the pause.
+/// Cap on the failure count, which bounds the backoff shift.
 const FAILURES_MAX: u32 = 16;
 
 /// The attempts of a replica. Times are counted in its ticks.
@@ -70,7 +72,7 @@ impl<E: Env> GroupDriver<E> {
         self.splice.used_at = self.splice.ticks;
 
         if self.core.is_leader() {
-            // Earlier offers would end at the damage.
+            // Earlier offers would fail on reaching the corruption.
             self.withdraw_offers();
         } else if self.group.repair.order.load(Relaxed) == RepairOrder::Copy as u8 {
             // The algorithm returns the later entries again when the pause ends.
@@ -99,7 +101,7 @@ impl<E: Env> GroupDriver<E> {
         self.group.repair.is_splicing.store(self.core.anchor().is_some(), Relaxed);
     }
 
-    /// Appends an anchor, if a follower is damaged too and an attempt is due.
+    /// Appends an anchor if a follower is also corrupt and an attempt is due.
     fn propose_anchor(&mut self) {
         let has_damaged_follower = self.core.conditions().any(|(_, condition)| condition.fitness.has_damaged_data());
         let is_due = self.splice.proposed.is_none() && self.splice.ticks >= self.splice.due;
@@ -162,7 +164,8 @@ impl<E: Env> GroupDriver<E> {
         self.drop_anchor();
     }
 
-    /// Returns whether the leader of this damaged follower still has the same anchor. It names that only in a later heartbeat.
+    /// Returns whether this corrupt follower's leader still holds the same anchor, allowing for the delay until a
+    /// heartbeat reports it.
     fn serves_leader_with(&self, anchor: EntryId) -> bool {
         if self.core.is_leader() || !self.core.fitness().has_damaged_data() {
             return false;

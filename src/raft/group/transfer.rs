@@ -1,11 +1,12 @@
-//! [`LeaderTransfer`]: a leader passes its leadership to another node.
+//! [`LeaderTransfer`]: graceful leadership transfer.
 //!
-//! Each group has a *preferred leader*. Another node that leads transfers the leadership once the preferred leader has been reachable for a
-//! while, and a stopping node transfers all its leaderships. From then on no thread starts new work in this term. The leader first commits
-//! the work in flight and waits for its [pins](crate::raft::pin), and then sends TimeoutNow to the other node. If that node does not get
-//! elected, this one goes on leading.
+//! Each group has a *preferred leader*. Any other leader transfers leadership to it once it has been reachable for a
+//! while, and a node that is shutting down transfers every group it leads. Once a transfer starts, no thread begins new
+//! work in this term. The leader commits in-flight work, waits for its [pins](crate::raft::pin), and then sends
+//! TimeoutNow to the target. If the target is not elected, the leader resumes.
 //!
-//! After each transfer the preferred leader must be reachable for twice as long, so a flapping node causes few elections.
+//! The time for which the preferred leader must be reachable doubles after each transfer, so a flapping node causes few
+//! elections.
 
 use super::GroupDriver;
 use crate::env::{Env, NodeId};
@@ -15,13 +16,13 @@ use crate::raft::types::ReplicaId;
 use crate::raft::wire::format::Fitness;
 use std::sync::atomic::Ordering;
 
-/// Ticks for which the preferred leader must be reachable before it gets the leadership, at first and at most.
+/// Initial and maximum number of ticks for which the preferred leader must be reachable before a transfer.
 const DELAY_TICKS_MIN: u32 = 20;
 const DELAY_TICKS_MAX: u32 = 1200;
 /// Ticks in which a transfer must commit the work in flight.
 const DRAIN_TICKS_MAX: u32 = 10;
 
-/// A transfer of the leadership to another node.
+/// A leadership transfer in progress.
 pub(in crate::raft) struct LeaderTransfer {
     to: ReplicaId,
     /// Ticks since new work was blocked. Threads about to start some have one tick to finish.
@@ -104,7 +105,7 @@ impl<E: Env> GroupDriver<E> {
             return None;
         }
         if core.strands_follower() {
-            // Another damaged replica may still have the entries.
+            // Another corrupt replica may still have the entries.
             let is_due = self.transfer_delay.tick();
             return if is_due { best } else { None };
         }
@@ -123,7 +124,7 @@ impl<E: Env> GroupDriver<E> {
         is_due.then_some(preferred)
     }
 
-    /// Sends TimeoutNow to the next leader once all entries of this one are committed and applied, and all callers know it.
+    /// Sends TimeoutNow to the target once all entries are committed and applied and all callers have been answered.
     pub(in crate::raft) fn complete_transfer_if_idle(&mut self) {
         let Some(transfer) = &mut self.transfer else { return };
         if transfer.ticks == 0 || transfer.is_handed_over {

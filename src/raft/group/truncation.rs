@@ -1,8 +1,9 @@
-//! [`Truncation`]: how far the log of a group may be truncated. Each tick decides it anew.
+//! [`Truncation`]: decides on each tick how much of a group's log can be dropped.
 //!
-//! **Invariant:** the log keeps every entry that the state machine has not made durable (D5). **Tripped by** `raft_cut_to_applied`.
+//! **Invariant:** the log keeps every entry that the state machine has not made durable (D5). **Tripped by**
+//! `raft_cut_to_applied`.
 //!
-//! Within limits of its size, it also keeps entries for followers, for readers, and for the repair of damaged replicas.
+//! Within its size limits, the log also retains entries for followers, for readers, and for repairing corrupt replicas.
 
 use super::GroupDriver;
 use crate::env::Env;
@@ -10,8 +11,8 @@ use crate::planted;
 use crate::raft::wire::format::Fitness;
 use std::sync::atomic::Ordering;
 
-/// While a follower installs a snapshot, the log may grow to this many times its limit, since the follower needs the entries after the
-/// snapshot.
+/// While a follower installs a snapshot, the log may grow to this many times its limit, since the follower needs the
+/// entries after the snapshot.
 const SNAPSHOT_LOGS: u64 = 8;
 
 /// The part of a group's log that is not needed any more.
@@ -23,7 +24,8 @@ pub(in crate::raft) struct Truncation {
 }
 
 impl<E: Env> GroupDriver<E> {
-    /// Repeats unanswered offers of snapshots. The log no longer waits for followers that are silent, or have caught up.
+    /// Repeats unanswered offers of snapshots. The log no longer waits for followers that are silent, or have caught
+    /// up.
     pub(in crate::raft) fn repeat_snapshot_offers(&mut self) {
         let core = &mut self.core;
         let is_awaited = |replica| core.awaits_snapshot(replica) || core.condition_of(replica).asks_for_snapshot;
@@ -74,7 +76,7 @@ impl<E: Env> GroupDriver<E> {
             index = index.min(self.core.log().index_before_last(history_bytes));
         }
 
-        // A damaged replica may be unable to give a snapshot, so the last healthy one may need all its entries.
+        // A corrupt replica may be unable to send a snapshot, so the last healthy one may need all its entries.
         if self.core.fitness() >= Fitness::Damaged && !is_thrifty && log_bytes <= log_bytes_max * SNAPSHOT_LOGS {
             index = 0;
         }

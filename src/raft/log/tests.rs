@@ -1,4 +1,4 @@
-//! Tests of the log of a node: durability, encryption, truncation and damage.
+//! Tests for the node log: durability, encryption, truncation and corruption.
 
 use super::*;
 use crate::log::test_env::TestEnv;

@@ -1,5 +1,5 @@
-//! [`Background`]: the work of a node that rounds need not wait for. One thread flushes state machines, creates and deletes files of the
-//! log, and transfers snapshots.
+//! [`Background`]: work that must not block a round. One thread flushes state machines, creates and deletes log
+//! segments, and transfers snapshots.
 
 use super::{Node, warn_unless_fatal};
 use crate::base::Result;
@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
-/// The most snapshot messages that wait for the background thread.
+/// Maximum number of snapshot messages queued for the background thread.
 const MESSAGES_MAX: usize = 256;
 /// The interval at which the background thread checks whether the log needs its next file.
 const UPKEEP: Duration = Duration::from_millis(200);
@@ -72,7 +72,7 @@ impl<E: Env> Background<E> {
 }
 
 impl<E: Env> Node<E> {
-    /// Does the work that rounds need not wait for: creates and deletes files of the log, and transfers snapshots.
+    /// Runs one pass of background work: creates and deletes log segments, and transfers snapshots.
     ///
     /// # Errors
     /// The data must be reopened before it can be written again: the node must stop (D4).
@@ -97,7 +97,8 @@ impl<E: Env> Node<E> {
         Ok(())
     }
 
-    /// Calls [`background_round`](Self::background_round) whenever there is work, until the node is closed. It needs a thread of its own.
+    /// Calls [`background_round`](Self::background_round) whenever there is work, until the node is closed. It needs a
+    /// thread of its own.
     ///
     /// # Errors
     /// As [`background_round`](Self::background_round).

@@ -1,4 +1,4 @@
-//! The calls of a program that embeds a [`Node`], and reads its own replica whichever node leads.
+//! Methods for applications that embed a [`Node`] and read the local replica regardless of which node leads.
 
 use super::Node;
 use crate::base::Result;
@@ -15,8 +15,8 @@ impl<E: Env> Node<E> {
         work(&mut state.driver(group).core)
     }
 
-    /// Lets the log record the commit index of a group from now on, and keep its last `history_bytes`. Returns the recorded index: the
-    /// rounds apply the entries up to it without a leader.
+    /// Makes the log persist the group's commit index and retain its last `history_bytes`. Returns the persisted index,
+    /// up to which entries are applied even without a leader.
     pub(crate) fn serve_readers(&self, group: GroupId, history_bytes: u64) -> u64 {
         self.group(group).has_readers.store(true, Ordering::Relaxed);
         self.group(group).history_bytes.store(history_bytes, Ordering::Relaxed);
@@ -29,7 +29,8 @@ impl<E: Env> Node<E> {
         self.with_core(group, |core| core.durable_commit())
     }
 
-    /// Reads about `bytes` of applied entries, from the index `from` on. Returns `None` if the log has dropped that entry. Blocks.
+    /// Reads about `bytes` of applied entries, from the index `from` on. Returns `None` if the log has dropped that
+    /// entry. Blocks.
     pub(crate) fn applied_entries(&self, group: GroupId, from: u64, bytes: u64) -> Result<Option<Vec<Entry>>> {
         self.with_core(group, |core| {
             let applied = core.applied_to();

@@ -1,4 +1,4 @@
-//! The calls by which the owner of a [`Node`] watches its disk and directs its repair. None waits for a round or a device.
+//! Methods for monitoring a [`Node`]'s disk and directing repairs. None of them blocks on a round or on I/O.
 
 use super::Node;
 use crate::env::Env;
@@ -33,7 +33,8 @@ impl<E: Env> Node<E> {
         lacks_space
     }
 
-    /// Says whether faster nodes should lead. While reads hang, a transfer does not wait for the work under the leadership.
+    /// Sets whether this node should yield leadership to faster ones. While reads hang, a transfer does not wait for
+    /// pinned work.
     pub(crate) fn set_slow(&self, is_slow: bool, is_hanging: bool) {
         for group in &self.groups {
             group.repair.is_slow.store(is_slow, Relaxed);
@@ -46,7 +47,7 @@ impl<E: Env> Node<E> {
         self.groups.iter().any(|group| group.awaits_stalled.load(Relaxed))
     }
 
-    /// Returns whether a replica takes part in a snapshot from several damaged ones.
+    /// Returns whether any replica is taking part in a spliced snapshot.
     pub(crate) fn is_splicing(&self) -> bool {
         self.groups.iter().any(|group| group.repair.is_splicing.load(Relaxed))
     }
@@ -56,14 +57,14 @@ impl<E: Env> Node<E> {
         self.groups.iter().map(|group| group.snapshots.received_bytes.load(Relaxed)).sum()
     }
 
-    /// Names the generation of a group that lies in a damaged file, and gives the order for a damaged or empty replica.
+    /// Sets the group's corrupt generation, if any, and the next repair step for a corrupt or empty replica.
     pub(crate) fn set_damaged(&self, group: GroupId, generation: Option<Generation>, order: RepairOrder) {
         let flags = &self.group(group).repair;
         flags.order.store(order as u8, Relaxed);
         flags.damaged.store(generation.map_or(0, |generation| generation.0), Relaxed);
     }
 
-    /// Reports that the damage of a group keeps this node from serving it.
+    /// Reports that corruption prevents this node from serving a group.
     pub(crate) fn set_unreadable(&self, group: GroupId) {
         self.group(group).snapshots.is_unreadable.store(true, Relaxed);
     }

@@ -1,7 +1,7 @@
-//! [`Inbox`]: the input that other threads leave for a Raft worker.
+//! [`Inbox`]: a Raft worker's input queue, filled by other threads.
 //!
-//! In an idle cluster, waking a thread costs more than its work. So plain heartbeats and their replies wait there for the worker's next tick.
-//! A round handles them before it ticks, so no timeout comes sooner.
+//! In an idle cluster, waking the worker costs more than the work itself, so plain heartbeats and their replies stay
+//! queued until the next tick. A round handles them before it ticks, so they cannot cause an early timeout.
 
 use crate::env::NodeId;
 use crate::raft::machine::{LeaderTerm, OnConfirmed};
@@ -31,7 +31,7 @@ pub(super) struct Inbox {
     /// A message or other work cannot wait for the next tick.
     pub(super) is_called: bool,
     pub(super) closed: bool,
-    /// Ticks since the last message that was no heartbeat.
+    /// Ticks since the last message other than a heartbeat.
     quiet_ticks: u32,
 }
 

@@ -1,7 +1,7 @@
 //! [`LargeEntries`]: entries that may take longer to write than an election timeout.
 //!
-//! A node is silent while it writes them. So it first announces the silence to the followers of all groups that it leads, and they suspend
-//! their timeouts.
+//! A node sends nothing while it writes such entries, so it first tells the followers in every group it leads to
+//! suspend their timeouts.
 
 use super::{Node, TICK};
 use crate::env::{Env, Mono};
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 /// Entries of this size may take longer to write than an election timeout.
 pub(super) const LARGE_BYTES: usize = 4 << 20;
-/// The least that a disk writes in a tick, in bytes.
+/// Assumed minimum disk throughput, in bytes per tick.
 const BYTES_A_TICK: usize = 1 << 20;
 
 /// The last large entries of a node.
@@ -46,7 +46,8 @@ impl LargeEntries {
 }
 
 impl<E: Env> Node<E> {
-    /// If entries of `bytes` bytes are large, announces to the followers that this leader will be silent while it writes them.
+    /// If entries of `bytes` bytes are large, announces to the followers that this leader will be silent while it
+    /// writes them.
     pub(super) fn announce_if_large(&self, bytes: usize) {
         if bytes >= LARGE_BYTES {
             self.large_entries.record(bytes, self.env.now());
@@ -71,7 +72,7 @@ impl<E: Env> Node<E> {
     }
 }
 
-/// Returns the ticks in which any disk has written `bytes` bytes.
+/// Returns an upper estimate of the ticks needed to write `bytes` bytes.
 pub(super) fn ticks_to_write(bytes: usize) -> u64 {
     (bytes / BYTES_A_TICK) as u64
 }

@@ -1,11 +1,12 @@
-//! [`Node::round`]: the steps of one round of a worker, from its inbox to the answers.
+//! [`Node::round`]: one iteration of the worker loop, from draining the inbox to answering requests.
 //!
 //! **Invariants:**
 //! - All groups of the worker share one frame and one sync (D3).
-//! - A message that depends on the frame leaves only after that sync (D1).
+//! - A message that depends on the frame is sent only after that sync (D1).
 //! - While a frame waits for space, the worker does nothing else.
 //!
-//! **Tripped by** `raft_ack_before_sync`. **Checked by** `full_disks_cost_writes_and_nothing_else` and `sim/src/check/promise.rs`.
+//! **Tripped by** `raft_ack_before_sync`. **Checked by** `full_disks_cost_writes_and_nothing_else` and
+//! `sim/src/check/promise.rs`.
 
 use super::large_entries::{LARGE_BYTES, ticks_to_write};
 use super::worker::{PendingFrame, WorkerState};
@@ -21,7 +22,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// A worker takes no more entries while so many bytes of committed ones wait for the end of a write stall.
+/// A worker stops accepting entries once this many committed bytes are held up by a write stall.
 const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
 /// The pause before another attempt to write to a full disk.
 const SPACE_PAUSE: Duration = Duration::from_millis(50);
@@ -113,7 +114,8 @@ impl<E: Env> Node<E> {
         Ok(state.tick_at)
     }
 
-    /// Passes messages to their groups. Without space or memory, messages with entries are dropped, and their sender repeats them.
+    /// Passes messages to their groups. Without space or memory, messages with entries are dropped, and their sender
+    /// repeats them.
     fn step_messages(&self, state: &mut WorkerState<E>, messages: Vec<(GroupId, Message)>, round: Round) -> Result<()> {
         let entries = messages.iter().flat_map(|(_, message)| &message.entries);
         let bytes: usize = entries.map(|entry| ENTRY_HEAD_BYTES + entry.data.len()).sum();
@@ -130,8 +132,8 @@ impl<E: Env> Node<E> {
         Ok(())
     }
 
-    /// Reserves space for `bytes` bytes of received entries, and reports to the groups whether the disk is full. Returns whether the worker
-    /// takes the entries.
+    /// Reserves space for `bytes` bytes of received entries, and reports to the groups whether the disk is full.
+    /// Returns whether the worker takes the entries.
     fn admit_entries(&self, state: &mut WorkerState<E>, bytes: usize) -> Result<bool> {
         // Committed entries that cannot be applied block new entries too.
         let apply_error = state.drivers.iter().find_map(|driver| driver.apply_error().cloned());
@@ -206,7 +208,8 @@ impl<E: Env> Node<E> {
         self.log.compact(worker, logs.zip(indexes).collect())
     }
 
-    /// Brings the groups up to date, and proposes their staged writes unless the worker `gathers` more. Returns the size of the largest entry.
+    /// Brings the groups up to date, and proposes their staged writes unless the worker `gathers` more. Returns the
+    /// size of the largest entry.
     fn propose(&self, drivers: &mut [&mut GroupDriver<E>], round: Round, gathers: bool) -> Result<usize> {
         let mut entry_bytes_max = 0;
         let mut shortage = None;
@@ -241,8 +244,8 @@ impl<E: Env> Node<E> {
         Ok(entry_bytes_max)
     }
 
-    /// Writes the new state of the groups in one frame, and applies committed entries. Returns false if there was nothing to do, or the
-    /// disk is full.
+    /// Writes the new state of the groups in one frame, and applies committed entries. Returns false if there was
+    /// nothing to do, or the disk is full.
     fn persist_and_apply(
         &self,
         drivers: &mut [&mut GroupDriver<E>],
@@ -305,8 +308,8 @@ impl<E: Env> Node<E> {
         self.write_frame(&mut state.pending_frame, &mut drivers)
     }
 
-    /// Syncs the `pending` frame, if there is one, and sends the messages that depend on it. Returns false if the disk is full; frame and
-    /// messages then wait until it has space.
+    /// Syncs the `pending` frame, if there is one, and sends the messages that depend on it. Returns false if the disk
+    /// is full; frame and messages then wait until it has space.
     fn write_frame(&self, pending: &mut Option<PendingFrame>, drivers: &mut [&mut GroupDriver<E>]) -> Result<bool> {
         let Some(frame) = pending else { return Ok(true) };
         let has_tombstones = !frame.renewed.is_empty();

@@ -1,4 +1,4 @@
-//! [`Worker`]: the groups that share their rounds, with their inbox. One thread runs the rounds, and sleeps in between.
+//! [`Worker`]: a set of groups that share rounds and an inbox. One thread runs the rounds and sleeps between them.
 
 use super::TICK;
 use super::inbox::Inbox;
@@ -10,10 +10,10 @@ use crate::raft::wire::format::Message;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-/// The longest wait of new requests while fewer than half as many as are in flight. A round with many requests costs little more than one
-/// with few.
+/// Maximum batching delay, which applies while there are fewer than half as many new requests as in-flight ones. A
+/// round with many requests costs little more than one with few.
 const GATHER: Duration = Duration::from_millis(1);
-/// The most bytes of messages that wait for a round.
+/// Maximum size of the messages queued for a round.
 const INBOX_BYTES_MAX: usize = 64 << 20;
 
 /// Groups that share their rounds.

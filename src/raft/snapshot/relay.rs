@@ -1,10 +1,12 @@
-//! The parts of a spliced snapshot that its leader cannot read. `group::splice` says when the replicas hold their data at an anchor.
+//! Relays the chunks of a spliced snapshot that the leader cannot read. They come from *holders*, the replicas that
+//! hold their data at the same anchor (see `group::splice`).
 //!
 //! ```text
-//! follower  PULL -> the leader meets damage -> the same PULL to all holders -> the first CHUNK goes on to the follower
+//! follower  PULL -> leader hits corruption -> forwards the PULL to all holders -> relays the first CHUNK back
 //! ```
 //!
-//! A holder whose data is damaged there too refuses. The follower repeats its request each second, so no lost message needs a timer here.
+//! A holder refuses if the same range is corrupt in its data. The follower retries every second, so lost messages need
+//! no timer here.
 
 use super::{Snapshots, chunk_for};
 use crate::env::{Env, NodeId};
@@ -25,7 +27,7 @@ pub(super) struct Anchored {
     relayed: BTreeMap<ReplicaId, Relayed>,
 }
 
-/// A request that the leader has passed on.
+/// A request that the leader has forwarded.
 struct Relayed {
     request: Message,
     refused_by: BTreeSet<ReplicaId>,
@@ -60,7 +62,7 @@ impl<E: Env> Snapshots<E> {
         (anchored.index == index).then(|| anchored.data.clone())
     }
 
-    /// Passes on a request that has met damage here, if it is for the snapshot of the anchor.
+    /// Forwards a request that ran into local corruption, if it is for the anchor's snapshot.
     pub(super) fn ask_holders(&self, request: &Message) {
         let mut anchored = self.anchored.lock();
         let Some(anchored) = anchored.as_mut().filter(|anchored| anchored.index == request.index) else { return };
@@ -90,7 +92,7 @@ impl<E: Env> Snapshots<E> {
         self.send(&chunk);
     }
 
-    /// Sends the part of a holder to the followers that wait for it. Returns false if `chunk` is from no holder.
+    /// Forwards a holder's chunk to the followers waiting for it. Returns false if `chunk` is not from a holder.
     pub(super) fn relay_part(&self, chunk: &Message) -> bool {
         let mut anchored = self.anchored.lock();
         let Some(anchored) = anchored.as_mut() else { return false };

@@ -1,4 +1,4 @@
-//! Members change at random: nodes join, go, and die for ever, while a majority is there.
+//! Random membership changes: nodes join, leave and fail permanently while a majority stays up.
 
 use super::*;
 use crate::raft::members::TargetMembership;
@@ -79,7 +79,8 @@ impl Cluster {
         }
     }
 
-    /// Changes the target at times, and kills a voter for ever before some of these changes. Returns whether the node at `at` lives.
+    /// Changes the target at times, and kills a voter for ever before some of these changes. Returns whether the node
+    /// at `at` lives.
     pub(super) fn change_members(&mut self, at: usize, is_whole: bool) -> bool {
         let changes = self.changes.as_ref().unwrap();
         let generations = !self.is_dead(NodeId(at as u64 + 1));

@@ -4,34 +4,36 @@
 //!
 //! | size | field |
 //! |---|---|
-//! | 4 | number of the group, from 1 |
+//! | 4 | group ID, from 1 |
 //! | 1 | type, numbered as [`MessageKind`] |
 //! | 1 | 1 if it is a refusal, else 0 |
-//! | 2 | which of the following nine are there, the lowest bit for the first; numbers that are not there are 0 |
-//! | 8, 8, 8 | replicas of sender and receiver, term: always there |
-//! | 8 each | index, log term, commit index, term of that, hint of a refusal, least index of a snapshot |
+//! | 2 | presence bitmap for the nine optional fields, lowest bit first; absent numbers are 0 |
+//! | 8, 8, 8 | sender replica, receiver replica, term (always present) |
+//! | 8 each | index, log term, commit index, commit term, refusal hint, minimum snapshot index |
 //! | 4, ... | length and bytes of the context |
 //! | 4, ... | number of entries, and each as in the [log](crate::raft::format) |
 //! | 4, ... | length and bytes of data |
 //!
-//! In a HEARTBEAT, the hint of a refusal is the time in tenths of a second for which the leader may be silent, since it writes a large
-//! entry. The replies to a leader, APPENDED and HEARTBEAT_HEARD, need no term of the commit index. If all bits of that term are set, the
-//! sender has no space for more entries.
+//! In a HEARTBEAT, the refusal hint is how long the leader may be silent while it writes a large entry, in tenths of a
+//! second. The replies to a leader, APPENDED and HEARTBEAT_HEARD, do not need the commit term, and set all its bits to
+//! signal that the sender has no space for more entries.
 //!
 //! Three messages carry data for repairs, which earlier versions ignore:
 //!
 //! | message | data |
 //! |---|---|
-//! | a reply to a leader, from a replica that is not fit or is stalled | its fitness (1): 1 slow, 2 damaged, 3 unreadable, 4 empty; 1 if it asks for a snapshot (1). From 0.2.0 on: 1 during a write stall (1), the index of its anchor or 0 (8) |
-//! | a HEARTBEAT to such a replica | the same of the leader, where 0 is fit |
-//! | a PRE_VOTE | index and term of the last applied entry, index of the last change of the members (8 each); each member: replica (8), roles (1) |
+//! | a reply to a leader from an unfit or stalled replica | fitness (1): 1 slow, 2 corrupt, 3 unreadable, 4 empty; 1 if it requests a snapshot (1). Since 0.2.0: 1 during a write stall (1), anchor index or 0 (8) |
+//! | a HEARTBEAT to such a replica | the same fields for the leader, where 0 means fit |
+//! | a PRE_VOTE | applied index and term, last membership change index (8 each); per member: replica (8), roles (1) |
 //!
-//! A leader may send FETCH_SNAPSHOT to a replica that has named an anchor. Its SNAPSHOT_CHUNK is a refusal if that part is damaged there.
+//! A leader may send FETCH_SNAPSHOT to a replica that has reported an anchor. The SNAPSHOT_CHUNK reply is a refusal if
+//! that chunk is corrupt on the replica.
 //!
-//! **Validity.** The receiver checks all bytes of a message before it uses any. A message that it cannot parse ends the connection, and has
-//! no other effect: Raft repeats lost messages.
+//! **Validity.** The receiver validates a whole message before using any of it. A malformed message closes the
+//! connection and has no other effect, since Raft retransmits lost messages.
 //!
-//! Example: in group 1, node 2 votes for node 1 in term 5: `01000000 06 00 0000 0200000000000000 0100000000000000 0500000000000000`.
+//! Example: in group 1, node 2 votes for node 1 in term 5:
+//! `01000000 06 00 0000 0200000000000000 0100000000000000 0500000000000000`.
 
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use crate::env::NodeId;
@@ -65,7 +67,8 @@ pub enum MessageKind {
     PreVoteReply = 18,
     /// TimeoutNow: the receiver starts an election at once, as the leader transfers its leadership.
     TimeoutNow = 14,
-    /// InstallSnapshot: the leader has compacted the entries that the follower needs. It holds a snapshot at `index` and `log_term`.
+    /// InstallSnapshot: the leader has compacted the entries that the follower needs. It holds a snapshot at `index`
+    /// and `log_term`.
     InstallSnapshot = 7,
     /// Requests a part of the snapshot at `index`, from the key in the context on.
     FetchSnapshot = 32,
@@ -115,7 +118,7 @@ impl MessageKind {
     pub const Greeted: MessageKind = MessageKind::RecoveryReply;
 }
 
-/// A message of one node to another. Besides `kind`, `from`, `to` and `term`, each kind uses some of the fields:
+/// A Raft message between nodes. In addition to `kind`, `from`, `to` and `term`, each kind uses these fields:
 ///
 /// | kind | fields |
 /// |---|---|
@@ -159,29 +162,29 @@ pub struct Message {
     pub data: Bytes,
 }
 
-/// The ability of a replica to lead. A leader hands over to one that comes earlier in this list.
+/// How suitable a replica is as leader, best first. A leader transfers leadership to a fitter replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fitness {
     #[default]
     Fit,
     /// The disk of its node is slow.
     Slow,
-    /// Some of its data lies in a damaged file. The damage itself may be in the data of another group.
+    /// Some of its data is in a corrupt file, although the corruption itself may be in another group's data.
     Damaged,
-    /// A snapshot of its data has met the damage.
+    /// Reading a snapshot of its data ran into the corruption.
     Unreadable,
     /// It has only its log.
     Empty,
 }
 
 impl Fitness {
-    /// Returns whether the replica has data, and some of it lies in a damaged file.
+    /// Returns whether the replica has data, some of which is in a corrupt file.
     pub(crate) fn has_damaged_data(self) -> bool {
         matches!(self, Fitness::Damaged | Fitness::Unreadable)
     }
 }
 
-/// The condition of a replica, as it reports that to another one.
+/// The condition that a replica reports to its peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Condition {
     pub(crate) fitness: Fitness,
@@ -205,7 +208,7 @@ impl Condition {
         Some(Condition {
             fitness: *all.get(usize::from(from.u8()?))?,
             asks_for_snapshot: from.u8()? == 1,
-            // Releases before 0.2.0 send no more.
+            // Releases before 0.2.0 omit the remaining fields.
             is_stalled: from.u8() == Some(1),
             anchor: from.u64().unwrap_or(0),
         })
@@ -269,7 +272,8 @@ impl Message {
         Message { refusal_hint: ticks, ..Message::new(MessageKind::Heartbeat, NodeId(from.0), NodeId(to.0), term) }
     }
 
-    /// Returns whether its entries can stand in a leader's log: their terms begin at 1, never fall, and end at the leader's.
+    /// Returns whether the entries could come from a leader's log: their terms are at least 1, never decrease, and do
+    /// not exceed the leader's.
     pub(crate) fn has_rising_terms(&self) -> bool {
         if self.kind != MessageKind::AppendEntries {
             return true;
@@ -293,7 +297,7 @@ impl Message {
         }
     }
 
-    /// Removes from a reply to a leader whether the sender's disk is full, and returns it; `None` for other messages.
+    /// Takes the disk-full flag from a reply to a leader. Returns `None` for other messages.
     pub(crate) fn take_fullness(&mut self) -> Option<bool> {
         if !self.is_reply_to_leader() {
             return None;
