@@ -1,7 +1,8 @@
-//! Applies committed entries to the engine: the [`StateMachine`] of a group, over its [`ReplicaStore`].
+//! Implements a group's [`StateMachine`] on its [`ReplicaStore`] by applying committed entries to the engine.
 //!
-//! The rounds of the node call it. Entries that commit together form one batch of the engine, which also records their applied index (D5).
-//! The engine has no log of its own, so after a crash it holds a prefix of the group's log. The remaining entries are applied again.
+//! It runs on the Raft worker. Entries that commit together are written as one engine batch, along with the applied
+//! index (D5). The engine has no WAL of its own, so after a crash it holds a prefix of the group's log and the
+//! remaining entries are reapplied.
 
 use super::format::{self, Applied, Write};
 use super::generations::buffered;
@@ -17,7 +18,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The progress of the engine's tables.
+/// Tracks which applied entries have been flushed to tables.
 #[derive(Default)]
 pub(super) struct FlushedIndex {
     /// The last entry that survives a crash.

@@ -1,12 +1,14 @@
-//! [`Bootstrap`]: writes the data with which a cluster begins, at one of its nodes.
+//! [`Bootstrap`]: loads a new cluster's seed data on one of its nodes.
 //!
 //! ```text
-//! begin -> databases over the store of each group are filled -> finish: flush, then the log, which begins behind that data
+//! begin -> fill the databases on each group's store -> finish: flush, then create a log that starts after the data
 //! ```
 //!
-//! The engine has no log of its own, so all data goes to tables. The other nodes get it as snapshots, see [`raft::bootstrap()`].
+//! The engine has no WAL, so all data is flushed to tables. The other nodes receive it as snapshots; see
+//! [`raft::bootstrap()`].
 //!
-//! **Invariant:** a directory with a log has all data, also after a power loss. One without a log is no cluster, and is made anew.
+//! **Invariant:** a directory that has a log has all the seed data, even after a power loss. A directory without a log
+//! is not a cluster yet and is rebuilt.
 //!
 //! **Tripped by** `cluster_load_not_flushed`.
 
@@ -29,7 +31,7 @@ use crate::raft::{self, EntryId, Generation, GroupId, NodeConfig};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The data of a cluster that does not exist yet; see the module.
+/// Loads seed data into a node directory before the cluster first starts.
 pub struct Bootstrap<E: Env> {
     env: E,
     dir: PathBuf,
@@ -61,7 +63,7 @@ impl<E: Env> Bootstrap<E> {
         Arc::new(GroupStore { engine: self.engine.clone(), generation: Generation::first_of(GroupId::at(group)) })
     }
 
-    /// Makes the data durable, and the directory that of node `member`.
+    /// Makes the data durable and initializes the directory for node `member`.
     ///
     /// # Errors
     /// The device fails.

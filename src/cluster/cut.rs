@@ -1,25 +1,27 @@
-//! Consistent cuts: one state of all groups, for a backup.
+//! Consistent cuts: a causally consistent snapshot across all groups, for backups.
 //!
-//! Each group has its own log, and no clock compares them. So a backup puts an entry into each log, which divides it:
+//! Each group has its own log, and no clock orders entries across logs, so a backup appends a marker entry to each:
 //!
 //! ```text
-//! the node that saves   want_cut -> asks the leaders of all groups -> all are marked in time: release_replies -> snapshots
-//! a leader              mark_cut: holds back the replies of the group, then stages the entry; answers once that has committed
-//! every replica         applies the entries up to it, takes a snapshot if this node wants one, and applies the others
+//! backup node    want_cut -> asks every group's leader -> all marked in time: release_replies -> snapshots
+//! each leader    mark_cut: holds the group's replies, stages the marker, and answers once it has committed
+//! each replica   applies up to the marker, takes a snapshot if this node wants one, then applies the rest
 //! ```
 //!
-//! **D15: no reply behind a cut leaves before all groups have theirs.** So whoever saw a write that the backup lacks has learned of it when
-//! all logs were divided already, and what it wrote afterwards is not in the backup either. The caller gives up unless all groups are marked
-//! within [`MARK_TIME`]. Replies are held for [`HOLD_TIME`], which is longer, or until they are released. Another leader of the group has
-//! applied the entry before it leads, and holds replies from then on.
+//! **D15: no reply that follows a cut is sent until all groups are marked.** A client that observes a write missing
+//! from the backup therefore does so after every log has been marked, so its own later writes are not in the backup
+//! either. The caller aborts unless all groups are marked within [`MARK_TIME`]. Replies are held until they are
+//! released or the longer [`HOLD_TIME`] expires. A new leader applies the marker before it serves, and holds replies
+//! from then on.
 //!
-//! **A cut divides a log once.** The question may reach a later leader after the replies have left, and a second entry would be a later
-//! state. So a leader does not mark the cut that its group has last, and a replica keeps the first snapshot.
+//! **A cut marks each log once.** The request may reach a later leader after the replies were released, when a second
+//! marker would capture a later state. A leader therefore does not repeat its group's most recent cut, and a replica
+//! keeps its first snapshot.
 //!
-//! Several nodes may save at the same time, each with a cut of its own. A snapshot that nobody takes is dropped after [`KEEP_TIME`],
-//! and sooner if it may hold up a repair.
+//! Several nodes can take backups concurrently, each with its own cut. An unclaimed snapshot is dropped after
+//! [`KEEP_TIME`], or sooner if it could delay a repair.
 //!
-//! **The entry** puts the cut's number at one key, which every released program applies as any other.
+//! **The marker entry** writes the cut ID to a fixed key, so every release applies it as an ordinary write.
 //!
 //! **Tripped by** `cluster_moment_not_held` and `cluster_moment_in_batch`.
 
@@ -33,23 +35,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The time in which all groups have to be marked, from the first question on.
+/// Deadline for marking all groups, measured from the first request.
 pub const MARK_TIME: Duration = Duration::from_millis(150);
-/// The longest time for which replies are held. It begins later than [`MARK_TIME`] at each leader.
+/// Maximum time for which replies are held. On each leader it starts after [`MARK_TIME`] has started.
 pub const HOLD_TIME: Duration = Duration::from_millis(200);
-/// How long a node keeps the snapshots of a cut for the one that saves.
+/// How long a node keeps a cut's snapshots for the node taking the backup.
 pub const KEEP_TIME: Duration = Duration::from_secs(60);
-/// The same at a node with damage. A snapshot keeps the damaged tables on the disk, and the node that saves may have failed for them.
+/// Snapshot retention on a node with corruption. A snapshot pins the corrupt tables, which may have made the backup
+/// fail.
 const KEEP_TIME_WITH_DAMAGE: Duration = Duration::from_secs(5);
 const _: () = assert!(HOLD_TIME.as_millis() > MARK_TIME.as_millis());
 
-/// The number of a cut, drawn by the node that saves.
+/// A random cut ID, chosen by the node taking the backup.
 pub type CutId = [u8; 16];
 
 /// The cuts that a node takes part in, shared by all of its groups.
 pub(super) struct Cuts<E: Env> {
     env: E,
-    /// Whether any replies are held, to be asked without the lock.
+    /// Whether any replies are held. Readable without the lock.
     holds: AtomicBool,
     state: Mutex<E, State>,
 }
@@ -58,11 +61,11 @@ pub(super) struct Cuts<E: Env> {
 type Snapshots = BTreeMap<usize, Arc<dyn Store>>;
 
 struct State {
-    /// The groups whose replies are held, each with a cut, and the end of the time.
+    /// The hold deadline for each group and cut.
     held: BTreeMap<(usize, CutId), Mono>,
     /// The last cut whose replies were released.
     released: Option<CutId>,
-    /// The cuts at which this node takes snapshots, each with the end of its time and the snapshots so far.
+    /// The cuts that this node takes snapshots for, each with its expiry time and the snapshots so far.
     wanted: BTreeMap<CutId, (Mono, Snapshots)>,
 }
 
@@ -96,7 +99,8 @@ impl<E: Env> Cuts<E> {
         self.state.lock().wanted.get_mut(&id)?.1.remove(&group)
     }
 
-    /// Records that this replica has applied the entry of a cut, and nothing behind it. `leads` tells whether it had marked it.
+    /// Records that this replica has applied a cut's marker and nothing after it. `leads` is set if it proposed the
+    /// marker.
     pub(super) fn reached(&self, group: usize, id: CutId, leads: bool, freeze: impl FnOnce() -> Arc<dyn Store>) {
         if let Some((_, taken)) = self.state.lock().wanted.get_mut(&id) {
             taken.entry(group).or_insert_with(freeze);
@@ -136,7 +140,7 @@ impl<E: Env> Node<E> {
         self.cuts().want(id);
     }
 
-    /// Returns the snapshot of a group, once this node has applied the cut there. The caller then has it alone.
+    /// Takes ownership of a group's snapshot, once this node has applied the cut there.
     pub fn take_cut(&self, id: CutId, group: usize) -> Option<Arc<dyn Store>> {
         self.cuts().take(id, group)
     }
@@ -146,7 +150,7 @@ impl<E: Env> Node<E> {
         self.cuts().state.lock().wanted.remove(&id);
     }
 
-    /// Drops the snapshots that nobody has taken in time. Call it now and then.
+    /// Drops expired, unclaimed snapshots. Call it periodically.
     pub fn forget_old_cuts(&self) {
         let now = self.cuts().env.now();
         let has_damage = !self.engine().damaged_tables().is_empty();
@@ -154,14 +158,14 @@ impl<E: Env> Node<E> {
         self.cuts().state.lock().wanted.retain(|_, (until, _)| now.after(earlier) < *until);
     }
 
-    /// Marks a cut in each group that this node leads, and holds back their replies. `done` gets the groups in which it has committed. It
-    /// may run on the thread of the rounds, and must not block.
+    /// Marks a cut in each group that this node leads, and holds their replies. `done` receives the groups in which the
+    /// marker committed. It may run on a Raft worker thread and must not block.
     pub fn mark_cut(&self, id: CutId, done: impl FnOnce(Vec<usize>) + Send + 'static) {
         let led: Vec<_> = (0..self.groups()).filter_map(|group| Some((group, self.lead(group)?))).collect();
         let marking = Marking { left: led.len() + 1, marked: Vec::new(), done: Some(Box::new(done)) };
         let marking = Arc::new(Mutex::<E, _>::new(marking));
         for (group, lead) in led {
-            // A write behind the entry finds its replies held, since this comes first.
+            // Hold replies first, so that any write after the marker finds them held.
             self.cuts().hold(group, id);
             if !self.store(group).stage_cut(lead, &id) {
                 // The replies stay held: an earlier leader may have marked the group.
@@ -176,13 +180,13 @@ impl<E: Env> Node<E> {
         marking.lock().end_one(None);
     }
 
-    /// Lets replies behind a cut leave, since all groups have theirs or the cut was given up.
+    /// Releases the replies held for a cut, once all groups are marked or the cut is aborted.
     pub fn release_replies(&self, id: CutId) {
         self.cuts().state.lock().released = Some(id);
         self.cuts().release(|(_, held), _| held == id);
     }
 
-    /// Returns until when the replies of a group are held back; `None` if they may leave.
+    /// Returns the deadline until which a group's replies are held, or `None` if they may be sent.
     pub fn holds_replies(&self, group: usize) -> Option<Mono> {
         let cuts = self.cuts();
         planted!(cuts.env, "cluster_moment_not_held" => return None);

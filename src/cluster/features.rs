@@ -1,8 +1,10 @@
-//! Marks the directory of a node before it stores data that earlier releases would misread.
+//! Adds a format marker to a node's directory before it stores data that older releases would misread.
 //!
-//! A leader does that before it stages such data. A follower knows no commands, so it finds the keys of features in entries and snapshots.
+//! A leader does this before staging the data. A follower never sees the commands, so it looks for feature keys in
+//! entries and snapshots instead.
 //!
-//! **Invariant:** the directory has the mark before its log or its engine has the data. **Tripped by** `gate_follower_unmarked`.
+//! **Invariant:** the marker is written before the data reaches the log or the engine. **Tripped by**
+//! `gate_follower_unmarked`.
 
 use super::format::{self, Write};
 use super::replica::ReplicaStore;
@@ -16,13 +18,13 @@ use crate::planted;
 
 /// Keys that belong to a feature, in a store without databases.
 pub(crate) struct FeatureKeys {
-    /// The first key, and the one behind the last.
+    /// The key range, with an exclusive end.
     pub(crate) range: (&'static [u8], &'static [u8]),
     pub(crate) need: Need<'static>,
 }
 
 impl<E: Env> ReplicaStore<E> {
-    /// Marks the directory for the features that an entry, or a part of a snapshot, has keys of.
+    /// Adds format markers for the features whose keys appear in an entry or snapshot chunk.
     pub(super) fn mark_for(&self, data: &[u8]) -> Result<()> {
         planted!(self.engine.env(), "gate_follower_unmarked" => return Ok(()));
         for write in format::writes(data).flatten() {
@@ -43,13 +45,14 @@ impl<E: Env> ReplicaStore<E> {
         }
     }
 
-    /// Marks the directory for the features in the applied data. Release 0.1.1 has written them without a mark.
+    /// Adds format markers for the features in the applied data, which release 0.1.1 wrote without markers.
     pub(super) fn mark_for_stored(&self) -> Result<()> {
         let (from, to) = feature_keys();
         self.mark_for_first(usize::MAX, &from, &to)
     }
 
-    /// Declares the keys of further `features`, and marks the directory if the applied data has one. Call it before the node starts.
+    /// Declares the keys of further `features`, and marks the directory if the applied data has one. Call it before the
+    /// node starts.
     #[cfg(feature = "replicated")]
     pub(crate) fn watch_features(&self, features: &'static [FeatureKeys]) -> Result<()> {
         for FeatureKeys { range: (from, to), .. } in *self.feature_keys.get_or_init(|| features) {
@@ -64,7 +67,7 @@ impl<E: Env> ReplicaStore<E> {
         let range = format::engine_key(generation, from)..format::engine_key(generation, to);
         for entry in self.engine.range(range).take(count) {
             let entry = match entry {
-                // The node has to start for its repair. The copy brings these keys again.
+                // The node must start in order to be repaired, and the resync will deliver these keys again.
                 Err(error) if error.damaged_file().is_some() => break,
                 entry => entry?,
             };

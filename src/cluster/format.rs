@@ -1,19 +1,20 @@
-//! Format of replicated entries, and of the data that each node keeps of them in its engine.
+//! Format of replicated entries and of the applied data in each node's engine.
 //!
-//! The data of an entry is a version byte, 1, and then writes in the order in which they happen, little-endian:
+//! An entry's data is a version byte, 1, followed by its writes in order. Integers are little-endian:
 //!
 //! | size | field |
 //! |---|---|
 //! | 1 | kind: 1 put, 2 delete, 3 delete a range; others are reserved and refused |
 //! | 4 | length of the key |
 //! | 4 | length of the value; 0 for a delete |
-//! | ... | store key; of a range its first one |
-//! | ... | value; of a range the store key that it ends before, empty if it has no end |
+//! | ... | store key, or the start of a range |
+//! | ... | value, or the exclusive end of a range (empty if unbounded) |
 //!
-//! An engine key is the number of the *generation* of a replica (4 bytes, big-endian), followed by the store key of the
-//! [databases](crate::command::format). The log of the group names the current generation; data of other generations is dropped.
+//! An engine key is the replica's *generation* (4 bytes, big-endian) followed by the [store
+//! key](crate::command::format). The group's log records the current generation, and data in other generations is
+//! dropped.
 //!
-//! A part of a snapshot has the bytes of an entry, whose writes are puts in the order of their keys.
+//! A snapshot chunk is encoded as an entry that contains only puts, in key order.
 //!
 //! Besides the databases' own keys there is `00 "applied"`, written with each batch of entries:
 //!
@@ -21,15 +22,15 @@
 //! |---|---|
 //! | 8, 8 | index and term of the last entry that was applied |
 //! | 2 | number of members |
-//! | 8, 8, 1 | each: number of the replica, number of its node, sum of its roles |
-//! | 8 | index of the entry that changed the members last; absent if none did |
+//! | 8, 8, 1 | each: replica ID, node ID, role bits |
+//! | 8 | index of the last membership change; absent if there was none |
 //!
-//! The roles are 1 votes, 2 learns, 4 votes until the joint state ends, 8 learns from then on.
+//! The role bits are 1 voter, 2 learner, 4 outgoing voter, and 8 learner after the joint state ends.
 //!
-//! The entry of a [consistent cut](super::cut) has one write, which puts the 16 bytes of its number at `00 "moment"`.
+//! A [consistent cut](super::cut) marker has a single write, which puts the 16-byte cut ID at `00 "moment"`.
 //!
-//! **Validity.** Checksums of log and engine stand around all this; anything else found here was written by a later version, or is a bug.
-//! Both evolve by new kinds, and by the version byte.
+//! **Validity.** The log and the engine checksum all of this, so anything unrecognized was written by a later version
+//! or is a bug. Both formats evolve through new kinds and the version byte.
 //!
 //! Example: `put("k", "v")` is `01  01 01000000 01000000 6b 76`.
 
@@ -59,7 +60,7 @@ pub enum Write<'a> {
     Put(&'a [u8], &'a [u8]),
     /// Removes a key.
     Delete(&'a [u8]),
-    /// Removes the keys from the first one to below the second, or to the end.
+    /// Removes a half-open key range, which may have no upper bound.
     DeleteRange(&'a [u8], Option<&'a [u8]>),
 }
 
@@ -106,7 +107,7 @@ pub fn encode_cut(id: &CutId) -> Vec<u8> {
     data
 }
 
-/// Returns the number of a cut, if the entry is that of one.
+/// Returns the cut ID if the entry is a cut marker.
 pub fn decode_cut(data: &[u8]) -> Option<CutId> {
     const BYTES: usize = 1 + 1 + 4 + 4 + CUT.len() + size_of::<CutId>();
     if data.len() != BYTES {

@@ -1,4 +1,4 @@
-//! Names of the first release.
+//! Compatibility aliases for names from the first release.
 #![expect(non_upper_case_globals, reason = "programs write the constants as variants")]
 #![allow(missing_docs, reason = "the present names have the documentation")]
 

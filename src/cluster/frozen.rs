@@ -1,4 +1,4 @@
-//! [`Frozen`]: a snapshot of a group's data, for saving it while the group goes on.
+//! [`Frozen`]: a snapshot of a group's data that can be saved while the group keeps serving.
 
 use super::format::engine_key;
 use super::replica::Pending;

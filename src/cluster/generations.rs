@@ -1,8 +1,8 @@
-//! Selects the copy of a group's data that the engine serves, and sends or receives copies for other nodes.
+//! Data generations: selects the copy of a group's data that the engine serves, and reads and restores snapshots.
 //!
-//! Every engine key begins with the number of a generation, see [`mod@format`](super::format). The log names the current generation of each
-//! group. All others are remains of snapshots, complete or not, and are dropped. Tables may still contain keys of a dropped generation, so
-//! its number is not used again while they may.
+//! Every engine key is prefixed with a generation (see [`mod@format`](super::format)). The log records each group's
+//! current generation. All others are left over from complete or partial snapshots and are dropped. A generation number
+//! is not reused while tables may still contain its keys.
 
 use super::format::{self, Applied, GENERATION_BYTES, Write};
 use super::replica::ReplicaStore;
@@ -16,10 +16,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
-/// Bytes of keys and values in a part of a snapshot. A longer value is a part by itself.
+/// Target size of the keys and values in a snapshot chunk. A larger value gets its own chunk.
 const PART_BYTES: u64 = 1 << 20;
 
-/// The parts that become one table. Each ingest costs several syncs, and waits for running compactions.
+/// Number of chunks ingested as one table. Each ingest costs several syncs and waits for running compactions.
 const PARTS_AT_ONCE: u64 = 8;
 
 /// Parts of a snapshot that are not in the engine yet.
@@ -32,9 +32,9 @@ pub(super) struct Received {
 /// The generations of all groups on this node.
 #[derive(Clone)]
 pub(super) struct Numbers {
-    /// The highest number that any has had.
+    /// The highest generation ever used.
     pub(super) highest: Generation,
-    /// Those that are current or being received. Each has true from before its first write on.
+    /// The generations that are current or being received. The flag is set before the first write to each.
     pub(super) live: BTreeMap<Generation, bool>,
 }
 
@@ -75,7 +75,7 @@ impl<E: Env> SnapshotReader for GenerationReader<E> {
         for entry in &mut entries {
             let entry = match entry {
                 Ok(entry) => entry,
-                // The next part begins at the damage, so another replica has to give no more than that.
+                // End the chunk at the corruption, so that another replica only has to supply the rest from there.
                 Err(error) if error.damaged_file().is_some() && part.len() > empty_bytes => break,
                 Err(error) => return Err(error),
             };
@@ -88,7 +88,7 @@ impl<E: Env> SnapshotReader for GenerationReader<E> {
     }
 }
 
-/// The engine needs no log of its own, since the log of the cluster survives.
+/// The engine needs no WAL, because the Raft log provides durability.
 pub(super) fn buffered() -> WriteOptions {
     WriteOptions { durability: Some(Durability::Buffered) }
 }
@@ -167,7 +167,8 @@ impl<E: Env> ReplicaStore<E> {
         GenerationReader { data: self.engine.snapshot(), generation: self.generation(), part_bytes, env: env.clone() }
     }
 
-    /// Adds a part of a snapshot to `generation`. Returns where the next part begins. After the last, empty one all parts are durable.
+    /// Adds a snapshot chunk to `generation` and returns where the next one starts. All chunks are durable after the
+    /// final, empty one.
     pub(super) fn restore_part(&self, generation: Generation, part: &[u8]) -> Result<Option<Bytes>> {
         self.mark_for(part)?;
         let mut entries = Vec::new();
@@ -260,7 +261,8 @@ mod tests {
         entries.flat_map(keys).map(|(key, by)| (format!("{key:04}").into_bytes(), vec![by as u8; 100])).collect()
     }
 
-    /// Returns whether the data after a crash always matches the applied index that the store reports, for crashes at many moments.
+    /// Returns whether the data after a crash always matches the applied index that the store reports, for crashes at
+    /// many moments.
     fn crashes_leave_a_prefix(bug: Option<&'static str>) -> bool {
         let env = TestEnv::below();
         if let Some(bug) = bug {

@@ -1,9 +1,10 @@
-//! The file `LOSSY` marks the tables of a node from which a repair by hand has dropped entries.
+//! The `LOSSY` marker file, which flags a node's tables after a manual repair has dropped entries from them.
 //!
-//! Such tables pass all checks, and claim entries of the log whose keys they lack. So only the mark keeps them from other nodes.
+//! Such tables pass every check, yet their applied index covers keys that are missing. Only the marker stops them from
+//! being replicated to other nodes.
 //!
-//! **Invariant:** marked tables serve only if the node has no peers, or after an operator has ordered a recovery. **Tripped by**
-//! `repair_trusts_lossy_tables`.
+//! **Invariant:** lossy tables are served only if the node has no peers or an operator has requested a recovery.
+//! **Tripped by** `repair_trusts_lossy_tables`.
 
 use super::stopped::find_node;
 use crate::base::{Error, ErrorKind, Result};
@@ -13,7 +14,7 @@ use crate::lsm::set_aside::{DAMAGED_DIR, LOSSY};
 use crate::planted;
 use std::path::Path;
 
-/// Returns whether the tables in `dir` have the mark.
+/// Returns whether the tables in `dir` are marked lossy.
 pub(crate) fn is_lossy<E: Env>(env: &E, dir: &Path) -> bool {
     planted!(env, "repair_trusts_lossy_tables" => return false);
     env.disk().open(&dir.join(LOSSY), OpenMode::Read).is_ok()
@@ -25,7 +26,7 @@ pub(crate) fn unmark<E: Env>(env: &E, dir: &Path) -> Result<()> {
     removed.map_err(|error| Error::io("remove", &path, error))
 }
 
-/// Returns whether `dir` has the tables of a node, in use or set aside.
+/// Returns whether `dir` holds a node's tables, either live or quarantined.
 pub fn has_tables_of_node<E: Env>(env: &E, dir: &Path) -> bool {
     let absolute = env.disk().absolute(dir);
     let above_aside = absolute.parent().filter(|parent| parent.ends_with(DAMAGED_DIR)).and_then(Path::parent);
@@ -33,7 +34,7 @@ pub fn has_tables_of_node<E: Env>(env: &E, dir: &Path) -> bool {
     find_node(env, node).is_some_and(|found| found == node)
 }
 
-/// Repairs the [tables of a node](has_tables_of_node), and marks them if that loses entries.
+/// Repairs a [node's tables](has_tables_of_node), and marks them lossy if entries are dropped.
 ///
 /// # Errors
 /// As [`repair`](crate::repair).
@@ -42,9 +43,10 @@ pub fn repair_tables_of_node<E: Env>(env: &E, dir: &Path, options: RepairOptions
         return repair_in(env, dir, options);
     }
 
-    // A running node takes tables back as soon as they open, so the mark comes first. It stays if the repair is interrupted.
+    // A running node restores quarantined tables as soon as they open, so write the marker first. It stays if the
+    // repair is interrupted.
     let path = dir.join(LOSSY);
-    // The lock refuses the directory of a node that runs.
+    // Locking fails if the node is running.
     let lock = env.disk().lock_dir(dir).map_err(|error| match error.kind() {
         std::io::ErrorKind::WouldBlock => Error::locked_by(dir, &error),
         _ => Error::io("lock", dir, error),

@@ -1,32 +1,35 @@
 //! Layer 5: databases replicated over several nodes. A confirmed write survives the loss of any minority of them.
 //!
-//! This layer runs over any environment and network, and knows no sessions. The server provides both, and so can a simulation.
+//! This layer is generic over the environment and the network, which the server or a simulation provides. It knows
+//! nothing about client sessions.
 //!
 //! | file | content |
 //! |---|---|
 //! | [`node`] | one process of the cluster, and the groups that it serves |
-//! | [`replica`] | the store below the databases of a group: writes that wait for a majority, and the engine |
+//! | [`replica`] | a group's store: uncommitted writes layered over the engine |
 //! | `walk` | a scan over both |
 //! | `frozen` | a snapshot of both |
-//! | `bootstrap` | the data with which a cluster begins |
-//! | [`cut`] | one state of all groups, for a backup |
+//! | `bootstrap` | loads a new cluster's seed data |
+//! | [`cut`] | a consistent snapshot across all groups, for backups |
 //! | [`bus`] | the frames between nodes |
-//! | `stopped`, `spliced` | read the data of stopped nodes, around the damage of each |
-//! | `sealed` | encrypts small files of a node |
+//! | `stopped`, `spliced` | read the data of stopped nodes, working around corruption in each |
+//! | `features` | adds format markers before storing data that older releases would misread |
 //! | `apply` | applies committed entries to the engine |
 //! | `generations` | copies of the data: the current one, and those sent to or received from other nodes |
-//! | `repair` | finds the groups in damaged tables, and drops those once all are replaced |
-//! | `take_back` | brings back an engine that was set aside, and opens after all |
-//! | `lossy` | marks tables from which a repair by hand has dropped entries |
+//! | `repair` | finds the groups in corrupt tables, and drops the tables once those groups are resynced |
+//! | `take_back` | restores a quarantined engine that turns out to be readable |
+//! | `lossy` | marks tables from which a manual repair has dropped entries |
 //! | [`mod@format`] | the format of entries and of the engine's keys |
 //! | [`metadata`] | the nodes of the cluster, and the replicas that each group should have |
 //!
-//! The leader replicates the writes that its commands produce, not the commands. So random values, times and scripts are evaluated once.
+//! The leader replicates the writes that commands produce rather than the commands themselves, so random values,
+//! timestamps and scripts are evaluated only once.
 //!
-//! The slots are divided among groups. Each group has its own databases, log and leader, so every node leads some of them. See
-//! [`raft`](crate::raft) for the log.
+//! The slots are divided among groups. Each group has its own databases, log and leader, so every node leads some of
+//! them. See [`raft`](crate::raft) for the log.
 //!
-//! Nodes join and leave while the others serve; [`raft`](crate::raft) tells how. The cluster [`metadata`] says which nodes have each group.
+//! Nodes join and leave online, as described in [`raft`](crate::raft). The cluster [`metadata`] records which nodes
+//! host each group.
 
 mod apply;
 mod bootstrap;

@@ -1,18 +1,20 @@
-//! [`Node`]: one process of a cluster. It has replicas of some or all groups, and serves the databases of the groups that it leads.
+//! [`Node`]: one process of a cluster. It has replicas of some or all groups, and serves the databases of the groups
+//! that it leads.
 //!
 //! ```text
 //! session  node.lead(group) -> run a batch on the group's databases, as on one node -> node.ask(group, lead, ..)
 //!          -> send the replies once the answer is good
 //! ```
 //!
-//! Some threads run the rounds of [`raft`], and one does their background work. Another one reopens the databases of a group whenever the
-//! node gains or loses its leadership. Other threads call the node, and never wait here for a device or another node.
+//! Worker threads run the [`raft`] rounds, one thread does their background work, and another reopens a group's
+//! databases whenever the node gains or loses leadership. Calls from other threads never block on disk I/O or on
+//! another node.
 //!
 //! Groups are counted from 0. The caller decides which data belongs to which group.
 //!
-//! **Invariant:** suppose a caller executes something under a [`LeaderTerm`] and gets [`Confirmation::Reached`] for it. Then it has seen every write
-//! confirmed before it began, and its own writes are on the disks of a majority. **Tripped by** `raft_read_without_proof` and
-//! `raft_reply_before_commit`.
+//! **Invariant:** if an operation runs under a [`LeaderTerm`] and gets [`Confirmation::Reached`], it has seen every
+//! write confirmed before it began, and its own writes are durable on a majority. **Tripped by**
+//! `raft_read_without_proof` and `raft_reply_before_commit`.
 
 use super::replica::ReplicaStore;
 use crate::base::{Error, Result, report_panic};
@@ -33,14 +35,14 @@ use crate::raft::Confirmation;
 
 /// Marks databases that must be reopened.
 const UNREAD: u64 = u64::MAX;
-/// The directory of the log, in that of the engine.
+/// The Raft log's subdirectory within the engine directory.
 pub(crate) const LOG_DIR: &str = "raft";
 /// The pause before another attempt to open the databases of a group.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 /// The longest time that a closing node waits for others to take over.
 const LEAVE_TIME: Duration = Duration::from_millis(500);
 
-/// One process of a cluster, see the module.
+/// A cluster node, which hosts replicas and serves the databases of the groups that it leads.
 pub struct Node<E: Env> {
     env: E,
     engine: Engine<E>,
@@ -58,18 +60,20 @@ struct Group<E: Env> {
     store: Arc<ReplicaStore<E>>,
     /// The term for which the databases were opened, 0 for none.
     served: AtomicU64,
-    /// The last term in which damage has kept them from opening.
+    /// The last term in which corruption prevented them from opening.
     unopened: AtomicU64,
 }
 
 impl<E: Env> Node<E> {
-    /// Opens node `member` in `dir`, or creates it there with `groups` groups. A node that joins a running cluster has 0 as
-    /// [`NodeConfig::nodes`]: its groups are empty until a [target](Self::set_target) at the other nodes names it, and its leaders send
-    /// snapshots. Its engine keeps no log, whatever `options` say, since the cluster's log has everything. The keys of `options` encrypt
-    /// both.
+    /// Opens node `member` in `dir`, or creates it with `groups` groups.
+    ///
+    /// To join a running cluster, set [`NodeConfig::nodes`] to 0. The groups then stay empty until a
+    /// [target](Self::set_target) on the other nodes includes this one and the leaders send snapshots. The engine's WAL
+    /// is disabled regardless of `options`, because the Raft log replaces it. The keys in `options` encrypt both the
+    /// engine and the log.
     ///
     /// # Errors
-    /// The directory is in use, damaged, or belongs to another node or cluster; or the device fails.
+    /// Fails if the directory is in use, is corrupt or belongs to another node or cluster, or on an I/O error.
     pub fn open(
         env: E,
         dir: &Path,
@@ -81,8 +85,8 @@ impl<E: Env> Node<E> {
         Node::open_with_later(env, dir, options, (groups, 0), member, net)
     }
 
-    /// As [`open`](Self::open), with `groups` groups and `later` more behind them, which wait until they are told to [begin](Self::begin). A
-    /// directory without them can be opened; see [`raft::Node::open_with`].
+    /// Like [`open`](Self::open), with `groups` groups followed by `later` deferred ones that wait for
+    /// [begin](Self::begin). The deferred groups may be absent from the directory; see [`raft::Node::open_with`].
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -122,12 +126,12 @@ impl<E: Env> Node<E> {
         })
     }
 
-    /// Keeps leaderships where they are; see [`raft::Node::keep_leads`].
+    /// Disables automatic transfers to preferred leaders; see [`raft::Node::keep_leads`].
     pub fn keep_leads(&self) {
         self.raft.keep_leads();
     }
 
-    /// Sets a function that reads further state from the databases of a group whenever this node begins to lead it, before it serves them.
+    /// Sets a hook that loads extra state from a group's databases after this node becomes leader and before it serves.
     ///
     /// # Panics
     /// There is one already.
@@ -140,7 +144,7 @@ impl<E: Env> Node<E> {
         self.groups.len()
     }
 
-    /// Returns the store below the databases of a group. It is empty until [`follow`](Self::follow) reopens them.
+    /// Returns the store that backs a group's databases. It is empty until [`follow`](Self::follow) reopens them.
     pub fn store(&self, group: usize) -> &Arc<ReplicaStore<E>> {
         &self.groups[group].store
     }
@@ -151,7 +155,7 @@ impl<E: Env> Node<E> {
         &self.raft
     }
 
-    /// Returns the term in which this node leads a group, if damage keeps it from serving that.
+    /// Returns the term in which this node leads a group that corruption prevents it from serving.
     #[cfg(feature = "replicated")]
     pub(super) fn unopened(&self, group: usize) -> Option<LeaderTerm> {
         let unopened = self.groups[group].unopened.load(Ordering::Relaxed);
@@ -163,7 +167,8 @@ impl<E: Env> Node<E> {
         &self.engine
     }
 
-    /// Returns the term in which this node serves the databases of a group; none also during a transfer of the leadership.
+    /// Returns the term in which this node serves a group's databases, or `None` if it does not or is transferring
+    /// leadership.
     pub fn lead(&self, group: usize) -> Option<LeaderTerm> {
         let id = GroupId::at(group);
         let lead = self.raft.lead(id)?;
@@ -171,7 +176,8 @@ impl<E: Env> Node<E> {
         (is_served && !self.raft.is_transferring(id)).then_some(lead)
     }
 
-    /// As [`lead`](Self::lead). No transfer ends that leadership until the pin is dropped, so keep it until the work is confirmed.
+    /// Like [`lead`](Self::lead), but also delays leadership transfers until the pin is dropped. Hold the pin until the
+    /// work is confirmed.
     #[doc(hidden)]
     pub fn pin_lead(&self, group: usize) -> Option<(LeaderTerm, LeadPin)> {
         let pin = self.raft.pin(GroupId::at(group));
@@ -184,7 +190,7 @@ impl<E: Env> Node<E> {
         self.raft.node_ended(node);
     }
 
-    /// Returns whether this node still has a leadership, even while it transfers it.
+    /// Returns whether this node is still the leader for the given term, even if a transfer is in progress.
     pub fn holds(&self, group: usize, lead: LeaderTerm) -> bool {
         self.raft.lead(GroupId::at(group)) == Some(lead)
     }
@@ -201,7 +207,7 @@ impl<E: Env> Node<E> {
         self.raft.term(GroupId::at(group))
     }
 
-    /// Returns how often the node has waited for a sync of its log, and for how long in all.
+    /// Returns the number of log syncs that the node has waited for, and their total duration.
     pub fn syncs(&self) -> (u64, std::time::Duration) {
         self.raft.syncs()
     }
@@ -216,7 +222,7 @@ impl<E: Env> Node<E> {
         self.raft.copies(GroupId::at(group), index)
     }
 
-    /// Begins a later group, for good; see [`raft::Node::begin`].
+    /// Permanently starts a deferred group; see [`raft::Node::begin`].
     pub fn begin(&self, group: usize) {
         self.raft.begin(GroupId::at(group));
     }
@@ -289,11 +295,11 @@ impl<E: Env> Node<E> {
         self.raft.confirm(GroupId::at(group), lead, answer);
     }
 
-    /// Reopens the `databases` of a group, which use its [`store`](Self::store), if the node has gained or lost the leadership. Returns
-    /// whether it had.
+    /// Reopens a group's `databases` on its [`store`](Self::store) if this node has gained or lost leadership. Returns
+    /// whether leadership changed.
     ///
     /// # Errors
-    /// The device fails or the data is damaged. Losing the leadership meanwhile is no error.
+    /// Fails on an I/O error or corruption. Losing leadership meanwhile is not an error.
     pub fn follow(&self, group: usize, databases: &Databases<E>) -> Result<bool> {
         self.follow_with(group, Some(databases))
     }
@@ -330,9 +336,9 @@ impl<E: Env> Node<E> {
         Ok(true)
     }
 
-    /// Starts the threads, with the `databases` of the first groups; the others have only their stores. They call `changed` when a group
-    /// gets another leader or loses its leader, and when this node starts or stops serving a group. They also call it when the node ends;
-    /// then [`failure`](Self::failure) gives the reason.
+    /// Starts the node's threads. `databases` belong to the first groups, and any remaining groups have only a store.
+    /// `changed` is called when a group's leader changes or is lost, when this node starts or stops serving a group,
+    /// and when the node stops, in which case [`failure`](Self::failure) gives the reason.
     ///
     /// # Errors
     /// The system cannot start another thread.
@@ -388,7 +394,7 @@ impl<E: Env> Node<E> {
                 (groups, self.raft.has_ended())
             };
 
-            // Damage that has kept a group from opening may pass, while its leadership stays here.
+            // Retry, because the corruption that prevented opening may clear while this node is still the leader.
             let has_unopened = self.groups.iter().any(|group| group.served.load(Ordering::Acquire) == UNREAD);
             let retry = has_unopened.then_some(REOPEN_PAUSE);
             planted!(self.env, "cluster_leader_opens_once" => let retry = None);
@@ -418,7 +424,7 @@ impl<E: Env> Node<E> {
         self.failure.lock().clone()
     }
 
-    /// Transfers its leaderships to other nodes, for good. Blocks for half a second at most.
+    /// Permanently transfers leadership of all groups to other nodes. Blocks for at most half a second.
     pub fn leave(&self) {
         self.raft.transfer_leads(LEAVE_TIME);
     }
@@ -430,7 +436,7 @@ impl<E: Env> Node<E> {
         self.raft.watch().wait(&self.env, None, || self.has_ended());
     }
 
-    /// Transfers its leaderships to other nodes, ends the threads and closes the data.
+    /// Transfers leadership to other nodes, stops the threads and closes the storage.
     ///
     /// # Errors
     /// The device fails.

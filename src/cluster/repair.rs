@@ -1,9 +1,10 @@
-//! [`DamageSurvey`]: the groups whose data lies in damaged tables. Those tables are dropped once all such groups have new generations.
+//! [`DamageSurvey`]: finds the groups that have data in corrupt tables, and drops those tables once all such groups
+//! have new generations.
 //!
-//! A new generation has higher keys than any table had before. So the copy grows in the same engine, the node needs no restart, and its
-//! other groups go on as before.
+//! A new generation's keys sort after those in every existing table, so the resync can write into the same engine
+//! without restarting the node or affecting its other groups.
 //!
-//! **Invariant:** a damaged table stays while a generation that is current, or being received, has keys in its range. **Tripped by**
+//! **Invariant:** a corrupt table is kept while a current or incoming generation has keys in its range. **Tripped by**
 //! `repair_drops_table_early`.
 
 use super::generations::buffered;
@@ -16,14 +17,15 @@ use crate::planted;
 use crate::raft::{Generation, GroupId, RepairOrder};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The damage of a node's engine; see the module.
+/// The corrupt tables in a node's engine and the generations that they affect.
 #[derive(Default)]
 pub(crate) struct DamageSurvey {
-    /// The damaged tables, each with the highest generation when it was found. A range tombstone without an end hides nothing beyond that.
+    /// The corrupt tables, each with the highest generation at the time of discovery. An unbounded range tombstone
+    /// hides nothing beyond that generation.
     tables: BTreeMap<u64, Generation>,
     /// The live generations in them.
     pub(crate) generations: BTreeSet<Generation>,
-    /// Those whose damage was read again, a pause after it was found.
+    /// The generations whose corruption was confirmed by a second read after a delay.
     confirmed: BTreeSet<Generation>,
     /// The tables without any live generation.
     replaced: Vec<u64>,
@@ -36,17 +38,18 @@ impl DamageSurvey {
         self.tables.is_empty()
     }
 
-    /// Returns whether a damaged table has no live data any more.
+    /// Returns whether any corrupt table no longer holds live data.
     pub(crate) fn has_replaced(&self) -> bool {
         !self.replaced.is_empty()
     }
 
-    /// Counts the groups whose current data lies in damaged tables.
+    /// Counts the groups whose current data is in corrupt tables.
     pub(crate) fn damaged_groups<E: Env>(&self, node: &Node<E>) -> usize {
         (0..node.groups()).filter(|group| self.generations.contains(&node.store(*group).generation())).count()
     }
 
-    /// Looks at the marks of the engine. It first reads the damage again that the last call has found, so pause between calls. Blocks.
+    /// Refreshes the survey from the engine's corruption flags. It first rechecks what the previous call found, so
+    /// leave a delay between calls. Blocks.
     pub(crate) fn update<E: Env>(&mut self, node: &Node<E>) {
         let before = std::mem::take(self);
         if before.generations != before.confirmed {
@@ -77,7 +80,7 @@ impl DamageSurvey {
         planted!(node.engine().env(), "repair_copies_at_once" => self.confirmed = self.generations.clone());
     }
 
-    /// Tells each replica whether it is damaged, and its next step.
+    /// Tells each replica whether it is corrupt and what to do next.
     pub(crate) fn give_order<E: Env>(&self, node: &Node<E>, order: RepairOrder) {
         for group in 0..node.groups() {
             let id = GroupId::at(group);
@@ -92,7 +95,7 @@ impl DamageSurvey {
         }
     }
 
-    /// Returns about how many bytes a copy of the damaged groups takes.
+    /// Estimates the bytes needed to resync the corrupt groups.
     pub(crate) fn copy_bytes<E: Env>(&self, node: &Node<E>) -> u64 {
         let engine = node.engine();
         let bytes = |generation: &Generation| {

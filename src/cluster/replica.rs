@@ -1,7 +1,8 @@
-//! [`ReplicaStore`]: the store below the databases of a group at its leader. It combines the leader's pending writes with the engine.
+//! [`ReplicaStore`]: the store that backs a group's databases on the leader, layering pending writes over the engine.
 //!
-//! Commands run on it as on any store. A write is staged for the next entry and returns. Later commands see it at once, and their replies
-//! wait until it commits. Every node applies committed entries to its engine; the leader then drops them from the pending writes.
+//! Commands use it like any other store. A write returns as soon as it is staged for the next entry. Later commands see
+//! it immediately, but their replies wait until it commits. Every node applies committed entries to its engine, after
+//! which the leader removes them from the pending writes.
 //!
 //! ```text
 //! idle      before the node leads: empty, so that databases can be opened on it; every write fails
@@ -10,15 +11,17 @@
 //!               `-> idle or leading, once the databases are reopened
 //! ```
 //!
-//! **Invariants:** writes are staged in the order in which readers see them. A successful read ran while the node led: it saw the node's
-//! own writes, and none of a later leader. A write leaves the pending writes only once it is in the engine. **Tripped by**
-//! `raft_pending_survives_lead`. **Checked by** `a_leader_sees_what_a_map_has` and `who_leads_no_more_reads_and_writes_nothing`.
+//! **Invariants:** writes are staged in the order in which readers see them. A successful read ran while the node was
+//! leader, so it saw the node's own writes and none from a later leader. A write stays pending until it is in the
+//! engine. **Tripped by** `raft_pending_survives_lead`. **Checked by** `a_leader_sees_what_a_map_has` and
+//! `who_leads_no_more_reads_and_writes_nothing`.
 //!
-//! A batch may contain its own *place* in the log: the index of its entry, and the number of writes before it there. Raft then appends no
-//! entry of its own until that one is proposed. An assertion checks the index when the entry is applied.
+//! A batch may embed its own log position, or *place*: its entry's index and the number of earlier writes in that
+//! entry. Raft then appends no internal entry until that one is proposed. The index is asserted when the entry is
+//! applied.
 //!
-//! **Limits:** a batch has at most 120 MiB, as a message to another node has at most 128. At most 512 MiB of writes may be pending. More
-//! are refused.
+//! **Limits:** a batch is limited to 120 MiB because messages between nodes are limited to 128 MiB. Writes are rejected
+//! when more than 512 MiB would be pending.
 
 use super::apply::FlushedIndex;
 use super::cut::{CutId, Cuts};
@@ -42,14 +45,14 @@ use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// The most bytes of writes that may wait for a majority.
+/// Maximum total size of uncommitted writes.
 const PENDING_BYTES_MAX: usize = 512 << 20;
-/// Bytes of the largest batch: of a value, a transaction, or a script.
+/// Maximum batch size, which limits a single value, transaction or script.
 const BATCH_BYTES_MAX: usize = 120 << 20;
 /// A batch that would make an entry longer than this starts a new one.
 const ENTRY_BYTES: usize = 16 << 20;
 
-/// The store below the databases in a cluster; see the module.
+/// A group's replicated store, which layers the leader's uncommitted writes over the engine.
 pub struct ReplicaStore<E: Env> {
     pub(super) engine: Engine<E>,
     pub(super) nodes: u64,
@@ -63,7 +66,7 @@ pub struct ReplicaStore<E: Env> {
     pub(super) groups: usize,
     /// The memory of the group's log.
     pub(super) log_bytes: AtomicUsize,
-    /// The group has the state of the cluster itself. Its entries are few and urgent, so no write stall puts them off.
+    /// The group holds cluster metadata. Its entries are rare and urgent, so write stalls do not defer them.
     pub(super) is_later: bool,
     pub(super) cuts: Arc<Cuts<E>>,
     pub(crate) on_applied: OnceLock<Box<OnApplied>>,
@@ -75,14 +78,16 @@ pub struct ReplicaStore<E: Env> {
     pending: RwLock<E, Pending>,
 }
 
-/// Gets the new applied index, with the entries up to it. After a snapshot it gets none. It runs in the rounds, and must not block.
+/// Callback that receives the new applied index and the entries just applied (none after a snapshot). It runs on the
+/// Raft worker and must not block.
 type OnApplied = dyn Fn(u64, &[Entry]) + Send + Sync;
 
 /// The last writes of a batch, which depend on its place in the log.
 pub(crate) struct PlacedWrites<'a> {
-    /// The most bytes that they have.
+    /// Upper bound on their size.
     pub(crate) bytes_max: usize,
-    /// Gets the index of the entry and the number of its earlier writes, and adds them. It runs under a lock, and must not use the store.
+    /// Adds the writes, given the entry's index and the number of earlier writes in it. It runs under a lock and must
+    /// not use the store.
     pub(crate) add: &'a mut dyn FnMut(u64, u32, &mut WriteBatch),
 }
 
@@ -124,7 +129,7 @@ struct Staged {
     writes: u32,
     /// Its index, if its writes contain that.
     index: Option<u64>,
-    /// It is the entry of a cut, and takes nothing else.
+    /// The entry is a cut marker and accepts no other writes.
     is_cut: bool,
 }
 
@@ -151,7 +156,7 @@ pub(super) struct Pending {
 }
 
 impl Pending {
-    /// Shows the writes of `entries`, for a stopped node. Returns false if a later version has written one.
+    /// Overlays the writes in `entries`, for reading a stopped node. Returns false if a later version wrote one.
     pub(super) fn show(&mut self, entries: &[Entry]) -> bool {
         for write in entries.iter().flat_map(|entry| format::writes(&entry.data)) {
             let Some(write) = write else { return false };
@@ -164,7 +169,8 @@ impl Pending {
         *self = Pending { phase, ended: self.ended, full: self.full.take(), ..Pending::default() };
     }
 
-    /// As [`begin`](Self::begin) with a planted bug: the writes of the previous leadership survive, and are proposed again if `repeats`.
+    /// As [`begin`](Self::begin) with a planted bug: the writes of the previous leadership survive, and are proposed
+    /// again if `repeats`.
     fn begin_with_old(&mut self, phase: Phase, repeats: bool) {
         let new = std::mem::take(&mut self.new);
         let batch = self.batch;
@@ -247,15 +253,15 @@ fn between<'n>(new: &'n BTreeMap<Bytes, New>, from: &[u8], to: Option<&[u8]>) ->
 }
 
 impl<E: Env> ReplicaStore<E> {
-    /// Creates the stores of `groups` groups on `engine`, the last `later` of which may have begun after others got snapshots. Each of `nodes`
-    /// nodes has the same.
+    /// Creates the stores of `groups` groups on `engine`, the last `later` of which may have begun after others got
+    /// snapshots. Each of `nodes` nodes has the same.
     pub(super) fn all(engine: &Engine<E>, groups: usize, later: usize, nodes: u64) -> Vec<Arc<ReplicaStore<E>>> {
         let numbers = Arc::new(Mutex::<E, _>::new(Numbers::of(engine, groups)));
         let cuts = Arc::new(Cuts::new(engine.env().clone()));
         let store = |index| ReplicaStore {
             engine: engine.clone(),
             nodes,
-            // Another group may have the data with the number of a later one.
+            // A deferred group's default generation may already be in use by another group.
             generation: if index < groups - later { Generation::first_of(GroupId::at(index)).0 } else { 0 }.into(),
             numbers: numbers.clone(),
             received: Mutex::<E, _>::default(),
@@ -302,7 +308,7 @@ impl<E: Env> ReplicaStore<E> {
         pending.begin(phase);
     }
 
-    /// Shows the data of `generation` with the writes of `entries` on top, for a stopped node. They never reach the engine.
+    /// Overlays the writes in `entries` on `generation`, for reading a stopped node. They never reach the engine.
     pub(super) fn show(&self, generation: Generation, entries: &[Entry]) -> Result<()> {
         self.generation.store(generation.0, Ordering::Release);
         let mut pending = self.pending.write();
@@ -339,7 +345,7 @@ impl<E: Env> ReplicaStore<E> {
         self.log_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns the bytes of writes that wait for a majority.
+    /// Returns the total size of uncommitted writes.
     pub fn undecided_bytes(&self) -> usize {
         self.pending.read().bytes
     }
@@ -350,8 +356,8 @@ impl<E: Env> ReplicaStore<E> {
         self.engine.lacks_space()
     }
 
-    /// Stages the entry of a cut. Returns false if the group may have that cut already, or the node does not lead any more or has
-    /// no space.
+    /// Stages the entry of a cut. Returns false if the group may have that cut already, or the node does not lead any
+    /// more or has no space.
     pub(super) fn stage_cut(&self, lead: LeaderTerm, id: &CutId) -> bool {
         if !self.get(format::CUT).is_ok_and(|last| last.as_deref() != Some(id)) {
             return false;
@@ -370,7 +376,7 @@ impl<E: Env> ReplicaStore<E> {
         true
     }
 
-    /// As [`Store::write`], only under `lead`. If it succeeds, all reads since that leadership began have seen its data.
+    /// Like [`Store::write`], but only under `lead`. Success implies that all reads since that term began saw its data.
     #[cfg(feature = "replicated")]
     pub(crate) fn write_under(&self, lead: LeaderTerm, writes: &mut WriteBatch) -> Result<()> {
         self.write_placed(lead, writes, None)
@@ -395,7 +401,7 @@ impl<E: Env> ReplicaStore<E> {
         self.has_places.store(true, Ordering::SeqCst);
     }
 
-    /// Leaves the next index to an entry of Raft itself, unless a staged entry names its own. Returns whether it has.
+    /// Reserves the next index for a Raft-internal entry. Returns false if a staged entry embeds its own index.
     pub(super) fn skip_index(&self) -> bool {
         if !self.has_places.load(Ordering::SeqCst) {
             return true;

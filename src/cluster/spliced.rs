@@ -1,7 +1,8 @@
-//! [`SplicedStore`]: several copies of the same data, read as one. Where one copy is damaged, another one continues.
+//! [`SplicedStore`]: reads several replicas of the same data as one, falling back to another where one is corrupt.
 //!
-//! **Invariant:** all copies have the same keys and values, so a walk may change between them at any key. **Checked by**
-//! `copies_with_damage_in_different_keys_repair_each_other` and `a_further_directory_fills_the_damage_of_the_survivor`.
+//! **Invariant:** all replicas have the same keys and values, so a scan can switch between them at any key.
+//! **Checked by** `copies_with_damage_in_different_keys_repair_each_other` and
+//! `a_further_directory_fills_the_damage_of_the_survivor`.
 
 use crate::base::Result;
 use crate::command::store::{FixedStore, Store, Walk};
@@ -32,7 +33,7 @@ impl SplicedStore {
     }
 }
 
-/// Reads the value on which a walk stands. It may lie in another file than its key.
+/// Reads the value at the cursor, which may be in a different file from its key.
 fn check_value(walk: &dyn Walk) -> Result<()> {
     if walk.key().is_some() { walk.value().map(drop) } else { Ok(()) }
 }
@@ -62,7 +63,7 @@ struct SplicedWalk<'s> {
 }
 
 impl SplicedWalk<'_> {
-    /// Continues in any copy, if the last move has met damage.
+    /// Resumes on any readable replica if the last move ran into corruption.
     fn recover(&mut self, moved: Result<()>) -> Result<()> {
         match moved.and_then(|()| check_value(&*self.walk)) {
             Err(error) if error.damaged_file().is_some() => {

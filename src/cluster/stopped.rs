@@ -1,11 +1,13 @@
-//! [`Stopped`]: reads the data of a stopped node, to take it out of the cluster.
+//! [`Stopped`]: reads a stopped node's data in order to export it from the cluster.
 //!
-//! The engine has the applied entries, and the log those that follow. All entries of the log count, since a single node does not know which
-//! of the last ones are committed, and no acknowledged write may be missing. So the data may include a write whose client never learned the
-//! outcome. Nothing is changed, and the node can be started again.
+//! The engine holds the applied entries, and the log holds the rest. Every log entry is included, because a single node
+//! cannot tell which of the last ones are committed and no acknowledged write may be lost. The data may therefore
+//! contain a write whose client never learned the outcome. Nothing is modified, so the node can be restarted
+//! afterwards.
 //!
-//! A node may have only some groups. Several nodes together give the [`Latest`] copy of each: by Raft's election rule, that one has every
-//! committed entry that any of them has. The other copies are brought to the same entry, and stand in where that one is damaged.
+//! A node may host only some groups. Combining several nodes yields the [`Latest`] replica of each group, which by
+//! Raft's election rule has every committed entry that any of them has. The other replicas are rolled forward to the
+//! same entry and used wherever the latest is corrupt.
 
 use super::frozen::Frozen;
 use super::lossy::is_lossy;
@@ -22,14 +24,14 @@ use crate::raft::{EntryId, StoppedGroup, StoppedLog};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The directory of a node's data, in that of its server.
+/// The node's data subdirectory within the server directory.
 const NODE_DIR: &str = "cluster";
 
-/// The data of a stopped node, see the module.
+/// A read-only view of a stopped node's data, including log entries that were not yet applied.
 pub struct Stopped<E: Env> {
     engine: Engine<E>,
     log: StoppedLog<E>,
-    /// The copy of each group, if the node has one.
+    /// The node's replica of each group, if it has one.
     groups: Vec<Option<GroupCopy<E>>>,
     /// How many of them have slots.
     with_slots: usize,
@@ -40,7 +42,7 @@ pub struct Stopped<E: Env> {
     is_lossy: bool,
 }
 
-/// The copy of one group.
+/// One group's replica.
 struct GroupCopy<E: Env> {
     /// The data with all entries of the log.
     store: Arc<ReplicaStore<E>>,
@@ -49,15 +51,15 @@ struct GroupCopy<E: Env> {
     last: EntryId,
 }
 
-/// The latest copy of each group that some nodes have.
+/// The most up-to-date replica of each group across a set of nodes.
 pub struct Latest {
-    /// The snapshots of the groups that any node has, and of the libraries of functions.
+    /// Snapshots of every group found on any node, and of the function libraries.
     pub moments: Vec<DatabaseSnapshot>,
     /// The last entry of each group of slots; none if no node has it.
     pub last: Vec<Option<EntryId>>,
 }
 
-/// Returns how many of a node's groups have slots. A cluster has one such group or 32, and maybe a group for its own state behind them.
+/// Returns how many of a node's groups own slots. A cluster has one or 32, optionally followed by the meta group.
 fn groups_with_slots(groups: usize) -> usize {
     if matches!(groups, 2 | 33) { groups - 1 } else { groups }
 }
@@ -75,7 +77,7 @@ impl<E: Env> Stopped<E> {
     /// Opens the data found by [`find_node`].
     ///
     /// # Errors
-    /// The node is running, or its data is damaged.
+    /// Fails if the node is running or its data is corrupt.
     pub fn open(env: &E, dir: &Path, options: Options) -> Result<Stopped<E>> {
         let keys = options.encryption.clone();
         let options = Options { wal: false, durability: Durability::Buffered, create_if_missing: false, ..options };
@@ -103,7 +105,7 @@ impl<E: Env> Stopped<E> {
         Ok(Stopped { engine, log, groups, with_slots, cluster, lacks_past, is_lossy: is_lossy(env, dir) })
     }
 
-    /// Takes a snapshot of the latest copy of each group that one of `nodes` has.
+    /// Takes a snapshot of the most up-to-date replica of each group found on `nodes`.
     ///
     /// # Errors
     /// The nodes belong to different clusters, or the data cannot be read.
@@ -132,7 +134,7 @@ impl<E: Env> Stopped<E> {
         Ok(Stopped::latest_copy(&complete, group).map(|(store, last)| (store, last.index)))
     }
 
-    /// Returns the latest data of a group with its last entry. It reads from the other copies where that one is damaged.
+    /// Returns a group's latest data and last entry, falling back to the other replicas where it is corrupt.
     fn latest_copy(nodes: &[&Stopped<E>], group: usize) -> Option<(Arc<dyn Store>, EntryId)> {
         let mut copies: Vec<_> =
             nodes.iter().filter_map(|node| Some((*node, node.groups.get(group)?.as_ref()?))).collect();
@@ -143,7 +145,7 @@ impl<E: Env> Stopped<E> {
         }
 
         let log = &node.log.groups()[group];
-        // A lossy copy would answer that a key does not exist, so it counts only without any other.
+        // A lossy replica would report lost keys as absent, so use it only as a last resort.
         let whole = copies.iter().filter(|(other, _)| !other.is_lossy);
         let mut stores: Vec<_> = whole.filter_map(|(other, _)| other.brought_to_end_of(log, group)).collect();
         if !node.is_lossy || stores.is_empty() {
@@ -152,7 +154,7 @@ impl<E: Env> Stopped<E> {
         Some((Arc::new(SplicedStore(stores)), latest.last))
     }
 
-    /// Returns this node's copy of a group with all entries up to the end of the log `latest`; none if the two logs lack some.
+    /// Rolls this node's replica forward to the end of the log `latest`. Returns `None` if the two logs leave a gap.
     fn brought_to_end_of(&self, latest: &StoppedGroup<E>, group: usize) -> Option<Arc<dyn Store>> {
         let GroupCopy { store, applied, .. } = self.groups[group].as_ref()?;
         let own = &self.log.groups()[group];

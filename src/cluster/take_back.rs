@@ -1,8 +1,8 @@
-//! Takes back an engine that was [set aside](SetAside) and opens after all, as when its disk has failed reads for a while.
+//! Restores a [quarantined](SetAside) engine that turns out to be readable, for example after transient disk errors.
 //!
-//! The log has stayed in place, and names the generation of each group. Data of that generation at any entry of the log is as good as a
-//! snapshot: the later entries are applied to it. The engine that has stood in may have got groups from other nodes. Those move to the
-//! former engine before it returns.
+//! The log stays in place during quarantine and records each group's generation. Data from that generation as of any
+//! entry in the log is as good as a snapshot, because the later entries can be reapplied. Groups that the replacement
+//! engine has meanwhile received from other nodes are copied into the quarantined engine before it is restored.
 //!
 //! **Invariant:** no group has less data afterwards. **Tripped by** `repair_forgets_set_aside`.
 
@@ -21,14 +21,14 @@ use std::path::Path;
 /// The bytes of one write while a group moves.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Whether tables come back that are [lossy](super::lossy).
+/// Whether [lossy](super::lossy) tables may be restored.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Losses {
     Refused,
     Accepted,
 }
 
-/// A group needs the data of `generation` up to the entry at `index` at least, since its log begins there.
+/// A group needs `generation` applied at least up to `index`, where its log starts.
 #[derive(Clone, Copy)]
 struct Need {
     generation: Generation,
@@ -36,7 +36,7 @@ struct Need {
 }
 
 impl Need {
-    /// Takes what an engine has under the applied key of the generation.
+    /// Checks the value that an engine stores under the generation's applied key.
     fn is_met_by(self, stored: Option<&[u8]>) -> bool {
         stored.and_then(Applied::decode).is_some_and(|applied| applied.last.index >= self.index)
     }
@@ -46,7 +46,7 @@ fn without_log(options: &Options) -> Options {
     Options { wal: false, durability: Durability::Buffered, ..options.clone() }
 }
 
-/// Returns the number of the newest engine aside that meets one of the `needs`.
+/// Returns the number of the newest quarantined engine that meets one of the `needs`.
 ///
 /// # Errors
 /// A newer one cannot be read. An older one may then have the remains of a snapshot under the same generation.
@@ -60,7 +60,7 @@ fn find<E: Env>(
     for number in aside.engines()? {
         let (dir, options) = aside.locate(number, options);
         let engine = Engine::open_read_only_in(env.clone(), &dir, without_log(&options))?;
-        // The mark is older than an engine that opens.
+        // The lossy marker is written before a repaired engine can open.
         if losses == Losses::Refused && is_lossy(env, &dir) {
             return Ok(None);
         }
@@ -73,7 +73,8 @@ fn find<E: Env>(
     Ok(None)
 }
 
-/// Takes an engine back into `dir`, if it has a group that the present one lacks. Returns whether it has. The node must be stopped.
+/// Restores a quarantined engine into `dir` if it has a group that the current one lacks, and returns whether it did.
+/// The node must be stopped.
 pub(crate) fn take_back<E: Env>(
     env: &E,
     dir: &Path,

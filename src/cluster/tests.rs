@@ -1,4 +1,4 @@
-//! Tests the store of a leader against a map, and three nodes in one process that lose their leader.
+//! Tests a leader's store against a model map, and leader failover among three in-process nodes.
 
 use super::cut::{CutId, MARK_TIME};
 use super::replica::ReplicaStore;
@@ -209,7 +209,8 @@ impl Net for Calls {
 /// A node, and the databases of its second group.
 type Served = (Arc<Node<StdEnv>>, Arc<Databases<StdEnv>>);
 
-/// Executes a request at the leader, and returns the reply once it is confirmed. Returns `None` if the node lost its leadership.
+/// Executes a request at the leader, and returns the reply once it is confirmed. Returns `None` if the node lost its
+/// leadership.
 fn execute((node, databases): &Served, request: &str) -> Option<String> {
     let lead = node.lead(1)?;
     let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
@@ -338,7 +339,8 @@ fn only_one_node_brings_data() {
     }
 }
 
-/// Returns whether the snapshot of a cut has the entries before it, and none behind. A second entry of that cut does not count.
+/// Returns whether the snapshot of a cut has the entries before it, and none behind. A second entry of that cut does
+/// not count.
 fn divides_a_batch(bug: &'static str) -> bool {
     const ID: CutId = [7; 16];
     let dir = tempfile::tempdir().unwrap();
@@ -383,8 +385,8 @@ fn put(node: &Node<StdEnv>, group: usize, key: &str) {
     }
 }
 
-/// Takes a cut while a client writes to the first group, and then to the second one, whose leader hears of the cut late. Returns
-/// whether the snapshots lack only the later write, or both; `None` if the nodes were too slow.
+/// Takes a cut while a client writes to the first group, and then to the second one, whose leader hears of the cut
+/// late. Returns whether the snapshots lack only the later write, or both; `None` if the nodes were too slow.
 fn has_no_gap(nodes: &[Arc<Node<StdEnv>>], id: CutId, bug: &'static str) -> Option<bool> {
     let mark = |node: &Node<StdEnv>| {
         let (sender, marked) = mpsc::channel();

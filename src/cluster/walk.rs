@@ -1,6 +1,6 @@
-//! [`MergedWalk`]: the entries of a range as a leader sees them. It merges the engine with the pending writes.
+//! [`MergedWalk`]: a leader's range scan, which merges the engine with the pending writes.
 //!
-//! Both sides show the same moment. Each walk has its own, used by one thread.
+//! Both sources reflect the same point in time. Each scan owns its sources and is used by one thread.
 
 use super::format::{GENERATION_BYTES, engine_key};
 use crate::base::Result;
@@ -15,7 +15,7 @@ pub(super) type Changed = (Bytes, Option<Bytes>);
 /// A deleted range: its first key, and its exclusive end.
 pub(super) type Deleted = (Bytes, Option<Bytes>);
 
-/// A merged walk, see the module. The default walks over nothing.
+/// A cursor over the engine with pending writes layered on top. The default is empty.
 #[derive(Default)]
 pub(super) struct MergedWalk {
     /// The prefix of the engine's keys, and its side of the walk.

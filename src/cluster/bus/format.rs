@@ -1,4 +1,4 @@
-//! Format of the frames between nodes.
+//! Wire format of cluster bus frames.
 //!
 //! A connection carries frames, little-endian:
 //!
@@ -6,58 +6,60 @@
 //! |---|---|
 //! | 4 | length of the body, at most 128 MiB |
 //! | 4 | CRC-32C of what follows |
-//! | 1 | kind: 1 HELLO, 3 RAFT, 4 STATUS, 5 ASK, 6 TOLD, 7 PUBLISHED, 8 CLIENT, 9 REQUEST, 10 REPLY; others are reserved, and end the connection |
+//! | 1 | kind: 1 HELLO, 3 RAFT, 4 STATUS, 5 ASK, 6 TOLD, 7 PUBLISHED, 8 CLIENT, 9 REQUEST, 10 REPLY; others are reserved and close the connection |
 //! | 7 | 0 |
 //! | ... | body |
 //!
-//! HELLO is the first frame in both directions: version of the protocol (4, is 1), 1 if the sender's log is new and nobody relies on it,
-//! else 0 (4), number of the sender (8), a hash (8) of the list of nodes as the sender was given it, the identity (8) of the sender's log,
-//! the one (8) that it knows the receiver's log to have, 0 if it knows none, and what the sender's clock shows (8), in milliseconds since
-//! 1970. A node refuses a peer with another list of nodes. It also refuses a peer that returns with another log, unless that log is new.
+//! HELLO is the first frame in each direction. It holds the protocol version (4, always 1), 1 if the sender's log is
+//! new and nobody relies on it, else 0 (4), the sender's ID (8), a hash of its configured node list (8), its log
+//! identity (8), the receiver's log identity as the sender knows it, or 0 (8), and the sender's clock in milliseconds
+//! since 1970 (8).
+//! A node rejects a peer that has a different node list, or that comes back with a different log unless the log is new.
 //!
 //! Later releases append these fields to the 48 bytes, at most 1 KiB in all:
 //!
 //! | size | field |
 //! |---|---|
-//! | 4 | its protocol version: 2 knows PUBLISHED, 3 also STATUS and connections for clients, 4 also ASK and TOLD, 5 also requests, 6 also gossip and leases, 7 also keys of a replicated map that expire, JSON and Bloom filters, 8 also the features of 0.2.0. A node with `compatible-with` sends the version of that release. Without this it is 1 |
+//! | 4 | protocol version, 1 if absent: 2 adds PUBLISHED, 3 STATUS and client connections, 4 ASK and TOLD, 5 requests, 6 gossip and leases, 7 expiring replicated map keys, JSON and Bloom filters, 8 the 0.2.0 features. With `compatible-with`, a node sends that release's version |
 //! | 4 | the [`Purpose`] of the connection: 0 Raft, 1 a request, 2 a client's connection |
-//! | 8 | the number of the cluster, 0 for a node that has no cluster metadata yet |
+//! | 8 | cluster ID, or 0 if the node has no cluster metadata yet |
 //! | 8 | the sender's last [`Start`] |
-//! | 8 | the last start that it has met the receiver with, 0 for none |
+//! | 8 | the receiver's last start that the sender has seen, 0 for none |
 //!
-//! The connecting node sends messages. The other one sends only keep-alives, as the connecting one does while it has no messages. A
-//! keep-alive is a RAFT without body.
+//! Only the connecting node sends messages. The accepting node sends keep-alives, as does the connecting node when
+//! idle. A keep-alive is a RAFT frame with an empty body.
 //!
-//! STATUS is a keep-alive of the node that accepted the connection, to a node of protocol version 3 or later. Later releases may append
-//! fields:
+//! STATUS is the keep-alive that the accepting node sends to peers with protocol version 3 or later. Later releases may
+//! append fields:
 //!
 //! | size | field |
 //! |---|---|
 //! | 8 | the sender's clock, in milliseconds since 1970 |
 //! | 2, 2, 2, 2 | its ports: for clients, for clients with TLS, for nodes, for the node itself; 0 for none |
-//! | 2, ... each | length and text: its IP address, its host name, the version of its program; empty if unknown |
+//! | 2, ... each | length and text: its IP address, host name and software version; empty if unknown |
 //! | 8 | the revision of the metadata that it has applied, 0 for none |
-//! | 4 | number of groups that it leads; each: group (4), term (8), 1 if the members match the target of that revision, else 0 (1), copies (1) |
+//! | 4 | number of groups it leads; each: group (4), term (8), 1 if settled at that revision else 0 (1), replicas (1) |
 //! | 8, 8 | bytes of its data, free bytes on its disk |
 //! | 2, ... | length and text: its availability zone |
 //! | 1 | number of settings that have to agree; each: length (2) and name, CRC-32 of the value (4) |
 //!
-//! CLIENT passes a client's connection on to the leader. The connecting node sends it behind its HELLO: flags (1; bit 0: the client came by
-//! TLS), then the client's address and the local one, each as length (2) and text. The leader answers with a CLIENT of one byte: 1 accepts,
-//! 0 says that it does not lead. From then on both directions carry the bytes of the client's connection, without frames.
+//! CLIENT proxies a client connection to the leader. The connecting node sends it after its HELLO: flags (1; bit 0
+//! means that the client uses TLS), then the client's address and the local address, each as length (2) and text. The
+//! leader replies with a one-byte CLIENT, where 1 means accepted and 0 means not the leader. After that, both
+//! directions carry the client's bytes without framing.
 //!
-//! REQUEST and REPLY have [a format of their own](super::request::format), and so have the [fields](super::gossip::format) that version 6
-//! appends to HELLO and STATUS.
+//! REQUEST and REPLY have [their own format](super::request::format), as do the [fields](super::gossip::format) that
+//! version 6 appends to HELLO and STATUS.
 //!
-//! PUBLISHED is a message of a client for listeners of a channel, at any node: 0 (1), length of the channel (4), channel, message.
+//! PUBLISHED carries a pub/sub message to subscribers on any node: 0 (1), channel length (4), channel, message.
 //!
-//! ASK is a question to a node, and TOLD the answer, which goes back on the other connection:
+//! ASK is a request to a node, and TOLD is the reply, which is sent on the reverse connection:
 //!
 //! | size | field |
 //! |---|---|
-//! | 8 | number of the question |
-//! | 1 | ASK: 5 mark a [consistent cut](crate::cluster::cut), 7 release its replies, 8 drop its snapshots. TOLD: 0 done |
-//! | ... | ASK: the number of the cut (16). TOLD: the groups (4 each, from 0) in which it is marked |
+//! | 8 | request ID |
+//! | 1 | ASK: 5 mark a [consistent cut](crate::cluster::cut), 7 release its replies, 8 drop snapshots. TOLD: 0 done |
+//! | ... | ASK: the cut ID (16). TOLD: the groups (4 each, from 0) in which it is marked |
 //!
 //! The body of RAFT is a list of [Raft messages](crate::raft::wire::format).
 
@@ -71,9 +73,9 @@ use std::collections::BTreeMap;
 #[doc(hidden)]
 pub use self::{decode_published as decode_news, encode_published as encode_news};
 
-/// Length of a frame's head.
+/// Size of a frame header.
 pub const FRAME_HEAD_BYTES: usize = 16;
-/// The longest body.
+/// Maximum size of a frame body.
 pub const BODY_BYTES_MAX: usize = 128 << 20;
 /// The version of the protocol.
 pub const VERSION: u32 = 1;
@@ -91,9 +93,9 @@ pub enum FrameKind {
     Ask = 5,
     /// The answer to a question.
     Told = 6,
-    /// A message of a client for listeners of a channel.
+    /// A pub/sub message.
     Published = 7,
-    /// Passes the connection of a client on.
+    /// Proxies a client connection.
     Client = 8,
     /// A request for the whole cluster. Send it only to nodes of [protocol version](Greeting::speaks) 5.
     Request = 9,
@@ -101,7 +103,7 @@ pub enum FrameKind {
     Reply = 10,
 }
 
-/// Returns the head of a frame with `body`.
+/// Returns the frame header for `body`.
 ///
 /// # Panics
 /// It is longer than [`BODY_BYTES_MAX`].
@@ -115,7 +117,7 @@ pub fn frame_head(kind: FrameKind, body: &[u8]) -> [u8; FRAME_HEAD_BYTES] {
     head.try_into().expect("the sizes of the fields")
 }
 
-/// Reads the head of a frame: its kind and the length of its body. Returns `None` if it is malformed.
+/// Decodes a frame header into its kind and body length. Returns `None` if it is malformed.
 pub fn decode_frame_head(head: &[u8; FRAME_HEAD_BYTES]) -> Option<(FrameKind, usize)> {
     let kind = match head[8..] {
         [1, 0, 0, 0, 0, 0, 0, 0] => FrameKind::Hello,
@@ -143,7 +145,7 @@ pub fn is_intact(head: &[u8; FRAME_HEAD_BYTES], body: &[u8]) -> bool {
 pub struct Hello {
     /// The version of the protocol that the sender uses.
     pub version: u32,
-    /// The sender's number.
+    /// The sender's node ID.
     pub node: NodeId,
     /// Hash of the list of nodes in the sender's settings.
     pub list: u64,
@@ -185,8 +187,8 @@ impl Hello {
     }
 }
 
-/// One start of a node: the count of its starts, and 32 random bits. A directory restored from an older copy lacks the latest starts, so
-/// other nodes detect it.
+/// A node incarnation: a start counter plus 32 random bits. A directory restored from an older copy lacks the latest
+/// starts, which lets other nodes detect it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Start(pub u64);
 
@@ -214,7 +216,7 @@ pub enum Purpose {
     Raft = 0,
     /// It carries requests and their replies.
     Request = 1,
-    /// It carries the bytes of a client that is passed on.
+    /// It carries a proxied client connection.
     Client = 2,
 }
 
@@ -225,7 +227,7 @@ pub struct Greeting {
     pub speaks: u32,
     /// The purpose of the connection.
     pub purpose: Purpose,
-    /// The number of the sender's cluster, 0 if it has no cluster metadata yet.
+    /// The sender's cluster ID, or 0 if it has no cluster metadata yet.
     pub cluster: u64,
     /// The sender's last start, 0 if it has none.
     pub start: Start,
@@ -234,10 +236,10 @@ pub struct Greeting {
 }
 
 impl Greeting {
-    /// The value for a program that sends no greeting.
+    /// The greeting assumed for a peer that sends none.
     pub const SILENT: Greeting =
         Greeting { speaks: 1, purpose: Purpose::Raft, cluster: 0, start: Start(0), met: Start(0) };
-    /// The protocol version of this program.
+    /// The protocol version of this build.
     pub const PROTOCOL_VERSION: u32 = crate::Release::CURRENT.protocol();
 
     /// Appends the fields to a [`Hello`].
@@ -265,7 +267,7 @@ impl Greeting {
     }
 }
 
-/// The clock and the addresses of a node, as it tells them to others.
+/// The clock and addresses that a node advertises to its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     /// The sender's clock, in milliseconds since 1970.
@@ -276,13 +278,13 @@ pub struct Status {
     pub tls_port: u16,
     /// Its port for other nodes.
     pub link_port: u16,
-    /// Its port for those who ask the node itself; 0 for none.
+    /// Its port for clients that address this specific node; 0 for none.
     pub node_port: u16,
     /// Its IP address for clients; empty if it does not know one.
     pub ip: String,
     /// Its host name; empty for none.
     pub hostname: String,
-    /// The version of its program.
+    /// Its software version.
     pub program: String,
     /// The revision of the metadata that it has applied, 0 for none.
     pub roster: u64,
@@ -294,7 +296,7 @@ pub struct Status {
     pub free_bytes: u64,
     /// Its availability zone; empty for none.
     pub zone: String,
-    /// Checksums of the settings that all nodes should have alike, by name. The first 255 are sent.
+    /// Checksums, by name, of the settings that should match on all nodes. Only the first 255 are sent.
     pub settings: BTreeMap<String, u32>,
 }
 
@@ -380,7 +382,7 @@ impl Status {
     }
 }
 
-/// A client whose connection another node passes on.
+/// A client whose connection is proxied by another node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PassedClient {
     /// Whether the client uses TLS.
@@ -389,7 +391,8 @@ pub struct PassedClient {
     pub peer: String,
     /// The address that it has connected to.
     pub local: String,
-    /// Whether a receiver that does not lead may pass it on to the leader, since the sender cannot reach that one.
+    /// Whether a receiver that is not the leader may forward the connection, because the sender cannot reach the
+    /// leader.
     pub may_detour: bool,
 }
 

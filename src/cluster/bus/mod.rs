@@ -1,4 +1,4 @@
-//! The cluster bus: the frames that nodes send each other. The server has the sockets.
+//! The cluster bus: the frames that nodes exchange. Sockets are handled in a higher layer.
 
 pub mod format;
 pub mod gossip;

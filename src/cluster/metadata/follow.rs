@@ -1,7 +1,8 @@
-//! A node acts on its copy of the cluster metadata: it sets the target membership of each group, prepares new replicas, and drops those
-//! that are released.
+//! Applies the local copy of the cluster metadata: sets each group's target membership, prepares new replicas, and
+//! drops released ones.
 //!
-//! The copy may be out of date. It then never drops a replica that a later revision has named, since it does not know that number.
+//! The copy may be stale, but it never causes a replica from a later revision to be dropped, because that replica's ID
+//! is higher than any it knows.
 //!
 //! **Tripped by** `cluster_copy_dropped_early` and `cluster_spares_vote`.
 
@@ -13,13 +14,13 @@ use crate::raft::{Members, ReplicaId, TargetMembership};
 use std::collections::BTreeMap;
 
 impl<E: Env> Node<E> {
-    /// Brings the groups of this node in line with `metadata`. Call it a few times a second, also without a change: a full disk puts changes
-    /// off, and a snapshot may arrive for a replica that is already released.
+    /// Reconciles this node's groups with `metadata`. Call it a few times a second even if nothing changed, because a
+    /// full disk defers changes and a snapshot may arrive for a replica that was already released.
     pub fn follow_metadata(&self, metadata: &ClusterMetadata) {
         self.follow_metadata_without(metadata, &BTreeMap::new());
     }
 
-    /// Does the same while some nodes are `silent`. Only the keys of that map count.
+    /// Reconciles this node's groups while the nodes in `silent` are unresponsive. Only the map's keys are used.
     #[doc(hidden)]
     pub fn follow_metadata_without(&self, metadata: &ClusterMetadata, silent: &BTreeMap<NodeId, bool>) {
         for (group, placement) in metadata.groups.iter().enumerate().take(self.groups()) {
@@ -33,7 +34,7 @@ impl<E: Env> Node<E> {
                 if placement.is_on(own.node()) { kept } else { None });
             match kept {
                 Some(kept) => self.renew(group, kept),
-                // A node that joins gets the metadata before its copy names it there, and one that is removed ends anyway.
+                // A joining node receives metadata before it is listed in it, and a removed node shuts down anyway.
                 None if is_meta => {}
                 None if own.count() <= metadata.count_max
                     && (!self.members(group).is_empty() || self.progress(group).1 > 0) =>
@@ -51,8 +52,8 @@ impl<E: Env> Node<E> {
     }
 }
 
-/// Returns the target for the meta group, whose present `members` are given. Nodes with copies of slots vote, and the others only learn.
-/// So the loss of a spare node never costs the majority.
+/// Returns the meta group's target, given its current `members`. Nodes with data replicas are voters and the rest are
+/// learners, so losing a spare node never costs the quorum.
 fn meta_target(metadata: &ClusterMetadata, members: &Members, is_silent: impl Fn(NodeId) -> bool) -> TargetMembership {
     let group = metadata.meta_group();
     let mut target = metadata.target(group);
@@ -63,7 +64,7 @@ fn meta_target(metadata: &ClusterMetadata, members: &Members, is_silent: impl Fn
     ranked.retain(|replica| members.votes(*replica) || !is_silent(replica.node()));
     ranked.sort_by_key(|replica| (!has_copies(replica.node()), is_silent(replica.node()), !members.votes(*replica)));
 
-    // While fewer nodes have copies, spares fill up the votes that survive one death.
+    // If too few nodes have replicas, add spares as voters so that the group survives one failure.
     let holders = ranked.iter().filter(|replica| has_copies(replica.node())).count();
     ranked.truncate(holders.max(NODES_MIN));
     if !ranked.is_empty() {

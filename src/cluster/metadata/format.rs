@@ -1,20 +1,22 @@
-//! Format of the cluster metadata, as store keys of the meta group. Numbers are little-endian, and texts have their length in front (2).
+//! Format of the cluster metadata, stored as keys in the meta group. Integers are little-endian, and strings have a
+//! 2-byte length prefix.
 //!
 //! | key | value |
 //! |---|---|
-//! | `00 "roster"` | version (4), cluster (8), next node (2), revision (8), highest count of a replica (8), revision of the libraries (8) |
+//! | `00 "roster"` | version (4), cluster (8), next node (2), revision (8), max replica count (8), library revision (8) |
 //! | `00 "rosternode"`, node (2) | token (8), state (1: 1 active, 2 draining, 3 removed), since in ms (8), texts: name, address |
-//! | `00 "rostergroup"`, group (4) | preferred leader (2), number of target replicas (1), each (8), number of former ones (1), each (8) |
+//! | `00 "rostergroup"`, group (4) | preferred leader (2), then target and outgoing replicas as count (1), IDs (8 each) |
 //! | `00 "rostersetting"`, name | its value, as text without a length |
-//! | `00 "rosterusers"`, if the nodes share their users | revision of their last change (8), then the lines of an ACL file |
-//! | `00 "firstusers"`, if the cluster began with a backup | the lines of an ACL file, which the first metadata takes over |
-//! | `00 "firstformer"`, then a key above, if the cluster began by a recovery | that value of the former cluster. The first metadata takes over settings and users |
+//! | `00 "rosterusers"`, if users are shared | revision of their last change (8), then ACL file lines |
+//! | `00 "firstusers"`, if restored from a backup | ACL file lines, which the initial metadata inherits |
+//! | `00 "firstformer"`, a key above, after a recovery | the previous cluster's value; settings and users are inherited |
 //!
-//! **Validity.** Groups have the numbers from 1 on, without a gap. Each has a target replica on its preferred leader, and replicas on known
-//! nodes only. Any other value was written by a later version, or is damage that a
-//! checksum has missed. Later versions may append fields to the first three kinds of values.
+//! **Validity.** Groups are numbered consecutively from 1. Each has a target replica on its preferred leader, and has
+//! replicas only on known nodes. Anything else was written by a later version or is undetected corruption. Later
+//! versions may append fields to the first three value types.
 //!
-//! Example: group 1 with the preferred leader 2 and replicas of the nodes 1 and 2 is `0200 02 0100000000000000 0200000000000000 00`.
+//! Example: group 1 with the preferred leader 2 and replicas of the nodes 1 and 2 is
+//! `0200 02 0100000000000000 0200000000000000 00`.
 
 use super::{ClusterMetadata, Member, NodeState, Placement, SharedUsers};
 use crate::base::coding::{Decoder, put_u32, put_u64};
@@ -27,13 +29,13 @@ const NODE: &[u8] = b"\x00rosternode";
 const GROUP: &[u8] = b"\x00rostergroup";
 const SETTING: &[u8] = b"\x00rostersetting";
 const USERS: &[u8] = b"\x00rosterusers";
-/// The key of the users of a backup. It is no part of the metadata.
+/// Key for the users restored from a backup. It is not part of the metadata.
 #[doc(hidden)]
 pub const FIRST_USERS: &[u8] = b"\x00firstusers";
-/// The same for the origin of the backups of a restored cluster, in hexadecimal digits.
+/// Key for a restored cluster's backup origin, in hexadecimal. It is not part of the metadata.
 #[doc(hidden)]
 pub const FIRST_ORIGIN: &[u8] = b"\x00firstorigin";
-/// The beginning of all such keys, and the one in front of each key of the metadata before a recovery.
+/// The prefix of all such keys, and the prefix for metadata keys carried over by a recovery.
 #[cfg(feature = "replicated")]
 pub(crate) const FIRST: &[u8] = b"\x00first";
 #[cfg(feature = "replicated")]
@@ -108,7 +110,7 @@ pub fn encode_users(users: &SharedUsers) -> Vec<u8> {
     [&users.revision.to_le_bytes()[..], &users.lines].concat()
 }
 
-/// Reads that value. Returns `None` if it is too short.
+/// Decodes the stored users. Returns `None` if the value is too short.
 pub fn decode_users(value: &[u8]) -> Option<SharedUsers> {
     let mut from = Decoder::new(value);
     Some(SharedUsers { revision: from.u64()?, lines: from.rest().to_vec() })

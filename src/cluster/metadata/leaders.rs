@@ -1,10 +1,11 @@
 //! Spreads the preferred leaders evenly over the nodes.
 //!
-//! A node can hand a group only to another node with a replica of it. So the busiest node may have no group to give to the idlest one. A
-//! breadth-first search then finds a chain of nodes between them, and the handovers run along it from its end.
+//! Leadership can only move to a node that has a replica of the group, so the busiest node may have nothing to give
+//! directly to the least busy. A breadth-first search then finds a chain of nodes between them, and transfers proceed
+//! backward from its end.
 //!
-//! **Invariant:** the changes end. Each one evens out two nodes, or shortens the shortest chain. **Checked by**
-//! `the_plan_ends_even_from_any_metadata`.
+//! **Invariant:** balancing terminates, because each change either evens out two nodes or shortens the shortest chain.
+//! **Checked by** `the_plan_ends_even_from_any_metadata`.
 
 use super::Placement;
 use crate::env::NodeId;

@@ -1,23 +1,24 @@
 //! [`ClusterMetadata`]: the nodes of a cluster, and the replicas that each group should have.
 //!
-//! It is the data of a Raft group of its own, the meta group. So all nodes agree on each number, on the removed nodes, and on the replicas
-//! of each group. The meta group records each group's target membership, and that group's leader [applies](crate::raft::Node::set_target)
-//! it step by step. Nothing is half done when a node dies in between.
+//! The metadata is stored in a dedicated Raft group, the *meta group*, so all nodes agree on IDs, removed nodes and
+//! replica placement. It records each group's target membership, which that group's leader
+//! [applies](crate::raft::Node::set_target) step by step, so a crash never leaves a change half done.
 //!
 //! | file | content |
 //! |---|---|
-//! | `plan`, `leaders` | choose the next target: replace lost copies, empty draining nodes, spread copies and leaders |
+//! | `plan`, `leaders` | choose the next target: replace lost replicas, drain nodes, balance replicas and leaders |
 //! | `follow` | a node acts on its copy of the metadata |
 //! | [`mod@format`], [`stored`] | the keys and values that the group stores |
 //!
-//! **Invariants:** the number of a node is given once, even if its owner never comes. So is that of a replica (D7). A removed node
-//! stays in the metadata, so that its old directory is refused by name. The metadata names a replica until its group has done without it
-//! (D16). **Tripped by** `raft_replica_number_reused` and `cluster_copy_dropped_early`. **Checked by** `a_number_is_given_once` and
+//! **Invariants:** a node ID is never reused, even if the node never shows up, and neither is a replica ID (D7). A
+//! removed node stays in the metadata so that its old directory is recognized and rejected. A replica stays listed
+//! until its group has completed its removal (D16). **Tripped by** `raft_replica_number_reused` and
+//! `cluster_copy_dropped_early`. **Checked by** `a_number_is_given_once` and
 //! `a_replica_keeps_its_number_until_it_is_released`.
 //!
-//! **The meta group** has a replica on every node. Its entries are rare, so their cost does not matter. Nodes serve only while this group
-//! has a majority, so only nodes with copies of slots vote there. A spare node only learns, and so does a dead one whose copies are made
-//! anew.
+//! **The meta group** has a replica on every node, which is cheap because it is rarely written. Nodes serve only while
+//! it has a quorum, so only nodes with data replicas are voters. Spare nodes are learners, as are dead nodes whose
+//! replicas have been rebuilt elsewhere.
 
 mod follow;
 pub mod format;
@@ -31,11 +32,11 @@ use crate::env::NodeId;
 use crate::raft::{GroupId, ReplicaId, TargetMembership};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most nodes of a cluster, without the removed ones.
+/// Maximum number of nodes in a cluster, excluding removed ones.
 pub const NODES_MAX: usize = 16;
-/// The fewest nodes that go on when one of them stops.
+/// Minimum number of nodes needed to tolerate one failure.
 pub const NODES_MIN: usize = 3;
-/// The name of the [setting](ClusterMetadata::settings) for the number of replicas of each group.
+/// Name of the [setting](ClusterMetadata::settings) that holds the replication factor.
 pub const COPIES: &str = "cluster-copies";
 
 /// The replicas that a group should have.
@@ -43,7 +44,7 @@ pub const COPIES: &str = "cluster-copies";
 pub struct Placement {
     /// The preferred leader, one of the nodes with a replica.
     pub home: NodeId,
-    /// The target replicas, each on another node.
+    /// The target replicas, each on a different node.
     pub replicas: BTreeSet<ReplicaId>,
     /// Replicas of earlier targets that may still be members. Their nodes keep the data.
     pub former: BTreeSet<ReplicaId>,
@@ -60,7 +61,7 @@ impl Placement {
         self.nodes().any(|other| other == node)
     }
 
-    /// Returns the replica that `node` has to keep: one of the target, or a former one.
+    /// Returns the replica that `node` must keep, from either the current target or an earlier one.
     pub fn kept_by(&self, node: NodeId) -> Option<ReplicaId> {
         self.replicas.iter().chain(&self.former).copied().find(|replica| replica.node() == node)
     }
@@ -69,7 +70,7 @@ impl Placement {
 /// The state of a node in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeState {
-    /// It has replicas, or gets some.
+    /// The node hosts replicas or is eligible to.
     Active,
     /// Its replicas move to other nodes, and then it is removed.
     Draining,
@@ -80,11 +81,11 @@ pub enum NodeState {
 /// A node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// The random number with which it asked to join, 0 for one of the first nodes.
+    /// The random token from its join request, or 0 for an initial node.
     pub token: u64,
     /// Its state.
     pub standing: NodeState,
-    /// The time of the last change of that, in milliseconds since 1970.
+    /// When the state last changed, in milliseconds since 1970.
     pub since_ms: u64,
     /// The name for clients: 40 hexadecimal digits.
     pub name: String,
@@ -92,20 +93,20 @@ pub struct Member {
     pub address: String,
 }
 
-/// An event of the leases on the metadata, for the checkers of the simulator.
+/// A metadata lease event, for the simulator's checkers.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub enum LeaseEvent {
     /// This node may act on its metadata until that time.
     Renewed(crate::env::Mono),
-    /// A change of the cluster with this number is acknowledged, with that revision.
+    /// A change was acknowledged. Holds the cluster ID and the revision.
     Acknowledged(u64, u64),
 }
 
 /// A node that asks to join.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// A random number. The same one gets the same answer again.
+    /// A random idempotency token. Retrying with the same token gives the same answer.
     pub token: u64,
     /// As [`Member::name`].
     pub name: String,
@@ -113,7 +114,7 @@ pub struct Candidate {
     pub address: String,
 }
 
-/// The users that all nodes of a cluster let in.
+/// The ACL users shared by all nodes in a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SharedUsers {
     /// The [revision](ClusterMetadata::revision) with which they changed last.
@@ -122,24 +123,24 @@ pub struct SharedUsers {
     pub lines: Vec<u8>,
 }
 
-/// The nodes of a cluster and the target membership of its groups, see the module.
+/// A cluster's nodes and each group's target membership, as stored in the meta group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterMetadata {
-    /// The version of messages and entries that all nodes understand. It falls again if a node returns to an earlier release.
+    /// The protocol version that all nodes support for messages and entries. It decreases if a node is downgraded.
     pub version: u32,
-    /// The random number of the cluster.
+    /// The random cluster ID.
     pub cluster: u64,
     /// Counts the changes of the metadata.
     pub revision: u64,
-    /// All nodes that were ever there.
+    /// All nodes, including removed ones.
     pub nodes: BTreeMap<NodeId, Member>,
     /// The placement of each group, by its [index](GroupId::index). The last one is the meta group.
     pub groups: Vec<Placement>,
-    /// The settings that hold for all nodes, by name.
+    /// Cluster-wide settings, by name.
     pub settings: BTreeMap<String, String>,
-    /// The revision with which the libraries of functions changed last. They lie beside the metadata.
+    /// The revision at which the function libraries last changed. They are stored alongside the metadata.
     pub libraries: u64,
-    /// The users of all nodes; `None` while each node has those of its own settings.
+    /// The shared users, or `None` while each node uses its own configuration.
     pub users: Option<SharedUsers>,
     next_node: u16,
     /// The highest [count](ReplicaId::count) of any replica so far.
@@ -147,8 +148,8 @@ pub struct ClusterMetadata {
 }
 
 impl ClusterMetadata {
-    /// Writes the first metadata of a cluster whose nodes have the numbers from 1 on. Each has a replica of the `groups` groups of slots,
-    /// and of the meta group. The groups keep as many copies, three at least.
+    /// Creates the initial metadata, with nodes numbered from 1. Every node gets a replica of all `groups` data groups
+    /// and of the meta group. The replication factor is the node count, but at least three.
     ///
     /// # Panics
     /// There are more than [`NODES_MAX`] nodes.
@@ -174,13 +175,13 @@ impl ClusterMetadata {
         }
     }
 
-    /// Returns how many replicas each group of slots should have: as many as are [set](COPIES), if so many nodes stay.
+    /// Returns the effective replication factor: the [configured](COPIES) one, capped at the number of active nodes.
     pub fn copies(&self) -> usize {
         let set = self.settings.get(COPIES).and_then(|copies| copies.parse().ok());
         set.unwrap_or(NODES_MIN).max(NODES_MIN).min(self.staying().count())
     }
 
-    /// Estimates how many copies of groups are still to be made: those that the nodes lack of an even share.
+    /// Estimates how many replicas remain to be created, by summing each node's shortfall from an even share.
     pub fn copies_to_come(&self) -> usize {
         let groups = &self.groups[..self.meta_group()];
         let share = (groups.len() * self.copies()).checked_div(self.staying().count()).unwrap_or(0);
@@ -206,7 +207,7 @@ impl ClusterMetadata {
         }
     }
 
-    /// Records a change of the libraries of functions.
+    /// Records a change to the function libraries.
     pub fn note_libraries(&mut self) {
         self.revision += 1;
         self.libraries = self.revision;
@@ -244,15 +245,15 @@ impl ClusterMetadata {
         self.present().any(|(present, _)| present == node)
     }
 
-    /// Lists the nodes that stay.
+    /// Lists the active nodes, which are neither draining nor removed.
     pub fn staying(&self) -> impl Iterator<Item = NodeId> {
         self.present().filter(|(_, member)| member.standing == NodeState::Active).map(|(node, _)| node)
     }
 
-    /// Adds a node, and returns its number. It takes the place of a dead node with the same address, which `is_dead` tells.
+    /// Adds a node and returns its ID. It replaces a node with the same address if `is_dead` reports that node as dead.
     ///
     /// # Errors
-    /// A living node has that address, or there are too many. The text says so to the operator.
+    /// Returns an operator-facing message if a live node has that address or the cluster is full.
     pub fn join(
         &mut self,
         candidate: Candidate,
@@ -290,10 +291,10 @@ impl ClusterMetadata {
         Ok(node)
     }
 
-    /// Removes a node: a dead one at once, a living one once its replicas have moved to other nodes.
+    /// Removes a dead node immediately, or a live node once it has been drained.
     ///
     /// # Errors
-    /// Too few nodes would stay. The text says so to the operator.
+    /// Returns an operator-facing message if too few nodes would remain.
     pub fn forget(&mut self, node: NodeId, now_ms: u64, is_dead: bool) -> Result<(), String> {
         let state = self.nodes.get(&node).map(|member| member.standing);
         let left = self.staying().count() - usize::from(state == Some(NodeState::Active));
@@ -341,7 +342,8 @@ impl ClusterMetadata {
 
     fn new_replica(&mut self, group: GroupId, node: NodeId) -> ReplicaId {
         if group.index() == self.meta_group() {
-            // A node learns numbers from the metadata, so its number in the meta group is fixed. It joins that group once.
+            // A node learns its replica IDs from the metadata, so its meta group ID must be fixed. It joins that group
+            // once.
             return ReplicaId::new(node, 0);
         }
         self.count_max += 1;

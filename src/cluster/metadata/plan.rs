@@ -1,23 +1,25 @@
-//! [`plan`]: chooses the next change of the metadata, from the latest reports of the nodes.
+//! [`plan`]: the replica placement planner, which picks the next metadata change from the latest node reports.
 //!
-//! It is a pure function, which the leader of the meta group calls again and again. The first rule that applies decides:
+//! It is a pure function that the meta group leader calls repeatedly. The first matching rule wins:
 //!
-//! 1. a group whose members match the target releases its former replicas, and a draining node without replicas is removed;
-//! 2. a new node gets a copy of the metadata, but votes only once it has copies of slots. A draining node has the
-//!    metadata as long as any other copy, since it needs it to follow the targets;
-//! 3. a copy on a node that is removed, or was silent for too long, is made on another node. A node that has just joined is waited for,
-//!    since it may be the replacement;
-//! 4. a group with too few copies gets one more, a draining node gives one away, and a group with too many drops one;
-//! 5. a copy that shares its zone with another one moves to a zone without one;
-//! 6. while a node has two copies more than another one, one of them moves;
+//! 1. a group that has reached its target releases its outgoing replicas, and a fully drained node is removed;
+//! 2. a new node gets a meta group replica, but only votes once it has data replicas. A draining node gives up its meta
+//!    group replica last, because it needs the metadata to follow the targets;
+//! 3. a replica on a removed or long-unresponsive node is rebuilt elsewhere. The planner waits for a node that has just
+//!    joined, since it may be the replacement;
+//! 4. an under-replicated group gains a replica, a draining node gives one up, and an over-replicated group drops one;
+//! 5. a replica that shares a zone with another moves to a zone that has none;
+//! 6. while one node has two more replicas than another, one replica moves;
 //! 7. the preferred leaders are [spread](super::leaders).
 //!
-//! The destination of a copy is a node that answers and has twice the space for it: in a zone without a copy if there is one, and the
-//! emptiest such node. Load plays no part, since the groups have equally many slots. [Some](AT_ONCE) groups change at a time.
+//! A replica goes to the emptiest responsive node that has twice the space it needs, preferring zones without a
+//! replica. Load is ignored because all groups have the same number of slots. Only [a few](AT_ONCE) groups change at a
+//! time.
 //!
-//! **Invariants**, tested from random metadata: the changes end. A group gives up a copy on a node that answers only if all its other nodes
-//! answer. At the end each group has its copies on nodes that stay, in as many zones as possible. Without zones, copies and leaders are
-//! even. **Checked by** `the_plan_ends_even_from_any_metadata`.
+//! **Invariants**, tested from random metadata: planning terminates. A group gives up a replica on a responsive node
+//! only if all its other nodes are responsive. In the final state, each group's replicas are on active nodes in as many
+//! zones as possible. Without zones, replicas and leaders are evenly balanced. **Checked by**
+//! `the_plan_ends_even_from_any_metadata`.
 
 use super::leaders::next_preferred;
 use super::{ClusterMetadata, NODES_MIN, NodeState, Placement};
@@ -26,7 +28,7 @@ use crate::raft::GroupId;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The groups that change at the same time.
+/// Maximum number of groups that change concurrently.
 const AT_ONCE: usize = 8;
 
 /// How long a node may take from joining until it answers, in milliseconds.
@@ -39,7 +41,7 @@ pub struct Seen {
     pub now_ms: u64,
     /// The nodes that answer.
     pub answering: BTreeMap<NodeId, NodeReport>,
-    /// The nodes that were silent for so long that their copies are made anew.
+    /// Nodes that have been unresponsive long enough for their replicas to be rebuilt elsewhere.
     pub lost: BTreeSet<NodeId>,
     /// The groups whose members are not known to match the target.
     pub unsettled: BTreeSet<GroupId>,
@@ -48,7 +50,7 @@ pub struct Seen {
 /// The report of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeReport {
-    /// Nodes that may fail together have the same zone. Empty for a node that fails by itself.
+    /// The node's failure domain. Empty if it fails independently of all others.
     pub zone: String,
     /// The bytes of its data.
     pub used_bytes: u64,
@@ -68,7 +70,7 @@ pub enum Change {
         /// The nodes with a replica.
         nodes: BTreeSet<NodeId>,
     },
-    /// The former replicas of a group are no members any more, so their nodes may drop them.
+    /// A group's outgoing replicas are no longer members, so their nodes may drop them.
     Release(GroupId),
     /// A draining node has no replicas any more.
     LetGo {
@@ -79,7 +81,7 @@ pub enum Change {
     },
 }
 
-/// Returns the next change; none if all is as it should be, or has to wait.
+/// Returns the next change, or `None` if nothing needs to change or can change yet.
 pub fn plan(metadata: &ClusterMetadata, seen: &Seen) -> Option<Change> {
     let planner = Planner::new(metadata, seen);
     let has_turn = seen.unsettled.len() < AT_ONCE;
@@ -103,7 +105,7 @@ pub fn plan(metadata: &ClusterMetadata, seen: &Seen) -> Option<Change> {
         .or_else(|| planner.spread_leaders())
 }
 
-/// A copy that a group gives up, one that it gets, or both.
+/// A replica to remove, one to add, or both.
 #[derive(Clone, Copy)]
 struct Move {
     from: Option<NodeId>,
@@ -114,7 +116,7 @@ struct Planner<'p> {
     metadata: &'p ClusterMetadata,
     seen: &'p Seen,
     staying: BTreeSet<NodeId>,
-    /// The nodes that stay and answer.
+    /// The active, responsive nodes.
     ready: BTreeSet<NodeId>,
     /// How many groups of slots each node has.
     counts: BTreeMap<NodeId, usize>,
@@ -153,10 +155,10 @@ impl<'p> Planner<'p> {
         zone(node).is_some() && others.any(|other| zone(other) == zone(node))
     }
 
-    /// Returns the best node for a further copy of a group, which takes the place of the one at `leaving`.
+    /// Returns the best node for a new replica, optionally replacing the one on `leaving`.
     fn destination(&self, placement: &Placement, leaving: Option<NodeId>) -> Option<NodeId> {
         let bytes = |node| Some(self.seen.answering.get(&node)?.used_bytes / self.counts[&node] as u64);
-        // A node that gets or drops copies reports bytes that do not match their number, so take the median.
+        // A node that is adding or dropping replicas reports a size that does not match its count, so use the median.
         let mut sizes: Vec<u64> = placement.nodes().filter_map(bytes).collect();
         sizes.sort_unstable();
         let needed = sizes.get(sizes.len().saturating_sub(1) / 2).map_or(0, |bytes| bytes.saturating_mul(2));
@@ -165,7 +167,8 @@ impl<'p> Planner<'p> {
         self.ready.iter().copied().filter(fits).min_by_key(rank)
     }
 
-    /// Returns the target after a move. A preferred leader that gives its copy up hands the group to the node that leads the fewest.
+    /// Returns the target after a move. If the preferred leader loses its replica, the node that leads the fewest
+    /// groups takes over.
     fn retarget(&self, group: GroupId, Move { from, to }: Move) -> Change {
         let placement = &self.metadata.groups[group.index()];
         let nodes: BTreeSet<NodeId> = placement.nodes().filter(|node| Some(*node) != from).chain(to).collect();
@@ -195,7 +198,7 @@ impl<'p> Planner<'p> {
         }
 
         let may_go = |node: &NodeId| is_spare && to.is_none() && !self.staying.contains(node) && is_empty(node);
-        // The others must keep a majority that answers. A silent node without copies has no vote.
+        // The remaining nodes must form a responsive majority. An unresponsive node without replicas has no vote.
         let counted =
             placement.nodes().filter(|node| self.seen.answering.contains_key(node) || !is_empty(node)).count();
         let leaves_majority = |node: &NodeId| {
@@ -206,7 +209,7 @@ impl<'p> Planner<'p> {
         (self.is_settled(group) && from.or(to).is_some()).then(|| self.retarget(group, Move { from, to }))
     }
 
-    /// Replaces a copy that is lost. A change under way does not have to end first: it may wait for that very copy.
+    /// Replaces a lost replica, even during another change, which may be waiting for that very replica.
     fn replace_lost(&self, has_turn: bool) -> Option<Change> {
         let starts = |node: &NodeId| self.seen.now_ms < self.metadata.nodes[node].since_ms.saturating_add(START_MS);
         if self.staying.difference(&self.ready).any(|node| self.counts[node] == 0 && starts(node)) {
@@ -250,7 +253,7 @@ impl<'p> Planner<'p> {
         to.map(|_| Move { from, to })
     }
 
-    /// Moves a copy from the fullest node that has one to give. The group stays in as many zones.
+    /// Moves a replica off the fullest node that can give one up, without reducing the group's zone count.
     fn spread_copies(&self) -> Option<Change> {
         let settled = self.groups().filter(|(group, _)| self.is_settled(*group));
         let copies = settled.flat_map(|(group, placement)| placement.nodes().map(move |from| (group, placement, from)));
@@ -258,7 +261,7 @@ impl<'p> Planner<'p> {
             let to = self.destination(placement, Some(from)).filter(|to| self.counts[to] + 2 <= self.counts[&from])?;
             let keeps_zones = !self.shares_zone(placement, to, Some(from)) || self.shares_zone(placement, from, None);
             let may_move = keeps_zones && self.ready.contains(&from) && self.is_whole_without(placement, from);
-            // A group whose leader keeps its copy moves without a pause.
+            // Prefer groups whose leader keeps its replica, because they move without interruption.
             let rank = (Reverse(self.counts[&from]), self.counts[&to], placement.home == from);
             may_move.then_some((rank, group, from, to))
         });

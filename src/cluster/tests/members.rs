@@ -1,4 +1,4 @@
-//! Nodes in one process that join, replace a dead one, and begin a further group.
+//! In-process tests for joining, replacing a dead node and starting an additional group.
 
 use super::*;
 use crate::raft::ReplicaId;

@@ -1,21 +1,22 @@
-//! Format of the fields that version 6 appends to HELLO and STATUS. Numbers are little-endian, and texts have their length in front (2).
+//! Format of the fields that protocol version 6 appends to HELLO and STATUS. Integers are little-endian, and strings
+//! have a 2-byte length prefix.
 //!
 //! [`Credentials`] follow the [`Greeting`](super::super::format::Greeting) of a HELLO. Earlier versions ignore them:
 //!
 //! | size | field |
 //! |---|---|
-//! | 2, ... | the sender's address as in a list of nodes. The host `0.0.0.0` stands for the one from which it connects |
+//! | 2, ... | the sender's address in node list syntax. The host `0.0.0.0` means the connection's source address |
 //! | 1 | number of proofs; each (16) shows that the sender knows a password |
 //!
-//! From 0.2.0 on, a node whose cluster was founded anew by a recovery appends the number (8) of a cluster that it replaces. That is the
-//! receiver's, if the sender knows it, and otherwise the latest one.
+//! Since 0.2.0, a node whose cluster was re-created by a recovery appends the ID (8) of a cluster that it replaces: the
+//! receiver's if the sender knows it, and otherwise the most recent.
 //!
 //! [`Gossip`] follows the [`Status`] for a node of protocol version 6:
 //!
 //! | size | field |
 //! |---|---|
 //! | 8 | the time of the cluster in milliseconds since 1970; 0 if the sender has agreed on none yet |
-//! | 1 | number of groups; each: group (4), term (8), leader (2), then twice a count (1) and as many nodes (2): voters, former voters |
+//! | 1 | group count; each: group (4), term (8), leader (2), then voters and outgoing voters as count (1), nodes (2) |
 //! | 1 | number of nodes that the sender is connected to; each: node (2), its address (2, ...) |
 //! | 1 | number of groups in which the sender's replica is recovering; each: group (4) |
 //! | 8 | the [`Start`] that the sender has renewed last, 0 for none |
@@ -26,9 +27,9 @@
 //! | size | field |
 //! |---|---|
 //! | 1, 1 | its state, numbered as [`HealthState::ALL`]; 1 if its disk is failing |
-//! | 8 | the beginning of that state, in milliseconds since 1970 |
+//! | 8 | when it entered that state, in milliseconds since 1970 |
 //! | 2, ... | the cause |
-//! | 8, 8 | the microseconds of its recent syncs, 0 for none; the entries that it is behind |
+//! | 8, 8 | recent sync latency in microseconds, 0 for none; replication lag in entries |
 //! | 1 | number of groups; each: the applied index (8) |
 //!
 //! Later versions may append fields to both frames. Malformed fields count as absent.
@@ -42,13 +43,13 @@ use crate::env::NodeId;
 use crate::raft::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most proofs in a HELLO.
+/// Maximum number of proofs in a HELLO.
 pub const PROOFS_MAX: usize = 16;
 
 /// Shows that the sender knows a password.
 pub type Proof = [u8; 16];
 
-/// The address of a HELLO's sender, and its right to meet the receiver.
+/// The address and password proofs of a HELLO's sender.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Credentials {
     /// The sender's address; empty if it has none.
@@ -97,7 +98,7 @@ pub struct GroupView {
     pub leader: NodeId,
     /// The nodes that vote; empty unless the sender leads.
     pub voters: Vec<NodeId>,
-    /// The nodes that vote until a joint state ends; likewise.
+    /// The outgoing voters during joint consensus; empty unless the sender leads.
     pub former_voters: Vec<NodeId>,
 }
 
@@ -125,13 +126,13 @@ pub struct Vitals {
     pub health: NodeHealth,
     /// The mean time of its recent syncs in microseconds, 0 for none.
     pub sync_us: u64,
-    /// The entries that the leaders have applied and it has not.
+    /// Replication lag: the number of entries that the leaders have applied and this node has not.
     pub behind: u64,
     /// The applied index of each group.
     pub applied: Vec<u64>,
 }
 
-/// A longer cause is cut.
+/// Longer causes are truncated.
 const CAUSE_BYTES_MAX: usize = 512;
 
 impl Vitals {

@@ -1,3 +1,3 @@
-//! Facts that nodes of version 6 add to their HELLO and STATUS: addresses, leaders and the time of the cluster.
+//! Gossip that protocol version 6 adds to HELLO and STATUS: addresses, leaders and cluster time.
 
 pub mod format;

@@ -1,25 +1,25 @@
-//! Format of the frames REQUEST and REPLY. Numbers are little-endian.
+//! Format of REQUEST and REPLY frames. Integers are little-endian.
 //!
-//! REQUEST comes from a node, or from a server that is to become one, and concerns the whole cluster: [`RequestKind`] (1), then bytes that
-//! depend on it. The connecting node sends it behind its HELLO. The other one answers with REPLY: 0 done, 1 refused, 2 another node decides
-//! (1), then bytes. After a refusal they are a text for the operator, and with 2 the number of that node (8). The connection can carry
-//! further requests.
+//! A REQUEST is a cluster-wide operation sent by a node or a joining server after its HELLO. It holds a [`RequestKind`]
+//! (1) and a payload. The peer answers with a REPLY, which holds a status (1: 0 done, 1 refused, 2 redirect) and a
+//! payload. A refusal carries a message for the operator, and a redirect carries the ID of the responsible node (8).
+//! The connection can be reused for more requests.
 //!
 //! | kind | bytes | reply |
 //! |---|---|---|
 //! | 1 join | text: a random number in hexadecimal, a space, the sender's address | the lines of its file `MEMBER` |
 //! | 2 forget | the name of a node | the revision of the metadata (8) |
 //! | 3 setting | text: a name, and a space and the value unless it is removed | the same |
-//! | 4 libraries | the revision (8) of the libraries that are changed, then an [entry](crate::cluster::format) | the same |
+//! | 4 libraries | the revision (8) of the libraries being changed, then an [entry](crate::cluster::format) | the same |
 //! | 5 keys | the number of a cut (16), 1 to compress (1), groups (4 each, from 0) | several: see [`KeysReply`] |
 //! | 6 invite | text: the sender's address | nothing |
-//! | 7 users | the revision (8) of the users that are changed, 0 if none are shared yet, then the lines of an ACL file | the revision of the metadata (8) |
+//! | 7 users | the revision (8) being changed, 0 if no users are shared yet, then ACL lines | the metadata revision (8) |
 //! | 8 lease | a node (8), and the revision of the metadata (8) whose users, functions and settings it has | the same |
-//! | 9 metadata | the revision (8) of the sender's libraries | an entry with the keys of the metadata, and of the libraries if they are later |
-//! | 10 relay | a request, which the receiver passes on to the leader of the meta group | the leader's reply |
-//! | 11 together | requests of the kinds 3 and 7, each with its length in front (4): all are carried out, or none | the revision of the metadata (8) |
+//! | 9 metadata | the sender's library revision (8) | an entry with the metadata keys, and the libraries if newer |
+//! | 10 relay | a request for the receiver to forward to the meta group leader | the leader's reply |
+//! | 11 together | length-prefixed (4) requests of kinds 3 and 7, applied atomically | the metadata revision (8) |
 //!
-//! Send the kinds from 8 on only to nodes of protocol version 6.
+//! Kinds 8 and above may only be sent to nodes that support protocol version 6.
 //!
 //! Example: the refusal `no` is `01 6e6f`.
 
@@ -34,36 +34,38 @@ pub enum RequestKind {
     Join = 1,
     /// Removes a node.
     Forget = 2,
-    /// Changes a setting of all nodes.
+    /// Changes a cluster-wide setting.
     Setting = 3,
-    /// Changes the libraries of functions.
+    /// Changes the function libraries.
     Libraries = 4,
     /// Asks for the keys of some groups at a consistent cut, for a backup.
     Keys = 5,
-    /// Asks a server that is in no cluster yet to join that of the sender.
+    /// Invites a server that is not in a cluster yet to join the sender's.
     Invite = 6,
     /// Replaces the users of all nodes.
     Users = 7,
-    /// Asks for the latest revision of the metadata. No later change is acknowledged before the node has it, or some seconds have passed.
+    /// Requests a lease on the latest metadata revision. No later change is acknowledged until the node has received it
+    /// or a few seconds have passed.
     Lease = 8,
     /// Asks for the receiver's copy of the metadata.
     Metadata = 9,
-    /// Passes a request on to a leader that the sender cannot reach.
+    /// Forwards a request to a leader that the sender cannot reach.
     Relay = 10,
-    /// Makes several changes at once.
+    /// Makes several changes atomically.
     Together = 11,
-    /// A step of a consistent cut: one byte for the step, then the number of the cut. The reply lists the groups that were marked.
+    /// A step of a consistent cut: one byte for the step, then the number of the cut. The reply lists the groups that
+    /// were marked.
     Cut = 12,
 }
 
 /// The reply to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It is done; the bytes depend on the request.
+    /// The request succeeded. The payload depends on its kind.
     Done(Bytes),
-    /// It is refused, for a reason that the operator can read.
+    /// The request was refused, with a message for the operator.
     Refused(String),
-    /// Another node decides.
+    /// The request must be sent to this other node.
     Elsewhere(NodeId),
 }
 
@@ -92,7 +94,7 @@ pub fn encode_together(requests: &[(RequestKind, Vec<u8>)]) -> Vec<u8> {
     out
 }
 
-/// Reads them. Returns `None` if they are malformed.
+/// Decodes a batch of requests. Returns `None` if it is malformed.
 #[doc(hidden)]
 pub fn decode_together(data: &[u8]) -> Option<Vec<(RequestKind, &[u8])>> {
     let mut from = Decoder::new(data);
@@ -158,7 +160,7 @@ impl KeysReply<'_> {
         out
     }
 
-    /// Reads them. Returns `None` if they are malformed.
+    /// Decodes a reply. Returns `None` if it is malformed.
     pub fn decode(bytes: &[u8]) -> Option<KeysReply<'_>> {
         let mut from = Decoder::new(bytes);
         match from.u8()? {

@@ -1,3 +1,3 @@
-//! Requests of one node to another that concern the whole cluster.
+//! Node-to-node requests for cluster-wide operations.
 
 pub mod format;

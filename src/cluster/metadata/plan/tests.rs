@@ -1,4 +1,4 @@
-//! The plan from given and from random metadata.
+//! Planner tests with fixed and random metadata.
 
 use super::super::COPIES;
 use super::super::tests::{candidate, members};
