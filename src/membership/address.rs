@@ -1,4 +1,4 @@
-//! [`ListedNode`]: the address of a node, as a list of nodes has it.
+//! [`ListedNode`]: a node's address as it appears in a node list.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -6,10 +6,10 @@ use super::Failure;
 use crate::failure;
 use crate::runtime::Platform;
 
-/// The difference between the port for clients and that for other nodes, unless an entry has both.
+/// Default offset from the client port to the cluster bus port.
 pub const PORT_OFFSET: u16 = 10_000;
 
-/// An entry of the list: `HOST:PORT`, or `HOST:PORT@LINK_PORT`. A node without clients has one port for both.
+/// A node list entry: `HOST:PORT` or `HOST:PORT@LINK_PORT`. A node that serves no clients uses one port for both.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedNode {
     /// An IP address, or a name in lower case.
@@ -39,7 +39,7 @@ impl ListedNode {
         Ok(ListedNode { host, port, link_port })
     }
 
-    /// Reads the address of a node that has only its port for other nodes.
+    /// Parses the address of a node that only has a bus port.
     #[cfg(target_os = "linux")]
     pub(crate) fn without_clients(text: &str) -> Result<ListedNode, Failure> {
         let address = host_and_port(text).filter(|(_, port)| *port != 0);
@@ -47,18 +47,18 @@ impl ListedNode {
         Ok(ListedNode { host, port, link_port: port })
     }
 
-    /// Returns the entry for a host and its ports; by default the one for nodes follows from that for clients.
+    /// Builds an entry from a host and its ports. By default, the bus port is derived from the client port.
     pub fn at(host: &str, port: u64, link_port: Option<u64>) -> Result<ListedNode, Failure> {
         let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
         ListedNode::parse(&format!("{host}:{port}{}", link_port.map(|port| format!("@{port}")).unwrap_or_default()))
     }
 
-    /// Returns the address, if the entry has no name.
+    /// Returns the IP address, unless the host is a name.
     pub fn ip(&self) -> Option<IpAddr> {
         self.host.parse().ok()
     }
 
-    /// Returns the entry of a node that was seen at `ip`. That replaces an unspecified address.
+    /// Replaces an unspecified address with `ip`, the address from which the node connected.
     #[cfg(target_os = "linux")]
     pub fn seen_at(self, ip: IpAddr) -> ListedNode {
         match self.ip().is_some_and(|own| own.is_unspecified()) {
@@ -67,7 +67,7 @@ impl ListedNode {
         }
     }
 
-    /// Returns whether only this machine reaches the entry.
+    /// Returns whether this is a loopback address.
     #[cfg(target_os = "linux")]
     pub fn is_loopback(&self) -> bool {
         self.ip().map_or(self.host == "localhost", |ip| ip.to_canonical().is_loopback())
@@ -75,7 +75,7 @@ impl ListedNode {
 }
 
 impl std::fmt::Display for ListedNode {
-    /// Writes the entry as it stands in the list. Released versions hash this text.
+    /// Formats the entry in node list syntax. Released versions hash this text.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.ip() {
             Some(ip) => write!(f, "{}", SocketAddr::new(ip, self.port))?,
@@ -135,7 +135,7 @@ pub(super) fn parse_list(
 /// Returns the address of an entry of `bind`.
 ///
 /// # Errors
-/// It is no IP address.
+/// Fails if the entry is not an IP address.
 pub fn bind_ip(entry: &str) -> Result<IpAddr, Failure> {
     match entry.trim_start_matches('-') {
         "*" => Ok([0; 4].into()),
@@ -145,7 +145,7 @@ pub fn bind_ip(entry: &str) -> Result<IpAddr, Failure> {
     }
 }
 
-/// Draws the name by which clients know a server: 40 hexadecimal digits.
+/// Generates a server's client-visible node name: 40 random hexadecimal digits.
 pub fn random_name<P: Platform>() -> String {
     (0..3).map(|_| format!("{:016x}", P::current().rand_u64())).collect::<String>()[..40].to_owned()
 }

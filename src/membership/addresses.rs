@@ -1,16 +1,19 @@
-//! The place of a node in its cluster: its number, and the addresses of all nodes. A node is its directory, not its address.
+//! Persists this node's ID and all node addresses. A node is identified by its data directory, so its address may
+//! change.
 //!
-//! Once a node has metadata, it keeps the file `PLACE` up to date. That has the lines of the file `MEMBER` (see `join`), and the line
-//! `here` if the node's address is one of its machine or its settings. A start reads it, so it needs no name server and no list of nodes.
+//! Once a node has metadata, it keeps the `PLACE` file up to date. The file has the same lines as `MEMBER` (see
+//! `join`), plus `here` if the node's address belongs to its machine or appears in its settings. Startup reads this
+//! file, so it needs neither DNS nor a node list.
 //!
-//! | at a start | the node |
+//! | At startup, the node | Result |
 //! |---|---|
-//! | has its address, or a name | stays there. The others look a name up at each attempt |
-//! | has lost an address that was `here` | has moved: to the address that it announces or is bound to, or else to where others see it |
-//! | never had its address, as behind NAT | stays there |
+//! | still has its address, or uses a host name | unchanged; peers resolve the name on each connection attempt |
+//! | has lost an address marked `here` | moves to its announced or bound address, or else the one that peers see |
+//! | never owned its address (behind NAT, for example) | unchanged |
 //!
-//! A node that has moved tells the others in its HELLO, and they tell each other. If all have moved, one connection between two of them
-//! is enough for both. So a node that misses others greets the addresses in its settings, and `CLUSTER MEET` greets any address.
+//! A node announces its new address in its HELLO, and gossip spreads it. Even if all nodes have moved, one connection
+//! is enough for two of them to find each other. A node with missing peers therefore probes the addresses in its
+//! settings, and `CLUSTER MEET` probes any address.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,14 +29,15 @@ const HERE: &str = "here";
 /// The pause between two searches for missing nodes.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// The contents of the file, see the module.
+/// The contents of the `PLACE` file: the node list, and whether this node's address was local.
 pub struct NodeAddresses {
     pub admission: Admission,
     pub was_here: bool,
 }
 
 impl NodeAddresses {
-    /// Returns the place of a node that has joined, and has no file yet. An IP address that is not from the list was one of its machine.
+    /// Returns the addresses for a node that has just joined and has no file yet. An IP address that is not on the
+    /// initial list is assumed to be local.
     pub(crate) fn after_joining(program: Program, admission: Admission) -> NodeAddresses {
         let own = admission.nodes.iter().find(|(node, ..)| *node == admission.own);
         let own = own.and_then(|(_, address, _)| program.address(address).ok());
@@ -44,14 +48,14 @@ impl NodeAddresses {
     /// Reads the file in the directory of a node's data, if it exists.
     ///
     /// # Errors
-    /// The file cannot be read, or is damaged.
+    /// Fails if the file is unreadable or corrupt.
     pub fn read<P: Platform>(dir: &NodeDir<P>) -> Result<Option<NodeAddresses>, Failure> {
         dir.read(NodeFile::Addresses, |text| {
             Some(NodeAddresses { admission: Admission::parse(text)?, was_here: text.lines().any(|line| line == HERE) })
         })
     }
 
-    /// Returns the nodes, with this one where it is today.
+    /// Returns the node list with this node's current address.
     ///
     /// # Errors
     /// An address is malformed.
@@ -79,7 +83,7 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Greets the addresses in the settings while a node is missing. It may have moved there.
+    /// Probes the configured addresses while a peer is missing, in case it has moved to one of them.
     pub(crate) async fn seek_nodes(self: Arc<Self>, settings: Arc<dyn NodeSettings>) {
         let contacts = settings.contacts().unwrap_or_default();
         loop {
@@ -93,7 +97,7 @@ impl<P: Platform> Membership<P> {
                     continue;
                 }
 
-                // A name may stand for all nodes.
+                // One name may resolve to all nodes.
                 for found in resolve::<P>(&contact.host, 0).await.unwrap_or_default() {
                     // Ignore the result: the next search tries again.
                     let _ =

@@ -1,10 +1,10 @@
-//! [`Failure`]: an error that is meant for the operator.
+//! [`Failure`]: an operator-facing error.
 
 use std::{fmt, io};
 
 use crate::runtime::tasks::Abandoned;
 
-/// A failure, in words that name the thing and the way out.
+/// An error message that states the cause and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure(String);
 
@@ -18,7 +18,7 @@ macro_rules! failure {
 }
 
 impl Failure {
-    /// Puts the setting, file or line that has failed in front of the text.
+    /// Prefixes the message with the setting, file or line that caused it.
     pub fn about(self, thing: impl fmt::Display) -> Failure {
         Failure(format!("{thing}: {self}"))
     }

@@ -1,16 +1,18 @@
-//! The health of a node: one task derives it, and all others read it. The task waits for no device, so it goes on while the disk hangs.
+//! Node health, computed by one task and read by all others. The task does no disk I/O, so it keeps running when the
+//! disk hangs.
 //!
-//! | state | found by |
+//! | State | Detected from |
 //! |---|---|
 //! | stalled | the age of the oldest round, read or probe under way. **Tripped by** `health_stall_unnoticed` |
-//! | damaged | the marks of engine and log, see `repair` |
-//! | full | the space of the log |
+//! | damaged | corruption flags in the engine and the log (see `repair`) |
+//! | full | the space available to the log |
 //! | catching up | the members of its groups, and the applied indexes that their leaders report |
-//! | slow | the time of its syncs beside that of the fastest other voter |
+//! | slow | its sync latency compared with the fastest other voter's |
 //!
-//! **Invariant:** while all nodes are ready, the cluster serves without any one of them. **Tripped by** `health_ready_without_copies`.
+//! **Invariant:** while all nodes are ready, the cluster can lose any one of them and keep serving. **Tripped by**
+//! `health_ready_without_copies`.
 //!
-//! **Invariant:** a write stall at all nodes leaves one ready for reads. **Tripped by** `health_all_lag_unready`.
+//! **Invariant:** a write stall on all nodes still leaves one ready for reads. **Tripped by** `health_all_lag_unready`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,15 +29,16 @@ use crate::runtime::Platform;
 use crate::runtime::tasks::sleep;
 
 const STEP: Duration = Duration::from_millis(250);
-/// A node is far behind once it lacks entries that a leader had so long ago. It has caught up once it is within the shorter time.
+/// Replication lag thresholds: a node is far behind above the first, and has caught up again below the second.
 const FAR_BEHIND: Duration = Duration::from_secs(5);
 const CLOSE_BEHIND: Duration = Duration::from_secs(2);
-/// The syncs of this time form one sample.
+/// Sampling interval for sync latency.
 const SAMPLE_TIME: Duration = Duration::from_secs(1);
-/// A sample is slow if its mean is at least so long, and so many times that of another node.
+/// A sample is slow if its mean reaches both this latency and this multiple of another node's.
 const SLOW_SYNC: Duration = Duration::from_millis(20);
 const SLOW_FACTOR: u32 = 8;
-/// So many samples in a row make a node slow, or end that. So does the time without any sample.
+/// Consecutive samples needed to enter or leave the slow state. The state also ends after the idle time without
+/// samples.
 const SLOW_SAMPLES: u32 = 5;
 const IDLE_TIME: Duration = Duration::from_secs(60);
 /// A node that was slow leads again after this pause.
@@ -87,7 +90,8 @@ pub(super) struct HealthWatch {
     /// The applied index of each leader at some moment, until this node has reached all.
     target: Option<(Mono, Vec<u64>)>,
     is_close: bool,
-    /// Once complete, the node stays ready while it copies more groups. Otherwise a rebalance would fail every readiness probe at once.
+    /// Once complete, the node stays ready while it copies more groups. Otherwise a rebalance would fail every
+    /// readiness probe at once.
     was_complete: bool,
 }
 
@@ -108,7 +112,7 @@ impl<P: Platform> Membership<P> {
         self.has_caught_up.load(Ordering::Relaxed)
     }
 
-    /// Returns whether this node has fallen behind, and no other has better data. A write stall at all nodes leads there.
+    /// Returns whether this node has fallen behind but no peer has better data, as in a cluster-wide write stall.
     pub fn lags_with_others(&self) -> bool {
         planted!(P::current(), "health_all_lag_unready" => return false);
         self.has_fallen_behind.load(Ordering::Relaxed) && !self.has_healthy_peer()
@@ -160,7 +164,7 @@ impl<P: Platform> Membership<P> {
         let holds_reads_up = hanging.is_some();
         planted!(env, "health_hanging_leader_stays" => let holds_reads_up = false);
         if holds_reads_up {
-            // A bad sector hangs only the reads that meet it, so the pause lasts beyond this one.
+            // A bad sector only hangs the reads that touch it, so avoid leading for a while after this read ends.
             watch.syncs.leads_from = now.after(SLOW_PAUSE);
         }
 
@@ -209,7 +213,8 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Returns the index that the leader of a group has applied: 0 if this node need not reach it, and none if it is unknown.
+    /// Returns the index that the leader of a group has applied: 0 if this node need not reach it, and none if it is
+    /// unknown.
     fn applied_by_leader(&self, group: usize) -> Option<u64> {
         if !self.node.has_begun(group)
             || !self.node.members(group).votes(self.node.replica(group))
@@ -234,10 +239,10 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Describes the copies that this node should have and has not.
+    /// Describes the replicas that this node should have but lacks.
     fn lacking_copies(&self, was_complete: bool) -> Option<String> {
         let metadata = self.metadata();
-        // A node without copies of slots only learns in the meta group.
+        // A node without data replicas is only a learner in the meta group.
         let is_spare = metadata.as_ref().is_some_and(|metadata| {
             !metadata.groups[..self.groups()].iter().any(|placement| placement.is_on(self.number))
         });
@@ -258,7 +263,7 @@ impl<P: Platform> Membership<P> {
             return Some(format!("it lacks its copy of {lacking} groups"));
         }
 
-        // The plan gives a new node its groups a few at a time. A silent node may hold the plan up for good.
+        // The planner assigns groups to a new node a few at a time, and an unresponsive node may block it indefinitely.
         let awaits_plan = !was_complete
             && metadata.map_or(self.links.cluster() != 0, |metadata| {
                 let has_joined = self.number.0 > self.links.members().founder_count() as u64;
@@ -270,7 +275,8 @@ impl<P: Platform> Membership<P> {
 }
 
 impl HealthWatch {
-    /// Compares the `applied` indexes with those that the leaders had before. Reports are late, so the present ones would hide a lag.
+    /// Compares the `applied` indexes with the leaders' earlier ones. Reports are delayed, so comparing current values
+    /// would hide lag.
     fn follow(&mut self, now: Mono, applied: &[u64], leaders: &[Option<u64>]) {
         if let Some((since, target)) = &self.target {
             let is_reached =

@@ -1,28 +1,30 @@
 //! Joins a cluster: a process with an empty directory becomes one of its nodes.
 //!
 //! ```text
-//! with a seed     it asks that node
-//! with a list     it asks the nodes on the list, if they are a cluster already. Otherwise it is one of the first nodes
+//! with a seed     ask that node
+//! with a list     ask the listed nodes if they already form a cluster; otherwise start as an initial node
 //! ```
 //!
-//! Any node passes the request on to the leader of the meta group. That gives the applicant a number, and returns the lines of the file
-//! `MEMBER`, which the applicant writes into its directory. From then on the directory decides, whatever the settings say:
+//! Any node forwards the request to the meta group leader, which assigns a node ID and returns the contents of the
+//! `MEMBER` file. The joining node writes that file to its directory, where it overrides the settings from then on:
 //!
 //! | line | meaning |
 //! |---|---|
-//! | `own N` | number of this node |
-//! | `cluster HEX` | number of the cluster |
-//! | `groups N` | number of groups of slots |
-//! | `list LIST` | the first nodes, by which nodes of a cluster know each other |
+//! | `own N` | this node's ID |
+//! | `cluster HEX` | the cluster ID |
+//! | `groups N` | the number of data groups |
+//! | `list LIST` | the initial node list, by which members recognize each other |
 //! | `node N ADDRESS NAME` | each node at that time, including this one |
 //!
-//! A server that has founded a cluster of one after `CLUSTER MEET` has the file `FOUNDER` instead, with its own address.
+//! A server that bootstrapped a single-node cluster after `CLUSTER MEET` has a `FOUNDER` file with its own address
+//! instead.
 //!
-//! **Silence says nothing:** the other nodes may be a cluster that is down. So a first node commits to nothing before it has met all
-//! others. If one of them has metadata by then, the node writes that one's address into the file `REPLACED`, and starts again. A directory
-//! with this file counts as empty, and its node only joins. A survivor that [recovers](super::recovery) ends that: it needs first nodes.
+//! **Silence proves nothing,** because the other nodes may be an existing cluster that is down. An initial node
+//! therefore commits to nothing until it has contacted all the others. If one of them already has metadata, the node
+//! writes that peer's address to the `REPLACED` file and restarts. A directory with this file is treated as empty and
+//! may only join, unless a survivor [recovers](super::recovery) the cluster and needs initial nodes again.
 //!
-//! Nothing is lost if the applicant stops before it has written the file. Its next request gets another number, and the unused one is
+//! It is safe for a joining node to stop before writing the file: its next request gets a new ID, and the unused one is
 //! removed.
 
 use super::bus::versions::spoken_version;
@@ -53,14 +55,14 @@ const JOIN_TIME: Duration = Duration::from_secs(30);
 const SEARCH_TIME: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Returns the list of the cluster of one that the server with this directory has founded, if it has.
+/// Returns the node list of the single-node cluster bootstrapped in this directory, if any.
 pub fn founder<P: Platform>(dir: &NodeDir<P>) -> Result<Option<NodeList>, Failure> {
     dir.read(NodeFile::Founder, |text| {
         Some(NodeList::founding(Program::Server, vec![ListedNode::parse(text.trim()).ok()?], NodeId(1)))
     })
 }
 
-/// Records that the server at `own` founds a cluster of one.
+/// Records that the server at `own` is bootstrapping a single-node cluster.
 pub fn found<P: Platform>(dir: &NodeDir<P>, own: &ListedNode) -> Result<(), Failure> {
     dir.create()?;
     dir.write(NodeFile::Founder, format!("{own}\n"))?;
@@ -68,13 +70,13 @@ pub fn found<P: Platform>(dir: &NodeDir<P>, own: &ListedNode) -> Result<(), Fail
     Ok(())
 }
 
-/// Reads a request to join: the random number of the server, and its address.
+/// Parses a join request into the server's random token and its address.
 pub fn read_application(program: Program, request: &[u8]) -> Option<(u64, ListedNode)> {
     let (token, address) = std::str::from_utf8(request).ok()?.split_once(' ')?;
     Some((u64::from_str_radix(token, 16).ok()?, program.address(address).ok()?))
 }
 
-/// Reads `text` as the file `MEMBER`, or else as a request to join, and returns it as a node would write it. The fuzz targets call it.
+/// Parses `text` as a `MEMBER` file or else as a join request, and re-encodes it. Used by the fuzz targets.
 #[doc(hidden)]
 pub fn rewrite_joining(text: &str) -> Option<String> {
     let application =
@@ -87,7 +89,7 @@ pub struct Applicant<'g, P: Platform> {
     pub(super) settings: Arc<dyn NodeSettings>,
     pub guard: &'g Guard<P>,
     pub passwords: Passwords,
-    /// A random number, which tells the repetition of a request from a new one.
+    /// A random token that distinguishes a retry from a new request.
     pub token: u64,
 }
 
@@ -102,7 +104,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
         unblock::<P, _, _>("look-up", move || settings.find_own()).await?
     }
 
-    /// Returns the HELLO of a process that is no node yet.
+    /// Returns the HELLO for a process that is not a node yet.
     pub fn hello(&self) -> Handshake {
         let node = NodeId(0);
         let identity = self.token;
@@ -159,8 +161,8 @@ impl<'g, P: Platform> Applicant<'g, P> {
         }
     }
 
-    /// Returns whether the nodes on the list are a cluster of which this server is no member. Each of `names` may still turn out to be
-    /// this server, unless a node answers there or `is_late` is set.
+    /// Returns whether the listed nodes form a cluster that excludes this server. Any of `names` may still turn out to
+    /// be this server, unless a node answers there or `is_late` is set.
     pub async fn is_outsider(&self, names: &[ListedNode], is_late: bool) -> bool {
         if !is_late {
             for name in names {
@@ -187,7 +189,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
         self.settings.check_reach(&NodeList::founding(self.settings.program(), both, NodeId(1)))
     }
 
-    /// Returns the address of this machine on the way to another one.
+    /// Returns the local IP address used to reach another machine.
     async fn local_ip(&self, seed: &ListedNode) -> Result<IpAddr, Failure> {
         let network = Sockets::<P>::default();
         let reach = async || {
@@ -209,7 +211,8 @@ impl<'g, P: Platform> Applicant<'g, P> {
         }
     }
 
-    /// Returns whether the node at `address` has metadata; `None` if it is silent. The nodes of a new cluster have none.
+    /// Returns whether the node at `address` has metadata; `None` if it is silent. The nodes of a new cluster have
+    /// none.
     pub async fn has_cluster_at(&self, address: &ListedNode) -> Option<bool> {
         self.cluster_at(address).await.map(|cluster| cluster != 0)
     }
@@ -219,7 +222,8 @@ impl<'g, P: Platform> Applicant<'g, P> {
         self.hello_of(address).await.map(|other| other.greeting.cluster)
     }
 
-    /// Returns whether the node at `address` has a cluster, or founds one anew with its data; `None` if it is silent.
+    /// Returns whether the node at `address` has a cluster or is recovering one from its data, or `None` if it does not
+    /// respond.
     pub async fn has_data_at(&self, address: &ListedNode) -> Option<bool> {
         self.hello_of(address).await.map(|other| other.greeting.cluster != 0 || other.replaces.is_some())
     }
@@ -242,7 +246,8 @@ impl<'g, P: Platform> Applicant<'g, P> {
         None
     }
 
-    /// Asks the nodes at `addresses` until one of them has admitted this server. Returns none if a survivor founds their cluster anew.
+    /// Asks the nodes at `addresses` until one admits this server. Returns `None` if a survivor is recovering their
+    /// cluster.
     async fn join(&self, own: &ListedNode, addresses: &[ListedNode]) -> Result<Option<Admission>, Failure> {
         let network = Sockets::<P>::default();
         let until = Instant::<P>::now() + JOIN_TIME;
@@ -302,8 +307,8 @@ pub(super) fn unless_stopped<P: Platform, T>(
     run_blocking::<P, _>(|| P::Runtime::current().block_on(done))
 }
 
-/// Returns the admission of this server to an existing cluster: the one in its directory `dir`, or a new one. A server that founds a
-/// cluster has none, and neither has a node of the first list.
+/// Returns this server's admission to an existing cluster, either stored in `dir` or newly obtained. Initial nodes and
+/// servers that bootstrap a cluster have none.
 ///
 /// # Errors
 /// The cluster refuses this server, or cannot be reached; the text says why.
@@ -334,8 +339,8 @@ pub(super) fn admission<P: Platform>(
 }
 
 impl<P: Platform> Membership<P> {
-    /// Records that the node at `address` has metadata. If this node is one of the first and has no entry yet, another directory had its
-    /// number before. It then stops, to join as a new node.
+    /// Records that the node at `address` has metadata. If this is an initial node with no entries, its ID previously
+    /// belonged to another directory, so it stops in order to join as a new node.
     pub(crate) fn note_metadata_at(&self, address: &ListedNode) {
         let is_unborn = self.links.cluster() == 0 && self.node.is_new() && self.node.is_empty();
         planted!(P::current(), "cluster_empty_node_stays" => return);
@@ -356,7 +361,7 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Returns whether this node has stopped to open again, as when it has to join the cluster as a new one.
+    /// Returns whether this node stopped in order to be reopened, for example to rejoin as a new node.
     pub fn is_replaced(&self) -> bool {
         *self.is_replaced.lock()
     }

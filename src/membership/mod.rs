@@ -1,27 +1,29 @@
-//! Layer 6: a node among the others of its cluster: links, identities, joining and leaving. The server and the library share it.
+//! Layer 6: cluster membership, shared by the server and the library: node connections, identities, joining and
+//! leaving.
 //!
-//! A [`Membership`] puts a [`cluster::Node`](crate::cluster::Node) on the network, and keeps its groups in line with the metadata. The
-//! program on the node is its [`Service`], and says by [`NodeSettings`] where the node is.
+//! A [`Membership`] connects a [`cluster::Node`](crate::cluster::Node) to the network and reconciles its groups with
+//! the metadata. The application on the node implements [`Service`] and supplies its addresses through
+//! [`NodeSettings`].
 //!
 //! | part | content |
 //! |---|---|
-//! | `node` | [`Membership`]: opens, starts and ends a node; the leaders as it sees them |
-//! | `service`, `settings` | the two traits of the program on the node |
+//! | `node` | [`Membership`]: opens, starts and stops a node, and tracks leaders |
+//! | `service`, `settings` | the two traits that the application implements |
 //! | `join` | a node with an empty directory joins a cluster |
-//! | `rivals` | a node stops when it meets another cluster in place of its own |
-//! | `changes` | requests to the leader of the meta group: nodes are admitted and forgotten |
-//! | `reconciler` | follows the metadata, and takes the steps of the plan |
+//! | `rivals` | split-brain detection: stops a node that meets a conflicting cluster |
+//! | `changes` | requests to the meta group leader, such as adding and removing nodes |
+//! | `reconciler` | applies the metadata and executes the placement plan |
 //! | `health` | the state of this node: slow, stalled, full, damaged or catching up |
-//! | `repair`, `lost_dir` | damaged data is replaced by copies; a node with a damaged log or small file joins anew |
-//! | `recovery` | one survivor founds its cluster anew |
-//! | `addresses` | the place of a node after a restart or a move |
-//! | `bus/` | connections to the other nodes, checks of their identity, and their common clock |
-//! | `exits` | the errors with which a node ends, and that ask for a step of its operator |
+//! | `repair`, `lost_dir` | resync corrupt data; rejoin as a new node if the log or a state file is corrupt |
+//! | `recovery` | recovery from quorum loss: one survivor re-creates the cluster |
+//! | `addresses` | node addresses across restarts and moves |
+//! | `bus/` | node connections, peer authentication and cluster time |
+//! | `exits` | fatal errors that require operator action |
 //! | `signatures` | the methods that all TLS verifiers share |
-//! | `address`, `node_list`, `node_dir` | one address; the nodes with theirs; the files of this one |
+//! | `address`, `node_list`, `node_dir` | a node address, the node list, and this node's state files |
 //!
-//! The simulator compiles the server as a crate of its own, so the items that the server uses are public. They are no interface for
-//! programs.
+//! The items that the server uses are public only because the simulator compiles the server as a separate crate. They
+//! are not intended for applications.
 
 pub mod address;
 mod error;

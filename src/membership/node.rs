@@ -1,4 +1,4 @@
-//! [`Membership`]: a node with its links. It knows the leaders, confirms writes, and says why it has to stop.
+//! [`Membership`]: a node and its connections. It tracks leaders, confirms writes, and reports why the node must stop.
 
 use super::bus::versions::Versions;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -45,22 +45,23 @@ const OUTCOME_BYTES: u64 = 4 << 20;
 const OUTCOME_PAUSE: Duration = Duration::from_millis(50);
 /// The pause between two checks whether a write stall has ended.
 pub(crate) const STALL_PAUSE: Duration = Duration::from_millis(10);
-/// A node has a Raft worker for this many threads of its runtime, up to a limit. Each further worker makes the frames and packets smaller.
+/// Runtime threads per Raft worker, and the maximum number of workers. More workers mean smaller frames and packets.
 const THREADS_PER_WORKER: u64 = 4;
 const WORKERS_MAX: usize = 4;
 
-/// The place of a node in its cluster, as its start finds it.
+/// A node's cluster membership, as determined at startup.
 pub struct Place {
     pub members: NodeList,
-    /// The number of the cluster; 0 if it has no metadata yet.
+    /// The cluster ID, or 0 if there is no metadata yet.
     cluster: u64,
-    /// Whether the node has joined a running cluster. Otherwise it is one of the first.
+    /// Whether the node joined a running cluster, as opposed to being an initial node.
     pub has_joined: bool,
 }
 
 impl Place {
-    /// Reads the place from `dir`, or joins a cluster that the settings name. `founders` returns the list of a node that does neither.
-    /// `stopping` ends the wait for a cluster. Call it in a task; it blocks.
+    /// Reads the membership from `dir`, or joins the cluster named in the settings. If neither applies, `founders`
+    /// supplies the initial node list. `stopping` cancels the wait for a cluster. This blocks, and must be called from
+    /// a task.
     pub fn find<P: Platform>(
         settings: Arc<dyn NodeSettings>,
         (dir, options, guard): (&NodeDir<P>, &Options, &Guard<P>),
@@ -88,11 +89,11 @@ impl Place {
     }
 }
 
-/// A node with its links; see the [layer](super).
+/// A cluster node and its peer connections: the entry point to this [layer](super).
 pub struct Membership<P: Platform> {
     pub node: Arc<Node<P>>,
     pub links: Arc<Links<P>>,
-    /// The number of this node.
+    /// This node's ID.
     pub number: NodeId,
     groups: usize,
     pub dir: NodeDir<P>,
@@ -100,14 +101,14 @@ pub struct Membership<P: Platform> {
     service: OnceLock<Weak<dyn Service<P>>>,
     /// Announces changes of leaders and connections.
     pub changes: Changes,
-    /// Announces that later metadata is in force.
+    /// Signals that newer metadata has taken effect.
     pub adoptions: Changes,
     /// Set when the node has to stop.
     pub(super) stopping: Arc<Latch>,
     /// The reason for that is logged.
     has_logged_end: AtomicBool,
     pub(super) reconciler: Reconciler<P>,
-    /// The node stops, and has to open again: its directory is replaced (see `join`), or needs a second look.
+    /// The node is stopping in order to reopen, because its directory was replaced (see `join`) or must be rechecked.
     pub(super) is_replaced: Mutex<P, bool>,
     pub(super) rivals: Rivals<P>,
     pub(super) repairs: Repairs<P>,
@@ -146,7 +147,7 @@ impl<P: Platform> Membership<P> {
         node.engine().scrub_log(node.raft().shared_log().clone());
         node.engine().watch_damage()?;
         if groups == 1 {
-            // There is nothing to spread, and a change of the leader interrupts all clients.
+            // There is nothing to balance, and a leader change interrupts all clients.
             node.keep_leads();
         }
 
@@ -211,7 +212,7 @@ impl<P: Platform> Membership<P> {
         Ok(())
     }
 
-    /// Returns the program on the node, unless it has ended or not started yet.
+    /// Returns the node's application, unless it has stopped or not started yet.
     pub(super) fn service(&self) -> Option<Arc<dyn Service<P>>> {
         self.service.get()?.upgrade()
     }
@@ -284,12 +285,12 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Returns the number of groups of slots. Each has a leader and a store.
+    /// Returns the number of data groups. Each has a leader and a store.
     pub fn groups(&self) -> usize {
         self.groups
     }
 
-    /// Transfers all leaderships to other nodes, which then serve the clients of this one.
+    /// Transfers leadership of all groups to other nodes, which then serve this node's clients.
     pub async fn leave(&self) {
         let node = self.node.clone();
         let _ = unblock::<P, _, _>("leave", move || node.leave()).await;
@@ -316,12 +317,12 @@ impl<P: Platform> Membership<P> {
         self.node.lead(group)
     }
 
-    /// As [`lead`](Self::lead). No transfer ends that leadership while the pin lives.
+    /// Like [`lead`](Self::lead), but also delays leadership transfers while the pin is held.
     pub fn pin_lead(&self, group: usize) -> Option<(LeaderTerm, LeadPin)> {
         self.node.pin_lead(group)
     }
 
-    /// Returns whether this node still has a leadership, even while it transfers it.
+    /// Returns whether this node is still the leader for the given term, even if a transfer is in progress.
     pub fn holds(&self, group: usize, lead: LeaderTerm) -> bool {
         self.node.holds(group, lead)
     }
@@ -351,7 +352,7 @@ impl<P: Platform> Membership<P> {
         (is_overdrawn || self.node.raft().awaits_stalled_follower()) && !self.stopping.is_set()
     }
 
-    /// Waits until the disks take more writes. Commits do not wait for a write stall, so every writer has to call this first.
+    /// Waits until the disks can accept more writes. Commits ignore write stalls, so every writer must call this first.
     pub async fn admit_writes(&self) {
         let delay = self.node.engine().write_delay();
         if !delay.is_zero() {
@@ -362,7 +363,7 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Lists the voters of a group as this node has applied them, and the former ones in a joint state.
+    /// Lists a group's voters and outgoing voters as of the local applied index.
     pub(crate) fn own_voters(&self, group: usize) -> [Vec<NodeId>; 2] {
         let members = self.node.members(group);
         [
@@ -399,14 +400,15 @@ impl<P: Platform> Membership<P> {
             && self.node.members(group).contains(own)
     }
 
-    /// Returns whether a leadership has ended, and this node is cut off from the voters who could tell it the outcome of its writes.
+    /// Returns whether this node has lost leadership and is partitioned from the voters that know the outcome of its
+    /// writes.
     fn is_stranded(&self, group: usize, lead: LeaderTerm) -> bool {
         let [voters, _] = self.own_voters(group);
         !self.holds(group, lead) && voters.iter().filter(|voter| self.answers(**voter)).count() <= voters.len() / 2
     }
 
-    /// Waits until all earlier writes under these leaderships commit, and the reads before them are confirmed. Returns the groups for which
-    /// this fails.
+    /// Waits until all earlier writes in these terms have committed and the preceding reads are confirmed. Returns the
+    /// groups for which confirmation failed.
     pub async fn confirm(&self, leads: &[(usize, LeaderTerm)]) -> Vec<usize> {
         let ask = |(group, lead): &(usize, LeaderTerm)| {
             let (sender, outcome) = oneshot::channel();

@@ -1,7 +1,8 @@
-//! [`NodeDir`]: the directory of a node's data, with the small files beside its engine. Each of them is replaced as a whole.
+//! [`NodeDir`]: a node's data directory and the small state files next to its engine. Each file is replaced atomically.
 //!
-//! The first line of each file in [`CHECKED`] is `+65536`, a space, and a checksum of the rest in 16 hexadecimal digits. Earlier releases
-//! skip that line, or take it for a node that cannot exist. They never write it with its sign.
+//! The first line of each file in [`CHECKED`] is `+65536`, a space, and a checksum of the rest as 16 hexadecimal
+//! digits. Older releases either skip that line or parse it as an impossible node ID, and never write it back with the
+//! plus sign.
 
 use std::fmt;
 use std::io::{self, ErrorKind};
@@ -16,7 +17,7 @@ use crate::failure;
 use crate::lsm::set_aside::DAMAGED_DIR;
 use crate::runtime::Platform;
 
-/// A file in the directory. The module that is named with it has its format.
+/// A state file in the directory. Each variant names the module that defines its format.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum NodeFile {
     /// Exists once the engine does.
@@ -25,11 +26,11 @@ pub enum NodeFile {
     Groups,
     /// The cluster that this node has joined: `join`.
     Member,
-    /// The address of a node that has begun a cluster of one: `join`.
+    /// The address of a node that bootstrapped a single-node cluster: `join`.
     Founder,
-    /// The address of a node that knows another directory in place of this one: `join`.
+    /// The address of a peer that knew this node with a different directory: `join`.
     Replaced,
-    /// The address of a node of another cluster, which counts in place of this one: `rivals`.
+    /// The address of a node in a cluster that supersedes this one: `rivals`.
     Rival,
     /// The addresses of all nodes: `addresses`.
     Addresses,
@@ -39,13 +40,13 @@ pub enum NodeFile {
     Incarnations,
     /// The users of the cluster: the server's `metadata::users`.
     Users,
-    /// The directory is damaged, and its node has to join anew: `lost_dir`.
+    /// The directory is corrupt, and the node must rejoin under a new ID: `lost_dir`.
     Lost,
     /// The recent repairs: `repair`.
     Repairs,
 }
 
-/// The files by which a node knows itself and the others.
+/// The checksummed files, which identify this node and its peers.
 pub const CHECKED: [NodeFile; 4] =
     [NodeFile::Member, NodeFile::Addresses, NodeFile::Identities, NodeFile::Incarnations];
 const CHECK: &str = "+65536 ";
@@ -82,7 +83,7 @@ impl NodeFile {
     }
 }
 
-/// The directory of a node; see the module. It is displayed as its path.
+/// A node's data directory, with access to its state files. Displays as its path.
 #[derive(Clone)]
 pub struct NodeDir<P: Platform>(pub PathBuf, PhantomData<P>);
 
@@ -97,7 +98,7 @@ impl<P: Platform> NodeDir<P> {
         NodeDir(path.into(), PhantomData)
     }
 
-    /// Returns the one in the directory of a server.
+    /// Returns the node directory inside a server's data directory.
     pub fn within(data_dir: &Path) -> Self {
         NodeDir::new(data_dir.join("cluster"))
     }
@@ -114,7 +115,7 @@ impl<P: Platform> NodeDir<P> {
     }
 
     pub fn has(&self, file: NodeFile) -> bool {
-        // A node that has started had an engine, even if that is lost or set aside.
+        // A node that has ever started had an engine, even if it is now lost or quarantined.
         P::current().disk().open(&self.path(file), OpenMode::Read).is_ok()
             || file == NodeFile::Engine && self.has(NodeFile::Incarnations)
     }

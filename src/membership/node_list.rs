@@ -1,9 +1,9 @@
-//! [`NodeList`]: the nodes of a cluster, with their addresses, and the number of this node among them.
+//! [`NodeList`]: the cluster's nodes and their addresses, plus this node's ID.
 //!
-//! A cluster begins with a list of nodes, the same for every node. The position of a node in it is its permanent number. Later
-//! the metadata adds and removes nodes, see [`NodeList::follow`]. The list stays the sign by which nodes of a cluster know each other.
-//! Names are looked up at each attempt to connect, so a node may move to another address under its name. A node without a name tells the
-//! others where it has moved, see `addresses`.
+//! A cluster starts from an initial node list that is identical on every node, and a node's position in it is its
+//! permanent ID. The metadata adds and removes nodes later (see [`NodeList::follow`]), but members still recognize each
+//! other by the initial list. Host names are resolved on each connection attempt, so a named node can change its IP
+//! address. A node without a name announces its new address instead (see `addresses`).
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -25,17 +25,17 @@ struct KnownNode {
     name: Option<String>,
 }
 
-/// The nodes of a cluster by their numbers, and the number of this node; see the module.
+/// The cluster's nodes by ID, plus this node's own ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeList {
-    /// The first nodes of the cluster. This never changes.
+    /// The initial node list, which never changes.
     founders: Vec<ListedNode>,
     nodes: BTreeMap<NodeId, KnownNode>,
     /// The nodes that the cluster has removed, and when, in milliseconds since 1970.
     gone: BTreeMap<NodeId, u64>,
-    /// The number of this node.
+    /// This node's ID.
     pub own: NodeId,
-    /// The number of groups of slots.
+    /// The number of data groups.
     pub groups: usize,
     pub(crate) program: Program,
 }
@@ -62,7 +62,7 @@ fn day_of(ms: u64) -> String {
 }
 
 impl NodeList {
-    /// Returns the first nodes of a cluster with one group of slots.
+    /// Creates the initial node list for a cluster with one data group.
     pub fn founding(program: Program, founders: Vec<ListedNode>, own: NodeId) -> NodeList {
         let nodes = founders.iter().map(|listed| KnownNode { listed: listed.clone(), name: None });
         NodeList {
@@ -95,8 +95,8 @@ impl NodeList {
         })
     }
 
-    /// Returns the nodes in the metadata, and those that have joined later. This node stays among them even if it is gone. Known nodes
-    /// keep their addresses, since the metadata hears of a move last.
+    /// Returns the nodes in the metadata plus any that joined later. This node is always included, even if it was
+    /// removed. Known nodes keep their addresses, because the metadata is the last to learn of a move.
     pub fn follow(&self, metadata: &ClusterMetadata) -> NodeList {
         let known = |(node, member): (NodeId, &Member)| {
             let listed = self.address(node).cloned().or_else(|| self.program.address(&member.address).ok())?;
@@ -136,7 +136,7 @@ impl NodeList {
         Some(super::exits::LET_GO.fill(&[&day, &dir]))
     }
 
-    /// Returns an address that is reached from other machines, if the list has one. Those of other nodes come first.
+    /// Returns a non-loopback address from the list, if any, preferring those of other nodes.
     pub fn open_address(&self) -> Option<&ListedNode> {
         self.others().chain([self.own]).map(|node| self.node(node)).find(|address| !address.is_loopback())
     }
@@ -146,7 +146,7 @@ impl NodeList {
         self.nodes.values().all(|known| known.listed.is_loopback())
     }
 
-    /// Returns a short name of a node without a colon, which would divide a line of `CLUSTER INFO`.
+    /// Returns a short name for a node. It contains no colon, which is the field separator in `CLUSTER INFO`.
     pub fn short_name(&self, node: NodeId) -> String {
         let ListedNode { host, port, .. } = self.node(node);
         match self.nodes.values().filter(|other| other.listed.host == *host).count() {
@@ -195,22 +195,22 @@ impl NodeList {
         self.all().filter(move |node| *node != own)
     }
 
-    /// Returns the number of the first nodes.
+    /// Returns the number of initial nodes.
     pub(crate) fn founder_count(&self) -> usize {
         self.founders.len()
     }
 
-    /// Returns the list of the first nodes, as text.
+    /// Returns the initial node list as text.
     pub fn founders(&self) -> String {
         self.founders.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
     }
 
-    /// Returns a hash of the list of the first nodes. Nodes with different hashes refuse each other.
+    /// Returns a hash of the initial node list. Nodes with different hashes reject each other.
     pub fn hash(&self) -> u64 {
         hash64(self.founders().as_bytes(), u64::from(self.groups == 1))
     }
 
-    /// Returns the name of a node for clients: 40 digits, of which those of the first nodes follow from their list.
+    /// Returns a node's 40-digit client-visible name. Initial nodes derive theirs from the node list.
     pub fn name(&self, node: NodeId) -> String {
         if let Some(name) = &self.nodes[&node].name {
             return name.clone();
@@ -233,7 +233,7 @@ impl ListedNode {
     }
 }
 
-/// The place of a node in its cluster, as the file `MEMBER` has it; see `join`.
+/// A node's cluster membership as stored in the `MEMBER` file; see `join`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Admission {
     pub own: NodeId,
@@ -271,10 +271,11 @@ impl Admission {
         })
     }
 
-    /// Reads the file in the directory of a node's data; none if the node has not joined a cluster, but founded it.
+    /// Reads the file from a node's data directory. Returns `None` if the node bootstrapped its cluster instead of
+    /// joining it.
     ///
     /// # Errors
-    /// The file cannot be read, or is damaged.
+    /// Fails if the file is unreadable or corrupt.
     pub fn read<P: Platform>(dir: &NodeDir<P>) -> Result<Option<Admission>, Failure> {
         dir.read(NodeFile::Member, Admission::parse)
     }

@@ -1,21 +1,25 @@
-//! The reconciler: follows this node's copy of the metadata, and takes the steps of the plan.
+//! The reconciler, which applies this node's copy of the metadata and executes the placement plan.
 //!
-//! The metadata lies in a group of its own behind those of the slots, see [`metadata`](crate::cluster::metadata). Every node follows its
-//! copy: it connects to the nodes there, tells its groups their target memberships, and takes over settings, users and libraries. The
-//! leader of the meta group writes the first metadata, and then each step of the plan. Requests change it too, see `changes`.
+//! The [`metadata`](crate::cluster::metadata) is stored in the meta group, which is numbered after the data groups.
+//! Every node acts on its own copy: it connects to the listed nodes, sets its groups' target memberships, and adopts
+//! the settings, users and function libraries. The meta group leader writes the initial metadata and each step of the
+//! plan. Requests also change it (see `changes`).
 //!
-//! A node may be out of the leader's reach, or not know it yet. If its copy stays behind that of a connected node, it fetches that one. It
-//! takes nodes, settings, users and libraries from there, but no target memberships.
+//! A node may be unreachable from the leader, or not know the leader yet. If its copy keeps lagging behind a connected
+//! peer's, it fetches the peer's copy and adopts the nodes, settings, users and libraries, but not the target
+//! memberships.
 //!
-//! **Invariant:** groups never get older target memberships than before a crash. They get none until the node has applied the meta group's
-//! whole log. **No checker:** no checker sees the targets. Only the harm of an old one shows, in `sim/src/check/replicas.rs`.
+//! **Invariant:** target memberships never regress across a crash, because none are set until the node has applied the
+//! meta group's whole log. **No checker:** checkers cannot see the targets, and `sim/src/check/replicas.rs` only
+//! detects the effects of a stale one.
 //!
-//! **Invariant:** the first metadata is written only after all first nodes have recovered in all groups. A recovering replica needs answers
-//! from all first members, so none may be removed before. Without metadata none is, and one that has lost its directory returns under its
-//! number. **Tripped by** `cluster_changes_during_bootstrap`.
+//! **Invariant:** the initial metadata is written only after all initial nodes have recovered in all groups. A
+//! recovering replica needs answers from every initial member, so none may be removed before then. Without metadata no
+//! node can be removed, and one that lost its directory rejoins under the same ID. **Tripped by**
+//! `cluster_changes_during_bootstrap`.
 //!
-//! **Upgrade:** the meta group begins once all nodes of the list are connected, and their programs know it. Until then the cluster has no
-//! metadata, and its nodes stay the same.
+//! **Rolling upgrade:** the meta group starts once all listed nodes are connected and run a version that supports it.
+//! Until then the cluster has no metadata and its membership is fixed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -42,7 +46,7 @@ use crate::raft::GroupId;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{run_blocking, sleep, timeout};
 
-/// The setting for the seconds of silence after which the copies of a node are made anew.
+/// The setting for how many seconds a node may be unresponsive before its replicas are rebuilt elsewhere.
 const REPLACE_AFTER: &str = "cluster-replace-after";
 /// The pause while a change is awaited, and the longest one otherwise.
 const STEP: Duration = Duration::from_millis(100);
@@ -59,9 +63,10 @@ pub(super) struct Reconciler<P: Platform> {
     pub(super) changing: tokio::sync::Mutex<()>,
     /// This node's copy.
     metadata: Mutex<P, Option<Arc<ClusterMetadata>>>,
-    /// The latest metadata whose nodes, settings, users and libraries are in force: this node's copy, or one that it has fetched.
+    /// The latest metadata whose nodes, settings, users and libraries are in force: this node's copy, or one that it
+    /// has fetched.
     known: Mutex<P, Option<Arc<ClusterMetadata>>>,
-    /// Held while metadata is put in force.
+    /// Held while metadata is being adopted.
     adopting: Mutex<P, ()>,
     /// The applied index of the group when the copy was read.
     read_at: AtomicU64,
@@ -71,7 +76,7 @@ pub(super) struct Reconciler<P: Platform> {
     complete_at: AtomicU64,
     /// For each group, the revision at which its target membership last changed.
     targets_at: Mutex<P, BTreeMap<GroupId, u64>>,
-    /// The nodes that do not answer, each with the time since when.
+    /// The unresponsive nodes, and when each stopped responding.
     silent: Mutex<P, BTreeMap<NodeId, Mono>>,
     /// The bytes of this node's data, and the free bytes on its disk.
     disk: Mutex<P, (u64, u64)>,
@@ -88,12 +93,12 @@ impl<P: Platform> Membership<P> {
         self.reconciler.metadata.lock().clone()
     }
 
-    /// Returns the latest metadata whose nodes, settings, users and libraries are in force here.
+    /// Returns the latest metadata whose nodes, settings, users and libraries this node has adopted.
     pub fn known_metadata(&self) -> Option<Arc<ClusterMetadata>> {
         self.reconciler.known.lock().clone()
     }
 
-    /// Returns its revision, 0 for none.
+    /// Returns the revision of the latest adopted metadata, or 0 for none.
     pub fn known_revision(&self) -> u64 {
         self.known_metadata().map_or(0, |metadata| metadata.revision)
     }
@@ -129,7 +134,7 @@ impl<P: Platform> Membership<P> {
         Status { roster: revision, leads, used_bytes, free_bytes, ..status }
     }
 
-    /// Follows and keeps the metadata until the node ends.
+    /// Runs the reconciliation loop until the node stops.
     pub async fn reconcile(self: Arc<Self>) {
         let mut check_at = P::current().now();
         let mut addresses = String::new();
@@ -192,8 +197,8 @@ impl<P: Platform> Membership<P> {
         *self.reconciler.disk.lock() = (engine.statistics().total_size, free_bytes);
     }
 
-    /// Begins the meta group once all nodes know it. Clients wait from then until the first metadata, so a cluster that serves them lets
-    /// the recovery of its slots end first.
+    /// Starts the meta group once all nodes support it. Clients block from then until the initial metadata exists, so a
+    /// cluster that is already serving lets its data groups finish recovering first.
     fn begin_meta_group(&self) {
         let group = self.meta_group();
         if self.node.has_begun(group) {
@@ -213,7 +218,8 @@ impl<P: Platform> Membership<P> {
         (0..=self.meta_group()).filter(|group| self.node.is_recovering(*group)).map(GroupId::at).collect()
     }
 
-    /// Lists the groups in which the replica of any node is recovering; `None` if a node has not reported on its present connection.
+    /// Lists the groups in which the replica of any node is recovering; `None` if a node has not reported on its
+    /// present connection.
     fn recovering_anywhere(&self) -> Option<BTreeSet<GroupId>> {
         let members = self.links.members();
         members.others().try_fold(self.recovering(), |groups, node| Some(&groups | &self.links.recovering(node)?))
@@ -264,7 +270,8 @@ impl<P: Platform> Membership<P> {
         Ok(())
     }
 
-    /// Puts the nodes, settings, users and libraries of `metadata` in force, unless later ones are. It lies in `data`. Blocks on the disk.
+    /// Adopts the nodes, settings, users and libraries of `metadata`, which is stored in `data`, unless a later
+    /// revision is in effect. Blocks on disk I/O.
     fn adopt(&self, metadata: &Arc<ClusterMetadata>, data: &dyn Store) -> crate::Result<()> {
         let _alone = self.reconciler.adopting.lock();
         let before = self.known_metadata();
@@ -325,7 +332,8 @@ impl<P: Platform> Membership<P> {
         stored::read(&data)?.map_or(Ok(()), |metadata| self.adopt(&Arc::new(metadata), &data))
     }
 
-    /// Answers a request for this node's copy of the metadata; none if it has no copy, or that is too long. Blocks on the disk.
+    /// Answers a request for this node's copy of the metadata; none if it has no copy, or that is too long. Blocks on
+    /// the disk.
     pub(crate) fn copy_of_metadata(&self, request: &[u8]) -> Option<Outcome> {
         let data = self.node.store(self.meta_group()).applied_data();
         let functions = function_keys();
@@ -372,7 +380,7 @@ impl<P: Platform> Membership<P> {
         Seen { now_ms: self.now_ms(), answering, lost, unsettled }
     }
 
-    /// Returns the time until the copies of a silent node are made anew; none if they never are.
+    /// Returns the time until an unresponsive node's replicas are rebuilt elsewhere, or `None` if they never will be.
     pub fn time_until_replaced(&self, metadata: &ClusterMetadata, node: NodeId) -> Option<Duration> {
         let since = *self.reconciler.silent.lock().get(&node)?;
         Some(replace_after(metadata)?.saturating_sub(P::current().now().since(since)))
@@ -383,7 +391,8 @@ impl<P: Platform> Membership<P> {
         node == self.number || self.links.is_up(node)
     }
 
-    /// Consults the plan, and takes its next step if this node leads the meta group. Returns whether the next one may follow at once.
+    /// Consults the plan, and takes its next step if this node leads the meta group. Returns whether the next one may
+    /// follow at once.
     async fn follow_plan(&self, metadata: &ClusterMetadata) -> bool {
         let seen = self.seen(metadata);
         let change = plan(metadata, &seen);
@@ -411,7 +420,8 @@ impl<P: Platform> Membership<P> {
         changed.await.is_ok()
     }
 
-    /// Returns the version of the protocol that all nodes understand. A node that this one has not met counts as `assumed`.
+    /// Returns the version of the protocol that all nodes understand. A node that this one has not met counts as
+    /// `assumed`.
     pub(crate) fn common_version(&self, assumed: u32) -> u32 {
         let members = self.links.members();
         let versions = members.others().map(|node| self.links.last_version(node).unwrap_or(assumed));
@@ -419,8 +429,8 @@ impl<P: Platform> Membership<P> {
         versions.fold(self.links.own_version(), u32::min)
     }
 
-    /// Writes the first metadata, if this node leads its group and all nodes have recovered: those of the list, as they are. Returns
-    /// whether it did.
+    /// Writes the initial metadata from the node list, if this node leads the meta group and all nodes have recovered.
+    /// Returns whether it did.
     async fn bootstrap_metadata(&self) -> bool {
         let group = self.meta_group();
         let members = self.links.members();
@@ -466,13 +476,14 @@ impl<P: Platform> Membership<P> {
     }
 }
 
-/// Returns the time of silence after which the copies of a node are made anew; none for never.
+/// Returns how long a node may be unresponsive before its replicas are rebuilt, or `None` for never.
 fn replace_after(metadata: &ClusterMetadata) -> Option<Duration> {
     let seconds = metadata.settings.get(REPLACE_AFTER).and_then(|seconds| seconds.parse().ok());
     seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs)
 }
 
-/// Lists the groups whose latest leader reports that the members have reached their target since the revision in `targets_at`.
+/// Lists the groups whose latest leader reports that the members have reached their target since the revision in
+/// `targets_at`.
 fn settled_groups<'s>(
     reports: impl Iterator<Item = &'s Status>,
     targets_at: &BTreeMap<GroupId, u64>,

@@ -1,4 +1,4 @@
-//! Recovery in place: after a majority is lost for ever, one survivor founds the cluster anew, and the other nodes start empty.
+//! Recovery from permanent quorum loss: one survivor re-creates the cluster in place, and the other nodes start empty.
 //!
 //! ```text
 //! NODE              is read as a stopped node, together with the directories of further survivors
@@ -6,13 +6,15 @@
 //! NODE -> NODE.former, NODE.recovering -> NODE
 //! ```
 //!
-//! The new cluster begins as one with loaded data does, see [`Bootstrap`]. Its first metadata inherits settings and users. It has a number
-//! of its own, and its setting `former-clusters` keeps the nodes of earlier ones out. Those stop when they meet it, see `rivals`.
+//! The new cluster starts like one with seed data (see [`Bootstrap`]), and its initial metadata inherits the settings
+//! and users. It gets a new cluster ID, and its `former-clusters` setting fences off nodes from earlier clusters, which
+//! stop when they contact it (see `rivals`).
 //!
 //! **Invariants:**
-//! - Nothing is deleted. After a crash the node has its former data, or the next start completes the renames.
-//! - No recovery begins while the survivor and the nodes that answer are a majority, or while a group has no copy.
-//! - A setting that stays on recovers once. `RECOVERED` has the numbers of the former clusters, and stays until a start without the setting.
+//! - Nothing is deleted. After a crash, either the node has its old data or the next startup completes the renames.
+//! - Recovery is refused while the survivor and the responsive nodes form a majority, or if some group has no replica.
+//! - Leaving the setting enabled does not repeat the recovery. `RECOVERED` lists the previous cluster IDs and is kept
+//!   until the node starts without the setting.
 //!
 //! **Checked by** `one_survivor_founds_the_cluster_anew`, `recoveries_at_several_nodes_say_how_to_undo_them` and
 //! `a_cluster_recovers_from_a_repaired_survivor_with_the_right_count`.
@@ -43,23 +45,23 @@ use crate::runtime::Platform;
 use crate::runtime::tasks::Latch;
 
 pub(super) const RECOVERED: &str = "RECOVERED";
-/// The setting with the numbers of the clusters before recoveries, the oldest first, in hexadecimal digits.
+/// The setting that lists the IDs of clusters replaced by recoveries, in hexadecimal, oldest first.
 const FORMER_CLUSTERS: &str = "former-clusters";
 /// The bytes of one write while data is copied.
 const BATCH_BYTES: usize = 1 << 20;
 /// No store key begins with this byte.
 const KEYS_END: &[u8] = b"\xff";
 
-/// The order of an operator to recover.
+/// An operator's request to recover from quorum loss.
 pub struct Recovery<'r, P: Platform> {
-    /// The directory of this node, and those of further stopped ones.
+    /// This node's directory, and those of other stopped survivors.
     pub dir: &'r NodeDir<P>,
     pub others: Vec<PathBuf>,
     pub options: Options,
-    /// The first nodes of the new cluster.
+    /// The new cluster's initial nodes.
     pub members: NodeList,
     pub log_bytes: u64,
-    /// Asks the former nodes whether they run.
+    /// Used to check whether the old cluster's nodes are running.
     pub applicant: &'r Applicant<'r, P>,
 }
 
@@ -87,7 +89,8 @@ fn parse_numbers(text: &str) -> Vec<u64> {
     text.split_whitespace().filter_map(|word| u64::from_str_radix(word, 16).ok()).collect()
 }
 
-/// Completes a recovery that a crash has cut off. Call it at each start, before anything else. `is_ordered` says whether the setting is on.
+/// Completes a recovery that was interrupted by a crash. Call it first at every startup. `is_ordered` is whether the
+/// recovery setting is enabled.
 ///
 /// # Errors
 /// The disk fails.
@@ -96,7 +99,7 @@ pub fn tidy_up<P: Platform>(dir: &NodeDir<P>, is_ordered: bool) -> Result<(), Fa
         let new = beside(dir, ".recovering");
         return if is_recovered(&new) { rename(&new, dir) } else { Ok(()) };
     }
-    // Until the new cluster has formed, only this file names the former ones.
+    // Until the new cluster has formed, this file is the only record of its predecessors.
     if !is_ordered && is_recovered(dir) && dir.has(NodeFile::Addresses) {
         let path = dir.0.join(RECOVERED);
         P::current().disk().remove(&path).map_err(|error| failure!("cannot remove {}: {error}", path.display()))?;
@@ -121,7 +124,7 @@ pub(super) fn former_clusters<P: Platform>(dir: &NodeDir<P>) -> Vec<u64> {
     parse_numbers(&String::from_utf8_lossy(&bytes))
 }
 
-/// Lists the clusters whose place that of `metadata` has taken, the oldest first.
+/// Lists the clusters that the one in `metadata` has replaced, oldest first.
 pub fn predecessors(metadata: &ClusterMetadata) -> Vec<u64> {
     metadata.settings.get(FORMER_CLUSTERS).map(|text| parse_numbers(text)).unwrap_or_default()
 }
@@ -159,10 +162,10 @@ pub(super) fn inherit(first: &mut ClusterMetadata, store: &dyn Store) -> Result<
 }
 
 impl<P: Platform> Recovery<'_, P> {
-    /// Founds the cluster anew, unless that is done already. Blocks.
+    /// Re-creates the cluster, unless this node has already recovered. Blocks.
     ///
     /// # Errors
-    /// The recovery is refused, or the disk fails. The text names the way out.
+    /// Fails if recovery is refused or on an I/O error. The message gives the remedy.
     pub fn run(self) -> Result<(), Failure> {
         let setting = self.applicant.settings.program().names().recover;
         if is_recovered(self.dir) {
@@ -319,7 +322,7 @@ impl<P: Platform> Recovery<'_, P> {
             }
         }
 
-        // The meta group has the libraries of functions too.
+        // The meta group also holds the function libraries.
         let new_meta = bootstrap.store(copies.len());
         copy(meta, &*new_meta, |key| is_of_log(key) || key.starts_with(format::KEYS.0) || key.starts_with(FIRST))?;
         let mut batch = WriteBatch::new();
@@ -334,7 +337,7 @@ impl<P: Platform> Recovery<'_, P> {
         Ok(bootstrap.finish(NodeConfig { number: self.members.own, nodes, lanes: 1, log_bytes: self.log_bytes })?)
     }
 
-    /// Adds the way out that loses nothing to an error of a copy.
+    /// Adds the lossless remedy to a corruption error from a replica.
     fn with_way_out(&self, error: crate::Error) -> Failure {
         if error.damaged_file().is_none() {
             return error.into();

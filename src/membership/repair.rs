@@ -1,20 +1,22 @@
-//! Repair: a node replaces its damaged data by snapshots of the other nodes.
+//! Automatic repair: a node replaces its corrupt data with snapshots from other nodes.
 //!
-//! | damaged | remedy |
+//! | Corruption | Remedy |
 //! |---|---|
-//! | a table or value file of an open engine | the groups in it get new generations, see `cluster::repair` |
-//! | an engine that does not open | its files go [aside](SetAside). A new engine gets all groups, from the log or by snapshots |
-//! | the same, and the files open after all | they come back, see `cluster::take_back` |
-//! | an engine from which `aidb repair` has dropped entries | its files go aside too, and only a recovery takes them back |
-//! | the log or a small file | see `lost_dir` |
+//! | a table or blob file in an open engine | the affected groups get new generations (see `cluster::repair`) |
+//! | the engine does not open | it is [quarantined](SetAside), and a new one is filled from the log or snapshots |
+//! | a quarantined engine opens after all | it is restored (see `cluster::take_back`) |
+//! | `aidb repair` dropped entries from the engine | it is quarantined, and only a recovery restores it |
+//! | the log or a node state file | see `lost_dir` |
 //!
-//! **Invariant:** a node gives up data only after it has read the damage twice, with a pause, and a peer has confirmed that it holds better
-//! data. The confirmation is a complete copy in this directory. Without space for both, it is a healthy majority of each group elsewhere.
-//! **Tripped by** `repair_trusts_first_error`, `repair_copies_at_once` and `repair_discards_last_copy`.
+//! **Invariant:** a node discards data only after it has seen the corruption twice, with a delay in between, and has
+//! proof that a peer holds better data. The proof is a complete copy in this directory or, if there is no space for
+//! both, a healthy majority of each group on other nodes. **Tripped by** `repair_trusts_first_error`,
+//! `repair_copies_at_once` and `repair_discards_last_copy`.
 //!
-//! Setting an engine aside gives nothing up, since it comes back by itself. So it needs no peer, and a node opens while the others are down.
+//! Quarantining an engine loses nothing, because it is restored automatically. It therefore needs no peer, and a node
+//! can open while the others are down.
 //!
-//! The file `REPAIRS` has the two numbers of the [`RepairHistory`], so that a failing disk stays known after a restart.
+//! The `REPAIRS` file stores the two [`RepairHistory`] values, so that a failing disk is remembered across restarts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,70 +39,70 @@ use crate::runtime::tasks::{Latch, run_blocking, sleep};
 
 /// The pause between two steps of a repair.
 const STEP: Duration = Duration::from_millis(200);
-/// Nothing is discarded so soon after the damage was found. By then, nodes that were damaged together know of each other.
+/// Minimum delay between finding corruption and discarding data, so that nodes corrupted together learn of each other.
 const GOSSIP_TIME: Duration = Duration::from_secs(3);
-/// The pause after a copy that has found no space.
+/// Retry delay after a resync runs out of space.
 const SPACE_PAUSE: Duration = Duration::from_secs(30);
-/// The pause between discarding data and its copy. Compactions free the space meanwhile.
+/// Delay between discarding data and resyncing it, during which compactions free the space.
 const DISCARD_PAUSE: Duration = STEP.saturating_mul(5);
-/// The pause between two attempts to open the files that are set aside. It doubles.
+/// Exponential backoff between attempts to open the quarantined files.
 const REOPEN_PAUSE_MIN: Duration = Duration::from_secs(2);
 const REOPEN_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// A copy counts as under way for so long after its last part.
+/// A resync counts as in progress for this long after its last chunk.
 const PART_TIME: Duration = Duration::from_secs(5);
 
 /// The state of a node's repairs.
 pub(super) struct Repairs<P: Platform> {
     set_aside: SetAside<P>,
-    /// The files there are an engine of this node, and not the whole directory of a former one.
+    /// The quarantine holds this node's engine, as opposed to a previous node's whole directory.
     has_engine_set_aside: bool,
-    /// The options of the engine; none if the files that are set aside cannot come back, although they open.
+    /// The engine options, or `None` if the quarantined files cannot be restored even though they open.
     options: Option<Options>,
     pub(super) state: Mutex<P, RepairState>,
 }
 
 #[derive(Clone, Default)]
 pub(super) struct RepairState {
-    /// The bytes of the files that are set aside, if there are any.
+    /// The size of the quarantined files, if there are any.
     set_aside_bytes: Option<u64>,
     pub(super) history: RepairHistory,
     /// The repairs that have ended since the start.
     count: u64,
     is_under_way: bool,
     lacks_space: bool,
-    /// The disk is failing, so the next copy has to wait.
+    /// The disk is failing, so the next resync is delayed.
     is_pausing: bool,
     /// The groups that need a copy, if the present repair has counted them.
     groups_left: Option<usize>,
-    /// The bytes of snapshots that this node had received before this repair, and by now; and the time of the last part.
+    /// Snapshot bytes received before this repair and in total, and the time of the last chunk.
     received_before: u64,
     received: u64,
     received_at: Option<Mono>,
 }
 
-/// One repair, from the first damage until all copies are healthy.
+/// One repair, from the first detected corruption until all replicas are healthy.
 struct Episode {
     began_at: Mono,
-    /// No copy begins before this moment.
+    /// No resync starts before this time.
     resumes_at: Mono,
-    /// Damage in a later generation is that of the new copy.
+    /// Corruption in a later generation affects the resynced data.
     highest_generation: Generation,
-    /// The disk has no space for a copy beside the damaged data.
+    /// The disk has no space for a new copy alongside the corrupt data.
     is_tight: bool,
-    /// After a copy that has found no space, the next one waits until this moment.
+    /// When to retry a resync that ran out of space.
     retries_at: Mono,
-    /// The damaged files were read again, as the last step before they are discarded.
+    /// The corrupt files have been reread, as a final check before discarding them.
     is_confirmed: bool,
-    /// Some data has given way to a copy.
+    /// Some data has been replaced by a resync.
     has_replaced: bool,
-    /// The next attempt to open the files that are set aside, and the pause after it.
+    /// The next attempt to open the quarantined files, and the delay after it.
     reopen_at: Mono,
     reopen_pause: Duration,
 }
 
 impl<P: Platform> Repairs<P> {
-    /// Opens a node, and returns it with its repairs. If it `has_copies` elsewhere, a damaged engine gives way to an empty one, and damage
-    /// of the log is left for the next start.
+    /// Opens a node and returns it with its repair state. If it `has_copies` elsewhere, a corrupt engine is replaced
+    /// with an empty one, and log corruption is recorded for the next startup.
     pub(super) fn open_node(
         dir: &NodeDir<P>,
         options: &Options,
@@ -120,7 +122,7 @@ impl<P: Platform> Repairs<P> {
             }
         }
 
-        // An empty engine takes the place of a damaged one.
+        // Replace a corrupt engine with an empty one.
         let open_with_retries = || open_patiently(&env, || stopping.is_set(), &open);
         let mut opened = open_with_retries();
         if let Err(error) = &opened
@@ -133,7 +135,7 @@ impl<P: Platform> Repairs<P> {
             opened = open_with_retries();
         }
 
-        // A damaged log is recorded for the next start.
+        // Record log corruption for the next startup.
         if let Err(error) = &opened
             && has_copies
             && lost_dir::is_of_log(dir, error)
@@ -153,7 +155,7 @@ impl<P: Platform> Repairs<P> {
     }
 }
 
-/// Sets the files of the engine aside, and logs that after the words of its `cause`.
+/// Quarantines the engine's files and logs this along with the `cause`.
 fn move_engine<P: Platform>(set_aside: &SetAside<P>, cause: impl std::fmt::Display) -> Result<()> {
     let place = set_aside.path();
     tracing::error!("{cause} this node moves its tables to {} and gets the data anew", place.display());
@@ -167,7 +169,8 @@ fn parse_history(text: &str) -> Option<RepairHistory> {
     Some(RepairHistory { relapses: relapses.parse().ok()?, ended_ms: ended_ms.parse().ok()? })
 }
 
-/// Takes back the files that are set aside, if they open and have data that the node lacks. Returns false if a later attempt has no use.
+/// Restores the quarantined files if they open and hold data that the node lacks. Returns false if retrying is
+/// pointless.
 pub(super) fn bring_back<P: Platform>(
     dir: &NodeDir<P>,
     set_aside: &SetAside<P>,
@@ -182,7 +185,7 @@ pub(super) fn bring_back<P: Platform>(
         Ok(false) => {}
         Err(error) => {
             tracing::warn!("the tables in {} stay there: {error}", place.display());
-            // Half a return must not pass for an engine.
+            // A partially restored engine must not be mistaken for a complete one.
             set_aside.finish_return()?;
             return Ok(error.damaged_file().is_some());
         }
@@ -196,7 +199,7 @@ impl<P: Platform> Membership<P> {
         self.repairs.state.lock().count
     }
 
-    /// Returns whether each group of this node has a sound and current copy at a connected one.
+    /// Returns whether each of this node's groups has a healthy, current replica on a connected peer.
     pub fn has_healthy_peer(&self) -> bool {
         let members = self.links.members();
         planted!(P::current(), "repair_counts_empty_peer" => {
@@ -212,13 +215,13 @@ impl<P: Platform> Membership<P> {
 
     fn has_current_data(&self, node: NodeId) -> bool {
         match self.state_of(node) {
-            // This state hides that of a node that catches up.
+            // Being full masks the catching-up state, so check the lag too.
             Some(HealthState::Full) => self.links.vitals(node).is_some_and(|vitals| vitals.behind == 0),
             state => state.is_some_and(HealthState::is_ready),
         }
     }
 
-    /// Describes the damage of this node, and its way out.
+    /// Describes this node's corruption and the remedy.
     pub(super) fn damage(&self) -> Option<String> {
         if let Some((_, error)) = self.node.raft().shared_log().damage() {
             return Some(error.to_string());
@@ -273,7 +276,7 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Repairs damage until the node ends.
+    /// Runs the repair loop until the node stops.
     pub(super) async fn repair(self: Arc<Self>) {
         let mut survey = DamageSurvey::default();
         let mut episode = None;
@@ -292,7 +295,7 @@ impl<P: Platform> Membership<P> {
         !self.node.engine().damaged_tables().is_empty() || self.repairs.state.lock().set_aside_bytes.is_some()
     }
 
-    /// Surveys the damage, and gives the replicas their next order. Blocks on the disk.
+    /// Surveys the corruption and tells the replicas what to do next. Blocks on disk I/O.
     fn repair_step(&self, survey: &mut DamageSurvey, episode: &mut Option<Episode>) -> Result<()> {
         survey.update(&self.node);
         let has_set_aside = self.repairs.state.lock().set_aside_bytes.is_some();
@@ -300,13 +303,13 @@ impl<P: Platform> Membership<P> {
         let empty_groups = groups.filter(|group| self.node.raft().lacks_data_of(*group)).count();
         let lacks_data = empty_groups > 0;
 
-        // Files that are set aside stay until the node has all its copies.
+        // Keep the quarantined files until the node has all its replicas.
         let is_repaired = survey.is_empty() && !lacks_data && (!has_set_aside || self.has_all_copies());
         if is_repaired {
             return self.complete_repair(survey, episode, has_set_aside);
         }
 
-        // Damage in a new copy ends this repair, and begins another one.
+        // Corruption in resynced data ends this repair and starts another.
         let latest_damaged = survey.generations.last();
         if episode.as_ref().is_some_and(|episode| latest_damaged > Some(&episode.highest_generation)) {
             *episode = None;
@@ -333,7 +336,7 @@ impl<P: Platform> Membership<P> {
         survey.drop_replaced(&self.node)
     }
 
-    /// Ends the repair of a node that has no damage left, and deletes the files that are set aside.
+    /// Completes the repair once no corruption remains, and deletes the quarantined files.
     fn complete_repair(&self, survey: &DamageSurvey, episode: &mut Option<Episode>, has_set_aside: bool) -> Result<()> {
         survey.give_order(&self.node, RepairOrder::Copy);
         self.remove_set_aside()?;
@@ -347,7 +350,7 @@ impl<P: Platform> Membership<P> {
         Ok(())
     }
 
-    /// Returns `order`, but delays a discard by one step, in which the damaged files are read again.
+    /// Returns `order`, but delays a discard by one step in order to reread the corrupt files.
     fn confirm_before_discard(&self, episode: &mut Episode, order: RepairOrder) -> RepairOrder {
         if order != RepairOrder::Discard {
             episode.is_confirmed = false;
@@ -375,7 +378,7 @@ impl<P: Platform> Membership<P> {
         state.groups_left = Some(groups_left);
     }
 
-    /// Starts the node again if the files that are set aside open by now, and no peer has better data. That start takes them back.
+    /// Restarts the node to restore the quarantined files, if they now open and no peer has better data.
     fn retry_set_aside(&self, episode: &mut Episode) {
         let now = P::current().now();
         let Some(options) = &self.repairs.options else { return };
@@ -406,7 +409,7 @@ impl<P: Platform> Membership<P> {
         state.received = self.node.raft().received_bytes();
         state.received_before = state.received;
 
-        // A disk that damages data again and again makes each repair wait longer.
+        // Back off further each time the disk corrupts data again.
         let pause = state.history.begin(env.wall().millis());
         let is_tight = free_bytes < copy_bytes + state.set_aside_bytes.unwrap_or(0);
 
@@ -429,7 +432,7 @@ impl<P: Platform> Membership<P> {
         state.is_under_way = false;
         state.groups_left = None;
         if was_transient {
-            // The files have passed their checks again, so the disk has damaged nothing.
+            // The files passed their checks this time, so the disk did not corrupt anything.
             state.history.relapses = state.history.relapses.saturating_sub(1);
             return;
         }
@@ -444,7 +447,7 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Decides whether the damaged replicas get a copy, discard their data to make space for one, or wait.
+    /// Decides whether the corrupt replicas resync, discard their data to make space for a resync, or wait.
     fn next_order(&self, episode: &mut Episode, has_damaged_files: bool) -> RepairOrder {
         let now = P::current().now();
         if self.node.raft().take_lack_of_space() {
@@ -469,7 +472,8 @@ impl<P: Platform> Membership<P> {
                 return RepairOrder::Wait;
             }
 
-            // Without space for a copy beside the data, a healthy majority elsewhere has to confirm that better data exists.
+            // Without space for a copy beside the data, a healthy majority elsewhere has to confirm that better data
+            // exists.
             let is_safe_elsewhere = |group| self.has_majority_elsewhere(group, HealthState::is_ready);
             if (0..self.node.groups()).all(is_safe_elsewhere) {
                 episode.retries_at = now.after(DISCARD_PAUSE);

@@ -1,4 +1,4 @@
-//! [`Service`]: the program on a node, as its [`Membership`](super::Membership) calls it.
+//! [`Service`]: the callbacks through which a [`Membership`](super::Membership) calls the node's application.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,18 +20,18 @@ use crate::runtime::tasks::Instant;
 /// The future of a request.
 pub type Reply<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// The program on a node. The defaults are those of one that has no clients, and keeps nothing in the metadata.
+/// The application running on a node. The defaults suit one that has no clients and stores nothing in the metadata.
 pub trait Service<P: Platform>: Send + Sync {
-    /// Returns its present settings.
+    /// Returns the current settings.
     fn settings(&self) -> Arc<dyn NodeSettings>;
 
-    /// Adds its settings to the first metadata of a cluster.
+    /// Adds the application's settings to a cluster's initial metadata.
     ///
     /// # Errors
     /// The `store` of the meta group cannot be read.
     fn first_settings(&self, metadata: &mut ClusterMetadata, store: &dyn Store) -> Result<(), super::Failure>;
 
-    /// Handles a question of another node, or its answer. Returns false if it is not understood.
+    /// Handles an ASK or TOLD frame from another node. Returns false if it is not understood.
     fn receive_question(self: Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool;
 
     /// Handles a change of leaders or connections.
@@ -45,7 +45,7 @@ pub trait Service<P: Platform>: Send + Sync {
         Status::default()
     }
 
-    /// Puts its part of `metadata` in force, which lies in `data`. Blocks on the disk.
+    /// Applies the application's part of `metadata`, which is stored in `data`. Blocks on disk I/O.
     fn adopt(
         &self,
         _before: Option<&ClusterMetadata>,
@@ -55,10 +55,10 @@ pub trait Service<P: Platform>: Send + Sync {
         Ok(())
     }
 
-    /// Handles new metadata, once that is in force.
+    /// Called after new metadata has taken effect.
     fn adopted(&self) {}
 
-    /// Returns the passwords that let a node in.
+    /// Returns the passwords that admit a node.
     fn passwords(&self) -> Passwords {
         Passwords::default()
     }
@@ -68,7 +68,8 @@ pub trait Service<P: Platform>: Send + Sync {
         true
     }
 
-    /// Carries out a request that concerns no membership, if this node leads the meta group. Returns the revision that has its effect.
+    /// Executes a request other than a membership change, if this node leads the meta group. Returns the resulting
+    /// metadata revision.
     fn carry_out<'a>(
         &'a self,
         _: RequestKind,

@@ -1,4 +1,4 @@
-//! [`NodeSettings`]: where a node is and whom it looks for, as its [`Program`] was told.
+//! [`NodeSettings`]: a node's own address and the peers to contact, as configured in its [`Program`].
 
 use crate::Release;
 use std::net::IpAddr;
@@ -9,13 +9,13 @@ use super::addresses::NodeAddresses;
 use super::node_list::NodeList;
 use crate::cluster::bus::format::VERSION;
 
-/// The kind of program on the nodes of a cluster. Nodes of different kinds refuse each other.
+/// The kind of application that a cluster runs. Nodes of different kinds reject each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Program {
     /// `aikv`.
     #[default]
     Server,
-    /// A program with `Replicated`.
+    /// An application that embeds `Replicated`.
     Library,
 }
 
@@ -25,9 +25,9 @@ pub(crate) struct SettingNames {
     pub(crate) list: &'static str,
     pub(crate) seed: &'static str,
     pub(crate) secret: &'static str,
-    /// The settings that all first nodes need alike.
+    /// The settings that must match on all initial nodes.
     pub(crate) alike: &'static str,
-    /// The way to save the data of a minority.
+    /// Instructions for rescuing data after quorum loss.
     pub(crate) rescue: &'static str,
     /// The setting of a recovery, and the one for its further directories.
     pub(crate) recover: &'static str,
@@ -62,7 +62,7 @@ impl Program {
         }
     }
 
-    /// Reads a list of first nodes.
+    /// Parses an initial node list.
     pub(crate) fn list(self, text: &str) -> Result<Vec<ListedNode>, Failure> {
         parse_list(text, |entry| self.address(entry))
     }
@@ -93,7 +93,7 @@ impl Program {
     }
 }
 
-/// The settings that place a node in its cluster. Each error names the setting and the way out.
+/// A node's cluster configuration. Each error names the setting at fault and the remedy.
 pub trait NodeSettings: Send + Sync + 'static {
     fn program(&self) -> Program;
 
@@ -107,28 +107,29 @@ pub trait NodeSettings: Send + Sync + 'static {
         false
     }
 
-    /// Lists the first nodes; none if the settings have no list.
+    /// Lists the initial nodes. Empty if no list is configured.
     fn first_nodes(&self) -> Result<Vec<ListedNode>, Failure>;
 
-    /// Returns the node that this one is to ask for admission, if the settings name one.
+    /// Returns the seed node to join through, if one is configured.
     fn seed(&self) -> Result<Option<ListedNode>, Failure>;
 
-    /// Finds this node among the first ones; none without a list. Names may be looked up, which blocks.
+    /// Finds this node in the initial node list, or returns `None` if there is no list. May block on DNS lookups.
     fn find_own(&self) -> Result<Option<NodeList>, Failure>;
 
     /// Returns whether the node has a fixed port, without which it cannot join.
     fn has_port(&self) -> bool;
 
-    /// Returns the address that others get of this node. Another machine reaches it at `reached`.
+    /// Returns the address to advertise to peers. `reached` is the IP address at which another machine reaches this
+    /// one.
     fn own_address(&self, reached: IpAddr) -> Result<ListedNode, Failure>;
 
     /// Checks that the other machines on a list can reach this one, and are let in.
     fn check_reach(&self, nodes: &NodeList) -> Result<(), Failure>;
 
-    /// Returns whether `address` is one of this machine or of the settings.
+    /// Returns whether `address` belongs to this machine or appears in the settings.
     fn is_here(&self, address: &ListedNode) -> bool;
 
-    /// Returns the address to which the node has moved from `own`, which is not [here](Self::is_here); none if it stays there.
+    /// Returns the node's new address now that `own` is not [local](Self::is_here), or `None` to keep the old one.
     fn new_address(&self, place: &NodeAddresses, own: &ListedNode) -> Result<Option<ListedNode>, Failure>;
 
     /// Lists the addresses of other nodes that the settings name.

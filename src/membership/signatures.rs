@@ -1,6 +1,7 @@
-//! The methods with which every certificate verifier of rustls checks the signature of a handshake.
+//! Handshake signature verification, shared by all rustls certificate verifiers.
 
-/// Implements `verify_tls12_signature` and `verify_tls13_signature`, which the traits for clients and for servers both need.
+/// Implements `verify_tls12_signature` and `verify_tls13_signature`, which the traits for clients and for servers both
+/// need.
 ///
 /// The verifier has a field `algorithms`. The arguments are functions like those of the same names in `rustls::crypto`.
 #[doc(hidden)]

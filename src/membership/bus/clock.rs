@@ -1,16 +1,16 @@
-//! [`Clocks`]: the time of the cluster, by which keys expire. It is the median of all nodes' clocks.
+//! [`Clocks`]: cluster time, the median of all node clocks, which is used for key expiry.
 //!
-//! If the clock of a leader is wrong, keys and locks end early or late. So a node takes the time from its monotonic clock, plus an offset
-//! that only an agreement of the nodes changes. A step of one wall clock has no effect, not even for a moment. No promise about data rests
-//! on clocks.
+//! A leader with a wrong clock would expire keys and locks early or late. Each node therefore uses its monotonic clock
+//! plus an offset that changes only when the nodes agree, so a jump in one wall clock has no effect, even briefly. No
+//! data safety guarantee depends on clocks.
 //!
-//! Each node reports its wall clock twice a second. The report that travelled fastest, among the last `KEPT`, is the most accurate.
+//! Each node reports its wall clock twice a second. Of the last `KEPT` reports, the least delayed is the most accurate.
 //!
-//! | the clocks in the middle | the time |
+//! | Median clocks | Cluster time |
 //! |---|---|
-//! | are one, or two within a second | follows them |
-//! | are two that differ | follows the one that it is near to, or else goes on as it is |
-//! | differ, and this node has just started | is that of a node which has agreed on one. Without such a node it is the earlier one, which ends no key early |
+//! | one, or two within a second of each other | follows them |
+//! | two that disagree | follows the one it is close to, or else is unchanged |
+//! | two that disagree, at startup | a peer's agreed time, or else the earlier clock, so that no key expires early |
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -20,11 +20,12 @@ use crate::runtime::Platform;
 
 /// The reports of each node to keep.
 const KEPT: usize = 10;
-/// The reports of a node before the log may warn of a wrong clock.
+/// Number of reports needed from a node before warning about clock skew.
 const SETTLED: usize = 5;
 /// Smaller changes of the offset are ignored, in milliseconds.
 const CHANGE_MIN: u64 = 100;
-/// Clocks agree if they differ by less, in milliseconds. The log warns of one that does not, and again after it was within half of that.
+/// Clocks within this many milliseconds agree. Larger skew logs a warning, which is re-armed once it falls below half
+/// this.
 const AGREED_WITHIN: u64 = 1000;
 /// The dispute once the nodes have agreed.
 const NO_DISPUTE: u64 = u64::MAX;
@@ -64,7 +65,7 @@ struct Reports {
     has_warned: bool,
 }
 
-/// The time of the cluster, see the module.
+/// Cluster time: the local monotonic clock plus an offset that tracks the median of all wall clocks.
 pub struct Clocks<P: Platform> {
     reports: Mutex<P, Reports>,
     /// The milliseconds from the monotonic clock to the time of the cluster.
@@ -98,13 +99,14 @@ impl<P: Platform> Clocks<P> {
         if self.reports.lock().is_agreed { self.now_ms() } else { 0 }
     }
 
-    /// Returns how far the later one of two clocks that differ is ahead of the time; none once the nodes have agreed on that. The time may
-    /// still jump forward by as much.
+    /// While two clocks disagree, returns how far the later one is ahead of cluster time, which may still jump forward
+    /// by that much. Returns `None` once the nodes agree.
     pub(crate) fn dispute_ms(&self) -> Option<u64> {
         Some(self.dispute.load(Ordering::SeqCst)).filter(|ms| *ms != NO_DISPUTE)
     }
 
-    /// Returns how far the time of the cluster is ahead of this node's wall clock. Differences that are too small to be corrected are 0.
+    /// Returns how far the time of the cluster is ahead of this node's wall clock. Differences that are too small to be
+    /// corrected are 0.
     pub fn correction_ms(&self, own: Reading) -> i64 {
         Some(self.offset().saturating_sub(own.own_offset())).filter(|ms| ms.unsigned_abs() >= CHANGE_MIN).unwrap_or(0)
     }
@@ -122,8 +124,8 @@ impl<P: Platform> Clocks<P> {
         self.dispute.store(NO_DISPUTE, Ordering::SeqCst);
     }
 
-    /// Records the wall clock of another node and its [`agreed_ms`](Self::agreed_ms), as they were shortly before `own`. Returns a warning
-    /// for the log if this node's clock has turned out to be wrong.
+    /// Records a peer's wall clock and [`agreed_ms`](Self::agreed_ms), sampled shortly before `own`. Returns a warning
+    /// to log if the local clock turns out to be wrong.
     pub fn note(&self, node: NodeId, other_ms: u64, agreed_ms: u64, own: Reading) -> Option<String> {
         let mut reports = self.reports.lock();
         if !reports.is_agreed && agreed_ms != 0 {
@@ -135,7 +137,7 @@ impl<P: Platform> Clocks<P> {
         let of = reports.offsets.entry(node).or_default();
         of.truncate(KEPT - 1);
         of.push_front(own.offset_to(other_ms));
-        // A delay on the way makes the other clock seem late, so the highest offset is the best one.
+        // Network delay makes the peer's clock appear slow, so the highest offset is the most accurate.
         let others = reports.offsets.values().filter_map(|of| of.iter().max().copied());
         let mut offsets: Vec<i64> = others.chain([own.own_offset()]).collect();
         offsets.sort_unstable();
@@ -146,7 +148,7 @@ impl<P: Platform> Clocks<P> {
         let agree = low.abs_diff(high) < AGREED_WITHIN;
         reports.is_agreed |= agree;
 
-        // A reader takes the time first. So it never sees a jump of the time together with the dispute before it.
+        // Readers load the time first, so they never see a time jump together with the dispute that preceded it.
         self.dispute.store(if reports.is_agreed { NO_DISPUTE } else { low.abs_diff(high) }, Ordering::SeqCst);
         if !reports.is_agreed {
             self.follow(low);

@@ -1,4 +1,4 @@
-//! Frames of a connection between nodes, the `Outbox` of those that wait for it, and the [`Meter`] that counts them.
+//! Frame I/O for node connections, the `Outbox` send queue, and the [`Meter`] traffic counter.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,17 +18,17 @@ use crate::planted;
 use crate::runtime::Platform;
 use crate::runtime::tasks::timeout;
 
-/// The most bytes that wait for a node, beside the message that exceeds them.
+/// Maximum bytes queued for a peer, not counting the message that crosses the limit.
 const OUTBOX_BYTES_MAX: usize = 16 << 20;
-/// The most bytes of published messages that are sent before Raft messages get another turn.
+/// Maximum bytes of pub/sub messages sent before Raft messages get another turn.
 const PUBLISHED_BYTES: usize = 64 << 10;
-/// The silence after which a connection counts as broken.
+/// Idle timeout after which a connection is considered broken.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 const HELLO_BYTES_MAX: usize = 1 << 10;
-/// A node is unreachable if it has not accepted a connection, or sent its hello, by then.
+/// Timeout for a peer to accept a connection or send its HELLO.
 pub const HELLO_TIME: Duration = Duration::from_secs(2);
 
-/// What waits to be sent to a node.
+/// A peer's send queue.
 #[derive(Default)]
 pub(super) struct Outbox {
     /// Raft messages and questions, each with its kind.
@@ -136,7 +136,7 @@ pub struct Handshake {
     pub hello: Hello,
     pub greeting: Greeting,
     pub credentials: Credentials,
-    /// A cluster whose place that of the sender has taken, by a recovery.
+    /// The cluster that the sender's cluster replaced through a recovery.
     pub(crate) replaces: Option<u64>,
 }
 

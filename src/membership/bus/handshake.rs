@@ -1,17 +1,17 @@
-//! The HELLO that begins each connection between nodes: this node's own, and the checks of the other one.
+//! Builds and validates the HELLO handshake that opens every node connection.
 //!
-//! A node is its directory, not its address. It is known by its number and by the [identity](super::peer_ids) of its log. Its HELLO says
-//! where it listens today, and the links connect there from then on.
+//! A node is identified by its ID and its log [identity](super::peer_ids) rather than by its address. Its HELLO carries
+//! its current listening address, which peers use from then on.
 //!
-//! | the other end | is |
+//! | Peer | Result |
 //! |---|---|
 //! | a known node with its log | accepted, at any address |
-//! | a node with a higher number than all known ones, of this cluster | accepted: it has joined while this node was away |
-//! | a known node with an empty log | accepted until the meta group has had an election. Later it has to join as a new node |
-//! | a node of another cluster | refused. A first node may have to stop, see `rivals` |
-//! | a node of the cluster before a [recovery](crate::membership::recovery) | refused, and told so. It stops, see `rivals` |
-//! | a node that is gone, or [older than the data](super::versions) | told so |
-//! | without the [password](super::passwords) | refused, and told no identity |
+//! | a node in this cluster with a higher ID than any known | accepted: it joined while this node was down |
+//! | a known node with an empty log | accepted until the meta group's first election; later it must join as a new node |
+//! | a node from another cluster | rejected; an initial node may have to stop (see `rivals`) |
+//! | a node from before a [recovery](crate::membership::recovery) | rejected and told why; it stops (see `rivals`) |
+//! | a removed node, or one [too old for the data](super::versions) | rejected and told why |
+//! | lacks the [password](super::passwords) | rejected without revealing any identity |
 
 use std::io;
 use std::net::IpAddr;
@@ -30,7 +30,7 @@ use crate::planted;
 use crate::runtime::Platform;
 use crate::runtime::tasks::run_blocking;
 
-/// The version in the HELLO to a stranger. Released programs refuse it before they record the rest.
+/// The HELLO version sent to untrusted peers. Released versions reject it before recording the other fields.
 const WITHHELD: u32 = 0;
 
 impl<P: Platform> Links<P> {
@@ -108,7 +108,8 @@ impl<P: Platform> Links<P> {
         if has_log && hello.list == members.hash() && members.has(hello.node) { hello.node } else { NodeId(0) }
     }
 
-    /// Checks the identity of a peer at `ip`, and whether this node's directory is up to date. Records the peer's address.
+    /// Checks the identity of a peer at `ip`, and whether this node's directory is up to date. Records the peer's
+    /// address.
     pub(super) fn check(&self, other: &Handshake, ip: IpAddr) -> io::Result<NodeId> {
         let Handshake { hello, greeting, credentials, .. } = other;
         let identities = self.identities();
@@ -202,7 +203,8 @@ impl<P: Platform> Links<P> {
         other.replaces == Some(self.cluster())
     }
 
-    /// Checks whether a trusted peer that has connected from `ip` is of another cluster, for which this node has to stop.
+    /// Checks whether a trusted peer at `ip` belongs to a conflicting cluster, in which case this node may have to
+    /// stop.
     pub(super) fn check_rival(&self, other: &Handshake, ip: IpAddr) -> io::Result<()> {
         let Handshake { hello, greeting, credentials, .. } = other;
         let is_rival = match self.cluster() {
@@ -252,7 +254,7 @@ impl<P: Platform> Links<P> {
         hello.is_new && ![0, hello.identity].contains(&self.identities().of(hello.node)) && self.has_metadata()
     }
 
-    /// Returns what to tell a node that does not belong to the cluster any more, or not yet.
+    /// Returns the rejection message for a node that is no longer, or not yet, a cluster member.
     pub(super) fn farewell(&self, hello: &Hello) -> Option<String> {
         let starts_again = || {
             let dir = self.members().program.names().dir;
@@ -262,7 +264,8 @@ impl<P: Platform> Links<P> {
     }
 }
 
-/// Returns how far another node's clock is ahead of this one's or behind it, if the difference is more than half a minute.
+/// Returns how far another node's clock is ahead of this one's or behind it, if the difference is more than half a
+/// minute.
 ///
 /// The result is in whole minutes, so that the warning does not vary with the delay of each message.
 fn difference(own_ms: u64, other_ms: u64) -> Option<String> {

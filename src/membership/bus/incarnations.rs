@@ -1,18 +1,18 @@
 //! [`Incarnations`]: detects a node whose directory was restored from an older copy.
 //!
-//! Such a node has lost its latest acknowledgements. With its help, a majority could form that misses acknowledged writes. So every node
-//! keeps a list of its own starts, and the last start of each node that it has met. An older copy lacks the start that other nodes have
-//! met. Then the node stops taking part, and the others refuse it.
+//! Such a node has lost its latest acknowledgements, so it could help form a majority that lacks acknowledged writes.
+//! Every node therefore records its own incarnations (*starts*) and the latest one it has seen from each peer. A stale
+//! directory lacks a start that its peers have seen, so the node stops participating and the peers reject it.
 //!
-//! A copy of a running node has its last start. So a running node [renews](Incarnations::renew) its start twice a minute, and tells the
-//! others in its gossip. **Tripped by** `cluster_start_never_renewed`.
+//! A copy taken from a running node includes its latest start, so a running node [renews](Incarnations::renew) its
+//! start twice a minute and gossips the new one. **Tripped by** `cluster_start_never_renewed`.
 //!
-//! The file `STARTS` has a line for each start: number of the node, a space, and the [`Start`] in 16 hexadecimal digits. It keeps the last
-//! [`KEPT`] of the node's own starts.
+//! The `STARTS` file has one line per start: the node ID, a space, and the [`Start`] as 16 hexadecimal digits. It keeps
+//! the node's own last [`KEPT`] starts.
 //!
-//! **Limits:** detection needs a running node that has met a later start of the directory. A start that the disk has refused to record does
-//! not count. Without one, only a leader that knows of a later entry stops the node. No protocol can do without such a witness: to all
-//! others, the copy looks like the node after a power loss.
+//! **Limits:** detection requires a running peer that has seen a later start, and a start that could not be written to
+//! disk does not count. Failing that, the node is only stopped by a leader that knows it had a later entry. No protocol
+//! can avoid needing such a witness, because to everyone else the stale copy looks like the node after a power loss.
 
 use std::collections::BTreeMap;
 
@@ -26,12 +26,12 @@ const KEPT: usize = 100;
 /// The number of this node in the file.
 const OWN: u64 = 0;
 
-/// The starts of the nodes, see the module.
+/// This node's recent starts, and the latest start seen from each peer.
 pub(super) struct Incarnations<P: Platform> {
     dir: NodeDir<P>,
     own: Vec<Start>,
     met: BTreeMap<u64, Start>,
-    /// The start of each node before that one. A HELLO with it may still be on its way.
+    /// Each peer's previous start, since a HELLO that carries it may still be in flight.
     superseded: BTreeMap<u64, Start>,
 }
 
@@ -47,7 +47,7 @@ impl<P: Platform> Incarnations<P> {
     /// Reads the file in `dir`, if there is one, and records this start.
     ///
     /// # Errors
-    /// The file cannot be read, or is damaged.
+    /// Fails if the file is unreadable or corrupt.
     pub(super) fn open(dir: &NodeDir<P>) -> Result<Incarnations<P>, Failure> {
         let lines = dir.read(NodeFile::Incarnations, parse)?.unwrap_or_default();
         let (own, others): (Vec<_>, Vec<_>) = lines.into_iter().partition(|(node, _)| *node == OWN);
@@ -66,7 +66,7 @@ impl<P: Platform> Incarnations<P> {
         }
         self.own.push(self.last().next(P::current().rand_u64()));
         if !self.write() {
-            // Announce no start that is not on disk.
+            // Never announce a start that is not on disk.
             self.own.pop();
         }
     }
@@ -81,7 +81,7 @@ impl<P: Platform> Incarnations<P> {
         self.met.get(&node.0).copied().unwrap_or_default()
     }
 
-    /// Returns whether `start`, which another node has met, may be one of this directory.
+    /// Returns whether `start`, as seen by a peer, could belong to this directory.
     pub(super) fn has(&self, start: Start) -> bool {
         let is_older = || self.own.first().is_some_and(|first| start.count() < first.count());
         start == Start::default() || self.own.contains(&start) || is_older()

@@ -1,27 +1,30 @@
-//! [`Links`]: the connections between nodes, one each way, over TCP.
+//! [`Links`]: the TCP connections between nodes, one in each direction.
 //!
-//! Each node connects to every other one and sends. It receives on the connections that the others make: see `accept`. Both sides first send
-//! a HELLO, so that nodes with different lists never talk, and a node that has lost its log is refused: see `handshake`. Each connection
-//! has a task. [`Net::send`] only puts a message into the outbox of its receiver.
+//! Each node sends on the connections that it opens and receives on those that it accepts (see `accept`). Both sides
+//! first send a HELLO, which keeps nodes with different node lists apart and rejects a node that has lost its log (see
+//! `handshake`). Each connection has its own task, and [`Net::send`] only queues the message in the peer's outbox.
 //!
-//! **Silence** is the only sign that a peer has lost power or the network is broken. So both ends send a keep-alive, a message without
-//! content, every `BEAT`. An end that receives nothing for two seconds closes the connection. The accepting end sends its STATUS
-//! instead, to nodes that understand it. A refused connection shows that a process has ended, so its groups need not wait for a timeout.
+//! **Failure detection.** Silence is the only sign of a power loss or a network failure, so both ends send an empty
+//! keep-alive every `BEAT` and close the connection after two seconds without input. The accepting end sends its STATUS
+//! instead if the peer supports it. A refused connection means that the process has exited, so its groups need not wait
+//! for an election timeout.
 //!
-//! **Gossip** in each STATUS names the leaders and the addresses that the sender reaches. So a node knows them behind a broken link too.
+//! **Gossip** in each STATUS lists the leaders and addresses that the sender can reach, so a node learns them even when
+//! its direct link is broken.
 //!
 //! The links see the network only as a [`Network`]. In the simulator, the planted bugs `link_*` trip their invariants.
 //!
-//! **Published messages** are those that clients publish, for listeners at other nodes. They are sent when no Raft message waits, at most
-//! once, and only to nodes that understand them.
+//! **Pub/sub messages** are forwarded to subscribers on other nodes at most once. They are sent only when no Raft
+//! message is queued, and only to nodes that support them.
 //!
-//! **Connections of clients** for the leader begin as the others do, and then carry the client's bytes: see `forward`. Connections for
-//! requests are in `request`.
+//! **Proxied client connections** to the leader start with the usual handshake and then carry the client's bytes (see
+//! `forward`). Request connections are handled in `request`.
 //!
-//! **The nodes change** while the links run, see `Links::change_members`. A node that is gone is told so, and ends.
+//! **Membership changes** take effect while the links run (see `Links::change_members`). A removed node is notified and
+//! shuts down.
 //!
-//! **Limits:** while 16 MiB wait for a node, further messages to it are dropped, and Raft repeats them. A message is as long
-//! as an entry at most. The memory for it grows as its bytes arrive.
+//! **Limits:** once 16 MiB are queued for a peer, further messages are dropped and Raft retransmits them. A message can
+//! be as large as an entry, and its buffer grows as the bytes arrive.
 
 mod accept;
 
@@ -55,20 +58,21 @@ use crate::raft::GroupId;
 use crate::runtime::tasks::{Instant, Task, accept_each, run_blocking, sleep, timeout, timeout_at};
 use crate::runtime::{Network, Platform};
 
-/// The most bytes of published messages that wait for a node.
+/// Maximum bytes of pub/sub messages queued for a peer.
 const PUBLISHED_BYTES_MAX: usize = 8 << 20;
-/// The first version that has more than Raft messages: STATUS, published messages, clients, questions, requests, and metadata.
+/// The first version that has more than Raft messages: STATUS, published messages, clients, questions, requests, and
+/// metadata.
 pub(crate) const VERSION_WITH_REQUESTS: u32 = 5;
 /// The first version that has gossip and leases.
 pub const VERSION_WITH_GOSSIP: u32 = 6;
-/// How long a starting node waits for the hello of all others. One of them may know that its directory is an older copy.
+/// How long a starting node waits for HELLOs from all peers, any of which may know that its directory is stale.
 const GREETING_TIME: Duration = Duration::from_secs(1);
-/// The pause between attempts to connect, at first and at most.
+/// Initial and maximum reconnect backoff.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// How long a name may take to be looked up. The first of several name servers may be down.
+/// DNS lookup timeout, which allows for the first of several name servers being down.
 const LOOK_UP_TIME: Duration = Duration::from_secs(15);
-/// How long a node must be out of reach before the reports of others about it count. By then they have noticed its death too.
+/// How long a node must be unreachable before gossip about it is trusted. If it is dead, peers have noticed by then.
 const GOSSIP_DELAY: Duration = Duration::from_secs(1);
 /// The longest wait for the tasks to end.
 const CLOSE_TIME: Duration = Duration::from_secs(5);
@@ -76,14 +80,14 @@ const CLOSE_TIME: Duration = Duration::from_secs(5);
 const BEAT: Duration = Duration::from_millis(500);
 /// The interval at which a node renews its start; see `incarnations`.
 const RENEWAL_MS: u64 = 30_000;
-/// The longest STATUS or CLIENT.
+/// Maximum size of a STATUS or CLIENT frame.
 const STATUS_BYTES_MAX: usize = 16 << 10;
 
 /// The connections of a node to all others on its list.
 ///
-/// [`Net::send`] never waits. Messages sent without a connection are lost, and so may be those sent before one broke. Each message arrives
-/// whole and in the order of its connection. It comes from the node that it names, and that node still has its data. A peer that is silent
-/// for two seconds counts as gone, and the links connect to it again.
+/// [`Net::send`] never blocks. Messages sent while disconnected are lost, and those sent just before a connection
+/// breaks may be. Messages arrive whole and in order within a connection. Each comes from the node that it names, and
+/// that node still has its data. A peer that is silent for two seconds is considered down, and the links reconnect.
 pub struct Links<P: Platform> {
     members: RwLock<P, Arc<NodeList>>,
     peers: RwLock<P, BTreeMap<NodeId, Arc<Peer<P>>>>,
@@ -105,12 +109,12 @@ pub struct Links<P: Platform> {
     refusal: Mutex<P, Option<String>>,
     /// The nodes that have sent their hello since the start, and the time until which this one waits for the others.
     greeted: Mutex<P, BTreeSet<NodeId>>,
-    /// Wakes its waiters in order, so that a simulated run repeats.
+    /// Wakes its waiters in order, which keeps simulations deterministic.
     was_greeted: Notify,
     greeting_ends: OnceLock<Instant<P>>,
-    /// Another node has met a later state of this one's directory.
+    /// This node's directory is stale: a peer has seen a later state of it.
     pub(super) is_outdated: AtomicBool,
-    /// Another cluster counts in place of this one, so no message passes any more.
+    /// Another cluster has superseded this one, so all messages are blocked.
     is_silenced: AtomicBool,
     /// The start that this node has renewed last, 0 for none.
     renewed: AtomicU64,
@@ -128,7 +132,7 @@ pub struct Links<P: Platform> {
     pub received: Meter,
 }
 
-/// The word that this node does not belong to the cluster any more.
+/// Notice that this node is no longer a cluster member.
 pub struct Dismissal {
     /// The text for the operator.
     pub why: String,
@@ -202,7 +206,7 @@ impl<P: Platform> Links<P> {
         let Some(peer) = self.peer(to) else { return };
         let mut outbox = peer.outbox.lock();
         let is_there = peer.connected.load(Ordering::Relaxed) && self.may_talk();
-        // The data may have outgrown the node since its hello.
+        // Since the peer's HELLO, the data may have started to need a newer release.
         let can_read = self.unmet_need(peer.version.load(Ordering::Relaxed)).is_none();
         if is_there && can_read && outbox.push::<P>(kind, message) {
             peer.filled.notify_one();
@@ -254,12 +258,13 @@ impl<P: Platform> Links<P> {
         })
     }
 
-    /// Returns whether this node's directory is an older copy: another node has met a later state of it. Then nothing is sent any more.
+    /// Returns whether this node's directory is stale because a peer has seen a later state of it. A stale node sends
+    /// nothing.
     pub fn is_outdated(&self) -> bool {
         self.is_outdated.load(Ordering::Acquire)
     }
 
-    /// Ends all messages at once, so that this node is part of no majority while it stops.
+    /// Blocks all messages immediately, so that this node counts toward no quorum while it stops.
     pub(in crate::membership) fn silence(&self) {
         self.is_silenced.store(true, Ordering::Release);
     }
@@ -268,7 +273,7 @@ impl<P: Platform> Links<P> {
         !self.is_outdated() && !self.is_silenced.load(Ordering::Acquire)
     }
 
-    /// Returns why the cluster has let this node go, if it has.
+    /// Returns why the cluster removed this node, if it did.
     pub fn dismissal(&self) -> Option<&Dismissal> {
         self.dismissal.get()
     }
@@ -278,12 +283,12 @@ impl<P: Platform> Links<P> {
         self.members.read().clone()
     }
 
-    /// Returns the number of the cluster; 0 if it has no metadata yet.
+    /// Returns the cluster ID, or 0 if there is no metadata yet.
     pub fn cluster(&self) -> u64 {
         self.cluster.load(Ordering::Relaxed)
     }
 
-    /// Records the number of the cluster.
+    /// Records the cluster ID.
     pub(crate) fn set_cluster(&self, cluster: u64) {
         self.cluster.store(cluster, Ordering::Relaxed);
     }
@@ -351,14 +356,16 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    /// Takes the running tasks, so that no further one starts. Returns them with the time by which they should have ended.
+    /// Takes the running tasks, so that no further one starts. Returns them with the time by which they should have
+    /// ended.
     fn take_tasks(&self) -> (Vec<Task<P>>, Instant<P>) {
         let mut tasks = self.tasks.lock();
         let until = Instant::<P>::now() + CLOSE_TIME;
         (tasks.take().unwrap_or_default(), until)
     }
 
-    /// Sets the state that other nodes learn from this one. `now` is called under a lock, so that no older state replaces a newer one.
+    /// Sets the state that other nodes learn from this one. `now` is called under a lock, so that no older state
+    /// replaces a newer one.
     pub fn announce(&self, now: impl FnOnce() -> (Status, Gossip)) {
         let mut own = self.own.lock();
         let mut before = std::mem::replace(&mut *own, now());
@@ -369,7 +376,7 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    /// Sets the vitals of this node. The others learn of another state at once.
+    /// Sets this node's vitals. A change in health state is sent to peers immediately.
     pub(crate) fn set_vitals(&self, vitals: Vitals) {
         let state = vitals.health.state;
         if std::mem::replace(&mut *self.own_vitals.lock(), vitals).health.state != state {
@@ -406,7 +413,8 @@ impl<P: Platform> Links<P> {
         Some(self.peer(node)?.gossip.lock().as_ref()?.0.recovering.clone())
     }
 
-    /// Returns a connected node that reaches the leader of `group` in `term_min` or later, and that leader, which this node does not reach.
+    /// If the leader of `group` in `term_min` or later is only reachable through a peer, returns that peer and the
+    /// leader.
     pub(crate) fn detour_to_leader(&self, group: GroupId, term_min: u64) -> Option<(NodeId, NodeId)> {
         let way = |node, gossip: &Gossip| {
             Some((node, gossip.groups.get(&group).filter(|view| view.term >= term_min)?.leader))
@@ -475,9 +483,10 @@ impl<P: Platform> Links<P> {
         self.peer(node).map_or(0, |peer| peer.since_ms.load(Ordering::Relaxed))
     }
 
-    /// Connects to all other nodes, and again whenever a connection breaks. `identities` has the identities of their logs. `receive` gets
-    /// each message, and returns whether it was valid. `changed` is called when a connection opens or closes, or a node reports other
-    /// leaderships. Call this in a tokio runtime; the links end with it.
+    /// Connects to all other nodes, and reconnects whenever a connection breaks. `identities` holds their log
+    /// identities. `receive` is called with each message and returns whether it was valid. `changed` is called when a
+    /// connection opens or closes, or a node reports a leadership change. Call this inside a tokio runtime; the links
+    /// stop with it.
     ///
     /// # Panics
     /// The links have started before.
@@ -526,14 +535,15 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    /// Renews the start of this node again and again, and records those of the others.
+    /// Periodically renews this node's start and records those of its peers.
     async fn renew_starts(self: Arc<Self>) {
         planted!(P::current(), "cluster_start_never_renewed" => return);
         loop {
             sleep::<P>(Duration::from_millis(P::current().limit("cluster_renewal_ms", RENEWAL_MS)).max(BEAT)).await;
             let start = |node| Some((node, self.peer(node)?.gossip.lock().as_ref()?.0.start));
             let reported: Vec<_> = self.members().others().filter_map(start).collect();
-            // An older copy that runs alone must not catch up. A released version takes a HELLO that was overtaken for such a copy.
+            // A stale copy running alone must not advance its start. Older releases would mistake a delayed HELLO for a
+            // stale copy.
             if !reported.is_empty() && reported.iter().all(|(node, _)| self.version(*node) >= VERSION_WITH_GOSSIP) {
                 self.renewed.store(run_blocking::<P, _>(|| self.identities().renew(&reported)).0, Ordering::Relaxed);
             }
@@ -563,7 +573,7 @@ impl<P: Platform> Links<P> {
         let _ = timeout_at(until, all).await;
     }
 
-    /// Connects to a node again and again, until it is gone.
+    /// Keeps reconnecting to a node until it is removed.
     async fn keep_connected<N: Network>(
         self: Arc<Self>,
         network: Arc<N>,
@@ -611,7 +621,7 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    /// Connects to a node, and proves the common secret. Returns the address that has answered too.
+    /// Connects to a node and authenticates with the shared secret. Also returns the address that answered.
     pub(super) async fn connect<N: Network>(&self, network: &N, node: NodeId) -> io::Result<(Wire, IpAddr)> {
         let members = self.members();
         if !members.has(node) {
@@ -662,7 +672,7 @@ impl<P: Platform> Links<P> {
         if answer.greeting.cluster != 0
             && let Some(address) = &self.members().address(node)
         {
-            // The list of this node may differ from that of the first nodes.
+            // This node's list may differ from the initial node list.
             self.has_met_cluster(address);
         }
 
@@ -790,7 +800,8 @@ impl<P: Platform> Links<P> {
     }
 }
 
-/// Connects to a node at the first of its addresses that answers, and proves the common secret. Returns that address too.
+/// Connects to the first of a node's addresses that answers, and authenticates with the shared secret. Also returns
+/// that address.
 pub async fn connect<P: Platform, N: Network>(
     network: &N,
     guard: &Guard<P>,

@@ -1,4 +1,4 @@
-//! The connections between nodes, and how nodes recognise each other.
+//! Cluster bus connections and peer authentication.
 
 use std::sync::Arc;
 
@@ -24,12 +24,12 @@ pub mod tls;
 pub mod transport;
 pub(crate) mod versions;
 
-/// Serves the connection of a client that another node passes on.
+/// Serves a client connection proxied by another node.
 pub type ServeClient = Box<dyn FnOnce(Wire) + Send>;
 
 /// The node that [`Links`](link::Links) belong to.
 pub trait LinkOwner: Send + Sync {
-    /// Returns the passwords that let a node in.
+    /// Returns the passwords that admit a node.
     fn passwords(&self) -> Passwords;
 
     /// Returns whether the meta group has had an election.
@@ -38,15 +38,16 @@ pub trait LinkOwner: Send + Sync {
     /// Records that the node at `address` has cluster metadata.
     fn has_met_cluster(&self, address: &ListedNode);
 
-    /// Lists the clusters whose place this one has taken by recoveries, the oldest first.
+    /// Lists the clusters that this one has replaced through recoveries, oldest first.
     fn former_clusters(&self) -> Vec<u64> {
         Vec::new()
     }
 
-    /// Records that the cluster of the node at an address has taken the place of this one. This node stops.
+    /// Records that the given node's cluster has replaced this one, which stops this node.
     fn has_met_successor(&self, _: &ListedNode) {}
 
-    /// Records that the node at an address belongs to another cluster, and takes this one for a member. Returns whether this node stops.
+    /// Records that the given node belongs to another cluster that considers this node a member. Returns whether this
+    /// node will stop.
     fn has_met_rival(&self, _: &Hello, _: &ListedNode) -> bool {
         false
     }
@@ -54,7 +55,7 @@ pub trait LinkOwner: Send + Sync {
     /// Records that the process of a node has ended.
     fn node_ended(&self, node: NodeId);
 
-    /// Answers a request. A node outside the cluster has the number 0, and one without the password has none.
+    /// Handles a request. The sender is node 0 if it is outside the cluster, and `None` if it lacks the password.
     fn receive_request(
         self: Arc<Self>,
         from: Option<NodeId>,
@@ -63,7 +64,7 @@ pub trait LinkOwner: Send + Sync {
         to: mpsc::Sender<Outcome>,
     );
 
-    /// Handles a question of a released version, or its answer. Returns false if it is not understood.
+    /// Handles an ASK or TOLD frame from an older release. Returns false if it is not understood.
     fn receive_question(self: Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool;
 
     /// Passes a message to the subscribers of this node.

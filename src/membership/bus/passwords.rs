@@ -1,15 +1,17 @@
-//! [`Passwords`]: keeps servers without the password out of a cluster that has no `cluster-secret-file`.
+//! [`Passwords`]: password authentication for nodes in a cluster that has no `cluster-secret-file`.
 //!
-//! Such a cluster is on one machine, where any process reaches the ports for nodes. A node has all data, so a server must know the password
-//! of an administrator to become one. It proves that in its HELLO, when it asks to join or first meets a node. From then on the identity of
-//! its log is its proof: nodes tell their identities to no stranger. So a change of the password locks no node out.
+//! Such a cluster runs on one machine, where any process can reach the bus ports. Because a node has access to all
+//! data, a server must know an administrator's password to become one. It proves this in its HELLO when it asks to join
+//! or first contacts a node. After that its log identity, which is never revealed to untrusted peers, serves as its
+//! credential, so changing the password does not lock nodes out.
 //!
 //! ```text
 //! proof = the first 16 bytes of SHA-256("aidb node 1" | SHA-256 of the password | sender's number | sender's identity)
 //! ```
 //!
-//! **Limits:** a process that listens at the port of a stopped node receives proofs and identities. A node in the metadata that this one
-//! has never met is trusted, since released versions prove nothing. Only a secret excludes both.
+//! **Limits:** a process listening on a stopped node's port receives proofs and identities. A node that is in the
+//! metadata but has never contacted this one is trusted, because older releases send no proof. Only a shared secret
+//! closes both gaps.
 
 use sha2::{Digest, Sha256};
 
@@ -17,10 +19,10 @@ use crate::base::coding::put_u64;
 use crate::cluster::bus::format::Hello;
 use crate::cluster::bus::gossip::format::Proof;
 
-/// The refusal of a server that proves no password.
+/// The rejection message for a server without a valid password proof.
 pub const UNPROVEN: &str = "the cluster has a password: give this server the same --requirepass or users, or all nodes a --cluster-secret-file";
 
-/// The hashes of the passwords that let a server in; `None` if it needs none.
+/// Hashes of the passwords that admit a server, or `None` if no password is required.
 #[derive(Default)]
 pub struct Passwords(pub Option<Vec<[u8; 32]>>);
 

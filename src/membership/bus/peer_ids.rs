@@ -1,11 +1,11 @@
-//! [`PeerIdentities`]: the identity of each other node's log. It detects a node that has lost its log.
+//! [`PeerIdentities`]: records each peer's log identity in order to detect a node that has lost its log.
 //!
-//! A node that returns empty has lost its votes and acknowledgements. With its help, a majority could form that misses acknowledged writes.
-//! So each node records the identity of every other one when they first meet, before it accepts any message. It accepts a new identity
-//! under a known number only while no node relies on that log. Such a node meets all others before it may vote. From then on, a node with
-//! the old directory is refused.
+//! A node that comes back empty has lost its votes and acknowledgements, so it could help form a majority that lacks
+//! acknowledged writes. Each node therefore records a peer's identity on first contact, before accepting any message. A
+//! new identity for a known node ID is accepted only while no node relies on that log. Such a node contacts all the
+//! others before it may vote, after which its old directory is rejected.
 //!
-//! The file `NODES` has a line for each: number, a space, and the identity in 16 hexadecimal digits.
+//! The `NODES` file has one line per peer: its ID, a space, and its identity as 16 hexadecimal digits.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,7 +17,7 @@ use crate::membership::Failure;
 use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::runtime::Platform;
 
-/// The identities of the logs of a cluster's nodes, as one of them has met them.
+/// The log identities that this node has recorded for its peers.
 pub struct PeerIdentities<P: Platform> {
     dir: NodeDir<P>,
     /// The identity of this node's log.
@@ -36,8 +36,8 @@ pub(in crate::membership) fn parse(text: &str) -> Option<BTreeMap<u64, u64>> {
 }
 
 impl<P: Platform> PeerIdentities<P> {
-    /// Reads the file `NODES` in `dir`, where the node with the log `own` has recorded the others. A missing file is empty. `is_new`
-    /// returns whether no node relies on that log yet.
+    /// Reads the `NODES` file in `dir`, treating a missing file as empty. `own` is this node's log identity, and
+    /// `is_new` returns whether no node relies on that log yet.
     ///
     /// # Errors
     /// The file cannot be read, or is malformed.
@@ -75,7 +75,7 @@ impl<P: Platform> PeerIdentities<P> {
         }
     }
 
-    /// Returns whether the start that the other node has met may be one of this directory.
+    /// Returns whether the start that the peer last saw could belong to this directory.
     pub(super) fn is_own(&self, greeting: &Greeting) -> bool {
         self.starts.lock().has(greeting.met)
     }
@@ -98,7 +98,8 @@ impl<P: Platform> PeerIdentities<P> {
         starts.last()
     }
 
-    /// Checks that `node` has the log that it always had, or a new one that no node relies on. Records a new one durably.
+    /// Checks that `node` has the log that it always had, or a new one that no node relies on. Records a new one
+    /// durably.
     ///
     /// # Errors
     /// It has another log, or the record cannot be written; the text says which.

@@ -1,8 +1,8 @@
-//! Requests of one node to another for the whole cluster, such as to join it.
+//! Sends and serves cluster-wide requests between nodes, such as a request to join.
 //!
-//! A connection for requests begins as the others do, with the proof of the common secret and a HELLO. Then each REQUEST gets its REPLY, or
-//! a stream of them. The sender need not belong to the cluster, since it may ask to join. Requests may wait for a majority of the nodes, so
-//! both ends send keep-alives meanwhile.
+//! A request connection starts like any other, with shared-secret authentication and a HELLO. Each REQUEST then gets
+//! one REPLY or a stream of them. The sender need not be a member, since it may be asking to join. Requests can block
+//! waiting for a quorum, so both ends send keep-alives in the meantime.
 
 use std::io;
 use std::marker::PhantomData;
@@ -24,7 +24,7 @@ use crate::membership::address::ListedNode;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{sleep, timeout};
 
-/// The longest request or reply.
+/// Maximum size of a request or reply.
 pub const REQUEST_BYTES_MAX: usize = 16 << 20;
 /// The interval of keep-alives while a request is answered.
 const BEAT: Duration = Duration::from_millis(500);
@@ -80,7 +80,7 @@ impl<P: Platform> Requester<P> {
     /// Sends the HELLO `hello`, and reads that of the other end.
     ///
     /// # Errors
-    /// The connection breaks, or the other end is no node.
+    /// Fails if the connection breaks or the peer is not a node.
     pub async fn greet(wire: Wire, hello: &Handshake) -> io::Result<Requester<P>> {
         let mut wire = BufReader::with_capacity(64 << 10, wire);
         wire.write_all(&frame(FrameKind::Hello, &hello.encode())).await?;
@@ -137,7 +137,8 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    /// As [`requester`](Self::requester), to any server. If that is a node of the cluster, the links connect to it there from now on.
+    /// Like [`requester`](Self::requester), for an arbitrary address. If a cluster member answers, the links use that
+    /// address for it from now on.
     pub async fn requester_at(&self, address: &ListedNode) -> io::Result<Requester<P>> {
         let (wire, ip) = connect(&Sockets::<P>::default(), &self.guard, address).await?;
         let requester = Requester::<P>::greet(wire, &self.handshake(NodeId(0), Purpose::Request)).await?;

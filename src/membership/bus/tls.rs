@@ -1,19 +1,20 @@
-//! [`ClusterSecrets`]: the proof that a connection between nodes has a node of the same cluster at both ends, and its encryption.
+//! [`ClusterSecrets`]: mutual authentication and encryption for connections between nodes.
 //!
-//! The lines of `cluster-secret-file` are common secrets. Each line yields an Ed25519 key. Both ends of a connection show the key of their
-//! first line as a raw public key, and accept the keys of all their lines. So a secret can be replaced while the cluster runs: add the new
-//! line below the old one on every node, then move it to the top, then remove the old one.
+//! Each line of `cluster-secret-file` is a shared secret from which an Ed25519 key is derived. Both ends present the
+//! key for their first line as a raw public key, and accept the key for any of their lines. To rotate a secret without
+//! downtime, add the new line below the old one on every node, then move it to the top, then remove the old one.
 //!
 //! ```text
 //! seed of the key = HKDF-SHA256(ikm = line, no salt, info = "aidb cluster link 1")  (32 bytes)
 //! ```
 //!
-//! The line `none` stands for a connection without TLS. A cluster begins with a secret, or gives it up, by the same three steps.
+//! The line `none` means a connection without TLS, so the same three steps enable or disable the secret.
 //!
-//! **Invariant:** every connection proves the secret anew. Sessions are never resumed, or a removed secret would still open connections.
-//! **Checked by** `a_secret_changes_while_the_nodes_run` and `another_secret_is_refused`.
+//! **Invariant:** every connection proves the secret. TLS sessions are never resumed, because that would let a removed
+//! secret keep opening connections. **Checked by** `a_secret_changes_while_the_nodes_run` and
+//! `another_secret_is_refused`.
 //!
-//! **Limit:** a peer without the secret sees the public key of the server's end, and can test guesses against it. A secret has to be
+//! **Limit:** an unauthenticated peer sees the server's public key and can test guesses against it, so secrets must be
 //! random.
 //!
 //! Sources: RFC 5869, RFC 7250, RFC 8446.
@@ -40,7 +41,7 @@ use zeroize::Zeroizing;
 
 use crate::env::{Disk, Env, StdEnv, read_file};
 
-/// The fewest characters of a secret: 24 random bytes in Base64.
+/// Minimum secret length: 24 random bytes in Base64.
 const SECRET_CHARS_MIN: usize = 32;
 /// The line that stands for connections without TLS.
 const NO_SECRET: &str = "none";
@@ -49,9 +50,10 @@ const PURPOSE: &[u8] = b"aidb cluster link 1";
 const PKCS8_HEAD: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 const SEED_BYTES: usize = 32;
 
-/// The common secrets of a cluster's nodes.
+/// The secrets shared by a cluster's nodes.
 ///
-/// Read them for each connection, so that a changed file takes effect without a restart. [`Debug`](fmt::Debug) shows no secret.
+/// Read them for each connection, so that a changed file takes effect without a restart. [`Debug`](fmt::Debug) shows no
+/// secret.
 #[derive(Clone)]
 pub struct ClusterSecrets {
     client: Option<Arc<ClientConfig>>,
@@ -76,10 +78,11 @@ impl ClusterSecrets {
         ClusterSecrets::parse(text).map_err(|why| format!("{name}: {why}"))
     }
 
-    /// Takes one secret from each line of `text`. Empty lines and spaces around a secret have no meaning.
+    /// Parses one secret per line of `text`, ignoring blank lines and surrounding whitespace.
     ///
     /// # Errors
-    /// A line is shorter than 32 characters, or there is no line. The error gives the number of the line and not its content.
+    /// A line is shorter than 32 characters, or there is no line. The error gives the number of the line and not its
+    /// content.
     pub fn parse(text: &str) -> Result<ClusterSecrets, String> {
         let lines = || text.lines().map(str::trim).enumerate().filter(|(_, line)| !line.is_empty());
         let is_short = |line: &str| line != NO_SECRET && line.chars().count() < SECRET_CHARS_MIN;
@@ -118,7 +121,8 @@ impl ClusterSecrets {
         self.accepts_plain
     }
 
-    /// Returns the name of the other end that a client passes to rustls. The name is neither sent nor checked: the key is the proof.
+    /// Returns the placeholder server name to pass to rustls. It is neither sent nor verified, because the key
+    /// authenticates the peer.
     pub fn server_name() -> ServerName<'static> {
         ServerName::from(IpAddr::V4(Ipv4Addr::UNSPECIFIED))
     }
@@ -142,7 +146,7 @@ fn key_of(secret: &str) -> Result<Arc<CertifiedKey>, Error> {
     Ok(Arc::new(CertifiedKey::new(vec![CertificateDer::from(public)], key)))
 }
 
-/// Returns the cryptography of all connections. Other parts of the program may have another default.
+/// Returns the crypto provider for node connections, which is independent of the process default.
 #[allow(deprecated, reason = "newer releases of rustls advise a provider that takes three times as long to build")]
 fn provider() -> Arc<CryptoProvider> {
     #[allow(deprecated, reason = "ring has no post-quantum key exchange, but builds without cmake")]

@@ -1,11 +1,11 @@
-//! The network below the links: sockets, names, and the proof of the common secret.
+//! The transport under the links: sockets, name resolution and shared-secret authentication.
 //!
-//! With a secret file, every connection begins with a TLS handshake in which both nodes prove a secret of that file. The file is
-//! read for each connection, so that a changed secret takes effect without a restart. While a file cannot be read, the last good state of
-//! it counts.
+//! With a secret file, every connection starts with a TLS handshake in which both nodes prove that they know one of its
+//! secrets. The file is reread for each connection, so changes take effect without a restart. If it cannot be read, its
+//! last valid contents are used.
 //!
-//! **How a node recognizes TLS:** a TLS connection begins with the bytes `16 03 01`, and the third byte of a plain HELLO is 0. Plain
-//! connections are only accepted from this machine, and only if the file has the line `none`.
+//! **How a node recognizes TLS:** a TLS connection begins with the bytes `16 03 01`, and the third byte of a plain
+//! HELLO is 0. Plain connections are only accepted from this machine, and only if the file has the line `none`.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -113,7 +113,7 @@ pub(super) fn broken(what: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.into())
 }
 
-/// The secret that the nodes of a cluster share, if they do; see the module.
+/// Authenticates node connections with the cluster's shared secret, if one is configured.
 #[derive(Default)]
 pub struct Guard<P: Platform> {
     program: Program,

@@ -1,9 +1,10 @@
-//! The releases that may talk to this node.
+//! Protocol version checks, which decide the releases that may connect to this node.
 //!
-//! A node with `compatible-with` poses as that release, so the others write nothing that it could not read after going back.
+//! A node with `compatible-with` advertises that release's protocol version, so its peers write nothing that it could
+//! not read after a downgrade.
 //!
-//! **Invariant:** no entry or snapshot goes to a node that is older than this node's data. Such a node is refused by name, whether it joins
-//! or returns. **Tripped by** `gate_old_node_admitted`.
+//! **Invariant:** no entry or snapshot is sent to a node whose release is too old for this node's data. Whether it is
+//! joining or rejoining, such a node is rejected with an error that names it. **Tripped by** `gate_old_node_admitted`.
 
 use std::io;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::runtime::Platform;
 /// The bounds for the versions of the protocol on the links of a node.
 pub(crate) struct Versions {
     pub(crate) compatible_with: Option<Release>,
-    /// The needs of the node's data.
+    /// The features that the node's data requires.
     pub(crate) needs: Arc<Needs>,
 }
 
@@ -40,13 +41,14 @@ impl<P: Platform> Links<P> {
         spoken_version::<P>(self.versions.get().and_then(|versions| versions.compatible_with))
     }
 
-    /// Returns the need of this node's data that a peer of `version` does not meet.
+    /// Returns a feature that this node's data requires and a peer at `version` lacks.
     pub(super) fn unmet_need(&self, version: u32) -> Option<Need<'_>> {
         planted!(P::current(), "gate_old_node_admitted" => return None);
         self.versions.get()?.needs.highest().filter(|need| version < need.release.protocol())
     }
 
-    /// Returns why a peer of `version` is refused, if it is older than this node's data. A process that wants to join is no `node` yet.
+    /// Returns the rejection reason if a peer at `version` is too old for this node's data. A joining process has no
+    /// `node` ID yet.
     pub(super) fn too_old(&self, node: NodeId, version: u32) -> Option<String> {
         let Need { release, feature } = self.unmet_need(version)?;
         let name = match self.members().address(node) {

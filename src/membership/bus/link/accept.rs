@@ -1,4 +1,5 @@
-//! The accepting end of a connection between nodes. It answers the HELLO, and then serves Raft messages, requests or a client.
+//! The accepting side of a node connection. It answers the HELLO and then serves Raft messages, requests or a proxied
+//! client.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -19,7 +20,8 @@ use crate::runtime::Platform;
 use crate::runtime::tasks::timeout;
 
 impl<P: Platform> Links<P> {
-    /// Receives the messages of another node until the connection breaks or a message is malformed. `from` has connected to `local`.
+    /// Receives the messages of another node until the connection breaks or a message is malformed. `from` has
+    /// connected to `local`.
     pub(super) async fn listen_to(
         self: Arc<Self>,
         stream: Wire,
@@ -51,7 +53,7 @@ impl<P: Platform> Links<P> {
         let is_too_old = is_trusted && self.unmet_need(greeting.speaks).is_some();
         let too_old = if is_too_old { self.too_old(self.caller(&other), greeting.speaks) } else { None };
 
-        // A node stops at a farewell, so that of another cluster gets none.
+        // A farewell stops its receiver, so never send one to a node in another cluster.
         let is_member = is_too_old && self.caller(&other) != NodeId(0) && greeting.purpose == Purpose::Raft;
         let farewell = self.farewell(&other.hello).or(if is_member { too_old.clone() } else { None });
         if let Some(why) = farewell
@@ -105,7 +107,7 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    /// Sends keep-alives, with the state of this node if the other one understands it. Ends when the cluster lets the other node go.
+    /// Sends keep-alives, including this node's status if the peer supports it, until the peer is removed.
     async fn beat(&self, node: NodeId, writer: &mut WriteHalf<Wire>, version: u32) -> io::Result<()> {
         loop {
             let changed = self.own_changed.notified();
@@ -137,7 +139,7 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    /// Serves a client whose connection `from` passes on, if this node leads.
+    /// Serves a client proxied by `from`, if this node is the leader.
     async fn admit_client(
         &self,
         from: NodeId,
