@@ -1,6 +1,7 @@
-//! Backups of a replicated map, which are plain databases, and the cluster that begins with one.
+//! Backup and restore for a replicated map. A backup is an ordinary database, which can seed a new cluster.
 //!
-//! Both are filled in a directory beside their own, and get their name by one rename. So a directory of that name is complete.
+//! Backups and restored nodes are written to a temporary sibling directory and then renamed, so a directory with the
+//! final name is always complete.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::raft::NodeConfig;
 use crate::runtime::Platform;
 
-/// The bytes of one write while data is copied.
+/// Write batch size for copying data.
 const BATCH_BYTES: usize = 1 << 20;
 /// A node has the group of the map and the meta group.
 const GROUPS: usize = 2;
@@ -60,7 +61,7 @@ fn has_files(disk: &impl Disk, dir: &Path) -> bool {
     entries.iter().any(is_or_has_file)
 }
 
-/// Lets `fill` write a directory beside `dir`, which must have no files, and renames that. After an error it removes the files.
+/// Runs `fill` on an empty sibling directory and renames it to `dir`. The files are removed on error.
 fn create<P: Platform>(dir: &Path, fill: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     let env = P::current();
     let partial = partial_of::<P>(dir);
@@ -75,7 +76,7 @@ fn create<P: Platform>(dir: &Path, fill: impl FnOnce(&Path) -> Result<()>) -> Re
     env.disk().sync_dir(dir.parent().unwrap_or(dir)).map_err(failed)
 }
 
-/// Turns the deadlines of a view into times to live, which the engine of a backup counts by this machine's clock.
+/// Converts a view's deadlines to TTLs, which the backup's engine measures with the local clock.
 struct RemainingTimes<P: Platform> {
     store: Arc<dyn Store>,
     has_leases: bool,
@@ -104,7 +105,8 @@ impl<P: Platform> RemainingTimes<P> {
         })
     }
 
-    /// Returns the time to live for a key of the user; none if it stays. The lag is added, so that no other machine ends it early.
+    /// Returns a user key's TTL, if it has one. The local clock's lag is added so that no other machine expires it
+    /// early.
     fn of_key(&self, key: &[u8]) -> Result<Option<Duration>> {
         let key = user_key(key);
         if let Some(deadline_ms) = deadline_of(&*self.store, &key)? {
@@ -155,7 +157,7 @@ pub(super) fn write<P: Platform>(view: &View, median_ms: Option<u64>, dir: &Path
     })
 }
 
-/// Returns the options of a backup: those that say how it is stored, and none that names a directory or runs the user's code.
+/// Returns the options for a backup: only the storage format, without directories or user callbacks.
 fn plain(options: &Options) -> Options {
     Options { encryption: options.encryption.clone(), compression: options.compression, ..Options::default() }
 }
@@ -192,13 +194,15 @@ pub(super) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
     })
 }
 
-/// Writes a [backup](super::Replicated::backup) from the directories of stopped nodes, after a cluster has lost its majority for ever.
+/// Writes a [backup](super::Replicated::backup) from the directories of stopped nodes, after a permanent quorum loss.
 ///
-/// It takes the node that has the latest data. Writes that only the lost nodes had are missing, and calls whose outcome was unknown may
-/// be there. [`Cluster::founded_on`](super::Cluster::founded_on) begins a new cluster with it.
+/// It uses the node with the most recent data. Writes that only the lost nodes had are missing, and calls with an
+/// unknown outcome may be included. Use [`Cluster::founded_on`](super::Cluster::founded_on) to restore the backup into
+/// a new cluster.
 ///
 /// # Errors
-/// A node runs, is damaged or belongs to another cluster; none has the data; `backup` or its `.partial` is not empty; or the disk fails.
+/// Fails if a node is running, is corrupt or belongs to another cluster, if no node has the data, if `backup` or its
+/// `.partial` is not empty, or on an I/O error.
 pub fn rescue(nodes: impl IntoIterator<Item: AsRef<Path>>, backup: impl AsRef<Path>, options: Options) -> Result<()> {
     let nodes = nodes.into_iter().map(|dir| (StdEnv, dir.as_ref().to_owned()));
     read_stopped(nodes, options.clone(), |view| write::<StdEnv>(&view, None, backup.as_ref(), &options))
@@ -234,7 +238,8 @@ fn has_node<P: Platform>(env: &P, dir: &Path) -> bool {
     env.disk().open(&node_dir::<P>(dir).path(NodeFile::Engine), OpenMode::Read).is_ok()
 }
 
-/// Copies the map into memory, as [`rescue`] reads it from the stopped nodes that `machines` have in `dir`. The simulator calls it.
+/// Copies the map into memory, as [`rescue`] reads it from the stopped nodes that `machines` have in `dir`. The
+/// simulator calls it.
 #[doc(hidden)]
 pub fn load_stopped<P: Platform>(machines: &[P], dir: &Path, options: Options) -> Result<View> {
     let nodes = machines.iter().filter(|env| has_node(*env, dir)).map(|env| (env.clone(), dir.to_owned()));

@@ -1,7 +1,8 @@
-//! [`Cache`]: the keys of a prefix in memory. A task of the node follows their changes, and loads them anew when its revision is gone.
+//! [`Cache`]: an in-memory copy of the keys under a prefix. A background task applies changes to it, and reloads it if
+//! its revision has been compacted away.
 //!
-//! **Invariant:** the cache shows the keys as they were at its revision, and reaches each later one while the node keeps up with a leader.
-//! **Tripped by** `replicated_cache_never_reloads`.
+//! **Invariant:** the cache shows the keys as of its revision, and keeps advancing while the node keeps up with a
+//! leader. **Tripped by** `replicated_cache_never_reloads`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,7 +24,7 @@ const RELOAD_PAUSE: Duration = Duration::from_millis(200);
 
 type Entries = BTreeMap<Vec<u8>, Value>;
 
-/// The keys of a [`Cache`] at one revision. Later changes do not change it. Cheap to clone.
+/// An immutable snapshot of a [`Cache`] at one revision. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Cached {
     entries: Arc<Entries>,
@@ -45,7 +46,7 @@ impl Cached {
         self.entries.get(key.as_ref())
     }
 
-    /// Lists the keys with their values, in the order of their bytes.
+    /// Iterates over the keys and values in lexicographic key order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&[u8], &Value)> + ExactSizeIterator {
         self.entries.iter().map(|(key, value)| (&key[..], value))
     }
@@ -89,7 +90,7 @@ struct CacheContent {
     cached: Cached,
     /// Counts the changes.
     version: u64,
-    /// The task follows the changes no more.
+    /// The task has stopped applying changes.
     has_ended: bool,
 }
 
@@ -104,8 +105,8 @@ struct SharedCache<P: Platform> {
 
 /// The keys with a prefix, in memory and kept up to date; see [`Replicated::cache`](super::Replicated::cache).
 ///
-/// Its reads never wait. Like [`local`](super::Replicated::local) they may lack the latest writes, and during an outage they show the last
-/// known keys. The writes of one batch appear together.
+/// Reads never block. As with [`local`](super::Replicated::local), they may miss the latest writes, and during an
+/// outage they return the last known state. Writes from one batch become visible atomically.
 pub struct Cache<P: Platform = StdEnv> {
     shared: Arc<SharedCache<P>>,
     /// The version that [`changed`](Self::changed) has last returned.
@@ -136,15 +137,16 @@ impl<P: Platform> Cache<P> {
         self.shared.content.lock().cached.get(key).cloned()
     }
 
-    /// Returns all keys, as they are now. If a change comes while the result lives, the cache copies its keys once.
+    /// Returns a snapshot of all keys. If a change arrives while the snapshot is alive, the cache copies its keys once.
     pub fn current(&self) -> Cached {
         self.shared.content.lock().cached.clone()
     }
 
-    /// Waits until the keys have changed or were loaded anew, since the last such wait or the first load. Returns the keys then.
+    /// Waits until the keys have changed or been reloaded since the previous call (or the initial load), and returns a
+    /// snapshot.
     ///
     /// # Errors
-    /// The node has ended. The cache keeps its last keys.
+    /// Fails once the node has stopped. The cache keeps its last contents.
     pub fn changed(&mut self) -> Wait<'_, Result<Cached>, P> {
         let Cache { shared, seen } = self;
         Wait::new(async move {

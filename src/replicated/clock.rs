@@ -1,22 +1,26 @@
-//! [`LeaderTime`]: the time of the cluster under one leadership, by which keys with a time to live expire.
+//! [`LeaderTime`]: cluster time during one leader's term, which drives TTL expiry.
 //!
-//! The time follows the median of the nodes' clocks, and is stored with each write. When the median falls behind, the time goes on by the
-//! leader's monotonic clock, a sixteenth slower, until the two meet. So keys still expire after clocks were set back.
+//! The time follows the median of the node clocks and is stored with each write. If the median falls behind, the time
+//! is slewed: it follows the leader's monotonic clock, one sixteenth slower, until the two meet. Keys therefore keep
+//! expiring after the clocks are set back.
 //!
-//! **Dispute.** Two nodes that start with different clocks follow the earlier one, and the time may jump when the third arrives. So the
-//! deadlines that they set are *provisional*. The leader holds the jump back until it has moved those deadlines by as much.
+//! **Clock dispute.** Two nodes that start with different clocks follow the earlier one, so the time may jump when the
+//! third arrives. Deadlines set until then are *provisional*, and the leader delays the jump until it has shifted them
+//! by the same amount.
 //!
-//! **Grace.** Renewals of keys pile up while no node leads. So a new leader lets no key expire for a moment, and takes those puts first.
+//! **Grace period.** Puts that refresh TTLs pile up while there is no leader, so a new leader briefly suspends expiry
+//! to handle them first.
 //!
-//! **Invariant:** no write has an earlier time than the one before it. **Tripped by** `replicated_time_not_stored`.
+//! **Invariant:** write timestamps never decrease. **Tripped by** `replicated_time_not_stored`.
 
 use std::time::Duration;
 
 use crate::env::Mono;
 
-/// A time that is ahead of the clocks loses one part in so many.
+/// While ahead of the clocks, the time runs slow by one part in this many.
 const SLEW: u32 = 16;
-/// The grace is this part of the time since the last write, up to a limit. So it is short after a planned hand-over.
+/// The grace period is the time since the last write divided by this, up to a limit, so it is short after a planned
+/// leadership transfer.
 const GRACE_PART: u32 = 4;
 const GRACE_MAX: Duration = Duration::from_secs(1);
 /// A clock that is further behind the stored time is wrong.
@@ -27,12 +31,12 @@ const BEHIND_MS_MAX: u64 = 1000;
 pub(super) struct ClockReading {
     /// Their median; the earlier one of two that differ.
     pub(super) median_ms: u64,
-    /// The lead of the later one, until the nodes agree.
+    /// How far ahead the later clock is, until the nodes agree.
     pub(super) dispute_ms: Option<u64>,
     pub(super) at: Mono,
 }
 
-/// See the module.
+/// A leader's view of cluster time, which never runs backward.
 #[derive(Default)]
 pub(super) struct LeaderTime {
     /// The last time that came from the store or from the nodes' clocks, and its moment.
@@ -41,7 +45,7 @@ pub(super) struct LeaderTime {
     /// The time of the last call or expiry, and the time in the store.
     now_ms: u64,
     stored_ms: u64,
-    /// Keys that expire until this time are gone for all callers, even if the store still has them.
+    /// Keys with deadlines up to this time are invisible to all callers, even if they are still stored.
     expired_ms: u64,
     grace_until: Mono,
     is_in_grace: bool,
@@ -66,13 +70,14 @@ impl LeaderTime {
         }
     }
 
-    /// Begins the grace.
+    /// Starts the grace period.
     pub(super) fn grant_grace(&mut self, clocks: ClockReading) {
         let idle = Duration::from_millis(self.best_of(clocks).saturating_sub(self.stored_ms));
         self.grace_until = clocks.at.after((idle / GRACE_PART).min(GRACE_MAX));
     }
 
-    /// Returns the median of the clocks. In a dispute it returns the later clock, if the earlier one is far behind the last write.
+    /// Returns the median of the clocks. In a dispute it returns the later clock, if the earlier one is far behind the
+    /// last write.
     fn best_of(&self, clocks: ClockReading) -> u64 {
         match clocks.dispute_ms {
             Some(lead_ms) if clocks.median_ms + BEHIND_MS_MAX < self.stored_ms => clocks.median_ms + lead_ms,

@@ -1,4 +1,4 @@
-//! [`Data`]: the map as a command reads and writes it, and the limits of keys and calls.
+//! [`Data`]: a command's read-write view of the map, plus the key and call size limits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,11 +16,11 @@ use crate::command::store::{Store, Tree};
 use crate::lsm::Value;
 use crate::lsm::db_iter::Bounds;
 
-/// The longest key. The engine takes a little more, and the difference is for prefixes.
+/// Maximum key length. The engine allows slightly more, which leaves room for prefixes.
 pub(super) const KEY_BYTES_MAX: usize = 65_000;
-/// The most bytes of one call, and of the writes of one command.
+/// Maximum size of a call, and of one command's writes.
 pub(super) const CALL_BYTES_MAX: usize = 100 << 20;
-/// The bytes that a write needs in an entry, beside its key and value.
+/// Per-write overhead in a log entry.
 const WRITE_BYTES: usize = 9;
 
 /// Checks the length of a key.
@@ -40,9 +40,10 @@ pub(super) fn check_size(bytes: usize) -> Result<()> {
     Err(Error::invalid_argument(format_args!("a call of {bytes} bytes; a cluster takes {most} MiB at once: split it")))
 }
 
-/// The map as a [command](super::Cluster::command) sees it: all earlier writes, and its own.
+/// A [command](super::Cluster::command)'s view of the map, which includes all earlier writes and its own.
 ///
-/// No other write comes between its reads and its writes. These take effect together when the command returns `Ok`.
+/// No other write can occur between the command's reads and its writes, which take effect atomically when it returns
+/// `Ok`.
 pub struct Data<'a> {
     store: &'a dyn Store,
     now_ms: u64,
@@ -88,10 +89,10 @@ impl<'a> Data<'a> {
         Data { store, now_ms, writes: CommandWrites::default(), hidden: SharedHidden::default(), bytes: 0 }
     }
 
-    /// Returns the time of the cluster at which this command takes effect, in whole milliseconds.
+    /// Returns the cluster time at which this command takes effect, with millisecond precision.
     ///
-    /// It follows the median of the nodes' clocks. No later command gets an earlier time, whichever node leads. Every key that
-    /// [expires](Self::put_with_ttl) until this time is gone.
+    /// Cluster time follows the median of the node clocks and never runs backward, even across leader changes. Every
+    /// key that [expires](Self::put_with_ttl) at or before this time is already gone.
     pub fn now(&self) -> SystemTime {
         system_time(self.now_ms)
     }
@@ -99,7 +100,8 @@ impl<'a> Data<'a> {
     /// Returns the value of a key.
     ///
     /// # Errors
-    /// The key is too long, the disk fails, or this node leads no more. Return the error from the command.
+    /// Fails if the key is too long, on an I/O error, or if this node has lost leadership. The command should propagate
+    /// the error.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         let key = user_key(checked(key.as_ref())?);
         match self.writes.puts.get(&key) {
@@ -109,7 +111,7 @@ impl<'a> Data<'a> {
         }
     }
 
-    /// Returns when a key expires; none if it stays, or does not exist.
+    /// Returns when a key expires, or `None` if it has no TTL or does not exist.
     ///
     /// # Errors
     /// As [`get`](Self::get).
@@ -127,7 +129,7 @@ impl<'a> Data<'a> {
         self.hidden.lock().around(key).is_some()
     }
 
-    /// Sets the value of a key. The key does not expire, even if it did before.
+    /// Sets a key's value and clears any TTL.
     ///
     /// # Errors
     /// The key has more than 65,000 bytes, or the command's writes more than 100 MiB.
@@ -150,10 +152,12 @@ impl<'a> Data<'a> {
         Ok(())
     }
 
-    /// Sets the value of a key, and attaches it to a lease; see [`Replicated::put_with_lease`](super::Replicated::put_with_lease).
+    /// Sets the value of a key, and attaches it to a lease; see
+    /// [`Replicated::put_with_lease`](super::Replicated::put_with_lease).
     ///
     /// # Errors
-    /// As [`put`](Self::put). If the lease has ended, the whole call fails with [`NotFound`](crate::ErrorKind::NotFound).
+    /// As [`put`](Self::put). If the lease has ended, the whole call fails with
+    /// [`NotFound`](crate::ErrorKind::NotFound).
     pub fn put_with_lease(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Result<()> {
         let lease = lease.checked()?;
         self.put(&key, value)?;
@@ -161,7 +165,8 @@ impl<'a> Data<'a> {
         Ok(())
     }
 
-    /// Returns whether a lease has not ended. For `LeaseId(token)`, that is whether the [holder](super::Lock::token) still has its lock.
+    /// Returns whether a lease is still live. For `LeaseId(token)`, this tells whether the [holder](super::Lock::token)
+    /// still has its lock.
     ///
     /// # Errors
     /// As [`get`](Self::get).
@@ -181,7 +186,7 @@ impl<'a> Data<'a> {
         Ok(())
     }
 
-    /// Removes all keys in a range. That is one short write, however many they are.
+    /// Removes all keys in a range, using one small write regardless of how many there are.
     ///
     /// # Errors
     /// The command's writes have more than 100 MiB.
@@ -216,12 +221,12 @@ impl<'a> Data<'a> {
         Ok(())
     }
 
-    /// Scans the keys in a range, as they are now. The command may write meanwhile.
+    /// Scans a snapshot of the keys in a range. The command may write during the scan.
     pub fn range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Scan<'a> {
         self.scan(Bounds::from_range(&range))
     }
 
-    /// Scans the keys that begin with `prefix`, as they are now. The command may write meanwhile.
+    /// Scans a snapshot of the keys that start with `prefix`. The command may write during the scan.
     pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Scan<'a> {
         self.scan(Bounds::from_prefix(prefix.as_ref()))
     }

@@ -1,11 +1,11 @@
-//! [`Dispatch`]: passes the writes of each applied entry to the watches of their prefixes. It is plain data.
+//! [`Dispatch`]: routes each applied write to the watches on matching prefixes. It is a plain data structure.
 //!
-//! A write costs one look-up for each length that a watched prefix has, and touches no other watch. Each watch has a *subscription* with a
-//! small buffer. When that is full, or when entries are missing, the subscription is *cut*: its watch reads the log from there on, until it
-//! has caught up.
+//! A write costs one lookup per distinct watched prefix length and does not touch unrelated watches. Each watch has
+//! a *subscription* with a small buffer. If the buffer overflows or entries are missing, the subscription is *cut*, and
+//! the watch reads from the log until it has caught up.
 //!
-//! **Invariant:** a subscription has each watched change of the entries from its first index to its cut, or to the last entry.
-//! **Tripped by** `replicated_dispatch_misses_range`.
+//! **Invariant:** a subscription receives every matching change from its first index up to its cut, or else up to the
+//! last entry. **Tripped by** `replicated_dispatch_misses_range`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -20,14 +20,14 @@ use crate::lsm::Value;
 use crate::planted;
 use crate::raft::Entry;
 
-/// A subscription takes no further change beyond so many bytes.
+/// Maximum size of a subscription's buffer.
 const BUFFER_BYTES: u64 = 64 << 10;
 
 /// A write of an entry.
 pub(super) struct LoggedWrite<'e> {
     write: Write<'e>,
     is_expiry: bool,
-    /// The place after it, without the cluster.
+    /// The revision after this write, without the cluster ID.
     pub(super) revision: Revision,
     /// The value of a put, once a watch has wanted it. All watches share it.
     value: Option<Value>,
@@ -105,7 +105,7 @@ struct Subscription {
 }
 
 impl Subscription {
-    /// Adds a change, or cuts the subscription before the entry of that.
+    /// Buffers a change, or on overflow cuts the subscription before the change's entry.
     fn push(&mut self, change: Change, bytes_max: usize) {
         debug_assert!(self.cut_index.is_none(), "a subscription has no change after its cut");
         let value_bytes = change.value.as_ref().map_or(0, |value| value.len());
@@ -136,7 +136,7 @@ pub(super) struct Delivery {
     pub(super) is_current: bool,
 }
 
-/// See the module.
+/// The watch subscriptions, indexed by prefix.
 #[derive(Default)]
 pub(super) struct Dispatch {
     /// The first entry that was not dispatched yet. After a restart of the node, entries before it are applied again.
@@ -194,8 +194,8 @@ impl Dispatch {
         subscription.waker
     }
 
-    /// Takes the changes of a subscription whose watch goes on with the entry at `index`. Returns `None` if the watch has to read that from
-    /// the log.
+    /// Takes the buffered changes for a watch that resumes at entry `index`. Returns `None` if the watch must read that
+    /// entry from the log.
     pub(super) fn take(&mut self, number: u64, index: u64, waker: &Waker) -> Option<Delivery> {
         let subscription = self.subscriptions.get_mut(&number).expect("a watch has its subscription");
         if index < subscription.first_index {

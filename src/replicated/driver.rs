@@ -1,12 +1,14 @@
-//! [`Driver`]: takes the calls of a [`CallQueue`] to the leader, in their order, until each has an outcome.
+//! [`Driver`]: sends the calls in a [`CallQueue`] to the leader in order, retrying until each has a result.
 //!
-//! A queue has one attempt under way, with the calls that waited when it began. So busy callers share messages and syncs. An attempt without
-//! an answer is repeated, at whichever node leads then. The session makes that harmless: see `leader`.
+//! Each queue has one *attempt* in flight, a batch of the calls that were waiting when it started, so concurrent
+//! callers share messages and syncs. An unanswered attempt is retried against the current leader, which deduplicates it
+//! by session (see `leader`).
 //!
-//! When the leader executes only a part of an attempt, the next ones are shorter. So slow commands wait in the queue, where their callers
-//! can still withdraw them.
+//! If the leader executes only part of an attempt, later attempts are smaller. Slow commands thus wait in the queue,
+//! where their callers can still cancel them.
 //!
-//! **Invariant:** a call that may have been executed is never sent under another session. **Tripped by** `replicated_repeated_after_expiry`.
+//! **Invariant:** a call that may have been executed is never sent under another session. **Tripped by**
+//! `replicated_repeated_after_expiry`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,9 +26,9 @@ use crate::planted;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{sleep, timeout};
 
-/// An attempt takes no further call beyond so many bytes.
+/// Maximum size of an attempt, unless its first call is larger.
 const ATTEMPT_BYTES: usize = 1 << 20;
-/// The first wait for an answer. It grows by itself for so many bytes, and doubles with the first repetitions.
+/// Initial retry timeout. It is extended by the same amount per `PATIENCE_BYTES`, and doubles on the first retries.
 const PATIENCE: Duration = Duration::from_secs(1);
 const PATIENCE_BYTES: usize = 4 << 20;
 const PATIENCE_FACTOR_MAX: u32 = 4;
@@ -41,9 +43,9 @@ pub(super) struct Driver<'s, P: Platform> {
     session: u64,
     /// The number of the queue's first call in the session.
     first_call: u64,
-    /// The most calls of the next attempt.
+    /// Maximum number of calls in the next attempt.
     window: usize,
-    /// The number of the last attempt. It begins anywhere, since an answer to an earlier process may still arrive.
+    /// The last attempt number. It starts at a random value, because replies to an earlier process may still arrive.
     attempt: u64,
 }
 
@@ -84,8 +86,8 @@ impl<'s, P: Platform> Driver<'s, P> {
         }
     }
 
-    /// Sends the calls from the ticket `first` on to `leader`, or the request for a session. Returns whether the next attempt may follow at
-    /// once.
+    /// Sends the calls from the ticket `first` on to `leader`, or the request for a session. Returns whether the next
+    /// attempt may follow at once.
     async fn attempt(&mut self, node: &Arc<MapNode<P>>, leader: NodeId, first: u64) -> bool {
         self.attempt = self.attempt.wrapping_add(1);
         let mut body = Attempt::head(self.attempt, self.session, self.first_call);
@@ -117,8 +119,8 @@ impl<'s, P: Platform> Driver<'s, P> {
         goes_on
     }
 
-    /// Adds the first calls of the queue to `body`, and their tickets to `tickets`. If it stops at a call that a leader of `protocol` cannot
-    /// execute, it returns the ticket and the need of that call.
+    /// Appends calls from the front of the queue to `body` and their tickets to `tickets`. If it stops at a call that a
+    /// leader at `protocol` cannot execute, returns that call's ticket and required feature.
     fn take_calls(&self, protocol: u32, body: &mut Vec<u8>, tickets: &mut Vec<u64>) -> Option<(u64, Need<'static>)> {
         let mut unmet = None;
         self.queue.begin_attempt(|ticket, request| {
@@ -147,7 +149,7 @@ impl<'s, P: Platform> Driver<'s, P> {
         *self.queue.awaited.lock() = Some((self.attempt, sender));
         let connection = node.connection(leader);
 
-        // A leader that hands over still answers, so only another one is a reason to stop waiting.
+        // A leader still replies during a transfer, so only stop waiting once there is a different leader.
         let is_lost = || {
             let has_other = shared.leader().is_some_and(|(_, now)| now != leader);
             has_other

@@ -1,9 +1,11 @@
-//! [`Executor`]: gives the attempts that reach the leader their turns, and sends their answers.
+//! [`Executor`]: schedules the attempts that reach the leader and sends the replies.
 //!
-//! The nodes take turns in the order of their attempts. A node that waits gets word after each turn, so that its calls do not time out
-//! while the leader makes progress. Replies leave when a majority has confirmed all that was written and read for them.
+//! Nodes take turns in arrival order. Waiting nodes get a progress notice after each turn, so their calls do not time
+//! out while the leader is making progress. Replies are sent once a majority has confirmed all the reads and writes
+//! behind them.
 //!
-//! **Invariant:** a reply shows every write that was acknowledged before its call. **Tripped by** `replicated_reply_unconfirmed`.
+//! **Invariant:** a reply reflects every write that was acknowledged before its call started. **Tripped by**
+//! `replicated_reply_unconfirmed`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,15 +21,15 @@ use crate::planted;
 use crate::raft::Confirmation;
 use crate::runtime::Platform;
 
-/// The pause between two searches for expired sessions is this part of their lifetime, within these limits.
+/// The session expiry interval is the session lifetime divided by this, clamped to these limits.
 const SESSIONS_PAUSE_PART: u32 = 4;
 const SESSIONS_PAUSE_MIN: Duration = Duration::from_millis(100);
 const SESSIONS_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The shortest pause between two batches of expired keys.
 const BATCH_PAUSE: Duration = Duration::from_millis(2);
-/// A node gets word of the turns once it has waited so long.
+/// A node receives progress notices after waiting this long.
 const LONG_WAIT: Duration = Duration::from_millis(20);
-/// The interval of such words during a write stall.
+/// Interval between progress notices during a write stall.
 const STALL_WORD: Duration = Duration::from_millis(200);
 
 struct QueuedAttempt {
@@ -110,7 +112,8 @@ impl<P: Platform> Executor<P> {
         }
     }
 
-    /// Holds the attempt of `from` back during a write stall. The nodes that wait get word meanwhile, so that their calls only become slow.
+    /// Delays the attempt from `from` during a write stall, sending progress notices so that waiting calls do not time
+    /// out.
     fn await_disks(&self, node: &MapNode<P>, from: NodeId, body: &[u8]) {
         let env = P::current();
         let delay = node.membership.node.engine().write_delay();
@@ -189,7 +192,7 @@ fn answer<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
     };
 
     if answer.verdict == Verdict::Done && answer.replies.is_empty() {
-        // The turn has gone to the removal of keys.
+        // This turn was spent removing keys.
         tell_queued(node, from, attempt.number);
     }
 
@@ -204,7 +207,7 @@ fn answer<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
     let own = node.clone();
     let confirmed = move |confirmation| {
         drop(pin);
-        // The times to live may have run out during an election. The repetition of the attempt lets them begin anew.
+        // The TTLs may have run out during an election. Retrying the attempt restarts them.
         let is_outdated = has_ttls && own.membership.node.term(GROUP) != lead.0;
         if confirmation != Confirmation::Reached || answer.verdict == Verdict::Lost || is_outdated {
             return own.tell(from, Answer { verdict: Verdict::Lost, replies: Vec::new(), ..answer });

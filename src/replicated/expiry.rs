@@ -1,17 +1,19 @@
-//! Keys that expire by the [time of the cluster](super::clock).
+//! TTL expiry, based on [cluster time](super::clock).
 //!
-//! An expiry is a delete that the leader writes. So all nodes, views and watches agree on it, and no reader consults a clock. A key has its
-//! deadline beside it, and a place in the *schedule*, which is ordered by deadlines. See [`mod@format`].
+//! The leader replicates each expiry as a delete, so all nodes, views and watches agree on it and readers never consult
+//! a clock. A key with a TTL has a deadline record and an entry in the *schedule*, an index ordered by deadline (see
+//! [`mod@format`]).
 //!
-//! The leader removes keys in portions, between calls. While it is behind, calls read through [`Unexpired`], and a write of an overdue key
-//! removes that one first.
+//! The leader deletes expired keys in batches between calls. While it has a backlog, calls read through [`Unexpired`],
+//! and writing an overdue key expires it first.
 //!
-//! A leader of an earlier release replaces values, and leaves their deadlines. So a deadline has the hash of its value, and counts for no
-//! other one.
+//! A leader on an older release overwrites values without clearing their deadlines, so each deadline stores a hash of
+//! its value and applies only to that value.
 //!
 //! **Invariants:**
 //! - No key expires before the deadline of its last put. **Tripped by** `replicated_expiry_early`.
-//! - No command sees a key whose deadline has come. **Tripped by** `replicated_schedule_not_loaded` and `replicated_overdue_key_seen`.
+//! - No command sees a key whose deadline has passed. **Tripped by** `replicated_schedule_not_loaded` and
+//!   `replicated_overdue_key_seen`.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -26,14 +28,14 @@ use crate::env::Env;
 use crate::lsm::{Value, WriteBatch};
 use crate::planted;
 
-/// A portion removes no further key beyond so many bytes.
+/// Target size of an expiry batch.
 pub(super) const PORTION_BYTES: usize = 64 << 10;
-/// A portion passes at most so many places of the schedule, and so many tombstones that renewals have left there.
+/// Maximum schedule entries scanned per batch, and maximum tombstones (left by TTL refreshes) skipped.
 const PORTION_PLACES: usize = 1024;
 const PORTION_TOMBSTONES: usize = 4096;
-/// The search for the next deadline passes at most so many tombstones.
+/// Maximum tombstones skipped when looking for the next deadline.
 const SEARCH_TOMBSTONES: usize = 64;
-/// Provisional deadlines stay as they are for a shorter jump of the time.
+/// Time jumps smaller than this leave provisional deadlines unchanged.
 const JUMP_MS_MIN: u64 = 100;
 
 /// Returns [`PORTION_BYTES`], or less in a simulated world.
@@ -88,7 +90,7 @@ fn first_key(store: &dyn Store, from: &[u8], to: &[u8]) -> Result<Option<Vec<u8>
     Ok(walk.key().map(<[u8]>::to_vec))
 }
 
-/// A key that is not after the first one of the schedule; none if that is empty.
+/// A lower bound on the first key in the schedule, or `None` if it is empty.
 #[derive(Default)]
 pub(super) struct ScheduleStart(Option<Vec<u8>>);
 
@@ -110,7 +112,7 @@ impl ScheduleStart {
         }
     }
 
-    /// Stages the removal of a portion of the keys that expire until `now_ms`. Returns the start after that.
+    /// Stages the removal of one batch of keys that are due by `now_ms`. Returns the new start.
     pub(super) fn expire(&self, staging: &mut Staging<'_>, now_ms: u64, bytes_max: usize) -> Result<ScheduleStart> {
         let store = staging.store();
         let start = self.0.as_deref().unwrap_or(SCHEDULE_KEYS.0);
@@ -146,7 +148,7 @@ pub(super) fn has_provisional(store: &dyn Store) -> Result<bool> {
     Ok(store.walk(PROVISIONAL_KEYS.0, PROVISIONAL_KEYS.1, false)?.key().is_some())
 }
 
-/// Stages the move of a portion of the provisional deadlines by `jump_ms`. Returns whether more are left.
+/// Shifts one batch of provisional deadlines by `jump_ms`. Returns whether more remain.
 pub(super) fn settle_provisional(staging: &mut Staging<'_>, jump_ms: u64, bytes_max: usize) -> Result<bool> {
     let store = staging.store();
     let mut end = PROVISIONAL_KEYS.1.to_vec();
@@ -174,7 +176,7 @@ pub(super) fn settle_provisional(staging: &mut Staging<'_>, jump_ms: u64, bytes_
     Ok(end != PROVISIONAL_KEYS.1)
 }
 
-/// A store without the keys of the user that expire until a time.
+/// A store wrapper that hides the user keys that have expired by a given time.
 #[derive(Clone)]
 pub(super) struct Unexpired {
     store: Arc<dyn Store>,
@@ -182,7 +184,7 @@ pub(super) struct Unexpired {
 }
 
 impl Unexpired {
-    /// Hides the keys that expire until `expired_ms`, if there is such a time.
+    /// Hides the keys that have expired by `expired_ms`, if it is set.
     pub(super) fn over(store: Arc<dyn Store>, expired_ms: Option<u64>) -> Arc<dyn Store> {
         match expired_ms {
             Some(expired_ms) => Arc::new(Unexpired { store, expired_ms }),

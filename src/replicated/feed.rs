@@ -1,9 +1,11 @@
-//! [`Feed`]: the entries that this node has applied, for its watches and views.
+//! [`Feed`]: delivers this node's applied entries to watches and views.
 //!
-//! The history of the map is the Raft log, so watches add no write. Each applied entry goes to the [`Dispatch`]. While a watch exists,
-//! the last entries also stay in memory, for watches that are a little behind. A watch that is further behind reads the log.
+//! The Raft log serves as the map's history, so watches cause no extra writes. Each applied entry goes to the
+//! [`Dispatch`]. While any watch exists, recent entries are also cached for watches that lag slightly, and those
+//! further behind read the log.
 //!
-//! A follower usually learns of a commit with the next entry or heartbeat. While readers wait at one, it asks all nodes to be *prompt*.
+//! A follower normally learns of a commit from the next entry or heartbeat. While it has waiting readers, it asks all
+//! nodes to be *prompt*, that is, to announce and apply each commit immediately.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,11 +25,11 @@ use crate::raft::{Entry, GroupId};
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, run_blocking};
 
-/// The most bytes of entries in memory.
+/// Maximum size of the recent entry cache.
 const RECENT_BYTES_MAX: u64 = 4 << 20;
-/// A watch reads so many bytes of the log at once, or one entry.
+/// Log read size for a lagging watch. At least one entry is always read.
 const READ_BYTES: u64 = 256 << 10;
-/// A node stays prompt for so long after a request. A node with readers repeats that after the pause.
+/// How long a node stays prompt after a request, and how often a node with readers repeats the request.
 const PROMPT_TIME: Duration = Duration::from_secs(3);
 const PROMPT_PAUSE: Duration = Duration::from_millis(500);
 
@@ -38,7 +40,7 @@ struct Recent {
     bytes: usize,
 }
 
-/// See the module. It outlives the openings of a node.
+/// The stream of applied entries. It survives when the node is reopened.
 #[derive(Default)]
 pub(super) struct Feed<P: Platform> {
     applied: AtomicU64,
@@ -152,8 +154,8 @@ pub(super) struct Promptness {
 }
 
 impl<P: Platform> MapNode<P> {
-    /// Begins to read applied entries from `index` on; there are none if the log has dropped them. The call fails as closed if this
-    /// opening ends first.
+    /// Starts reading applied entries from `index`, yielding `None` if the log has dropped them. Fails with a closed
+    /// error if the node closes first.
     pub(super) fn read_log(self: &Arc<Self>, index: u64) -> Call<Option<Vec<Entry>>, P> {
         let (promise, call) = Call::or_else(Error::closed);
         let node = self.clone();

@@ -1,9 +1,9 @@
-//! Formats of a replicated map: the calls that a node sends to the leader, their answers, and the keys of its group.
+//! Wire and storage formats for a replicated map: requests to the leader, replies, and the group's key layout.
 //!
-//! Numbers are little-endian. A `slice` has its length in front, as a varint. A `maybe` is 0, or 1 and a slice.
+//! Integers are little-endian. A `slice` has a varint length prefix. A `maybe` is either 0, or 1 followed by a slice.
 //!
-//! An [`Attempt`] is the body of an ASK frame: its number (8), the session (8; 0 for reads), the number of the first call (8), and then
-//! each [`Request`] with its kind (1) in front:
+//! An [`Attempt`] is the body of an ASK frame: the attempt number (8), the session (8; 0 for reads), the first call's
+//! sequence number (8), and then each [`Request`] prefixed with its kind (1):
 //!
 //! | kind | request | fields |
 //! |---|---|---|
@@ -13,60 +13,60 @@
 //! | 4 | command | slice: name; maybe: key of `call_once`; slice: argument |
 //! | 5 | get | slice: key |
 //! | 6 | index of a current view | |
-//! | 7 | write with keys that expire | as 2. Each value has its time to live (8) in front, or [`NEVER`] |
+//! | 7 | write with TTLs | like 2, with each value prefixed by its TTL (8) or [`NEVER`] |
 //!
-//! An ASK frame without a body says that readers wait at the sender. This frame, request 7 and [`Verdict::Queued`] go only to nodes of
-//! [`VERSION_WITH_EXPIRY`].
+//! An empty ASK frame signals that the sender has waiting readers. That frame, request 7 and [`Verdict::Queued`] are
+//! only sent to nodes that support [`VERSION_WITH_EXPIRY`].
 //!
-//! Nodes of 0.2.0 also send each other the calls below. A `revision` is a cluster (8), an index (8) and a number of writes (4).
+//! Release 0.2.0 adds the calls below. A `revision` is a cluster ID (8), an index (8) and a write count (4).
 //!
-//! A command with the name `ff`, which no text has, carries an [`Operation`] as its argument:
+//! A command whose name is the byte `ff`, which is not valid UTF-8, carries an [`Operation`] as its argument:
 //!
 //! | kind | operation | fields | reply |
 //! |---|---|---|---|
-//! | 1 | transaction | lease (8; 0 for none), varint: number of checks, the checks, two slices: writes as in request 7 | whether the checks hold (1), revision |
-//! | 2 | grant | time to live (8), maybe: name of a lock, slice: value, only if the lock is free (1) | a [`Granted`]; empty if it is not free |
+//! | 1 | transaction | lease (8; 0 for none), varint count, checks, two slices as in request 7 | success (1), revision |
+//! | 2 | grant | TTL (8), maybe: lock name, slice: value, only if free (1) | a [`Granted`]; empty if the lock is held |
 //! | 3 | revoke | lease (8) | |
 //!
-//! A [`Check`] is: negated (1), slice: key, and 1 exists; 2 and a slice: value; 3 created at, 4 modified at or 5 unchanged since, and a
-//! revision; or 6 and a lease (8) that lasts.
+//! A [`Check`] is a negation flag (1), the key as a slice, and a predicate: 1 exists; 2 equals, with the value as a
+//! slice; 3 created at, 4 modified at or 5 unchanged since, with a revision; or 6 lease is live, with the lease (8).
 //!
 //! | first byte of a get's key | [`Lookup`] | reply |
 //! |---|---|---|
-//! | `k` | the value | it |
+//! | `k` | the value | the value |
 //! | `v` | the value with its revisions | slice: its [`KeyVersion`]; the value |
 //! | `w` | renewal of the leases (8 each) that follow | those of them that have ended (8 each) |
 //!
-//! The reply to request 6 is an index (8). A time (8) follows if the view has to hide the keys that expire until then.
+//! The reply to request 6 is an index (8), followed by a time (8) if the view must hide keys that have expired by then.
 //!
-//! An [`Answer`] is the body of a TOLD frame: the number of the attempt (8), its [`Verdict`] (1), and each [`Reply`] as a slice. A reply
-//! is empty, or 1 and a value, or 2, the kind of an error (1) and its text.
+//! An [`Answer`] is the body of a TOLD frame: the number of the attempt (8), its [`Verdict`] (1), and each [`Reply`] as
+//! a slice. A reply is empty, or 1 and a value, or 2, the kind of an error (1) and its text.
 //!
-//! | key of the group | value |
+//! | store key | value |
 //! |---|---|
-//! | `k`, a key of the user | its value |
+//! | `k`, user key | its value |
 //! | `n` | the number of the last session (8) |
-//! | `s`, session (8) | its last executed call (8), the time of that (8); the first call whose reply is stored (8), if there is one |
+//! | `s`, session (8) | its last executed call (8), that call's time (8), and any first call with a stored reply (8) |
 //! | `h`, node (8) | the session of that node's handle (8), the number of the attempt that has begun it (8) |
-//! | `r`, session (8), the number of a call modulo 256 (1) | the number of that call (8), its reply. An empty reply has no key |
+//! | `r`, session (8), call number modulo 256 (1) | the call number (8) and its reply. Empty replies are not stored |
 //! | `o`, the key of a `call_once` | its reply |
 //! | `t`, time (8), the key of a `call_once` | empty |
 //! | `c` | the time of the cluster at the last write (8) |
-//! | `d`, a key of the user | its deadline (8), a hash of its value (8) |
-//! | `e`, deadline (8), a key of the user | empty. It counts only while `d` has the same deadline |
-//! | `p`, a key of the user | its deadline (8), if that was set while the clocks were in dispute |
+//! | `d`, user key | its deadline (8), a hash of its value (8) |
+//! | `e`, deadline (8), user key | empty. Valid only while `d` has the same deadline |
+//! | `p`, user key | its deadline (8), if it was set during a clock dispute |
 //! | `u` | the revision since which the map records revisions |
 //! | `ul` | the number of the last lease (8) |
-//! | `v`, a key of the user | its [`KeyVersion`]: cluster (8); varints: lease, index and writes of the creation, those of the last change |
+//! | `v`, user key | [`KeyVersion`]: cluster (8); varints: lease, then index and writes at creation and at last change |
 //! | `w`, lease (8) | its time to live (8); 0 while its keys are being removed |
-//! | `x`, lease (8), a key of the group | empty: the key is attached. For a key of the user it counts only while `v` has the same lease |
+//! | `x`, lease (8), store key | empty: the key is attached. For a user key, valid only while `v` has the same lease |
 //! | `y`, slice: name of a lock, lease (8) | the value of that holder or waiter |
-//! | `z`, lease (8) | the time (8) for which earlier leaders have had no renewal |
+//! | `z`, lease (8) | how long (8) earlier leaders went without a renewal |
 //!
 //! The keys from `u` on need release 0.2.0. Earlier releases ignore `p`.
 //!
-//! Numbers in keys are big-endian. Times are milliseconds since 1970. In an entry, the delete of a key directly after that of its `e` or
-//! its `x` is an expiry.
+//! Integers in keys are big-endian, and times are milliseconds since 1970. Within an entry, deleting a key immediately
+//! after its `e` or `x` record denotes an expiry.
 //!
 //! Example: attempt 1 with a get of `a` is `0100000000000000 0000000000000000 0000000000000000 05 02 6b61`.
 
@@ -76,10 +76,10 @@ use crate::base::hash::hash64;
 use crate::base::release::{Need, Release};
 use crate::base::{Error, ErrorKind};
 
-/// The most calls of an attempt. A session keeps the replies to so many.
+/// Maximum number of calls per attempt, and of replies retained per session.
 pub const CALLS_MAX: usize = 256;
 
-/// The keys of the user: the first one, and the one behind the last.
+/// The half-open range of user keys.
 pub const USER_KEYS: (&[u8], &[u8]) = (b"k", b"l");
 /// The keys of the sessions.
 pub const SESSION_KEYS: (&[u8], &[u8]) = (b"s", b"t");
@@ -137,7 +137,7 @@ mod predicate_kind {
 const REPLY_VALUE: u8 = 1;
 const REPLY_ERROR: u8 = 2;
 
-/// The numbers that no session and no lease has.
+/// Sentinel IDs for no session and no lease.
 pub(super) const NO_SESSION: u64 = 0;
 pub(super) const NO_LEASE: u64 = 0;
 /// The stored time to live of a lease whose keys are being removed.
@@ -147,9 +147,9 @@ pub(super) const TTL_OF_ENDED: u64 = 0;
 pub const NEVER: u64 = u64::MAX;
 /// The first version of the protocol whose leaders let keys expire.
 pub const VERSION_WITH_EXPIRY: u32 = EXPIRY.release.protocol();
-/// The need of a map with deadlines. An earlier leader would let no key expire.
+/// The feature required by a map with TTLs. An older leader would never expire keys.
 pub(super) const EXPIRY: Need<'static> = Need { release: Release::V0_1_1, feature: "keys-that-expire" };
-/// The need of a map with revisions of keys, leases or locks. An earlier leader would keep none of them up to date.
+/// The feature required by a map with key revisions, leases or locks. An older leader would not maintain them.
 pub(super) const LEASES: Need<'static> = Need { release: Release::V0_2_0, feature: "leases-and-revisions" };
 
 /// Returns the error for bytes that this version cannot read.
@@ -157,7 +157,7 @@ pub(super) fn malformed(what: &str) -> Error {
     Error::invalid_argument(format_args!("{what} is not understood: a later version has written it"))
 }
 
-/// Returns the key of the deadline for a [`user_key`], or the end of the deadlines for that of the user's keys.
+/// Maps a [`user_key`] to its deadline key, and the end of the user key range to the end of the deadline range.
 pub(super) fn deadline_key(key: &[u8]) -> Vec<u8> {
     match key.strip_prefix(USER_KEYS.0) {
         Some(key) => [DEADLINE_KEYS.0, key].concat(),
@@ -175,7 +175,7 @@ pub(super) fn schedule_key(deadline_ms: u64, key: &[u8]) -> Vec<u8> {
     [SCHEDULE_KEYS.0, &deadline_ms.to_be_bytes(), without_prefix(key)].concat()
 }
 
-/// Reads the deadline and the key of the user from a [`schedule_key`].
+/// Decodes the deadline and user key from a [`schedule_key`].
 pub(super) fn scheduled(key: &[u8]) -> Option<(u64, &[u8])> {
     let (deadline, key) = key.strip_prefix(SCHEDULE_KEYS.0)?.split_first_chunk()?;
     Some((u64::from_be_bytes(*deadline), key))
@@ -191,7 +191,7 @@ pub(super) fn without_prefix(key: &[u8]) -> &[u8] {
     key.get(1..).unwrap_or_default()
 }
 
-/// Returns the key of the version for a [`user_key`], or the end of the versions for that of the user's keys.
+/// Maps a [`user_key`] to its version key, and the end of the user key range to the end of the version range.
 pub(super) fn version_key(key: &[u8]) -> Vec<u8> {
     match key.strip_prefix(USER_KEYS.0) {
         Some(key) => [VERSION_KEYS.0, key].concat(),
@@ -246,7 +246,7 @@ pub(super) fn successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
-/// Returns the key of the group for a key of the user.
+/// Returns the store key for a user key.
 pub fn user_key(key: &[u8]) -> Vec<u8> {
     [USER_KEYS.0, key].concat()
 }
@@ -338,7 +338,7 @@ impl SessionRecord {
     }
 }
 
-/// A call as the leader gets it. Keys of the user have their prefix.
+/// A call as the leader receives it. User keys include their prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request<'a> {
     /// Begins a session. The reply has its number.
@@ -347,7 +347,7 @@ pub enum Request<'a> {
     Write(&'a [u8]),
     /// Compares and sets. The reply is empty if the value was `old`.
     Swap { key: &'a [u8], old: Option<&'a [u8]>, new: Option<&'a [u8]> },
-    /// Runs a command of the user.
+    /// Runs a user-defined command.
     Command { name: &'a [u8], once: Option<&'a [u8]>, argument: &'a [u8] },
     /// Reads a key. The reply is empty if there is none.
     Get(&'a [u8]),
@@ -432,7 +432,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Returns whether it runs a command of the user.
+    /// Returns whether it runs a user-defined command.
     pub(super) fn is_user_command(self) -> bool {
         matches!(self, Request::Command { name, .. } if name != OPERATION)
     }
@@ -538,16 +538,16 @@ impl Lookup {
 /// The revisions and the lease of a key. Both revisions are of one cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyVersion {
-    /// The place after the put that has created the key.
+    /// The revision of the put that created the key.
     pub created: Revision,
-    /// The place after its last put.
+    /// The revision of its last put.
     pub modified: Revision,
     /// Its lease, 0 for none.
     pub lease: u64,
 }
 
 impl KeyVersion {
-    /// The most bytes of the stored value: the cluster, and the varints of the lease and of two places.
+    /// Maximum encoded size: the cluster ID, plus varints for the lease and two revisions.
     pub(super) const BYTES_MAX: usize = 8 + 10 + 2 * (10 + 5);
 
     /// Returns the stored value.
@@ -586,7 +586,7 @@ impl KeyVersion {
     }
 }
 
-/// The question of a [`Check`].
+/// The predicate that a [`Check`] tests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Predicate<B> {
@@ -607,11 +607,11 @@ pub enum Predicate<B> {
 /// A condition of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check<B> {
-    /// Whether it holds if the predicate does not.
+    /// Whether the predicate is negated.
     pub is_negated: bool,
     /// A [`user_key`].
     pub key: B,
-    /// Its question.
+    /// The predicate to test.
     pub predicate: Predicate<B>,
 }
 
@@ -661,9 +661,9 @@ fn take_check<'a>(from: &mut Decoder<'a>) -> Option<Check<&'a [u8]>> {
 pub struct LeaseOrder<B> {
     /// Its time to live.
     pub ttl_ms: u64,
-    /// The lock in whose queue it gets the last place.
+    /// The lock whose queue the lease joins.
     pub lock: Option<B>,
-    /// The value of that place.
+    /// The value of its queue entry.
     pub value: B,
     /// Whether it is granted only if that queue is empty.
     pub only_if_free: bool,
@@ -673,7 +673,7 @@ pub struct LeaseOrder<B> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Operation<B> {
-    /// Applies the writes `then` if all checks hold, and else the others. Their puts attach to `lease`, unless that is 0.
+    /// Applies `then` if all checks hold, and `otherwise` if not. Puts are attached to `lease` unless it is 0.
     Transaction { lease: u64, checks: Vec<Check<B>>, then: B, otherwise: B },
     /// Grants a lease.
     Grant(LeaseOrder<B>),
@@ -762,16 +762,16 @@ impl Granted {
     }
 }
 
-/// Calls with consecutive numbers, as a node sends them to the leader once.
+/// A batch of consecutively numbered calls, sent to the leader in one message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attempt<'a> {
-    /// Tells its answer from those to other attempts.
+    /// Matches the answer to this attempt.
     pub number: u64,
     /// The session; 0 for reads, and for the request that begins one.
     pub session: u64,
     /// The number of the first call in that session.
     pub first_call: u64,
-    /// One call at least. They are all reads, or one that begins a session, or all writes.
+    /// At least one call: all reads, all writes, or a single request to start a session.
     pub requests: Vec<Request<'a>>,
 }
 
@@ -812,7 +812,7 @@ impl Attempt<'_> {
 /// The outcome of a call: nothing, a value, or an error.
 pub type Reply = Result<Option<Vec<u8>>, Error>;
 
-/// The kinds of errors that travel, by their codes. Any other arrives as the first.
+/// The error kinds that have a wire code, indexed by code. Any other kind is sent as the first.
 const KINDS: [ErrorKind; 7] = [
     ErrorKind::Io,
     ErrorKind::InvalidArgument,
@@ -853,12 +853,13 @@ pub fn decode_reply(bytes: &[u8]) -> Option<Reply> {
     }
 }
 
-/// The fate of an attempt.
+/// The outcome of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The first calls have their replies. The attempt has executed no other.
+    /// A prefix of the calls was executed and has replies. The rest were not executed.
     Done = 0,
-    /// The same, but the last reply is a refusal that the session has not recorded. Another attempt may still execute that call.
+    /// Like `Done`, but the last reply is a refusal that the session did not record, so another attempt may still
+    /// execute that call.
     Refused = 1,
     /// The receiver does not lead, and has executed nothing.
     NotLeader = 2,
@@ -875,7 +876,7 @@ pub enum Verdict {
 pub struct Answer {
     /// The number of the attempt.
     pub attempt: u64,
-    /// Its fate.
+    /// The attempt's outcome.
     pub verdict: Verdict,
     /// The replies to its first calls, each as [`encode_reply`] returns it.
     pub replies: Vec<Vec<u8>>,

@@ -1,21 +1,23 @@
-//! [`Allowance`]: the writes that a leader stages while the disk is full.
+//! [`Allowance`]: decides which writes a leader admits while the disk is full.
 //!
-//! The log then has little space left, and an entry that does not fit ends the leadership. So that space is for writes that free more. Short
-//! range deletes always pass. Other batches that delete share a part of it. The engine frees a full disk only for range deletes, so their
-//! deletes become ranges of one key. That begins when a flush fails, although the log may have space for long.
+//! The log has little space left at that point, and an entry that does not fit makes the leader step down, so the space
+//! is reserved for writes that free more. Small range deletes are always admitted, and other batches with deletes share
+//! a budget. On a full disk the engine only reclaims space for range deletes, so point deletes are rewritten as
+//! single-key ranges. Rewriting starts as soon as a flush fails, even if the log still has plenty of space.
 
 use super::format::{USER_KEYS, is_reply_key, successor};
 use crate::base::Result;
 use crate::base::key::ValueKind;
 use crate::lsm::WriteBatch;
 
-/// The allowance is this part of the log's size, within these limits. The log has more space left, even after a restart.
+/// The budget is the log size divided by this, clamped to these limits. The log has more than that left, even after a
+/// restart.
 const LOG_PART: u64 = 1024;
 const BYTES_MIN: u64 = 4 << 10;
 const BYTES_MAX: u64 = 32 << 10;
 /// The longest batch whose deletes become ranges while the log has space.
 const RANGES_BYTES_MAX: usize = 1 << 20;
-/// The bytes that an entry needs in the log beside its writes.
+/// Per-entry overhead in the log.
 const ENTRY_BYTES: u64 = 192;
 
 /// The bytes that were spent since the disk became full.
@@ -60,8 +62,8 @@ impl RangedBatch {
 }
 
 impl Allowance {
-    /// Returns the batch to stage for `batch`, or the error of `room`. The batch will grow by `late_bytes`. The disk `is_tight` while
-    /// flushes fail.
+    /// Returns the batch to stage for `batch`, or the error of `room`. The batch will grow by `late_bytes`. The disk
+    /// `is_tight` while flushes fail.
     pub(super) fn admit(
         &mut self,
         batch: WriteBatch,

@@ -1,10 +1,11 @@
-//! [`LeaseKeeper`]: renews the leases of a handle, many in one message. It outlives the openings of a node.
+//! [`LeaseKeeper`]: renews a handle's leases in batches. It survives when the node is reopened.
 //!
-//! A lease is renewed after a third of its time, and at once when the leader changes. No renewal waits for the answer to an earlier one.
+//! A lease is renewed after a third of its TTL, and immediately when the leader changes. Renewals do not wait for
+//! replies to earlier ones.
 //!
-//! **Invariant:** a lease counts as valid for nine tenths of its time, from the moment at which an acknowledged renewal was *sent*. The
-//! leader counts from its arrival. So the holder doubts a lease before the leader ends it, unless their clocks' rates differ by a tenth.
-//! **Tripped by** `replicated_holder_trusts_too_long`.
+//! **Invariant:** the holder treats a lease as valid for nine tenths of its TTL, measured from when an acknowledged
+//! renewal was *sent*. The leader measures from its arrival, so the holder stops trusting a lease before the leader
+//! expires it, unless their clock rates differ by a tenth. **Tripped by** `replicated_holder_trusts_too_long`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -20,14 +21,14 @@ use crate::planted;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, sleep};
 
-/// The holder leaves this part of the time to live for clocks that differ, and for stopping its work.
+/// Divisor of the TTL that gives the holder's safety margin, which covers clock drift and stopping its work.
 const MARGIN_PART: u32 = 10;
-/// A renewal is due after this part of the time to live. It is sent earlier by up to the second part, so that leases share messages.
+/// Divisors of the TTL that give the renewal period, and how early a renewal may be sent in order to share a message.
 const PERIOD_PART: u32 = 3;
 const GRID_PART: u32 = 12;
 /// The pause before a refused renewal is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(30);
-/// The most leases of one message, and the most messages whose answers are awaited.
+/// Maximum leases per message, and maximum messages in flight.
 const MESSAGE_LEASES_MAX: usize = 4096;
 const MESSAGES_MAX: usize = 1024;
 
@@ -35,7 +36,7 @@ const MESSAGES_MAX: usize = 1024;
 pub(super) struct Tenure<P: Platform> {
     pub(super) lease: u64,
     pub(super) ttl: Duration,
-    /// A reading of [`Env::uptime`](crate::env::Env::uptime), which goes on while the machine is suspended.
+    /// A reading of [`Env::uptime`](crate::env::Env::uptime), which keeps running while the machine is suspended.
     valid_until: AtomicU64,
     has_ended: AtomicBool,
     /// Announces renewals and the end.
@@ -117,7 +118,7 @@ fn renewal_after(now: Mono, ttl: Duration) -> Mono {
     Mono(due.0 - due.0 % grid_nanos)
 }
 
-/// The way to the leader. When it changes, renewals under way may be lost.
+/// The route to the leader. In-flight renewals may be lost when it changes.
 #[derive(Clone, Copy, PartialEq)]
 struct LeaderRoute {
     leader: NodeId,
@@ -130,7 +131,7 @@ fn route_of<P: Platform>(shared: &Shared<P>) -> Option<LeaderRoute> {
     Some(LeaderRoute { leader, term: node.membership.node.term(GROUP), connection: node.connection(leader) })
 }
 
-/// See the module.
+/// Tracks a handle's leases and schedules their renewals.
 #[derive(Default)]
 pub(super) struct LeaseKeeper<P: Platform> {
     kept: Mutex<P, KeptLeases<P>>,
@@ -173,7 +174,7 @@ impl<P: Platform> LeaseKeeper<P> {
         tenure
     }
 
-    /// Renews a lease no more. Returns false if it had ended.
+    /// Stops renewing a lease. Returns false if it had already ended.
     pub(super) fn release(&self, lease: u64) -> bool {
         let removed = self.kept.lock().remove(lease);
         let Some(tenure) = removed else { return false };

@@ -1,15 +1,17 @@
-//! [`Leader`]: executes the calls of an attempt on the store, each call once.
+//! [`Leader`]: executes an attempt's calls against the store, exactly once each.
 //!
-//! A handle numbers its writes within a session, which the leader has given it. The leader records the number and the reply of a call in
-//! the batch of its writes. So a repeated call gets the recorded reply, from this leader or a later one.
+//! A handle numbers its writes within a session assigned by the leader. The leader stores each call's number and reply
+//! in the same batch as its writes, so a retried call gets the stored reply from this leader or any later one.
 //!
-//! An attempt that begins with a new call shows that the handle has all earlier replies, so these are deleted. A node has one handle, so
-//! its new session ends its previous one. The map thus stores the replies of one answer for each node.
+//! An attempt that starts with a new call acknowledges all earlier replies, which are then deleted. A node has only one
+//! handle, so a new session replaces its previous one. The map therefore stores one answer's worth of replies per node.
 //!
-//! Sessions and the keys of `call_once` expire by replicated writes. A call of an expired session is never executed. The leader gives the
-//! numbers of sessions, since it could not tell a number that a handle has drawn from one that has expired.
+//! Sessions and `call_once` keys expire through replicated writes, and a call from an expired session is never
+//! executed. The leader assigns session IDs because it could not distinguish a new client-chosen ID from an expired
+//! one.
 //!
-//! **Invariant:** a call takes effect once, and after the earlier calls of its session. **Tripped by** `replicated_session_not_recorded`.
+//! **Invariant:** a call takes effect only once, and after all earlier calls in its session. **Tripped by**
+//! `replicated_session_not_recorded`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,14 +35,15 @@ use crate::planted;
 use crate::raft::{LeaderTerm, not_leader};
 use crate::runtime::Platform;
 
-/// The longest reply of a command.
+/// Maximum size of a command's reply.
 const REPLY_BYTES_MAX: usize = 8 << 20;
-/// An answer takes no further reply beyond so many bytes, or after so much time. Then the other nodes have their turn.
+/// Maximum size of a response batch, and maximum time spent on it before other nodes get a turn.
 const ANSWER_BYTES: usize = 8 << 20;
 const TURN: Duration = Duration::from_millis(50);
-/// After a stuck command, the next one waits so long for the hand-over to begin. It might get stuck too, and prevent that.
+/// After a stuck command, the next one waits this long for the leadership transfer to start, because it could get stuck
+/// too and block the transfer.
 const HAND_OVER_TIME: Duration = Duration::from_millis(500);
-/// The time to live of a put begins anew if its reply is later than this.
+/// A put's TTL restarts if its reply is delayed by more than this.
 const LATE_REPLY_MS: u64 = 500;
 /// The bytes of the stored reply to an operation, beside its revision.
 const OPERATION_REPLY_BYTES: usize = 64;
@@ -60,7 +63,7 @@ struct OpenSession {
 #[derive(PartialEq)]
 enum Admission {
     Now,
-    /// The turn has gone to other work. The node sends the call again at once.
+    /// The turn was spent on other work. The node retries immediately.
     NextTurn,
     /// The node sends it again after a pause.
     AfterPause,
@@ -70,7 +73,7 @@ enum Admission {
 #[derive(Clone, Copy)]
 struct CallContext {
     now_ms: u64,
-    /// The store still has keys that have expired until this time.
+    /// Keys that expired by this time are still stored and must be hidden.
     hidden_ms: Option<u64>,
     recording: Option<Revision>,
 }
@@ -79,7 +82,7 @@ struct CallContext {
 #[derive(Default)]
 struct CallEffect {
     reply: Vec<u8>,
-    /// The reply ends with the revision after so many writes of the batch.
+    /// The reply ends with the revision after this many of the batch's writes.
     revision_after: Option<u32>,
     /// The lease that it grants, with its time to live.
     granted: Option<(u64, Duration)>,
@@ -106,7 +109,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         Term::lock(self.node, &self.store)
     }
 
-    /// Runs `read` on the store without the keys that expire until `hidden_ms`.
+    /// Runs `read` on the store, hiding the keys that have expired by `hidden_ms`.
     fn read_visible<T>(&self, hidden_ms: Option<u64>, read: impl FnOnce(&dyn Store) -> T) -> T {
         match hidden_ms {
             None => read(&self.store),
@@ -114,7 +117,8 @@ impl<'n, P: Platform> Leader<'n, P> {
         }
     }
 
-    /// Executes the first calls of an attempt, and adds their replies. An error concerns the next call, which has had no effect.
+    /// Executes the first calls of an attempt, and adds their replies. An error concerns the next call, which has had
+    /// no effect.
     pub(super) fn execute(&self, from: NodeId, attempt: &Attempt<'_>, replies: &mut Vec<Vec<u8>>) -> Result<Verdict> {
         let Some(mut session) = self.session(attempt.session)? else { return Ok(Verdict::Expired) };
         let is_repeated = attempt.session != NO_SESSION && attempt.first_call <= session.last_call;
@@ -175,7 +179,7 @@ impl<'n, P: Platform> Leader<'n, P> {
             return Ok(Admission::AfterPause);
         }
 
-        // Each attempt pays for one portion, however many keys are due.
+        // Each attempt pays for one expiry batch, however many keys are due.
         term.advance();
         let mut has_expired = false;
         if is_first {
@@ -207,7 +211,7 @@ impl<'n, P: Platform> Leader<'n, P> {
             return Ok(Admission::NextTurn);
         }
 
-        // The views of an earlier release hide no keys, so they wait for the last portion.
+        // Views on older releases cannot hide expired keys, so they wait for the last expiry batch.
         let has_hidden_keys = term.has_due_keys(term.state.time.expired_ms());
         let has_used_turn = has_expired || !is_first;
         if request == Request::Index && has_hidden_keys && has_used_turn && !self.node.has(from, LEASES) {
@@ -323,8 +327,8 @@ impl<'n, P: Platform> Leader<'n, P> {
         Ok(reply)
     }
 
-    /// Lets the keys that a call has put at about `put_ms` live from now on, if that is much later. Its caller has waited through an
-    /// election, and renews them only after the reply.
+    /// Restarts the TTLs of the keys that a call put at about `put_ms`, if that was long ago. The caller has been
+    /// waiting through an election and will only refresh them after the reply.
     fn restart_ttls(&self, entry: &[u8], put_ms: u64) -> Result<()> {
         let mut term = self.term()?;
         term.advance();
@@ -494,7 +498,7 @@ impl<'n, P: Platform> Leader<'n, P> {
                 let reply = encode_reply(Ok(Some(&[succeeded.into()])));
                 return Ok(CallEffect { reply, revision_after: Some(staging.last_write), granted: None });
             }
-            // The admission of a revoke has done its work.
+            // A revoke already did its work during admission.
             (_, Some(_)) => {}
             (Request::Write(entry), None) => staging.write_all(entry, None, NO_LEASE)?,
             (Request::Expiring(entry), None) => staging.write_all(entry, Some(context.now_ms), NO_LEASE)?,
@@ -568,8 +572,8 @@ impl<'n, P: Platform> Leader<'n, P> {
         Ok(encode_reply(Ok(reply)))
     }
 
-    /// Hands over, since the cause of a stuck command may lie in this process. Returns the reply to its call. That is recorded, so that the
-    /// same call does not stop the next leader too.
+    /// Transfers leadership, since the cause of a stuck command may be local to this process. Returns the call's reply,
+    /// which is recorded so that the same call does not also block the next leader.
     fn give_up(&self, name: &str, time: Duration) -> Error {
         let leader = self.node.own_address();
         let what = format!(
@@ -588,7 +592,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         Error::timed_out(what)
     }
 
-    /// Removes some keys whose time or lease is over. Returns the time until the next ones are due.
+    /// Removes some keys whose TTL or lease has expired. Returns the time until more are due.
     pub(super) fn expire_keys(&self) -> Result<Duration> {
         let tended = self.term()?.tend();
         // An error may have come after a write.

@@ -1,4 +1,4 @@
-//! [`Lease`]: the handle of a lease, and the call that grants one.
+//! [`Lease`]: the lease handle and the call that grants a lease.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::runtime::Platform;
 const TTL_MIN: Duration = Duration::from_millis(100);
 const TTL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// The number of a lease. It means the same at every node, and later leases have higher ones.
+/// A cluster-wide lease ID. Later leases have higher IDs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseId(pub u64);
 
@@ -42,9 +42,9 @@ impl fmt::Display for LeaseId {
 ///
 /// When the lease ends, the leader deletes its keys. Dropping the handle revokes it, without waiting.
 ///
-/// | the lease | means |
+/// | The lease | Meaning |
 /// |---|---|
-/// | [is valid](Self::is_valid) | its keys are sure to exist |
+/// | [is valid](Self::is_valid) | its keys are guaranteed to exist |
 /// | is neither | no renewal was acknowledged in time. The node keeps trying, and the lease may become valid again |
 /// | [has ended](Self::has_ended) | it is never valid again. Grant a new one |
 #[must_use = "dropping a lease revokes it"]
@@ -55,17 +55,18 @@ pub struct Lease<P: Platform = StdEnv> {
 }
 
 impl<P: Platform> Lease<P> {
-    /// Returns its number, by which keys attach to it.
+    /// Returns the lease ID, which is used to attach keys.
     pub fn id(&self) -> LeaseId {
         LeaseId(self.tenure.lease)
     }
 
-    /// Returns whether the lease is sure to last at this moment. It reads only the clock, so it is right after a pause of the process too.
+    /// Returns whether the lease is guaranteed to be live right now. It only reads the clock, so it is correct even
+    /// after a process pause.
     pub fn is_valid(&self) -> bool {
         self.tenure.is_valid()
     }
 
-    /// Returns the time for which the lease is sure to last without a further renewal.
+    /// Returns how long the lease is guaranteed to last without another renewal.
     pub fn remaining(&self) -> Duration {
         self.tenure.remaining()
     }
@@ -75,7 +76,8 @@ impl<P: Platform> Lease<P> {
         self.tenure.has_ended()
     }
 
-    /// Waits until the lease is not [valid](Self::is_valid). That is a tenth of its time before any leader can end it.
+    /// Waits until the lease is no longer [valid](Self::is_valid), which happens a tenth of its TTL before any leader
+    /// can expire it.
     pub fn lost(&self) -> Wait<'static, (), P> {
         let shared = self.calls.shared.clone();
         let tenure = self.tenure.clone();
@@ -99,7 +101,7 @@ impl<P: Platform> Lease<P> {
     /// Revokes the lease, and blocks until its keys are deleted.
     ///
     /// # Errors
-    /// Those [of all calls](super::Replicated#errors-of-all-calls). The lease then expires by itself.
+    /// Any of the [common errors](super::Replicated#errors-of-all-calls). The lease then expires on its own.
     pub fn close(self) -> Result<()> {
         self.close_async().wait()
     }
@@ -121,7 +123,8 @@ impl<P: Platform> Lease<P> {
         !self.has_ended()
     }
 
-    /// Returns the lease once it is valid. It is not at first if its grant has waited long, such as for an election.
+    /// Returns the lease once it is valid, which it is not initially if the grant was delayed, for example by an
+    /// election.
     pub(super) async fn when_valid(self) -> Result<Lease<P>> {
         let shared = &self.calls.shared;
         let time = shared.cluster.timeout;
@@ -184,8 +187,8 @@ fn grant_request(ttl: Duration, lock: Option<&LockOrder>) -> Result<Vec<u8>> {
     Ok(Operation::Grant(order).request())
 }
 
-/// Begins the grant of a lease. The outcome is none if the lock is not free. The lease is renewed from the reply on, and revoked if nobody
-/// takes the outcome.
+/// Starts granting a lease, yielding `None` if the lock is not free. Renewals start when the reply arrives, and the
+/// lease is revoked if nobody takes the result.
 pub(super) fn begin_grant<P: Platform>(
     calls: &AsyncReplicated<P>,
     ttl: Duration,
@@ -200,7 +203,8 @@ pub(super) fn begin_grant<P: Platform>(
         Ok(Some(NewLease { lease: Lease { calls: patient, tenure }, granted, revision }))
     };
 
-    // The call outlives a caller that gives up. Only its reply names the lease, which would otherwise block its lock until it expires.
+    // The call outlives a caller that gives up. Only its reply names the lease, which would otherwise block its lock
+    // until it expires.
     let request = grant_request(ttl, lock);
     let mut call = CancelOnDrop(calls.with_timeout(THROUGH_OUTAGES).begin_write(request, keep));
     let shared = calls.shared.clone();

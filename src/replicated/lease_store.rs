@@ -1,10 +1,11 @@
-//! Leases and the queues of locks in the leader's store: their grants, their removal in portions, and their load by a new leader.
+//! Leader-side storage for leases and lock queues: granting, batched removal, and loading after an election.
 //!
-//! The number of a lease is higher than all earlier ones, and not below the time in microseconds. So numbers also grow after a backup was
-//! restored. A lock is a queue of leases in the order of their numbers, and the first one holds it. Its number is the fencing token.
+//! A lease ID is higher than all earlier ones and at least the current time in microseconds, so IDs keep increasing
+//! even after a backup is restored. A lock is a queue of leases ordered by ID. The first lease holds the lock, and its
+//! ID is the fencing token.
 //!
-//! **Invariant:** the place of a lease in a queue is removed last, in one batch with the lease. So the next holder sees none of its keys.
-//! **Checked by** `a_lease_takes_all_its_keys_and_no_other` and `sim/src/check/replicated.rs`.
+//! **Invariant:** a lease's queue entry is removed last, in the same batch as the lease, so the next holder sees none
+//! of its keys. **Checked by** `a_lease_takes_all_its_keys_and_no_other` and `sim/src/check/replicated.rs`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use crate::env::Env;
 use crate::lsm::WriteBatch;
 use crate::planted;
 
-/// The most locks whose holders a leader remembers.
+/// Maximum number of locks whose holders the leader caches.
 const HOLDERS_MAX: usize = 4096;
 
 /// Reads the numbers that a range of keys has for its leases.
@@ -63,7 +64,7 @@ pub(super) fn queued(store: &dyn Store, name: &[u8], (from, to): (u64, u64), is_
     Ok(walk.key().and_then(format::lease_of))
 }
 
-/// The holders of locks when they were last asked for. A search begins there, and so passes the tombstone of each holder once.
+/// The last known holder of each lock. Searches start there, so each holder's tombstone is scanned only once.
 #[derive(Default)]
 pub(super) struct LastHolders(BTreeMap<Vec<u8>, u64>);
 
@@ -109,7 +110,8 @@ impl LastHolders {
     }
 }
 
-/// Adds the removal of an ended lease to `batch`, until that has `bytes_max`. Returns the attachment at which the next portion goes on.
+/// Adds deletes for an ended lease until `batch` reaches `bytes_max`. Returns the attachment at which the next batch
+/// resumes.
 pub(super) fn remove_lease(
     store: &dyn Store,
     ended: &EndedLease,
@@ -120,10 +122,10 @@ pub(super) fn remove_lease(
     let first = ended.resume_at.clone().unwrap_or_else(|| attachment_key(lease, &[]));
     let mut walk = store.walk(&first, &attachment_key(lease + 1, &[]), false)?;
 
-    // The place in a queue sorts after all keys of the user, so it is removed last.
+    // The queue entry sorts after all user keys, so it is removed last.
     while let Some(attachment) = walk.key() {
         if batch.bytes() >= bytes_max {
-            // No further key attaches to it, and the next leader goes on.
+            // Prevent further attachments, and let the next leader resume the removal.
             batch.put(lease_key(lease), numbered(TTL_OF_ENDED, &[]));
             return Ok(Some(attachment.to_vec()));
         }
@@ -154,7 +156,7 @@ pub(super) fn remove_lease(
     Ok(None)
 }
 
-/// Returns the lease of a key of the user, or [`NO_LEASE`].
+/// Returns a user key's lease, or [`NO_LEASE`].
 pub(super) fn attached_lease(store: &dyn Store, key: &[u8]) -> Result<u64> {
     let Some(record) = store.get(&version_key(key))? else { return Ok(NO_LEASE) };
     let version = KeyVersion::decode(&record).ok_or_else(|| malformed("the version of a key"))?;

@@ -1,16 +1,18 @@
-//! [`LeaseTable`]: the leases as one leader measures them, by its monotonic clock. It is plain data.
+//! [`LeaseTable`]: one leader's in-memory lease timers, measured on its monotonic clock.
 //!
-//! A renewal changes only this table. So a new leader knows no renewals, and gives every lease its full time. A leader that has lacked a
-//! majority does the same. It learns of that by *probes*: it asks for a confirmation four times a second, and sees a gap between two.
+//! Renewals only update this table, so a new leader knows nothing about them and gives every lease its full TTL. So
+//! does a leader that temporarily lost its quorum. It detects this with *probes*, leadership confirmations requested
+//! four times a second, by noticing a gap between two of them.
 //!
-//! A lease that nobody renews must end under repeated elections too. So a leader stores the *silence* of the leases that it has not heard
-//! of, at growing intervals. Silences add up over the leaders, and a lease ends when they reach twice its time. A renewal deletes the
-//! stored silence before it is acknowledged.
+//! An abandoned lease must expire even under repeated elections. A leader therefore persists, at increasing intervals,
+//! the *silence* of each lease it has not heard from: the time without a renewal. Silence accumulates across leaders,
+//! and the lease expires when it reaches twice the TTL. A renewal deletes the stored silence before it is acknowledged.
 //!
 //! **Invariants:**
-//! - A lease ends only after a whole time to live without a renewal, which a later probe has confirmed. **Tripped by**
+//! - A lease expires only after a full TTL without a renewal, as confirmed by a later probe. **Tripped by**
 //!   `replicated_lease_not_restarted`.
-//! - It ends after twice that time with leaders, unless it is renewed. **Tripped by** `replicated_silence_forgotten`.
+//! - An unrenewed lease expires once the cluster has had leaders for twice its TTL in total. **Tripped by**
+//!   `replicated_silence_forgotten`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -20,16 +22,16 @@ use crate::env::Mono;
 /// The longest and the shortest pause between two probes.
 const PROBE_PAUSE_MAX: Duration = Duration::from_millis(250);
 const PROBE_PAUSE_MIN: Duration = Duration::from_millis(10);
-/// A leader has lacked a majority if it gets no confirmation for longer.
+/// A longer gap between confirmations means that the leader lost its quorum.
 const GAP_MAX: Duration = Duration::from_millis(750);
 /// The shortest silence that is stored. Holders renew at once when the leader changes.
 const SILENCE_MIN: Duration = Duration::from_millis(50);
-/// The most leases that one probe ends, or whose silence it stores.
+/// Maximum number of leases that one probe expires or stores silence for.
 const PROBE_LEASES_MAX: usize = 4096;
 
 struct Measured {
     ttl: Duration,
-    /// The moment at which it has got its full time, and its silence before that.
+    /// When its TTL was last restarted, and its silence before then.
     since: Mono,
     earlier_silence: Duration,
     /// The moment at which its silence is stored next; none once this leader has heard of it.
@@ -61,11 +63,11 @@ impl Measured {
 pub(super) struct EndedLease {
     pub(super) lease: u64,
     pub(super) has_expired: bool,
-    /// The attachment at which the removal goes on; none before the first portion.
+    /// The attachment at which removal resumes, or `None` before the first batch.
     pub(super) resume_at: Option<Vec<u8>>,
 }
 
-/// See the module.
+/// The current leader's lease deadlines, and the ended leases that await removal.
 #[derive(Default)]
 pub(super) struct LeaseTable {
     leases: BTreeMap<u64, Measured>,
@@ -114,7 +116,7 @@ impl LeaseTable {
         self.insert(lease, measured);
     }
 
-    /// Gives a lease its full time. Returns false if it has ended.
+    /// Restarts a lease's TTL. Returns false if it has ended.
     pub(super) fn renew(&mut self, lease: u64, now: Mono) -> bool {
         self.change(lease, |measured| {
             measured.since = now;
@@ -150,8 +152,8 @@ impl LeaseTable {
         Some((*due).clamp(earliest, latest))
     }
 
-    /// Records that a majority has confirmed the probe of the moment `probed_at`. Ends the leases that were due by then, and returns the
-    /// silences to store.
+    /// Records that a majority has confirmed the probe of the moment `probed_at`. Ends the leases that were due by
+    /// then, and returns the silences to store.
     pub(super) fn confirm(&mut self, probed_at: Mono, now: Mono) -> Vec<(u64, Duration)> {
         if now.since(self.confirmed_at) > GAP_MAX {
             self.restart_all(now);
@@ -181,7 +183,8 @@ impl LeaseTable {
         silences
     }
 
-    /// Gives every lease its full time after a gap. The beginning of the gap counts as silence, so that leases end beside slow disks too.
+    /// Restarts every TTL after a gap. The start of the gap counts as silence, so that leases expire even with slow
+    /// disks.
     fn restart_all(&mut self, now: Mono) {
         let counted_until = self.confirmed_at.after(GAP_MAX);
         for measured in self.leases.values_mut() {
@@ -205,7 +208,8 @@ mod tests {
         Mono(ms * 1_000_000)
     }
 
-    /// Confirms each probe at once, until lease 1 ends or `until_ms` has passed. Returns the last moment, and the last stored silence.
+    /// Confirms each probe at once, until lease 1 ends or `until_ms` has passed. Returns the last moment, and the last
+    /// stored silence.
     fn lead(table: &mut LeaseTable, until_ms: u64) -> (Mono, Option<Duration>) {
         let mut stored = None;
         while let Some(now) = table.probe_at().filter(|now| *now <= at(until_ms)) {

@@ -1,10 +1,10 @@
-//! [`Lock`] and [`Election`]: a queue of leases, whose first one holds the lock or leads.
+//! [`Lock`] and [`Election`], both built on a queue of leases in which the first is the holder or leader.
 //!
-//! The queue lies outside the keys of the user, so no delete takes a lock from its holder. A waiter watches only the place before its own.
-//! When that is gone, it looks for an earlier one in this node's data. No place ever appears before an existing one, so that read needs no
-//! other node.
+//! The queue is stored outside the user key range, so no delete can take a lock from its holder. Each waiter watches
+//! only its predecessor, and when that disappears it looks for an earlier entry in the local replica. A local read is
+//! enough because entries are never inserted before existing ones.
 //!
-//! **Invariant:** at most one handle of a lock counts as held, and tokens grow from holder to holder. **Tripped by**
+//! **Invariant:** at most one handle considers a lock held, and tokens increase from holder to holder. **Tripped by**
 //! `replicated_lock_jumps_queue`.
 
 use std::fmt;
@@ -24,36 +24,38 @@ use crate::runtime::Platform;
 /// The pause before a waiter repeats a call that has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// A lock that this node holds, or the leadership of an [`Election`]; see [`Replicated::lock`](super::Replicated::lock).
+/// A lock that this node holds, or the leadership of an [`Election`]; see
+/// [`Replicated::lock`](super::Replicated::lock).
 ///
 /// It has a [`Lease`] of its own. Dropping the handle releases the lock, without waiting.
 ///
-/// A process may be paused right after it has checked [`is_held`](Self::is_held). So guard writes to the map by [`held`](Self::held),
-/// and let other stores check the [`token`](Self::token).
+/// A process can be paused right after checking [`is_held`](Self::is_held), so guard writes to the map with
+/// [`held`](Self::held), and have external stores check the fencing [`token`](Self::token).
 #[must_use = "dropping a lock releases it"]
 pub struct Lock<P: Platform = StdEnv> {
     lease: Lease<P>,
 }
 
 impl<P: Platform> Lock<P> {
-    /// Returns the fencing token. Each later holder has a higher one, so a store can refuse a token below the highest that it has seen.
+    /// Returns the fencing token. Each later holder has a higher one, so a store can refuse a token below the highest
+    /// that it has seen.
     pub fn token(&self) -> u64 {
         self.lease.id().0
     }
 
     /// Returns whether no other handle can hold the lock at this moment; see [`Lease::is_valid`].
     ///
-    /// It may become true again after an outage. Then nobody else has had the lock meanwhile.
+    /// It can become true again after an outage, in which case nobody else held the lock in between.
     pub fn is_held(&self) -> bool {
         self.lease.is_valid()
     }
 
-    /// Waits until the lock may be lost. That is before another handle can get it.
+    /// Waits until the lock may have been lost, which happens before any other handle can acquire it.
     pub fn lost(&self) -> Wait<'static, (), P> {
         self.lease.lost()
     }
 
-    /// Returns the condition that this handle still holds the lock, for a [`Txn`](super::Txn). It rests on no clock.
+    /// Returns a [`Txn`](super::Txn) condition that this handle still holds the lock. It does not depend on clocks.
     pub fn held(&self) -> Condition {
         Condition::lease(self.lease.id())
     }
@@ -117,7 +119,7 @@ pub(super) fn acquire<P: Platform>(
                 return Ok(Lock { lease: waiter.lease });
             }
 
-            // The place has expired, as during a partition. The waiter takes the last one again.
+            // The queue entry expired, for example during a partition, so rejoin at the back.
             waiter = match begin_grant(&patient, ttl, Some(&order)).await {
                 Ok(waiter) => waiter,
                 Err(error) => {
@@ -129,7 +131,7 @@ pub(super) fn acquire<P: Platform>(
     })
 }
 
-/// Pauses after an error that may pass, and returns any other.
+/// Sleeps after a transient error, and propagates any other.
 async fn pause_after<P: Platform>(calls: &AsyncReplicated<P>, error: Error) -> Result<()> {
     if let Some(failure) = calls.shared.failure() {
         return Err(failure);
@@ -151,7 +153,7 @@ async fn await_turn<P: Platform>(calls: &AsyncReplicated<P>, name: &[u8], waiter
     Ok(waiter.lease.settled().await)
 }
 
-/// Completes when no place before that of the waiter is left.
+/// Completes when the waiter is at the front of the queue.
 async fn await_first_place<P: Platform>(calls: &AsyncReplicated<P>, name: &[u8], waiter: &NewLease<P>) -> Result<()> {
     let earlier = (waiter.granted.first, waiter.granted.lease);
     let mut previous = waiter.granted.previous;
@@ -201,9 +203,11 @@ pub struct Elected {
     pub token: u64,
 }
 
-/// The choice of one leader among the nodes that campaign; see [`Replicated::election`](super::Replicated::election). Cheap to clone.
+/// A leader election among the nodes that campaign; see [`Replicated::election`](super::Replicated::election). Cheap to
+/// clone.
 ///
-/// It is a [`Lock`] of the same name, whose holder shows a value to all nodes. It has nothing to do with the node that leads the map.
+/// It is a [`Lock`] with the same name whose holder publishes a value to all nodes. It is unrelated to the map's Raft
+/// leader.
 ///
 /// ```no_run
 /// # fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
@@ -225,7 +229,8 @@ impl<P: Platform> Election<P> {
         Election { calls, name: name.to_vec() }
     }
 
-    /// Waits until this node leads, after all that have campaigned earlier. Drop or [unlock](Lock::unlock) the result to resign.
+    /// Waits until this node is elected. Candidates win in the order in which they campaigned. Drop or
+    /// [unlock](Lock::unlock) the result to resign.
     ///
     /// # Errors
     /// As [`Replicated::lock`](super::Replicated::lock).
@@ -233,7 +238,7 @@ impl<P: Platform> Election<P> {
         acquire(&self.calls, &self.name, value.as_ref(), ttl)
     }
 
-    /// Reads the present leader. It may not have learned of its turn yet, or may have died within its time to live.
+    /// Returns the current leader, which may not know yet that it was elected, or may have died within the last TTL.
     ///
     /// # Errors
     /// As [`Replicated::snapshot`](super::Replicated::snapshot).
@@ -243,7 +248,7 @@ impl<P: Platform> Election<P> {
         Wait::new(async move { leader_in(&viewing.await?, &name) })
     }
 
-    /// Waits until the leader is another one than `known`, and returns it. `None` stands for no leader.
+    /// Waits until the leader differs from `known`, and returns it. `None` means no leader.
     ///
     /// # Errors
     /// The node has ended, or the [deadline](AsyncReplicated::with_timeout) has passed. It waits through outages.

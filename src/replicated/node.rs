@@ -1,4 +1,4 @@
-//! [`MapNode`]: one opening of a node, and the checks of its directory and options.
+//! [`MapNode`]: an open instance of the node, plus validation of its directory and options.
 
 use crate::cluster::FeatureKeys;
 use std::path::Path;
@@ -36,25 +36,25 @@ use crate::raft::{BASE, GroupId, LeadPin, LeaderTerm};
 use crate::runtime::tasks::{Instant, Latch, sleep};
 use crate::runtime::{Platform, Runtime};
 
-/// The index of the group with the map. The meta group is behind it.
+/// Index of the group that holds the map. The meta group follows it.
 pub(super) const GROUP: usize = 0;
 /// The keys that earlier releases would misread.
 const FEATURES: &[FeatureKeys] = &[
     FeatureKeys { range: DEADLINE_KEYS, need: EXPIRY },
     FeatureKeys { range: (RECORDING, SILENCE_KEYS.1), need: LEASES },
 ];
-/// The pause between two attempts to hand over.
+/// Delay between leadership transfer attempts.
 const HAND_OVER_PAUSE: Duration = Duration::from_millis(50);
-/// An opening waits for the replay of the log, until that makes no progress for so long. It looks after each pause.
+/// Opening waits for log replay until it has made no progress for this long, polling at the given interval.
 const REPLAY_PATIENCE: Duration = Duration::from_secs(2);
 const REPLAY_PAUSE: Duration = Duration::from_millis(10);
 
-/// Returns the directory of the node's files, in the one that the user names. So no database opens them by mistake.
+/// Returns the node's subdirectory within the user's directory, which keeps it from being opened as a plain database.
 pub(super) fn node_dir<P: Platform>(dir: &Path) -> NodeDir<P> {
     NodeDir::new(dir.join("node"))
 }
 
-/// One opening of a node.
+/// An open instance of the node. Reopening creates a new one.
 pub(super) struct MapNode<P: Platform> {
     pub(super) membership: Arc<Membership<P>>,
     pub(super) cluster: Arc<Cluster>,
@@ -64,7 +64,7 @@ pub(super) struct MapNode<P: Platform> {
     reads: Executor<P>,
     pub(super) renewals: Renewals<P>,
     threads: Mutex<P, Vec<P::Join>>,
-    /// The commit index in the log at the opening, and whether that log had entries.
+    /// The log's commit index when the node was opened, and whether the log had entries.
     committed: u64,
     had_entries: bool,
     pub(super) term_state: Mutex<P, TermState>,
@@ -235,7 +235,7 @@ impl<P: Platform> MapNode<P> {
         Ok(())
     }
 
-    /// Hands the leadership over, and closes data and connections.
+    /// Transfers leadership, then closes the storage and connections.
     pub(super) async fn stop(&self) -> Result<()> {
         self.membership.leave().await;
 
@@ -258,7 +258,7 @@ impl<P: Platform> MapNode<P> {
             && !self.membership.is_replaced()
     }
 
-    /// Returns why the node cannot go on, not even by joining anew.
+    /// Returns the fatal error, if the node cannot continue even by rejoining.
     pub(super) fn failure(&self) -> Option<Error> {
         let membership = &self.membership;
         if membership.is_replaced() {
@@ -282,7 +282,7 @@ impl<P: Platform> MapNode<P> {
         if writes { &self.writes } else { &self.reads }
     }
 
-    /// Lets the thread of the writes look for keys to remove.
+    /// Wakes the write thread to look for keys to remove.
     pub(super) fn wake_writes(&self) {
         self.writes.wake();
     }
@@ -291,19 +291,20 @@ impl<P: Platform> MapNode<P> {
         self.membership.links.members().len() == 1
     }
 
-    /// Starts a task that ends with this opening.
+    /// Spawns a task that ends when this instance closes.
     pub(super) fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         self.runtime.enter(|| self.membership.links.spawn(name, task));
     }
 
-    /// Returns the leadership under which this node executes calls. It executes none before all first nodes have taken part.
+    /// Pins the term in which this node executes calls. It executes none until all initial nodes have formed the
+    /// cluster.
     pub(super) fn pin_lead(&self) -> Option<(LeaderTerm, LeadPin)> {
         let pinned = self.membership.pin_lead(GROUP)?;
         let has_formed = self.membership.links.cluster() != 0;
         has_formed.then_some(pinned)
     }
 
-    /// Returns whether `error` is damage that the next leader does not have. The call is then repeated there.
+    /// Returns whether `error` is corruption that the next leader will not have, so that the call can be retried there.
     pub(super) fn passes_on(&self, error: &Error) -> bool {
         error.is_repairable() && self.membership.has_healthy_peer()
     }
@@ -314,7 +315,8 @@ impl<P: Platform> MapNode<P> {
         applied
     }
 
-    /// Returns the data that this node has applied. Fails while the node has no copy of the map, or less than before its restart.
+    /// Returns the data that this node has applied. Fails while the node has no copy of the map, or less than before
+    /// its restart.
     pub(super) fn view(&self) -> Result<View> {
         let node = &self.membership.node;
         let is_new = node.is_recovering(GROUP) && !self.is_alone();
@@ -339,7 +341,7 @@ impl<P: Platform> MapNode<P> {
         own.min(self.membership.links.last_version(node).unwrap_or(own))
     }
 
-    /// Returns whether both this node and another one have a feature, and do not pose as a release without it.
+    /// Returns whether this node and a peer both support a feature at the protocol versions they advertise.
     pub(super) fn has(&self, node: NodeId, need: Need<'_>) -> bool {
         self.protocol_with(node) >= need.release.protocol()
     }
@@ -382,7 +384,7 @@ impl<P: Platform> MapNode<P> {
         Ok(())
     }
 
-    /// Prepares the write of a feature's data: checks that all nodes have the feature, and marks the directory.
+    /// Prepares to write a feature's data by checking that all nodes support it and adding its format marker.
     pub(super) fn admit(&self, need: Need<'_>) -> Result<()> {
         self.check_all_have(need)?;
         self.membership.node.engine().require(need)
@@ -432,7 +434,7 @@ fn words_for(need: Need<'_>) -> &'static str {
     if need == EXPIRY { "keys that expire" } else { "leases and revisions of keys" }
 }
 
-/// Returns the options of a node's engine, for all its openings. Refuses those that a node cannot honour.
+/// Returns the engine options used each time the node opens, rejecting those that a node cannot honor.
 pub(super) fn node_options(options: Options) -> Result<Options> {
     if options.compaction_filter.is_some() {
         return Err(Error::invalid_argument(

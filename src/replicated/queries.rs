@@ -1,10 +1,10 @@
-//! [`QueryPermits`]: bounds the threads that run the queries of a handle.
+//! [`QueryPermits`]: limits the number of threads that run a handle's queries.
 //!
-//! No thread can be ended from outside, so a query keeps its permit until it returns, also after its call has timed out. The permits
-//! outlive the openings of a node.
+//! Threads cannot be killed, so a query holds its permit until it returns, even after its call has timed out. Permits
+//! survive when the node is reopened.
 //!
-//! **Invariant:** queries have at most [`QUERIES_MAX`] threads of the runtime. The node and its closing get the others. **Checked by**
-//! `queries_that_have_timed_out_keep_their_permits`.
+//! **Invariant:** queries use at most [`QUERIES_MAX`] runtime threads, leaving the rest for the node and its shutdown.
+//! **Checked by** `queries_that_have_timed_out_keep_their_permits`.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use crate::env::Mono;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{timeout, unblock};
 
-/// The most queries that run at once.
+/// Maximum number of concurrent queries.
 const QUERIES_MAX: usize = 16;
 
-/// See the module.
+/// A semaphore that limits concurrent queries.
 pub(super) struct QueryPermits {
     permits: Arc<Semaphore>,
     /// The last moment at which a query has taken or returned a permit.

@@ -1,9 +1,11 @@
-//! [`Renewals`]: the leader's thread for leases. It answers renewals, and sends the probes by which leases end.
+//! [`Renewals`]: the leader's lease thread, which answers renewals and sends the probes that expire leases.
 //!
-//! So a renewal waits behind no command. The thread writes no key of the user: the thread of the writes removes those of ended leases.
+//! A dedicated thread means that renewals never wait behind a command. It writes no user keys; the write thread deletes
+//! the keys of ended leases.
 //!
-//! **Invariant:** a renewal is acknowledged only after a majority has confirmed the leadership. So no later leader has begun before it.
-//! **Checked by** `a_lease_outlasts_an_outage_and_its_holder_doubts_meanwhile` and `sim/src/check/replicated.rs`.
+//! **Invariant:** a renewal is acknowledged only after a majority has confirmed the leader, so no newer leader can have
+//! started before it. **Checked by** `a_lease_outlasts_an_outage_and_its_holder_doubts_meanwhile` and
+//! `sim/src/check/replicated.rs`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,12 +19,12 @@ use crate::env::{Condvar, EnvCondvar, Mono, Mutex, NodeId};
 use crate::raft::{Confirmation, LeadPin, LeaderTerm};
 use crate::runtime::Platform;
 
-/// The most messages that wait. The oldest one is dropped, and its holder repeats it.
+/// Maximum number of queued messages. On overflow the oldest is dropped, and its holder retries.
 const MESSAGES_MAX: usize = 1024;
 /// The pause after an error of the store, or a probe that has failed.
 const ERROR_PAUSE: Duration = Duration::from_millis(50);
 
-/// The question to a majority whether this node still leads.
+/// A quorum check that this node is still the leader.
 #[derive(Clone, Copy, PartialEq)]
 struct Probe {
     lead: LeaderTerm,
@@ -40,7 +42,7 @@ struct RenewalInbox {
     is_closed: bool,
 }
 
-/// See the module.
+/// The lease thread's inbox of renewals and probe results.
 #[derive(Default)]
 pub(super) struct Renewals<P: Platform> {
     inbox: Mutex<P, RenewalInbox>,

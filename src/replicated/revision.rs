@@ -1,4 +1,4 @@
-//! [`Revision`]: a place in the history of a replicated map.
+//! [`Revision`]: a position in a replicated map's history.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -7,9 +7,9 @@ use std::str::FromStr;
 
 use crate::base::Error;
 
-/// A place in the history of a map. It means the same at every node, and later places are greater.
+/// A position in a map's history. Revisions are the same on every node, and later ones compare greater.
 ///
-/// The default is the place before the first write. To store a revision, use its text:
+/// The default is the position before the first write. To persist a revision, convert it to a string:
 ///
 /// ```
 /// # let revision = aidb::replicated::Revision::default();
@@ -19,20 +19,20 @@ use crate::base::Error;
 /// ```
 #[derive(Clone, Copy, Default)]
 pub struct Revision {
-    /// The number of the cluster; 0 if it was not known. Comparisons leave it out.
+    /// The cluster ID, or 0 if unknown. Comparisons ignore it.
     pub(super) cluster: u64,
-    /// The index of an entry in the log, and the number of its writes that lie before this place.
+    /// A log index, and the number of writes in that entry that precede this position.
     pub(super) index: u64,
     pub(super) writes: u32,
 }
 
 impl Revision {
-    /// Returns the place after the entry at `index`.
+    /// Returns the revision just after the entry at `index`.
     pub(super) fn after(cluster: u64, index: u64) -> Revision {
         Revision { cluster, index: index + 1, writes: 0 }
     }
 
-    /// Returns the place after so many further writes of its entry.
+    /// Returns the revision `writes` writes later in the same entry.
     pub(super) fn later_by(self, writes: u32) -> Revision {
         Revision { writes: self.writes + writes, ..self }
     }

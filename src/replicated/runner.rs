@@ -1,7 +1,8 @@
-//! [`CommandRunner`]: runs the commands of the user on a thread of their own, so that the leader can give one up.
+//! [`CommandRunner`]: runs user commands on a separate thread so that the leader can abandon one that hangs.
 //!
-//! No thread can be ended from outside. So a command that exceeds its time keeps its thread, and later ones get a new thread. Its reads
-//! fail from then on, and its writes are dropped. It holds nothing that keeps the node from closing or opening.
+//! Threads cannot be killed, so a command that times out keeps its thread and later commands get a new one. The
+//! abandoned command's reads fail and its writes are discarded. It holds nothing that would stop the node from closing
+//! or reopening.
 
 use std::panic::resume_unwind;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +18,7 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Condvar, EnvCondvar, EnvJoin, Mono, Mutex};
 use crate::runtime::Platform;
 
-/// The most threads that one command may keep. Further calls of it are refused until one of them returns.
+/// Maximum number of stuck threads per command. Further calls to it are rejected until one returns.
 const STUCK_MAX: usize = 3;
 
 /// The reply and the writes of a command.
@@ -41,7 +42,7 @@ pub(super) struct Invocation<P: Platform> {
     pub(super) argument: Vec<u8>,
     pub(super) store: TermStore<P>,
     pub(super) now_ms: u64,
-    /// The store still has keys that have expired until this time.
+    /// Keys that expired by this time are still stored and must be hidden.
     pub(super) hidden_ms: Option<u64>,
 }
 
@@ -110,7 +111,7 @@ struct Threads<P: Platform> {
     current: Option<(Arc<CommandThread<P>>, P::Join)>,
     /// The command that runs, and its beginning.
     running: Option<(String, Mono)>,
-    /// The commands that were given up.
+    /// The abandoned commands.
     stuck: Vec<(String, Weak<CommandThread<P>>)>,
     is_closed: bool,
 }
@@ -121,7 +122,7 @@ impl<P: Platform> Default for Threads<P> {
     }
 }
 
-/// See the module. One thread at a time calls [`run`](Self::run).
+/// Runs commands on a replaceable thread. Only one thread may call [`run`](Self::run) at a time.
 #[derive(Default)]
 pub(super) struct CommandRunner<P: Platform>(Mutex<P, Threads<P>>);
 
@@ -197,7 +198,7 @@ impl<P: Platform> CommandRunner<P> {
         self.0.lock().is_closed
     }
 
-    /// Gives up the command that runs, and all later ones.
+    /// Abandons the running command and rejects all later ones.
     pub(super) fn close(&self) {
         let mut threads = self.0.lock();
         threads.is_closed = true;

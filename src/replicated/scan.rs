@@ -1,7 +1,7 @@
-//! [`Scan`]: the keys of a range, from a store and from the writes of a command on top of it.
+//! [`Scan`]: a range iterator that merges a store with a command's uncommitted writes.
 //!
-//! A command that takes the first key again and again would pass all its earlier deletes each time. So a scan that has passed deleted keys
-//! joins them to one [`Hidden`] range, and the next scan begins after it.
+//! A command that repeatedly pops the first key would have to skip all its earlier deletes each time. A scan therefore
+//! coalesces the deleted keys that it skips into one [`Hidden`] range, and the next scan starts after it.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,7 +12,8 @@ use crate::command::store::{Store, Tree, Walk};
 use crate::lsm::db_iter::Bounds;
 use crate::lsm::{Entry, Value};
 
-/// Ranges in which a command has deleted all keys of the store: the end of each, by its first key. No two touch. A clone costs nothing.
+/// Ranges in which a command has deleted every stored key, as a map from start to end. Ranges never touch. Cheap to
+/// clone.
 #[derive(Clone, Default)]
 pub(super) struct Hidden(Tree);
 
@@ -55,7 +56,7 @@ pub(super) fn split_put(put: &[u8]) -> (u64, &[u8]) {
     split_number(put).expect("each put has its deadline in front")
 }
 
-/// Returns the bounds as keys of the group. No key is as long as the bytes that are cut off.
+/// Converts the bounds to store keys. Truncating them is safe because no key is that long.
 pub(super) fn span(Bounds { low, high }: Bounds) -> (Vec<u8>, Vec<u8>) {
     let key = |bound: Vec<u8>| user_key(&bound[..bound.len().min(super::data::KEY_BYTES_MAX + 1)]);
     (key(low), high.map_or_else(|| USER_KEYS.1.to_vec(), key))
@@ -77,9 +78,9 @@ fn skip_range(walk: &mut (dyn Walk + '_), low: &[u8], high: &[u8], backward: boo
     Ok(())
 }
 
-/// Keys with their values, in the order of their bytes; `rev()` turns it. It ends after an error.
+/// An iterator over keys and values in lexicographic key order, or in reverse with `rev()`. It stops after an error.
 ///
-/// It shows the moment at which it was created. A command may write while it scans.
+/// It reads a snapshot taken when it was created, so a command may write while scanning.
 #[must_use = "a scan reads nothing until it is iterated"]
 pub struct Scan<'a> {
     store: Result<&'a dyn Store>,

@@ -1,6 +1,7 @@
-//! [`Staging`]: fills a batch with writes of the user, and with those that keep the deadlines, versions and leases of their keys.
+//! [`Staging`]: builds a batch from user writes plus the bookkeeping for their deadlines, versions and leases.
 //!
-//! The version of a key names the place of its put in the log. That is known only when the batch is staged, so the versions come last.
+//! A key's version records the log position of its put. That is only known when the batch is staged, so versions are
+//! added last.
 //!
 //! **Invariant:** once a map records revisions, each put gives its key the revision that watches see. **Tripped by**
 //! `replicated_revision_kept`.
@@ -18,7 +19,7 @@ use crate::cluster::format::{Write, writes};
 use crate::command::store::Store;
 use crate::lsm::WriteBatch;
 
-/// The bytes that a write needs in a batch, beside its key and value.
+/// Per-write overhead in a batch.
 const WRITE_BYTES: usize = 16;
 
 /// The state of the map that decides about further writes.
@@ -26,7 +27,7 @@ const WRITE_BYTES: usize = 16;
 pub(super) struct StagingRules {
     /// The store may have deadlines. Otherwise no write needs to read one.
     pub(super) has_deadlines: bool,
-    /// Keys that expire until this time are gone.
+    /// Keys with deadlines up to this time have expired.
     pub(super) expired_ms: u64,
     /// New deadlines are [provisional](super::clock).
     pub(super) is_provisional: bool,
@@ -70,7 +71,7 @@ impl StagedVersions {
         self.0.is_empty()
     }
 
-    /// Returns the most bytes that [`add_to`](Self::add_to) adds.
+    /// Returns an upper bound on the bytes that [`add_to`](Self::add_to) adds.
     pub(super) fn bytes_max(&self) -> usize {
         let of_key = |(key, version): (&Vec<u8>, &StagedVersion)| {
             let attachments = usize::from(version.stored_lease != NO_LEASE) + usize::from(version.lease != NO_LEASE);
@@ -112,7 +113,7 @@ impl StagedVersions {
     }
 }
 
-/// See the module. Keys are those of the group.
+/// Builds a batch of user writes and their bookkeeping. All keys are prefixed store keys.
 pub(super) struct Staging<'s> {
     store: &'s dyn Store,
     rules: StagingRules,
@@ -152,7 +153,8 @@ impl<'s> Staging<'s> {
         self.store
     }
 
-    /// Stages the writes of an entry, whose puts attach to `lease`. With `now_ms`, each value has its time to live in front.
+    /// Stages the writes of an entry, whose puts attach to `lease`. With `now_ms`, each value has its time to live in
+    /// front.
     pub(super) fn write_all(&mut self, entry: &[u8], now_ms: Option<u64>, lease: u64) -> Result<()> {
         for write in writes(entry) {
             let write = write.ok_or_else(|| malformed("a write"))?;
@@ -206,8 +208,8 @@ impl<'s> Staging<'s> {
         self.clear_version(key)
     }
 
-    /// The keys keep their places in the schedule until their deadlines, unless the range is the whole map. They keep their attachments
-    /// until their leases end.
+    /// Schedule entries remain until their deadlines unless the range is the whole map, and attachments remain until
+    /// their leases end.
     pub(super) fn delete_range(&mut self, low: &[u8], high: &[u8]) {
         if low >= high {
             return;
@@ -234,7 +236,7 @@ impl<'s> Staging<'s> {
         }
     }
 
-    /// Removes a place of the schedule, and its key if that still has this deadline.
+    /// Removes a schedule entry, and also its key if the key still has this deadline.
     pub(super) fn expire(&mut self, key: &[u8], deadline_ms: u64) -> Result<()> {
         self.batch.delete(schedule_key(deadline_ms, key));
         if stored_number(self.store, &deadline_key(key))? != Some(deadline_ms) {
@@ -270,7 +272,7 @@ impl<'s> Staging<'s> {
         Ok(())
     }
 
-    /// Records that the last write of the batch is one of the user. Returns its number.
+    /// Records that the batch's last write is a user write, and returns its number.
     fn note_write(&mut self) -> u32 {
         self.last_write = self.batch.len() as u32;
         self.last_write
@@ -296,7 +298,8 @@ impl<'s> Staging<'s> {
         self.expired.contains(key) || self.cleared.around(key).is_some()
     }
 
-    /// Returns the stored deadline of a key that is about to be written. An overdue key expires first, since callers may have missed it.
+    /// Returns the stored deadline of a key that is about to be written. An overdue key is expired first, because
+    /// callers may already have seen it as absent.
     fn former_deadline(&mut self, key: &[u8]) -> Result<Option<u64>> {
         if !self.rules.has_deadlines {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! [`Statistics`]: the disk, the queue and the commands of one node.
+//! [`Statistics`]: one node's disk, queue and command metrics.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -7,27 +7,28 @@ use super::supervisor::Shared;
 use crate::env::Disk;
 use crate::runtime::Platform;
 
-/// The figures of one node; see [`Replicated::statistics`](super::Replicated::statistics).
+/// One node's metrics; see [`Replicated::statistics`](super::Replicated::statistics).
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Statistics {
-    /// The calls of this handle that have not ended.
+    /// The number of pending calls on this handle.
     pub waiting_calls: u64,
-    /// Their memory; see [`Cluster::waiting_bytes_max`](super::Cluster::waiting_bytes_max).
+    /// The memory used by pending calls; see [`Cluster::waiting_bytes_max`](super::Cluster::waiting_bytes_max).
     pub waiting_bytes: u64,
-    /// The watches of this handle.
+    /// The number of active watches on this handle.
     pub watches: u64,
-    /// The leases that this handle renews, with those of its locks and their waiters.
+    /// The number of leases that this handle renews, including those of lock holders and waiters.
     pub leases: u64,
-    /// The command that this node runs as the leader, and its time so far.
+    /// The command that this node is running as leader, and its elapsed time.
     pub running_command: Option<(String, Duration)>,
-    /// The commands that have exceeded [their time](super::Cluster::command_timeout) here, and still keep a thread each.
+    /// Commands that exceeded the [timeout](super::Cluster::command_timeout) on this node and still occupy a thread
+    /// each.
     pub stuck_commands: Vec<String>,
     /// The bytes of entries in the node's log.
     pub log_bytes: u64,
     /// The free bytes on its disk, if the system reports them.
     pub free_bytes: Option<u64>,
-    /// The figures of the engine with the map, such as its size on the disk.
+    /// Statistics for the underlying engine, such as its size on disk.
     pub engine: crate::lsm::Statistics,
 }
 

@@ -1,4 +1,4 @@
-//! [`Status`]: the cluster as one node sees it. [`StatusChanges`] waits for the next one.
+//! [`Status`]: one node's view of the cluster, and the [`StatusChanges`] stream of updates.
 
 use std::fmt;
 use std::pin::Pin;
@@ -17,26 +17,28 @@ use crate::env::StdEnv;
 use crate::log::notifier::WakerKey;
 use crate::runtime::Platform;
 
-/// The cluster as one node sees it; see [`Replicated::status`](super::Replicated::status). It prints as a line for each node.
+/// The cluster as one node sees it; see [`Replicated::status`](super::Replicated::status). It prints as a line for each
+/// node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
     /// The address of this node.
     pub own: String,
-    /// The address of the leader; none if this node reaches none.
+    /// The leader's address, or `None` if no leader is reachable.
     pub leader: Option<String>,
-    /// All nodes, in the order in which they came.
+    /// All nodes, in the order in which they joined.
     pub nodes: Vec<NodeStatus>,
     /// The latest term that this node knows. Each election begins a higher one.
     pub term: u64,
-    /// The time since [`local`](super::Replicated::local) was last known to be current, to about two seconds. It is zero while the node
-    /// keeps up with a leader. After a restart it counts from the last write that the node has; none if that is not known.
+    /// The staleness of [`local`](super::Replicated::local): the time since it was last known to be current, accurate
+    /// to about two seconds. It is zero while the node keeps up with a leader. After a restart it is measured from the
+    /// node's last write, and is `None` if that is unknown.
     pub local_age: Option<Duration>,
 }
 
 impl Status {
-    /// Returns whether this node leads. A leader that is cut off notices that within two seconds, and another one may lead meanwhile. So
-    /// work that must never run twice needs a lock with a lease.
+    /// Returns whether this node is the leader. A partitioned leader takes up to two seconds to notice, and another may
+    /// be elected meanwhile, so use a lease-based lock for work that must never run twice.
     pub fn is_leader(&self) -> bool {
         self.leader.as_ref() == Some(&self.own)
     }
@@ -60,11 +62,12 @@ impl Status {
 pub struct NodeStatus {
     /// Its address.
     pub address: String,
-    /// Whether it counts for the majority. A node that joins does once it has all data.
+    /// Whether it is a voter. A joining node becomes one once it has all the data.
     pub votes: bool,
-    /// Whether it was forgotten, and is about to end.
+    /// Whether it is being removed and will shut down.
     pub is_leaving: bool,
-    /// The entries of the log that it had not applied when it last reported, which it does twice a second. None if it is not connected.
+    /// The number of log entries that it had not applied at its last report (sent twice a second), or `None` if it is
+    /// not connected.
     pub lag: Option<u64>,
     /// The state of its disk and data. None if it is not connected, or runs a release before 0.1.1.
     pub health: Option<NodeHealth>,
@@ -104,8 +107,8 @@ impl fmt::Display for Status {
 
 /// The [`Status`] now, and after each change; see [`Replicated::changes`](super::Replicated::changes).
 ///
-/// It is an [`Iterator`] that blocks, and a [`Stream`] for any runtime. A slow reader gets only the latest status. When the node ends, the
-/// last status has no leader, and then this ends too.
+/// It is both a blocking [`Iterator`] and a runtime-independent [`Stream`]. A slow reader sees only the latest status.
+/// When the node stops, the stream yields a final status without a leader and then ends.
 #[must_use = "it does nothing until it is iterated"]
 pub struct StatusChanges<P: Platform = StdEnv> {
     shared: Arc<Shared<P>>,

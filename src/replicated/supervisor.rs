@@ -1,4 +1,5 @@
-//! The life of a node: [`supervise`] opens it, and again after a failure of its disk or to join anew. [`Shared`] outlives the openings.
+//! The node lifecycle. [`supervise`] opens the node and reopens it after a disk failure or to rejoin the cluster.
+//! [`Shared`] holds the state that survives reopening.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use crate::runtime::{Platform, Runtime};
 
 /// The pause before a node that has failed opens again.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
-/// A node counts as leaderless after so long without a leader. That is longer than an election.
+/// How long a node must be without a leader to count as leaderless. This is longer than an election.
 const LEADERLESS_TIME: Duration = Duration::from_secs(3);
 
 /// The state of a handle.
@@ -43,20 +44,20 @@ pub(super) struct Shared<P: Platform> {
     state: Mutex<P, State<P>>,
     /// Announces changes of the state, of leaders and of connections.
     pub(super) changes: Changes,
-    /// Announces the same to the program.
+    /// Signals the same changes to the application.
     pub(super) status_changed: Wakeup<P>,
 }
 
 #[derive(Default)]
 struct State<P: Platform> {
     node: Option<Arc<MapNode<P>>>,
-    /// Ends the present opening.
+    /// Stops the current node instance.
     stopping: Arc<Latch>,
     /// The call queues are closed and empty.
     is_drained: bool,
-    /// The reason why the last opening has ended.
+    /// Why the last node instance stopped.
     setback: Option<Error>,
-    /// The reason why the node has ended for good.
+    /// Why the node stopped permanently.
     failure: Option<Error>,
 }
 
@@ -150,7 +151,7 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// Ends the node for good, and all calls with `error`, unless it has ended before.
+    /// Stops the node permanently and fails all calls with `error`, unless it has already failed.
     pub(super) fn fail(&self, error: Error) {
         let mut state = self.state.lock();
         let error = state.failure.get_or_insert(error).clone();
@@ -166,7 +167,7 @@ impl<P: Platform> Shared<P> {
         self.feed.wake_all();
     }
 
-    /// Begins an opening. Returns the latch that ends it; none if the handle is closed.
+    /// Prepares a new node instance. Returns the latch that stops it, or `None` if the handle is closed.
     fn begin(&self) -> Option<Arc<Latch>> {
         let mut state = self.state.lock();
         state.stopping = Arc::default();
@@ -186,7 +187,7 @@ impl<P: Platform> Shared<P> {
     }
 }
 
-/// Runs the node until the handle is closed or the node fails. `opened` gets the outcome of the first opening. Returns the failure.
+/// Runs the node until the handle is closed or the node fails. `opened` receives the result of the first open.
 pub(super) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promise<(), P>) -> Result<()> {
     let own = shared.clone();
     let (sender, drained) = oneshot::channel();
@@ -229,7 +230,7 @@ pub(super) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promi
     ended
 }
 
-/// Opens the node again and again, as a supervisor would start a server. A failure of the first opening is final.
+/// Reopens the node in a loop, like a process supervisor. A failure on the first open is fatal.
 async fn serve<P: Platform>(shared: &Arc<Shared<P>>, opened: &mut Option<Promise<(), P>>) -> Result<()> {
     let mut ended = Ok(());
     while let Some(stopping) = shared.begin() {
@@ -251,13 +252,13 @@ async fn serve<P: Platform>(shared: &Arc<Shared<P>>, opened: &mut Option<Promise
     ended
 }
 
-/// Returns whether a failure may be over at the next opening. An earlier opening may still hold the lock.
+/// Returns whether reopening may fix the error. An earlier instance may still hold the directory lock.
 fn may_pass(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Io | ErrorKind::NoSpace | ErrorKind::Poisoned | ErrorKind::Locked)
         || error.is_repairable()
 }
 
-/// Opens the node, and runs it until it has to stop. That is no failure if its directory stands in for one that the cluster knows.
+/// Opens the node and runs it until it must stop. Stopping to rejoin with a replaced directory is not a failure.
 async fn serve_once<P: Platform>(
     shared: &Arc<Shared<P>>,
     stopping: Arc<Latch>,
@@ -290,7 +291,7 @@ async fn serve_once<P: Platform>(
     let closed = node.stop().await;
 
     match shared.failure().or(failure) {
-        // A node that the cluster has let go while it ran has not failed.
+        // Being removed from the cluster while running is not a failure.
         Some(failure) if !node.has_left() => Err(failure),
         _ => closed,
     }

@@ -1,10 +1,11 @@
-//! [`Term`]: the state of one leadership under its lock. It stages all writes, and removes the keys whose time or lease is over.
+//! [`Term`]: the locked state of one leader's term. It stages all writes and removes keys whose TTL or lease has
+//! expired.
 //!
-//! The threads of writes, of reads and of renewals take the lock. It is free while a call reads for its writes, and the time stands still
-//! then.
+//! The write, read and renewal threads share the lock. It is released while a write call does its reads, and cluster
+//! time is frozen meanwhile.
 //!
-//! **Invariant:** no key of the user changes between the reads and the writes of a call. An assertion in each removal checks that.
-//! **Asserted in** `settle_portion` and `remove_ended_leases`.
+//! **Invariant:** no user key changes between a call's reads and its writes. **Asserted in** `settle_portion` and
+//! `remove_ended_leases`.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ use crate::runtime::Platform;
 
 /// The pause before the leader looks again at keys that are due, and may not expire yet.
 const HELD_PAUSE: Duration = Duration::from_millis(20);
-/// The leader begins no portion by itself while so many bytes wait for a majority, since each call waits for those too.
+/// No background expiry batch starts while this many bytes are uncommitted, because every call would wait for them too.
 const UNDECIDED_BYTES_MAX: usize = 2 * PORTION_BYTES;
 
 /// The state of a leadership.
@@ -55,7 +56,7 @@ pub(super) struct LateWrites<'a> {
     pub(super) add: &'a mut dyn FnMut(Revision, &mut WriteBatch),
 }
 
-/// See the module.
+/// A lock guard over the leader's per-term state, through which writes are staged.
 pub(super) struct Term<'a, P: Platform> {
     node: &'a MapNode<P>,
     store: &'a TermStore<P>,
@@ -108,12 +109,12 @@ impl<'a, P: Platform> Term<'a, P> {
         }
     }
 
-    /// Returns whether the store may have keys that expire until `time_ms`.
+    /// Returns whether the store may have keys that are due by `time_ms`.
     pub(super) fn has_due_keys(&self, time_ms: u64) -> bool {
         self.state.schedule.due_ms() <= time_ms
     }
 
-    /// Returns `time_ms`, if a reader has to hide the keys that expire until then.
+    /// Returns `time_ms` if readers must hide keys that are due by then.
     pub(super) fn hidden_until(&self, time_ms: u64) -> Option<u64> {
         planted!(P::current(), "replicated_overdue_key_seen" => return None);
         self.has_due_keys(time_ms).then_some(time_ms)
@@ -168,7 +169,7 @@ impl<'a, P: Platform> Term<'a, P> {
         Ok(())
     }
 
-    /// Lets the map record revisions from now on, unless it does.
+    /// Enables revision tracking, unless it is already enabled.
     pub(super) fn start_recording(&mut self) -> Result<()> {
         if self.state.recording.is_some() {
             return Ok(());
@@ -188,7 +189,7 @@ impl<'a, P: Platform> Term<'a, P> {
         Ok(())
     }
 
-    /// Does one portion of the work on deadlines, at the present time. Returns whether it has staged a write.
+    /// Processes one batch of deadlines at the current time. Returns whether it staged a write.
     pub(super) fn expire_portion(&mut self) -> Result<bool> {
         if self.state.is_in_call {
             return Ok(false);
@@ -228,7 +229,7 @@ impl<'a, P: Platform> Term<'a, P> {
         Ok(has_write)
     }
 
-    /// Moves a portion of the provisional deadlines. After the last one, the time jumps.
+    /// Shifts one batch of provisional deadlines. The time jumps after the last batch.
     fn settle_portion(&mut self, jump_ms: u64) -> Result<()> {
         assert!(!self.state.is_in_call, "no deadline changes under a call");
         let mut staging = Staging::new(self.store, StagingRules { is_provisional: false, ..self.rules() });
@@ -264,19 +265,20 @@ impl<'a, P: Platform> Term<'a, P> {
         Ok((has_ended_leases || has_expired, due_in))
     }
 
-    /// Ends a lease at the request of its holder, and removes a portion of its keys. Returns whether none is left.
+    /// Revokes a lease and removes one batch of its keys. Returns whether all are gone.
     pub(super) fn revoke(&mut self, lease: u64) -> Result<bool> {
         let leases = &mut self.state.leases;
         leases.end(lease, false);
         let Some(at) = leases.ended.iter().rposition(|ended| ended.lease == lease) else { return Ok(true) };
 
-        // The portion begins at the front, and a lease with keys left goes to the back.
+        // Removal starts at the front of the queue, and a lease with remaining keys moves to the back.
         leases.ended.swap(0, at);
         self.remove_ended_leases()?;
         Ok(self.state.leases.ended.back().is_none_or(|ended| ended.lease != lease))
     }
 
-    /// Removes one portion of the ended leases and their keys. A lease with more keys goes to the back, so that it delays no other.
+    /// Removes one batch of ended leases and their keys. A lease with more keys moves to the back so that it does not
+    /// delay the others.
     fn remove_ended_leases(&mut self) -> Result<()> {
         assert!(!self.state.is_in_call, "no key changes under a call");
         let bytes_max = portion_bytes(&P::current());
@@ -300,7 +302,8 @@ impl<'a, P: Platform> Term<'a, P> {
         Ok(())
     }
 
-    /// Gives leases their full time. Returns those that have ended. The renewal counts once a majority has confirmed it.
+    /// Restarts the TTLs of `leases` and returns those that have ended. The renewal counts once a majority has
+    /// confirmed it.
     pub(super) fn renew(&mut self, leases: &[u64]) -> Result<Vec<u64>> {
         let now = P::current().now();
         let mut ended = Vec::new();

@@ -1,9 +1,10 @@
-//! [`TermStore`]: the store of the map under one leadership.
+//! [`TermStore`]: the map's store, fenced to one leader's term.
 //!
-//! A [`ReplicaStore`] is empty between two leaderships, and has the writes of other leaders in the next one. A command may outlast both.
+//! A [`ReplicaStore`] is empty while the node is not the leader, and includes other leaders' writes once it is again. A
+//! long-running command could otherwise observe both states.
 //!
-//! **Invariant:** a read succeeds only if the leadership has lasted until its end. A walk shows the moment of its beginning. **Checked by**
-//! `the_reads_of_a_deposed_command_fail`.
+//! **Invariant:** a read succeeds only if the node is still the leader in the same term when it finishes. A scan sees
+//! the state as of its start. **Checked by** `the_reads_of_a_deposed_command_fail`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,12 +16,12 @@ use crate::env::Env;
 use crate::lsm::{Value, WriteBatch};
 use crate::raft::LeaderTerm;
 
-/// See the module.
+/// A store whose reads fail once the leader's term has ended.
 #[derive(Clone)]
 pub(super) struct TermStore<E: Env> {
     pub(super) replica: Arc<ReplicaStore<E>>,
     pub(super) lead: LeaderTerm,
-    /// Set when the leader gives up the command that reads here, and goes on with other writes.
+    /// Set when the leader abandons the command that uses this store and continues with other writes.
     pub(super) is_revoked: Option<Arc<AtomicBool>>,
 }
 

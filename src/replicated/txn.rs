@@ -1,4 +1,4 @@
-//! [`Txn`]: conditions, and the two batches between which they choose.
+//! [`Txn`]: a conditional transaction that applies one of two batches.
 
 use std::ops::Not;
 
@@ -9,9 +9,10 @@ use super::{LeaseId, Revision};
 use crate::base::{Error, Result};
 use crate::lsm::WriteBatch;
 
-/// A condition of a [`Txn`]. `!condition` is its opposite.
+/// A condition in a [`Txn`]. Negate it with `!condition`.
 ///
-/// The conditions on values and revisions are false for a key that does not exist, and for a revision of another cluster.
+/// The conditions on values and revisions are false for a key that does not exist, and for a revision of another
+/// cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "a condition does nothing until it is given to `Txn::when`"]
 pub struct Condition(Check<Vec<u8>>);
@@ -46,7 +47,8 @@ impl Condition {
         Condition::new(key.as_ref(), Predicate::Modified(revision))
     }
 
-    /// The key exists, and has had no put after this revision. That may be the revision of a view, a cache or a transaction.
+    /// The key exists and has not been written since this revision, which may come from a view, a cache or a
+    /// transaction.
     pub fn unchanged_since(key: impl AsRef<[u8]>, revision: Revision) -> Condition {
         Condition::new(key.as_ref(), Predicate::UnchangedSince(revision))
     }
@@ -65,7 +67,8 @@ impl Not for Condition {
     }
 }
 
-/// Writes one batch if all its conditions hold, and another one otherwise; see [`Replicated::transact`](super::Replicated::transact).
+/// Writes one batch if all its conditions hold, and another one otherwise; see
+/// [`Replicated::transact`](super::Replicated::transact).
 ///
 /// ```no_run
 /// use aidb::replicated::{Condition, Txn};
@@ -89,7 +92,7 @@ pub struct Txn {
 }
 
 impl Txn {
-    /// Returns a transaction without conditions and writes.
+    /// Creates a transaction with no conditions or writes.
     pub fn new() -> Txn {
         Txn::default()
     }
@@ -100,31 +103,31 @@ impl Txn {
         self
     }
 
-    /// Adds a put for the case that all conditions hold.
+    /// Adds a put to apply if all conditions hold.
     pub fn put(mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Txn {
         self.then.put(key, value);
         self
     }
 
-    /// Adds a delete for that case.
+    /// Adds a delete to apply if all conditions hold.
     pub fn delete(mut self, key: impl AsRef<[u8]>) -> Txn {
         self.then.delete(key);
         self
     }
 
-    /// Adds the writes of a batch for that case.
+    /// Adds a batch to apply if all conditions hold.
     pub fn then(mut self, batch: WriteBatch) -> Txn {
         self.then.append(&batch);
         self
     }
 
-    /// Adds the writes of a batch for the case that a condition does not hold.
+    /// Adds a batch to apply if any condition fails.
     pub fn otherwise(mut self, batch: WriteBatch) -> Txn {
         self.otherwise.append(&batch);
         self
     }
 
-    /// Attaches the keys of all its puts to a lease. They must have no time to live.
+    /// Attaches every key that the transaction puts to a lease. The puts must not have a TTL.
     pub fn with_lease(self, lease: LeaseId) -> Txn {
         Txn { lease: Some(lease), ..self }
     }
@@ -149,9 +152,10 @@ impl Txn {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TxnOutcome {
-    /// Whether all conditions have held.
+    /// Whether all conditions held.
     pub succeeded: bool,
-    /// The revision of its last write; without one, the place of its reads. A watch from there yields exactly the later changes.
+    /// The revision of the last write, or of the reads if nothing was written. A watch from this revision yields
+    /// exactly the later changes.
     ///
     /// Each write has a revision of its own, so the earlier keys of a batch have lower ones.
     pub revision: Revision,

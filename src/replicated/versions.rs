@@ -1,7 +1,7 @@
-//! [`Versioned`]: a value with the revisions of its key, and the reads of those revisions.
+//! [`Versioned`] values, and lookups of per-key revisions.
 //!
-//! A map records revisions from the first call that needs them. So a program without such calls pays nothing, and can go back to an
-//! earlier release. A key without a record was written before that call, and has its revision.
+//! A map starts tracking revisions at the first call that needs them, so an application that makes no such call pays
+//! nothing and can still downgrade. A key without a version record predates that call and reports its revision.
 
 use super::expiry::stored_number;
 use super::format::{
@@ -14,8 +14,8 @@ use crate::lsm::Value;
 
 /// A value with the revisions of its key; see [`Replicated::get_versioned`](super::Replicated::get_versioned).
 ///
-/// A map records revisions from its first `get_versioned`, transaction or lease on. Keys that were written earlier have the revision of
-/// that call.
+/// A map starts tracking revisions at its first `get_versioned`, transaction or lease. Keys written earlier report the
+/// revision of that call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Versioned {
@@ -25,7 +25,7 @@ pub struct Versioned {
     pub created: Revision,
     /// The revision of its last put. A watch shows the same one in [`Change::revision`](super::Change::revision).
     pub modified: Revision,
-    /// The lease with which the key ends.
+    /// The lease that the key is attached to, if any.
     pub lease: Option<LeaseId>,
 }
 
@@ -36,7 +36,8 @@ impl Versioned {
     }
 }
 
-/// Returns the revision since which a map records revisions, if it does. `cluster` is its present number, or 0 if that is not known.
+/// Returns the revision since which a map records revisions, if it does. `cluster` is its present number, or 0 if that
+/// is not known.
 pub(super) fn recording_of(store: &dyn Store, cluster: u64) -> Result<Option<Revision>> {
     let Some(record) = store.get(RECORDING)? else { return Ok(None) };
     let start = format::revision_of(&record).ok_or_else(|| malformed("a revision"))?;

@@ -1,4 +1,4 @@
-//! [`View`]: the map at one moment, for a reader.
+//! [`View`]: a read-only snapshot of the map.
 
 use std::fmt;
 use std::ops::RangeBounds;
@@ -15,10 +15,10 @@ use crate::command::store::Store;
 use crate::lsm::db_iter::Bounds;
 use crate::lsm::{Entry, Value};
 
-/// The map at one moment, read from this node's disk; see [`snapshot`](super::Replicated::snapshot) and
+/// A snapshot of the map, read from this node's disk; see [`snapshot`](super::Replicated::snapshot) and
 /// [`local`](super::Replicated::local).
 ///
-/// Later writes do not change it, and no key expires in it. While it lives, the node keeps the values that they replace.
+/// Later writes and expiries do not affect it. The node retains overwritten values for as long as the view is alive.
 #[derive(Clone)]
 pub struct View {
     pub(super) store: Result<Arc<dyn Store>>,
@@ -53,7 +53,7 @@ impl View {
         Ok(found.map(|(version, value)| Versioned::new(version, value)))
     }
 
-    /// Returns when a key expires, by the time of the cluster; none if it stays, or does not exist.
+    /// Returns when a key expires in cluster time, or `None` if it has no TTL or does not exist.
     ///
     /// # Errors
     /// As [`get`](Self::get).
@@ -63,7 +63,8 @@ impl View {
         Ok(deadline_of(&*store, &key)?.map(system_time))
     }
 
-    /// Returns its place in the history of the map. A [watch](super::Replicated::watch) from there yields exactly the later changes.
+    /// Returns the view's revision. A [watch](super::Replicated::watch) from this revision yields exactly the later
+    /// changes.
     pub fn revision(&self) -> Revision {
         self.revision
     }

@@ -1,9 +1,10 @@
-//! [`Wait`]: a future that a thread can block on, and [`Alarms`], the timers of such futures.
+//! [`Wait`]: a future that a thread can also block on, and [`Alarms`], which provides its timers.
 //!
-//! These futures run on the program's executor or thread, which may have no timers. So a task of the node keeps their time.
+//! These futures run on the application's executor or thread, which may have no timers, so a task on the node drives
+//! their timeouts.
 //!
-//! **Invariant:** they use no channel of tokio. That would call the waker of a blocked thread under a lock of its own. **No checker:** it
-//! is a rule about the choice of types. A breach would show as a run of the simulator that hangs.
+//! **Invariant:** they do not use tokio channels, which would call a blocked thread's waker while holding their own
+//! lock. **No checker:** this is a rule about which types to use. A violation would show up as a hung simulation.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,9 +19,9 @@ use crate::env::{Condvar, EnvCondvar, Mono, Mutex, StdEnv};
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, timeout};
 
-/// The wait for a lease, a lock or a change. Await it on any runtime, or block by [`wait`](Self::wait).
+/// A future that waits for a lease, a lock or a change. Await it on any runtime, or block with [`wait`](Self::wait).
 ///
-/// Unlike a [`Call`], it is given up when it is dropped: a waiter leaves the queue of its lock.
+/// Unlike a [`Call`], it is cancelled when dropped, so a lock waiter leaves the queue.
 #[must_use = "await it, or call `wait`"]
 pub struct Wait<'a, T, P: Platform = StdEnv> {
     future: Pin<Box<dyn Future<Output = T> + Send + 'a>>,
@@ -32,12 +33,12 @@ impl<'a, T, P: Platform> Wait<'a, T, P> {
         Wait { future: Box::pin(future), platform: PhantomData }
     }
 
-    /// Blocks until it is over.
+    /// Blocks until the future completes.
     pub fn wait(self) -> T {
         block_on::<P, _>(None, self).expect("it has no time limit")
     }
 
-    /// Blocks until it is over, for `time` at most. Returns `None` if it is not, and gives it up.
+    /// Blocks for at most `time`. On timeout, cancels the future and returns `None`.
     pub fn wait_timeout(self, time: Duration) -> Option<T> {
         block_on::<P, _>(Some(time), self)
     }
@@ -98,7 +99,7 @@ pub(super) fn block_on<P: Platform, F: Future>(time: Option<Duration>, future: F
 
 #[derive(Default)]
 struct AlarmSet<P: Platform> {
-    /// By their moments and numbers. An alarm rings when its promise is dropped.
+    /// Keyed by deadline and sequence number. An alarm fires when its promise is dropped.
     promises: BTreeMap<(Mono, u64), Promise<(), P>>,
     last_number: u64,
     is_closed: bool,
@@ -110,7 +111,7 @@ impl<P: Platform> AlarmSet<P> {
     }
 }
 
-/// See the module.
+/// Timers driven by a node task, for futures whose executor may have none.
 #[derive(Default)]
 pub(super) struct Alarms<P: Platform> {
     set: Mutex<P, AlarmSet<P>>,

@@ -1,4 +1,4 @@
-//! [`Wakeup`]: lets threads and tasks repeat a step whenever something has changed, until it is ready.
+//! [`Wakeup`]: lets threads and tasks re-poll a condition after each change until it is ready.
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::log::notifier::{Notifier, WakerKey};
 use crate::runtime::Platform;
 
-/// See the module. A step runs under no lock.
+/// A change notifier for both threads and tasks. Conditions are polled without holding a lock.
 #[derive(Default)]
 pub(super) struct Wakeup<P: Platform> {
     changes: AtomicU64,

@@ -1,10 +1,10 @@
-//! [`Watch`]: the changes of the keys with a prefix, as this node applies them.
+//! [`Watch`]: a stream of changes to the keys under a prefix, as this node applies them.
 //!
-//! A watch that keeps up gets its changes from the [`dispatch`](super::dispatch). One that is behind reads the log, and only when its owner
-//! asks. So a slow one holds a bounded number of changes, and delays no write.
+//! A watch that keeps up receives changes from [`dispatch`](super::dispatch). A lagging watch reads the log, and only
+//! when it is polled, so a slow consumer buffers a bounded number of changes and never delays writes.
 //!
-//! **Invariant:** a watch yields each committed write after its revision once, in the order of the log, or ends with an error.
-//! **Tripped by** `replicated_watch_skips_gap` and `replicated_watch_repeats_entry`.
+//! **Invariant:** a watch yields every committed write after its revision exactly once and in log order, or ends with
+//! an error. **Tripped by** `replicated_watch_skips_gap` and `replicated_watch_repeats_entry`.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -41,37 +41,40 @@ pub struct Change {
     pub value: Option<Value>,
     /// The kind of the write.
     pub kind: ChangeKind,
-    /// The place after this change. A new watch from there goes on with the next one, at any node.
+    /// The revision of this change. A new watch from this revision, on any node, resumes with the next change.
     pub revision: Revision,
-    /// Whether it is the last of the watched changes that took effect together. A copy of the keys is consistent after such a change.
+    /// Whether this is the last watched change in its atomic batch. A mirror of the keys is consistent after such a
+    /// change.
     pub ends_batch: bool,
 }
 
 /// The kind of a [`Change`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangeKind {
-    /// The key has got a value, maybe the same again.
+    /// The key was set, possibly to the same value.
     Put,
     /// The key was deleted, whether it existed or not.
     Delete,
-    /// The key was deleted because its time to live was over, or its lease has expired.
+    /// The key was deleted because its TTL or lease expired.
     Expire,
-    /// All keys from this one on were deleted. The range is cut to the watched prefix.
+    /// A range starting at this key was deleted. The range is clamped to the watched prefix.
     DeleteRange {
-        /// The key before which the range ends; none for the end of the map.
+        /// The exclusive end of the range, or `None` for the end of the map.
         end: Option<Vec<u8>>,
     },
 }
 
-/// The changes of the keys with a prefix; see [`Replicated::watch`](super::Replicated::watch).
+/// A stream of changes to the keys under a prefix; see [`Replicated::watch`](super::Replicated::watch).
 ///
-/// It is an [`Iterator`] that blocks, and a [`Stream`] for any runtime. It waits through elections and partitions, and ends only after an
-/// error:
+/// It is both a blocking [`Iterator`] and a runtime-independent [`Stream`]. It waits through elections and partitions,
+/// and ends only after an error:
 ///
-/// - [`NotFound`](ErrorKind::NotFound): the revision is gone, since this node's [log](super::Cluster::history_bytes) begins later, or since
-///   it is of another cluster. Read a new [`snapshot`](super::Replicated::snapshot), and watch from its revision.
+/// - [`NotFound`](ErrorKind::NotFound): the revision has been compacted from this node's
+///   [log](super::Cluster::history_bytes) or belongs to another cluster. Take a new
+///   [`snapshot`](super::Replicated::snapshot) and watch from its revision.
 /// - [`TimedOut`](ErrorKind::TimedOut): the node has no leader, and the watch [requires one](Self::require_leader).
-/// - Any other: the handle is closed, the node has ended, or its disk fails. A new watch can go on from [`revision`](Self::revision).
+/// - Any other error: the handle was closed, the node stopped, or its disk failed. A new watch can resume from
+///   [`revision`](Self::revision).
 #[must_use = "a watch reads nothing until it is iterated"]
 pub struct Watch<P: Platform = StdEnv> {
     shared: Arc<Shared<P>>,
@@ -90,7 +93,7 @@ pub struct Watch<P: Platform = StdEnv> {
 }
 
 impl<P: Platform> Watch<P> {
-    /// Watches the keys of the user with a prefix.
+    /// Watches the user keys under a prefix.
     pub(super) fn new(shared: Arc<Shared<P>>, prefix: &[u8], after: Revision) -> Watch<P> {
         let (low, high) = span(Bounds::from_prefix(prefix));
         Watch::of_keys(shared, WatchedKeys { low, high }, after)
@@ -124,14 +127,14 @@ impl<P: Platform> Watch<P> {
         }
     }
 
-    /// Lets the watch end with [`TimedOut`](ErrorKind::TimedOut) once this node has had no leader for three seconds. Otherwise a node that
-    /// is cut off looks the same as a prefix without changes.
+    /// Makes the watch fail with [`TimedOut`](ErrorKind::TimedOut) once this node has had no leader for three seconds.
+    /// Without this, a partitioned node is indistinguishable from an idle prefix.
     pub fn require_leader(mut self) -> Watch<P> {
         self.requires_leader = true;
         self
     }
 
-    /// Returns the place up to which it has yielded all changes. This also passes the writes of other keys.
+    /// Returns the revision up to which all changes have been yielded. It also advances past writes to unwatched keys.
     pub fn revision(&self) -> Revision {
         if !self.changes.is_empty() {
             return self.yielded;
