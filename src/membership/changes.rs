@@ -1,17 +1,20 @@
-//! Changes of the metadata that operators and other servers ask for: nodes join and are forgotten, settings, libraries and users change.
+//! Metadata changes requested by operators and other servers: adding and removing nodes, and updating settings,
+//! function libraries and users.
 //!
 //! ```text
 //! any node -> leader of the meta group -> one change at a time -> reply once it is committed, and no node acts on the old state
 //! ```
 //!
-//! A request is repeated when the leader changes, so each may be carried out twice without harm. Behind a broken link a third node relays
-//! it.
+//! Requests are retried when the leader changes, so each must be idempotent. If the link to the leader is broken, a
+//! third node relays them.
 //!
 //! **Invariants:**
-//! - A dead node is removed only if each of its groups has a majority of voters without it, all of which have reported since the request.
-//!   It may be the only way back to a majority there. **Tripped by** `cluster_forget_trusts_leader`.
-//! - A refusal is true: no earlier attempt is open, and a majority has confirmed the leader that refuses, or no leader got the request. Any
-//!   other failure says that the outcome is unknown. **Tripped by** `cluster_open_outcome_refused` and `cluster_last_attempt_refuses`.
+//! - A dead node is removed only if each of its groups has a majority of other voters that have all reported since the
+//!   request, because otherwise that node may be the only way to regain quorum. **Tripped by**
+//!   `cluster_forget_trusts_leader`.
+//! - A refusal is definitive: no earlier attempt is unresolved, and either a majority has confirmed the refusing leader
+//!   or no leader received the request. Any other failure reports an unknown outcome. **Tripped by**
+//!   `cluster_open_outcome_refused` and `cluster_last_attempt_refuses`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,10 +50,10 @@ const PAUSE: Duration = Duration::from_millis(20);
 const NOT_UNDERSTOOD: &str = "a request that is not understood";
 /// The refusal of a change that is based on an older state.
 pub const CONFLICT: &str = "another node has made a change meanwhile";
-/// The refusal of a request that some node does not know yet.
+/// The rejection message for a request that some node does not support yet.
 pub const NOT_UPGRADED: &str = "all nodes have to run a version that knows this: see CLUSTER INFO";
 
-/// The reason why the metadata stays as it is.
+/// Why the metadata was not changed.
 pub enum Unchanged {
     /// Another node leads its group, or no node does.
     NotLeader,
@@ -68,7 +71,7 @@ impl Unchanged {
     }
 }
 
-/// The way of a request to the leader of the meta group.
+/// A request's route to the meta group leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Way {
     Here,
@@ -90,13 +93,13 @@ pub enum Unanswered {
     Refused(String),
     /// A leader may have begun the change, so that it may still take effect.
     Unknown,
-    /// No leader has got it.
+    /// No leader received the request.
     NoLeader,
 }
 
 impl<P: Platform> Membership<P> {
-    /// Changes the metadata, if this node leads its group, and waits until the change is committed. `change` may add writes beside it. A
-    /// request has arrived at `asked`; a step of the plan has none.
+    /// Changes the metadata if this node leads the meta group, and waits for the commit. `change` may add other writes
+    /// to the batch. `asked` is the request's arrival time, or `None` for a planner step.
     pub async fn change_metadata<R>(
         &self,
         asked: Option<Instant<P>>,
@@ -165,7 +168,7 @@ impl<P: Platform> Membership<P> {
         )))
     }
 
-    /// Lists the voters of a group as its `leader` has them, and the former ones in a joint state. Each needs a majority.
+    /// Lists a group's voters and outgoing voters according to its `leader`. Each set needs a majority.
     fn voters(&self, metadata: &ClusterMetadata, group: usize, leader: NodeId) -> Option<[Vec<NodeId>; 2]> {
         if leader != self.number && self.links.version(leader) >= VERSION_WITH_GOSSIP {
             let view = self.links.view_of(leader, GroupId::at(group)).filter(|view| view.leader == leader)?;
@@ -174,7 +177,8 @@ impl<P: Platform> Membership<P> {
         if leader == self.number || self.has_replica(group) {
             return Some(self.own_voters(group));
         }
-        // A released version does not report its voters. They have reached their target once the group has no former replicas.
+        // Older releases do not report their voters, but these match the target once the group has no outgoing
+        // replicas.
         let placement = &metadata.groups[group];
         placement.former.is_empty().then(|| [placement.nodes().collect(), Vec::new()])
     }
@@ -239,7 +243,7 @@ impl<P: Platform> Membership<P> {
         Ok(reply)
     }
 
-    /// Returns the way to the leader of the meta group, if there is one.
+    /// Returns a route to the meta group leader, if there is one.
     pub fn way_to_meta_leader(&self) -> Option<Way> {
         let group = self.meta_group();
         let id = GroupId::at(self.meta_group());
@@ -250,8 +254,8 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Sends a request on one way. Returns `None` if no leader has decided. `is_open` is set if one may carry it out all the same.
-    /// `connection` is kept for the next request.
+    /// Sends a request along one route. Returns `None` if no leader decided it, and sets `is_open` if it may still take
+    /// effect. `connection` is kept for reuse.
     pub async fn ask_once(
         &self,
         way: Way,
@@ -315,15 +319,15 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Passes a request of another node on to the leader, if this node reaches it.
+    /// Forwards another node's request to the leader, if it is reachable.
     async fn relay(&self, request: &[u8]) -> Option<Outcome> {
         let way = self.way_to_meta_leader().filter(|way| !matches!(way, Way::Through(_)))?;
         let (kind, data) = decode_request(request)?;
         self.ask_once(way, kind, data, &mut None, &mut false).await
     }
 
-    /// Answers a request of another node. A server outside the cluster has the number 0, and may only ask to join. A server without the
-    /// password has no number.
+    /// Handles a request from another node. A server outside the cluster has ID 0 and may only ask to join. A server
+    /// without the password has no ID.
     pub fn answer(self: &Arc<Self>, from: Option<NodeId>, kind: RequestKind, data: Bytes, to: mpsc::Sender<Outcome>) {
         let Some(service) = self.service() else { return };
         let cluster = self.clone();
@@ -354,8 +358,8 @@ impl<P: Platform> Membership<P> {
         });
     }
 
-    /// Asks the leader for a change of the metadata, and waits until this node follows it. `is_open` is set if an attempt may have taken
-    /// effect although it has failed.
+    /// Requests a metadata change from the leader and waits until this node has applied it. Sets `is_open` if a failed
+    /// attempt may still have taken effect.
     pub async fn request_change(&self, kind: RequestKind, data: &[u8], is_open: &mut bool) -> Result<(), Unanswered> {
         let mut was_sent = false;
         let outcome = self.decide(kind, data, &mut was_sent).await;
@@ -365,7 +369,8 @@ impl<P: Platform> Membership<P> {
         }
 
         *is_open |= was_sent && !data.is_empty();
-        // A refusal says nothing about an earlier attempt. After a conflict the caller tries again, and keeps `is_open`.
+        // A refusal says nothing about an earlier attempt. After a conflict the caller tries again, and keeps
+        // `is_open`.
         let may_refuse = !*is_open;
         planted!(P::current(), "cluster_last_attempt_refuses" => let may_refuse = true);
         match outcome {
@@ -387,7 +392,7 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Returns whether the cluster lets this node go.
+    /// Returns whether this node is draining or has been removed.
     pub fn is_leaving(&self) -> bool {
         let own =
             self.known_metadata().and_then(|metadata| metadata.nodes.get(&self.number).map(|member| member.standing));

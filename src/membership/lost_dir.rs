@@ -1,14 +1,17 @@
-//! A node whose Raft log or small files are damaged has lost its disk: it no longer knows its votes and acknowledgements.
+//! Treats a corrupt Raft log or node state file as a lost disk, because the node no longer knows its votes and
+//! acknowledgements.
 //!
-//! It joins as a new node, as one with an empty directory does. Its files wait [aside](SetAside) until it has all its copies. A removed
-//! node goes the same way, if its settings say so.
+//! The node rejoins under a new ID, as if its directory were empty, and its old files stay [quarantined](SetAside)
+//! until it has all its replicas. A removed node does the same if its settings allow it.
 //!
-//! **Invariant:** no file moves before a majority has admitted the new node. So when most directories are damaged, all stay as they are,
-//! and no empty cluster takes their place. **Checked by** `a_lost_directory_stays_without_a_majority`.
+//! **Invariant:** no file is moved until a majority has admitted the new node. If most directories are corrupt, they
+//! are all left untouched and no empty cluster replaces them. **Checked by**
+//! `a_lost_directory_stays_without_a_majority`.
 //!
-//! A finding counts only if it comes again after a pause. So a node whose log fails while it runs opens that once more first.
+//! Corruption counts only if it is seen again after a delay, so a node whose log fails at runtime first reopens it.
 //!
-//! The file `LOST` carries the finding to the next start. It begins with `for good` if no later open would notice the damage.
+//! The `LOST` file records the error for the next startup. It begins with `for good` if reopening would not detect the
+//! corruption.
 
 use std::sync::Arc;
 
@@ -30,7 +33,7 @@ use crate::runtime::tasks::{Latch, run_blocking};
 
 const FOR_GOOD: &str = "for good: ";
 
-/// Returns whether `error` is damage of the Raft log in `dir`.
+/// Returns whether `error` reports corruption in the Raft log in `dir`.
 pub(super) fn is_of_log<P: Platform>(dir: &NodeDir<P>, error: &Error) -> bool {
     let absolute = |path| P::current().disk().absolute(path);
     let log = dir.0.join(LOG_DIR);
@@ -89,7 +92,7 @@ fn contacts<P: Platform>(dir: &NodeDir<P>, settings: &dyn NodeSettings) -> Resul
     Ok(contacts)
 }
 
-/// Joins the cluster as a new node, and moves the files of the former one aside. Blocks.
+/// Joins the cluster as a new node and quarantines the old node's files. Blocks.
 pub(super) fn replace<P: Platform>(
     dir: &NodeDir<P>,
     aside: &SetAside<P>,
@@ -130,7 +133,7 @@ pub(super) fn replace<P: Platform>(
 }
 
 impl<P: Platform> Membership<P> {
-    /// Makes the node join anew, if the cluster had removed it before this start and the settings allow that.
+    /// Rejoins as a new node if this one was removed before it started and the settings allow it.
     pub(super) fn check_rejoin(&self) {
         let was_removed = self.links.dismissal().is_some_and(|dismissal| !dismissal.is_orderly);
         if !was_removed || !self.service().is_some_and(|service| service.settings().rejoins()) {
@@ -147,7 +150,7 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Makes the node open again, if damage of its log has stopped it. It joins anew if the damage is still there then.
+    /// Reopens the node if log corruption stopped it. If the corruption persists, it rejoins as a new node.
     pub(super) fn check_log(&self) {
         let Some(error) = self.node.failure().filter(|error| is_of_log(&self.dir, error)) else { return };
         let mut is_replaced = self.is_replaced.lock();

@@ -1,21 +1,24 @@
-//! Stops a node that meets another cluster in place of its own: a *rival*.
+//! Split-brain detection: stops a node that encounters a *rival*, a different cluster occupying the place of its own.
 //!
-//! **After a [recovery](super::recovery),** lost nodes may return with their directories. Each HELLO of the new cluster names the one that
-//! it replaces, so they stop at their first connection to it. A starting node greets all others before it votes.
+//! **After a [recovery](super::recovery),** lost nodes may come back with their old directories. Every HELLO from the
+//! new cluster names the one it replaced, so they stop on their first connection to it. A starting node contacts all
+//! its peers before it votes.
 //!
-//! **A cluster may outgrow its list of first nodes.** When all nodes of that list lose their disks, nothing tells their start from the
-//! first one. The other members still connect to their addresses, and show by that another cluster.
+//! **A cluster may outgrow its initial node list.** If all the initial nodes lose their disks, their restart looks like
+//! a first bootstrap. The remaining members keep connecting to their addresses, which reveals the existing cluster.
 //!
-//! | the first node | then |
+//! | The initial node | Result |
 //! |---|---|
 //! | has no entry yet | joins the rival's cluster, see `join` |
 //! | is alone in its cluster, and meets a rival | stops |
-//! | has other nodes, and meets two rivals with its own list | stops. A single one has no majority, and may be left from before a restore |
+//! | has peers, and meets two rivals with its list | stops; one rival is no majority and may predate a restore |
 //!
-//! Both clusters may have acknowledged writes, so only the operator can choose one. The node writes the rival's address into the file
-//! `RIVAL`, and does not start while that exists. After a recovery, the word `recovered` follows the address.
+//! Both clusters may have acknowledged writes, so only the operator can choose one. The node writes the rival's address
+//! into the file `RIVAL`, and does not start while that exists. After a recovery, the word `recovered` follows the
+//! address.
 //!
-//! **Invariant:** a node that has met the successor of its cluster acknowledges nothing. **Tripped by** `recovery_spares_former_nodes`.
+//! **Invariant:** a node that has contacted its cluster's successor acknowledges nothing. **Tripped by**
+//! `recovery_spares_former_nodes`.
 //!
 //! **Limit:** both clusters serve until they meet.
 
@@ -39,12 +42,12 @@ pub(super) struct Rivals<P: Platform> {
     pub(super) verdict: OnceLock<String>,
 }
 
-/// The past of the other cluster.
+/// How the other cluster relates to this one.
 #[derive(Clone, Copy)]
 pub(super) enum Rival {
-    /// It was here before this node founded a second one.
+    /// It existed before this node bootstrapped a second cluster.
     Elder,
-    /// A recovery has founded it in place of this node's cluster.
+    /// A recovery created it to replace this node's cluster.
     Successor,
 }
 

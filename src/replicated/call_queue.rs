@@ -1,12 +1,12 @@
-//! [`CallQueue`]: the calls of a handle that have no outcome yet, in their order, with their timeouts and their memory.
+//! [`CallQueue`]: a handle's pending calls in order, with their timeouts and memory accounting.
 //!
-//! A handle has a queue for its writes and one for its reads. A `driver` takes the calls of each to the leader.
+//! A handle has one queue for writes and one for reads, each with a `driver` that sends its calls to the leader.
 //!
 //! **Invariants:**
-//! - A call fails with [`Unknown`](crate::ErrorKind::Unknown) unless each of its attempts is known not to have executed it.
+//! - A failed call reports [`Unknown`](crate::ErrorKind::Unknown) unless it is certain that no attempt executed it.
 //!   **Tripped by** `replicated_open_call_refused`.
-//! - The place of a call gives its number in the session. So a call that the leader may know leaves only from the front, even if its caller
-//!   has an outcome already.
+//! - A call's position determines its sequence number in the session, so a call that the leader may have seen is only
+//!   removed from the front, even if its caller already has a result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::planted;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, timeout};
 
-/// The time of a call that waits through outages. Once its queue is closed, it has the patience of any other.
+/// Timeout for a call that waits through outages. Once its queue is closed, the default timeout applies instead.
 pub(super) const THROUGH_OUTAGES: Duration = Duration::from_secs(366 * 24 * 3600);
 
 /// The alarm of a queue in which no call can time out.
@@ -52,7 +52,7 @@ struct Calls {
     /// The calls without an outcome: those with a deadline of their own, and the others.
     deadlines: BTreeSet<(Mono, u64)>,
     patient: BTreeSet<u64>,
-    /// The last progress of the leader. The time of a patient call does not run while it waits behind others that go on.
+    /// When the leader last made progress. The default timeout does not run while earlier calls keep completing.
     progress_at: Mono,
     /// The moment until which the timer sleeps.
     alarm: Option<Mono>,
@@ -82,11 +82,11 @@ impl Calls {
     }
 }
 
-/// The calls of one kind; see the module.
+/// A queue of pending calls, either all reads or all writes.
 #[derive(Default)]
 pub(super) struct CallQueue<P: Platform> {
     pub(super) writes: bool,
-    /// The time of a call without a deadline.
+    /// The timeout for calls without their own deadline.
     patience: Duration,
     calls: Mutex<P, Calls>,
     pub(super) backlog: Arc<Backlog>,
@@ -103,7 +103,8 @@ impl<P: Platform> CallQueue<P> {
         Arc::new(CallQueue { writes, patience, ..CallQueue::default() })
     }
 
-    /// Adds a call after all earlier ones, with a deadline after `time`. Returns its ticket, unless the queue is closed.
+    /// Adds a call after all earlier ones, with a deadline after `time`. Returns its ticket, unless the queue is
+    /// closed.
     pub(super) fn push(&self, request: Vec<u8>, time: Option<Duration>, finish: Finish) -> Option<u64> {
         let mut calls = self.calls.lock();
         if let Some(error) = calls.closed.clone() {
@@ -164,8 +165,8 @@ impl<P: Platform> CallQueue<P> {
         self.thinned.notify();
     }
 
-    /// Ends a call with an error that promises no effect. If that is not sure, the call goes on, or with `force` its outcome is unknown.
-    /// Returns whether this has ended the call.
+    /// Fails a call with an error that guarantees it had no effect. If that is uncertain, the call continues, or with
+    /// `force` completes with an unknown outcome. Returns whether the call was ended.
     pub(super) fn withdraw(&self, ticket: u64, error: Error, force: bool) -> bool {
         let mut calls = self.calls.lock();
         let leader_may_know = ticket <= calls.sent_to.max(calls.open_to);
@@ -211,7 +212,8 @@ impl<P: Platform> CallQueue<P> {
         }
     }
 
-    /// Sets the alarm for the call that times out next. Returns that moment, with the ticket and the whole time of the call.
+    /// Sets the alarm for the call that times out next. Returns that moment, with the ticket and the whole time of the
+    /// call.
     fn set_alarm(&self) -> (Mono, Option<(u64, Duration)>) {
         let mut calls = self.calls.lock();
         let Some((due, ticket)) = calls.next_due(self.patience) else {

@@ -1,4 +1,4 @@
-//! [`AsyncReplicated`]: begins the calls of a handle. The blocking calls wait for these.
+//! [`AsyncReplicated`]: the async API, on which the blocking API is built.
 
 use std::fmt;
 use std::sync::Arc;
@@ -41,11 +41,11 @@ const DEFAULT_KEYSPACE: u32 = 0;
 /// The memory of the task that waits for a view.
 const TASK_BYTES: usize = 8 << 10;
 
-/// The calls of [`Replicated`] for `async` code, on any runtime; see [`Replicated::to_async`]. Cheap to clone.
+/// The `async` version of [`Replicated`], usable on any runtime; see [`Replicated::to_async`]. Cheap to clone.
 ///
-/// A call begins when its method returns, and not when it is awaited. Writes take effect in that order, also through clones. A read sees a
-/// write once that one's [`Call`] has ended. Errors are those of the blocking calls, and [`WouldBlock`](crate::ErrorKind::WouldBlock)
-/// while [too many calls](super::Cluster::waiting_bytes_max) are waiting.
+/// A call begins when its method returns, and not when it is awaited. Writes take effect in that order, also through
+/// clones. A read sees a write once that one's [`Call`] has ended. Errors are those of the blocking calls, and
+/// [`WouldBlock`](crate::ErrorKind::WouldBlock) while [too many calls](super::Cluster::waiting_bytes_max) are waiting.
 ///
 /// ```no_run
 /// # async fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
@@ -106,16 +106,18 @@ pub(super) fn entry_of(batch: &WriteBatch, has_ttls: bool) -> Result<Vec<u8>> {
 }
 
 impl<P: Platform> AsyncReplicated<P> {
-    /// Returns the same calls, each with a deadline `time` after its beginning, in place of [`Cluster::timeout`](super::Cluster::timeout).
+    /// Returns a handle on which each call has a deadline `time` after it starts, instead of
+    /// [`Cluster::timeout`](super::Cluster::timeout).
     ///
-    /// At its deadline a call fails with [`TimedOut`](crate::ErrorKind::TimedOut), and is withdrawn. A write that may have reached the leader
-    /// fails with [`Unknown`](crate::ErrorKind::Unknown). Prefer this to the timeout of a runtime, after which the call would go on.
+    /// At the deadline, the call is cancelled and fails with [`TimedOut`](crate::ErrorKind::TimedOut), or with
+    /// [`Unknown`](crate::ErrorKind::Unknown) if it is a write that may have reached the leader. Prefer this to your
+    /// runtime's timeout, which would leave the call running.
     #[must_use = "only the returned calls have the deadline"]
     pub fn with_timeout(&self, time: Duration) -> AsyncReplicated<P> {
         AsyncReplicated { time: Some(time), ..self.clone() }
     }
 
-    /// Returns the same calls without a deadline and without a limit of their memory, for the work behind a lease, a lock or a cache.
+    /// Returns a handle without a deadline or memory limit, for the background work of leases, locks and caches.
     pub(super) fn without_limits(&self) -> AsyncReplicated<P> {
         AsyncReplicated { shared: self.shared.clone(), time: None, waiting_bytes_max: u64::MAX }
     }

@@ -1,4 +1,4 @@
-//! [`Cluster`]: the settings of one node of a replicated map.
+//! [`Cluster`]: the configuration for one node of a replicated map.
 
 use crate::Release;
 use std::collections::BTreeMap;
@@ -25,21 +25,23 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const WAITING_BYTES_MAX: u64 = 256 << 20;
 const LOG_BYTES: u64 = 1 << 30;
 const HISTORY_BYTES: u64 = 16 << 20;
-/// The least value of [`Cluster::log_bytes`].
+/// Minimum value of [`Cluster::log_bytes`].
 const LOG_BYTES_MIN: u64 = 1 << 20;
 /// The default of [`Cluster::remember`].
 const MEMORY_TIME: Duration = Duration::from_secs(24 * 3600);
 /// The default of [`Cluster::command_timeout`].
 const COMMAND_TIME: Duration = Duration::from_secs(20);
-/// A limit that the program has set for waiting calls counts after so long without progress.
+/// An explicit limit on waiting calls applies after this long without progress.
 const STALL_TIME: Duration = Duration::from_millis(250);
 
-/// The nodes of a cluster and this one among them, with the commands that it can run.
+/// A node's configuration: its own address, the cluster's nodes, and the commands that it can run.
 ///
-/// An address is `HOST:PORT`, with a name or an IP address. The node listens at the port of its own. Names are looked up at each
-/// connection. [`Replicated::open`](super::Replicated::open) checks all settings.
+/// An address is `HOST:PORT`, where the host is a name or an IP address. The node listens on the port in its own
+/// address, and resolves names on each connection. [`Replicated::open`](super::Replicated::open) validates all
+/// settings.
 ///
-/// The list counts until the cluster has formed. From then on the directory knows its cluster, and a changed own address moves the node.
+/// The node list only matters until the cluster has formed. After that, membership is stored in the data directory, and
+/// changing the node's own address moves it.
 ///
 /// ```
 /// use aidb::replicated::Cluster;
@@ -83,12 +85,14 @@ pub trait KnownNodes {
 }
 
 impl Cluster {
-    /// Describes the node at `own`, which is one of the first `nodes`: 1, or 3 to 7. All get the same list, in the same order.
+    /// Configures the node at `own` as one of the initial `nodes`, of which there must be 1, or 3 to 7. Give every node
+    /// the same list in the same order.
     ///
-    /// A new cluster serves once each of them has started. If they are a cluster already, a node with an empty directory joins it.
+    /// A new cluster starts serving once all of them have started. If they already form a cluster, a node with an empty
+    /// directory joins it.
     ///
-    /// A list of one founds a cluster whenever its directory is empty. For a cluster that is to grow, use
-    /// [`Replicated::found`](super::Replicated::found).
+    /// A single-node list bootstraps a new cluster whenever its directory is empty. If the cluster will grow later, use
+    /// [`Replicated::found`](super::Replicated::found) instead.
     pub fn new(own: impl AsRef<str>, nodes: impl IntoIterator<Item: AsRef<str>>) -> Cluster {
         Cluster {
             own: own.as_ref().to_owned(),
@@ -110,7 +114,8 @@ impl Cluster {
         }
     }
 
-    /// Describes a node at `own` that joins the running cluster of `any_node`. It gets all data, and then votes.
+    /// Configures a node at `own` that joins the running cluster containing `any_node`. It becomes a voter after
+    /// receiving all data.
     pub fn join(own: impl AsRef<str>, any_node: impl AsRef<str>) -> Cluster {
         Cluster { seed: Some(any_node.as_ref().to_owned()), ..Cluster::new(own, [""; 0]) }
     }
@@ -120,48 +125,51 @@ impl Cluster {
         Cluster::new(network.own_address(), network.addresses())
     }
 
-    /// Names the file with the secret that all nodes share: a line of 32 random characters or more. They prove it to each other, and
-    /// encrypt their connections.
+    /// Sets the file that holds the cluster's shared secret, a line of at least 32 random characters. Nodes use it to
+    /// authenticate each other and encrypt their connections.
     ///
-    /// A cluster needs one unless all addresses are loopback. Without one, every process on the machine can become a node.
+    /// A secret is required unless all addresses are loopback. Without one, any process on the machine can become a
+    /// node.
     pub fn secret_file(self, path: impl Into<PathBuf>) -> Cluster {
         Cluster { secret_file: Some(path.into()), ..self }
     }
 
-    /// Lets a new cluster begin with the data of a [backup](super::Replicated::backup), or of any closed database without keyspaces.
+    /// Seeds a new cluster from a [backup](super::Replicated::backup), or from any closed database without keyspaces.
     ///
-    /// The first node of the list reads it. The others ignore the setting, and get the data from that one. The directory is only read. Once
-    /// there is a cluster, the setting has no effect. Keys that expire keep their deadlines.
+    /// The first node in the list reads the backup without modifying it. The others ignore this setting and replicate
+    /// from that node. It has no effect once the cluster exists. Keys with a TTL keep their deadlines.
     pub fn founded_on(self, backup: impl Into<PathBuf>) -> Cluster {
         Cluster { backup: Some(backup.into()), ..self }
     }
 
-    /// Founds the cluster anew with the data of this node, after a majority is lost for ever. Start all other nodes of the list with empty
-    /// directories, and without this setting. The list may differ from the former one.
+    /// Recovers from permanent quorum loss by re-creating the cluster from this node's data. Start all other listed
+    /// nodes with empty directories and without this setting. The node list may differ from the old one.
     ///
-    /// Writes that only the lost nodes had are missing, and calls whose outcome was unknown may be there. The former data stays in the
-    /// directory, as `node.former`, so the disk needs space for both. The new cluster refuses nodes of the former one.
+    /// Writes that only the lost nodes had are missing, and calls with an unknown outcome may be included. The old data
+    /// is kept in the directory as `node.former`, so the disk needs space for both. The new cluster rejects nodes from
+    /// the old one.
     ///
-    /// [`Replicated::open`](super::Replicated::open) fails while a majority answers, or if this node has no copy of the data. After a
-    /// recovery the setting has no effect, until the node has been opened once without it.
+    /// [`Replicated::open`](super::Replicated::open) fails if a majority is still responding or this node has no copy
+    /// of the data. After a recovery, the setting has no effect until the node has been opened once without it.
     pub fn recover(self) -> Cluster {
         Cluster { recovery: Some(self.recovery.unwrap_or_default()), ..self }
     }
 
-    /// As [`recover`](Self::recover), and also reads the directory of another stopped node. The latest data counts, and each copy fills the
-    /// damaged parts of the others. Call it once for each such node.
+    /// Like [`recover`](Self::recover), but also reads another stopped node's directory. The most recent data wins, and
+    /// each replica fills in the parts that are corrupt in the others. Call it once per node.
     pub fn recover_with(mut self, other: impl Into<PathBuf>) -> Cluster {
         self.recovery.get_or_insert_default().push(other.into());
         self
     }
 
-    /// Adds a command for [`call`](super::Replicated::call). Give all nodes the same commands, since any of them may lead.
+    /// Adds a command for [`call`](super::Replicated::call). Give all nodes the same commands, since any of them may
+    /// lead.
     ///
-    /// The leader runs one command at a time, so a slow one delays all writes. Its writes are replicated, and not the command. So it may
-    /// use clocks and random numbers. An error or a panic discards its writes.
+    /// The leader runs one command at a time, so a slow command delays all writes. Only its writes are replicated, so a
+    /// command may use clocks and random numbers. An error or a panic discards its writes.
     ///
-    /// A command may run again if its leader dies before the writes commit. So it should change nothing but its [`Data`]. It must not wait
-    /// for a write of the same cluster.
+    /// A command may run again if the leader fails before its writes commit, so it should have no side effects outside
+    /// its [`Data`]. It must not wait for a write to the same cluster.
     pub fn command(
         mut self,
         name: impl Into<String>,
@@ -173,8 +181,9 @@ impl Cluster {
 
     /// Adds a query for [`query`](super::Replicated::query): a function that reads a current view, and writes nothing.
     ///
-    /// It runs at the node that calls it, beside the commands and up to 15 other queries. A panic fails only its call. A query that
-    /// has [timed out](Self::command_timeout) counts among the 16 until it returns. While all have, further ones fail at once.
+    /// A query runs on the calling node, concurrently with commands and up to 15 other queries. A panic fails only that
+    /// call. A query that has [timed out](Self::command_timeout) occupies one of the 16 slots until it returns, and if
+    /// all slots are held this way, new queries fail immediately.
     pub fn query(
         mut self,
         name: impl Into<String>,
@@ -184,10 +193,12 @@ impl Cluster {
         self
     }
 
-    /// Sets how long a command or a query may run. The default is 20 seconds, or the [`timeout`](Self::timeout) if that is longer.
+    /// Sets how long a command or a query may run. The default is 20 seconds, or the [`timeout`](Self::timeout) if that
+    /// is longer.
     ///
-    /// Then its call fails without an effect. After a command, the leader also hands over, and the other writes go on. The function keeps
-    /// its thread until it returns. A node refuses a command of which three calls are stuck there.
+    /// On timeout, the call fails and has no effect. If it was a command, the leader also transfers leadership and
+    /// other writes continue. The function keeps its thread until it returns, and a node rejects a command that already
+    /// has three stuck calls.
     pub fn command_timeout(self, time: Duration) -> Cluster {
         Cluster { command_timeout: Some(time), ..self }
     }
@@ -196,7 +207,8 @@ impl Cluster {
         self.command_timeout.unwrap_or(self.timeout.max(COMMAND_TIME))
     }
 
-    /// Limits the memory of the writes that wait at this node, and separately that of the reads. The default is 256 MiB.
+    /// Limits the memory of the writes that wait at this node, and separately that of the reads. The default is 256
+    /// MiB.
     ///
     /// Calls that the application still holds may exceed the limit while the cluster makes progress, so that bulk loads
     /// succeed. New [`async` calls](super::AsyncReplicated) fail with [`WouldBlock`](crate::ErrorKind::WouldBlock):
@@ -206,8 +218,8 @@ impl Cluster {
     /// - above 1.25 times the limit, if the node cannot reach a quorum, or if calls whose [`Call`](super::Call) was
     ///   dropped fill the limit by themselves.
     ///
-    /// A call counts 400 bytes beside its keys and values. A single call always passes, and so do blocking calls, since their threads limit
-    /// them.
+    /// Each call is charged 400 bytes plus its keys and values. A single call is always admitted, as are blocking
+    /// calls, which are bounded by their threads.
     pub fn waiting_bytes_max(self, bytes: u64) -> Cluster {
         Cluster { waiting_bytes_max: bytes, has_waiting_limit: true, ..self }
     }
@@ -217,27 +229,28 @@ impl Cluster {
         if self.has_waiting_limit { STALL_TIME } else { self.timeout / 2 }
     }
 
-    /// Sets how long a call looks for a leader and waits for its answer. The default is 10 seconds. The time begins anew whenever the
-    /// leader ends an earlier call, of any node. [`with_timeout`](super::AsyncReplicated::with_timeout) sets a deadline instead.
+    /// Sets how long a call may spend finding a leader and waiting for its reply. The default is 10 seconds. The timer
+    /// restarts whenever the leader completes an earlier call from any node. Use
+    /// [`with_timeout`](super::AsyncReplicated::with_timeout) for a fixed deadline.
     pub fn timeout(self, timeout: Duration) -> Cluster {
         Cluster { timeout, ..self }
     }
 
-    /// Sets how long the cluster remembers the keys of [`call_once`](super::Replicated::call_once). The default is a day. The leader's
-    /// value counts.
+    /// Sets how long the cluster remembers [`call_once`](super::Replicated::call_once) idempotency keys. The default is
+    /// one day, and the leader's value applies.
     pub fn remember(self, time: Duration) -> Cluster {
         Cluster { memory: time, ..self }
     }
 
-    /// Sets the bytes of log that are kept for nodes that are away. A node that misses more copies all data. The default is 1 GiB, and
-    /// the least is 1 MiB.
+    /// Sets how many bytes of log are retained for nodes that are down. A node that falls further behind needs a full
+    /// resync. The default is 1 GiB and the minimum is 1 MiB.
     pub fn log_bytes(self, bytes: u64) -> Cluster {
         Cluster { log_bytes: bytes.max(LOG_BYTES_MIN), ..self }
     }
 
-    /// Sets the bytes of log that this node keeps at least for [watches](super::Replicated::watch) that are behind. The default is 16 MiB,
-    /// and the most is half of [`log_bytes`](Self::log_bytes). A node keeps none while its disk is full, and has none after it has copied
-    /// all data.
+    /// Sets the minimum bytes of log that this node retains for lagging [watches](super::Replicated::watch). The
+    /// default is 16 MiB and the maximum is half of [`log_bytes`](Self::log_bytes). A node has no history while its
+    /// disk is full or just after a full resync.
     pub fn history_bytes(self, bytes: u64) -> Cluster {
         Cluster { history_bytes: bytes, ..self }
     }

@@ -1,7 +1,9 @@
-//! One durable map that several processes hold together. It loses no acknowledged write when a minority of them dies.
+//! A durable key-value map replicated across several processes. No acknowledged write is lost if a minority of them
+//! fails.
 //!
-//! Each process opens a [`Replicated`] on its own directory, and may call it from any thread. The nodes agree by Raft, and pass calls on
-//! to their leader. It needs the feature `replicated`, and Linux. `docs/library/replicated.md` has the operations and the limits.
+//! Each process opens a [`Replicated`] on its own directory and can use it from any thread. The nodes replicate with
+//! Raft and forward calls to the leader. This module requires Linux and the `replicated` feature. See
+//! `docs/library/replicated.md` for operations and limits.
 //!
 //! ```no_run
 //! use aidb::replicated::{Cluster, Replicated};
@@ -22,11 +24,13 @@
 //!
 //! # Outcomes
 //!
-//! A write takes effect once, however often the leader changes meanwhile. If it fails with [`ErrorKind::Unknown`](crate::ErrorKind), it may
-//! have taken effect, or still may. After any other error it has had none, and never will.
+//! A successful write takes effect exactly once, however often the leader changes. If it fails with
+//! [`ErrorKind::Unknown`](crate::ErrorKind), it may have taken effect or may still do so. Any other error guarantees
+//! that it has not and never will.
 
-// The nodes use the links, identities and membership of the server, also in a simulated test. So such a test covers the code that runs in
-// production, and no second transport exists. The leader executes a `get`, which then waits for no follower to learn of a commit.
+// Nodes use the server's links, identities and membership code, including in simulation, so there is only one transport
+// and simulated tests cover the production code. A `get` runs on the leader, so it need not wait for a follower to
+// learn of a commit.
 
 mod backlog;
 mod backup;
@@ -140,17 +144,22 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("replicated_dispatch_misses_range", "a watch misses a deleted range that begins before its prefix"),
 ];
 
-/// This process's node of a replicated map; see the [module](self). Threads share it by reference.
+/// The local node of a [replicated map](self). Threads can share it by reference.
 ///
 /// # Errors of all calls
-/// - [`Unknown`](crate::ErrorKind::Unknown): a write has got no answer in [time](Cluster::timeout), and may still take effect.
-/// - [`TimedOut`](crate::ErrorKind::TimedOut): no leader was reached in time, and nothing has changed. The text names the missing nodes.
-/// - [`InvalidArgument`](crate::ErrorKind::InvalidArgument): a key has more than 65,000 bytes, or a call more than 100 MiB.
-/// - [`NoSpace`](crate::ErrorKind::NoSpace): the leader's disk is full, and it hands over; or no majority has space for a write.
-/// - Any error that has ended the node, such as a directory that is out of date. The text names the way out.
-/// - [`Corruption`](crate::ErrorKind::Corruption): all copies of the data are damaged, or the one that a view reads.
+/// - [`Unknown`](crate::ErrorKind::Unknown): a write got no reply within the [timeout](Cluster::timeout) and may still
+///   take effect.
+/// - [`TimedOut`](crate::ErrorKind::TimedOut): no leader was reached in time, and nothing changed. The message lists
+///   the unreachable nodes.
+/// - [`InvalidArgument`](crate::ErrorKind::InvalidArgument): a key has more than 65,000 bytes, or a call more than 100
+///   MiB.
+/// - [`NoSpace`](crate::ErrorKind::NoSpace): the leader's disk is full and it is transferring leadership, or no
+///   majority has space for the write.
+/// - Any error that stopped the node, such as a stale data directory. The message gives the remedy.
+/// - [`Corruption`](crate::ErrorKind::Corruption): every replica is corrupt, or the one that a view reads is.
 ///
-/// After a failed read, write or sync, the node opens its directory again, once a second. Calls wait for that until their time is over.
+/// After a disk read, write or sync fails, the node tries to reopen its directory once a second. Calls wait for this
+/// until they time out.
 pub struct Replicated<P: Platform = StdEnv> {
     calls: AsyncReplicated<P>,
     /// The thread of the links, and the outcome of its work.
@@ -158,27 +167,30 @@ pub struct Replicated<P: Platform = StdEnv> {
 }
 
 impl Replicated {
-    /// Opens the node in `dir`, or creates it there. It returns without waiting for the other nodes, unless it has to join them.
+    /// Opens the node in `dir`, or creates it there. It returns without waiting for the other nodes, unless it has to
+    /// join them.
     ///
-    /// The node keeps a log of its own, so `options.wal` and `options.durability` have no effect. `options.encryption` covers both log and
-    /// data. A `compaction_filter` is refused.
+    /// The node keeps a log of its own, so `options.wal` and `options.durability` have no effect. `options.encryption`
+    /// covers both log and data. A `compaction_filter` is refused.
     ///
     /// # Errors
-    /// A setting is wrong, the port or the directory is in use, the directory is damaged or has other data, or the cluster does not admit
-    /// the node within 30 seconds.
+    /// Fails if a setting is invalid, the port or directory is in use, the directory is corrupt or holds other data, or
+    /// the cluster does not admit the node within 30 seconds.
     pub fn open(dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<Replicated> {
         Replicated::open_path(dir.as_ref(), cluster, options)
     }
 
-    /// Is compiled with this crate, so that a program does not compile the node again.
+    /// Not generic, so that the node is compiled once in this crate instead of in every application.
     #[inline(never)]
     fn open_path(dir: &Path, cluster: Cluster, options: Options) -> Result<Replicated> {
         Replicated::open_in(StdEnv, dir, cluster, options)
     }
 
-    /// Creates a cluster of one node in `dir`, at the own address of `cluster`. Call it once, when you set the cluster up.
+    /// Bootstraps a single-node cluster in `dir`, at the local address in `cluster`. Call it once, when you set up the
+    /// cluster.
     ///
-    /// From then on every node opens with [`Cluster::join`], this one too. So a node that loses its disk never founds a second cluster.
+    /// Afterwards, open every node, including this one, with [`Cluster::join`], so that a node that loses its disk can
+    /// never bootstrap a second cluster.
     ///
     /// # Errors
     /// `dir` has a node of a cluster already, or as [`open`](Self::open).
@@ -238,27 +250,29 @@ impl<P: Platform> Replicated<P> {
     /// Returns the value of a key. It sees every write that was acknowledged before the call, at any node.
     ///
     /// # Errors
-    /// Those [of all calls](Self#errors-of-all-calls).
+    /// Any of the [common errors](Self#errors-of-all-calls).
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         self.calls.get(key).wait()
     }
 
-    /// Sets the value of a key. It is on the disks of a majority when this returns.
+    /// Sets a key's value. The write is durable on a majority when this returns.
     ///
     /// # Errors
-    /// Those [of all calls](Self#errors-of-all-calls).
+    /// Any of the [common errors](Self#errors-of-all-calls).
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
         self.calls.put(key, value).wait()
     }
 
-    /// Sets the value of a key, which expires after `ttl` by the [time of the cluster](Data::now). Any later write of the key replaces that
-    /// deadline.
+    /// Sets a key's value to expire after `ttl`, measured in [cluster time](Data::now). Any later write to the key
+    /// replaces the deadline.
     ///
-    /// The leader then deletes the key, and watches see [`ChangeKind::Expire`]. No key expires while a command runs. The time runs on
-    /// during an outage, and if most clocks jump forward, keys expire early by as much. A [lease](Self::grant) has neither fault.
+    /// On expiry the leader deletes the key, and watches see [`ChangeKind::Expire`]. Keys never expire while a command
+    /// is running. The TTL keeps running during an outage, and if most clocks jump forward, keys expire early by the
+    /// same amount. A [lease](Self::grant) has neither drawback.
     ///
     /// # Errors
-    /// A node runs a release without keys that expire. Those [of all calls](Self#errors-of-all-calls).
+    /// Fails if a node runs a release without TTL support, or with any of the [common
+    /// errors](Self#errors-of-all-calls).
     pub fn put_with_ttl(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Result<()> {
         self.calls.put_with_ttl(key, value, ttl).wait()
     }
@@ -266,23 +280,24 @@ impl<P: Platform> Replicated<P> {
     /// Removes a key.
     ///
     /// # Errors
-    /// Those [of all calls](Self#errors-of-all-calls).
+    /// Any of the [common errors](Self#errors-of-all-calls).
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<()> {
         self.calls.delete(key).wait()
     }
 
-    /// Applies all puts, deletes and range deletes of a batch, or none.
+    /// Applies a batch of puts, deletes and range deletes atomically.
     ///
     /// # Errors
-    /// Those [of all calls](Self#errors-of-all-calls). A batch with keyspaces or merges is an invalid argument.
+    /// Any of the [common errors](Self#errors-of-all-calls). A batch with keyspaces or merges is an invalid argument.
     pub fn write(&self, batch: WriteBatch) -> Result<()> {
         self.calls.write(batch).wait()
     }
 
-    /// Gives a key the value `new` if it has the value `old`, and returns whether it had. `None` stands for no key.
+    /// Sets a key to `new` if its current value is `old`, and returns whether it was. `None` means that the key is
+    /// absent.
     ///
     /// # Errors
-    /// Those [of all calls](Self#errors-of-all-calls).
+    /// Any of the [common errors](Self#errors-of-all-calls).
     pub fn compare_and_set(&self, key: impl AsRef<[u8]>, old: Option<&[u8]>, new: Option<&[u8]>) -> Result<bool> {
         self.calls.compare_and_set(key, old, new).wait()
     }
@@ -290,7 +305,7 @@ impl<P: Platform> Replicated<P> {
     /// As [`get`](Self::get), with the revisions and the lease of the key.
     ///
     /// # Errors
-    /// A node runs a release before 0.2.0. Those [of all calls](Self#errors-of-all-calls).
+    /// Fails if a node runs a release before 0.2.0, or with any of the [common errors](Self#errors-of-all-calls).
     pub fn get_versioned(&self, key: impl AsRef<[u8]>) -> Result<Option<Versioned>> {
         self.calls.get_versioned(key).wait()
     }
@@ -303,18 +318,19 @@ impl<P: Platform> Replicated<P> {
         self.calls.put_versioned(key, value).wait()
     }
 
-    /// Checks the conditions of a transaction, and writes one of its two batches. No other write comes in between.
+    /// Atomically checks a transaction's conditions and writes one of its two batches.
     ///
     /// # Errors
-    /// A node runs a release before 0.2.0. [`NotFound`](crate::ErrorKind::NotFound): a put is for a lease that has ended. Those of
-    /// [`write`](Self::write).
+    /// A node runs a release before 0.2.0. [`NotFound`](crate::ErrorKind::NotFound): a put is for a lease that has
+    /// ended. Those of [`write`](Self::write).
     pub fn transact(&self, txn: Txn) -> Result<TxnOutcome> {
         self.calls.transact(txn).wait()
     }
 
-    /// Grants a lease, which this node renews until the handle is closed or dropped. It expires `ttl` after the last renewal.
+    /// Grants a lease, which this node renews until the handle is closed or dropped. It expires `ttl` after the last
+    /// renewal.
     ///
-    /// The leader measures that time by its monotonic clock. After an election or an outage, every lease gets its full time again.
+    /// The leader measures the TTL on its monotonic clock. After an election or an outage, every lease's TTL restarts.
     ///
     /// ```no_run
     /// # fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
@@ -326,14 +342,15 @@ impl<P: Platform> Replicated<P> {
     /// ```
     ///
     /// # Errors
-    /// `ttl` is not from 100 ms to a year, or a node runs a release before 0.2.0. Those [of all calls](Self#errors-of-all-calls), with
-    /// `TimedOut` in place of `Unknown`: a lease that nobody has got expires by itself.
+    /// Fails if `ttl` is not between 100 ms and one year, or if a node runs a release before 0.2.0. The [common
+    /// errors](Self#errors-of-all-calls) also apply, with `TimedOut` instead of `Unknown`, because a lease that nobody
+    /// received expires on its own.
     pub fn grant(&self, ttl: Duration) -> Result<Lease<P>> {
         self.calls.grant(ttl).wait()
     }
 
-    /// Sets the value of a key, which is deleted when the lease ends. Returns the revision of the write. Any later write of the key
-    /// replaces its lease.
+    /// Sets the value of a key, which is deleted when the lease ends. Returns the revision of the write. Any later
+    /// write of the key replaces its lease.
     ///
     /// # Errors
     /// As [`transact`](Self::transact).
@@ -341,13 +358,15 @@ impl<P: Platform> Replicated<P> {
         self.calls.put_with_lease(key, value, lease).wait()
     }
 
-    /// Blocks until this caller holds a lock, after all that have asked earlier. If its process dies, the lock is free after `ttl`.
+    /// Blocks until the caller acquires the lock, in first-come, first-served order. If the holder's process dies, the
+    /// lock is released after `ttl`.
     ///
-    /// The names of locks are apart from the keys. A lock is not reentrant: a second call waits for the first handle, also in one thread.
-    /// For a deadline, use [`with_timeout`](AsyncReplicated::with_timeout).
+    /// Lock names are a separate namespace from keys. Locks are not reentrant: a second call waits for the first
+    /// handle, even on the same thread. For a deadline, use [`with_timeout`](AsyncReplicated::with_timeout).
     ///
     /// # Errors
-    /// As [`grant`](Self::grant). Once the caller is in the queue, it waits through outages, and fails only when the node ends.
+    /// As [`grant`](Self::grant). Once the caller is in the queue, it waits through outages, and fails only when the
+    /// node ends.
     pub fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock<P>> {
         self.calls.lock(name, ttl).wait()
     }
@@ -376,14 +395,15 @@ impl<P: Platform> Replicated<P> {
     /// Runs a [command](Cluster::command) at the leader, and returns its reply of up to 8 MiB.
     ///
     /// # Errors
-    /// The error of the command, with its text. The leader lacks the command, or that has panicked. Those
-    /// [of all calls](Self#errors-of-all-calls).
+    /// Returns the command's own error, and fails if the command panics or is not registered on the leader. The [common
+    /// errors](Self#errors-of-all-calls) also apply.
     pub fn call(&self, name: &str, argument: impl AsRef<[u8]>) -> Result<Vec<u8>> {
         self.calls.call(name, argument).wait()
     }
 
-    /// As [`call`](Self::call), unless a call with this `key` has succeeded within [a day](Cluster::remember). Then it returns that one's
-    /// reply. So it is safe to repeat after any error, after a restart, and at another node.
+    /// Like [`call`](Self::call), but if a call with this idempotency `key` succeeded within the last
+    /// [day](Cluster::remember), returns that call's reply instead. It is therefore safe to retry after any error,
+    /// after a restart, or on another node.
     ///
     /// # Errors
     /// As [`call`](Self::call).
@@ -391,16 +411,18 @@ impl<P: Platform> Replicated<P> {
         self.calls.call_once(key, name, argument).wait()
     }
 
-    /// Runs a [query](Cluster::query) on a [current view](Self::snapshot), and returns its reply. No node writes anything for it.
+    /// Runs a [query](Cluster::query) on a [current view](Self::snapshot), and returns its reply. No node writes
+    /// anything for it.
     ///
     /// # Errors
-    /// The error of the query. This node lacks the query, or that has panicked. As [`snapshot`](Self::snapshot).
+    /// Returns the query's own error, and fails if the query panics or is not registered on this node. The errors from
+    /// [`snapshot`](Self::snapshot) also apply.
     pub fn query(&self, name: &str, argument: impl AsRef<[u8]>) -> Result<Vec<u8>> {
         self.calls.query(name, argument).wait()
     }
 
-    /// Returns the changes of the keys that begin with `prefix`, after a revision. It misses and repeats none, or says that the revision is
-    /// gone; see [`Watch`].
+    /// Streams the changes to keys under `prefix` that follow a revision. The [`Watch`] yields each change exactly
+    /// once, or reports that the revision is no longer available.
     ///
     /// ```no_run
     /// # fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
@@ -418,24 +440,28 @@ impl<P: Platform> Replicated<P> {
         self.calls.watch(prefix, after)
     }
 
-    /// Returns a current view, for scans and for several reads of one moment. It has every write that was acknowledged before the call.
+    /// Returns a consistent snapshot for scans and multi-key reads. It includes every write acknowledged before the
+    /// call.
     ///
     /// # Errors
-    /// This node does not catch up with the leader in time. Those [of all calls](Self#errors-of-all-calls).
+    /// Fails if this node does not catch up with the leader in time, or with any of the [common
+    /// errors](Self#errors-of-all-calls).
     pub fn snapshot(&self) -> Result<View> {
         self.calls.snapshot().wait()
     }
 
-    /// Returns the data that this node has now, without asking another one. It has only committed writes, and may lack any number of the
-    /// latest, also this node's own. After a crash it has all that the node had applied, except in its last moments.
+    /// Returns a possibly stale view of the local replica without contacting other nodes. It contains only committed
+    /// writes, but may lack any number of recent ones, including this node's own. After a crash, it has everything that
+    /// the node had applied except in its last moments.
     ///
-    /// The reads of the view fail with [`TimedOut`](crate::ErrorKind::TimedOut) until a node with an empty directory has got the map.
+    /// On a node that started with an empty directory, reads fail with [`TimedOut`](crate::ErrorKind::TimedOut) until
+    /// it has received the map.
     pub fn local(&self) -> View {
         let view = self.calls.shared.node().and_then(|node| node.view());
         view.unwrap_or_else(|error| View { store: Err(error), revision: Revision::default() })
     }
 
-    /// Returns the same calls for `async` code. They fail once this handle is closed.
+    /// Returns an `async` handle to the same node. Its calls fail once this handle is closed.
     pub fn to_async(&self) -> AsyncReplicated<P> {
         AsyncReplicated { waiting_bytes_max: self.calls.shared.cluster.waiting_bytes_max, ..self.calls.clone() }
     }
@@ -448,17 +474,19 @@ impl<P: Platform> Replicated<P> {
         Ok(self.calls.shared.node()?.status())
     }
 
-    /// Returns the [status](Self::status) now, and again whenever the leader, the term, the nodes or their connections change.
+    /// Returns the [status](Self::status) now, and again whenever the leader, the term, the nodes or their connections
+    /// change.
     pub fn changes(&self) -> StatusChanges<P> {
         self.calls.changes()
     }
 
-    /// Returns the figures of this node's disk, calls and commands. Those of the directory are zero while it is not open.
+    /// Returns statistics on this node's disk, calls and commands. Storage statistics are zero while the directory is
+    /// not open.
     pub fn statistics(&self) -> Statistics {
         self.calls.shared.statistics()
     }
 
-    /// Lets another node lead, if this one does. No call fails by that.
+    /// Transfers leadership to another node, if this one is the leader. No calls fail as a result.
     ///
     /// # Errors
     /// The cluster has no other node, or none takes over in [time](Cluster::timeout).
@@ -466,7 +494,8 @@ impl<P: Platform> Replicated<P> {
         self.calls.hand_over().wait()
     }
 
-    /// Removes the node with this address from the cluster. If it runs, it hands its work over, and its calls fail from then on.
+    /// Removes the node with this address from the cluster. If it is running, it is drained first, and its calls fail
+    /// afterwards.
     ///
     /// # Errors
     /// There is no such node, fewer than three would stay, or the others have no majority without it.
@@ -474,11 +503,13 @@ impl<P: Platform> Replicated<P> {
         self.calls.forget(node).wait()
     }
 
-    /// Writes a [current view](Self::snapshot) as a plain database into the new directory `dir`, while the cluster serves.
+    /// Takes an online backup by writing a [snapshot](Self::snapshot) to the new directory `dir` as an ordinary
+    /// database.
     ///
-    /// [`DB::open`](crate::DB) reads it, and [`Cluster::founded_on`] begins a cluster with it. It is encrypted if the node's data is. It
-    /// lacks locks, revisions and the keys of [`call_once`](Self::call_once). Keys keep their remaining time to live, and those of a lease
-    /// get the time of that. Until it is complete and durable, its name ends with `.partial`.
+    /// Open the backup with [`DB::open`](crate::DB), or restore it into a new cluster with [`Cluster::founded_on`]. It
+    /// is encrypted if the node's data is, and omits locks, revisions and [`call_once`](Self::call_once) keys. Keys
+    /// keep their remaining TTL, and keys attached to a lease get the lease's TTL. The directory has a `.partial`
+    /// suffix until it is complete and durable.
     ///
     /// # Errors
     /// `dir` or its `.partial` is not empty, the disk fails, or as [`snapshot`](Self::snapshot).
@@ -491,10 +522,11 @@ impl<P: Platform> Replicated<P> {
         backup::write::<P>(&view, median_ms, dir.as_ref(), &self.calls.shared.options)
     }
 
-    /// Lets the calls that have begun end, hands the leadership over, and closes the data. Dropping the handle does the same, without the
-    /// error. The node stays a member, and the others need a majority without it.
+    /// Waits for in-flight calls, transfers leadership and closes the storage. Dropping the handle does the same but
+    /// ignores errors. The node remains a member, so the others need a majority without it.
     ///
-    /// Leases and locks whose handles still live are renewed no more, and expire. Drop them first to end them at once.
+    /// Leases and locks that still have live handles stop being renewed and expire. Drop them first to release them
+    /// immediately.
     ///
     /// # Errors
     /// The node had ended by a failure, or the disk fails.

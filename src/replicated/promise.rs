@@ -1,4 +1,4 @@
-//! [`Call`]: the outcome of a call, for a thread that blocks or a task that awaits it.
+//! [`Call`]: the pending result of a call, which can be awaited or blocked on.
 
 use std::fmt;
 use std::pin::Pin;
@@ -24,7 +24,7 @@ struct SlotState<T> {
 
 /// A call that has begun. Await it on any runtime, or [`wait`](Self::wait) for it.
 ///
-/// The call goes on if this is dropped; only its outcome is lost. [`cancel`](Self::cancel) withdraws it.
+/// Dropping it discards the result but does not stop the call. Use [`cancel`](Self::cancel) for that.
 /// Dropped calls count towards [`Cluster::waiting_bytes_max`](super::Cluster::waiting_bytes_max) until they end.
 #[must_use = "the call runs anyway, and may fail"]
 pub struct Call<T, P: Platform = StdEnv> {
@@ -61,8 +61,8 @@ impl<T, P: Platform> Call<T, P> {
         call
     }
 
-    /// Withdraws the call, unless it has ended or may have reached the leader. If this returns true, the call never takes effect, and
-    /// fails with [`TimedOut`](crate::ErrorKind::TimedOut). Otherwise it goes on.
+    /// Cancels the call unless it has completed or may have reached the leader. If this returns true, the call never
+    /// takes effect and fails with [`TimedOut`](crate::ErrorKind::TimedOut). Otherwise it continues.
     pub fn cancel(&self) -> bool {
         let Some((queue, ticket)) = &self.place else { return false };
         let Some(queue) = queue.upgrade() else { return false };
