@@ -1,20 +1,20 @@
-//! Format of the databases' own data in the system zone: layout, counters, ids.
+//! Storage format of the database metadata in the system zone: layout, counters and ids.
 //!
 //! Store keys begin with a zero byte and a name. Integers in keys are big-endian, in values little-endian.
 //!
 //! | rest of the key | value |
 //! |---|---|
 //! | `layout` | version u8 = 2, next epoch u32, number of databases u32, an epoch u32 for each |
-//! | `count`, epoch u32, stripe u16 | keys i64, keys with an expiry i64: what batches whose first lock was of this stripe have changed |
-//! | `count`, epoch u32 | the same of stores written with layout version 1, as u64; added to the others |
-//! | `ids` | u64: ids of collections have numbers below it, and it is raised before one beyond is given out |
+//! | `count`, epoch u32, stripe u16 | keys i64, keys with an expiry i64: this stripe's share of the counts |
+//! | `count`, epoch u32 | the same counts as u64, from layout version 1; added to the stripes |
+//! | `ids` | u64: exclusive upper bound on collection numbers, raised before a number beyond it is allocated |
 //! | `copy`, epoch u32, id u64 | the key for which these elements are being copied; no record refers to them yet |
-//! | `feature`, its name | empty: the store has data in a form that only programs with this feature read |
+//! | `feature`, its name | empty: the store contains data that only binaries with this feature can read |
 //! | `redis8` | the id of a replication stream, 20 bytes: its snapshot was written by Redis 8 or later |
 //! | `function`, name of a library | version u8 = 1, text of the library |
 //!
-//! **Version 1** of the layout ended with a list of dead epochs, whose keys were still to be removed. Opening the databases deletes the
-//! data of all epochs that no database has, and writes version 2.
+//! **Version 1** of the layout ended with a list of dead epochs, whose keys were still to be removed. Opening the
+//! databases deletes the data of all epochs that no database has, and writes version 2.
 
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use crate::command::model::format::Zone;
@@ -55,7 +55,7 @@ pub(super) fn copy_keys() -> (Vec<u8>, Vec<u8>) {
 pub struct Layout {
     /// The next new epoch.
     pub next_epoch: u32,
-    /// By database.
+    /// The epochs, indexed by database.
     pub epochs: Vec<u32>,
 }
 
@@ -98,14 +98,14 @@ fn decode_epochs(decoder: &mut Decoder<'_>, next_epoch: u32) -> Option<Vec<u32>>
     (0..len).map(|_| epochs.u32().filter(|&epoch| epoch < next_epoch)).collect()
 }
 
-/// Encodes the bound of ids.
+/// Encodes the id upper bound.
 pub fn encode_bound(bound: u64) -> Vec<u8> {
     let mut out = Vec::with_capacity(8);
     put_u64(&mut out, bound);
     out
 }
 
-/// Decodes the bound of ids.
+/// Decodes the id upper bound.
 pub fn decode_bound(bytes: &[u8]) -> Option<u64> {
     let mut decoder = Decoder::new(bytes);
     let bound = decoder.u64()?;
@@ -166,17 +166,17 @@ pub(crate) fn feature_keys() -> (Vec<u8>, Vec<u8>) {
 
 const LIBRARY_VERSION: u8 = 1;
 
-/// Returns the store key of a library of functions.
+/// Returns a function library's store key.
 pub fn function_key(library: &[u8]) -> Vec<u8> {
     [FUNCTION_PREFIX, library].concat()
 }
 
-/// Returns the first store key of the libraries of functions, and their exclusive end.
+/// Returns the half-open store key range that holds the function libraries.
 pub fn function_keys() -> (Vec<u8>, Vec<u8>) {
     (function_key(b""), b"\x00functioo".to_vec())
 }
 
-/// Encodes a library of functions.
+/// Encodes a function library.
 pub fn encode_library(text: &[u8]) -> Vec<u8> {
     [&[LIBRARY_VERSION][..], text].concat()
 }

@@ -1,4 +1,5 @@
-//! Methods of earlier releases, on top of the present ones. Every command may take long now, so none has to ask for time.
+//! Compatibility wrappers for methods from earlier releases. Any command may be long-running, so none has to declare
+//! it.
 
 use super::batch::changes::Changes;
 use super::{

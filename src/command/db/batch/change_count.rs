@@ -1,7 +1,7 @@
 //! Counts the changes that a command has made, for save points and `INFO`.
 //!
-//! As in Redis, each key and each element that is added, removed or overwritten counts as one change. If the reply does not give the
-//! number, it comes from the request, which may count a few too many.
+//! As in Redis, each key or element that is added, removed or overwritten counts as one change. When the reply does not
+//! contain the count, it is estimated from the request and may be slightly too high.
 
 /// Returns the number of changes of a request for command `name` that has changed something. `reply` is its reply.
 #[inline]

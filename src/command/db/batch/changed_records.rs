@@ -2,8 +2,8 @@
 //!
 //! The commit derives the counters and the expiry index from both states, once for each key.
 //!
-//! **Invariant:** `deltas` is the sum of (after - before) over all entries. **Checked by** `stores_agree`, which compares the counters with
-//! a full scan.
+//! **Invariant:** `deltas` is the sum of (after - before) over all entries. **Checked by** `stores_agree`, which
+//! compares the counters with a full scan.
 
 use crate::base::hash::Map;
 use crate::command::model::format::{Header, key_hash, position, put_record_key};
@@ -122,7 +122,7 @@ impl Delta {
     }
 }
 
-/// See the module.
+/// The keys that a batch has changed, with their stored and current states.
 #[derive(Debug, Default)]
 pub(in crate::command::db) struct ChangedRecords {
     pub(in crate::command::db) entries: Vec<TouchedKey>,
@@ -234,7 +234,7 @@ impl ChangedRecords {
         }
     }
 
-    /// Sets the state of an entry. Returns the former one.
+    /// Sets an entry's state and returns the previous one.
     pub(in crate::command::db) fn replace(&mut self, at: usize, now: KeyState) -> KeyState {
         let entry = &mut self.entries[at];
         let before = entry.delta();

@@ -1,13 +1,14 @@
-//! [`Changes`]: the changed keys and the messages of a batch, for watchers, blocked clients and notifications.
+//! [`Changes`]: a batch's key changes and published messages, used for `WATCH`, blocked clients and keyspace
+//! notifications.
 //!
-//! Commands record each change with its event. If a command fails, its changes are dropped. The list is read once after the commit, in
-//! order.
+//! Commands record each change with its event. If a command fails, its changes are dropped. The list is read once after
+//! the commit, in order.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
-/// The family of an event, as `notify-keyspace-events` names them.
+/// An event class, as in `notify-keyspace-events`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Class {
@@ -37,25 +38,26 @@ pub enum Class {
     Missed = b'm',
 }
 
-/// One change of a key.
+/// A change to one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change<'a> {
-    /// The number of the database.
+    /// The database index.
     pub db: usize,
     /// The key.
     pub key: &'a [u8],
-    /// The family of the event.
+    /// The event class.
     pub class: Class,
     /// The name of the event, such as `hset`; empty if there is no event.
     pub event: &'static str,
-    /// Whether the change invalidates cached copies of the value, and transactions that watch the key. Some events do not.
+    /// Whether the change invalidates cached copies of the value, and transactions that watch the key. Some events do
+    /// not.
     pub modifies: bool,
 }
 
 /// A message that a script publishes to a channel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// Whether the channel belongs to a slot of a cluster.
+    /// Whether this is a sharded Pub/Sub channel.
     pub shard: bool,
     /// The name of the channel.
     pub channel: Vec<u8>,
@@ -63,7 +65,7 @@ pub struct Message {
     pub text: Vec<u8>,
 }
 
-/// A change or a message, as subscribers get them.
+/// A change or message to deliver to subscribers.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub enum Notice<'a> {
@@ -74,7 +76,7 @@ pub enum Notice<'a> {
 /// A command called by a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Called {
-    /// The number of the database.
+    /// The database index.
     pub db: usize,
     /// Its name.
     pub command: &'static str,
@@ -93,7 +95,7 @@ pub(in crate::command::db) struct Noted {
     key: Range<usize>,
 }
 
-/// Collects changes; see the module.
+/// A batch's key changes and messages, in command order.
 #[derive(Debug, Default)]
 pub(in crate::command::db) struct Changes {
     noted: Vec<Noted>,
@@ -125,7 +127,8 @@ impl Changes {
         self.replaces = false;
     }
 
-    /// Drops all but the first changes and messages. Returns the missed keys among them, which are [reported](Self::restore) anyway.
+    /// Drops all but the first changes and messages. Returns the missed keys among them, which are
+    /// [reported](Self::restore) anyway.
     pub(in crate::command::db) fn undo_to(&mut self, changes: usize, messages: usize) -> Vec<Noted> {
         self.messages.truncate(messages);
         self.message_places.truncate(messages);

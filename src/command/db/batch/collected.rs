@@ -1,28 +1,28 @@
-//! [`Collected`]: the limits for the elements that one command holds in memory.
+//! [`Collected`]: limits the memory that a single command may use to buffer elements.
 //!
-//! A collection on disk may be larger than the memory. A command that returns all of it, or builds another one from it, would get the process
-//! killed, and then each replica. Such a command counts the elements that it reads, and fails at the limit. Commands that only pass over
-//! elements count nothing.
+//! An on-disk collection can be larger than RAM, so a command that returns all of it, or builds another collection from
+//! it, could get the process OOM-killed, followed by every replica. Such commands account for the elements that they
+//! read and fail at the limit. Commands that only stream through elements are not charged.
 //!
-//! The changed pieces of a Bloom filter and the values for an undo have a second, higher limit. A client has no other way to make such a
-//! change atomic, so it is refused only if the process would not survive it.
+//! Modified Bloom filter chunks and undo values have a separate, higher limit. Clients have no other way to make such a
+//! change atomically, so it is rejected only if the process would not survive it.
 //!
-//! A replica has no limits: it has to apply what its master has executed.
+//! Neither limit applies on a replica, which must apply whatever its master executed.
 
 use crate::base::{Error, Result};
 use crate::command::Failure;
 use crate::command::db::Ctx;
 use std::cell::Cell;
 
-/// The memory of an element besides its bytes.
+/// Memory overhead per element.
 const ELEMENT_BYTES: u64 = 16;
-/// A command that writes holds each element several times: as read, as changed, and in the write of the store.
+/// A write command holds several copies of each element: as read, as modified, and in the write batch.
 const COPIES_OF_WRITES: u64 = 4;
 
-/// One call of a scan fills at most this part of the limit, as its reply is copied and its buffers grow by doubling.
+/// Divides the limit for a single scan call, because its reply is copied and its buffers grow by doubling.
 const SCAN_SHARE: u64 = 4;
 
-/// The elements of the running command; see the module.
+/// Memory accounting for the elements that the running command buffers.
 #[derive(Clone, Debug, Default)]
 pub(in crate::command) struct Collected {
     /// The limit in bytes; 0 for none.
@@ -60,23 +60,23 @@ impl Collected {
     /// Counts memory for a change that the command has not written yet.
     ///
     /// # Errors
-    /// As [`add`](Self::add).
+    /// Same as [`add`](Self::add).
     #[inline]
     pub(in crate::command) fn add_changed(&self, bytes: usize) -> Result<()> {
         self.changed_bytes.set(self.changed_bytes.get() + bytes as u64);
         self.check()
     }
 
-    /// Returns whether elements of so many `bytes` would take at most half of the memory that is left.
+    /// Returns whether `bytes` of elements would use at most half of the remaining budget.
     #[cfg(feature = "json")]
     pub(in crate::command) fn can_spare(&self, bytes: usize) -> bool {
         self.bytes_max == 0 || self.bytes.get() + 2 * bytes as u64 * self.copies <= self.bytes_max
     }
 
-    /// Checks that the values for an undo, of so many `bytes`, fit beside the changes.
+    /// Checks that `bytes` of undo values fit in addition to the pending changes.
     ///
     /// # Errors
-    /// As [`add`](Self::add).
+    /// Same as [`add`](Self::add).
     #[inline]
     pub(in crate::command::db) fn check_undo(&self, bytes: usize) -> Result<()> {
         let fits = self.changed_bytes_max == 0 || self.changed_bytes.get() + bytes as u64 <= self.changed_bytes_max;
@@ -128,7 +128,7 @@ impl Ctx<'_> {
         &self.work.collected
     }
 
-    /// Announces that the running command pops or draws `count` elements. A single one is never refused.
+    /// Declares that the running command pops or samples `count` elements. A single element is always allowed.
     pub(in crate::command) fn will_collect(&mut self, count: u64) {
         self.work.collected.is_asked = count > 1;
     }

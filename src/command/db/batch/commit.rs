@@ -1,12 +1,12 @@
-//! The commit of a [`Batch`]: turns its changes into one write of the store, and then shows them to other clients.
+//! Commits a [`Batch`]: turns its changes into one atomic store write, then makes them visible to other clients.
 //!
-//! The steps, all under the locks of the batch:
-//! 1. [`collect`] converts the changed records and elements into operations, with those on the indexes by time.
-//! 2. The counts, the layout and the position in a master's stream join the same write.
-//! 3. After the write, the state in memory is updated and watches are raised. Blocked clients get their replies last.
+//! Every step runs under the batch's locks:
+//! 1. [`collect`] converts the changed records and elements into store operations, including expiry index updates.
+//! 2. The key counts, layout and replication position are added to the same write.
+//! 3. After the write, in-memory state is updated and watches are triggered. Blocked clients get their replies last.
 //!
-//! **Invariant:** a failed commit changes nothing. Counts and layout in memory change only after the store has accepted the write.
-//! **Checked by** `a_refused_commit_changes_nothing_and_takes_its_replies_back`.
+//! **Invariant:** a failed commit changes nothing. Counts and layout in memory change only after the store has accepted
+//! the write. **Checked by** `a_refused_commit_changes_nothing_and_takes_its_replies_back`.
 
 use super::Batch;
 use super::changed_records::{Delta, KeyState};
@@ -36,7 +36,8 @@ const LARGE_WRITE_BYTES: usize = 1 << 20;
 /// The result of a commit.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Commit {
-    /// The position up to which [`Databases::sync_to`] must sync before the replies are durable; `None` if nothing was written.
+    /// The position up to which [`Databases::sync_to`] must sync before the replies are durable; `None` if nothing was
+    /// written.
     pub position: Option<Position>,
 }
 
@@ -44,7 +45,7 @@ pub struct Commit {
 #[derive(Debug)]
 pub struct CommitFailure {
     error: Error,
-    /// The wrong replies, as start and end in the reply buffer.
+    /// The invalidated replies, as start and end offsets in the reply buffer.
     replies: Vec<(usize, usize)>,
 }
 
@@ -54,13 +55,14 @@ impl CommitFailure {
         &self.error
     }
 
-    /// Returns whether the reply that ends at `end` came before the first change or message. It stays where it is.
+    /// Returns whether the reply ending at `end` precedes the first change or message, and is therefore left in place.
     #[doc(hidden)]
     pub fn spares(&self, end: usize) -> bool {
         self.replies.first().is_none_or(|(first, _)| end <= *first)
     }
 
-    /// Replaces each wrong reply with an error. `out` is the encoder of the batch, to which the caller has only appended since.
+    /// Replaces each invalidated reply with an error. `out` must be the batch's encoder, unmodified since except by
+    /// appends.
     pub fn rewrite(&self, out: &mut Encoder) {
         // The reply of a blocked client was already removed.
         let len = out.len();
@@ -84,7 +86,7 @@ impl CommitFailure {
 impl fmt::Display for CommitFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.error.kind() {
-            // The storage works, but the request asks too much of it.
+            // The storage is healthy, but the request exceeds its limits.
             ErrorKind::InvalidArgument => write!(f, "ERR {}", self.error),
             _ => write!(f, "MISCONF Errors writing to storage: {}", self.error),
         }
@@ -97,8 +99,8 @@ impl<E: Env> Batch<'_, E> {
     /// Writes the changes of the batch in one store write, and releases the locks. [`Plan::changes`] then lists them.
     ///
     /// # Durability
-    /// The write survives the end of the process. It survives a power loss once [`Databases::sync_to`] of the returned position has
-    /// succeeded.
+    /// The write survives a process crash. It survives power loss once [`Databases::sync_to`] has succeeded for the
+    /// returned position.
     ///
     /// # Errors
     /// The store refused the write, and no change of the batch took effect.
@@ -106,10 +108,11 @@ impl<E: Env> Batch<'_, E> {
         self.commit_and_notify(|_| ())
     }
 
-    /// Commits, and calls `notify` with the changes before any blocked client gets its reply. `notify` runs under the locks.
+    /// Commits, and calls `notify` with the changes while still holding the locks, before any blocked client gets its
+    /// reply.
     ///
     /// # Errors
-    /// As [`commit`](Self::commit); `notify` is not called then.
+    /// Same as [`commit`](Self::commit). `notify` is not called on failure.
     pub fn commit_and_notify(mut self, notify: impl FnOnce(&Plan)) -> Result<Commit, CommitFailure> {
         let written = self.write()?;
         self.databases.companions.give_back(&mut self.plan.work.companions);
@@ -268,7 +271,8 @@ impl<E: Env> Batch<'_, E> {
         }
     }
 
-    /// Raises the watches of a flushed or swapped database, for all keys that existed before it or exist in its `epoch`.
+    /// Raises the watches of a flushed or swapped database, for all keys that existed before it or exist in its
+    /// `epoch`.
     fn raise_exchanged(&mut self, db: usize, epoch: u32) {
         let store = &*self.databases.store;
         let now_ms = self.context.now_ms;
@@ -281,8 +285,8 @@ impl<E: Env> Batch<'_, E> {
         self.databases.locks.watchers().raise_all(db, &mut changed);
     }
 
-    /// Switches the databases to other epochs at the commit. These epochs already have keys, and `counts` has their numbers. `libraries`
-    /// replaces all libraries of functions.
+    /// Switches the databases to already populated epochs at commit. `counts` holds their key counts, and `libraries`
+    /// replaces all function libraries.
     pub(in crate::command::db) fn exchange(
         &mut self,
         epochs: Vec<u32>,
@@ -370,7 +374,7 @@ fn may_exist(store: &dyn Store, raw: &[u8], now_ms: u64) -> bool {
     match store.get(raw) {
         Ok(Some(record)) => Header::decode(&record).is_some_and(|header| !header.expired(now_ms)),
         Ok(None) => false,
-        // The watch is raised then: a transaction may fail without need, but never succeeds wrongly.
+        // Trigger the watch: a transaction may abort spuriously, but must never succeed when it should not.
         Err(_) => true,
     }
 }

@@ -1,18 +1,19 @@
-//! [`Ctx`]: the access of a running command to the keys of one database.
+//! [`Ctx`]: a running command's view of one database.
 //!
-//! [`Batch::execute`](crate::command::db::Batch::execute) creates one for each command. Through it, commands read and write user keys and
-//! the elements of collections. They never see counters, epochs or the index of expiry times. Reads see the changes of the batch. An
-//! expired key is absent, and its removal joins the batch.
+//! [`Batch::execute`](crate::command::db::Batch::execute) creates one per command. Commands use it to read and write
+//! user keys and collection elements, and never see counters, epochs or the expiry index. Reads include the batch's own
+//! changes. An expired key reads as missing, and its deletion is added to the batch.
 //!
-//! **A collection** is a record. Small collections lie whole in it; large ones have elements in the store under an id
-//! ([`format`](crate::command::model::format)). The module of the type takes the record with [`collection`](Ctx::collection). It changes
-//! elements with [`element`](Ctx::element), [`put_element`](Ctx::put_element) and similar methods, and writes the record back.
+//! **Collections.** A small collection is stored inline in its record, while a large one stores its elements separately
+//! under a collection id ([`format`](crate::command::model::format)). A data type loads the record with
+//! [`collection`](Ctx::collection), accesses elements with methods such as [`element`](Ctx::element) and
+//! [`put_element`](Ctx::put_element), and writes the record back.
 //!
-//! This file has the state of the command, and the methods on whole databases. Those on keys are in `record_access`, and those on
-//! elements in `element_access`.
+//! This file holds the per-command state and the database-wide methods. Key methods are in `record_access`, and element
+//! methods in `element_access`.
 //!
-//! **Invariants:** a key is accessed only under its lock (asserted). If the record of elements is deleted or gets another id, the same
-//! batch deletes those elements. **Tripped by** `cmd_expired_keeps_elements`.
+//! **Invariants:** a key is accessed only under its lock (asserted). A batch that deletes a record or changes its
+//! collection id also deletes the old elements. **Tripped by** `cmd_expired_keeps_elements`.
 
 use super::changes::Class;
 use super::overlay::{BatchOverlay, Refusal};
@@ -30,12 +31,12 @@ use crate::command::store::{ElementTrees, Store};
 use crate::planted;
 use std::ops::Range;
 
-/// On disk, a small change does not rewrite a longer payload again and again.
+/// On disk, payloads longer than this are not rewritten for every small change.
 const REWRITTEN_BYTES_MAX: u64 = 1024;
 /// The step from one seed to the next, as in SplitMix64.
 const SEED_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// The access of one command to one database.
+/// A command's view of one database.
 pub struct Ctx<'c> {
     pub(in crate::command::db) store: &'c dyn Store,
     /// The trees of the store, if elements are changed [in place](super::in_place).
@@ -64,11 +65,11 @@ pub struct Ctx<'c> {
     pub(in crate::command::db) is_served: bool,
     /// Whether the memory limit was exceeded when the command began. It applies to the commands that this one calls.
     pub(in crate::command::db) is_full: bool,
-    /// The rights of the client, if they may be limited.
+    /// The client's permissions, if they may be restricted.
     pub(in crate::command::db) rights: Option<&'c dyn Rights>,
-    /// The name of the running command, for error texts.
+    /// The running command's name, for error messages.
     pub command: &'static str,
-    /// The time of the command, in milliseconds since 1970.
+    /// The command's Unix timestamp in milliseconds.
     pub now_ms: u64,
     /// The microseconds beyond `now_ms`.
     pub(in crate::command::db) micros: u16,
@@ -115,7 +116,7 @@ impl<'c> Ctx<'c> {
         }
     }
 
-    /// Returns the time of the command, in microseconds since 1970.
+    /// Returns the command's Unix timestamp in microseconds.
     #[doc(hidden)]
     pub fn now_us(&self) -> u64 {
         self.now_ms * 1000 + u64::from(self.micros)
@@ -126,7 +127,7 @@ impl<'c> Ctx<'c> {
         self.work.refusal == Refusal::Follows || self.shared.is_expiry_paused(self.now_ms)
     }
 
-    /// Takes the keys of a read for this batch alone, because the command has to change something.
+    /// Upgrades a read command's key locks to exclusive, because it needs to write.
     ///
     /// # Errors
     /// Another batch reads one of them.
@@ -157,7 +158,7 @@ impl<'c> Ctx<'c> {
         self.slots.clone()
     }
 
-    /// Returns the largest size of a small collection.
+    /// Returns a size threshold for the compact collection encodings.
     #[inline]
     pub fn limit(&self, limit: Limit) -> u64 {
         self.shared.limits().get(limit)
@@ -183,13 +184,13 @@ impl<'c> Ctx<'c> {
         self.epoch = epoch_of(self.state, self.work, db);
     }
 
-    /// Returns the value of an internal limit, which is lower in some simulated worlds.
+    /// Returns an internal limit, which the simulator may lower.
     pub(in crate::command) fn internal_limit(&self, name: &'static str, usual: u64) -> u64 {
         self.store.limit(name, usual)
     }
 
-    /// Returns whether elements are changed [in place](super::in_place). Then they can be counted and found by rank, and leave no
-    /// tombstones.
+    /// Returns whether elements are changed [in place](super::in_place). Then they can be counted and found by rank,
+    /// and leave no tombstones.
     pub(in crate::command) fn is_in_place(&self) -> bool {
         self.trees.is_some()
     }
@@ -200,13 +201,14 @@ impl<'c> Ctx<'c> {
         !self.is_in_place() && bytes as u64 > self.internal_limit("cmd.rewritten_bytes", REWRITTEN_BYTES_MAX)
     }
 
-    /// Returns whether a [planted bug](crate::command::HANDLER_PLANTED_BUGS) is switched on; never without debug assertions.
+    /// Returns whether a [planted bug](crate::command::HANDLER_PLANTED_BUGS) is switched on; never without debug
+    /// assertions.
     #[inline(always)]
     pub fn planted(&self, name: &'static str) -> bool {
         crate::command::HAS_HANDLER_BUGS && self.store.planted(name)
     }
 
-    /// Returns the next random number of this command, which follows from the batch's seed.
+    /// Returns the command's next random number, derived from the batch's seed.
     pub fn random(&mut self) -> u64 {
         self.seed = self.seed.wrapping_add(SEED_STEP);
         scatter(self.seed)
@@ -232,33 +234,35 @@ impl<'c> Ctx<'c> {
         self.is_served
     }
 
-    /// Returns whether the running command comes from a master or a log. Such commands run at a time before every expiry.
+    /// Returns whether the running command comes from a master or a log. Such commands run at a time before every
+    /// expiry.
     pub(in crate::command) fn is_replayed(&self) -> bool {
         self.now_ms == 0
     }
 
-    /// Returns the space that a new value may reserve. A replica has to apply what its master has executed, so it has no limit.
+    /// Returns the space that a new value may reserve. A replica has to apply what its master has executed, so it has
+    /// no limit.
     pub(in crate::command) fn free_bytes(&self) -> u64 {
         if self.is_replayed() { u64::MAX } else { self.shared.free_bytes() }
     }
 
-    /// Returns the rights that commands of the client have to observe.
+    /// Returns the client's permissions.
     pub fn rights(&self) -> Option<&'c dyn Rights> {
         self.rights
     }
 
-    /// Sets whether later lookups are reads for the client, which count as hits or misses. Commands that write use it for their source
+    /// Sets whether subsequent lookups count as keyspace hits and misses. Write commands enable this for their source
     /// keys.
     pub fn reads(&mut self, on: bool) {
         self.reading = on;
     }
 
-    /// Records an event that does not modify `key` for watchers and clients that cache it.
+    /// Records a keyspace event for `key` without triggering watches or invalidating client-side caches.
     pub fn announce(&mut self, key: &[u8], class: Class, event: &'static str) {
         self.work.output.changes.note(self.db, key, class, event, false);
     }
 
-    /// Records a modification of `key` for watchers and clients that cache it, without an event.
+    /// Triggers watches and invalidates client-side caches for `key`, without a keyspace event.
     pub fn modified(&mut self, key: &[u8]) {
         self.work.output.changes.note(self.db, key, Class::Generic, "", true);
     }

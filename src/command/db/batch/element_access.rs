@@ -1,9 +1,11 @@
-//! The access of a [`Ctx`] to the elements of collections, and to their companions in memory.
+//! [`Ctx`] methods for collection elements and their companions (cached per-collection state).
 //!
-//! A change goes into the [overlay](super::elements) of the batch, or for data in memory [into the store](super::in_place) at once.
+//! Changes go to the batch's [overlay](super::elements) or, with the in-memory store,
+//! [directly to the store](super::in_place).
 //!
-//! **Invariant:** the caller holds the lock of the key that the elements belong to. It sets an element only under the exclusive lock
-//! (asserted). **Checked by** `readers_share_a_key_until_one_has_to_remove_it` and `sessions_on_many_threads_lose_no_update`.
+//! **Invariant:** the caller holds the lock of the key that the elements belong to. It sets an element only under the
+//! exclusive lock (asserted). **Checked by** `readers_share_a_key_until_one_has_to_remove_it` and
+//! `sessions_on_many_threads_lose_no_update`.
 
 use super::ctx::Ctx;
 use super::elements::Merged;
@@ -14,13 +16,13 @@ use crate::command::store::Edit;
 use crate::lsm::Value;
 use std::any::Any;
 
-/// The first capacity for the store key of an element. Most are shorter.
+/// Initial buffer capacity for an element's store key, enough for most keys.
 pub(in crate::command::db) const ELEMENT_KEY_CAPACITY: usize = 64;
 /// The lower bits of an id are the number of the collection. The slot of its key lies above them.
 const NUMBER_BITS: u32 = 48;
 /// Up to this many elements are deleted one by one; more are deleted as a range.
 const SINGLE_DELETES_MAX: u64 = 64;
-/// One call of a scan passes so many tombstones for each entry of its `COUNT`. A count below [`SCAN_COUNT_MIN`] counts as that.
+/// Tombstones that one scan call may skip per unit of `COUNT`, which is first raised to at least [`SCAN_COUNT_MIN`].
 const TOMBSTONES_EACH: usize = 32;
 const SCAN_COUNT_MIN: usize = 10;
 
@@ -35,7 +37,8 @@ impl Ctx<'_> {
         Ok(u64::from(slot) << NUMBER_BITS | number)
     }
 
-    /// Begins the store key of an element of collection `id`. The caller appends its part and its name.
+    /// Returns the store key prefix for elements of collection `id`. The caller appends the part number and element
+    /// name.
     #[inline]
     pub fn element_key(&self, id: u64) -> Vec<u8> {
         let mut raw = Vec::with_capacity(ELEMENT_KEY_CAPACITY);
@@ -117,7 +120,7 @@ impl Ctx<'_> {
         self.work.changed = true;
     }
 
-    /// Removes the elements of one collection from `from` to below `to`.
+    /// Removes one collection's elements between `from` (inclusive) and `to` (exclusive).
     pub fn delete_elements(&mut self, from: &[u8], to: &[u8]) {
         if let Some(trees) = self.trees
             && from < to
@@ -136,7 +139,7 @@ impl Ctx<'_> {
         self.work.changed = true;
     }
 
-    /// Iterates over the elements from `from` to below `to`, or backward.
+    /// Iterates, forward or backward, over the elements between `from` (inclusive) and `to` (exclusive).
     ///
     /// # Errors
     /// The store fails.
@@ -177,7 +180,7 @@ impl Ctx<'_> {
         self.delete_singly(&low, &high, usize::MAX)
     }
 
-    /// Removes the first `count` elements from `from` to below `to`, one by one.
+    /// Removes the first `count` elements between `from` (inclusive) and `to` (exclusive), one by one.
     pub(in crate::command) fn delete_singly(&mut self, from: &[u8], to: &[u8], count: usize) -> Result<(), Failure> {
         let mut walk = self.elements(from, to, false)?;
         let mut keys = Vec::new();

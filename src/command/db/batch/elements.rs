@@ -1,12 +1,12 @@
-//! [`Elements`]: changed elements of collections. They are kept in memory until the batch commits. Where elements are changed
-//! [in place](super::in_place), only the deletions of whole collections are here.
+//! [`Elements`]: buffers changes to collection elements until the batch commits. When elements are updated
+//! [in place](super::in_place), it holds only whole-collection deletions.
 //!
-//! An ordered map from store key to the new bytes, or to a deletion, and a list of deleted ranges. Commands read and iterate through it
-//! ([`Merged`]), so each sees the changes of earlier ones.
+//! It consists of an ordered map from store keys to new values or tombstones, plus a list of deleted ranges. Commands
+//! read and iterate through it ([`Merged`]), so each one sees the changes made by earlier ones.
 //!
-//! **Invariants:** a deleted range hides only the data in the store. Later writes into the range are in the map, so the commit writes
-//! ranges first, then single keys. Ranges neither overlap nor touch. An undo restores the exact state of its mark. **Tripped by**
-//! `cmd_range_last`. **Checked by** `reads_walks_undo_and_commit_agree_with_a_map`.
+//! **Invariants:** a deleted range hides only stored data. Later writes into the range go to the map, so the commit
+//! writes range deletions before individual keys. Ranges never overlap or touch. An undo restores the exact state at
+//! its savepoint. **Tripped by** `cmd_range_last`. **Checked by** `reads_walks_undo_and_commit_agree_with_a_map`.
 
 use super::collected::Collected;
 use super::inline_key::InlineKey;
@@ -36,7 +36,7 @@ impl Undo {
     }
 }
 
-/// Changed elements; see the module.
+/// A batch's uncommitted element writes and range deletions.
 #[derive(Debug, Default)]
 pub(in crate::command::db) struct Elements {
     entries: BTreeMap<InlineKey, New>,
@@ -47,7 +47,7 @@ pub(in crate::command::db) struct Elements {
     undo_bytes: usize,
 }
 
-/// Returns the bounds of keys from `from` to below `to`. If they are in the wrong order, the range is empty.
+/// Returns the half-open range between `from` and `to`, which is empty if they are reversed.
 fn between<'a>(from: &'a [u8], to: &'a [u8]) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
     (Bound::Included(from), Bound::Excluded(to.max(from)))
 }
@@ -93,7 +93,7 @@ impl Elements {
         }
     }
 
-    /// Returns the memory for an undo, or more.
+    /// Returns an upper bound on the undo log's memory use.
     pub(super) fn undo_bytes(&self) -> usize {
         self.undo.len() * size_of::<Undo>() + self.undo_bytes
     }
@@ -153,7 +153,7 @@ impl Elements {
         self.save(Undo::Entry(key, old));
     }
 
-    /// Removes all elements from `from` to below `to`.
+    /// Removes all elements between `from` (inclusive) and `to` (exclusive).
     pub(in crate::command::db) fn delete_range(&mut self, from: &[u8], to: &[u8]) {
         if from >= to {
             return;
@@ -213,7 +213,7 @@ impl Elements {
         }
     }
 
-    /// Iterates over the elements from `from` to below `to`, including the changes.
+    /// Iterates over the elements between `from` (inclusive) and `to` (exclusive), including uncommitted changes.
     pub(in crate::command::db) fn walk<'e>(
         &'e self,
         store: &'e dyn Store,

@@ -1,17 +1,18 @@
-//! [`InPlace`]: in the server's memory, commands change elements in the store itself. The store keeps the old values until their batch
-//! has committed.
+//! [`InPlace`]: with the in-memory store, commands update elements directly, and the store keeps the old values until
+//! the batch commits.
 //!
-//! A change costs one search of a tree, and reads merge nothing. The trees count their entries, so sorted sets need no fences. Records still
-//! wait for the commit, since scans and eviction read them without key locks. So does the deletion of a whole collection: no command reads
-//! its id again.
+//! An update costs one tree lookup, and reads need no merging. The trees maintain entry counts, so sorted sets need no
+//! fences. Record updates are still deferred to the commit, because scans and eviction read records without key locks.
+//! Deleting a whole collection is also deferred, since no command uses its id again.
 //!
-//! **Why no decoded objects:** each type would need a second form, with its own snapshots and undo. These trees have both, and the types
-//! share their code with the disk. The price is a search of a tree for each element, a fifth to a third of a write.
+//! **Why not decoded objects?** Every type would need a second representation with its own snapshots and undo. The
+//! trees provide both, and let each type use the same code in memory and on disk. The price is one tree lookup per
+//! element, which is a fifth to a third of the cost of a write.
 //!
 //! **Invariants** ([`Databases::check`](crate::command::db::Databases::check) compares elements with their records)
 //! - Elements are read only under the lock of their key, so no other batch sees a change before its commit.
 //! - A batch that ends without a write reverts its changes before it releases its locks.
-//! - A snapshot of the store lacks the changes of running batches.
+//! - Store snapshots exclude the changes of uncommitted batches.
 //!
 //! **Tripped by** `cmd_elements_outlive_batch`. **Checked by** `undone_and_dropped_changes_leave_no_trace` and
 //! `a_snapshot_beside_an_endless_script_lacks_its_changes`.
@@ -36,7 +37,7 @@ struct Step {
     is_first_of_log: bool,
 }
 
-/// The changes of a batch that are in the store already; see the module.
+/// Tracks a batch's in-place updates so that they can be rolled back.
 #[derive(Debug, Default)]
 pub(in crate::command::db) struct InPlace {
     steps: Vec<Step>,
@@ -53,12 +54,12 @@ impl InPlace {
         self.steps.len()
     }
 
-    /// Returns the memory for an undo, or more.
+    /// Returns an upper bound on the undo log's memory use.
     pub(super) fn undo_bytes(&self) -> usize {
         self.steps.len() * STEP_BYTES + self.kept_bytes
     }
 
-    /// Returns the bytes of the entries that an undo would restore, or more.
+    /// Returns an upper bound on the size of the entries that an undo would restore.
     pub(super) fn saved_bytes(&self) -> usize {
         self.kept_bytes
     }
@@ -161,12 +162,14 @@ impl InPlace {
 }
 
 impl Ctx<'_> {
-    /// Counts the elements of one collection from `from` to below `to`; `None` if they are not in memory.
+    /// Counts one collection's elements between `from` (inclusive) and `to` (exclusive); `None` if they are not in
+    /// memory.
     pub(in crate::command) fn count_elements(&self, from: &[u8], to: &[u8]) -> Option<u64> {
         self.read_tree(from, |tree| Some(tree.rank(to).saturating_sub(tree.rank(from)) as u64))
     }
 
-    /// Returns the key of the element that a [walk](Self::elements) in memory reaches after `skipped` others, if there is one.
+    /// Returns the key of the element that a [walk](Self::elements) in memory reaches after `skipped` others, if there
+    /// is one.
     pub(in crate::command) fn nth_element(
         &self,
         from: &[u8],

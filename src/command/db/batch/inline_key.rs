@@ -1,6 +1,6 @@
-//! [`InlineKey`]: a store key that needs no allocation of its own unless it is long.
+//! [`InlineKey`]: a store key that is heap-allocated only if it is long.
 //!
-//! The overlay of a batch has each changed key twice, in its map and in its list of undo steps.
+//! A batch's overlay holds every changed key twice: in its map and in its undo log.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;

@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 pub type VisitKey<'v> = dyn FnMut(u64, &[u8], &Header) -> ControlFlow<()> + 'v;
 
 impl Ctx<'_> {
-    /// Visits the keys of a hash slot, until `visit` breaks off.
+    /// Visits the keys in a hash slot until `visit` breaks.
     pub(in crate::command::db) fn walk_slot(
         &mut self,
         slot: u16,
@@ -20,7 +20,7 @@ impl Ctx<'_> {
         })
     }
 
-    /// Visits the keys from position `from` on, in the order of position and name, until `visit` breaks off.
+    /// Visits keys in order of position and name, starting at position `from`, until `visit` breaks.
     ///
     /// # Errors
     /// The store fails; earlier keys were visited.
@@ -31,7 +31,8 @@ impl Ctx<'_> {
         })
     }
 
-    /// Returns the position before which one call of a scan for `count` keys has to end, because many tombstones lie ahead of `from`.
+    /// Returns the position before which one call of a scan for `count` keys has to end, because many tombstones lie
+    /// ahead of `from`.
     pub(in crate::command) fn scan_end(&self, from: u64, count: i64) -> Result<Option<u64>, Failure> {
         if from >= POSITION_END {
             return Ok(None);

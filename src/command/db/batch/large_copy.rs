@@ -1,13 +1,15 @@
-//! Copies the elements of a value for `COPY` and `MOVE`. A value on disk may be larger than the memory.
+//! Copies a value's elements for `COPY` and `MOVE`, including on-disk values that are larger than RAM.
 //!
-//! A single server writes the elements of a large value in parts, ahead of its batch. No record refers to their new id until that batch
-//! commits, so no reader sees them. The first part also writes a [mark](crate::command::db::format::copy_key), and the batch deletes it.
+//! A standalone server writes a large value's elements in chunks before the batch commits. Readers cannot see them,
+//! because no record refers to the new id until then. The first chunk also writes a
+//! [copy marker](crate::command::db::format::copy_key), which the batch deletes.
 //!
-//! **Invariant:** elements without a record have a mark. A mark whose key is not locked belongs to a copy that has failed, was undone, or
-//! was ended by a crash. [Maintenance](crate::command::db::upkeep::leftovers) deletes it together with its elements. **Checked by**
-//! `parts_of_a_copy_without_a_commit_are_deleted`.
+//! **Invariant:** elements without a record have a marker. A marker whose key is not locked belongs to a copy that
+//! failed, was rolled back or was interrupted by a crash. [Maintenance](crate::command::db::upkeep::leftovers) deletes
+//! it along with its elements. **Checked by** `parts_of_a_copy_without_a_commit_are_deleted`.
 //!
-//! **Limits:** in a cluster the copy is one write, since all pending writes wait in memory. It counts as [collected](super::collected).
+//! **Limits:** in a cluster the copy is a single write, because all pending writes are held in memory anyway. It counts
+//! toward the [per-command memory limit](super::collected).
 
 use crate::command::Failure;
 use crate::command::db::format::copy_key;

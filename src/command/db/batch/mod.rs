@@ -1,8 +1,9 @@
 //! [`Batch`]: runs the commands of one read buffer together, and commits them as one write.
 //!
-//! A batch lives on one thread and holds its locks from `begin` to `commit`. Dropping it without a commit discards its changes. A failed
-//! command leaves no changes in the batch. If the commit fails, none of the changes took effect, so every reply since the first change is
-//! wrong. [`CommitFailure::rewrite`](commit::CommitFailure::rewrite) replaces those replies with the error.
+//! A batch stays on one thread and holds its locks from `begin` to `commit`. Dropping it without committing discards
+//! its changes, and a failed command leaves no changes behind. If the commit fails, nothing takes effect and every
+//! reply since the first change is invalid, so [`CommitFailure::rewrite`](commit::CommitFailure::rewrite) replaces
+//! those replies with the error.
 
 pub(super) mod change_count;
 pub(super) mod changed_records;
@@ -44,7 +45,7 @@ use crate::resp::Encoder;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
-/// Runs commands under their locks; see the module.
+/// Runs commands under their key locks and commits them atomically. Dropping it discards uncommitted changes.
 pub struct Batch<'d, E: Env> {
     pub(super) databases: &'d Databases<E>,
     trees: Option<ElementTrees<'d>>,
@@ -58,15 +59,15 @@ pub struct Batch<'d, E: Env> {
     pub(super) block_options: BlockOptions,
     pub(super) retry_ms: Option<u64>,
     pub(super) line: Option<WaitingLine>,
-    /// Databases that the batch has flushed or swapped, even if a later command has swapped them back. Each comes with every epoch that
-    /// it has had meanwhile.
+    /// Databases that the batch has flushed or swapped, even if a later command has swapped them back. Each comes with
+    /// every epoch that it has had meanwhile.
     exchanged: Vec<(usize, u32)>,
     /// Whether it ends a load.
     is_load: bool,
     /// Whether the memory limit applies to commands, and the bytes of arguments executed so far.
     pub(super) is_limited: bool,
     pub(super) taken: u64,
-    /// The position behind this batch in the stream that the databases follow. Other batches have none.
+    /// The replication position after this batch. Set only for batches from a master.
     pub(super) stream_position: Option<StreamPosition>,
 }
 
@@ -76,10 +77,11 @@ pub struct Batch<'d, E: Env> {
 pub enum Executed {
     /// The command has written its reply.
     Done,
-    /// A blocking command found nothing. `out` has the reply for that. The caller may instead remove the reply and [`wait`](Batch::wait).
+    /// A blocking command found nothing. `out` has the reply for that. The caller may instead remove the reply and
+    /// [`wait`](Batch::wait).
     Empty(EmptyReply),
-    /// The command needs a lock that the batch does not hold. It has changed nothing and written no reply. The caller commits or drops the
-    /// batch, calls [`Plan::widen`], and runs the command again.
+    /// The command needs a lock that the batch does not hold. It has changed nothing and written no reply. The caller
+    /// commits or drops the batch, calls [`Plan::widen`], and runs the command again.
     Unlocked,
 }
 
@@ -101,7 +103,7 @@ impl<'d, E: Env> Batch<'d, E> {
         plan.work.reset();
         plan.work.output.reads.reset(plan.notes_reads);
 
-        // Read this first: when databases stop to follow a master, their own stream is on already.
+        // Read this first: by the time a replica is promoted, its own replication stream is already active.
         plan.work.refusal = databases.refusal();
         plan.work.logged.on = databases.propagator.wants_commands();
 
@@ -134,7 +136,7 @@ impl<'d, E: Env> Batch<'d, E> {
         self.plan.work.output.changes.len()
     }
 
-    /// Returns whether a write has run. One that changes nothing, or is undone by another, still rests on the writes of others.
+    /// Returns whether a write command has run. Even one with no net effect depends on other clients' writes.
     #[doc(hidden)]
     pub fn ran_write_command(&self) -> bool {
         self.plan.work.ran == CommandsRun::Write || self.changes() > 0

@@ -1,7 +1,7 @@
 //! Runs commands within a command, for scripts.
 //!
-//! Except for its locks, a call is a separate command: it can fail alone, and then its changes are undone. The script either continues, or
-//! fails itself. In that case everything since its [`UndoPoint`] is undone.
+//! A nested call shares its caller's locks but is otherwise a separate command: if it fails, only its own changes are
+//! rolled back. The script then either continues or fails too, which rolls back everything since its [`UndoPoint`].
 
 use super::changes::{Called, Message};
 use super::ctx::{Ctx, epoch_of};
@@ -14,11 +14,12 @@ use crate::resp::Encoder;
 use std::any::Any;
 
 impl Ctx<'_> {
-    /// Runs another command in this database and appends its reply. The running command must be allowed to access keys that it does not
-    /// name.
+    /// Runs another command in this database and appends its reply. The running command must be allowed to access keys
+    /// that it does not name.
     ///
     /// # Errors
-    /// The errors of the command, whose changes are undone. After [`Failure::Unlocked`], the running command must return the same failure.
+    /// The errors of the command, whose changes are undone. After [`Failure::Unlocked`], the running command must
+    /// return the same failure.
     pub fn call(&mut self, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         self.admit_call(spec)?;
 
@@ -85,17 +86,18 @@ impl Ctx<'_> {
         result
     }
 
-    /// Returns the current position within the running command.
+    /// Returns a savepoint within the running command.
     pub fn mark(&self) -> UndoPoint {
         self.work.mark()
     }
 
-    /// Reverts the changes of the running command since `mark`. Expired keys stay removed, since the command may have failed for that.
+    /// Rolls the running command back to `mark`. Expired keys stay deleted, because their expiry may have caused the
+    /// failure.
     pub fn undo_to(&mut self, mark: UndoPoint) {
         let db = self.db;
         let Lasting { expired, missed } = self.work.undo_to(self.trees, mark);
 
-        // An expiry time or a swap of databases may be undone too, so judge each key again.
+        // The rollback may also revert an expiry time or a database swap, so check each key again.
         for at in expired {
             let entry = &self.work.records.entries[at];
             let home = (0..self.db_count()).find(|db| epoch_of(self.state, self.work, *db) == entry.epoch);

@@ -1,6 +1,7 @@
-//! [`Observed`]: the events of batches and sessions that the simulator's reference model judges.
+//! [`Observed`]: batch and session events that the simulator checks against its reference model.
 //!
-//! Only the simulator sets an observer. A release build of `aikv` has no such event, since it lacks [`Env::HAS_PLANTED_BUGS`].
+//! Only the simulator installs an observer. Release builds of `aikv` emit no events, because [`Env::HAS_PLANTED_BUGS`]
+//! is false there.
 #![expect(missing_docs, reason = "each field is the value of that name at the event")]
 
 use super::overlay::Refusal;
@@ -13,7 +14,8 @@ use crate::resp::Protocol;
 /// Gets each event on the thread that causes it.
 pub(in crate::command::db) type Observer<E> = fn(&Databases<E>, Observed<'_>);
 
-/// An event. Those of a batch come under its locks. A `waiter` is a number that no other blocked client has at the same time.
+/// An observed event. Batch events are emitted under the batch's locks. A `waiter` is an id that is unique among
+/// currently blocked clients.
 pub enum Observed<'a> {
     Began,
     Ran(ObservedCommand<'a>),
@@ -77,7 +79,7 @@ pub struct ObservedCommit<'a> {
     pub is_at_replica: bool,
 }
 
-/// Why databases show their content.
+/// Why the databases expose their contents to the observer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Occasion {
     Start,
@@ -87,7 +89,7 @@ pub enum Occasion {
 }
 
 impl<'a> ObservedCommand<'a> {
-    /// Describes a command on libraries of functions.
+    /// Describes a function library command.
     pub(in crate::command::db) fn aside(args: &'a [&'a [u8]]) -> Self {
         ObservedCommand { db: 0, now_us: 0, args, reply: &[], protocol: Protocol::Resp2, waiter: None }
     }
@@ -107,7 +109,7 @@ impl<'a> ObservedCommit<'a> {
     }
 }
 
-/// Shows the content to the observer, once no batch runs.
+/// Waits until no batch is running, then exposes the contents to the observer.
 pub(in crate::command::db) fn show<E: Env>(databases: &Databases<E>, occasion: Occasion) {
     if databases.observer().is_none() {
         return;
@@ -129,7 +131,7 @@ pub(in crate::command::db) fn show_locked<E: Env>(databases: &Databases<E>, occa
     databases.observe(|| Observed::Shown(occasion, &snapshot));
 }
 
-/// Shows commands on libraries of functions as a batch, around their `write`.
+/// Reports function library commands to the observer as a batch around their `write`.
 pub(in crate::command::db) fn observe_aside<E: Env, T>(
     databases: &Databases<E>,
     commands: &[Vec<&[u8]>],

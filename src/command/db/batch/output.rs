@@ -1,11 +1,11 @@
-//! [`BatchOutput`]: the results of a batch besides its writes, for its client, other clients and the statistics.
+//! [`BatchOutput`]: everything that a batch produces besides writes, for its own client, other clients and statistics.
 
 use super::changes::{Called, Changes};
 use super::reads::Reads;
 use crate::command::db::WaitingLine;
 use crate::command::db::locks::blocked::BlockOptions;
 
-/// See the module.
+/// A batch's notifications, reply offsets and statistics.
 #[derive(Debug, Default)]
 pub(in crate::command::db) struct BatchOutput {
     pub(in crate::command::db) changes: Changes,

@@ -1,12 +1,15 @@
-//! [`BatchOverlay`]: the changes of a batch, kept in memory until it commits.
+//! [`BatchOverlay`]: buffers a batch's changes in memory until it commits.
 //!
-//! It belongs to a session's `Plan` and is reused by each batch, so a small batch allocates memory only for its new values.
+//! It belongs to a session's `Plan` and is reused by each batch, so a small batch allocates memory only for its new
+//! values.
 //!
-//! **Invariant:** an undo costs what was changed, not how often. It passes only the changes since its mark. Whenever the saved states have doubled,
-//! those of repeated changes are dropped. **Checked by** `an_undo_keeps_each_changed_value_once` and
+//! **Invariant:** the cost of an undo depends on how much data changed, not on how often it changed. An undo visits
+//! only the changes since its savepoint, and repeated changes are deduplicated whenever the undo log doubles in size.
+//! **Checked by** `an_undo_keeps_each_changed_value_once` and
 //! `repeated_changes_of_an_element_take_little_memory_and_are_undone`.
 //!
-//! **Limits:** in memory, the elements of a deleted range or collection stay until the commit, also if the same batch has written them.
+//! **Limits:** with the in-memory store, the elements of a deleted range or collection are freed only at commit, even
+//! if the same batch wrote them.
 
 use super::changed_records::{ChangedRecords, KeyState};
 use super::changes::Noted;
@@ -28,9 +31,10 @@ use std::cell::Cell;
 
 /// A longer undo log frees its memory after its batch.
 const KEPT_STATES_MAX: usize = 4096;
-/// Less memory for an undo is not worth a compaction. It is small in tests, so that they compact.
+/// Minimum undo log size worth compacting. Tests use a small value to exercise compaction.
 const COMPACTED_BYTES_MIN: usize = if cfg!(test) { 256 } else { 1 << 20 };
-/// Within one call, smaller saved values are not worth it either: they take about as much memory as the arguments that replace them.
+/// Within one call, smaller saved values are not worth it either: they take about as much memory as the arguments that
+/// replace them.
 const COMPACTED_VALUE_BYTES_MIN: usize = if cfg!(test) { 16 } else { 256 };
 
 /// The key that the running command read last. Many commands then write it.
@@ -118,7 +122,7 @@ pub(in crate::command::db) struct BatchOverlay {
     pub(in crate::command::db) raw: Vec<u8>,
 }
 
-/// A position within a command, to which it can revert.
+/// A savepoint that a command can roll back to.
 #[derive(Debug, Default)]
 pub struct UndoPoint {
     undo: usize,
@@ -225,7 +229,7 @@ impl BatchOverlay {
         self.undo.compacted_in_command = self.undo_bytes();
     }
 
-    /// Returns the memory for an undo, or more.
+    /// Returns an upper bound on the undo log's memory use.
     fn undo_bytes(&self) -> usize {
         self.undo.bytes + self.elements.undo_bytes() + self.in_place.undo_bytes() + self.output.changes.bytes()
     }
@@ -251,7 +255,7 @@ impl BatchOverlay {
         self.elements.saved_bytes() + self.in_place.saved_bytes()
     }
 
-    /// Returns the current position within the running command.
+    /// Returns a savepoint within the running command.
     pub(in crate::command::db) fn mark(&self) -> UndoPoint {
         self.undo.marked_steps.set((self.elements.mark(), self.in_place.len()));
         self.undo.saved_in_call.set(self.saved_bytes());

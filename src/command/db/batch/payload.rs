@@ -1,11 +1,11 @@
-//! [`RecordPayload`]: the data of a record that a command keeps. It shares the memory of the store until the command changes it.
+//! [`RecordPayload`]: a copy-on-write record payload, which shares the store's memory until a command modifies it.
 //!
-//! The copy for a change includes the bytes in front of the data. So it can become the new record, without a further copy.
+//! The private copy includes the bytes before the payload, so it can become the new record without being copied again.
 
 use crate::lsm::Value;
 use std::ops::{Deref, Range};
 
-/// See the module.
+/// A copy-on-write record payload.
 pub(in crate::command) struct RecordPayload {
     memory: Memory,
     /// The offset at which the data begins.
@@ -70,7 +70,7 @@ impl RecordPayload {
         }
     }
 
-    /// Takes the memory, if it is a copy with exactly so many bytes in front of the data. The payload is empty then.
+    /// Takes the buffer, leaving the payload empty, if it is owned and exactly `front_bytes` precede the data.
     pub(super) fn take_with_front(&mut self, front_bytes: usize) -> Option<Vec<u8>> {
         let Memory::Owned(bytes) = &mut self.memory else { return None };
         if self.start != front_bytes {

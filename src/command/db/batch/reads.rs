@@ -1,13 +1,13 @@
-//! [`Reads`]: the keys that a batch has read, for a client that caches them and needs invalidations.
+//! [`Reads`]: tracks the keys that a batch reads, for client-side cache invalidation.
 //!
-//! Reads of scripts count as well. The list is complete before the batch releases its locks. If the caller records it by then, no change is
-//! missed.
+//! Reads by scripts are included. The list is complete before the batch releases its locks, so a caller that registers
+//! it by then misses no change.
 
 use crate::command::db::{Batch, Plan};
 use crate::command::registry::{REACHES, READONLY, Spec};
 use crate::env::Env;
 
-/// Collects keys on request; see the module.
+/// The keys that a batch has read, if tracking is enabled.
 #[derive(Debug, Default)]
 pub(in crate::command::db) struct Reads {
     on: bool,
@@ -42,7 +42,7 @@ impl Plan {
 }
 
 impl<E: Env> Batch<'_, E> {
-    /// Takes the keys of the last command, which blocks. It reads them again when its client is served.
+    /// Takes the keys of the last command, which is about to block and will read them again when its client is served.
     pub fn take_awaited(&mut self) -> Vec<Vec<u8>> {
         let reads = &mut self.plan.work.output.reads;
         reads.keys.split_off(reads.kept)

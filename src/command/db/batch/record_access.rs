@@ -1,11 +1,12 @@
-//! The access of a [`Ctx`] to keys: it reads, writes and removes their records.
+//! [`Ctx`] methods that read, write and delete key records.
 //!
-//! A lookup asks the [changed records](super::changed_records) of the batch first, and then the store. An expired key is absent, and its
-//! removal joins the batch.
+//! A lookup checks the batch's [changed records](super::changed_records) before the store. An expired key reads as
+//! missing, and its deletion is added to the batch.
 //!
 //! **Invariants**
-//! - Each access begins with [`Ctx::key`], which asserts the lock of the key, or takes it. A write asserts that the lock is exclusive.
-//! - If the record of elements is deleted or gets another id, the same batch deletes those elements.
+//! - Each access begins with [`Ctx::key`], which asserts the lock of the key, or takes it. A write asserts that the
+//!   lock is exclusive.
+//! - A batch that deletes a record or changes its collection id also deletes the old elements.
 //!
 //! **Tripped by** `cmd_expired_keeps_elements`. **Checked by** `readers_share_a_key_until_one_has_to_remove_it`.
 
@@ -21,7 +22,8 @@ use crate::command::model::format::{self, Header, Kind, USER_KEY_BYTES_MAX};
 use crate::lsm::Value;
 use crate::planted;
 
-/// A payload up to this length stays in its record when it gets its first expiry. Most such keys never change again, and need one read.
+/// A payload up to this length stays in its record when it gets its first expiry. Most such keys never change again,
+/// and need one read.
 const FIRST_EXPIRY_BYTES_MAX: usize = 8 << 10;
 
 /// The record of a key.
@@ -161,8 +163,8 @@ impl Ctx<'_> {
         Ok(())
     }
 
-    /// Sets a key to a record: header, then the payload in parts. If it replaces a value, that value's elements are deleted. A long string
-    /// is split into elements, so that records stay small.
+    /// Sets a key to a record: header, then the payload in parts. If it replaces a value, that value's elements are
+    /// deleted. A long string is split into elements, so that records stay small.
     ///
     /// # Errors
     /// The store fails, or the key is too long.
@@ -196,7 +198,8 @@ impl Ctx<'_> {
         self.stage(&key, KeyState::Present { record, header })
     }
 
-    /// As [`put_record`](Self::put_record), with the payload `front` and then `rest`. A changed copy of the old record becomes the new one.
+    /// As [`put_record`](Self::put_record), with the payload `front` and then `rest`. A changed copy of the old record
+    /// becomes the new one.
     pub(in crate::command) fn put_changed_record(
         &mut self,
         key: &[u8],
@@ -289,7 +292,8 @@ impl Ctx<'_> {
         Ok(())
     }
 
-    /// Copies `from`, with its expiry, to key `to` of database `to_db`, and replaces any value there. `from` must exist.
+    /// Copies `from`, with its expiry, to key `to` of database `to_db`, and replaces any value there. `from` must
+    /// exist.
     ///
     /// # Errors
     /// The store fails, or the key is too long.
@@ -349,7 +353,8 @@ impl Ctx<'_> {
         self.stage(&key, KeyState::Absent)
     }
 
-    /// Removes a key if it has expired, and otherwise up to `limit` of its expired fields. Returns the number of fields.
+    /// Removes a key if it has expired, and otherwise up to `limit` of its expired fields. Returns the number of
+    /// fields.
     pub(in crate::command::db) fn remove_due_fields(&mut self, key: &[u8], limit: usize) -> Result<usize, Failure> {
         match self.header(key)? {
             Some(Header { kind, fields: Some(next), .. }) if next <= self.now_ms => {
@@ -365,7 +370,8 @@ impl Ctx<'_> {
         self.work.records.entries[self.find(&key)?].before
     }
 
-    // --- inside -------------------------------------------------------------------------------------------------------
+    // ---
+    // inside -------------------------------------------------------------------------------------------------------
 
     /// Returns a key with its hash, which is cached for the key used last.
     #[inline]
@@ -476,7 +482,8 @@ impl Ctx<'_> {
         Ok(Some((value, header)))
     }
 
-    /// Takes the record of a key that exists. Returns also whether it has a long value that the batch does not write yet.
+    /// Takes the record of a key that exists. Returns also whether it has a long value that the batch does not write
+    /// yet.
     fn record(&mut self, key: &[u8]) -> Result<(Header, RecordPayload, bool), Failure> {
         let object = self.get(key)?.expect("the caller has seen the key");
         let header = object.header;

@@ -1,17 +1,18 @@
-//! [`Rights`]: what a client may do, for commands that do more than their request says.
+//! [`Rights`]: permission checks for commands that do more than their arguments reveal.
 //!
-//! The layer above checks each request before it executes it. Scripts call further commands, `SORT` reads keys that follow from elements,
-//! and a blocked command runs when others have changed a key. These ask here.
+//! The layer above checks every request before executing it. Three cases need another check through this trait: scripts
+//! call other commands, `SORT` reads keys derived from elements, and a blocked command runs later, when another client
+//! changes its key.
 
 use crate::command::registry::Spec;
 use std::fmt;
 
-/// The rights of a client.
+/// A client's permissions.
 pub trait Rights: fmt::Debug + Send + Sync {
     /// Checks a command that a script calls.
     ///
     /// # Errors
-    /// The client may not send this request: the text of the error.
+    /// Returns the error message if the client is not permitted to send this request.
     fn check_call(&self, command: &Spec, args: &[&[u8]]) -> Result<(), Vec<u8>>;
 
     /// Returns true if the client may still send this request.

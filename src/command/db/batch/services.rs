@@ -1,6 +1,6 @@
-//! [`BatchServices`]: the parts of the databases that a running command uses, without their type of environment.
+//! [`BatchServices`]: the database services that a running command uses, with the environment type erased.
 //!
-//! The code of commands is compiled once for all environments. A reader of a snapshot has services of its own.
+//! This lets command code be compiled once for all environments. Snapshot readers have their own implementation.
 
 use crate::base::Result;
 use crate::command::db::upkeep::last_use::LastUses;
@@ -34,7 +34,7 @@ pub(in crate::command::db) trait BatchServices: Sync {
     fn upkeep(&self, _kind: Kind) -> &'static Upkeep {
         &Upkeep::PLAIN
     }
-    /// Returns the programs that have to read new data.
+    /// Returns the releases and nodes that must be able to read the data.
     fn readers(&self) -> Readers {
         Readers::default()
     }

@@ -1,16 +1,16 @@
 //! Blocks clients until a key has data, for `BLPOP` and similar commands.
 //!
-//! A blocking command runs like any other. If it finds nothing, its client joins the queues of its keys before the locks are released, as a
-//! [`BlockedClient`] with the command. A batch that changes one of the keys runs the commands of its waiters, first come, first served, right
-//! after the command that made the change, until each [line](super::waiters) finds nothing. The client gets the reply once the batch is in
-//! the store. If the store refuses the batch, the client gets that error.
+//! A blocking command runs like any other. If it finds no data, it is queued on its keys as a [`BlockedClient`] before
+//! the locks are released. When a batch changes one of those keys, it runs the waiting commands in FIFO order
+//! immediately after the command that made the change, until every [line](super::waiters) runs out of data. The client
+//! receives its reply once the batch is in the store, or the error if the write fails.
 //!
-//! A waiter may be in queues under several locks. Its own lock ensures that only one batch serves it. That lock is taken after the key
-//! locks, one at a time, while the command runs.
+//! A waiter can be queued on keys with different locks, so it has its own mutex to ensure that only one batch serves
+//! it. That mutex is acquired after the key locks, for one waiter at a time, and is held while the command runs.
 //!
-//! **Invariants:** a waiter is served at most once, and never after it has left. A waiter's command may write to further keys. Every batch
-//! that may serve it holds their locks ([`Batch::begin`]). **Tripped by** `cmd_leaver_served`. **Checked by**
-//! `an_element_passes_through_a_chain_of_moves_at_once`.
+//! **Invariants:** a waiter is served at most once, and never after it has left. A waiter's command may write to
+//! further keys. Every batch that may serve it holds their locks ([`Batch::begin`]). **Tripped by**
+//! `cmd_leaver_served`. **Checked by** `an_element_passes_through_a_chain_of_moves_at_once`.
 
 use super::waiters::{WaiterPlace, WaitingLine};
 use crate::command::db::EmptyReply;
@@ -33,16 +33,17 @@ use std::time::Duration;
 /// The options for blocking a client; see [`Ctx::while_waiting`].
 #[derive(Debug, Default)]
 pub struct BlockOptions {
-    /// Arguments that replace its own, by position. For example, `$` becomes an id.
+    /// Replacement arguments, by position. For example, `$` is resolved to an id.
     pub args: Vec<(usize, Vec<u8>)>,
     /// Whether an error ends the wait, for example when the group of a consumer is deleted.
     pub fails: bool,
-    /// Whether to keep the changes of the command, although it found nothing.
+    /// Whether to keep the command's changes even though it found no data.
     pub keeps: bool,
 }
 
 impl Ctx<'_> {
-    /// Sets the options for blocking the client. The command must then fail with [`Failure::Empty`](crate::command::Failure).
+    /// Sets the options for blocking the client. The command must then fail with
+    /// [`Failure::Empty`](crate::command::Failure).
     pub fn while_waiting(&mut self, block_options: BlockOptions) {
         self.work.output.block_options = block_options;
     }
@@ -63,7 +64,7 @@ pub type ReplyCallback = Box<dyn Fn(Result<Vec<u8>, String>) + Send + Sync>;
 
 /// The request of a blocked client.
 pub struct Request<'a> {
-    /// The number of the database.
+    /// The database index.
     pub db: usize,
     /// The command's function.
     pub run: CommandFn,
@@ -77,7 +78,7 @@ pub struct Request<'a> {
     pub deliver: ReplyCallback,
 }
 
-/// A blocked client; see the module.
+/// A client that waits in a blocking command until one of its keys has data.
 pub struct BlockedClient<E: Env> {
     db: usize,
     run: CommandFn,
@@ -100,13 +101,13 @@ pub struct BlockedClient<E: Env> {
 }
 
 impl<E: Env> BlockedClient<E> {
-    /// Returns the time after which the client has to leave and repeat its request, if time alone may give it data.
+    /// Returns when the client must unblock and retry, if data can become available merely because time passes.
     #[doc(hidden)]
     pub fn retry_after(&self) -> Option<Duration> {
         self.retry_ms.map(Duration::from_millis)
     }
 
-    /// Lists the keys of a read that was served, if its batch has changed one of them afterwards.
+    /// Lists the keys of a served read if the serving batch subsequently changed one of them.
     #[doc(hidden)]
     pub fn outdated_keys(&self) -> impl Iterator<Item = &[u8]> {
         let keys: &[usize] = if self.is_outdated.load(Ordering::Relaxed) { &self.keys } else { &[] };
@@ -118,7 +119,7 @@ impl<E: Env> BlockedClient<E> {
         &self.targets
     }
 
-    /// Returns false if the client has lost the right to its request, or was killed. The layer above then ends the wait.
+    /// Returns false if the client has lost permission for its request or was killed. The layer above then unblocks it.
     fn is_permitted(&self) -> bool {
         let Some(rights) = &self.rights else { return true };
         let args: Vec<&[u8]> = self.args.iter().map(Vec::as_slice).collect();
@@ -185,11 +186,11 @@ type ServedAt = BTreeMap<(usize, Vec<u8>), usize>;
 /// The outcome of an attempt to serve a client.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Attempt {
-    /// It was served, or waits no more.
+    /// The client was served or is no longer waiting.
     Over,
-    /// It goes on waiting, for a reason of its own.
+    /// The client stays blocked for a reason that does not affect others.
     Skipped,
-    /// It goes on waiting, and so does the rest of its line.
+    /// The client stays blocked, as does the rest of its line.
     FoundNothing,
 }
 
@@ -199,7 +200,8 @@ impl<E: Env> Batch<'_, E> {
         self.wait_with_rights(request, empty, None)
     }
 
-    /// As [`wait`](Self::wait), for a client whose rights may change meanwhile. They are checked again before it is served.
+    /// Like [`wait`](Self::wait), but rechecks the client's permissions before serving it, since they may change while
+    /// it waits.
     pub fn wait_with_rights(
         &mut self,
         request: Request<'_>,

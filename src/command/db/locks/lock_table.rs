@@ -1,23 +1,28 @@
-//! [`LockTable`]: reader-writer locks for the keys of one group, and the one queue in which all requests wait for them.
+//! [`LockTable`]: reader-writer locks for one group's keys, with a single wait order for all requests.
 //!
-//! Each key has its own lock, named by 48 bits of its hash. A request whose locks are free takes them with one atomic operation each.
-//! Otherwise it joins the queues of all its locks in one step, under one mutex. A lock with a queue passes from its holder to the first
-//! waiter. Lock [`WHOLE`] stands for all keys: each request shares it, unless it needs the databases for itself.
+//! Each key has its own lock, identified by 48 bits of its hash. Uncontended locks are acquired with one atomic
+//! operation each. Otherwise the request joins the queues of all its locks atomically, under a single mutex, and each
+//! lock is handed directly from its holder to the first waiter. The [`WHOLE`] lock covers all keys: every request holds
+//! it in shared mode unless it needs exclusive access to the databases.
 //!
-//! Only a lock in use takes memory. Its name selects a *word*, which has the name and the holders of one lock. A lock that finds its word
-//! taken by another one keeps its holders in a map under the mutex, beside the queues. That costs time, but no request waits for it.
+//! Only locks in use consume memory. A lock id maps to an atomic *word*, which stores the id and holder count of one
+//! lock. On a collision, the second lock keeps its holders in a map under the mutex, next to the queues. This is
+//! slower, but never makes a request wait for an unrelated lock.
 //!
 //! **Invariants**
-//! - **Fairness:** a request waits only for requests that came before it. All queues have one order, so there is no deadlock either.
-//!   **Tripped by** `cmd_lock_jumps_queue`.
-//! - The holder of a lock never waits for another one. It tries, and starts again if that fails.
+//! - **Fairness:** a request waits only for earlier requests. All queues use the same order, which also rules out
+//!   deadlock. **Tripped by** `cmd_lock_jumps_queue`.
+//! - A lock holder never waits for another lock. It tries to acquire it, and restarts on failure.
 //! - The holders of a lock are either all in its word, or all in the map.
-//! - A word has [`CROWDED`] exactly while one of its locks is in the map. It then gets holders only under the mutex.
+//! - A word has [`CROWDED`] set if and only if one of its locks is in the map. Holders are then added only under the
+//!   mutex.
 //!
-//! **A task** waits without a thread, and its locks stay reserved until it runs again. Its runtime may have no free thread, because that
-//! thread waits here. So a blocked thread takes back the locks that a task has left unused for [`PATIENCE`], and the task queues again.
+//! **Async tasks** wait without occupying a thread, and their locks stay reserved until they are polled again. The
+//! runtime may have no thread to poll them because that thread is itself blocked here. A blocked thread therefore
+//! revokes locks that a task has left unused for [`PATIENCE`], and the task requeues.
 //!
-//! **Limits:** keys of the same name in different databases share a lock. The words of all groups take 512 KiB, and 16 KiB at least for each.
+//! **Limits:** keys with the same name in different databases share a lock. The words use 512 KiB across all groups,
+//! with a minimum of 16 KiB per group.
 //!
 //! Source: the lock manager of Calvin (Thomson et al. 2012, 3.2).
 
@@ -165,14 +170,14 @@ impl<E: Env> Queue<E> {
     }
 }
 
-/// See the module. A list of claims names each lock once.
+/// Fair reader-writer locks for keys. A list of claims must not contain a lock twice.
 pub(in crate::command::db) struct LockTable<E: Env> {
     lines: Box<[Line]>,
     queue: Mutex<E, Queue<E>>,
 }
 
 impl<E: Env> LockTable<E> {
-    /// Creates the locks for the keys of so many hash slots.
+    /// Creates a lock table sized for `slots` hash slots.
     pub(in crate::command::db) fn new(slots: usize) -> LockTable<E> {
         let line_count = (LINES_MAX * slots / usize::from(SLOTS)).max(LINES_MIN);
         let line = |_| const { Line([const { AtomicU64::new(0) }; WORDS_PER_LINE]) };
@@ -267,7 +272,8 @@ impl<E: Env> LockTable<E> {
         queue.by_lock.entry(lock).or_default()
     }
 
-    /// Adds a holder to a lock of the map, if its other holders allow that. The word is preferred, so that the lock leaves the map soon.
+    /// Adds a holder to a lock of the map, if its other holders allow that. The word is preferred, so that the lock
+    /// leaves the map soon.
     fn add_holder(&self, mapped: &mut MappedLock, claim: Claim) -> bool {
         if mapped.holders == 0 {
             match self.update(claim.lock(), |word| claim.added_to(word)) {
@@ -330,7 +336,7 @@ impl<E: Env> LockTable<E> {
         self.grant(queue, claim.lock());
     }
 
-    /// Blocks the thread until it has the locks. After each [`PATIENCE`] it asks `keeps_waiting`, and otherwise returns false.
+    /// Blocks until the locks are acquired. Polls `keeps_waiting` every [`PATIENCE`], and returns false if it does.
     pub(super) fn acquire(&self, claims: &[Claim], keeps_waiting: &mut dyn FnMut() -> bool) -> bool {
         let granted = Arc::<Condvar<E>>::default();
         let mut queue = self.queue.lock();
@@ -429,7 +435,8 @@ impl<E: Env> LockTable<E> {
         }
     }
 
-    /// Gives a lock to the first waiters of its queue, as far as its holders allow that. Removes it from the map once it needs no entry.
+    /// Gives a lock to the first waiters of its queue, as far as its holders allow that. Removes it from the map once
+    /// it needs no entry.
     #[cold]
     fn grant(&self, queue: &mut Queue<E>, lock: LockId) {
         let Some(mapped) = queue.by_lock.get_mut(&lock) else { return };

@@ -1,19 +1,21 @@
 //! [`LockManager`]: gives each batch its [`KeyLocks`], which it holds from its [`Plan`] to its commit.
 //!
-//! A thread waits for them in [`LockManager::lock`], and a task with a [`Ticket`]. Both stand in the one queue of the
-//! [table](super::lock_table). A running command may need more: a key that it did not name, all keys, or a shared lock for itself. It tries
-//! to get them ([`Reach`]). If that fails, it is undone, and queues again with a [wider](Plan::widen) plan.
+//! Threads wait in [`LockManager::lock`] and async tasks wait on a [`Ticket`], both in the same
+//! [lock table](super::lock_table) queue. A running command may turn out to need an undeclared key, all keys or a lock
+//! upgrade, which it tries to acquire without waiting ([`Reach`]). If that fails, the command is rolled back and
+//! requeued with a [wider](Plan::widen) plan.
 //!
-//! A pipeline waits only for the locks of its first request, and then [adds](KeyLocks::try_extend) the following ones while their keys are
-//! free. So it holds no key of an earlier or later request while it waits.
+//! A pipeline waits only for its first request's locks, then [adds](KeyLocks::try_extend) subsequent requests for as
+//! long as their keys are free. It therefore never holds another request's keys while waiting.
 //!
 //! **Invariants**
-//! - **Isolation:** a batch holds the lock of each key that it has used, until it has committed. A script or transaction that lists or
-//!   counts keys holds all of them. **Tripped by** `cmd_listing_unlocked`.
-//! - **Time:** a command reads the clock after it has its locks ([`Batch::read_clock`]). It reaches no further key that another batch has
-//!   used since. So on one key, time never goes back. **Tripped by** `server_clock_before_locks`.
-//! - With the exclusive lock of a key, a batch holds those that it needs to serve the clients blocked on that key.
-//! - Only the holder of all keys locks the layout exclusively, so it waits for no batch there.
+//! - **Isolation:** a batch holds the lock of each key that it has used, until it has committed. A script or
+//!   transaction that lists or counts keys holds all of them. **Tripped by** `cmd_listing_unlocked`.
+//! - **Time:** a command reads the clock after acquiring its locks ([`Batch::read_clock`]), and cannot add a key that
+//!   another batch has used since. Time therefore never goes backward for any key. **Tripped by**
+//!   `server_clock_before_locks`.
+//! - A batch that locks a key exclusively also holds the locks needed to serve the clients blocked on it.
+//! - Only a batch that holds all keys locks the layout exclusively, so it never waits for another batch there.
 
 use super::lock_table::{Claim, LockId, LockTable, RequestId, WHOLE, lock_of, lock_of_key};
 use super::releases::{Listener, Releases};
@@ -32,7 +34,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-/// After so many attempts that lacked a lock, the next one locks all keys.
+/// Number of attempts that may fail on a missing lock before all keys are locked.
 const ATTEMPTS_MAX: u32 = 4;
 
 /// How much of the databases a batch locks. Each scope includes those before it.
@@ -113,7 +115,8 @@ impl LockSet {
     }
 }
 
-/// The claims of a batch in order, beginning with [`WHOLE`]. Most batches have one key, and then need no allocation and no sort.
+/// The claims of a batch in order, beginning with [`WHOLE`]. Most batches have one key, and then need no allocation and
+/// no sort.
 enum Claims {
     OneKey([Claim; 2]),
     Listed(Vec<Claim>),
@@ -252,7 +255,8 @@ impl<'d, E: Env> HeldKeys<'d, E> {
         self.claims[self.claims.len() - 1].lock() as u32
     }
 
-    /// Tries to take one lock exclusively. It also fails if another batch has used the lock since this one read the clock.
+    /// Tries to take one lock exclusively. It also fails if another batch has used the lock since this one read the
+    /// clock.
     fn try_add(&mut self, lock: LockId) -> bool {
         let table = &self.manager.table;
         if let Some(at) = self.find(lock) {
@@ -285,7 +289,8 @@ impl<'d, E: Env> HeldKeys<'d, E> {
         is_taken
     }
 
-    /// Tries to lock the keys with the `hashes` from index `from` on. It appends the keys that their blocked clients write.
+    /// Tries to lock the keys with the `hashes` from index `from` on. It appends the keys that their blocked clients
+    /// write.
     fn try_add_keys(&mut self, hashes: &mut Vec<u64>, mut from: usize) -> bool {
         let mut added = Vec::new();
         while let Some(&hash) = hashes.get(from) {
@@ -326,7 +331,8 @@ impl<'d, E: Env> HeldKeys<'d, E> {
     }
 }
 
-/// Gets further locks for a running command, without waiting. Each method adds the keys that it wants to `lacked`, for the next attempt.
+/// Gets further locks for a running command, without waiting. Each method adds the keys that it wants to `lacked`, for
+/// the next attempt.
 pub(in crate::command::db) trait Reach {
     fn holds(&self, key_hash: u64) -> bool;
 
@@ -367,7 +373,8 @@ impl<E: Env> Reach for HeldKeys<'_, E> {
     }
 }
 
-/// The place of a task in the queue for locks. It joins the queue when it is first polled, and completes when its turn has come.
+/// An async task's place in the lock queue. It joins the queue when first polled, and completes when it reaches the
+/// front.
 ///
 /// The task must then [`redeem`](crate::command::Databases::redeem) or drop it before it waits for anything else.
 #[doc(hidden)]
@@ -401,7 +408,7 @@ impl<E: Env> fmt::Debug for Ticket<E> {
     }
 }
 
-/// The locks of the keys and of the layout, and the clients that wait for keys; see the module.
+/// Owns the key locks, the layout lock, and the watching and blocked clients.
 pub(in crate::command::db) struct LockManager<E: Env> {
     /// Knows the planted bugs.
     store: Arc<dyn Store>,
@@ -527,7 +534,8 @@ impl<E: Env> LockManager<E> {
         self.try_hold(plan)
     }
 
-    /// Adds the locks for blocked clients, and that of the layout. If one is taken, `locks` has it for the next attempt.
+    /// Adds the locks for blocked clients, and that of the layout. If one is taken, `locks` has it for the next
+    /// attempt.
     #[inline]
     fn complete<'d>(&'d self, mut keys: HeldKeys<'d, E>, locks: &mut LockSet) -> Option<KeyLocks<'d, E>> {
         if !keys.try_add_targets(&mut locks.written) {
@@ -545,8 +553,8 @@ impl<E: Env> LockManager<E> {
 }
 
 impl<E: Env> Batch<'_, E> {
-    /// Sets the time of the next commands. `now_us` returns the microseconds since 1970. With `may_reach` the commands may use keys that
-    /// they do not name.
+    /// Sets the timestamp for subsequent commands. `now_us` returns Unix time in microseconds. If `may_reach` is set,
+    /// the commands may access undeclared keys.
     #[doc(hidden)]
     #[inline]
     pub fn read_clock(&mut self, may_reach: bool, now_us: &dyn Fn() -> u64) {

@@ -1,4 +1,4 @@
-//! Waiting for keys: their locks, and the clients that watch them or are blocked on them.
+//! Key locks, watched keys and blocked clients.
 
 pub(super) mod blocked;
 pub(super) mod lock_table;

@@ -1,12 +1,12 @@
-//! [`PlannedKeys`]: the keys of a plan, each hashed once and before the locks are taken.
+//! [`PlannedKeys`]: a plan's keys, hashed once before the locks are acquired.
 //!
-//! Commands mostly use their keys in the order of the plan, and find hash and position here. The batch also loads the records into the
-//! processor's cache ahead of its commands. A lookup among many keys spends most of its time on cache misses, and lookups that begin together
-//! overlap them.
+//! Commands usually access keys in plan order, so they can reuse the hash and position stored here. The batch also
+//! prefetches the records into the CPU cache: lookups in a large keyspace are dominated by cache misses, and starting
+//! several together overlaps those misses.
 //!
-//! **Invariant:** the plan has the lock of each of these keys. The list may lack keys, and commands then hash those themselves.
-//! **No checker:** a command cannot tell a planned key from a locked one. Only the harm shows, in
-//! `sessions_on_many_threads_lose_no_update`.
+//! **Invariant:** the plan includes the lock of every listed key. The list may be incomplete, in which case commands
+//! hash the missing keys themselves. **No checker:** a command cannot distinguish a planned key from a locked one. A
+//! violation shows only through its effects, in `sessions_on_many_threads_lose_no_update`.
 
 use crate::command::db::batch::changed_records::Key;
 use crate::command::db::batch::element_access::ELEMENT_KEY_CAPACITY;
@@ -30,7 +30,7 @@ struct Planned {
     position: u64,
 }
 
-/// See the module.
+/// A plan's keys with their precomputed hashes and store keys.
 #[derive(Debug, Default)]
 pub(in crate::command::db) struct PlannedKeys {
     keys: Vec<Planned>,
@@ -88,7 +88,8 @@ impl PlannedKeys {
 }
 
 impl<E: Env> Batch<'_, E> {
-    /// Prepares the lookups of some elements of `key`, if they are in memory. `complete` finishes the store key of each.
+    /// Prepares the lookups of some elements of `key`, if they are in memory. `complete` finishes the store key of
+    /// each.
     pub(in crate::command) fn warm_elements<T>(
         &mut self,
         db: usize,
@@ -115,7 +116,7 @@ impl<E: Env> Batch<'_, E> {
         ctx.warm_elements(&keys.collect::<Vec<_>>());
     }
 
-    /// Prepares the lookups of the planned keys in database `db`. It changes nothing.
+    /// Prefetches the planned keys of database `db` into the CPU cache, without changing any data.
     #[doc(hidden)]
     pub fn warm(&mut self, db: usize) {
         if self.plan.work.locks.planned.keys.len() < KEYS_MIN {

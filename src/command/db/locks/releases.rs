@@ -1,12 +1,14 @@
 //! [`Releases`]: the locks that batches have released while a script runs.
 //!
-//! A script has one time from its start to its end. It may reach a key that it did not name only if no other batch has used that key since,
-//! or time would go back on that key. So batches list their locks here while a script [listens](Listener), before they release them.
+//! A script sees a single timestamp throughout. It may access an undeclared key only if no other batch has used that
+//! key since, because time would otherwise go backward for the key. While a script is [listening](Listener), batches
+//! therefore record their locks here before releasing them.
 //!
-//! **Invariant:** a listener that holds a lock knows whether another batch has released it since the listener began. **Checked by**
-//! `a_listener_knows_exactly_the_later_releases`.
+//! **Invariant:** a listener that holds a lock knows whether another batch has released it since the listener began.
+//! **Checked by** `a_listener_knows_exactly_the_later_releases`.
 //!
-//! **Limits:** the list has a million locks for all groups together. A script that falls further behind takes every key for used.
+//! **Limits:** the list holds a million locks across all groups. A script that falls further behind treats every key as
+//! used.
 
 use super::lock_table::{Claim, LockId};
 use crate::base::hash::Set;
@@ -17,10 +19,10 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 const LOCKS_MAX: usize = 1 << 20;
 const LOCKS_MIN: usize = 1 << 15;
-/// The list keeps the memory for so many locks while no script runs.
+/// List capacity retained while no script is running.
 const KEPT_LOCKS: usize = 1024;
 
-/// See the module.
+/// A bounded list of the locks released while scripts are running.
 pub(in crate::command::db) struct Releases<E: Env> {
     listeners: AtomicUsize,
     /// The number of locks that were ever listed. It changes under the mutex.
@@ -31,7 +33,7 @@ pub(in crate::command::db) struct Releases<E: Env> {
 }
 
 impl<E: Env> Releases<E> {
-    /// Creates the list for the keys of so many hash slots.
+    /// Creates a list sized for `slots` hash slots.
     pub(in crate::command::db) fn new(slots: usize) -> Releases<E> {
         Releases {
             listeners: AtomicUsize::new(0),
@@ -68,7 +70,7 @@ pub(super) struct Listener<'r, E: Env> {
     /// The number of the first listed lock that `used` lacks.
     next: u64,
     used: Set<LockId>,
-    /// Whether it has fallen behind the list, and so takes every lock for used.
+    /// Whether the listener has fallen behind and must treat every lock as used.
     has_missed: bool,
 }
 

@@ -1,8 +1,8 @@
-//! [`Waiters`]: the clients that are blocked on one key. No step takes longer with their number.
+//! [`Waiters`]: the clients blocked on one key. No operation has to scan all of them.
 //!
-//! Clients stand in *lines*. If one client of a line finds nothing, the later ones would find nothing either, so a batch skips them. All
-//! clients that pop a list are one line, and so are the consumers of one group of a stream. Across lines, clients are served in the order
-//! of their arrival.
+//! Clients that compete for the same data form a *line*, such as all clients popping from a list or all consumers in
+//! one consumer group. If one client finds no data, neither would those behind it, so a batch skips them. Across lines,
+//! clients are served in arrival order.
 
 use super::blocked::BlockedClient;
 use crate::env::Env;
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
-/// The clients that wait for the same data of a key; see the module.
+/// Identifies clients that compete for the same data: if one finds nothing, so would the rest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::command) enum WaitingLine {
     List,
@@ -28,7 +28,7 @@ pub(super) struct WaiterPlace {
     pub(super) number: u64,
 }
 
-/// See the module.
+/// The clients blocked on one key, ordered by line and then by arrival.
 pub(super) struct Waiters<E: Env> {
     by_place: BTreeMap<WaiterPlace, Arc<BlockedClient<E>>>,
     /// The number of clients whose wait ends with an error of their command.

@@ -1,12 +1,13 @@
 //! [`KeyWatchers`]: the clients that watch a key, or are blocked on it.
 //!
-//! Watched and awaited keys are listed by their lock, in shards. Counters let batches skip the shards that are empty. After
-//! its write is in the store, a batch raises the watches of the changed keys. It serves blocked clients as part of itself
-//! ([`blocked`](super::blocked)), so no other client sees the element in between.
+//! Watched and awaited keys are indexed by lock id in shards, with counters that let batches skip empty shards. A batch
+//! triggers the watches on its changed keys once its write is in the store. Blocked clients are served within the batch
+//! ([`blocked`](super::blocked)), so no other client can see the element first.
 //!
-//! **Invariants:** a watch or a wait begins under the lock of its key. It ends without that lock, so no slow script delays a timeout. A
-//! raised watch stays raised. A blocked client is in the queue of each of its keys until it is served or leaves. **Tripped by**
-//! `cmd_watch_after_unlock` and `cmd_waiter_lost`. **Checked by** `a_watched_key_that_changes_ends_the_transaction`.
+//! **Invariants:** a watch or wait is registered under its key's lock, but removed without it so that a slow script
+//! cannot delay a timeout. A triggered watch stays triggered. A blocked client stays queued on all of its keys until it
+//! is served or leaves. **Tripped by** `cmd_watch_after_unlock` and `cmd_waiter_lost`. **Checked by**
+//! `a_watched_key_that_changes_ends_the_transaction`.
 
 use super::lock_table::{LockId, lock_of_key};
 use super::waiters::Waiters;
@@ -42,11 +43,11 @@ impl WatchFlag {
 /// A watched key, in its state when the watch began.
 #[derive(Clone, Debug)]
 pub struct WatchedKey {
-    /// The number of the database.
+    /// The database index.
     pub db: usize,
     /// The key.
     pub key: Vec<u8>,
-    /// Its expiry time. It then changes without any command.
+    /// The expiry time, at which the key changes without any command.
     pub expiry: Option<u64>,
 }
 
@@ -83,7 +84,7 @@ struct Shard<E: Env> {
     len: AtomicUsize,
 }
 
-/// The watched and awaited keys; see the module.
+/// A sharded index of the keys that clients watch or are blocked on.
 pub(in crate::command::db) struct KeyWatchers<E: Env> {
     shards: Vec<Shard<E>>,
     len: AtomicUsize,
@@ -145,7 +146,8 @@ impl<E: Env> KeyWatchers<E> {
         });
     }
 
-    /// Raises the watches of all keys in database `db` for which `changed` returns true. It gets whether the key existed, and its name.
+    /// Raises the watches of all keys in database `db` for which `changed` returns true. It gets whether the key
+    /// existed, and its name.
     pub(in crate::command::db) fn raise_all(&self, db: usize, changed: &mut dyn FnMut(bool, &[u8]) -> bool) {
         // `changed` may read the store, so call it outside of the locks of the shards.
         let mut watches = Vec::new();
@@ -255,8 +257,8 @@ impl<E: Env> KeyWatchers<E> {
 }
 
 impl<E: Env> Batch<'_, E> {
-    /// As [`Databases::watch`](crate::command::Databases::watch), for a planned key. Watching removes no expired key, so the caller drops
-    /// the batch.
+    /// Like [`Databases::watch`](crate::command::Databases::watch), for a planned key. Watching must not delete an
+    /// expired key, so the caller drops the batch.
     #[doc(hidden)]
     pub fn watch(&mut self, db: usize, key: &[u8], watch: &Arc<WatchFlag>) -> Result<WatchedKey> {
         self.begin_command();

@@ -1,6 +1,7 @@
 //! [`CurrentLog`]: the command log that the databases append to, if there is one.
 //!
-//! **Invariant:** the log is replaced only while no batch runs, so that the store and the log match. **Asserted in** `change`.
+//! **Invariant:** the log is replaced only while no batch runs, so that the store and the log match. **Asserted in**
+//! `change`.
 
 use super::logged::Logged;
 use crate::base::Result;
@@ -12,7 +13,7 @@ use crate::replication::{Annotation, StreamPosition};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// See the module.
+/// Holds the active command log, if any.
 pub(in crate::command::db) struct CurrentLog<E: Env> {
     log: RwLock<E, Option<Arc<CommandLog<E>>>>,
     /// Whether there is a log. Without one, a batch needs no lock here.
@@ -49,8 +50,8 @@ impl<E: Env> CurrentLog<E> {
 
     /// Appends the commands of a batch, if there is a log. `position` is that of the stream after them.
     ///
-    /// The caller holds the locks of the batch and its turn in the stream, so that the log has the order of both. It writes to the store
-    /// afterwards, since the log may refuse a write, and a store in memory never does.
+    /// The caller holds the locks of the batch and its turn in the stream, so that the log has the order of both. It
+    /// writes to the store afterwards, since the log may refuse a write, and a store in memory never does.
     pub(in crate::command::db) fn append(&self, logged: &Logged, position: Option<StreamPosition>) -> Result<()> {
         if !self.is_on() {
             return Ok(());
@@ -69,7 +70,8 @@ impl<E: Env> CurrentLog<E> {
     pub(super) fn annotate(&self, annotations: impl IntoIterator<Item = Annotation>) {
         let Some(log) = self.get() else { return };
         defer_annotations(&log, annotations);
-        // Ignore the result: without the annotations the log has an earlier state of the stream, which fits its commands.
+        // Ignore the result: without the annotations the log has an earlier state of the stream, which fits its
+        // commands.
         let _ = log.append_annotations(|_| ());
     }
 

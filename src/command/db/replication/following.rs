@@ -1,14 +1,16 @@
 //! [`Following`]: whether the databases follow a master, and in which term.
 //!
-//! **While databases follow a master,** only the batches of a [`Follower`](super::follow::Follower) change them. Other commands that write
-//! are refused, and reads do not remove expired keys. Maintenance and eviction rest. The master removes such keys, and its stream says so.
+//! **On a replica,** only [`Follower`](super::follow::Follower) batches change the data. Other write commands are
+//! rejected, reads do not delete expired keys, and maintenance and eviction are suspended. The master deletes such keys
+//! and replicates the deletions.
 //!
 //! **Invariants**
-//! - Each change of the master begins a new *term*, and so does each change of the leader of a group in a cluster. Batches and snapshots of
-//!   an earlier term are dropped.
-//! - The lock of the term is taken after those of keys and layout, and held during the write.
+//! - A new *term* starts whenever the master changes or a cluster group changes leader. Batches and snapshots from
+//!   earlier terms are discarded.
+//! - The term lock is acquired after the key and layout locks, and is held during the write.
 //!
-//! **Checked by** `load_writes_nothing_for_a_later_leader`, `later_order_stays_in_force` and `sim/src/check/quiescence.rs`.
+//! **Checked by** `load_writes_nothing_for_a_later_leader`, `later_order_stays_in_force` and
+//! `sim/src/check/quiescence.rs`.
 
 use super::propagator::Propagator;
 use super::stream_records::{put_records, stream_history, stream_state};
@@ -22,7 +24,7 @@ use crate::replication::{History, ReplicationId};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The databases as a replica; see the module.
+/// Replica state: whether there is a master, and the current term.
 pub(in crate::command::db) struct Following<E: Env> {
     store: Arc<dyn Store>,
     has_master: AtomicBool,
@@ -65,7 +67,7 @@ impl<E: Env> Following<E> {
         self.has_master.load(Ordering::Acquire)
     }
 
-    /// Returns how often the databases were reopened.
+    /// Returns how many times the databases have been reopened.
     pub(in crate::command::db) fn openings(&self) -> u64 {
         self.openings.load(Ordering::Acquire)
     }
@@ -89,7 +91,8 @@ impl<E: Env> Following<E> {
         Some(term + 1)
     }
 
-    /// Follows a master from now on, or none. Returns the term that begins. Without a master the stream goes on under the new `id`.
+    /// Starts or stops replicating, and returns the new term. Without a master, the stream continues under the new
+    /// `id`.
     pub(in crate::command::db) fn follow(
         &self,
         propagator: &Propagator<E>,
@@ -116,8 +119,8 @@ impl<E: Env> Following<E> {
         Ok(current.term())
     }
 
-    /// As [`follow`](Self::follow) for a group of a cluster, by the order with this `number`. Returns the term under that order; `None` if
-    /// `term` is over, or the group has obeyed a later order.
+    /// Like [`follow`](Self::follow), for a cluster group applying directive `number`. Returns the resulting term, or
+    /// `None` if `term` has ended or the group has applied a later directive.
     pub(in crate::command::db) fn obey(
         &self,
         locks: &LockManager<E>,

@@ -1,10 +1,10 @@
-//! Stores the libraries of functions that a log, a file or a master brings.
+//! Stores function libraries received from a log, a file or a master.
 
 use crate::command::db::format::{encode_library, function_key, function_keys};
 use crate::lsm::WriteBatch;
 use crate::persistence::rdb;
 
-/// Adds a change of the libraries of functions. Repeating it has the same effect.
+/// Adds an idempotent change to the function libraries.
 ///
 /// # Errors
 /// The request is malformed, or no library can be read from it.

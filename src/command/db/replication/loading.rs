@@ -1,14 +1,14 @@
-//! [`Loading`]: loads new databases beside the current ones, and replaces those in one write.
+//! [`Loading`]: loads new databases alongside the current ones, then swaps them in atomically.
 //!
-//! The new databases have epochs of their own. The store records these epochs as taken before the first key is written. So if a load ends
-//! early, the current databases are unchanged. Data in epochs of no database is then deleted: at once, by maintenance if the store
-//! refuses that, or when the databases are next opened.
+//! The new databases get their own epochs, which are reserved in the store before the first key is written, so an
+//! aborted load leaves the current databases unchanged. Its orphaned data is deleted immediately, by maintenance if
+//! that write fails, or when the databases are next opened.
 //!
-//! No other thread sees the loaded data, so there are no locks. Each step works as a batch does, except that the last one writes the
-//! counters.
+//! No locks are needed, because no other thread can see the loaded data. Each step works like a batch, except that only
+//! the last one writes the counters.
 //!
-//! When a group of a cluster gets another leader, its databases are [reopened](Databases::reopen), and may issue the same epochs again. A
-//! load writes nothing from then on.
+//! When a cluster group changes leader, its databases are [reopened](Databases::reopen) and may allocate the same
+//! epochs again, so a load in progress stops writing.
 
 use super::stream_records::put_records;
 use crate::base::{Error, Result};
@@ -28,12 +28,12 @@ use crate::replication::{Annotation, History, ReplicationId, StreamPosition};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Databases that are being loaded; see the module.
+/// Databases that are being loaded, invisible until they replace the current ones.
 pub struct Loading<'d, E: Env> {
     databases: &'d Databases<E>,
     state: State,
     work: BatchOverlay,
-    /// Libraries of functions by name.
+    /// Function libraries by name.
     libraries: BTreeMap<Vec<u8>, Vec<u8>>,
     context: Context,
     /// Makes the touches of keys, if the policy evicts by them.
@@ -41,7 +41,7 @@ pub struct Loading<'d, E: Env> {
     counts: Vec<Delta>,
     /// The earliest expiry time.
     due: u64,
-    /// The stream that goes on behind the loaded data, if it comes from a master, and the term in which it does.
+    /// For data from a master, the term and the replication stream that continues from it.
     stream: Option<(u64, StreamPosition, History)>,
     /// The opening of the databases that the load belongs to.
     opening: u64,
@@ -53,7 +53,7 @@ pub struct Loading<'d, E: Env> {
 }
 
 impl<'d, E: Env> Loading<'d, E> {
-    /// Starts to load databases, as many as there are.
+    /// Starts loading a replacement for every database.
     pub(in crate::command::db) fn begin(databases: &'d Databases<E>, context: Context) -> Result<Loading<'d, E>> {
         databases.begin_uses(context.now_ms);
 
@@ -108,12 +108,13 @@ impl<'d, E: Env> Loading<'d, E> {
         }
     }
 
-    /// Adds a library of functions. Returns false if the name is taken.
+    /// Adds a function library. Returns false if the name is taken.
     pub fn add_library(&mut self, name: &[u8], text: &[u8]) -> bool {
         self.libraries.insert(name.to_vec(), text.to_vec()).is_none()
     }
 
-    /// Sets the position of the loaded data in the stream that the databases follow during `term`. Otherwise the data belongs to no stream.
+    /// Sets the position of the loaded data in the stream that the databases follow during `term`. Otherwise the data
+    /// belongs to no stream.
     pub fn set_stream(&mut self, term: u64, position: StreamPosition, history: History) {
         self.stream = Some((term, position, history));
     }
@@ -123,7 +124,8 @@ impl<'d, E: Env> Loading<'d, E> {
         self.is_from_redis_8 = true;
     }
 
-    /// Declares that the loaded data may differ from the current one. The command log then takes no command until it is rewritten.
+    /// Declares that the loaded data may differ from the current one. The command log then takes no command until it is
+    /// rewritten.
     pub(in crate::command) fn expect_other_data(&mut self) {
         self.differs = true;
     }
@@ -174,11 +176,12 @@ impl<'d, E: Env> Loading<'d, E> {
         })
     }
 
-    /// Replaces all databases and functions with the loaded ones, if `still` returns true while no other thread can change them, and the term
-    /// of their stream is not over. Returns whether it did.
+    /// Replaces all databases and functions with the loaded ones, provided that `still` returns true under exclusive
+    /// access and the replication term has not ended. Returns whether they were replaced.
     ///
     /// # Durability
-    /// The databases survive the end of the process, if the store does. Call [`Databases::sync`] for more.
+    /// The databases survive a process crash if the store is persistent. Call [`Databases::sync`] to also survive power
+    /// loss.
     ///
     /// # Errors
     /// The store fails, and nothing has changed.
@@ -218,7 +221,8 @@ impl<'d, E: Env> Loading<'d, E> {
             batch.plan.work.writes.put(REDIS_8_KEY, history.id.0);
         }
 
-        // A master goes on under a new id, since its replicas have other data. A replica takes the stream that came with the data.
+        // A master switches to a new id because its replicas now hold different data. A replica adopts the stream that
+        // came with the data.
         let follows = databases.following.has_master();
         let leads = !follows && (loaded.is_some() || suspended.was_on());
         let stream = if leads { Some(databases.propagator.next_stream(loaded, self.new_stream_id())) } else { loaded };

@@ -1,13 +1,16 @@
-//! [`Logged`]: the entries of a batch for the command log, and for the stream to replicas.
+//! [`Logged`]: a batch's entries for the command log and the replication stream.
 //!
-//! A command that has changed data is logged as it arrived. If its effect depends on random numbers, the clock or a wait, it calls
-//! [`Ctx::propagate_as`]. So do commands and options that Redis 7.4 lacks, so that every replica can follow; `XNACK` alone has no older form. An
-//! expired key is logged as removed before the command that found it.
+//! A command that changes data is logged verbatim, unless its effect depends on randomness, the clock or blocking, in
+//! which case it calls [`Ctx::propagate_as`]. Commands and options missing from Redis 7.4 do the same so that any
+//! replica can apply them; only `XNACK` has no older equivalent. An expired key's deletion is logged before the command
+//! that found it.
 //!
-//! **Invariant: the log has what was done.** An entry is the client's request, or is built from parsed values; no request is edited. An
-//! undo drops all entries since its mark. So loading the log at any time gives the same data. **Tripped by** `cmd_first_expiry_logged`.
+//! **Invariant: the log records what was executed.** An entry is either the client's request or built from parsed
+//! values, never an edited request. An undo drops all entries since its savepoint. Replaying the log at any time
+//! therefore produces the same data. **Tripped by** `cmd_first_expiry_logged`.
 //!
-//! A script, or another command that calls commands, is not logged itself. Each command that it calls is logged ([`Ctx::run`]).
+//! A script, or another command that calls commands, is not logged itself. Each command that it calls is logged
+//! ([`Ctx::run`]).
 //!
 //! Without a log and a stream, nothing is recorded here, and each command only checks a flag.
 
@@ -27,11 +30,11 @@ use std::ops::Range;
 struct Command {
     db: u32,
     bytes: Range<usize>,
-    /// Replicas show consecutive entries with the same number at once.
+    /// Replicas apply consecutive entries with the same number atomically.
     group: u32,
 }
 
-/// Collects the commands of a batch; see the module.
+/// The commands that a batch will log and replicate.
 #[derive(Debug, Default)]
 pub(in crate::command::db) struct Logged {
     /// Whether there is a command log, or a stream to replicas.
@@ -43,7 +46,7 @@ pub(in crate::command::db) struct Logged {
     /// The current group. The commands of a transaction form one.
     group: u32,
     pub(in crate::command::db) is_transaction: bool,
-    /// The position behind a batch that comes from a master, whose bytes are in the stream already.
+    /// The position after a batch from a master, whose bytes are already in the stream.
     pub(in crate::command::db) relayed: Option<StreamPosition>,
 }
 
@@ -121,14 +124,15 @@ impl Ctx<'_> {
         self.work.logged.on
     }
 
-    /// Returns whether commands that write fail because of too few replicas.
+    /// Returns whether write commands are rejected for lack of replicas.
     #[doc(hidden)]
     pub fn lacks_replicas(&self) -> bool {
         self.work.refusal == Refusal::LacksReplicas
     }
 
-    /// Sets the command that is logged for the running one. It must have the same effect on the same data at any time. Several calls log
-    /// several commands, in order. Call it after the key was read or written: that may log its expiry, which has to come first.
+    /// Logs a replacement for the running command, which must have the same effect on the same data whenever it is
+    /// replayed. Repeated calls log several commands in order. Call this after accessing the key, because the access
+    /// may log an expiry that has to come first.
     pub fn propagate_as(&mut self, args: &[&[u8]]) {
         self.also_propagate(args);
         self.work.logged.replaced = true;
@@ -146,7 +150,8 @@ impl Ctx<'_> {
         }
     }
 
-    /// Runs a command, and logs it if it has changed something. Batches call it for their commands, and scripts for those that they call.
+    /// Runs a command, and logs it if it has changed something. Batches call it for their commands, and scripts for
+    /// those that they call.
     ///
     /// # Errors
     /// The errors of the command. Then nothing is logged, and the caller undoes the command.
@@ -168,7 +173,8 @@ impl Ctx<'_> {
             return Err(failure);
         }
 
-        // Both flags may be set by an earlier command, or by the script that calls this one. Clear them to see what this command does.
+        // Both flags may be set by an earlier command, or by the script that calls this one. Clear them to see what
+        // this command does.
         let outer_changed = std::mem::replace(&mut self.work.changed, false);
         let outer_replaced = std::mem::replace(&mut self.work.logged.replaced, false);
         let reply_start = out.len();
@@ -216,7 +222,8 @@ impl Ctx<'_> {
 }
 
 impl<E: Env> Batch<'_, E> {
-    /// Lets the commands of a log or a master write. They were admitted when they first ran, so no limit of this server applies.
+    /// Lets the commands of a log or a master write. They were admitted when they first ran, so no limit of this server
+    /// applies.
     pub(in crate::command) fn admit_logged(&mut self) {
         self.plan.work.refusal = Refusal::None;
         self.plan.work.collected.bytes_max = 0;
@@ -224,7 +231,7 @@ impl<E: Env> Batch<'_, E> {
         self.admit_all();
     }
 
-    /// Makes the commands of this batch one transaction, which replicas show at once.
+    /// Groups this batch's commands into a transaction, which replicas apply atomically.
     pub fn begin_transaction(&mut self) {
         self.plan.work.logged.is_transaction = true;
     }

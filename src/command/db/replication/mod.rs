@@ -1,11 +1,11 @@
-//! Copies of the databases: the log and the stream of their changes, snapshots of all keys, and loading both.
+//! Database replication and persistence: producing and loading the command log, the replication stream and snapshots.
 //!
 //! | type | owns |
 //! |---|---|
 //! | [`Following`](following::Following) | whether the databases follow a master, and the term |
-//! | [`Propagator`](propagator::Propagator) | the stream to replicas; it writes each batch to stream, log and store |
+//! | [`Propagator`](propagator::Propagator) | the replication stream; writes each batch to stream, log and store |
 //! | [`CurrentLog`](current_log::CurrentLog) | the command log, if there is one |
-//! | [`Follower`](follow::Follower) | the commands of a master that wait for their batch |
+//! | [`Follower`](follow::Follower) | commands from a master that are not yet committed |
 //! | [`Loading`](loading::Loading) | new databases beside the current ones |
 //! | [`DatabaseSnapshot`](snapshot::DatabaseSnapshot) | a snapshot of all keys |
 

@@ -1,13 +1,16 @@
-//! [`Propagator`]: writes changes to the store, to the command log, and to the [`Stream`] that replicas copy, in one order.
+//! [`Propagator`]: writes changes to the store, the command log and the replication [`Stream`] in the same order.
 //!
-//! The stream begins with the first replica ([`Propagator::lead`]). From then on each write takes a turn in it, after all other locks, and
-//! the store gets data and position in one write. Without a stream a write only checks a flag.
+//! The stream starts when the first replica connects ([`Propagator::lead`]). From then on, each write takes a *turn*
+//! (exclusive access to the stream) after all its other locks, and stores its data and position atomically. Without a
+//! stream, a write only checks a flag.
 //!
-//! While the databases follow a master, their stream has the same bytes as the master's ([`Propagator::relay`]).
+//! A replica's stream is byte-for-byte identical to its master's ([`Propagator::relay`]).
 //!
-//! Bytes without data, such as `PING`, take a turn and write the position too. So the data always knows how far replicas may have read.
+//! Commands that change no data, such as `PING`, also take a turn and store the position, so the stored position always
+//! covers everything that replicas may have read.
 //!
-//! The command log of data in memory gets each change of position and history as an [`Annotation`], during the same turn.
+//! With the in-memory store, each position or history change is written to the command log as an [`Annotation`] during
+//! the same turn.
 
 use super::current_log::{CurrentLog, defer_annotations};
 use super::following::Following;
@@ -32,7 +35,7 @@ use std::sync::atomic::Ordering;
 /// The offset at which a new stream begins. 0 would mean that an id has no end.
 const FIRST_OFFSET: u64 = 1;
 
-/// The databases as a source of changes; see the module.
+/// Orders writes across the store, the command log and the replication stream.
 pub(in crate::command::db) struct Propagator<E: Env> {
     store: Arc<dyn Store>,
     /// The commands for replicas. It begins and ends only while no batch runs.
@@ -44,15 +47,15 @@ pub(in crate::command::db) struct Propagator<E: Env> {
 pub struct ReplicaCopy<E: Env> {
     /// The data.
     pub moment: DatabaseSnapshot,
-    /// The id of the stream.
+    /// The replication id.
     pub id: ReplicationId,
-    /// The position of the data.
+    /// The snapshot's replication position.
     pub position: StreamPosition,
-    /// Reads the stream behind the data.
+    /// Reads the stream from the snapshot's position onward.
     pub reader: Reader<E>,
 }
 
-/// A stream that rests while all data is being replaced.
+/// A stream that is suspended while all data is replaced.
 #[must_use = "replicas wait for it"]
 pub(super) struct SuspendedStream<'p, E: Env> {
     propagator: &'p Propagator<E>,
@@ -66,7 +69,7 @@ impl<E: Env> SuspendedStream<'_, E> {
         self.state.is_some()
     }
 
-    /// Goes on with the stream, unless the data `is_replaced`.
+    /// Resumes the stream, unless the data `is_replaced`.
     pub(super) fn end(self, is_replaced: bool) {
         let Some((_turn, history, position)) = self.state else { return };
         if !is_replaced {
@@ -104,10 +107,11 @@ impl<E: Env> Propagator<E> {
         self.log.is_on() || self.stream.is_on()
     }
 
-    // --- writes -------------------------------------------------------------------------------------------------------
+    // ---
+    // writes -------------------------------------------------------------------------------------------------------
 
-    /// Writes a batch, and adds its commands to the stream and the command log, if there are any. If the stream gets them, it calls
-    /// `on_stored` once the store has the write.
+    /// Writes a batch, and adds its commands to the stream and the command log, if there are any. If the stream gets
+    /// them, it calls `on_stored` once the store has the write.
     ///
     /// # Errors
     /// The store refused the write, and replicas do not see its commands.
@@ -233,7 +237,8 @@ impl<E: Env> Propagator<E> {
         Ok(())
     }
 
-    // --- the beginning and the end of the stream ----------------------------------------------------------------------
+    // --- the beginning and the end of the
+    // stream ----------------------------------------------------------------------
 
     /// Begins the stream under a new `id`, unless it is on or the databases follow a master.
     pub(in crate::command::db) fn lead(
@@ -283,7 +288,8 @@ impl<E: Env> Propagator<E> {
         let was_on = self.stream.is_on();
         let (history, position) = turn.state();
 
-        // The backlog on disk belongs to the old data. If the store cannot tell whether that had a stream, clear it too.
+        // The backlog on disk belongs to the old data. If the store cannot tell whether that had a stream, clear it
+        // too.
         self.stream.end();
         if was_on || has_stream(&*self.store).unwrap_or(true) {
             self.stream.prepare(0, None);
@@ -294,8 +300,8 @@ impl<E: Env> Propagator<E> {
         SuspendedStream { propagator: self, state }
     }
 
-    /// Makes the stream that the data belongs to its own, under a new `id`. Replicas that have no more than this data may continue under
-    /// their old id. The caller makes sure that no write without a turn is under way.
+    /// Takes over the data's replication stream under a new `id`. Replicas that are not ahead can partially resync with
+    /// their old id. The caller must ensure that no write is in progress without a turn.
     ///
     /// # Errors
     /// The store fails, and nothing has changed.
@@ -339,7 +345,8 @@ impl<E: Env> Propagator<E> {
         self.stream.is_on() && !following.has_master()
     }
 
-    // --- snapshots at a position --------------------------------------------------------------------------------------
+    // --- snapshots at a
+    // position --------------------------------------------------------------------------------------
 
     /// Takes a snapshot for a replica, with the expired keys.
     pub(in crate::command::db) fn copy_for_replica(&self, databases: &Databases<E>) -> Result<ReplicaCopy<E>> {

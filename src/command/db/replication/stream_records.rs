@@ -1,4 +1,5 @@
-//! Reads and writes the two records that tie the data to a replication stream: its position, and the history of the stream.
+//! Reads and writes the two records that tie the data to a replication stream: its position, and the history of the
+//! stream.
 
 use crate::base::Result;
 use crate::command::store::Store;

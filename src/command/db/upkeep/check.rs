@@ -1,4 +1,4 @@
-//! Checks everything the databases store besides the records: counters, times, elements, layout. For tests and tools.
+//! Consistency checks for tests and tools: verifies counters, expiry indexes, elements and layout against the records.
 
 use super::leftovers::copy_marks;
 use crate::base::Result;
@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 /// The times of records: zone, milliseconds, position, key.
 type Times = BTreeSet<(u8, u64, u64, Vec<u8>)>;
 
-/// Compares counters, times, elements, layout and the data in memory with the records, under the exclusive lock. Returns the differences.
+/// Compares counters, times, elements, layout and the data in memory with the records, under the exclusive lock.
+/// Returns the differences.
 pub(in crate::command::db) fn check<E: Env>(databases: &Databases<E>) -> Result<Vec<String>> {
     let store = &*databases.store;
     let alone = databases.locks.lock_exclusive();

@@ -1,14 +1,15 @@
-//! Keeps the [`Companion`] of each collection in use: state in memory that saves commands reads of the store.
+//! Caches a [`Companion`] for each collection in use: derived in-memory state that saves store reads.
 //!
-//! A batch takes a companion out of the cache under the key's lock. A second reader of the key does without it. The batch changes it along with the
-//! collection, and returns it after a successful commit. A lost companion is rebuilt from the store.
+//! A batch takes the companion out of the cache under the key's lock, updates it along with the collection, and returns
+//! it after a successful commit. A concurrent reader of the key proceeds without it. A missing companion is rebuilt
+//! from the store.
 //!
-//! **Invariants:** a companion in the cache matches the store. Undoing a command drops the companions that it changed. A failed or dropped
-//! batch drops all that it took. **Tripped by** `cmd_directory_outlives_undo`. **Checked by**
+//! **Invariants:** a companion in the cache matches the store. Undoing a command drops the companions that it changed.
+//! A failed or dropped batch drops all that it took. **Tripped by** `cmd_directory_outlives_undo`. **Checked by**
 //! `a_refused_commit_takes_the_directory_with_it`.
 //!
-//! **Limits:** the cache holds [`BYTES_MAX`], and the caches of all groups share a [`CompanionShare`]. Only the most recently used
-//! companion of each may be larger.
+//! **Limits:** the cache holds [`BYTES_MAX`], and the caches of all groups share a [`CompanionShare`]. Only the most
+//! recently used companion of each may be larger.
 
 use crate::base::hash::Map;
 use crate::command::store::Store;
@@ -24,7 +25,7 @@ const BYTES_MAX: u64 = if cfg!(test) { 4 << 10 } else { 64 << 20 };
 /// The memory of a cached companion in the two maps.
 const ENTRY_BYTES: usize = 96;
 
-/// The state in memory beside a collection, such as the outermost elements of a list.
+/// Cached state derived from a collection, such as the elements at both ends of a list.
 pub(in crate::command) trait Companion: Any + Debug + Send + Sync {
     /// Returns the approximate memory in bytes.
     fn bytes(&self) -> usize;
@@ -155,7 +156,7 @@ impl Idle {
     }
 }
 
-/// The cache; see the module.
+/// An LRU cache of companions, keyed by collection id.
 pub(in crate::command::db) struct CollectionCache<E: Env> {
     idle: Mutex<E, Idle>,
     bytes_max: usize,

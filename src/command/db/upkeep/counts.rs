@@ -1,10 +1,10 @@
-//! [`Counts`]: the stored numbers of keys. They are divided into stripes, so that batches that create keys do not wait for each other.
+//! [`Counts`]: persistent key counts, striped so that batches that create keys do not contend.
 //!
-//! A batch takes any free stripe, adds its changes, and stores the result with its data. The size of a database is the sum of all
-//! stripes. A single one may be negative.
+//! A batch locks any free stripe, applies its deltas and writes the result with its data. A database's size is the sum
+//! over all stripes, and an individual stripe may be negative.
 //!
-//! **Invariant:** a batch holds its stripe during its write, so the store gets the values of a stripe in order. **Tripped by**
-//! `cmd_count_outside_stripe`.
+//! **Invariant:** a batch holds its stripe during its write, so the store gets the values of a stripe in order.
+//! **Tripped by** `cmd_count_outside_stripe`.
 
 use crate::base::Result;
 use crate::command::db::batch::changed_records::Delta;
@@ -21,7 +21,7 @@ const _: () = assert!(STRIPES_USED <= STRIPES_MAX as usize);
 /// The stored counts of all epochs, each with its stripe.
 pub(in crate::command::db) type StoredCounts = Vec<(u16, Delta)>;
 
-/// See the module.
+/// Striped key counts for each epoch.
 pub(in crate::command::db) struct Counts<E: Env>(Vec<Mutex<E, Vec<Delta>>>);
 
 /// A stripe that a batch has taken.
@@ -65,7 +65,8 @@ impl<E: Env> Counts<E> {
 }
 
 impl<E: Env> Stripe<'_, E> {
-    /// Adds the counts after `deltas` to `writes`, and keeps them if `write` succeeds. It forgets the epochs that are not live.
+    /// Adds the counts after `deltas` to `writes`, and keeps them if `write` succeeds. It forgets the epochs that are
+    /// not live.
     pub(in crate::command::db) fn write(
         mut self,
         deltas: &[Delta],
@@ -85,7 +86,7 @@ impl<E: Env> Stripe<'_, E> {
     }
 }
 
-/// Reads the keys of each database in a store that is not open as databases, and those with an expiry.
+/// Reads each database's key count and expiring key count from a store, without opening the databases.
 pub fn stored_sizes(store: &dyn Store) -> Result<Vec<(u64, u64)>> {
     let layout = store.get(format::LAYOUT_KEY)?.and_then(|bytes| format::Layout::decode(&bytes)).unwrap_or_default();
     layout.epochs.iter().map(|epoch| read_counts(store, *epoch, &mut Vec::new())).collect()

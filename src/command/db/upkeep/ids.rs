@@ -1,8 +1,8 @@
-//! [`Ids`]: unique numbers for collections.
+//! [`Ids`]: allocates unique collection numbers.
 //!
-//! The store holds an upper bound of all numbers issued. It is raised in a separate write, and numbers beyond the old bound are issued only
-//! once that write is in the store. The store recovers a prefix of its writes, so every batch that survives a crash finds the bound above
-//! its numbers.
+//! The store holds an upper bound on all allocated numbers. The bound is raised in a separate write, which must
+//! complete before any number beyond the old bound is used. Because the store recovers a prefix of its writes, the
+//! recovered bound covers every batch that survives a crash.
 
 use crate::base::Result;
 use crate::command::db::damaged;
@@ -32,7 +32,7 @@ impl Numbers {
     }
 }
 
-/// Issues numbers; see the module.
+/// Allocates collection numbers below a persistent upper bound.
 pub(in crate::command::db) struct Ids<E: Env> {
     store: Arc<dyn Store>,
     numbers: Mutex<E, Numbers>,

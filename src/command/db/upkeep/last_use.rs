@@ -1,14 +1,14 @@
-//! [`LastUses`]: the last use of keys on disk, for `OBJECT IDLETIME`.
+//! [`LastUses`]: approximate access times of on-disk keys, for `OBJECT IDLETIME`.
 //!
-//! A table of fixed size has one time for all keys with the same last bits of their hashes. So a key may seem used because another one was;
-//! this is rare while there are fewer keys than entries. A restart clears the table. A key not used since then counts as idle since the
-//! restart.
+//! A fixed-size table is indexed by the low bits of the key hash, so a collision can make a key appear recently used.
+//! This is rare while there are fewer keys than entries. The table is not persistent: a key not accessed since the
+//! restart counts as idle since then.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 const SLOTS: usize = 1 << 16;
 
-/// The times, in seconds since 1970; see the module.
+/// Last access times in Unix seconds, indexed by key hash.
 pub(in crate::command::db) struct LastUses {
     /// The first use of any key.
     first: AtomicU32,

@@ -1,9 +1,9 @@
-//! [`Leftovers`]: the data of unfinished [loads](crate::command::db::Loading) and [copies](crate::command::db::batch::large_copy), which
-//! maintenance deletes.
+//! [`Leftovers`]: the data of unfinished [loads](crate::command::db::Loading) and
+//! [copies](crate::command::db::batch::large_copy), which maintenance deletes.
 //!
-//! **Invariant:** the data of a load is written or deleted only during the opening in which the load began. Databases that were reopened
-//! may issue its epochs again. **No checker:** no test opens the databases again beside an unfinished load.
-//! `maintenance_deletes_an_unfinished_load_once_the_store_takes_writes` covers one opening.
+//! **Invariant:** a load's data is written or deleted only if the databases have not been reopened since it started,
+//! because reopened databases may reuse its epochs. **No checker:** no test reopens the databases during an unfinished
+//! load. `maintenance_deletes_an_unfinished_load_once_the_store_takes_writes` covers the case without a reopen.
 
 use crate::base::{Error, ErrorKind, Result};
 use crate::command::db::batch::commit::delete_epoch;
@@ -21,7 +21,7 @@ struct LeftEpoch {
     epoch: u32,
 }
 
-/// See the module.
+/// Tracks data from unfinished loads and copies that still has to be deleted.
 pub(in crate::command::db) struct Leftovers<E: Env> {
     /// The epochs that the store has refused to delete. The flag spares the lock.
     epochs: Mutex<E, Vec<LeftEpoch>>,

@@ -1,8 +1,9 @@
-//! [`ExpiryRound`]: removes expired keys and expired fields of hashes in the background.
+//! [`ExpiryRound`]: active expiry, which removes expired keys and hash fields in the background.
 //!
-//! The server calls [`Databases::remove_expired`] from its timer. Each call does a bounded amount of work, and locks keys as a session does. It
-//! is not needed for correctness, since readers never see expired keys. A search begins at the earliest expiry time possible, which skips
-//! the tombstones of earlier removals. It runs only when something may have expired.
+//! The server calls [`Databases::remove_expired`] from its timer. Each call does a bounded amount of work and locks
+//! keys like a session. Correctness does not depend on it, because readers never see expired keys. A scan runs only
+//! when something may have expired, and starts at the earliest possible expiry time to skip the tombstones left by
+//! earlier scans.
 
 use super::next_expiry::NextExpiry;
 use crate::base::Result;
@@ -65,7 +66,7 @@ impl DueScan {
     }
 }
 
-/// One call of maintenance; see the module.
+/// One bounded round of active expiry.
 pub(in crate::command::db) struct ExpiryRound<'r, E: Env> {
     databases: &'r Databases<E>,
     plan: &'r mut Plan,
@@ -84,7 +85,8 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
         ExpiryRound { databases, plan, context, notify }
     }
 
-    /// Deletes [leftovers](super::leftovers), and removes up to `limit` expired keys of each database, and as many fields of a hash.
+    /// Deletes [leftovers](super::leftovers), and removes up to `limit` expired keys of each database, and as many
+    /// fields of a hash.
     pub(in crate::command::db) fn run(mut self, limit: usize) -> Result<Maintained> {
         let databases = self.databases;
         databases.begin_uses(self.context.now_ms);
@@ -94,7 +96,7 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
         let follows = databases.following.has_master();
         planted!(databases, "repl_maintains" => let follows = false);
         if follows {
-            // The master removes expired keys, and its stream says so.
+            // The master deletes expired keys and replicates the deletions.
             return Ok(Maintained::default());
         }
 
@@ -129,7 +131,8 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
         Ok(done)
     }
 
-    /// Removes expired data, the earliest first, and reports when more will expire. Returns the number of keys or fields.
+    /// Removes expired data, the earliest first, and reports when more will expire. Returns the number of keys or
+    /// fields.
     fn remove_due(&mut self, scan: DueScan) -> Result<usize> {
         let databases = self.databases;
         let due = scan.list(&*databases.store, &databases.due, self.context.now_ms)?;
@@ -177,7 +180,8 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
             let current_time =
                 header.and_then(|header| if scan.zone == Zone::Expiry { header.expiry } else { header.fields });
             if current_time != Some(time) {
-                // No record accounts for this entry, as after a repair that has lost some. It would head each later search.
+                // No record accounts for this entry, as after a repair that has lost some. It would head each later
+                // search.
                 batch.delete_raw(raw);
             } else if scan.zone == Zone::Fields {
                 fields += ctx.remove_due_fields(&key, scan.limit).map_err(Failure::into_error)?;

@@ -1,22 +1,24 @@
-//! [`Evictor`]: keeps the data within the memory limit, `maxmemory`. It evicts keys, or refuses commands that need memory.
+//! [`Evictor`]: enforces `maxmemory` by evicting keys or rejecting commands that need memory.
 //!
 //! **Invariants**
-//! - The counted memory is the size of the store's data ([`InMemory::held_bytes`](crate::command::store::InMemory)), plus the buffers and
-//!   script states that the layer above reports.
-//! - A command with [`DENYOOM`] starts only if the counted memory and its arguments are within the limit ([`Batch::admits`]), or if
-//!   [`Evictor::evict`] has reported that keys are being evicted. Otherwise it is refused.
-//! - **The limit refuses only what cannot be freed.** A locked key can be evicted later, so it is no reason to refuse. No key is evicted for
-//!   a request that exceeds the limit alone.
-//! - An eviction is a deletion: watchers are notified, the command log has an entry, and elements and counters are updated.
+//! - The counted memory is the size of the store's data ([`InMemory::held_bytes`](crate::command::store::InMemory)),
+//!   plus the buffers and script states that the layer above reports.
+//! - A command with [`DENYOOM`] starts only if the counted memory and its arguments are within the limit
+//!   ([`Batch::admits`]), or if [`Evictor::evict`] has reported that keys are being evicted. Otherwise it is refused.
+//! - **A command is rejected only if memory cannot be freed.** A locked key can be evicted later, so it does not
+//!   justify a rejection. No key is evicted for a request that exceeds the limit by itself.
+//! - An eviction is a deletion: watchers are notified, the command log has an entry, and elements and counters are
+//!   updated.
 //!
-//! **Tripped by** `cmd_eviction_unlogged` and `server_room_taken_by_others`. **Checked by** `the_limit_holds_or_the_command_is_refused` and
+//! **Tripped by** `cmd_eviction_unlogged` and `server_room_taken_by_others`. **Checked by**
+//! `the_limit_holds_or_the_command_is_refused` and
 //! `eviction_gives_up_neither_for_locked_keys_nor_the_cache_for_one_value`.
 //!
-//! **Eviction** chooses keys without locks, and checks them again under their locks. For LRU and LFU policies, it samples a few random keys
-//! and keeps the best in a pool, where they compete with later samples. This comes close to the exact order. For expiry times the order is
-//! exact.
+//! **Eviction** picks keys without locking, then rechecks them under their locks. The LRU and LFU policies closely
+//! approximate the exact order by sampling a few random keys and keeping the best candidates in a pool across samples.
+//! Eviction by TTL is exact.
 //!
-//! Data on disk has no limit here. The server gives the engine a budget instead.
+//! This limit does not apply to on-disk data, for which the server gives the engine a memory budget instead.
 
 use super::uses::UseTracker;
 use crate::base::Result;
@@ -37,16 +39,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The size of the pool of candidates for eviction.
 const POOL_MAX: usize = 16;
-/// The most keys evicted in one batch.
+/// Maximum number of keys evicted per batch.
 const GROUP_MAX: u64 = 64;
-/// Eviction pauses after so many groups in which every key was used or locked.
+/// Eviction pauses after this many groups in which every key was accessed or locked.
 const ROUNDS_MAX: u32 = 16;
-/// It gives up after so many random keys that no longer exist.
+/// Eviction gives up after sampling this many keys that no longer exist.
 const MISSES_MAX: u32 = 1000;
-/// The most bytes that one call frees beyond the required ones. This bounds its time when the limit is far exceeded.
+/// Maximum bytes that one call frees beyond what is required, which bounds its latency when far over the limit.
 const SPARE_BYTES: u64 = 64 << 10;
 
-/// The memory limit, and the eviction that keeps it; see the module.
+/// Enforces the memory limit by evicting keys.
 pub(in crate::command::db) struct Evictor<E: Env> {
     store: Arc<dyn Store>,
     /// The limit in bytes, 0 for none.
@@ -149,7 +151,7 @@ impl<E: Env> Evictor<E> {
         is_by_use(policy).then_some(uses)
     }
 
-    /// Sets the memory in use besides the data.
+    /// Sets the memory overhead, which is the memory used for anything but data.
     pub(in crate::command::db) fn set_bytes_beside(&self, bytes: u64) {
         self.beside.store(bytes, Ordering::Relaxed);
     }
@@ -158,7 +160,7 @@ impl<E: Env> Evictor<E> {
         self.beside.load(Ordering::Relaxed)
     }
 
-    /// Returns the counted memory in bytes: the data, and the rest in use.
+    /// Returns the bytes that count toward the limit: data plus overhead.
     pub(in crate::command::db) fn counted_bytes(&self) -> u64 {
         let held = self.store.in_memory().map_or(0, |memory| memory.held_bytes() as u64);
         held + self.bytes_beside()
@@ -171,8 +173,8 @@ impl<E: Env> Evictor<E> {
         self.counted_bytes().saturating_add(coming) <= limit
     }
 
-    /// Evicts keys until `coming` more bytes are within the limit, or slightly more than `bytes_max` are freed. It waits for the locks of
-    /// keys if it finds no free ones.
+    /// Evicts keys until `coming` more bytes are within the limit, or slightly more than `bytes_max` are freed. It
+    /// waits for the locks of keys if it finds no free ones.
     pub(in crate::command::db) fn evict(
         &self,
         databases: &Databases<E>,
@@ -203,7 +205,7 @@ impl<E: Env> Evictor<E> {
         }
     }
 
-    /// As [`evict`](Self::evict), but it never waits. Returns `None` if it finds only keys that other batches use.
+    /// Like [`evict`](Self::evict), but never blocks. Returns `None` if all candidates are locked by other batches.
     pub(in crate::command::db) fn try_evict(
         &self,
         databases: &Databases<E>,
@@ -212,7 +214,7 @@ impl<E: Env> Evictor<E> {
         bytes_max: u64,
         notify: &mut dyn FnMut(&Plan),
     ) -> Result<Option<Eviction>> {
-        // A replica evicts nothing: its master does, and the stream says so.
+        // A replica never evicts. Its master does, and replicates the deletions.
         if databases.following.has_master() || self.fits(coming) {
             return Ok(Some(Eviction::Enough));
         }
@@ -250,7 +252,8 @@ impl<E: Env> Evictor<E> {
         Ok(Some(Eviction::Enough))
     }
 
-    /// Returns the number of keys to evict next: half of the estimate from the average size, since the evicted keys may be larger.
+    /// Returns the number of keys to evict next: half of the estimate from the average size, since the evicted keys may
+    /// be larger.
     fn group_len(&self, databases: &Databases<E>, coming: u64) -> usize {
         let counted = self.counted_bytes();
         let excess = (counted + coming).saturating_sub(self.limit.load(Ordering::Relaxed));
@@ -296,7 +299,8 @@ impl<E: Env> Evictor<E> {
         Ok(chosen)
     }
 
-    /// Samples random keys while `show` returns true. They come from one random database, weighted by its number of keys.
+    /// Samples random keys while `show` returns true. They come from one random database, weighted by its number of
+    /// keys.
     fn draw(
         &self,
         databases: &Databases<E>,
@@ -359,7 +363,8 @@ fn is_by_use(policy: Policy) -> bool {
     matches!(policy.by, By::LastUse | By::Frequency)
 }
 
-/// Draws one of `dbs`, which are epochs with their numbers of keys. Returns its number and its epoch; `None` if there is no key.
+/// Picks one of `dbs`, given as epochs with key counts, at random. Returns its index and epoch, or `None` if there are
+/// no keys.
 fn draw_database(dbs: &[(u32, u64)], seed: u64) -> Option<(usize, u32)> {
     let total: u64 = dbs.iter().map(|(_, keys)| keys).sum();
     if total == 0 {
@@ -376,7 +381,8 @@ fn draw_database(dbs: &[(u32, u64)], seed: u64) -> Option<(usize, u32)> {
     None
 }
 
-/// Returns the key that an `entry` of the expiry index lists, with the touch of its record. `raw` is memory for a store key.
+/// Returns the key that an `entry` of the expiry index lists, with the touch of its record. `raw` is memory for a store
+/// key.
 fn expiring_key<'e>(memory: &dyn InMemory, epoch: u32, entry: &'e [u8], raw: &mut Vec<u8>) -> Option<(&'e [u8], u32)> {
     let (_, position, key) = records::parse_expiry_key(entry)?;
     raw.clear();
@@ -431,7 +437,8 @@ fn evict_chosen<E: Env>(
 }
 
 impl<E: Env> Batch<'_, E> {
-    /// Runs the commands of this batch without the limits of memory and disk. The caller has checked them, and cannot stop halfway.
+    /// Exempts this batch from the memory and disk limits, for callers that have already checked them and cannot stop
+    /// halfway.
     pub fn admit_all(&mut self) {
         self.is_limited = false;
         if self.plan.work.refusal == Refusal::LacksSpace {
@@ -439,8 +446,8 @@ impl<E: Env> Batch<'_, E> {
         }
     }
 
-    /// Returns whether there is memory for a request; otherwise it will be refused. A commit may change the answer, since replaced values
-    /// count until then.
+    /// Returns whether there is memory for a request; otherwise it will be refused. A commit may change the answer,
+    /// since replaced values count until then.
     pub fn admits(&self, spec: &Spec, args: &[&[u8]]) -> bool {
         !self.is_limited || !spec.has(DENYOOM) || self.databases.evictor.fits(self.taken + bytes_of(args))
     }
@@ -451,14 +458,14 @@ impl<E: Env> Batch<'_, E> {
     }
 }
 
-/// Returns the bytes of a request's arguments.
+/// Returns the total size of a request's arguments.
 pub fn bytes_of(args: &[&[u8]]) -> u64 {
     args.iter().map(|arg| arg.len() as u64).sum()
 }
 
 impl Ctx<'_> {
-    /// Returns whether the memory limit was exceeded when the running command began. Commands that it calls are then refused if they need
-    /// memory and nothing has changed yet.
+    /// Returns whether the memory limit was exceeded when the running command began. Commands that it calls are then
+    /// refused if they need memory and nothing has changed yet.
     pub fn is_out_of_memory(&self) -> bool {
         self.is_full
     }

@@ -1,6 +1,6 @@
-//! The work beside commands: expiry, eviction, counts, ids, caches and checks.
+//! Housekeeping: expiry, eviction, key counts, id allocation, caches and consistency checks.
 //!
-//! [`Upkeep`] is the part of that work that the databases leave to the type of a value.
+//! [`Upkeep`] holds the hooks that each data type provides for this work.
 
 pub(super) mod check;
 pub(super) mod collection_cache;
@@ -30,16 +30,17 @@ pub(in crate::command) type Report<'r> = dyn FnMut(String) + 'r;
 type Put = fn(&mut Ctx<'_>, key: &[u8], Header, payload: &[&[u8]]) -> Outcome;
 type Gather = fn(&Ctx<'_>, id: u64, size: u64, payload: &[u8]) -> Result<Option<RecordPayload>, Failure>;
 
-/// The functions of one type.
+/// A data type's housekeeping hooks.
 pub(in crate::command) struct Upkeep {
     /// Names a type that the first releases lack.
     pub(in crate::command) feature: Option<Feature>,
     /// Writes a record, whose payload may be too long to stay in it.
     pub(in crate::command) put: Put,
-    /// Writes a record with a long payload whose expiry or name changes. It may move the payload to elements, so that the next such change
-    /// writes little.
+    /// Writes a record with a long payload whose expiry or name changes. It may move the payload to elements, so that
+    /// the next such change writes little.
     pub(in crate::command) put_apart: fn(&mut Ctx<'_>, key: &[u8], Header, payload: Vec<u8>) -> Outcome,
-    /// Reverses [`put_apart`](Self::put_apart): returns the payload for a record that is not split; `None` if the value is too large for that.
+    /// Reverses [`put_apart`](Self::put_apart): returns the payload for a record that is not split; `None` if the value
+    /// is too large for that.
     pub(in crate::command) gather: Gather,
     /// Deletes the elements of a value that is removed or replaced.
     pub(in crate::command) delete_elements: fn(&mut Ctx<'_>, id: u64, size: u64) -> Outcome,

@@ -1,13 +1,14 @@
-//! [`NextExpiry`]: the earliest time at which maintenance has to search for expired keys. Until then it rests.
+//! [`NextExpiry`]: the earliest time at which maintenance needs to scan for expired keys.
 //!
-//! **Invariant:** no key or field in the store expires before this time, except for those that a running search will find. A writer lowers
-//! the time after its write. A search raises it first, and afterwards lowers it to the earliest time that it has left. **Tripped by**
-//! `cmd_due_fields_forgotten` and `cmd_due_swapped_away`. **Checked by**
+//! **Invariant:** no stored key or field expires before this time, except those that a running scan will find. A writer
+//! lowers the time after its write. A scan first raises it, then lowers it to the earliest remaining expiry.
+//! **Tripped by** `cmd_due_fields_forgotten` and `cmd_due_swapped_away`. **Checked by**
 //! `expired_keys_are_removed_once_and_nothing_is_looked_for_until_the_next_is_due`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A lower bound of all expiry times in the store, in milliseconds since 1970. It starts at 0, so the first search begins at once.
+/// A lower bound of all expiry times in the store, in milliseconds since 1970. It starts at 0, so the first search
+/// begins at once.
 #[derive(Debug, Default)]
 pub(in crate::command::db) struct NextExpiry(AtomicU64);
 
@@ -30,8 +31,8 @@ impl NextExpiry {
         self.0.load(Ordering::Acquire) <= now_ms
     }
 
-    /// Starts a search if something may have expired at `now_ms`. The caller reports the earliest time that it leaves with
-    /// [`sooner`](Self::sooner).
+    /// Starts a search if something may have expired at `now_ms`. The caller reports the earliest time that it leaves
+    /// with [`sooner`](Self::sooner).
     pub(super) fn begin_look(&self, now_ms: u64) -> Option<u64> {
         if !self.has_come(now_ms) {
             return None;

@@ -1,4 +1,4 @@
-//! [`recount`]: brings the stored counts in line with the records, after a repair of the engine has lost some of either.
+//! [`recount`]: rebuilds the stored key counts after an engine repair has lost records or counts.
 
 use crate::base::Result;
 use crate::command::db::format::{LAYOUT_KEY, Layout, count_key, count_range, encode_counts};
@@ -10,10 +10,11 @@ use crate::lsm::WriteBatch;
 use crate::replication::position::HISTORY_KEY;
 use crate::replication::{History, ReplicationId};
 
-/// Counts the keys of each database in a store that is not open as databases, and stores the result if it differs. Returns the keys.
+/// Counts each database's keys in a store whose databases are not open, and corrects the stored counts. Returns the
+/// number of keys.
 ///
-/// Data that `has_lost` entries, or had wrong counts, is no longer that of its replication stream. It gets the new `id`, so that the next
-/// link between a master and a replica begins with a full copy.
+/// Data that `has_lost` entries or had wrong counts no longer matches its replication stream. It gets the new `id`,
+/// which forces a full resync on the next replication connection.
 ///
 /// # Errors
 /// The store fails.
@@ -48,7 +49,7 @@ pub fn recount(store: &dyn Store, has_lost: bool, id: ReplicationId) -> Result<u
     Ok(all_keys)
 }
 
-/// As [`recount`], for a copy of which nobody knows whether it has lost entries.
+/// Like [`recount`], for a copy that may or may not have lost entries.
 #[cfg(all(feature = "replicated", target_os = "linux"))]
 pub(crate) fn recount_copy(env: &impl crate::env::Env, store: &dyn Store) -> Result<u64> {
     recount(store, false, ReplicationId::random(|| env.rand_u64()))

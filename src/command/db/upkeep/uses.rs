@@ -1,7 +1,7 @@
-//! [`UseTracker`]: records the uses of keys, for eviction and for `OBJECT`.
+//! [`UseTracker`]: tracks key accesses for eviction and `OBJECT`.
 //!
-//! In memory each record has a *touch*: the time of its last use, or the frequency of its uses under an LFU policy. On disk a
-//! [table](super::last_use) has approximate times instead, and no frequency.
+//! In memory, each record has a *touch*, which holds its last access time or, under an LFU policy, its access
+//! frequency. On disk, a [table](super::last_use) holds approximate access times instead, and frequency is not tracked.
 
 use super::last_use::LastUses;
 use crate::command::Failure;
@@ -13,12 +13,13 @@ use crate::persistence::value::KeyUse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Marks an LFU policy in the number that packs its settings. Below it lie 31 bits of the log factor, and 32 of the decay time.
+/// Marks an LFU policy in the number that packs its settings. Below it lie 31 bits of the log factor, and 32 of the
+/// decay time.
 const BY_FREQUENCY: u64 = 1 << 63;
 const LOG_FACTOR_SHIFT: u32 = 32;
 const LOG_FACTOR_MAX: u32 = i32::MAX as u32;
 
-/// See the module.
+/// Tracks when or how often keys are accessed.
 pub(in crate::command::db) struct UseTracker {
     store: Arc<dyn Store>,
     /// The last uses of keys on disk; `None` in memory.
@@ -52,7 +53,8 @@ impl UseTracker {
         self.on_disk.as_ref()
     }
 
-    /// Returns how a use at `now_ms` updates touches, if the store has them. Time 0 means that a log is loading, which uses no keys.
+    /// Returns how a use at `now_ms` updates touches, if the store has them. Time 0 means that a log is loading, which
+    /// uses no keys.
     #[inline]
     pub(in crate::command::db) fn at(&self, now_ms: u64) -> Option<Uses> {
         if self.on_disk.is_some() || now_ms == 0 {
@@ -105,12 +107,12 @@ fn unpack(packed: u64) -> Option<Frequency> {
 }
 
 impl Ctx<'_> {
-    /// Keeps the last use of keys unchanged while the running command reads them.
+    /// Stops the running command's reads from updating key access times.
     pub fn no_touch(&mut self) {
         self.no_touch = true;
     }
 
-    /// Counts reads of the running command as uses, although its client leaves no trace.
+    /// Makes the running command's reads count as accesses, even for a client in no-touch mode.
     pub fn uses_keys(&mut self) {
         self.no_touch = false;
     }
@@ -129,7 +131,8 @@ impl Ctx<'_> {
         Ok(self.store.in_memory().and_then(|memory| memory.touch_of(&raw)))
     }
 
-    /// Sets the idle time or the frequency of a key that the running command writes. It has no effect if the policy tracks the other one.
+    /// Sets the idle time or the frequency of a key that the running command writes. It has no effect if the policy
+    /// tracks the other one.
     ///
     /// # Errors
     /// The key is locked.
@@ -158,7 +161,7 @@ impl Ctx<'_> {
         Ok(KeyUse { idle_seconds, frequency })
     }
 
-    /// Returns whether an LFU policy is selected, but the store does not track the frequency of uses.
+    /// Returns whether an LFU policy is selected although the store does not track access frequency.
     pub fn lacks_frequency(&self) -> bool {
         self.shared.last_uses().is_some_and(LastUses::wants_frequency)
     }
@@ -178,7 +181,7 @@ impl Ctx<'_> {
         Ok(Some(last_uses.idle_seconds(self.work.memo.hash, self.now_ms)))
     }
 
-    /// Returns the frequency of a key's uses, if the policy tracks it.
+    /// Returns a key's access frequency, if the policy tracks it.
     ///
     /// # Errors
     /// The key is locked.
