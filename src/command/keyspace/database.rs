@@ -1,7 +1,7 @@
 //! Commands on whole databases: `DBSIZE`, `FLUSHDB`, `FLUSHALL`, `SWAPDB`.
 //!
-//! A flush gives the database a new epoch, which takes the same time for any size. The old keys are removed in the background, so `SYNC`
-//! and `ASYNC` do the same.
+//! A flush assigns the database a new epoch, which takes constant time. The old keys are removed in the background, so
+//! `SYNC` and `ASYNC` are equivalent.
 //!
 //! Source: `db.c` of Redis 7.0, for the error texts.
 

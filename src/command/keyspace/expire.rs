@@ -1,4 +1,4 @@
-//! The commands that set and return the expiry times of keys.
+//! Commands that set and query key expiry times.
 //!
 //! Source: `expire.c` and `getExpireMillisecondsOrReply` of Redis 7.0.
 

@@ -1,6 +1,6 @@
 //! `MEMORY USAGE`: the stored size of a key, with its name and all its data.
 //!
-//! The size of a record is exact. For a large collection, the size of its first elements gives an estimate for the rest.
+//! The record size is exact. A large collection's size is extrapolated from its first elements.
 
 use crate::command::model::number::integer;
 use crate::command::registry::{Keys, READONLY, SERVER};

@@ -1,4 +1,4 @@
-//! The commands on keys of any type and on whole databases, one family in a file.
+//! Generic key commands and database-wide commands, one family per file.
 
 mod database;
 mod expire;

@@ -1,12 +1,14 @@
-//! `RANDOMKEY`: a key of the database, drawn without a scan of all keys.
+//! `RANDOMKEY`: picks a random key without scanning the database.
 //!
-//! The first key after a random position has a chance in proportion to the gap before it, and gaps differ widely. So a draw goes on for a
-//! random number of keys, around the end if necessary. The chance of a key is then the mean of [`KEYS_PASSED`] gaps. In a database with at
-//! most [`EXACT_KEYS_MAX`] keys, all have the same chance.
+//! Taking the first key after a random position would weight each key by the gap before it, and gaps vary widely. The
+//! command therefore skips a random number of further keys, wrapping around if necessary, which averages each key's
+//! probability over [`KEYS_PASSED`] gaps. With at most [`EXACT_KEYS_MAX`] keys, the choice is uniform.
 //!
-//! Keys with a common hash tag lie in one slot, with empty slots around it. So the draw chooses a slot first, in the same way.
+//! Keys that share a hash tag cluster in one slot, surrounded by empty slots, so a slot is picked first by the same
+//! method.
 //!
-//! **Limits:** a slot's chance does not grow with its keys. Beside single keys, those of a large tag are drawn too seldom.
+//! **Limits:** slots are not weighted by key count, so keys with a popular tag are underrepresented relative to
+//! untagged keys.
 
 use crate::command::db::Ctx;
 use crate::command::{Failure, Outcome};
@@ -14,7 +16,7 @@ use crate::resp::Encoder;
 use std::ops::ControlFlow;
 
 const EXACT_KEYS_MAX: u64 = 32;
-/// A draw passes fewer keys, and fewer slots with several keys, than these.
+/// Exclusive upper bounds on how many keys, and how many multi-key slots, are skipped.
 const KEYS_PASSED: u64 = 16;
 const SLOTS_PASSED: u64 = 4;
 
@@ -29,7 +31,7 @@ pub(super) fn randomkey(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Ou
     Ok(())
 }
 
-/// Draws a slot that has keys, if there is one.
+/// Picks a random non-empty slot, if there is one.
 fn draw_slot(ctx: &mut Ctx<'_>) -> Result<u64, Failure> {
     let slots = ctx.slots();
     let drawn = u64::from(slots.start) + ctx.random() % slots.len().max(1) as u64;
@@ -43,7 +45,7 @@ fn draw_slot(ctx: &mut Ctx<'_>) -> Result<u64, Failure> {
     Ok(slot)
 }
 
-/// Finds the first slot with keys from `from` on, around the end. Returns it, and whether it has several keys.
+/// Finds the first non-empty slot starting at `from`, wrapping around. Also returns whether it has several keys.
 fn next_slot(ctx: &mut Ctx<'_>, from: u64) -> Result<Option<(u64, bool)>, Failure> {
     for start in [from, 0] {
         let mut found = None;
@@ -65,7 +67,8 @@ fn next_slot(ctx: &mut Ctx<'_>, from: u64) -> Result<Option<(u64, bool)>, Failur
     Ok(None)
 }
 
-/// Passes `passed` keys from position `from` on, around the end, and replies with the next one. Returns false if there is no key.
+/// Skips `passed` keys starting at position `from`, wrapping around, and replies with the next one. Returns false if
+/// there are no keys.
 fn reply_nth(ctx: &mut Ctx<'_>, mut from: u64, mut passed: u64, out: &mut Encoder) -> Result<bool, Failure> {
     // The count of the database includes expired keys, so a whole round may find fewer keys than are to be passed.
     loop {
@@ -96,7 +99,8 @@ mod tests {
     use crate::command::testing::Counted;
     use std::collections::BTreeMap;
 
-    /// Returns how often the rarest and the most frequent of `groups` were drawn. The group of a key is its text before a colon.
+    /// Returns how often the rarest and the most frequent of `groups` were drawn. The group of a key is its text before
+    /// a colon.
     fn extremes(keys: impl Iterator<Item = String>, groups: usize, draws: usize) -> (usize, usize) {
         let mut client = Counted::new();
         for key in keys {

@@ -1,11 +1,12 @@
 //! Commands that iterate over a database: `KEYS` and `SCAN`.
 //!
-//! They iterate by position: hash slot, then hash of the key. A `SCAN` cursor is the position where the next call begins, so the server
-//! stores nothing for it, and it survives a restart. A key never changes its position, so a scan returns every key that exists from the
-//! first call to the last. Keys with the same position are returned together; there are 2^46 positions.
+//! Both iterate by position: hash slot, then key hash. A `SCAN` cursor is the position at which the next call starts,
+//! so it needs no server state and survives a restart. Because a key's position never changes, a scan returns every key
+//! that exists throughout. There are 2^46 positions, and keys that share one are returned together.
 //!
-//! **Limits:** a call of `SCAN` reads `COUNT` keys, expired or not, and those with the same position as the last one. On disk it ends earlier once it has
-//! passed 32 tombstones for each of them, or its reply has a quarter of the memory that a command may take.
+//! **Limits:** a `SCAN` call reads `COUNT` keys, expired or not, plus any that share the last key's position. On disk
+//! it stops early after skipping 32 tombstones per requested key, or when its reply reaches a quarter of the
+//! per-command memory limit.
 //!
 //! Source: `scanGenericCommand` of Redis 7.0, for options and error texts.
 
