@@ -17,7 +17,7 @@ impl<'r, 'a> Arguments<'r, 'a> {
         self.word().ok_or(Failure::SYNTAX)
     }
 
-    /// Takes `count` arguments, if there are so many.
+    /// Takes `count` arguments, if that many remain.
     pub(in crate::command) fn take(&mut self, count: u64) -> Option<&'r [&'a [u8]]> {
         self.0.split_off(..usize::try_from(count).ok()?)
     }
@@ -71,7 +71,8 @@ pub(in crate::command) fn pop_count(args: &[&[u8]]) -> Result<Option<u64>, Failu
     }
 }
 
-/// Parses `[count [option]]` of a random draw. A negative count allows duplicates, and the option asks for values.
+/// Parses `[count [option]]` for a random sampling command. A negative count allows duplicates, and the option requests
+/// values.
 pub(in crate::command) fn draw_count(args: &[&[u8]], option: &[u8]) -> Result<(Option<i64>, bool), Failure> {
     let [count, rest @ ..] = args else { return Ok((None, false)) };
     let count = negatable(count)?;

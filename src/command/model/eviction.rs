@@ -1,15 +1,15 @@
-//! Eviction policies of `maxmemory-policy`, and the meaning of an entry's touch.
+//! The `maxmemory-policy` eviction policies and their per-entry access metadata.
 //!
-//! A touch is a 32-bit number that storage in memory keeps for each entry, and updates on each use.
+//! A *touch* is a 32-bit value that the in-memory store keeps for each entry and updates on every access.
 //!
-//! | policies by | bits | content |
+//! | policy | bits | content |
 //! |---|---|---|
-//! | frequency (`lfu`) | upper 24 | the minute of the last use, since 1970 |
-//! | | lower 8 | a counter of uses: the higher it is, the less likely a use increases it; minutes without use decrease it |
-//! | all others | 32 | the second of the last use, since 1970 |
+//! | frequency (`lfu`) | upper 24 | last access time, in minutes since 1970 |
+//! | | lower 8 | probabilistic access counter, which grows more slowly as it rises and decays while idle |
+//! | all others | 32 | last access time, in seconds since 1970 |
 //!
-//! After a switch between LRU and LFU, touches have little meaning until the keys are used again. All functions here are pure, so that a
-//! simulated server evicts the same keys each time.
+//! After a switch between LRU and LFU, touches have little meaning until the keys are used again. All functions here
+//! are pure, so that a simulated server evicts the same keys each time.
 //!
 //! Source: `evict.c` of Redis 7.0, for names and figures.
 
@@ -54,7 +54,7 @@ const POLICIES: [(&str, Policy); 8] = [
 ];
 
 impl Policy {
-    /// Finds a policy by its name in the setting, in any case.
+    /// Looks up a policy by its setting value, ignoring case.
     pub fn find(name: &str) -> Option<Policy> {
         POLICIES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, policy)| *policy)
     }
@@ -63,9 +63,9 @@ impl Policy {
 /// The settings of the LFU counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frequency {
-    /// With a greater factor, the counter needs more uses to grow: `lfu-log-factor`.
+    /// `lfu-log-factor`: the higher it is, the more accesses it takes to increment the counter.
     pub log_factor: u32,
-    /// Minutes without use after which the counter decreases by one, 0 for never: `lfu-decay-time`.
+    /// `lfu-decay-time`: idle minutes per counter decrement; 0 disables decay.
     pub decay_minutes: u32,
 }
 
@@ -93,7 +93,7 @@ const COUNTER_FIRST: u32 = 5;
 const COUNTER_MAX: u32 = 255;
 const MINUTES: u32 = (1 << 24) - 1;
 
-/// Updates touches for uses at one moment.
+/// Computes touches for accesses at a given time.
 #[derive(Clone, Copy, Debug)]
 pub struct Uses {
     now_seconds: u32,
@@ -101,7 +101,7 @@ pub struct Uses {
 }
 
 impl Uses {
-    /// Creates it for `now_ms`. An LFU policy passes its settings.
+    /// Creates an instance for `now_ms`. Pass `frequency` for an LFU policy.
     pub fn new(now_ms: u64, frequency: Option<Frequency>) -> Uses {
         Uses { now_seconds: (now_ms / 1000) as u32, frequency }
     }
@@ -143,7 +143,7 @@ impl Uses {
         self.frequency.is_none().then(|| self.now_seconds.saturating_sub(touch))
     }
 
-    /// Returns the frequency of uses, from 0 to 255, if the policy is LFU.
+    /// Returns the access frequency, from 0 to 255, if the policy is LFU.
     pub fn frequency(self, touch: u32) -> Option<u32> {
         self.frequency.map(|_| self.counter(touch))
     }
@@ -175,7 +175,8 @@ mod tests {
         assert!(at(0).dispensable(at(1).first()) > at(0).dispensable(at(2).first()), "the older one goes first");
     }
 
-    /// The figures come from Redis' documentation of `lfu-log-factor`: the number of hits, and the approximate counter after them.
+    /// The figures come from Redis' documentation of `lfu-log-factor`: the number of hits, and the approximate counter
+    /// after them.
     #[test]
     fn the_counter_grows_as_the_logarithm_of_uses_and_shrinks_with_time() {
         for (log_factor, hits, about) in

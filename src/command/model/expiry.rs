@@ -1,4 +1,4 @@
-//! The options that give an expiry time, and their conditions.
+//! Parses expiry time options and their conditions.
 //!
 //! Times are milliseconds since 1970. Times given in seconds or relative to now are checked for overflow first.
 

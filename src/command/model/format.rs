@@ -1,38 +1,40 @@
-//! Format of databases in a store: the store keys, and the record of a user key.
+//! Storage format of the databases: store keys and per-key records.
 //!
 //! **Store keys.** The first byte is the zone. Integers in keys are big-endian, so that bytes sort as numbers.
 //!
 //! | zone | rest of the key | value |
 //! |---|---|---|
-//! | 0 system | a name, see [`db::format`](crate::command::db::format) | what the databases know of themselves |
+//! | 0 system | a name, see [`db::format`](crate::command::db::format) | database metadata |
 //! | 1 record | epoch u32, slot u16, hash u32, user key | the record of one key, see below |
-//! | 2 element | epoch u32, id u64, part u8, what the type needs | of the type |
+//! | 2 element | epoch u32, id u64, part u8, type-specific suffix | type-specific |
 //! | 3 expiry | epoch u32, milliseconds u64, slot u16, hash u32, user key | empty |
-//! | 4 fields | epoch u32, milliseconds u64, slot u16, hash u32, user key | empty; the time is the hash's next field expiry |
+//! | 4 fields | epoch u32, milliseconds u64, slot u16, hash u32, user key | empty; keyed by earliest field expiry |
 //!
-//! An epoch is one generation of a database: `FLUSHDB` gives it a new epoch and deletes the data of the old one. Within an epoch, each slot
-//! of Redis Cluster is a range, so a slot can be moved as a range. `hash` is the upper half of `hash64(key, 0)`. Slot and hash together are
-//! the 46-bit **position** of a key. `SCAN` cursors are positions, so they never become invalid. An id begins with the slot of its
-//! collection at its creation (u16), followed by a number that is never reused (u48).
+//! An epoch is one generation of a database: `FLUSHDB` assigns a new epoch and deletes the old one's data. Within an
+//! epoch, each Redis Cluster slot is a contiguous key range and can be moved as one. `hash` is the upper half of
+//! `hash64(key, 0)`. Slot and hash together form a key's 46-bit **position**. `SCAN` cursors are positions, so they
+//! never become invalid. A collection id consists of the slot in which the collection was created (u16) and a number
+//! that is never reused (u48).
 //!
 //! **Record.** Integers are little-endian.
 //!
 //! | offset | size | field |
 //! |---|---|---|
-//! | 0 | 1 | type: 1 string, 2 list, 3 set, 4 sorted set, 5 hash, 6 stream, 7 JSON, 8 Bloom filter; others are reserved and refused |
-//! | 1 | 1 | flags: 1 EXPIRY, 2 SPLIT, 12 (two bits) encoding, 16 FIELDS; the other three are reserved, zero, and refused |
-//! | 2 | 8 | if EXPIRY: milliseconds since 1970 at which the key is gone |
-//! | . | 8 | if FIELDS (hashes only): milliseconds since 1970 at which the next field is gone |
+//! | 0 | 1 | type: 1 string, 2 list, 3 set, 4 sorted set, 5 hash, 6 stream, 7 JSON, 8 Bloom filter; others rejected |
+//! | 1 | 1 | flags: 1 EXPIRY, 2 SPLIT, 12 (two bits) encoding, 16 FIELDS; three reserved bits, rejected if set |
+//! | 2 | 8 | if EXPIRY: the key's expiry time, in milliseconds since 1970 |
+//! | . | 8 | if FIELDS (hashes only): the earliest field expiry time, in milliseconds since 1970 |
 //! | . | 8 | if SPLIT: id of the elements in zone 2 |
-//! | . | 8 | if SPLIT: number of elements; of a string, its length in bytes |
-//! | . | rest | payload: the string; a small collection, packed; or for SPLIT, what the type keeps beside its elements |
+//! | . | 8 | if SPLIT: element count, or a string's length in bytes |
+//! | . | rest | payload: the string, a packed small collection, or type-specific metadata if SPLIT |
 //!
-//! The encoding only serves `OBJECT ENCODING`. Strings: 0 as the value suggests (integer, short or long text), 1 grown in place (`raw`), 2
-//! text though it looks like an integer. Collections: 0 small, 1 large by the limits of Redis, and for sets 2 small with members that are
-//! not integers.
+//! The encoding is used only for `OBJECT ENCODING`. For strings, 0 means inferred from the value (integer, short or
+//! long text), 1 grown in place (`raw`), and 2 text that looks like an integer. For collections, 0 means small, 1 large
+//! by Redis' limits, and 2 a small set with non-integer members.
 //!
-//! A store checks its bytes, so there are no checksums here; a decoder still meets arbitrary bytes with `None`.
-//! Example: `SET a 7 PX ..` at slot 15495 is key `01 | 00000000 | 3c87 | hash | 61`, value `01 01 | expiry | 37`.
+//! Records have no checksums because the store verifies its own data, but decoders still return `None` for malformed
+//! input. Example: `SET a 7 PX ..` at slot 15495 is key `01 | 00000000 | 3c87 | hash | 61`, value
+//! `01 01 | expiry | 37`.
 
 use super::slot::slot;
 use crate::base::coding::{Decoder, put_u64};
@@ -305,7 +307,7 @@ pub fn parse_expiry_key(raw: &[u8]) -> Option<(u64, u64, &[u8])> {
     parse_time_key(Zone::Expiry, raw)
 }
 
-/// Reads time, position and user key from a store key of a zone of times.
+/// Parses the time, position and user key from an expiry index key.
 pub fn parse_time_key(zone: Zone, raw: &[u8]) -> Option<(u64, u64, &[u8])> {
     let (head, rest) = raw.split_first_chunk::<13>()?;
     let (at, key) = rest.split_first_chunk::<6>()?;
@@ -364,7 +366,7 @@ pub fn element_range(epoch: u32, id: u64) -> (Vec<u8>, Vec<u8>) {
     (from, to)
 }
 
-/// Names of the first release.
+/// Aliases kept for compatibility with the first release.
 #[doc(hidden)]
 impl Header {
     pub fn placed(self) -> Header {

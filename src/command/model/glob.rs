@@ -1,7 +1,7 @@
-//! Patterns of `KEYS` and `SCAN MATCH`: `*`, `?`, `[a-z]`, `[^a]` and `\`.
+//! Glob patterns for `KEYS` and `SCAN MATCH`: `*`, `?`, `[a-z]`, `[^a]` and `\`.
 //!
-//! A pure function over bytes. On a mismatch it returns only to the last `*`, which is enough since every other part of a pattern matches
-//! one byte. So the cost is at most the product of both lengths, never exponential.
+//! On a mismatch, the matcher backtracks only to the last `*`, which suffices because every other token matches exactly
+//! one byte. The cost is therefore at most the product of the two lengths, never exponential.
 //!
 //! Source: `stringmatchlen` of Redis' `util.c`, also for the meaning of malformed patterns.
 
@@ -54,7 +54,8 @@ fn one(pattern: &[u8], byte: u8) -> Option<usize> {
     }
 }
 
-/// Returns the length of a class after its `[`, and whether `byte` is in it. The end of the pattern also closes a class.
+/// Returns the length of a class after its `[`, and whether `byte` is in it. The end of the pattern also closes a
+/// class.
 fn in_class(class: &[u8], byte: u8) -> (usize, bool) {
     let not = class.first() == Some(&b'^');
     let mut at = usize::from(not);

@@ -1,12 +1,12 @@
-//! [`Limits`]: the largest sizes at which `OBJECT ENCODING` calls a collection small, and the number of entries in a stream's node. Clients
-//! set them as for Redis.
+//! [`Limits`]: the size thresholds up to which `OBJECT ENCODING` reports a compact encoding, and the stream node size.
+//! They are configured as in Redis.
 //!
-//! Small collections are packed in their records. A collection that has grown beyond a limit counts as large until it is rewritten. A new
-//! limit takes effect when the next member is added.
+//! Small collections are packed in their records. A collection that has grown beyond a limit counts as large until it
+//! is rewritten. A new limit takes effect when the next member is added.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The kinds of limits. Bytes are those of a single member, field or value.
+/// Identifies a limit. Byte limits apply to a single member, field or value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {
     /// Fields of a hash.
@@ -27,7 +27,7 @@ pub enum Limit {
     StreamNode,
 }
 
-/// A number for each [`Limit`]; by default those of Redis.
+/// The value of each [`Limit`]. The defaults match Redis.
 #[derive(Debug)]
 pub struct Limits([AtomicU64; 9]);
 
@@ -51,7 +51,7 @@ impl Limits {
         self.0[STREAM_NODE_BYTES].load(Ordering::Relaxed)
     }
 
-    /// Sets the bytes of a stream that an approximate trim removes together; 0 for any size.
+    /// Sets the byte size of a stream node, the unit of approximate trimming; 0 means unlimited.
     pub fn set_stream_node_bytes(&self, bytes: u64) {
         self.0[STREAM_NODE_BYTES].store(bytes, Ordering::Relaxed);
     }

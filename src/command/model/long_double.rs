@@ -1,8 +1,8 @@
-//! [`LongDouble`]: the 80-bit floating point numbers of x86, in which Redis computes `INCRBYFLOAT`.
+//! [`LongDouble`]: x86 80-bit floating point, which Redis uses for `INCRBYFLOAT`.
 //!
-//! A pure value type that computes with integers only, so every machine gives the same digits. It has 64 bits of significand, the
-//! processor's range of exponents, and rounds to nearest, ties to even. It reads all forms that `strtold` reads (decimal, hexadecimal,
-//! `inf`). It writes as Redis does: 17 digits after the point, without trailing zeros.
+//! It is implemented with integer arithmetic, so results are identical on every platform. It has a 64-bit significand
+//! and the hardware's exponent range, and rounds to nearest, ties to even. It parses everything that `strtold` does
+//! (decimal, hexadecimal, `inf`), and formats like Redis: 17 decimal places without trailing zeros.
 //!
 //! **Limits:** text of up to 5,119 bytes; addition is the only operation.
 //!
@@ -18,7 +18,8 @@ const TEXT_BYTES_MAX: usize = 5119;
 const FRACTION_DIGITS: usize = 17;
 const FRACTION_SCALE: u128 = 10u128.pow(FRACTION_DIGITS as u32);
 
-/// `significand * 2^exponent` with a sign, or infinity. The significand has its top bit set, unless it is subnormal or zero.
+/// `significand * 2^exponent` with a sign, or infinity. The significand has its top bit set, unless it is subnormal or
+/// zero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LongDouble {
     negative: bool,
@@ -67,7 +68,8 @@ impl LongDouble {
         LongDouble { negative, significand, exponent, infinite: false }
     }
 
-    /// Parses a number. Returns `None` if the text is malformed, or the number overflows to infinity or underflows to zero.
+    /// Parses a number. Returns `None` if the text is malformed, or the number overflows to infinity or underflows to
+    /// zero.
     pub fn parse(text: &[u8]) -> Option<LongDouble> {
         if text.is_empty() || text.len() > TEXT_BYTES_MAX {
             return None;
@@ -189,7 +191,8 @@ fn parse_exponent(text: &[u8]) -> Option<i64> {
     Some(if negative { -value } else { value })
 }
 
-/// Splits a number at the exponent's letter and at the point. Returns the digits without the point, how many follow it, and the exponent.
+/// Splits a number at the exponent's letter and at the point. Returns the digits without the point, how many follow it,
+/// and the exponent.
 fn split(text: &[u8], letter: u8, is_digit: fn(&u8) -> bool) -> Option<(Vec<u8>, i64, i64)> {
     let at = text.iter().position(|byte| byte.to_ascii_lowercase() == letter);
     let (mantissa, exponent) = match at {

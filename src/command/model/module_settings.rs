@@ -1,10 +1,11 @@
-//! [`ModuleSettings`]: the settings for data of Redis modules, shared by all databases of a process.
+//! [`ModuleSettings`]: process-wide settings for Redis module data.
 //!
-//! **Types that are left out.** A snapshot, a log or a master may have keys of a type that this server lacks. That ends the copy, unless
-//! the operator names the type. Then its keys and its commands are skipped, and counted.
+//! **Skipped types.** A snapshot, log or master may contain keys of a type that this server does not support. This
+//! aborts the transfer unless the operator has listed the type, in which case its keys and commands are skipped and
+//! counted.
 //!
-//! **Defaults of Bloom filters.** Redis replicates `BF.ADD` as it arrived, so the parameters of a new filter are in no stream and no log.
-//! Such a filter gets the local defaults, and is counted.
+//! **Bloom filter defaults.** Redis replicates `BF.ADD` verbatim, so the parameters of an implicitly created filter
+//! appear in neither the stream nor the log. Such filters get the local defaults, and are counted.
 
 use crate::persistence::rdb::module::ModuleId;
 use std::fmt;
@@ -60,13 +61,13 @@ impl ForeignType {
         FOREIGN[self.0].name
     }
 
-    /// Returns the way out of an error about this type.
+    /// Returns the remedy to suggest in an error about this type.
     pub(in crate::command) fn advice(self) -> String {
         format!("`leave-out-types {}` copies all other keys", self.name())
     }
 }
 
-/// A set of types. Its text is their names, separated by blanks or commas.
+/// A set of unsupported types, written as names separated by spaces or commas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ForeignTypes(u32);
 
@@ -98,7 +99,7 @@ impl fmt::Display for ForeignTypes {
     }
 }
 
-/// The counts of one type that was left out, since the start of the process.
+/// How much data of one type has been skipped since the process started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeftOut {
     /// The name of the type.
@@ -109,23 +110,23 @@ pub struct LeftOut {
     pub commands: u64,
 }
 
-/// The parameters of a Bloom filter whose command names none.
+/// Parameters for a Bloom filter that is created without any.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct BloomDefaults {
-    /// The rate of false positives, between 0 and 1.
+    /// The false positive rate, between 0 and 1.
     pub error_rate: f64,
-    /// The items of the first layer.
+    /// The capacity of the first layer, in items.
     pub capacity: u64,
     /// The growth from one layer to the next; 0 for a filter that does not grow.
     pub expansion: u32,
 }
 
 impl BloomDefaults {
-    /// Those of Redis.
+    /// The Redis defaults.
     pub const USUAL: BloomDefaults = BloomDefaults { error_rate: 0.01, capacity: 100, expansion: 2 };
 }
 
-/// See the module.
+/// Process-wide settings and counters for skipped module types and Bloom filter defaults.
 #[derive(Debug)]
 pub struct ModuleSettings {
     left_out: AtomicU32,
@@ -158,7 +159,7 @@ impl ModuleSettings {
         }
     }
 
-    /// Sets the types that are left out from now on.
+    /// Sets the types to skip.
     pub fn leave_out(&self, types: ForeignTypes) {
         self.left_out.store(types.0, Relaxed);
     }
@@ -175,7 +176,7 @@ impl ModuleSettings {
         self.keys[foreign.0].fetch_add(keys, Relaxed);
     }
 
-    /// Lists the types of which something was left out.
+    /// Lists the types for which any data has been skipped.
     pub fn left_out(&self) -> impl Iterator<Item = LeftOut> {
         let counts = ForeignType::all().map(|foreign| LeftOut {
             name: foreign.name(),
@@ -190,10 +191,10 @@ impl ModuleSettings {
         self.index_commands.load(Relaxed)
     }
 
-    /// Judges a command of a master or a log that is no command of this server. Returns whether it is skipped, and counts it then.
+    /// Decides whether to skip an unknown command from a master or log, and counts it if so.
     ///
     /// # Errors
-    /// It writes a type that could be left out, but is not.
+    /// The command writes a skippable type that is not configured to be skipped.
     pub(in crate::command) fn skips(&self, args: &[&[u8]]) -> Result<bool, String> {
         let name = args[0].escape_ascii();
         if only_defines_index(args) {

@@ -1,4 +1,5 @@
-//! Rewrites requests from a log or a master, so that they depend on no clock and never block. Other programs log such requests.
+//! Rewrites requests from a log or master so that they neither depend on the clock nor block. Other servers may log
+//! requests that do.
 //!
 //! | request | applied as |
 //! |---|---|
@@ -10,8 +11,8 @@
 //! | `BLPOP`, `BRPOP`, `BZPOPMIN`, `BZPOPMAX` | `LMPOP` and `ZMPOP` on the same keys |
 //! | `BLMPOP`, `BZMPOP`, `BLMOVE`, `BRPOPLPUSH` | the same without a B and a timeout |
 //!
-//! Releases up to d9d3cbf logged `EX 50 EX 1000` as `PXAT t EX 1000`. That request ran before `t`, so its last option counts from `t` at the
-//! latest. The key never expires early.
+//! Releases up to d9d3cbf logged `EX 50 EX 1000` as `PXAT t EX 1000`. That request ran before `t`, so counting its last
+//! option from `t` ensures that the key never expires early.
 //!
 //! Malformed requests stay unchanged, since they fail in any case.
 
@@ -22,7 +23,7 @@ use std::ops::Range;
 
 type Words<'a> = Vec<Cow<'a, [u8]>>;
 
-/// Returns the form to apply of request `args` of command `name`, which arrives at `now_ms`; `None` if it needs no change.
+/// Rewrites the request `args` for command `name`, received at `now_ms`. Returns `None` if it needs no change.
 pub(in crate::command) fn request<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Words<'a>> {
     match name.as_bytes() {
         [b'b', ..] => without_waiting(name, args),
@@ -121,7 +122,7 @@ fn with_last_option<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Wo
     let mut options = Vec::new();
     while let Some(at) = positions.next() {
         let when = When::from_option(args[at]);
-        // The operand of `IFEQ` and its like may look like an option too.
+        // The operand of `IFEQ` and similar conditions can also look like an option.
         if when.is_some() || args[at].get(..2).is_some_and(|front| front.eq_ignore_ascii_case(b"if")) {
             positions.next()?;
         }

@@ -1,6 +1,7 @@
 //! Hash slots of Redis Cluster: the mapping from keys to 16384 slots, and from slots to groups.
 //!
-//! Pure functions. Every command needs the slot of each of its keys. The slot is part of the stored key, so this mapping never changes.
+//! Pure functions. Every command needs the slot of each of its keys. The slot is part of the stored key, so this
+//! mapping never changes.
 //! Source: the Redis Cluster specification, "Key distribution model" and "Hash tags"; CRC-16/XMODEM.
 
 use std::ops::Range;
@@ -8,7 +9,7 @@ use std::ops::Range;
 /// Number of slots.
 pub const SLOTS: u16 = 16384;
 
-/// Table `n` has the checksum of each byte with `n` zeros behind it. So the lookups for eight bytes do not wait for each other.
+/// Table `n` holds the CRC of each byte followed by `n` zeros, which makes the lookups for eight bytes independent.
 static TABLES: [[u16; 256]; 8] = tables();
 
 const fn tables() -> [[u16; 256]; 8] {
