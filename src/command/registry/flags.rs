@@ -1,6 +1,7 @@
 //! Command flags, groups and ACL categories, with the names that clients see.
 //!
-//! Flags and categories are bits, joined with `|` in constants. Each table lists its names in the order of `COMMAND`'s replies.
+//! Flags and categories are bits, joined with `|` in constants. Each table lists its names in the order of `COMMAND`'s
+//! replies.
 
 /// The properties of a command, as bits: `WRITE | DENYOOM | FAST`.
 pub type Flags = u32;
@@ -49,8 +50,8 @@ pub const EXCLUSIVE: Flags = 1 << 20;
 pub const REACHES: Flags = 1 << 21;
 /// Concerns all keys of a database, or of all databases. An internal flag that is not reported.
 pub const WHOLE: Flags = 1 << 22;
-/// Gives keys an expiry by rules of its own. Any other write keeps the expiry of a key, or clears it if the key's use is `OW`. An internal
-/// flag that is not reported.
+/// Sets key expiry by its own rules. Other writes preserve a key's expiry, or clear it if the key is flagged `OW`. This
+/// flag is internal and not reported.
 pub const SETS_EXPIRY: Flags = 1 << 23;
 /// The positions of the keys depend on the arguments. The registry sets this flag itself.
 pub(super) const MOVABLEKEYS: Flags = 1 << 19;

@@ -1,4 +1,4 @@
-//! The reply of `HELP`: the subcommands of a container, from their rows.
+//! Builds a container command's `HELP` reply from its subcommand definitions.
 
 use super::Command;
 use crate::resp::Encoder;

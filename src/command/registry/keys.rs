@@ -1,15 +1,15 @@
 //! The positions of a command's keys, for dispatch, and the key specs for `COMMAND INFO`.
 //!
-//! A row has [`Keys`] and a description of their use (`"RW access delete"`). Positions are computed for each request. Key specs are derived
-//! only when a client asks for them.
+//! Each command definition has [`Keys`] and access flags (`"RW access delete"`). Key positions are computed per
+//! request, while key specs are derived only when a client asks for them.
 //!
 //! **Invariant:** every reported position lies within the request, whatever the client has sent. **Checked by**
 //! `positions_stay_within_any_request`.
 
-/// Receives the position of a key in the request, and its use by the command.
+/// Receives a key's position in the request and its access flags.
 pub type OnKey<'a> = &'a mut dyn FnMut(usize, &'static str);
 
-/// Returns how a request uses its keys, in the words of a key spec.
+/// Returns the key spec access flags for a request.
 pub type KeyUse = fn(&[&[u8]]) -> &'static str;
 
 /// The positions of the keys in a request. Position 0 is the command's name, 1 its first argument or subcommand.
@@ -26,11 +26,12 @@ pub enum Keys {
         /// Distance between keys.
         step: usize,
     },
-    /// They follow the argument at this position, which is their number.
+    /// The keys follow a key count at this position.
     Counted(usize),
-    /// The first argument, and the keys after the argument at this position, which is their number.
+    /// The first argument, plus the keys that follow a key count at this position.
     FirstAndCounted(usize),
-    /// The function finds them. [`Command::key_specs`](super::Command::key_specs) describes them for clients as far as possible.
+    /// The function finds them. [`Command::key_specs`](super::Command::key_specs) describes them for clients as far as
+    /// possible.
     Found(fn(&[&[u8]], OnKey<'_>)),
 }
 
@@ -126,7 +127,7 @@ impl Keys {
     }
 }
 
-/// Returns the positions of the keys whose number is the argument at `count`; none if that number is invalid.
+/// Returns the positions of the keys whose count is at position `count`, or none if that count is invalid.
 fn counted(args: &[&[u8]], count: usize) -> std::ops::Range<usize> {
     let first = count + 1;
     let number = args.get(count).and_then(|text| std::str::from_utf8(text).ok()?.parse::<usize>().ok());
@@ -139,7 +140,7 @@ fn counted(args: &[&[u8]], count: usize) -> std::ops::Range<usize> {
 /// A key spec of `COMMAND INFO`: the start of the search for keys, and the rule to find them.
 #[derive(Clone, Copy, Debug)]
 pub struct KeySpec {
-    /// The use of these keys, as words: `RW`, `RO`, `OW` or `RM`, then `access`, `update`, `insert`, `delete`.
+    /// Access flags: `RW`, `RO`, `OW` or `RM`, followed by any of `access`, `update`, `insert` and `delete`.
     pub uses: &'static str,
     /// The start of the search.
     pub begin: Begin,
@@ -152,7 +153,8 @@ pub struct KeySpec {
 pub enum Begin {
     /// At a position.
     Index(usize),
-    /// After a keyword, which is searched from a position on. A negative position counts from the end, and searches backwards.
+    /// After a keyword, which is searched from a position on. A negative position counts from the end, and searches
+    /// backwards.
     Keyword(&'static str, isize),
     /// Not described.
     Unknown,
@@ -161,7 +163,8 @@ pub enum Begin {
 /// The rule that finds the keys, relative to the start of the search.
 #[derive(Clone, Copy, Debug)]
 pub enum Find {
-    /// Up to `last`, each `step` apart. If `last` is -1 and `limit` is 2 or more, only the first 1 / `limit` of the remaining arguments.
+    /// Up to `last`, each `step` apart. If `last` is -1 and `limit` is 2 or more, only the first 1 / `limit` of the
+    /// remaining arguments.
     Range {
         /// The last key, relative to the first one. A negative number counts from the end.
         last: isize,

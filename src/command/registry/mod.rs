@@ -1,10 +1,10 @@
-//! The registry of commands. Each command is a row beside its function, and is found by its name.
+//! The command registry. Each command is defined by a table row next to its handler, and is looked up by name.
 //!
-//! Each family of commands defines its rows as constants. [`Registry::new`] joins them once at startup. [`Registry::get`] looks up the
-//! command of each request, and `COMMAND` lists [`Registry::all`].
+//! Each command family defines its rows as constants, which [`Registry::new`] combines at startup. [`Registry::get`]
+//! looks up the command for each request, and `COMMAND` lists [`Registry::all`].
 //!
-//! The rows are formatted by hand as tables: a row, and below it the documentation for `COMMAND`. Each layer defines its own row type,
-//! `type Command = registry::Command<Run>`, so that its functions have the right type:
+//! Rows are manually formatted, with the definition on one line and the `COMMAND` documentation below it. Each layer
+//! defines an alias for its own handler type, `type Command = registry::Command<Run>`:
 //!
 //! ```text
 //! pub(super) const COMMANDS: &[Command] = &[
@@ -20,9 +20,9 @@
 //! | [`keys`] | positions of keys, and key specs |
 //! | [`flags`] | flags, groups, ACL categories |
 //!
-//! **Invariants:** names are lower case and unique, and a subcommand's name begins with its container's (asserted when the registry is
-//! built). A lookup takes one hash and no allocation. No request can make it panic. **Checked by** `a_name_taken_twice_is_refused`,
-//! `a_command_is_found_in_any_case` and `fuzz/targets/command_args.rs`.
+//! **Invariants:** names are lower case and unique, and a subcommand's name begins with its container's (asserted when
+//! the registry is built). A lookup takes one hash and no allocation. No request can make it panic. **Checked by**
+//! `a_name_taken_twice_is_refused`, `a_command_is_found_in_any_case` and `fuzz/targets/command_args.rs`.
 
 pub mod flags;
 mod help;
@@ -40,7 +40,7 @@ use std::ops::Deref;
 const NAME_BYTES_MAX: usize = 32;
 const NOTHING: u16 = u16::MAX;
 
-/// Every command, by name. `F` is the type of their functions.
+/// All commands, indexed by name. `F` is the handler type.
 #[derive(Debug)]
 pub struct Registry<F> {
     commands: Vec<Registered<F>>,
@@ -76,11 +76,11 @@ impl<F: Copy> Registry<F> {
         Registry { commands: Vec::new(), index: Vec::new() }.and(families, |run| run)
     }
 
-    /// Adds families whose functions have another type; `wrap` converts them. A row named `container|subcommand` joins an existing
-    /// container.
+    /// Adds families whose functions have another type; `wrap` converts them. A row named `container|subcommand` joins
+    /// an existing container.
     ///
     /// # Panics
-    /// As [`new`](Self::new).
+    /// Same as [`new`](Self::new).
     #[must_use]
     pub fn and<G: Copy>(mut self, families: &[&'static [Command<G>]], wrap: impl Fn(G) -> F) -> Registry<F> {
         for row in families.iter().flat_map(|family| family.iter()) {
@@ -118,7 +118,7 @@ impl<F: Copy> Registry<F> {
 }
 
 impl<F> Registry<F> {
-    /// Finds a command by its name, in any case.
+    /// Looks up a command by name, ignoring case.
     #[inline]
     pub fn get(&self, name: &[u8]) -> Option<&Registered<F>> {
         if name.len() > NAME_BYTES_MAX || self.commands.is_empty() {
@@ -143,7 +143,7 @@ impl<F> Registry<F> {
         }
     }
 
-    /// Lists every command, family by family.
+    /// Lists all commands, grouped by family.
     pub fn all(&self) -> &[Registered<F>] {
         &self.commands
     }
@@ -173,7 +173,7 @@ impl<F> Registered<F> {
         }
     }
 
-    /// Finds a subcommand by its own name, in any case.
+    /// Looks up a subcommand by its unqualified name, ignoring case.
     pub fn subcommand(&self, name: &[u8]) -> Option<&Registered<F>> {
         let skip = self.name.len() + 1;
         self.subcommands.iter().find(|sub| sub.name.as_bytes()[skip..].eq_ignore_ascii_case(name))
@@ -182,7 +182,7 @@ impl<F> Registered<F> {
     /// Finds the command that a request calls: this one, or the subcommand in its first argument.
     ///
     /// # Errors
-    /// There is no such subcommand, or the number of arguments is wrong: the text of the reply.
+    /// Returns the error reply if the subcommand is unknown or the argument count is wrong.
     #[inline]
     pub fn called(&self, args: &[&[u8]]) -> Result<&Registered<F>, Vec<u8>> {
         let called = match args.get(1) {

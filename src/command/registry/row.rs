@@ -1,7 +1,7 @@
-//! A row: a command, defined as a constant beside its function.
+//! A command table row, defined as a constant next to the command's handler.
 //!
-//! [`Command::new`] has everything that dispatch needs. The other methods add documentation for `COMMAND`, and properties that do not
-//! follow from the syntax, the flags and the group.
+//! [`Command::new`] takes everything needed for dispatch. The builder methods add `COMMAND` documentation and any
+//! properties that cannot be derived from the syntax, flags and group.
 
 use super::flags::{Categories, Flags, GENERIC, Group, MOVABLEKEYS, READONLY, WRITE, acl, categories_of, flag_names};
 use super::keys::{KeySpec, KeyUse, Keys};
@@ -49,8 +49,8 @@ pub struct Spec {
 }
 
 impl<F: Copy> Command<F> {
-    /// Creates a command from its lower-case name, its function, its arguments in the notation of [`syntax`], the positions of its keys,
-    /// and its flags.
+    /// Creates a command from its lower-case name, its function, its arguments in the notation of [`syntax`], the
+    /// positions of its keys, and its flags.
     pub const fn new(name: &'static str, run: F, syntax: &'static str, keys: Keys, flags: Flags) -> Command<F> {
         let spec = Spec {
             name,
@@ -99,8 +99,8 @@ impl<F: Copy> Command<F> {
         self
     }
 
-    /// Sets the use of the keys, if it is not `RW update` for writes and `RO access` for reads. Each text except the last one describes a
-    /// single key; the last one describes all others.
+    /// Overrides the key access flags, which default to `RW update` for writes and `RO access` for reads. Each entry
+    /// describes one key, except that the last applies to all remaining keys.
     #[must_use]
     pub const fn key_flags(mut self, uses: &'static [&'static str]) -> Command<F> {
         self.spec.key_uses = uses;
@@ -128,7 +128,7 @@ impl<F: Copy> Command<F> {
         self
     }
 
-    /// Sets the arity, if it differs in Redis from that of the syntax.
+    /// Overrides the arity where Redis differs from what the syntax implies.
     #[must_use]
     pub const fn arity(mut self, arity: i32) -> Command<F> {
         self.spec.arity = arity;
@@ -184,7 +184,7 @@ impl Spec {
         }
     }
 
-    /// Calls `found` with the position of each key in a request, and its use by the command.
+    /// Calls `found` with each key's position and access flags.
     pub fn key_uses(&self, args: &[&[u8]], found: &mut impl FnMut(usize, &'static str)) {
         if let Keys::Found(find) = self.keys {
             return find(args, found);

@@ -9,10 +9,12 @@
 //! (field value)+  [..]+    may be repeated
 //! ```
 //!
-//! A token at the start of a group introduces the group: `[LIMIT offset count]`, `[AGGREGATE SUM|MIN]`. In `[WEIGHTS (weight)+]` it occurs
-//! once, before the first argument, and in `[GET pattern]+` each time. Tokens alone are a sequence: `(host port | NO ONE)`.
+//! A token at the start of a group introduces the group: `[LIMIT offset count]`, `[AGGREGATE SUM|MIN]`. In
+//! `[WEIGHTS (weight)+]` it occurs once, before the first argument, and in `[GET pattern]+` each time. Tokens alone are
+//! a sequence: `(host port | NO ONE)`.
 //!
-//! Building the registry computes the arity, which also validates the syntax. The arguments are parsed only when a client asks for them.
+//! Building the registry computes the arity, which also validates the syntax. The arguments are parsed only when a
+//! client asks for them.
 
 use std::fmt;
 
@@ -167,7 +169,7 @@ impl Argument {
     }
 }
 
-/// The error of a malformed syntax text. Rows are constants, so this is a mistake in the program.
+/// A malformed syntax string. Rows are constants, so this indicates a bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed(&'static str);
 
@@ -191,7 +193,8 @@ pub fn parse(syntax: &'static str) -> Result<Vec<Argument>, Malformed> {
     }
 }
 
-/// Computes the arity for `COMMAND`: the exact number of arguments, or the negated minimum. `names` is 1, or 2 for a subcommand.
+/// Computes the arity for `COMMAND`: the exact number of arguments, or the negated minimum. `names` is 1, or 2 for a
+/// subcommand.
 pub(super) fn arity(syntax: &'static str, names: i32) -> Result<i32, Malformed> {
     let (least, more) = Argument::group(Kind::Block, parse(syntax)?).takes();
     let least = i32::try_from(least).map_err(|_| Malformed("too many arguments"))? + names;
