@@ -1,17 +1,19 @@
-//! [`RecordCache`]: the records of recently used keys, in the hash tables of storage in memory, in front of the engine.
+//! [`RecordCache`]: a row cache in front of the engine, built on the in-memory store's hash tables.
 //!
-//! A hit saves the searches of memtables, filters and blocks. Positions scatter the hot keys, so a block would hold few of them.
+//! A hit avoids searching memtables, filters and blocks. The block cache is less effective here, because hashing
+//! scatters hot keys and leaves few in each block.
 //!
-//! **Admission.** One in [`ADMITTED_ONE_IN`] misses keeps its record, so scattered reads pay little. A write changes a cached record, and adds
-//! none: that made writes of new keys a sixth slower. **Eviction** is a clock: a hand passes the buckets in order, and drops the records
-//! without a hit since its last pass.
+//! **Admission.** Only one in [`ADMITTED_ONE_IN`] misses is cached, which keeps the overhead of random reads low.
+//! Writes update cached records but never insert, because inserting slows writes of new keys by a sixth. **Eviction**
+//! uses CLOCK: a hand sweeps the buckets and drops the records that have had no hit since its last pass.
 //!
-//! **Why writes still go to the memtable:** its insertions are an eighth of a `SET`, no more than those into these tables. A flush would have
-//! to sort the dirty records, and scans, backups and replicas would all need them.
+//! **Why write-through?** Memtable insertion accounts for an eighth of a `SET`, no more than inserting into these
+//! tables. With write-back, a flush would have to sort the dirty records, and scans, backups and replicas would all
+//! need access to them.
 //!
-//! **Invariant:** a cached record equals that of the engine, unless the lock of its key is held ([`stale_keys`](RecordCache::stale_keys)). A
-//! write changes the cache first, and a failed one empties it. So callers must read and write a record only under that lock. **Tripped by**
-//! `cmd_removed_record_cached` and `cmd_refused_record_cached`.
+//! **Invariant:** a cached record matches the engine unless its key is locked
+//! ([`stale_keys`](RecordCache::stale_keys)). A write updates the cache first and clears it on failure, so callers must
+//! access a record only under its key lock. **Tripped by** `cmd_removed_record_cached` and `cmd_refused_record_cached`.
 
 use super::garbage::{Garbage, GarbageQueue};
 use super::memory::{Partition, SHARDS, warm};
@@ -26,15 +28,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// Longer records stay in their blocks, which readers share without a copy.
 const RECORD_BYTES_MAX: usize = 2560;
 const ADMITTED_ONE_IN: usize = 4;
-/// The most buckets that the hand passes for one admission.
+/// Maximum buckets swept per admission.
 const SWEEPS_MAX: usize = 8;
-/// The most admissions whose work a lower limit does at once. Later ones do the rest.
+/// Maximum eviction rounds run immediately when the limit is lowered. Later admissions do the rest.
 const ADJUSTMENT_ROUNDS_MAX: usize = 16 << 10;
-/// The touches of records.
+/// Touch values, used as the CLOCK reference bit.
 const UNUSED: u32 = 0;
 const USED: u32 = 1;
 
-/// See the module.
+/// A write-through cache of recently read records, with CLOCK eviction.
 pub(super) struct RecordCache<E: Env> {
     env: E,
     pub(super) garbage: GarbageQueue<E>,
@@ -42,12 +44,12 @@ pub(super) struct RecordCache<E: Env> {
     held: AtomicUsize,
     bytes_max: AtomicUsize,
     misses: AtomicUsize,
-    /// The shard that the hand is in, and its place there.
+    /// The clock hand's shard and its position within that shard.
     hand: Mutex<E, (usize, Hand)>,
 }
 
 impl<E: Env> RecordCache<E> {
-    /// Creates a cache without room.
+    /// Creates a cache with zero capacity.
     pub(super) fn new(env: E) -> RecordCache<E> {
         let seed = env.rand_u64();
         let shards = (0..SHARDS).map(|_| RwLock::<E, _>::new(RecordTable::new(seed))).collect();
@@ -72,14 +74,14 @@ impl<E: Env> RecordCache<E> {
         self.bytes_max.load(Ordering::Relaxed)
     }
 
-    /// Sets the limit. A cache beyond it begins anew.
+    /// Sets the size limit, clearing the cache if it is exceeded.
     pub(super) fn resize(&self, bytes_max: usize) {
         if self.bytes_max.swap(bytes_max, Ordering::Relaxed) > bytes_max && self.held_bytes() > bytes_max {
             self.clear();
         }
     }
 
-    /// As [`resize`](Self::resize), for a limit that changes often. After a small step down, it evicts records one by one.
+    /// Like [`resize`](Self::resize), for a limit that changes often. A small decrease evicts incrementally.
     pub(super) fn adjust(&self, bytes_max: usize) {
         if self.held_bytes() > 2 * bytes_max {
             return self.resize(bytes_max);
@@ -93,7 +95,7 @@ impl<E: Env> RecordCache<E> {
         }
     }
 
-    /// Returns a cached record, or else that which `read` finds.
+    /// Returns the cached record, falling back to `read`.
     #[inline]
     pub(super) fn get_or(&self, key: &[u8], read: impl FnOnce() -> Result<Option<Value>>) -> Result<Option<Value>> {
         let shard = Partition::of(key).shard();
@@ -168,7 +170,7 @@ impl<E: Env> RecordCache<E> {
     }
 
     fn remove_range(&self, from: &[u8], to: Option<&[u8]>) {
-        // Ranges of elements are frequent, and lie behind all records.
+        // Element ranges are common, and sort after all records.
         if Partition::of(from).is_behind_records() || self.held_bytes() == 0 {
             return;
         }
@@ -184,7 +186,7 @@ impl<E: Env> RecordCache<E> {
         is_turn && self.bytes_max() > 0 && self.make_room()
     }
 
-    /// Moves the hand while the cache is beyond its limit. Returns whether it is within.
+    /// Advances the clock hand while the cache exceeds its limit. Returns whether it now fits.
     #[inline]
     fn make_room(&self) -> bool {
         let fits = || self.held_bytes() <= self.bytes_max();

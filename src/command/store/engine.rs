@@ -1,10 +1,10 @@
 //! [`EngineStore`]: a [`Store`] over the AiDb engine.
 //!
-//! **Durability:** each write is passed to the operating system before it returns, so it survives the end of the process. The caller
-//! decides when to sync it against a power loss.
+//! **Durability:** every write reaches the operating system before it returns, so it survives a process crash. The
+//! caller decides when to sync, which protects against power loss.
 //!
-//! **Memory:** a [cache of records](super::cache) borrows up to half of the engine's block cache, as it grows. It leaves the
-//! part for partitions of indexes alone.
+//! **Memory:** as the [record cache](super::cache) grows, it borrows up to half of the engine's block cache, but never
+//! the share for index partitions.
 
 use super::cache::RecordCache;
 use super::memory::Partition;
@@ -18,16 +18,16 @@ use crate::planted;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The engine keeps the memory of a write. The caller gets new memory of the same size for its next one, up to this many bytes.
+/// The engine takes ownership of a write's buffer, so the caller gets a new one of the same size, up to this limit.
 const SPARE_BYTES_MAX: usize = 16 << 10;
-/// The block cache gives way to records in this many steps.
+/// Number of increments in which the block cache lends memory to the record cache.
 const LOAN_STEPS: usize = 16;
 
 /// Stores databases in an engine.
 pub struct EngineStore<E: Env = StdEnv> {
     engine: Engine<E>,
     cache: Option<RecordCache<E>>,
-    /// The bytes that the block cache has left to the records.
+    /// Bytes borrowed from the block cache.
     lent: AtomicUsize,
 }
 
@@ -37,7 +37,8 @@ impl<E: Env> EngineStore<E> {
         EngineStore { engine, cache: None, lent: AtomicUsize::new(0) }
     }
 
-    /// As [`new`](Self::new), with a cache of records. Only [`Databases`](crate::command::Databases) may use the store, or write to the engine.
+    /// Like [`new`](Self::new), but with a record cache. Only [`Databases`](crate::command::Databases) may use the
+    /// store or write to the engine.
     #[doc(hidden)]
     pub fn with_cache(engine: Engine<E>) -> EngineStore<E> {
         let cache = RecordCache::new(engine.env().clone());
@@ -45,7 +46,7 @@ impl<E: Env> EngineStore<E> {
         EngineStore { cache: Some(cache), ..EngineStore::new(engine) }
     }
 
-    /// As [`Engine::set_memory`]. Blocks and records share `cache_bytes`.
+    /// Like [`Engine::set_memory`], with `cache_bytes` shared between the block and record caches.
     #[doc(hidden)]
     pub fn set_memory(&self, memtable_bytes: usize, cache_bytes: usize) -> Result<()> {
         self.engine.set_memory(memtable_bytes, cache_bytes)?;
@@ -53,7 +54,7 @@ impl<E: Env> EngineStore<E> {
         Ok(())
     }
 
-    /// Gives the records their share of the engine's cache, whose size follows the budget.
+    /// Resizes the record cache to its share of the engine's cache, which tracks the memory budget.
     #[doc(hidden)]
     pub fn follow_engine(&self) {
         let Some(cache) = &self.cache else { return };
@@ -69,13 +70,13 @@ impl<E: Env> EngineStore<E> {
         self.engine.block_cache().lend(lent as u64);
     }
 
-    /// Returns the memory of cached records in bytes, which the engine's statistics lack.
+    /// Returns the record cache size in bytes, which is not included in the engine's statistics.
     #[doc(hidden)]
     pub fn cached_bytes(&self) -> usize {
         self.cache.as_ref().map_or(0, RecordCache::held_bytes)
     }
 
-    /// Shrinks or grows the block cache when the records have left the step that it has lent to them.
+    /// Resizes the block cache when the record cache moves out of its current increment.
     #[inline]
     fn lend(&self, cache: &RecordCache<E>) {
         let bytes_max = cache.bytes_max();
@@ -100,7 +101,7 @@ impl<E: Env> EngineStore<E> {
         }
         let written = commit(std::mem::replace(writes, next));
 
-        // The cache has got the records already, so it is wrong after a refusal.
+        // The cache was already updated, so it is stale if the write failed.
         let is_outdated = written.is_err();
         planted!(self.engine.env(), "cmd_refused_record_cached" => let is_outdated = false);
         if is_outdated && let Some(cache) = &self.cache {
@@ -232,7 +233,7 @@ impl<E: Env> FixedStore for FrozenEngine<E> {
     }
 }
 
-/// The databases of a stopped server, which stay unchanged.
+/// Read-only access to a stopped server's databases.
 pub struct StoppedEngine<E: Env = StdEnv>(pub ReadOnly<E>);
 
 impl<E: Env> FixedStore for StoppedEngine<E> {
@@ -249,7 +250,7 @@ impl<E: Env> FixedStore for StoppedEngine<E> {
     }
 }
 
-/// A former snapshot, in a copy of its engine.
+/// An earlier snapshot, read from a copy of its engine.
 #[derive(Clone)]
 pub(crate) struct SliceStore<E: Env> {
     engine: ReadOnly<E>,

@@ -1,7 +1,8 @@
-//! [`GarbageQueue`]: the memory of deleted ranges, until another thread frees it.
+//! [`GarbageQueue`]: holds deleted ranges until a background thread frees them.
 //!
-//! A flush or the deletion of a large collection unlinks whole nodes, which takes no time. Freeing them does, and the writer still holds the
-//! locks of its keys. So the server [takes](super::Store::take_garbage) them on its timer. Without such a caller, writers free everything.
+//! A flush, or the deletion of a large collection, unlinks whole nodes. Unlinking is fast but freeing is not, and the
+//! writer still holds its key locks, so the server [collects](super::Store::take_garbage) the nodes from its timer. If
+//! nothing collects them, writers free them inline.
 
 use super::records::RemovedRecords;
 use super::tree::Removed;
@@ -17,7 +18,7 @@ pub(super) struct Garbage {
     pub(super) others: Removed,
 }
 
-/// See the module. It has no list before the first [`take`](Self::take).
+/// Memory waiting to be freed. Queuing is enabled by the first [`take`](Self::take).
 pub(super) struct GarbageQueue<E: Env>(Mutex<E, Option<Vec<Garbage>>>);
 
 impl<E: Env> GarbageQueue<E> {

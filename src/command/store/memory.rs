@@ -1,16 +1,17 @@
-//! [`MemoryStore`]: a [`Store`] in memory, which ends with the process.
+//! [`MemoryStore`]: a non-persistent, in-memory [`Store`].
 //!
-//! Records and elements are divided by slot into 64 shards, each with 256 adjacent slots. So within a zone and epoch, the shards together
-//! have the order of the keys. All other entries (counters, the index of expiry times) are in one more shard. Each shard has a lock, held
-//! only during an operation.
+//! Records and elements are partitioned into 64 shards of 256 adjacent slots, so within a zone and epoch, shard order
+//! matches key order. One extra shard holds everything else, such as counters and the expiry index. Each shard has a
+//! lock that is held only for the duration of an operation.
 //!
-//! **Atomicity:** a batch locks one shard at a time, and applies all its operations there. Batches of several shards share a *gate*
-//! meanwhile. A reader of several shards takes the gate alone, and then all their locks. So no walk or snapshot has half a batch. Two
-//! single reads may see one, unless they hold the locks of their keys.
+//! **Atomicity:** a batch locks one shard at a time and applies all of that shard's operations. A multi-shard batch
+//! holds a *gate* lock in shared mode throughout. A multi-shard reader takes the gate exclusively and then the shard
+//! locks, so iterators and snapshots never see a partial batch. Two separate point reads can, unless they hold the key
+//! locks.
 //!
-//! **Walks** read clones of the shards, which
-//! cost nothing, and hold no lock. During a walk, writers copy the nodes that they change. **Memory:** `held` is the total size of the
-//! shards, except for writes in progress ([`MemoryStore::counted_bytes`]).
+//! **Iterators** read cheap copy-on-write clones of the shards and hold no locks. While one is open, writers copy the
+//! nodes that they modify. **Memory:** `held` is the total size of the shards, excluding writes in progress
+//! ([`MemoryStore::counted_bytes`]).
 
 mod in_memory;
 mod partition;
@@ -66,14 +67,15 @@ impl<E: Env> MemoryStore<E> {
         MemoryStore::of(Some(env), (0..SHARDS).map(|_| Shard::new(seed)))
     }
 
-    /// Lets commands change elements in the store before their commit, which is faster. [`Store::write`] then never sees those elements.
+    /// Lets commands change elements in the store before their commit, which is faster. [`Store::write`] then never
+    /// sees those elements.
     #[doc(hidden)]
     #[must_use]
     pub fn in_place(self) -> MemoryStore<E> {
         MemoryStore { is_in_place: true, ..self }
     }
 
-    /// Lets a store without an environment have the planted bugs that `is_planted` names.
+    /// Enables the planted bugs selected by `is_planted` in a store without an environment.
     #[doc(hidden)]
     #[must_use]
     pub fn with_bugs(self, is_planted: fn(&'static str) -> bool) -> MemoryStore<E> {
@@ -102,7 +104,7 @@ impl<E: Env> MemoryStore<E> {
         self.held.load(Ordering::Relaxed).cast_signed().max(0).cast_unsigned()
     }
 
-    /// Computes the result of [`held_bytes`](Self::held_bytes) anew. Both are equal while no thread writes.
+    /// Recomputes [`held_bytes`](Self::held_bytes) from the shards. The two agree when no write is in progress.
     pub fn counted_bytes(&self) -> usize {
         self.shards.iter().map(|shard| shard.read().held_bytes()).sum()
     }
@@ -116,7 +118,7 @@ impl<E: Env> MemoryStore<E> {
         }
     }
 
-    /// Returns the `view` of some shards, all of the same moment.
+    /// Returns a point-in-time `view` of a range of shards.
     fn frozen(&self, shards: RangeInclusive<usize>, view: fn(&Shard) -> Shard) -> Vec<Shard> {
         let shards = &self.shards[shards];
         if let [shard] = shards {

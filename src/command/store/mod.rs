@@ -1,10 +1,11 @@
 //! The storage below the databases: an ordered map of byte strings with atomic batches.
 //!
-//! [`EngineStore`] is the AiDb engine. [`MemoryStore`] keeps everything in memory, and loses it when the process ends. `db` calls the store
-//! on the threads of the sessions, under its key locks. So two threads never write the same key at the same time.
+//! [`EngineStore`] is backed by the AiDb engine, while [`MemoryStore`] keeps everything in memory and loses it on exit.
+//! `db` calls the store from session threads while holding key locks, so no two threads write the same key
+//! concurrently.
 //!
-//! **Contract:** a batch is atomic, and its last operation on a key wins. Every read after a completed write sees it. A walk shows one
-//! moment.
+//! **Contract:** batches are atomic, and the last operation on a key wins. A completed write is visible to every later
+//! read. An iterator (a *walk*) sees a point-in-time snapshot.
 
 mod cache;
 mod engine;
@@ -30,29 +31,29 @@ use std::sync::Arc;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position(pub u64);
 
-/// The place of a snapshot's data in an engine.
+/// The location of a snapshot's data in an engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EngineSlice {
-    /// The bytes in front of each store key.
+    /// The prefix of every store key.
     pub prefix: Vec<u8>,
     /// The last commit that the snapshot sees.
     pub seq: SeqNum,
 }
 
-/// The programs that have to read the data of a store.
+/// The releases and nodes that must be able to read a store's data.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Readers {
-    /// The release to which the operator may go back.
+    /// The release to which the operator may downgrade.
     pub compatible_with: Option<Release>,
-    /// The latest release that the data needs already.
+    /// The newest release that the data already requires.
     pub needed: Option<Release>,
     /// The other nodes.
     pub peers: Peers,
 }
 
 impl Readers {
-    /// Returns those of the data in `engine`.
+    /// Returns the compatibility requirements for the data in `engine`.
     pub(crate) fn of<E: Env>(engine: &Engine<E>, peers: Peers) -> Readers {
         Readers { compatible_with: engine.compatible_with(), needed: engine.needed_release(), peers }
     }
@@ -65,7 +66,7 @@ pub enum Peers {
     /// The store belongs to no cluster.
     #[default]
     None,
-    /// The cluster begins with this data, and will refuse the nodes that cannot read it.
+    /// A cluster will be bootstrapped from this data, and will reject nodes that cannot read it.
     Future,
     /// The cluster runs, and the releases of its nodes are unknown.
     Unknown,
@@ -78,66 +79,66 @@ pub trait Store: Send + Sync {
     /// Reads one value.
     ///
     /// # Errors
-    /// The device failed or the data is damaged.
+    /// An I/O error occurs or the data is corrupt.
     fn get(&self, key: &[u8]) -> Result<Option<Value>>;
 
-    /// As [`get`](Self::get), for a use of the key: if entries have touches, `touch` computes the new one.
+    /// Like [`get`](Self::get), but counts as an access. If the store keeps touches, `touch` computes the new one.
     ///
     /// # Errors
-    /// As [`get`](Self::get).
+    /// Same as [`get`](Self::get).
     fn get_touched(&self, key: &[u8], touch: &dyn Fn(u32) -> u32) -> Result<Option<Value>> {
         let _ = touch;
         self.get(key)
     }
 
-    /// As [`get_touched`](Self::get_touched) for each of a few keys. `touch` gets the index of the key too.
+    /// Batched [`get_touched`](Self::get_touched). `touch` also receives the key's index.
     ///
     /// # Errors
-    /// As [`get`](Self::get), of any of the keys.
+    /// Same as [`get`](Self::get), for any of the keys.
     fn get_many(&self, keys: &[&[u8]], touch: &dyn Fn(usize, u32) -> u32) -> Result<Vec<Option<Value>>> {
         keys.iter().enumerate().map(|(at, key)| self.get_touched(key, &|before| touch(at, before))).collect()
     }
 
-    /// Starts to read the entry of `key` from the device, without waiting. Returns false while [`get`](Self::get) would wait for it, as
-    /// far as that is known.
+    /// Starts reading `key` from disk without blocking. Returns false if [`get`](Self::get) is known to still have to
+    /// wait for it.
     fn prefetch(&self, _key: &[u8]) -> bool {
         true
     }
 
-    /// As [`get`](Self::get), for a caller without the lock of the key. It caches nothing.
+    /// Like [`get`](Self::get), for callers that do not hold the key's lock. Caches nothing.
     #[doc(hidden)]
     fn peek(&self, key: &[u8]) -> Result<Option<Value>> {
         self.get(key)
     }
 
-    /// Starts to load the records of a few store keys into the processor's cache, so that their lookups wait for memory only once.
+    /// Prefetches a few records into the CPU cache so that their cache misses overlap.
     #[doc(hidden)]
     fn warm(&self, _keys: &[&[u8]]) {}
 
-    /// Takes the memory of large deletions, which the caller drops on a thread that no client waits for. After the first call, writes
-    /// leave such memory to the next one.
+    /// Takes the memory released by large deletions, for the caller to drop on a background thread. After the first
+    /// call, writes defer freeing such memory to the next call.
     #[doc(hidden)]
     fn take_garbage(&self) -> Option<Box<dyn Send>> {
         None
     }
 
-    /// Returns the operations that only storage in memory has; `None` on a disk.
+    /// Returns the operations specific to the in-memory store; `None` for an on-disk store.
     fn in_memory(&self) -> Option<&dyn InMemory> {
         None
     }
 
-    /// Iterates over the entries from `from` to below `to`, as of one moment: ascending, or descending if `backward`. The walk starts at
-    /// the first of them.
+    /// Returns a point-in-time iterator over `from..to`, positioned at its first entry. The order is ascending unless
+    /// `backward` is set.
     ///
     /// # Errors
-    /// The device failed or the data is damaged.
+    /// An I/O error occurs or the data is corrupt.
     fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>>;
 
-    /// Returns the key at which an ascending walk has passed about `dead_max` tombstones; `None` if it finds `live_max` entries before, or
-    /// ends. A scan stops there, so that its cost does not depend on earlier deletions.
+    /// Returns the key at which a forward iterator has skipped about `dead_max` tombstones, or `None` if it first finds
+    /// `live_max` entries or reaches the end. Scans stop there so that their cost does not depend on past deletions.
     ///
     /// # Errors
-    /// As [`walk`](Self::walk).
+    /// Same as [`walk`](Self::walk).
     fn horizon(&self, _from: &[u8], _to: &[u8], _live_max: usize, _dead_max: usize) -> Result<Option<Vec<u8>>> {
         Ok(None)
     }
@@ -145,15 +146,15 @@ pub trait Store: Send + Sync {
     /// Applies `writes`, and clears it.
     ///
     /// # Durability
-    /// The write survives the end of the process. It survives a power loss once [`sync_to`](Self::sync_to) of the returned position has
-    /// succeeded.
+    /// The write survives a process crash. It survives power loss once [`sync_to`](Self::sync_to) has succeeded for the
+    /// returned position.
     ///
     /// # Errors
     /// No operation was applied.
     fn write(&self, writes: &mut WriteBatch) -> Result<Position>;
 
-    /// As [`write`](Self::write). A store may call `ordered` before reads see the write: it then survives the end of the process, and later
-    /// writes follow it.
+    /// Like [`write`](Self::write), but the store may call `ordered` before the write becomes visible. At that point it
+    /// survives a process crash and is ordered before all later writes.
     #[doc(hidden)]
     fn write_in_order(&self, writes: &mut WriteBatch, _ordered: &mut dyn FnMut()) -> Result<Position> {
         self.write(writes)
@@ -172,7 +173,7 @@ pub trait Store: Send + Sync {
     /// Makes everything written so far durable.
     ///
     /// # Errors
-    /// As [`sync_to`](Self::sync_to).
+    /// Same as [`sync_to`](Self::sync_to).
     fn sync(&self) -> Result<()>;
 
     /// Returns a snapshot of the store.
@@ -181,33 +182,34 @@ pub trait Store: Send + Sync {
     /// The store fails.
     fn freeze(&self) -> Result<Arc<dyn Store>>;
 
-    /// Returns the place of a snapshot whose data is all in an engine.
+    /// Returns the snapshot's location, if all its data is in an engine.
     fn slice(&self) -> Option<EngineSlice> {
         None
     }
 
-    /// Lists the keys for which a cache has another value than the storage behind it. No thread may write meanwhile.
+    /// Lists the keys whose cached value differs from the backing storage. There must be no concurrent writes.
     #[doc(hidden)]
     fn stale_keys(&self) -> Result<Vec<Vec<u8>>> {
         Ok(Vec::new())
     }
 
-    /// Returns whether writes survive the end of the process. Then each batch includes the counters.
+    /// Returns whether writes survive a process exit. If so, every batch also writes the counters.
     fn persistent(&self) -> bool;
 
-    /// Returns the programs that have to read the data.
+    /// Returns the releases and nodes that must be able to read the data.
     #[doc(hidden)]
     fn readers(&self) -> Readers {
         Readers::default()
     }
 
-    /// Keeps the programs away that lack a feature, before its data is written; see [`Engine::require`](crate::Engine::require).
+    /// Locks out binaries that lack a feature before its data is written; see
+    /// [`Engine::require`](crate::Engine::require).
     #[doc(hidden)]
     fn require(&self, _need: Need<'_>) -> Result<()> {
         Ok(())
     }
 
-    /// Returns the value of an internal limit: `usual`, or less in a simulated world ([`Env::limit`](crate::env::Env::limit)).
+    /// Returns an internal limit: `usual`, or a lower value in simulation ([`Env::limit`](crate::env::Env::limit)).
     fn limit(&self, _name: &'static str, usual: u64) -> u64 {
         usual
     }
@@ -269,7 +271,8 @@ impl<S: FixedStore> Store for S {
     }
 }
 
-/// Operations of storage in memory for eviction. Each record has a *touch*, a number that encodes its last use. Other entries have 0.
+/// Eviction support in the in-memory store. Each record has a *touch*, a number that encodes its last access. Other
+/// entries report 0.
 pub trait InMemory {
     /// Returns the memory of all entries in bytes, including overhead.
     fn held_bytes(&self) -> usize;
@@ -286,12 +289,12 @@ pub trait InMemory {
         None
     }
 
-    /// Samples entries from `from` to below `to` with their touch, while `show` returns true. The order is random, entries may repeat, and
-    /// all have about the same probability. `random` is the seed. An empty range has no samples.
+    /// Samples entries in `from..to`, with their touches, while `show` returns true. Sampling is approximately uniform,
+    /// with replacement, and seeded by `random`. An empty range yields nothing.
     fn pick(&self, from: &[u8], to: &[u8], random: u64, show: &mut dyn FnMut(&[u8], u32) -> bool);
 }
 
-/// The trees in which storage in memory keeps elements. All elements of one collection are in the same tree.
+/// The in-memory store's element trees. All elements of a collection are in the same tree.
 #[doc(hidden)]
 #[derive(Clone, Copy)]
 pub struct ElementTrees<'s>(pub(in crate::command) &'s dyn LockedTrees);
@@ -300,8 +303,8 @@ pub struct ElementTrees<'s>(pub(in crate::command) &'s dyn LockedTrees);
 pub(in crate::command) trait LockedTrees: Sync {
     fn read(&self, key: &[u8], read: &mut dyn FnMut(&Tree));
 
-    /// Changes an element, and notes its old state in one of the `logs` of the batch, or in a new one. Returns that log, and the
-    /// replaced value.
+    /// Changes an element, and notes its old state in one of the `logs` of the batch, or in a new one. Returns that
+    /// log, and the replaced value.
     fn change(&self, logs: &[LogId], key: &[u8], edit: Edit<'_>) -> (LogId, Option<Value>);
 
     /// As [`Store::write`], and makes the changes of `logs` final at the same moment.
@@ -309,7 +312,8 @@ pub(in crate::command) trait LockedTrees: Sync {
 
     fn revert_last(&self, log: LogId);
 
-    /// Drops the repeated changes of elements among the last `count` of a log, and lowers `count`. Returns the bytes of the freed entries.
+    /// Drops the repeated changes of elements among the last `count` of a log, and lowers `count`. Returns the bytes of
+    /// the freed entries.
     fn compact(&self, log: LogId, count: &mut usize) -> usize;
 
     /// Returns the number of logs that are neither committed nor reverted.
@@ -324,7 +328,7 @@ pub trait Walk {
     /// Returns the current value.
     ///
     /// # Errors
-    /// The device failed or the data is damaged.
+    /// An I/O error occurs or the data is corrupt.
     ///
     /// # Panics
     /// The walk is at its end.
@@ -333,13 +337,13 @@ pub trait Walk {
     /// Moves to the next entry in its direction.
     ///
     /// # Errors
-    /// As [`value`](Self::value). The walk cannot continue.
+    /// Same as [`value`](Self::value). The iterator cannot be used afterwards.
     fn next(&mut self) -> Result<()>;
 
     /// Moves to `key`, which must lie ahead, or to the next entry after it in the walk's direction.
     ///
     /// # Errors
-    /// As [`next`](Self::next).
+    /// Same as [`next`](Self::next).
     fn seek(&mut self, key: &[u8]) -> Result<()>;
 }
 

@@ -1,7 +1,7 @@
-//! [`Partition`]: maps a store key to its shard, and orders the shards for a walk.
+//! [`Partition`]: maps a store key to its shard, and orders the shards for iteration.
 //!
-//! Any byte string has a partition, even if the databases never write it. Partitions are numbers that never decrease from a key to a
-//! greater one:
+//! Every byte string has a partition, even one that the databases never write. Partition numbers are monotonic in key
+//! order:
 //!
 //! | zone | partition | shard |
 //! |---|---|---|
@@ -9,7 +9,7 @@
 //! | 1 record, 2 element | zone u8, epoch u32, upper half of the slot u8 (at most 63) | that half |
 //! | 3 and above | 3 and five zeros | the last |
 //!
-//! So within one partition a shard has the order of all keys, and an ordered walk moves from partition to partition.
+//! All keys in a partition belong to one shard, so ordered iteration proceeds one partition at a time.
 
 use crate::command::model::format::Zone;
 use crate::command::model::slot::SLOTS;
@@ -130,7 +130,7 @@ impl ShardSet {
     }
 }
 
-/// Returns the shards that may hold keys from `from` to below `to`, or all from `from` on.
+/// Returns the shards that may hold keys between `from` and the optional exclusive bound `to`.
 pub(super) fn shards_between(from: &[u8], to: Option<&[u8]>) -> RangeInclusive<usize> {
     let first = Partition::of(from);
     let last = to.and_then(|to| {

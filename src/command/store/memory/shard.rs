@@ -1,4 +1,4 @@
-//! [`Shard`]: the entries under one lock of the store. Records lie in a hash table, and all others in a tree.
+//! [`Shard`]: the store entries protected by one lock. Records are kept in a hash table, and everything else in a tree.
 
 use super::super::garbage::Garbage;
 use super::super::records::{Entry, RecordCursor, RecordTable};
@@ -10,7 +10,7 @@ use crate::command::model::format::Zone;
 use crate::lsm::Value;
 use crate::lsm::batch::format::Operation;
 
-/// See the module. Its alignment keeps the locks of two shards in different cache lines.
+/// The entries protected by one lock. The alignment avoids false sharing between shard locks.
 #[repr(align(64))]
 pub(super) struct Shard {
     pub(super) records: RecordTable,
@@ -32,7 +32,7 @@ impl Shard {
         Shard { records: RecordTable::new(seed), others: Tree::default(), undo: UndoLogs::default() }
     }
 
-    /// Returns the current entries. That costs nothing, and they never change.
+    /// Returns a cheap copy-on-write snapshot.
     pub(super) fn frozen(&self) -> Shard {
         Shard { records: self.records.clone(), others: self.others.clone(), undo: UndoLogs::default() }
     }
@@ -88,13 +88,13 @@ impl Shard {
         }
     }
 
-    /// Returns the number of entries among which [`pick`](Self::pick) draws.
+    /// Returns the number of entries that [`pick`](Self::pick) chooses from.
     pub(super) fn len_around(&self, from: &[u8], to: &[u8]) -> usize {
         let others = if is_record(from) && is_record(to) { 0 } else { self.others.len() };
         self.records.len_around(from, to) + others
     }
 
-    /// Returns a random entry from `from` to below `to` with its touch; `None` if there is none.
+    /// Returns a random entry in `from..to` with its touch, if there is one.
     pub(super) fn pick(&self, from: &[u8], to: &[u8], random: u64) -> Option<(Vec<u8>, u32)> {
         let record = || self.records.pick(from, to, random);
         let other = || Some((self.others.pick(from, to, random)?, 0));

@@ -1,4 +1,4 @@
-//! Tests the store in memory: batches are atomic, and walks show one moment.
+//! Tests that the in-memory store has atomic batches and point-in-time iterators.
 
 use super::*;
 use crate::base::test_scale::scaled;

@@ -1,9 +1,10 @@
-//! [`UndoLogs`]: the old state of the elements that running batches have changed in one shard.
+//! [`UndoLogs`]: the previous values of the elements that uncommitted batches have changed in one shard.
 //!
-//! The logs lie under the lock of their shard, so a snapshot finds them together with the changes, and reverts those in its own clone. It
-//! need not wait for any batch, which may be an endless script.
+//! The logs are protected by the shard lock, so a snapshot sees them together with the changes and rolls those back in
+//! its own clone. It never has to wait for a batch, which could be a script that does not terminate.
 //!
-//! **A commit** ends its logs in the write that has its records. So a snapshot has all of a batch or nothing.
+//! **A commit** closes its logs in the same write that stores its records, so a snapshot contains all of a batch or
+//! none of it.
 
 use super::super::tree::{Removed, Tree};
 use crate::lsm::Value;
@@ -32,7 +33,7 @@ pub(in crate::command) enum Edit<'a> {
         mask: u8,
     },
     Remove,
-    /// Removes the elements from the key to below this one.
+    /// Removes the elements from the edited key up to, but excluding, this one.
     RemoveTo(&'a [u8]),
 }
 
@@ -91,7 +92,7 @@ impl Log {
     }
 }
 
-/// See the module.
+/// One shard's undo logs for uncommitted batches.
 #[derive(Default)]
 pub(super) struct UndoLogs {
     logs: Vec<Log>,
@@ -105,8 +106,8 @@ impl UndoLogs {
         self.logs.iter().position(|log| log.id == id)
     }
 
-    /// Changes `tree` of shard `shard`, and notes its state in log `id`, or in a new one if that has ended. Returns the log, and the
-    /// replaced value.
+    /// Modifies `tree` in `shard` and records the old state in log `id`, or in a new log if that one is closed. Returns
+    /// the log and the replaced value.
     #[inline]
     pub(super) fn change(
         &mut self,
@@ -183,7 +184,8 @@ impl UndoLogs {
         }
     }
 
-    /// Reverts all changes in a clone of the tree. Batches change different keys, so the order of their logs does not matter.
+    /// Reverts all changes in a clone of the tree. Batches change different keys, so the order of their logs does not
+    /// matter.
     pub(super) fn revert_all(&self, clone: &mut Tree) {
         for log in &self.logs {
             log.revert(0, clone);

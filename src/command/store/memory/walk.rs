@@ -1,8 +1,8 @@
-//! [`MemoryWalk`]: iterates over a range in order, on shards frozen at one moment.
+//! [`MemoryWalk`]: an ordered range iterator over a point-in-time snapshot of the shards.
 //!
-//! The walk moves through one shard while the keys stay in one [`Partition`]. At the end of the partition, it searches the next shards of
-//! the epoch. After the last of them, it takes the nearest key of any shard. A [`TreeWalk`] costs less, and serves ranges within one
-//! partition, such as those of collections.
+//! The iterator stays in one shard until the end of a [`Partition`], then searches the epoch's following shards. After
+//! the last of those, it moves to the nearest key in any shard. The cheaper [`TreeWalk`] handles ranges within a single
+//! partition, such as a collection's elements.
 
 use super::super::Walk;
 use super::super::tree::Cursor;

@@ -1,16 +1,17 @@
-//! [`Bucket`]: a small hash table with linear probing. Clones share it until one of them writes.
+//! [`Bucket`]: a small copy-on-write hash table with linear probing.
 //!
-//! A slot has 24 bytes, and a growing bucket uses 60 to 88% of them. Key and record share one allocation. Clones of a bucket share those
-//! of [`SHARED_BYTES_MIN`] bytes or more, so a write beside a snapshot copies little more than the slots.
+//! A slot takes 24 bytes, and a growing bucket has a load factor of 60 to 88%. A key and its record share one
+//! allocation. Allocations of at least [`SHARED_BYTES_MIN`] bytes are shared between clones, so a write during a
+//! snapshot copies little more than the slots.
 //!
-//! A long record whose length changes is *padded* to its size class of the allocator. That takes no further memory, and later changes
-//! overwrite it in place.
+//! A long record that changes length is *padded* to its allocator size class. This uses no extra memory, and lets later
+//! changes overwrite it in place.
 //!
-//! A *touch* is a number that encodes an entry's last use, for eviction. Readers change it in place: it is not part of the content, and a
-//! clone may have an older or newer one.
+//! A *touch* encodes an entry's last access, for eviction. Readers update it in place. It is not part of the data, so a
+//! clone may see an older or newer value.
 //!
-//! **Invariants:** no free slot lies between an entry and its home. A bucket with slots has a free one. **Checked by**
-//! `src/command/store/records/tests.rs`.
+//! **Invariants:** there is no free slot between an entry and its home slot. An allocated bucket has at least one free
+//! slot. **Checked by** `src/command/store/records/tests.rs`.
 
 use super::super::allocated;
 use super::{ROOT_BYTES, name_of};
@@ -24,11 +25,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const _: () = assert!(size_of::<Entry>() <= 24);
-/// The length of the key stands in front of its name.
+/// Size of the key length prefix.
 const LENGTH_BYTES: usize = 2;
-/// Shorter entries save the counts of an `Arc`, and are copied instead.
+/// Shorter entries are copied rather than shared, which avoids the `Arc` overhead.
 const SHARED_BYTES_MIN: usize = 128;
-/// The lengths of records that are padded when they change. The padding of the longest still has a length of 16 bits.
+/// Record lengths that are padded on update. The upper bound keeps the padding length within 16 bits.
 const PADDED_BYTES: Range<usize> = 1024..160 << 10;
 const COUNTS_BYTES: usize = 2 * size_of::<usize>();
 
@@ -225,7 +226,7 @@ impl Entry {
         }
     }
 
-    /// Starts to load the key into the processor's cache.
+    /// Prefetches the key into the CPU cache.
     #[inline]
     pub(super) fn warm(&self) {
         let bytes = self.allocation();
@@ -234,19 +235,19 @@ impl Entry {
         }
     }
 
-    /// Returns its memory beside the slot.
+    /// Returns the entry's heap size, excluding its slot.
     #[inline]
     fn held_bytes(&self) -> usize {
         allocated(self.allocation().len() + if matches!(self, Entry::Owned(..)) { 0 } else { COUNTS_BYTES })
     }
 }
 
-/// See the module.
+/// A copy-on-write hash table with linear probing.
 #[derive(Clone, Default)]
 pub(super) struct Bucket {
     slots: Arc<[Entry]>,
     len: usize,
-    /// The memory of the entries beside their slots.
+    /// Total heap size of the entries, excluding their slots.
     bytes: usize,
 }
 
@@ -334,7 +335,7 @@ impl Bucket {
         self.find(probe).map(|at| &self.slots[at])
     }
 
-    /// Starts to load the first slots of a search into the processor's cache, and the count of references, which a writer needs.
+    /// Prefetches the first slots of a probe, and the reference count that a writer needs.
     #[inline]
     pub(super) fn warm_slots(&self, probe: Probe<'_>) {
         let slots = self.slots.as_ptr();
@@ -345,7 +346,7 @@ impl Bucket {
         prefetch(slots.wrapping_byte_sub(1));
     }
 
-    /// Starts to load the entry at which a search probably ends.
+    /// Prefetches the entry at which a probe is likely to end.
     #[inline]
     pub(super) fn warm_entry(&self, probe: Probe<'_>) {
         if let Some(at) = self.search(probe.tag, |_| true) {
@@ -379,7 +380,7 @@ impl Bucket {
         self.len -= 1;
         self.bytes -= std::mem::take(&mut slots[hole]).held_bytes();
 
-        // Later entries move up, unless that takes them before their home.
+        // Shift later entries back, but never before their home slot.
         let mut at = next(hole, count);
         while slots[at].tag() != FREE {
             let steps_from = |from: usize| if at >= from { at - from } else { at + count - from };

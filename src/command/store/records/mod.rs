@@ -1,19 +1,20 @@
-//! [`RecordTable`]: the records of keys, in hash tables. A clone costs nothing and never changes.
+//! [`RecordTable`]: key records in a trie of hash tables. A clone is a cheap copy-on-write snapshot.
 //!
 //! ```text
 //! store key    zone, epoch, upper half of the slot | lower half of the slot, hash |  user key
 //!              selects a root                      | four bits for each branch    |  a seeded hash finds it in the bucket
 //! ```
 //!
-//! The first eleven bytes are the *path* of a key, with zeros for those that a shorter key lacks. Branches follow the path, so the buckets
-//! lie in the order of the store. A [`RecordCursor`] sorts one at a time, and cursors of `SCAN` stay positions.
+//! A key's *path* is its first eleven bytes, zero-padded if necessary. Branches follow the path, so the buckets are in
+//! store order. A [`RecordCursor`] sorts one bucket at a time, which lets `SCAN` use positions as cursors.
 //!
-//! A lookup misses the processor's cache for a slot and for its entry; the branches above a million keys take 400 KB. A bucket grows,
-//! splits and is copied for a snapshot alone, so no step touches more than [`BUCKET_ENTRIES_MAX`] entries. A client can choose keys with
-//! one path. They share a bucket beyond that size, which is still a hash table with an unknown seed.
+//! A lookup incurs one CPU cache miss for the slot and one for the entry; the branches for a million keys take 400 KB.
+//! Each bucket is grown, split and copied independently, so no step touches more than [`BUCKET_ENTRIES_MAX`] entries. A
+//! client can craft keys with the same path to push a bucket beyond that size, but the bucket is still a hash table
+//! with a secret seed.
 //!
-//! **Invariants:** an entry lies in the bucket of its path; no root is empty; the sum of a branch is that of its children. **Checked by**
-//! `src/command/store/records/tests.rs`.
+//! **Invariants:** each entry is in the bucket for its path, no root is empty, and a branch's totals are the sum of its
+//! children's. **Checked by** `src/command/store/records/tests.rs`.
 
 mod bucket;
 mod cursor;
@@ -37,7 +38,7 @@ const CHILDREN: usize = 1 << BRANCH_BITS;
 /// A larger bucket becomes a branch. A branch with a quarter as many entries becomes a bucket.
 const BUCKET_ENTRIES_MAX: usize = if cfg!(test) { 8 } else { 128 };
 
-/// The beginning of a store key as numbers, which never decrease from a key to a greater one.
+/// A store key's prefix as integers, which are monotonic in key order.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Path {
     root: u64,
@@ -180,7 +181,7 @@ impl Node {
     }
 }
 
-/// An ordered map from store keys to records; see the module.
+/// An ordered, copy-on-write map from store keys to records.
 #[derive(Clone, Default)]
 pub(super) struct RecordTable {
     /// Ascending.
@@ -199,11 +200,11 @@ impl RemovedRecords {
     }
 }
 
-/// The place of a clock's hand: the first path that it has not passed.
+/// The clock hand's position: the first path not yet swept.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Hand(Path);
 
-/// Starts to load the entries of up to `count` keys into the processor's cache. The lookups take each step together, so their misses overlap.
+/// Prefetches the entries for up to `count` keys. The lookups advance in lockstep so that their cache misses overlap.
 pub(super) fn warm<'t>(count: usize, lookups: impl Iterator<Item = (&'t RecordTable, &'t [u8])>) {
     let mut searches = Vec::with_capacity(count);
     searches.extend(lookups.filter_map(|(table, key)| {
@@ -276,8 +277,8 @@ impl RecordTable {
         self.change(Path::of(key), |bucket| bucket.remove(probe));
     }
 
-    /// Moves `hand` past the next bucket. It removes the entries whose touch is `unused`, and gives that touch to the others. Returns false
-    /// behind the last bucket.
+    /// Sweeps `hand` over the next bucket, removing entries whose touch is `unused` and setting the rest to that value.
+    /// Returns false after the last bucket.
     pub(super) fn sweep(&mut self, Hand(hand): &mut Hand, unused: u32) -> bool {
         let (Ok(at) | Err(at)) = self.root_of(*hand);
         let Some((root, node)) = self.roots.get(at) else { return false };
@@ -315,7 +316,7 @@ impl RecordTable {
         }
     }
 
-    /// Returns the roots that may have keys from `from` to below `to`, or from `from` on.
+    /// Returns the roots that may hold keys between `from` and the optional exclusive bound `to`.
     fn roots_between(&self, from: &[u8], to: Option<&[u8]>) -> &[(u64, Node)] {
         let (Ok(first) | Err(first)) = self.root_of(Path::of(from));
         let roots = &self.roots[first..];
@@ -324,7 +325,8 @@ impl RecordTable {
         &roots[..roots.partition_point(|(root, _)| *root <= last)]
     }
 
-    /// Removes the keys from `from` to below `to`, or all from `from` on. Whole roots, and so whole epochs, move to `removed` at once.
+    /// Removes the keys between `from` and the optional exclusive bound `to`. Whole roots, and hence whole epochs, move
+    /// to `removed` in one step.
     pub(super) fn remove_range(&mut self, from: &[u8], to: Option<&[u8]>, removed: &mut RemovedRecords) {
         let is_within = |key: &&[u8]| to.is_none_or(|to| *key < to);
         while !self.roots_between(from, to).is_empty() {
@@ -349,7 +351,7 @@ impl RecordTable {
         }
     }
 
-    /// Returns the number of entries among which [`pick`](Self::pick) draws. It is at least that of the range.
+    /// Returns the number of entries that [`pick`](Self::pick) chooses from, which is at least the number in the range.
     pub(super) fn len_around(&self, from: &[u8], to: &[u8]) -> usize {
         self.roots_to_pick(from, to).map(|(_, root)| root.len()).sum()
     }
@@ -360,7 +362,7 @@ impl RecordTable {
         self.roots_between(from, Some(to)).iter().filter(move |(root, _)| Some(*root) != end)
     }
 
-    /// Returns a random entry from `from` to below `to` with its touch; `None` if there is none. Those of an epoch have equal chances.
+    /// Returns a random entry in `from..to` with its touch, if there is one. The choice is uniform over an epoch.
     pub(super) fn pick(&self, from: &[u8], to: &[u8], random: u64) -> Option<(Vec<u8>, u32)> {
         let mut skipped = (random as usize).checked_rem(self.len_around(from, to))?;
         let mut key = Vec::new();

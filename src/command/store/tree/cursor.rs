@@ -1,7 +1,7 @@
 //! [`Cursor`]: a position in a frozen tree.
 //!
-//! It holds the nodes from the root to the current leaf. So a step within the leaf is an addition, and a step to the next leaf needs no
-//! search. It shares ownership of its nodes, so later writes to the tree do not affect it.
+//! The cursor holds the path from the root to the current leaf, so stepping within a leaf is an increment and moving to
+//! the next leaf needs no search. It shares ownership of those nodes, so later writes to the tree do not affect it.
 
 use super::node::Node;
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub(crate) struct Cursor {
     root: Arc<Node>,
-    /// Nodes from the root to a leaf, each with the index of its child or entry. The path is empty if there is no current entry.
+    /// Nodes from the root to a leaf, each with the index of its child or entry. The path is empty if there is no
+    /// current entry.
     path: Vec<(Arc<Node>, usize)>,
     /// The current key, which its leaf has in two parts.
     key: Vec<u8>,

@@ -1,17 +1,18 @@
-//! [`Tree`]: an ordered map of byte strings. A clone costs nothing and never changes.
+//! [`Tree`]: an ordered map of byte strings. A clone is a cheap copy-on-write snapshot.
 //!
-//! A B+tree with reference-counted nodes. A clone takes another reference to the root. A write copies the nodes on its path that a clone
-//! shares, once for each clone: a leaf of up to 4 KiB, and two or three inner nodes. Without clones it changes them in place. So a snapshot
-//! takes no time, and writers pay only for the nodes that they change while it exists.
+//! This is a B+tree with reference-counted nodes, and cloning only adds a reference to the root. A write copies the
+//! shared nodes on its path, once per clone: a leaf of up to 4 KiB and two or three inner nodes. Unshared nodes are
+//! updated in place. Snapshots therefore take constant time, and writers pay only for the nodes that they modify while
+//! one exists.
 //!
 //! | part | content |
 //! |---|---|
 //! | [`page`] | up to 256 entries, packed: the unit of searches and copies |
 //! | [`node`] | leaves and inner nodes: splits, merges, ranges |
-//! | [`cursor`] | steps in order, both ways |
+//! | [`cursor`] | forward and backward iteration |
 //!
-//! **Memory:** about 5 bytes in addition to the value and the end of the key. The entries of a leaf share one allocation. A value of
-//! [`Value::ZERO_COPY_BYTES_MIN`] bytes or more has its own, and readers get it without a copy.
+//! **Memory:** each entry takes about 5 bytes plus its value and key suffix. A leaf's entries share one allocation,
+//! except that values of at least [`Value::ZERO_COPY_BYTES_MIN`] bytes have their own and are read without copying.
 
 mod cursor;
 mod node;
@@ -26,7 +27,7 @@ use crate::lsm::Value;
 use node::Node;
 use std::sync::Arc;
 
-/// A smaller tree stays in the processor's cache while it is in use.
+/// Smaller trees stay in the CPU cache while in use, and need no prefetching.
 const WARMED_BYTES_MIN: usize = 512 << 10;
 
 /// An ordered map from byte strings to byte strings.
@@ -68,13 +69,13 @@ impl Tree {
         leaf.page.position(key).ok().map(|index| leaf.page.kept_value(index))
     }
 
-    /// Returns a random key from `from` to below `to`; `None` if there is none. All have the same probability.
+    /// Returns a uniformly random key in `from..to`, if there is one.
     pub(crate) fn pick(&self, from: &[u8], to: &[u8], random: u64) -> Option<Vec<u8>> {
         let ranks = self.rank(from)..self.rank(to);
         self.key_at(ranks.start + (random as usize).checked_rem(ranks.len())?)
     }
 
-    /// Starts to load the leaves of a few keys into the processor's cache. The searches take each step together, so their misses overlap.
+    /// Prefetches the leaves for a few keys. The searches advance in lockstep so that their cache misses overlap.
     pub(crate) fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         if self.held_bytes() < WARMED_BYTES_MIN {
             return;
@@ -187,8 +188,8 @@ impl Tree {
         }
     }
 
-    /// Removes the keys from `from` to below `to`, or all from `from` on. The cost depends only on the depth of the tree, since `removed`
-    /// receives whole nodes.
+    /// Removes the keys between `from` and the optional exclusive bound `to`. The cost depends only on the tree depth,
+    /// because whole nodes move to `removed`.
     pub(crate) fn remove_range(&mut self, from: &[u8], to: Option<&[u8]>, removed: &mut Removed) {
         if self.nearest(from, false).is_some_and(|first| to.is_none_or(|to| *first < *to)) {
             Node::cut(&mut self.root, Some(from), to, &mut removed.nodes);

@@ -1,16 +1,17 @@
 //! [`Node`]: a leaf with entries, or an inner node with children. It can split, merge, and remove ranges.
 //!
-//! A leaf holds up to [`KEYS_MAX`] entries with up to [`LEAF_BYTES_MAX`] bytes. An inner node has up to [`KEYS_MAX`] separators. Separator
-//! `i` is above all keys of child `i`, and not above those of child `i + 1`. All leaves have the same depth.
+//! A leaf holds up to [`KEYS_MAX`] entries with up to [`LEAF_BYTES_MAX`] bytes. An inner node has up to [`KEYS_MAX`]
+//! separators. Separator `i` is above all keys of child `i`, and not above those of child `i + 1`. All leaves have the
+//! same depth.
 //!
-//! **Splits** keep prefixes long. A key at the edge of a leaf begins a new one if it would shorten the prefix much, and a full leaf splits
-//! between two collections if it can.
+//! **Splits** preserve long common prefixes. A key at the edge of a leaf starts a new leaf if it would shorten the
+//! prefix significantly, and a full leaf splits at a collection boundary where possible.
 //!
-//! **Copies:** a writer holds the only reference to the node's parent (or root), and calls [`Arc::make_mut`] on its way down. So a node is
-//! copied exactly if a clone of the tree shares it.
+//! **Copy-on-write:** a writer holds the only reference to a node's parent (or the root) and calls [`Arc::make_mut`] as
+//! it descends, so a node is copied if and only if a clone shares it.
 //!
-//! **Invariants** ([`Node::check`]): keys lie between their separators; no child is empty; `below` is the sum of the children; each
-//! child has the number of its entries. **Checked by** `matches_btreemap_and_clones_never_change`.
+//! **Invariants** ([`Node::check`]): keys lie between their separators; no child is empty; `below` is the sum of the
+//! children; each child has the number of its entries. **Checked by** `matches_btreemap_and_clones_never_change`.
 
 use super::page::{Page, copy_with_room, release, reserve};
 use crate::lsm::Value;
@@ -18,11 +19,11 @@ use crate::lsm::table::format::common_len;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The most entries of a leaf, and the most separators of an inner node.
+/// Maximum entries per leaf, and maximum separators per inner node.
 const KEYS_MAX: usize = 128;
-/// The most entries of a leaf that grows at its edge, as those of lists and streams do.
+/// Maximum entries in a leaf that grows at its edge, as for lists and streams.
 const RUN_KEYS_MAX: usize = 2 * KEYS_MAX;
-/// About the memory that a further leaf takes, here and in its parent.
+/// Approximate memory overhead of a leaf, including its share of the parent.
 const LEAF_COST_BYTES: usize = 320;
 /// A leaf with more bytes of keys and values splits. A write copies that much while a clone exists.
 const LEAF_BYTES_MAX: usize = 4096;
@@ -170,7 +171,7 @@ impl Node {
         Some(old)
     }
 
-    /// Moves the keys from `from` to below `to` to `removed`; `None` is the node's own end. Children within the range move whole.
+    /// Moves the keys in `from..to` to `removed`, where `None` is unbounded. Fully covered children move whole.
     pub(super) fn cut(this: &mut Arc<Node>, from: Option<&[u8]>, to: Option<&[u8]>, removed: &mut Vec<Arc<Node>>) {
         let node = Arc::make_mut(this);
         if node.is_leaf() {
@@ -302,7 +303,7 @@ impl Node {
 
 #[cfg(test)]
 impl Node {
-    /// Asserts the invariants of the subtree, whose keys must lie from `from` to below `to`. Returns its depth.
+    /// Asserts the invariants of a subtree whose keys must be in `from..to`. Returns its depth.
     pub(super) fn check(&self, from: &[u8], to: Option<&[u8]>) -> usize {
         self.page.check();
         let keys: Vec<_> = (0..self.page.len()).map(|index| self.page.key(index)).collect();

@@ -1,4 +1,4 @@
-//! [`Page`]: sorted entries, packed without their common prefix.
+//! [`Page`]: sorted, prefix-compressed entries.
 //!
 //! ```text
 //! prefix   the bytes with which all keys begin
@@ -9,12 +9,13 @@
 //!
 //! The elements of a collection share most of their key, so a list's element takes four bytes in addition to its value.
 //!
-//! **A search** compares *heads*: the first 8 bytes of suffixes, as numbers. It begins at the index that a key would have if the heads were
-//! evenly spread between the first and the last one. Most keys have a hash or a counter there, so the estimate is a few entries off at
-//! most. Where heads are uneven, it ends as a binary search.
+//! **Lookups** use interpolation search on *heads*, the first 8 bytes of each suffix read as an integer. Most keys have
+//! a hash or counter there, so the initial estimate is off by a few entries at most. Skewed heads fall back to binary
+//! search.
 //!
-//! **Invariants** ([`Page::check`]): keys ascend; `apart` is empty, or has a place for each entry. **Limit:** `bytes` stays below 64 KiB,
-//! which the limits of nodes ensure. **Checked by** `matches_btreemap_and_clones_never_change`.
+//! **Invariants** ([`Page::check`]): keys are in ascending order, and `apart` is either empty or has one slot per
+//! entry. **Limit:** the node size limits keep `bytes` below 64 KiB. **Checked by**
+//! `matches_btreemap_and_clones_never_change`.
 
 use super::super::allocated;
 use crate::base::prefetch::prefetch;
@@ -28,9 +29,10 @@ use std::sync::Arc;
 const PREFIX_BYTES_MAX: usize = 39;
 /// Vectors grow by at least this many bytes.
 const GROWTH_BYTES_MIN: usize = 64;
-/// The distance from the estimate at which a search makes its second comparison. Later steps grow by this factor, up to half of the rest.
+/// The distance from the estimate at which a search makes its second comparison. Later steps grow by this factor, up to
+/// half of the rest.
 const SEARCH_STEP: usize = 4;
-/// Marks an entry that lies apart. All other keys are shorter.
+/// Length marker for an out-of-line entry. All inline keys are shorter.
 const APART: u8 = u8::MAX;
 
 /// An entry that clones of its page share.
@@ -128,7 +130,7 @@ impl Page {
         self.bytes.len()
     }
 
-    /// Returns the memory of the page in bytes, including the entries that lie apart.
+    /// Returns the page's memory use in bytes, including out-of-line entries.
     #[inline]
     pub(super) fn held_bytes(&self) -> usize {
         let indexes = self.ends.capacity() * size_of::<u16>() + self.apart.capacity() * size_of::<usize>();
@@ -176,7 +178,7 @@ impl Page {
         }
     }
 
-    /// Returns a value, to change its bytes. It is empty if the entry lies apart.
+    /// Returns a mutable value, which is empty for an out-of-line entry.
     pub(super) fn packed_value_mut(&mut self, index: usize) -> &mut [u8] {
         if self.apart(index).is_some() {
             return &mut [];
@@ -248,7 +250,7 @@ impl Page {
         (share * self.len()) >> 16
     }
 
-    /// Starts to load the parts that a search for `key` reads into the processor's cache.
+    /// Prefetches the data that a search for `key` will read.
     #[inline]
     pub(super) fn warm(&self, key: &[u8]) {
         let head = head_behind(key, key.len().min(self.prefix().len()));
@@ -423,13 +425,13 @@ impl Page {
         self.note_outer_heads();
     }
 
-    /// Returns the entry that divides the bytes into halves. It is never the first one, nor behind the last.
+    /// Returns the entry that splits the bytes in half. It is never the first entry or past the last.
     pub(super) fn middle(&self) -> usize {
         self.ends.partition_point(|end| usize::from(*end) <= self.bytes.len() / 2).clamp(1, self.len() - 1)
     }
 
-    /// Returns the index at which a split lets longer prefixes save most, as between two collections. A split in the middle has a
-    /// head start of `bonus_bytes`.
+    /// Returns the split point that saves the most through longer prefixes, such as a collection boundary. The middle
+    /// is favored by `bonus_bytes`.
     pub(super) fn best_split(&self, bonus_bytes: usize) -> usize {
         let middle = self.middle();
         let len = self.len();
