@@ -1,4 +1,4 @@
-//! Passes all databases on as the content of a file, without the file.
+//! Streams all databases to another store in the form of RDB contents, without writing a file.
 
 use super::{Receiver, export};
 use crate::base::{Error, Result};
@@ -8,7 +8,7 @@ use crate::persistence::rdb::module::{Field, ModuleHead};
 use crate::persistence::value::{Content, Head, Piece, PieceError, PieceResult, Shape};
 use std::collections::BTreeMap;
 
-/// Calls `progress` after so many keys.
+/// Number of keys between `progress` calls.
 const PROGRESS_KEYS: u64 = 1024;
 
 /// A key that is being passed on.
@@ -50,7 +50,8 @@ fn accepted(result: PieceResult) -> Result<()> {
     })
 }
 
-/// Passes databases whose keys are divided among `snapshots` to `content`. Calls `progress` with the number of keys so far, and of all.
+/// Passes databases whose keys are divided among `snapshots` to `content`. Calls `progress` with the number of keys so
+/// far, and of all.
 ///
 /// # Errors
 /// The store fails, or `content` refuses something.

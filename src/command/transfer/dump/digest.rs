@@ -1,7 +1,8 @@
-//! Digests of values, for tests. They do not depend on the layout, so a test can compare a value before and after a reload.
+//! Value digests for tests. They are independent of the storage layout, so a value can be compared before and after a
+//! reload.
 //!
-//! The order counts for elements of lists and entries of streams, but not for members of sets, sorted sets and hashes. The last
-//! contact of a consumer does not count, since replicas do not learn of it.
+//! Order is significant for lists and streams, but not for sets, sorted sets and hashes. A consumer's last-seen time is
+//! excluded because it is not replicated.
 
 use super::{Receiver, export};
 use crate::base::Result;

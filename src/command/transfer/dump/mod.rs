@@ -5,7 +5,7 @@
 //! | `payload` | `DUMP` and `RESTORE` |
 //! | `save`, `load` | all databases as an RDB file |
 //! | `copy` | all databases from one store to another |
-//! | `seen` | recognises new keys of a file |
+//! | `seen` | duplicate key detection during a load |
 //! | `commands` | all databases as commands that create them |
 //! | `digest` | digests of values, for tests |
 

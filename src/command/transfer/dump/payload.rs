@@ -1,4 +1,4 @@
-//! `DUMP` and `RESTORE`: a value as bytes, in the format of the Redis family.
+//! `DUMP` and `RESTORE`: serializes values in the Redis-compatible payload format.
 //!
 //! Source: `cluster.c` of Redis 7.0, for the order of checks and the error texts.
 
@@ -52,7 +52,8 @@ impl Receiver for Payload {
     }
 }
 
-/// Returns the payload of a key; `None` if there is no such key. The simulator reads all data this way, and saves the compression.
+/// Returns a key's `DUMP` payload, or `None` if it does not exist. The simulator reads all data this way, with
+/// compression disabled.
 ///
 /// # Errors
 /// The store fails.
@@ -177,7 +178,7 @@ fn is_left_out(ctx: &Ctx<'_>, payload: &[u8]) -> Result<bool, Failure> {
     Ok(true)
 }
 
-/// Logs a restored key in a form that every replica reads. Each server refuses the payloads of some others.
+/// Logs a restored key in a form that any replica can read, because not all servers accept each other's payloads.
 fn log_restored(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u64>, options: &Options) -> Outcome {
     let at = expiry.unwrap_or(0).to_string();
     let log = |ctx: &mut Ctx<'_>, payload: &[u8]| {

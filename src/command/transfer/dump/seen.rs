@@ -1,20 +1,20 @@
-//! [`SeenKeys`]: recognises new keys of a file without a lookup in the store.
+//! [`SeenKeys`]: avoids most store lookups when checking a file for duplicate keys.
 //!
-//! Files have each key once, but a damaged one may not. A Bloom filter remembers the keys so far: 8 bits for each expected key, 4 of them
-//! set, all in one cache line. Of the new keys, about one in 40 looks known, and only these are looked up.
+//! A corrupt file may contain a key twice. The keys seen so far are tracked in a Bloom filter with 8 bits per expected
+//! key and 4 probes, all in one cache line. About one new key in 40 is a false positive, and only those need a lookup.
 //!
-//! **Invariant:** a key that was added before is never taken for a new one. **Checked by** `a_known_key_is_never_new`.
+//! **Invariant:** a previously added key is never reported as new. **Checked by** `a_known_key_is_never_new`.
 
 use crate::base::hash::scatter;
 
 const BLOCK_BITS: u64 = 512;
 const WORDS: usize = BLOCK_BITS as usize / 64;
 const PROBES: u32 = 4;
-/// The keys that a filter expects at least and at most. The number in a file may be wrong, and with more keys there are only more lookups.
+/// Bounds on the expected key count, since the count in a file may be wrong. Exceeding it only causes extra lookups.
 const KEYS_MIN: u64 = 1 << 12;
 const KEYS_MAX: u64 = 1 << 27;
 
-/// The keys of one database so far; see the module.
+/// A Bloom filter of the keys loaded into one database so far.
 pub(super) struct SeenKeys(Vec<[u64; WORDS]>);
 
 impl SeenKeys {

@@ -1,4 +1,5 @@
-//! A replica's side of one connection to its master, without I/O: where to go on, the snapshot, and the commands behind it.
+//! The replica side of a replication connection, without I/O: choosing a resync position, loading the snapshot and
+//! applying commands.
 //!
 //! ```text
 //! common_state(targets)        the position to ask for
@@ -7,11 +8,13 @@
 //! StreamApplier                applies the stream in batches
 //! ```
 //!
-//! The server calls it from the thread of a link, and so does the simulator. A connection fills its [`Target`]s: the databases of a single
-//! server, or groups of slots that a node of a cluster leads. Each target has a position of its own, so another node can go on for it.
+//! Both the server's replication link thread and the simulator drive this code. A connection feeds one or more
+//! [`Target`]s, which are a standalone server's databases or the slot groups that a cluster node leads. Each target
+//! stores its own position, so that another node can take over its replication.
 //!
-//! **Invariant:** a target goes on only at a position that the master's stream has passed with the same commands. **Checked by**
-//! `group_that_is_ahead_skips_its_commands` and `group_that_is_ahead_asks_for_itself_when_the_id_changes`.
+//! **Invariant:** a target resumes only from a position that the master's stream reached through the same commands.
+//! **Checked by** `group_that_is_ahead_skips_its_commands` and
+//! `group_that_is_ahead_asks_for_itself_when_the_id_changes`.
 
 mod apply;
 mod copy;
@@ -26,12 +29,12 @@ use crate::command::Databases;
 use crate::env::Env;
 use crate::replication::{History, ReplicationId, StreamPosition};
 
-/// Takes a command of a master that is not about the data of a target. The error is the reason why it cannot be executed.
+/// Handles a replicated command that does not affect a target's data. An error explains why it cannot be executed.
 pub type TakeOther<'o> = dyn FnMut(&[&[u8]]) -> Result<(), String> + 'o;
 
-/// Databases that a connection fills.
+/// Databases that a replication connection writes to.
 pub struct Target<'d, E: Env> {
-    /// Their group of slots; 0 outside a cluster.
+    /// The slot group; 0 outside a cluster.
     pub group: usize,
     /// The databases.
     pub databases: &'d Databases<E>,
@@ -39,7 +42,8 @@ pub struct Target<'d, E: Env> {
     pub term: u64,
 }
 
-/// Keeps the targets that belong to the same stream as the first one, or like it to none. Returns the earliest of their positions.
+/// Retains the targets that are on the same stream as the first, or on none if it has none. Returns their earliest
+/// position.
 ///
 /// # Errors
 /// The store fails.
@@ -52,15 +56,15 @@ pub fn common_state<E: Env>(targets: &mut Vec<Target<'_, E>>) -> Result<Option<(
     Ok(shared.min_by_key(|(position, _)| position.offset))
 }
 
-/// Returns the id and the offset that `PSYNC` names, for data in a `known` state.
+/// Returns the id and offset to send in `PSYNC` for data in a `known` state.
 pub fn wanted((position, history): &(StreamPosition, History)) -> (String, u64) {
     (history.known_id(position.offset).to_string(), position.offset + 1)
 }
 
-/// Records that the master goes on behind the `known` state, under the `id` that it has told.
+/// Records that the master accepted a partial resync from the `known` state, with replication `id`.
 ///
-/// If the id is new, the master may have lost later commands of the old stream. So targets that are ahead are removed: they have to ask for
-/// their own position.
+/// If the id has changed, the master may have lost the tail of the old stream. Targets that are ahead are then removed,
+/// and must request their own position.
 ///
 /// # Errors
 /// The store fails.
@@ -69,7 +73,7 @@ pub fn go_on<E: Env>(
     (position, mut history): (StreamPosition, History),
     id: Option<ReplicationId>,
 ) -> Result<()> {
-    // An old master tells no id, and goes on with the one that it was asked for.
+    // Older masters send no id, and continue with the requested one.
     let id = id.unwrap_or(history.known_id(position.offset));
     if id == history.id {
         return Ok(());

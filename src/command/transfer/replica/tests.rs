@@ -1,4 +1,4 @@
-//! Tests of streams that are divided among groups of slots.
+//! Tests routing a replication stream to several slot groups.
 
 use super::*;
 use crate::command::db::{Common, find_command};
@@ -13,7 +13,8 @@ use std::sync::Arc;
 const GROUPS: usize = 2;
 const ID: ReplicationId = ReplicationId([1; 20]);
 
-/// Returns groups that follow a master, each at offset 0 of the stream [`ID`]. Key `b` belongs to the first, and `a` to the second.
+/// Returns groups that follow a master, each at offset 0 of the stream [`ID`]. Key `b` belongs to the first, and `a` to
+/// the second.
 fn groups() -> Vec<Databases<StdEnv>> {
     assert_eq!([b"b", b"a"].map(|key| part_of(slot(key), GROUPS)), [0, 1]);
     let common = Arc::<Common>::default();
