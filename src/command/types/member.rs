@@ -1,12 +1,12 @@
-//! Encodes members of collections in store keys, which must be short.
+//! Encodes collection members in store keys, whose length is limited.
 //!
 //! | member | in the key |
 //! |---|---|
 //! | up to 1,023 bytes | unchanged |
 //! | longer | its first 992 bytes, then its SHA-256: 1,024 bytes in all |
 //!
-//! The member is always the last part of a key, so the length tells both forms apart. The element's value has the full long member. Keys of
-//! long members with the same beginning are ordered by digest.
+//! The member is always the last part of a key, so its length distinguishes the two encodings. A long member is stored
+//! in full in the element's value. Long members with a common prefix are ordered by digest.
 
 use sha2::{Digest, Sha256};
 

@@ -1,4 +1,4 @@
-//! The types of values. A type is a folder with its format and its commands, a number in [`Kind`], and a line in [`ALL`].
+//! The data types. Each has a directory with its format and commands, a variant in [`Kind`] and an entry in [`ALL`].
 //!
 //! | module | content |
 //! |---|---|
@@ -6,8 +6,8 @@
 //! | `geo` | further commands on sorted sets |
 //! | `member_table` | the table behind hashes and sets |
 //! | `member`, `packed` | members in store keys; small collections in records |
-//! | `prefetch` | members that are loaded ahead of their requests |
-//! | `transfer` | the form in which every type exports and imports its values |
+//! | `prefetch` | prefetches members for upcoming requests |
+//! | `transfer` | the import and export representation shared by all types |
 
 mod bit;
 pub mod bloom;
@@ -65,7 +65,7 @@ impl ValueType {
     }
 }
 
-/// Lists the modules of Redis whose types are built in, each with its release.
+/// Lists the built-in Redis modules with their versions.
 pub fn modules() -> impl Iterator<Item = (&'static str, u32)> {
     ALL.iter().filter_map(ValueType::module).map(|module| (module.name, module.release))
 }
@@ -85,7 +85,7 @@ pub(super) struct SizeQuery<'k> {
     pub(super) key: &'k [u8],
     pub(super) id: u64,
     pub(super) len: u64,
-    /// The most elements that may be read.
+    /// Maximum number of elements to read.
     pub(super) samples: u64,
 }
 

@@ -1,4 +1,5 @@
-//! Loads the members that requests will look up: from the device, or into the processor's cache. These hints change no reply.
+//! Prefetches the members that requests will look up, from disk or into the CPU cache. Prefetching never affects
+//! replies.
 //!
 //! Hashes, sets and sorted sets build the store key of a member in the same way.
 
@@ -28,7 +29,7 @@ impl Spec {
 }
 
 impl<E: Env> Databases<E> {
-    /// As [`prefetch`](Self::prefetch), and then for a member of the collection.
+    /// Like [`prefetch`](Self::prefetch), but also prefetches one member of the collection.
     #[doc(hidden)]
     pub fn prefetch_member(&self, db: usize, key: &[u8], member: &[u8]) -> bool {
         self.prefetch_element(db, key, |raw, size| match size {
@@ -39,7 +40,7 @@ impl<E: Env> Databases<E> {
 }
 
 impl<E: Env> Batch<'_, E> {
-    /// Prepares the lookups of members, if the first `requests` are for one collection in memory.
+    /// Prefetches members into the CPU cache if the leading `requests` target the same in-memory collection.
     #[doc(hidden)]
     pub fn warm_members<'a>(&mut self, db: usize, requests: impl Iterator<Item = (&'a Spec, &'a [&'a [u8]])> + Clone) {
         let wanted = requests.map_while(|(spec, args)| spec.member(args));

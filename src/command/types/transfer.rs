@@ -1,8 +1,8 @@
-//! Every type exports its values as [`Piece`]s and imports them, in a file `transfer.rs` of its own. So payloads, files and rewritten logs
-//! share one implementation for each type.
+//! Each type exports and imports its values as [`Piece`]s in its own `transfer.rs`, so `DUMP` payloads, RDB files and
+//! log rewrites share one implementation per type.
 //!
-//! An import collects a few thousand pieces, opens the value, adds them and saves it. So a value of any size needs little memory, and a
-//! small one is written once.
+//! An import buffers a few thousand pieces at a time, then opens the value, adds them and saves it. Values of any size
+//! therefore need little memory, and small ones are written only once.
 
 use crate::base::Result;
 use crate::command::model::format;
@@ -71,7 +71,8 @@ pub(in crate::command) trait Importer: Send + Sync {
     /// Adds the collected pieces to the value of `key`. It fails if they make no valid value.
     fn put(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome;
 
-    /// Ends the value. Returns whether the key exists: it does not if a collection is empty, or all its fields have expired.
+    /// Ends the value. Returns whether the key exists: it does not if a collection is empty, or all its fields have
+    /// expired.
     fn end(&mut self, ctx: &mut Ctx<'_>, key: &[u8], expiry: Option<u64>) -> Result<bool, Failure> {
         if self.gathered() > 0 {
             self.put(ctx, key)?;
@@ -84,7 +85,7 @@ pub(in crate::command) trait Importer: Send + Sync {
     }
 }
 
-/// Imports a value for a key that does not exist, and spares the lookup of that key. The methods are those of [`Importer`].
+/// Imports a value for a key known not to exist, skipping the lookup. Its methods mirror [`Importer`].
 pub(in crate::command) struct ValueBuilder {
     importer: Box<dyn Importer>,
     expiry: Option<u64>,

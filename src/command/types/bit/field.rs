@@ -1,7 +1,7 @@
 //! `BITFIELD`: a string as an array of integers, 1 to 64 bits wide, that begin at any bit.
 //!
-//! All operations are parsed before the first one runs. The string then grows to the last bit that any of them writes, even for an overflow
-//! that has to `FAIL`.
+//! All operations are parsed before any of them runs. The string is then extended to the last bit that any of them
+//! writes, even if that write overflows under `FAIL`.
 
 use super::offset;
 use crate::command::db::{Class, Ctx};
@@ -116,7 +116,8 @@ impl Operation {
         !matches!(self.action, Action::Get)
     }
 
-    /// Returns the first byte with bits of the integer, the number of such bytes, and the bits that follow the integer in the last one.
+    /// Returns the first byte with bits of the integer, the number of such bytes, and the bits that follow the integer
+    /// in the last one.
     fn position(&self) -> (u64, usize, u32) {
         let first = self.offset / 8;
         let end = self.offset + u64::from(self.kind.bits);

@@ -1,4 +1,4 @@
-//! Commands on the bits of strings. Bit 0 is the highest one of the first byte.
+//! Bitmap commands. Bit 0 is the most significant bit of a string's first byte.
 //!
 //! | file | content |
 //! |---|---|
@@ -7,7 +7,7 @@
 //! | `combine` | combines strings bit by bit |
 //! | `field` | integers of any width, at any bit |
 //!
-//! Of a long string they read and write only the pieces that they need (`string::Body`).
+//! On long strings, they access only the chunks that they need (`string::Body`).
 //!
 //! Source: `bitops.c` of Redis 7, for the order of checks and the error texts.
 
@@ -46,7 +46,8 @@ pub(super) const COMMANDS: &[Command] = &[
             "Writes one bit of a string and returns its old value.").key_flags(&["RW access update"]),
 ];
 
-/// Parses a bit offset. With `width`, also accepts the index of an integer of that width: `#2` begins at bit 2 * `width`.
+/// Parses a bit offset. With `width`, also accepts the index of an integer of that width: `#2` begins at bit 2 *
+/// `width`.
 fn offset(text: &[u8], width: Option<u32>) -> Result<u64, Failure> {
     let number = match (text, width) {
         ([b'#', number @ ..], Some(width)) => parse_integer(number).and_then(|number| number.checked_mul(width.into())),

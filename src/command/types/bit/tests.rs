@@ -1,4 +1,4 @@
-//! Tests the bits of short and long strings against a list of bits, and the cost of commands on long ones.
+//! Tests bitmap commands on short and long strings against a bit vector, and their cost on long strings.
 
 use crate::base::test_scale::scaled;
 use crate::command::testing::Counted;

@@ -1,19 +1,22 @@
 //! Format of a Bloom filter.
 //!
-//! **The record** is SPLIT, and its size is the bytes of all layers. Its payload is the first chunk of `BF.SCANDUMP`, little-endian:
+//! **The record** is SPLIT, and its size is the bytes of all layers. Its payload is the first chunk of `BF.SCANDUMP`,
+//! little-endian:
 //!
 //! | size | field |
 //! |---|---|
 //! | 8 | items of all layers |
 //! | 4 | layers, at least one |
-//! | 4 | options: 1 bits are not rounded to a power of two, 4 hashes have 64 bits, 8 no layer is added. The first two must be set |
+//! | 4 | options: 1 size not rounded to a power of two (required), 4 64-bit hashes (required), 8 non-scaling |
 //! | 4 | expansion: the capacity of a layer, divided by that of the one before |
-//! | 53 each | a layer: bytes u64, bits u64, items u64, error rate f64, bits per item f64, probes u32, capacity u64, a zero byte |
+//! | 53 each | layer: bytes u64, bits u64, items u64, error rate f64, bits/item f64, probes u32, capacity u64, 0 u8 |
 //!
-//! **The bits** of all layers follow each other, and bit 0 is the lowest of a byte. They are cut into pieces of 512 bytes. A piece is an
-//! element of part 1, named by its number (u64, big-endian). A missing piece, and the missing end of one, are zeros.
+//! **The bit arrays** of all layers are concatenated, with bit 0 as the least significant bit of a byte, and split into
+//! 512-byte chunks (*pieces*). Each chunk is an element in part 1, keyed by its index (u64, big-endian). Missing chunks
+//! and missing trailing bytes read as zeros.
 //!
-//! Example: `BF.RESERVE k 0.01 100` makes one layer with the error rate 0.005, 8 probes and 1,152 bits, all in piece 0.
+//! Example: `BF.RESERVE k 0.01 100` creates one layer with an error rate of 0.005, 8 probes and 1,152 bits, all in
+//! chunk 0.
 
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use crate::command::model::format::ELEMENT_PREFIX_BYTES;
@@ -26,7 +29,7 @@ pub(super) const FIXED: u32 = SCALING | 8;
 /// The smallest double needs fewer probes, and can be halved less often.
 const PROBES_MAX: u32 = 1100;
 pub(super) const LAYERS_MAX: usize = 1100;
-/// The most bits, items and capacity of a layer. No sum over the layers overflows.
+/// Maximum bits, items and capacity per layer, chosen so that sums over all layers cannot overflow.
 const COUNT_MAX: u64 = 1 << 48;
 
 /// The parameters and counts of a filter.

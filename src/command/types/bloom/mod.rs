@@ -1,9 +1,12 @@
-//! Bloom filters, with the commands and the bits of the module `bf`. So a filter keeps its members when it moves to or from Redis.
+//! Bloom filters with the same commands and bit layout as the Redis `bf` module, so that filters can migrate to and
+//! from Redis intact.
 //!
-//! A filter is a chain of layers. Items are added to the last one, and a full one gets a larger successor with half its error rate. The
-//! bits lie in sparse pieces, so an add reads and writes one small piece for each probe, whatever the size of the filter.
+//! A filter is a chain of layers. Items are added to the last layer, and when it fills up, a larger one with half the
+//! error rate is appended. The bits are stored in sparse chunks, so an add reads and writes one small chunk per probe
+//! regardless of the filter size.
 //!
-//! The log gets `BF.RESERVE` with all parameters, and the items that were new. So a replica needs neither the same defaults nor a limit.
+//! The log records `BF.RESERVE` with explicit parameters, and only the items that were new, so a replica needs neither
+//! the same defaults nor a limit.
 
 mod commands;
 mod filter;

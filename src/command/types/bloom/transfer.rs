@@ -1,7 +1,7 @@
 //! Exports and imports Bloom filters, in version 4 of their module type.
 //!
-//! The fields are: items, layers, options, expansion. Each layer follows with capacity, error rate, probes, bits per item, bits, a zero,
-//! its bytes, and its items.
+//! The fields are: items, layers, options, expansion. Each layer follows with capacity, error rate, probes, bits per
+//! item, bits, a zero, its bytes, and its items.
 
 use super::filter::BloomFilter;
 use super::format::{Chain, FIXED, LAYERS_MAX, Layer, SCALING};

@@ -1,14 +1,14 @@
 //! Distances, search areas, and the cells that cover an area.
 //!
-//! The earth counts as a sphere. A search chooses cells so large that the area lies within the cell at its centre and its eight neighbours.
-//! It skips the neighbours that the area does not touch.
+//! The Earth is modeled as a sphere. A search picks a cell size at which the center cell and its eight neighbors cover
+//! the area, and skips the neighbors that do not intersect it.
 //!
 //! Source: Redis' `geohash_helper.c`, for the constants, and for the order of cells in unsorted results.
 
 use super::grid::{Cell, GeoPoint, STEPS_MAX};
 
 const EARTH_RADIUS: f64 = 6_372_797.560_856;
-/// Half the width of the square web map, in metres.
+/// Half the width of the Web Mercator map, in metres.
 const MAP_EDGE: f64 = 20_037_726.37;
 
 /// Returns the distance between two latitudes in metres.

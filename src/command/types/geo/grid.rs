@@ -1,12 +1,12 @@
-//! The grid halves each coordinate repeatedly. Each bit gives the half that contains the point. The interleaved bits of both coordinates
-//! are a **cell**; after 26 halvings they are a score.
+//! Geohash encoding. Each coordinate's range is halved repeatedly, and each bit records which half contains the point.
+//! Interleaving the bits of both coordinates gives a **cell**, which after 26 steps is the score.
 //!
 //! ```text
 //! latitude 010..., longitude 110...  ->  10 11 00 ...    longitude first
 //! ```
 //!
-//! Points in one cell share the leading bits of their scores, so a cell is a range of scores. Latitudes are limited to those of the square
-//! web map.
+//! Points in a cell share the leading bits of their scores, so a cell is a score range. Latitudes are limited to the
+//! Web Mercator range.
 //!
 //! Source: Redis' `geohash.c`, for the limits; Morton, "A computer oriented geodetic data base", 1966.
 
@@ -56,7 +56,8 @@ impl Cell {
         spread(self.row) | spread(self.column) << 1
     }
 
-    /// Returns the cell at a distance in columns to the east and rows to the north. It wraps around at the edges of the map.
+    /// Returns the cell at a distance in columns to the east and rows to the north. It wraps around at the edges of the
+    /// map.
     pub(super) fn beside(self, east: i32, north: i32) -> Cell {
         let last = (1u32 << self.steps) - 1;
         let moved = |index: u32, by: i32| if by == 0 { index } else { index.wrapping_add_signed(by) & last };
@@ -94,7 +95,8 @@ pub(super) fn point_of(score: f64) -> GeoPoint {
     }
 }
 
-/// Formats a point as a standard geohash: five bits for each letter, latitudes up to the poles. The last letter has no bits.
+/// Formats a point as a standard geohash: five bits for each letter, latitudes up to the poles. The last letter has no
+/// bits.
 pub(super) fn letters(point: GeoPoint) -> String {
     const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
     let bits = Cell::around(point, STEPS_MAX, 90.0).bits();

@@ -1,4 +1,4 @@
-//! Commands on geographic points, which are members of sorted sets. The score of a member is its cell in a grid.
+//! Geospatial commands. Points are sorted set members whose score is their geohash.
 //!
 //! | file | content |
 //! |---|---|
@@ -7,7 +7,7 @@
 //! | `points` | add members, and return their positions |
 //! | `search` | members within an area, returned or stored |
 //!
-//! Nearby points have similar scores. So a search reads at most nine ranges of scores, whatever else the set contains.
+//! Nearby points have similar scores, so a search reads at most nine score ranges regardless of the set's size.
 //!
 //! Source: `geo.c` of Redis 7, for the order of checks and the error texts.
 

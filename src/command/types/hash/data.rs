@@ -1,7 +1,7 @@
-//! [`Hash`]: the fields of one key during a command.
+//! [`Hash`]: a command's handle to the hash at a key.
 //!
-//! It is a [`Table`] whose cells have values and expiry times. Expired fields are removed when the hash is opened. A replica
-//! has to keep them until its master removes them, so there a read of a large hash only hides them.
+//! It wraps a [`Table`] whose cells hold values and expiry times. Expired fields are removed when the hash is opened. A
+//! replica must keep them until its master removes them, so its reads of a large hash only filter them out.
 
 use crate::command::db::{Class, Ctx};
 use crate::command::model::format::{Encoding, Header, Kind};
@@ -46,7 +46,7 @@ impl<'k> Hash<'k> {
     /// Opens the hash of a key, or an empty one if there is no such key.
     ///
     /// # Errors
-    /// As [`open`](Self::open).
+    /// Same as [`open`](Self::open).
     pub(super) fn open_or_new(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Hash<'k>, Failure> {
         Ok(Hash::open(ctx, key)?.unwrap_or_else(|| Hash::new(key)))
     }

@@ -1,4 +1,4 @@
-//! Commands that set, return and remove the expiry of fields.
+//! Commands that set, query and clear field expiry times.
 //!
 //! Source: `t_hash.c` of Redis 7.4, for the order of checks and the error texts.
 
@@ -14,7 +14,7 @@ use crate::resp::Encoder;
 /// The latest possible expiry of a field, in milliseconds since 1970.
 const TIME_MAX: i64 = (1 << 46) - 1;
 
-// The replies for a field, with the numbers of Redis.
+// Per-field reply codes, as in Redis.
 const NO_FIELD: i64 = -2;
 const NO_TIME: i64 = -1;
 const CONDITION_NOT_MET: i64 = 0;
@@ -43,14 +43,15 @@ pub(super) fn fields<'a, 'b>(
     Ok(fields)
 }
 
-/// Separates the conditions from `FIELDS numfields field ..`. Valkey takes several before the fields, and Redis 8 one after them.
+/// Separates the conditions from `FIELDS numfields field ..`. Valkey takes several before the fields, and Redis 8 one
+/// after them.
 fn conditions<'a, 'b>(args: &'b [&'a [u8]]) -> (Conditions, &'b [&'a [u8]]) {
     let start = args.iter().position(|word| word.eq_ignore_ascii_case(b"fields")).unwrap_or(0);
     let count = args.get(start + 1).and_then(|count| usize::try_from(parse_integer(count)?).ok());
     let end = count.map_or(args.len(), |count| count.saturating_add(start + 2).min(args.len()));
     match (Conditions::parse(&[&args[..start], &args[end..]].concat()), Conditions::parse(&args[..1])) {
         (Ok(conditions), _) => (conditions, &args[start..end]),
-        // The remaining words are no list of fields, and get the error for that.
+        // The remaining arguments are not a field list, and get the corresponding error.
         (_, Ok(conditions)) => (conditions, &args[1..]),
         _ => (Conditions::default(), args),
     }
@@ -59,7 +60,7 @@ fn conditions<'a, 'b>(args: &'b [&'a [u8]]) -> (Conditions, &'b [&'a [u8]]) {
 /// Parses the expiry for a field.
 pub(super) fn time(ctx: &Ctx<'_>, when: When, text: &[u8]) -> Result<u64, Failure> {
     let time = unsigned(text, "ERR invalid expire time, must be >= 0")? as i64;
-    // Valkey has no latest time.
+    // Valkey has no maximum expiry time.
     let time = when.resolve(time, ctx.now_ms).filter(|time| *time <= TIME_MAX || ctx.is_replayed());
     time.map(|time| time as u64).ok_or_else(|| invalid(ctx.command))
 }
@@ -106,7 +107,8 @@ pub(super) fn expire(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut En
     save_expiry(ctx, hash, key, Some(at), &changed)
 }
 
-/// Saves a hash whose `changed` fields have got the expiry `at`, or were removed for it. Records the event, and logs the effect.
+/// Saves a hash whose `changed` fields have got the expiry `at`, or were removed for it. Records the event, and logs
+/// the effect.
 pub(super) fn save_expiry(
     ctx: &mut Ctx<'_>,
     hash: Option<Hash<'_>>,

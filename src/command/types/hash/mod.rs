@@ -1,4 +1,4 @@
-//! The commands on hashes.
+//! Hash commands.
 //!
 //! | file | content |
 //! |---|---|

@@ -1,6 +1,7 @@
-//! Commands that set or read fields, and change their expiry or remove them in the same step: `HSETEX`, `HGETEX`, `HGETDEL`.
+//! Commands that set or read fields, and change their expiry or remove them in the same step: `HSETEX`, `HGETEX`,
+//! `HGETDEL`.
 //!
-//! Options may stand before or after the fields.
+//! Options may appear before or after the fields.
 //!
 //! Source: the replies of Redis 8.8, and of Valkey 9.1 for `NX` and `XX`.
 

@@ -1,6 +1,7 @@
 //! Maps elements to registers, and all registers to an estimate.
 //!
-//! Source: MurmurHash64A of Austin Appleby; Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog sketches", 2017.
+//! Source: MurmurHash64A of Austin Appleby; Otmar Ertl, "New cardinality estimation algorithms for HyperLogLog
+//! sketches", 2017.
 
 use super::format::REGISTERS;
 use crate::base::coding::get_u64;

@@ -3,15 +3,15 @@
 //! | offset | size | field |
 //! |---|---|---|
 //! | 0 | 4 | `HYLL` |
-//! | 4 | 1 | form: 0 dense, 1 sparse |
+//! | 4 | 1 | encoding: 0 dense, 1 sparse |
 //! | 5 | 3 | zero |
-//! | 8 | 8 | the last estimate, little-endian; the highest bit says that it is out of date |
+//! | 8 | 8 | cached estimate, little-endian; the top bit marks it as stale |
 //! | 16 | rest | registers |
 //!
-//! **Dense:** 16,384 registers of 6 bits, 12,288 bytes. Register n begins at bit 6 n, counted from the lowest bit of the
-//! first byte.
+//! **Dense:** 16,384 registers of 6 bits, 12,288 bytes. Register n begins at bit 6 n, counted from the lowest bit of
+//! the first byte.
 //!
-//! **Sparse:** runs of equal registers, which together have 16,384:
+//! **Sparse:** run-length encoded, covering all 16,384 registers:
 //!
 //! | bits | registers | value |
 //! |---|---|---|
@@ -23,7 +23,7 @@
 //!
 //! Example: without elements, `HYLL 01 000000 0000000000000080 7fff`.
 
-/// Names of the first release.
+/// Aliases kept for compatibility with the first release.
 #[doc(hidden)]
 pub use self::RegisterRun as Run;
 
@@ -54,14 +54,14 @@ const VALUES: u8 = 0x80;
 pub struct RegisterRun {
     /// Their value.
     pub value: u8,
-    /// Their number.
+    /// The number of registers.
     pub len: usize,
     /// The length of the run's encoding.
     pub bytes: usize,
 }
 
 impl RegisterRun {
-    /// Decodes the first run; `None` if it is cut short.
+    /// Decodes the first run; `None` if it is truncated.
     pub fn decode(bytes: &[u8]) -> Option<RegisterRun> {
         let first = *bytes.first()?;
         if first & VALUES != 0 {

@@ -1,4 +1,5 @@
-//! HyperLogLog: estimates the number of distinct elements in at most 12 KiB. The values are strings, byte for byte the same as in Redis.
+//! HyperLogLog: estimates the number of distinct elements in at most 12 KiB. The values are strings, byte for byte the
+//! same as in Redis.
 //!
 //! | file | content |
 //! |---|---|
@@ -7,9 +8,11 @@
 //! | `estimate` | maps elements to registers, and registers to an estimate |
 //! | `debug` | commands that show the internal state |
 //!
-//! The hash of an element chooses one of 16,384 registers. The register keeps the longest run of zeros that such a hash began with.
+//! The hash of an element chooses one of 16,384 registers. The register keeps the longest run of zeros that such a hash
+//! began with.
 //!
-//! Source: Flajolet and others, "HyperLogLog", 2007; `hyperloglog.c` of Redis 7, for error texts, and for when the bytes change.
+//! Source: Flajolet and others, "HyperLogLog", 2007; `hyperloglog.c` of Redis 7, for error texts, and for when the
+//! bytes change.
 
 mod debug;
 mod estimate;
@@ -44,7 +47,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(HYPERLOGLOG, "2.8.9", "", "Tests the HyperLogLog registers and the accuracy of estimates."),
 ];
 
-/// The value has a valid header, but is cut short.
+/// The value has a valid header but is truncated.
 const CORRUPTED: Failure = Failure::Text("INVALIDOBJ Corrupted HLL object detected");
 
 /// Reads the value and the expiry of a key; `None` if there is no such key.

@@ -1,7 +1,8 @@
-//! [`Sketch`]: a HyperLogLog. It changes exactly as in Redis, so the same elements in the same order give the same bytes.
+//! [`Sketch`]: a HyperLogLog. It changes exactly as in Redis, so the same elements in the same order give the same
+//! bytes.
 //!
-//! **Invariant:** [`parse`](Sketch::parse) accepts only values with a valid header. The registers may still be cut short, which each access
-//! reports. **Checked by** `fuzz/targets/hyperloglog.rs`.
+//! **Invariant:** [`parse`](Sketch::parse) accepts only values with a valid header. The registers may still be
+//! truncated, which each access checks. **Checked by** `fuzz/targets/hyperloglog.rs`.
 
 use super::format::{
     COUNT_AT, DENSE, DENSE_BYTES, FORM_AT, HEADER_BYTES, MAGIC, REGISTERS, RegisterRun, SPARSE, SPARSE_BYTES_MAX,
@@ -17,7 +18,7 @@ const OLD: u8 = 0x80;
 /// The number of runs next to a change that are checked for joining.
 const JOINED_MAX: usize = 5;
 
-/// The bytes of a HyperLogLog; see the module.
+/// A Redis-encoded HyperLogLog with a valid header.
 #[derive(Clone, Debug)]
 pub(super) struct Sketch {
     bytes: Vec<u8>,
@@ -72,7 +73,7 @@ impl Sketch {
     /// Estimates the number of distinct elements.
     ///
     /// # Errors
-    /// The registers are cut short. The same holds for the methods below.
+    /// The registers are truncated. This also applies to the methods below.
     pub(super) fn estimate(&self) -> Result<u64, Failure> {
         let mut registers = [0; REGISTERS];
         self.visit(&mut |register, value| registers[register] = value)?;

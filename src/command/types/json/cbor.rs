@@ -1,7 +1,7 @@
 //! Converts the CBOR in which Redis 8.8 stores a document to JSON text.
 //!
-//! An array whose numbers have one type is a tag with their bytes. Floats of such an array get the fewest digits that identify them in their
-//! own precision, as in the replies of Redis. Infinity and NaN become `null`, as Redis loads them.
+//! A homogeneous numeric array is encoded as a tagged byte string. As in Redis, its floats are printed with the fewest
+//! digits that round-trip at their own precision, and infinity and NaN load as `null`.
 //!
 //! Sources: RFC 8949; RFC 8746 for typed arrays.
 
@@ -15,7 +15,7 @@ use std::ops::RangeInclusive;
 const TYPED_ARRAYS: RangeInclusive<u64> = 64..=87;
 /// The private tag of Redis for little-endian numbers in bfloat16.
 const BFLOAT_ARRAY: u64 = 0x1_0000;
-/// So many decimal digits identify any float of 16 bits.
+/// Decimal digits needed to round-trip any 16-bit float.
 const HALF_DIGITS_MAX: i32 = 5;
 
 fn malformed(what: &str) -> Failure {

@@ -1,7 +1,8 @@
 //! [`Document`]: finds and changes values in the text of an open document.
 //!
-//! Every search is one [`pass`](Document::pass) along an array or object. It scans the leaf where it begins and the leaf where it ends. The
-//! links of the leaves and pages in between tell that these have neither the goal nor the closing bracket, so they are not read.
+//! Every search is a single [`pass`](Document::pass) over an array or object, and scans only its first and last leaf.
+//! The leaves and pages in between are skipped when their links show that they contain neither the target nor the
+//! closing bracket.
 
 use super::format::{Link, MemberName};
 use super::rope::{Rewrite, Rope, STEP_BYTES, TextPosition};
@@ -29,13 +30,13 @@ impl JsonNode {
         JsonNode::default()
     }
 
-    /// Fails if `value` would have too many levels in the place of this node, or so many `levels` within it.
+    /// Fails if `value` would be nested too deeply when placed `levels` below this node.
     pub(super) fn check_room(self, levels: usize, value: &Compact) -> Outcome {
         text::check_depth(self.depth as usize + levels + value.depth)
     }
 }
 
-/// Tells whether a visit of nodes goes on.
+/// Whether a traversal should continue.
 pub(super) type Visited = Result<ControlFlow<()>, Failure>;
 pub(super) const GO_ON: Visited = Ok(ControlFlow::Continue(()));
 
@@ -77,7 +78,7 @@ struct Pass<'n> {
 }
 
 impl Pass<'_> {
-    /// Passes the text of a link, unless the pass may end there.
+    /// Skips a link's text, unless the pass may end inside it.
     fn skips(&mut self, link: &Link) -> bool {
         let summary = &link.summary;
         if summary.closed > self.depth {
@@ -130,7 +131,7 @@ impl Pass<'_> {
     }
 }
 
-/// See the module.
+/// An open document whose values can be located and modified.
 pub(super) struct Document<'d, 'c> {
     pub(super) rope: Rope<'d, 'c>,
     pub(super) shortcuts: Shortcuts,
@@ -343,7 +344,7 @@ impl<'d, 'c> Document<'d, 'c> {
         }
     }
 
-    /// Returns the member with a name; `None` if there is none, or the node is no object.
+    /// Looks up a member by name; `None` if it is missing or the node is not an object.
     pub(super) fn member(&self, node: JsonNode, name: &MemberName) -> Result<Option<JsonNode>, Failure> {
         if self.first_byte(node)? != b'{' {
             return Ok(None);
@@ -372,7 +373,8 @@ impl<'d, 'c> Document<'d, 'c> {
         GO_ON
     }
 
-    /// Visits a value and all values within it, as far as they are arrays or objects, in the order of the text. Their nodes lack the names.
+    /// Visits a value and its descendants in text order, arrays and objects only. The nodes do not include member
+    /// names.
     pub(super) fn visit_containers(&self, node: JsonNode, each: &mut dyn FnMut(JsonNode) -> Visited) -> Visited {
         if !token::is_container(self.first_byte(node)?) {
             return GO_ON;
@@ -421,7 +423,7 @@ impl<'d, 'c> Document<'d, 'c> {
         Ok(kept)
     }
 
-    // --- changes: each keeps the nodes valid that begin before its own node ----------------------------------------------------------
+    // --- mutations: nodes that start before the modified node stay valid ---
 
     /// Returns the node of a value that may have been replaced. The new text may have moved on to the next leaf.
     pub(super) fn locate_again(&self, node: JsonNode) -> Result<JsonNode, Failure> {
@@ -444,7 +446,7 @@ impl<'d, 'c> Document<'d, 'c> {
         self.rope.replace_scalar(node.at, len, text)
     }
 
-    /// Adds `entries`, with commas between them, to the end of an array or object. Returns its former length.
+    /// Appends comma-separated `entries` to an array or object. Returns its previous length.
     pub(super) fn append(&mut self, container: JsonNode, entries: &[u8]) -> Result<usize, Failure> {
         let (len, close) = self.extent(container)?;
         let comma: &[u8] = if len > 0 { b"," } else { b"" };

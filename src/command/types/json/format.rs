@@ -1,21 +1,23 @@
 //! Format of a JSON document.
 //!
-//! **As a string.** A document of up to 16 KiB is its compact text, stored as a [string](crate::command::string::format) is. So is a longer
-//! one that release 0.1.1 has written, or has to read.
+//! **As a string.** A document of up to 16 KiB is stored as compact text in the
+//! [string format](crate::command::string::format). So is a longer one that was written by, or must stay readable by,
+//! release 0.1.1.
 //!
-//! **In leaves,** with the feature `json-leaves`. The text is cut between tokens into leaves of about 8 KiB, so a long string has a leaf of its
-//! own. A page lists up to 64 leaves, and the record lists the pages, both in the order of the text. Leaves and pages are elements with the
-//! keys of a string's pieces, and share their numbers.
+//! **In leaves,** with the `json-leaves` feature. The text is split at token boundaries into leaves of about 8 KiB, so
+//! a long string gets its own leaf. A page lists up to 64 leaves and the record lists the pages, both in text order.
+//! Leaves and pages are elements that are keyed like string chunks and share one number space.
 //!
-//! | place | content |
+//! | location | content |
 //! |---|---|
-//! | the size in the record | 4,096 times a bound of the numbers. A string of that length has the same keys, so one function deletes both |
-//! | the payload of the record | the byte `ff`, then a link for each page |
+//! | record size | 4,096 times a bound on the element numbers, so it can be deleted like a string of that length |
+//! | record payload | the byte `ff`, then a link for each page |
 //! | a page | a link for each leaf |
 //! | a leaf | its text |
 //!
-//! **A link** summarizes a text, so that a search can skip that text without reading it. Depths count from the beginning of the text, and
-//! its *floor* is the lowest depth that it reaches. All commas and names on the floor belong to one array or object. The fields are varints:
+//! **A link** summarizes a span of text so that a search can skip it without reading it. Nesting depth is relative to
+//! the start of the span, and the *floor* is the lowest depth reached. All commas and member names on the floor belong
+//! to the same array or object. The fields are varints:
 //!
 //! | field | |
 //! |---|---|
@@ -25,9 +27,10 @@
 //! | closed | the levels from its beginning down to the floor |
 //! | opened | the levels from the floor up to its end |
 //! | commas, names | on the floor |
-//! | length, then bytes | of a leaf: a Bloom filter of the names on the floor, with two bytes for each. Empty for a page |
+//! | length, then bytes | leaves: a Bloom filter of the names on the floor, two bytes per name; pages: empty |
 //!
-//! The filter takes `h = hash64(name with its quotes and colon, 0)`. Probe `i` of 8 is bit `(h + i * (h >> 32)) mod 2^32 * bits >> 32`.
+//! The filter takes `h = hash64(name with its quotes and colon, 0)`. Probe `i` of 8 is bit
+//! `(h + i * (h >> 32)) mod 2^32 * bits >> 32`.
 //!
 //! **Validity:** no leaf or page is empty, each element has one link, and each link has the summary of its text.
 //!
@@ -39,7 +42,7 @@ use crate::base::coding::{Decoder, put_slice, put_varint};
 use crate::base::hash::hash64;
 use bytes::Bytes;
 
-/// The most bytes of a new leaf with several tokens. It is small in tests, so that short documents have many leaves and pages.
+/// Maximum size of a new multi-token leaf. Tests use a small value so that short documents have many leaves and pages.
 pub(super) const LEAF_BYTES: usize = if cfg!(test) { 32 } else { 8 << 10 };
 /// The leaves of a new page. It is divided when it has more than twice as many.
 pub(super) const PAGE_LEAVES: usize = if cfg!(test) { 3 } else { 32 };
@@ -50,7 +53,7 @@ const PROBES: u32 = 8;
 /// The varints of a link before its filter.
 const LINK_FIELDS: usize = 7;
 
-/// The structure of a part of a text; see the module.
+/// The structure of a span of text, in enough detail for a search to skip it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Summary {
     pub(super) bytes: usize,
@@ -116,7 +119,8 @@ fn filter_may_have(filter: &[u8], name: &MemberName) -> bool {
     probes(name.hash, filter.len()).all(|(at, mask)| filter[at] & mask != 0)
 }
 
-/// Returns false if no leaf of a page has the name on its floor; `None` if the page is malformed. It decodes only the filters.
+/// Returns false if no leaf of a page has the name on its floor; `None` if the page is malformed. It decodes only the
+/// filters.
 pub(super) fn page_may_have(mut page: &[u8], name: &MemberName) -> Option<bool> {
     while !page.is_empty() {
         let mut at = 0;
@@ -166,7 +170,7 @@ impl Link {
                 }
                 b']' | b'}' if summary.opened > 0 => summary.opened -= 1,
                 b']' | b'}' => {
-                    // The floor sinks.
+                    // The minimum depth decreases.
                     summary.closed += 1;
                     summary.commas = 0;
                     names.clear();
@@ -204,12 +208,12 @@ impl Link {
         filter_may_have(&self.filter, name)
     }
 
-    /// Returns the link of a page as a search sees it whose name the page lacks.
+    /// Returns a page's link as seen by a search for a name that the page does not contain.
     pub(super) fn without_names(&self) -> Link {
         Link { summary: Summary { names: 0, ..self.summary }, ..self.clone() }
     }
 
-    /// Returns the link of a leaf after a change of scalars, which has left it with so many `bytes`.
+    /// Returns a leaf's link after scalar-only changes have made it `bytes` long.
     pub(super) fn resized(self, bytes: usize) -> Link {
         Link { summary: Summary { bytes, ..self.summary }, ..self }
     }
@@ -258,7 +262,8 @@ pub(super) fn cut(mut text: &[u8]) -> impl Iterator<Item = &[u8]> {
         let mut len = token::end(text, 0);
         while len < LEAF_BYTES.min(text.len()) {
             let end = token::end(text, len);
-            // A leaf fits its size class of the allocator. A long string stays alone, so that no change beside it writes it again.
+            // A leaf fits its size class of the allocator. A long string stays alone, so that no change beside it
+            // writes it again.
             if end > LEAF_BYTES {
                 break;
             }

@@ -1,19 +1,20 @@
 //! [`Pattern`]: a regular expression in a filter.
 //!
-//! A search cannot be interrupted, so it is charged before it runs: by the length of the text, and the states that may be active at once.
+//! Matching cannot be interrupted, so it is charged against the work limit up front, based on the text length and the
+//! number of states that can be active at once.
 
 use quick_cache::sync::Cache;
 use regex::{Regex, RegexBuilder};
 use std::sync::{Arc, LazyLock};
 
-/// The most regular expressions in a path.
+/// Maximum regular expressions per path.
 pub(super) const PATTERNS_MAX: usize = 16;
 /// The steps that compiling is charged with.
 pub(super) const COMPILE_STEPS: usize = 100_000;
 /// Compiling a pattern takes time in proportion to its memory.
 const PATTERN_BYTES_MAX: usize = 2 << 20;
 const STATES_MAX: usize = 4096;
-/// One step pays for so many bytes in one state.
+/// Bytes matched per step, for each active state.
 const STEP_BYTES: usize = 32;
 
 /// A compiled regular expression.

@@ -1,4 +1,4 @@
-//! The commands that read documents. With a legacy path they answer for its first match.
+//! Commands that read documents. With a legacy path, they reply for the first match only.
 
 use super::document::{Document, GO_ON, JsonNode};
 use super::path::Path;
@@ -162,7 +162,8 @@ struct Misses {
     key: Option<Failure>,
     /// For a legacy path without a match.
     path: Option<Failure>,
-    /// The first byte of the values that the command is for, and the error for a legacy path whose match has another type.
+    /// The first byte of the values that the command is for, and the error for a legacy path whose match has another
+    /// type.
     only: Option<(u8, fn() -> Failure)>,
 }
 

@@ -1,15 +1,18 @@
-//! [`Rope`]: the text of an open document, as pages of leaves that are read when a command needs them.
+//! [`Rope`]: an open document's text, as pages of leaves that are loaded on demand.
 //!
-//! Changes stay in the rope until [`finish`](Rope::finish) lists the elements to write. A document that is stored as a string is a rope too,
-//! with all its leaves in memory.
+//! Changes stay in the rope until [`finish`](Rope::finish) lists the elements to write. A document that is stored as a
+//! string is a rope too, with all its leaves in memory.
 //!
-//! **Invariants** (the check of the databases sees them in the stored document)
+//! **Invariants** (verified on the stored document by the database consistency check)
 //! - No leaf and no page is empty, and no token spans two leaves.
-//! - A [`splice`](Rope::splice) keeps every position up to its start valid. So a command changes its targets from the last to the first.
+//! - A [`splice`](Rope::splice) keeps all positions up to its start valid, so commands modify their targets in reverse
+//!   order.
 //!
-//! **Checked by** `changes_have_their_effect_in_each_form` and `a_value_that_matches_twice_is_changed_twice_although_its_leaf_is_divided`.
+//! **Checked by** `changes_have_their_effect_in_each_form` and
+//! `a_value_that_matches_twice_is_changed_twice_although_its_leaf_is_divided`.
 //!
-//! **Work.** The rope counts the steps of its command, and fails at the limit. A step is one visit of a value, or [`STEP_BYTES`] of text.
+//! **Work limit.** The rope counts its command's steps and fails at the limit. A step is one visited value or
+//! [`STEP_BYTES`] of text.
 
 use super::format::{LEAF_BYTES, Link, MemberName, PAGE_LEAVES, Summary, cut};
 use super::stored::{self, Parts, RECORD_BYTES_MAX, StoredText, malformed};
@@ -24,17 +27,17 @@ use std::ops::Range;
 const LEAF_BYTES_MAX: usize = LEAF_BYTES + LEAF_BYTES / 2;
 /// A leaf that a change makes shorter joins a neighbour.
 const LEAF_BYTES_MIN: usize = LEAF_BYTES / 4;
-/// A document that has used more numbers is written anew, long before they run out.
+/// A document that has used more element numbers is rewritten, long before they run out.
 const NUMBERS_MAX: u32 = 1 << 30;
 
-/// A command may take this many steps, and besides pass its document [`PASSES_MAX`] times.
+/// Step budget per command, in addition to [`PASSES_MAX`] passes over the document.
 const STEPS_MAX: usize = if cfg!(test) { 200_000 } else { 16_000_000 };
 const PASSES_MAX: usize = 16;
 pub(super) const STEP_BYTES: usize = 16;
 const TOO_LONG: Failure =
     Failure::Text("ERR this JSON path may take too long in this document: use fewer '..', lists and filters");
 
-/// A place in the text. Its [normal](Rope::normal) form is unique, and only those compare as the text does.
+/// A position in the text. Only [normalized](Rope::normal) positions are unique and compare in text order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TextPosition {
     page: u32,
@@ -67,7 +70,7 @@ struct Part<Content> {
     number: Option<u32>,
     /// `None` after a change. Then it has its content.
     link: Option<Link>,
-    /// The former link of a leaf in which only scalars were replaced. All but its bytes still holds.
+    /// The previous link of a leaf in which only scalars were replaced. It is still valid except for its length.
     link_before: Option<Box<Link>>,
     content: OnceCell<Content>,
 }
@@ -139,7 +142,7 @@ fn paginate(leaves: impl IntoIterator<Item = Leaf>) -> Vec<Page> {
     pages
 }
 
-/// See the module.
+/// A document's lazily loaded text, with pending changes.
 pub(super) struct Rope<'r, 'c> {
     pub(super) ctx: &'r Ctx<'c>,
     /// `None` if the document is stored as a string.
@@ -260,7 +263,8 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(TextPosition { page, leaf, offset: leaves[leaf as usize].len() as u32 - 1 })
     }
 
-    /// Moves past whole pages and leaves, as long as `skips` accepts their links. Returns a normal position. `name` is the goal of a search.
+    /// Moves past whole pages and leaves, as long as `skips` accepts their links. Returns a normal position. `name` is
+    /// the goal of a search.
     #[inline]
     pub(super) fn skip(
         &self,
@@ -300,7 +304,7 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(!parts.page_may_have(self.ctx, link, name)? && skips(&link.without_names()))
     }
 
-    /// Visits each leaf from `from` to below `to`, with its range between them.
+    /// Visits each leaf that overlaps `from..to`, with the overlapping range.
     fn visit(
         &self,
         from: TextPosition,
@@ -319,7 +323,7 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(())
     }
 
-    /// Returns the number of bytes from `from` to below `to`. It reads no leaf.
+    /// Returns the length of `from..to` in bytes, without reading any leaf.
     pub(super) fn distance(&self, from: TextPosition, to: TextPosition) -> Result<usize, Failure> {
         let mut bytes = 0;
         self.visit(from, to, |_, range| {
@@ -329,7 +333,7 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(bytes)
     }
 
-    /// Appends the text from `from` to below `to`. It fails if `out` gets too long for a reply.
+    /// Appends the text in `from..to`. Fails if `out` becomes too long for a reply.
     pub(super) fn copy(&self, from: TextPosition, to: TextPosition, out: &mut Vec<u8>) -> Outcome {
         self.visit(from, to, |leaf, range| {
             text::check_size(out.len() + range.len(), 0)?;
@@ -350,7 +354,7 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(self.change_page(at.page)?[at.leaf as usize].change_text())
     }
 
-    /// Replaces the tokens from `from` to below `to` by the tokens `new`.
+    /// Replaces the tokens in `from..to` with `new`.
     pub(super) fn splice(&mut self, from: TextPosition, to: TextPosition, new: &[u8]) -> Outcome {
         let from = self.normal(from)?;
         let to = self.normal(to)?;
@@ -375,7 +379,8 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(())
     }
 
-    /// Replaces the scalar of `len` bytes at a normal position by another scalar. That saves summarizing its leaf again.
+    /// Replaces the scalar of `len` bytes at a normal position by another scalar. That saves summarizing its leaf
+    /// again.
     pub(super) fn replace_scalar(&mut self, at: TextPosition, len: usize, new: &[u8]) -> Outcome {
         let leaf = &mut self.change_page(at.page)?[at.leaf as usize];
         let link_before = leaf.link_before.take().or_else(|| leaf.link.clone().map(Box::new));
@@ -388,7 +393,7 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(())
     }
 
-    /// Removes the text from the end of the leaf of `from` to below `to`.
+    /// Removes the text from the end of the leaf containing `from` up to, but excluding, `to`.
     fn remove_after_leaf(&mut self, from: TextPosition, to: TextPosition) -> Outcome {
         if to.offset > 0 {
             self.change_leaf(to)?.drain(..to.offset as usize);
@@ -463,7 +468,7 @@ impl<'r, 'c> Rope<'r, 'c> {
 
     /// Returns the writes that store the changed text.
     pub(super) fn finish(mut self) -> Result<Rewrite, Failure> {
-        // The bound for leaves is lower here than for a new document, so that no document changes its form back and forth.
+        // This threshold is lower than for a new document, so that documents do not flip between formats.
         let stays_in_leaves = self.bytes > LEAF_BYTES && Feature::JSON_LEAVES.is_usable(self.ctx);
         let mut parts = match self.parts {
             Some(parts) if stays_in_leaves && parts.numbers < NUMBERS_MAX => parts,

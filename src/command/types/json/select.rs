@@ -1,7 +1,7 @@
 //! Finds the matches of a path in a document, in the order of RFC 9535.
 //!
-//! The search goes depth first, so it holds no list but that of the matches, and a test ends at its first witness. Its recursion is bounded by
-//! the depth of the document and the nesting of filters. The document counts each step against the limit of work.
+//! The search is depth-first, so it buffers only the matches, and an existence test stops at the first one. Recursion
+//! is bounded by the document depth and filter nesting. Every step counts against the work limit.
 
 use super::document::{Document, GO_ON, JsonNode, Visited};
 use super::path::{Comparison, Operand, ParsedPath, Path, PathSegment, Selector, Test};
@@ -14,7 +14,7 @@ use std::cell::{OnceCell, RefCell};
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
-/// A match is charged with so many steps, which bounds the memory of the list.
+/// Steps charged per match, which bounds the size of the result list.
 const MATCH_STEPS: usize = 4;
 
 type OnNode<'e> = &'e mut dyn FnMut(JsonNode) -> Visited;
@@ -135,7 +135,7 @@ impl Search<'_, '_> {
         }
     }
 
-    /// Visits the values of an array from index `low` to below `high`, at a distance of `stride`.
+    /// Visits every `stride`-th array element in `low..high`.
     fn visit_items(&self, array: JsonNode, low: i64, high: i64, stride: i64, found: OnNode<'_>) -> Visited {
         let mut index = low;
         let mut previous = None;
@@ -181,7 +181,7 @@ impl Search<'_, '_> {
         }
     }
 
-    /// Returns whether `accepts` breaks off at any match of an operand. A literal has none.
+    /// Returns whether `accepts` breaks at any of an operand's matches. A literal has none.
     fn any_node(&self, operand: &Operand, current: JsonNode, accepts: OnNode<'_>) -> Result<bool, Failure> {
         match operand {
             Operand::Literal(_) => Ok(false),

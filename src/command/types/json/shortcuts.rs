@@ -1,15 +1,16 @@
-//! [`Shortcuts`]: tables that one command builds when it scans the same text again and again.
+//! [`Shortcuts`]: temporary indexes that a command builds when it scans the same text repeatedly.
 //!
-//! A single search is cheapest as a scan. But thousands of paths into one object would each scan its leaves, and `..` would scan a value once
-//! for each level above it. So the document counts the steps of its passes, and builds a table when the scans have cost about as much.
+//! A scan is cheapest for a single search. However, thousands of paths into one object would each scan its leaves, and
+//! `..` would scan a value once per enclosing level. The document therefore tracks its scan cost, and builds a table
+//! once the scans have cost about as much as building it would.
 //!
 //! | table | after | saves |
 //! |---|---|---|
 //! | the values of one array or object | many searches in it | every further search |
-//! | the ends of all long arrays and objects | eight passes over the document | the scans of values that a pass steps over |
+//! | the ends of all long arrays and objects | eight passes over the document | scanning values that a pass skips |
 //!
-//! **Invariant:** a table changes no result, and each change of the document drops all of them. No table is built that would fill the
-//! memory of the command. **Checked by** `many_searches_in_one_value_scan_it_a_few_times` and
+//! **Invariant:** tables never affect results, and any change to the document drops them all. A table is not built if
+//! it would exhaust the command's memory budget. **Checked by** `many_searches_in_one_value_scan_it_a_few_times` and
 //! `a_descent_finds_its_members_after_the_ends_of_values_are_listed`.
 
 use super::document::{Document, GO_ON, JsonNode};
@@ -23,7 +24,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 // The bounds are low in tests, so that short documents get their tables.
-/// Searches are counted after so many passes over the document, and ends are listed after so many.
+/// Number of passes over the document after which searches are counted, and after which ends are indexed.
 const COUNTED_AFTER_PASSES: usize = if cfg!(test) { 1 } else { 2 };
 const ENDS_AFTER_PASSES: usize = if cfg!(test) { 2 } else { 8 };
 /// A pass counts as this many steps or more, so that no command builds a table for little work.
@@ -70,7 +71,7 @@ struct Searches {
     children: Option<Rc<Children>>,
 }
 
-/// See the module.
+/// Per-command indexes that avoid rescanning the same text.
 #[derive(Default)]
 pub(super) struct Shortcuts {
     /// The steps of all passes since the last change.
@@ -97,7 +98,7 @@ impl Document<'_, '_> {
         self.shortcuts.searches.borrow().get(&container.at)?.children.clone()
     }
 
-    /// Counts a pass of so many `steps`.
+    /// Records a pass that took `steps`.
     #[inline]
     pub(super) fn count_pass(&self, steps: usize) -> Outcome {
         self.shortcuts.steps.update(|sum| sum + steps);
@@ -108,7 +109,7 @@ impl Document<'_, '_> {
         Ok(())
     }
 
-    /// Counts a search of so many `steps` in an array or object.
+    /// Records a search in an array or object that took `steps`.
     #[inline]
     pub(super) fn count_search(&self, container: JsonNode, steps: usize) -> Outcome {
         if steps < LONG_STEPS_MIN || !self.has_passed(COUNTED_AFTER_PASSES) {

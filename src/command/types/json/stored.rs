@@ -1,4 +1,4 @@
-//! Reads, writes and checks documents in the store, in each of their [forms](super::format).
+//! Reads, writes and checks stored documents in each [format](super::format).
 
 use super::format::{IN_LEAVES, LEAF_BYTES, Link, MemberName, PAGE_LEAVES, Summary, cut, page_may_have};
 use super::text;

@@ -1,10 +1,11 @@
-//! Checks the JSON of a client and makes it compact; adds white space to a reply.
+//! Validates and compacts client JSON, and pretty-prints replies.
 //!
-//! The parser builds no tree: it copies tokens to its output, so it needs about the memory of the text. `serde_json` only spells escapes and
-//! floats. Its own parser rounds floats correctly only with a feature, which would apply to the whole program of a user.
+//! The parser copies tokens to its output without building a tree, so it needs about as much memory as the text.
+//! `serde_json` is used only to format escapes and floats, because its parser rounds floats correctly only with a Cargo
+//! feature that would affect the user's whole application.
 //!
-//! **Invariant:** compact text has one spelling for each string and number, and no name twice in an object. **Checked by**
-//! `compact_text_has_one_spelling_and_no_name_twice`.
+//! **Invariant:** in compact text, every string and number is in canonical form, and objects have no duplicate names.
+//! **Checked by** `compact_text_has_one_spelling_and_no_name_twice`.
 
 use super::token;
 use crate::command::{Ctx, Failure, Outcome};
@@ -22,7 +23,7 @@ pub(super) struct Compact {
     pub(super) text: Vec<u8>,
     /// An empty array or object counts twice.
     values: usize,
-    /// The most arrays and objects around a value.
+    /// The maximum nesting depth.
     pub(super) depth: usize,
 }
 
@@ -46,7 +47,7 @@ pub(super) fn check_size(bytes: usize, values: usize) -> Outcome {
     )))
 }
 
-/// Fails if a document with so many levels exceeds the limit.
+/// Fails if `depth` exceeds the nesting limit.
 pub(super) fn check_depth(depth: usize) -> Outcome {
     if depth <= DEPTH_MAX {
         return Ok(());
@@ -99,7 +100,7 @@ struct Parser<'j> {
 }
 
 impl Parser<'_> {
-    /// Returns the error for a mistake. Clients know the words of `serde_json`, so `why` only serves where its check of the syntax passes.
+    /// Builds a syntax error. Clients expect `serde_json`'s messages, so `why` is used only if its syntax check passes.
     #[cold]
     fn invalid(&self, why: &str) -> Failure {
         let why = match serde_json::from_str::<IgnoredAny>(self.json) {

@@ -1,7 +1,7 @@
-//! Reads compact JSON text, as [`text::compact`](super::text::compact) makes it.
+//! Tokenizes the compact JSON produced by [`text::compact`](super::text::compact).
 //!
-//! A **token** is a bracket, a comma, a scalar, or a name together with its colon. Such text has no white space, and one spelling for each
-//! string and number. No function here panics on other bytes.
+//! A **token** is a bracket, a comma, a scalar, or a member name with its colon. Compact text has no whitespace, and
+//! its strings and numbers are canonical. These functions do not panic on other input.
 
 use crate::base::coding::get_u64;
 use std::borrow::Cow;
@@ -18,7 +18,7 @@ fn mark_first(word: u64, byte: u8) -> u64 {
 /// Returns the offset after the string that begins at `at`.
 #[inline]
 pub(super) fn string_end(text: &[u8], at: usize) -> usize {
-    // Eight bytes at a time: most strings end within one step, so the processor mispredicts fewer branches.
+    // Scan eight bytes at a time. Most strings end in the first step, which reduces branch mispredictions.
     let mut at = at + 1;
     while let Some(word) = get_u64(text, at) {
         let marks = mark_first(word, b'"') | mark_first(word, b'\\');
@@ -183,8 +183,8 @@ pub(super) fn order(left: &[u8], right: &[u8]) -> Option<Ordering> {
     }
 }
 
-/// Returns whether two values are equal. The order of members does not count, and no integer equals a float. Adds the bytes that it has
-/// read to `scanned`.
+/// Returns whether two values are equal. The order of members does not count, and no integer equals a float. Adds the
+/// bytes that it has read to `scanned`.
 pub(super) fn equal(left: &[u8], right: &[u8], scanned: &mut usize) -> bool {
     if left == right {
         return true;

@@ -1,7 +1,7 @@
 //! Blocking commands on the ends of lists: BLPOP, BRPOP, BLMOVE, BRPOPLPUSH, BLMPOP.
 //!
-//! Each does the same as the command without the B. If it finds nothing, it returns [`Failure::Empty`], and the caller either blocks the
-//! client or replies with nothing. A change that fills a list serves the blocked clients in the same batch
+//! Each behaves like its non-blocking counterpart, but returns [`Failure::Empty`] if there is no data, and the caller
+//! then blocks the client or replies with null. A write that adds elements serves the blocked clients in the same batch
 //! ([`waiting`](crate::command::db::BlockedClient)).
 
 use super::end;
@@ -71,8 +71,8 @@ fn transfer_or_wait(
     out: &mut Encoder,
 ) -> Outcome {
     let timeout_ms = timeout_ms(timeout)?;
-    // If the key is not a list when a blocked client is served, the client stays blocked. If the element cannot be moved to its
-    // destination, the client gets that error.
+    // If the key is not a list when a blocked client is served, the client stays blocked. If the element cannot be
+    // moved to its destination, the client gets that error.
     let is_awaited = !ctx.is_served() || ctx.header(from.0)?.is_some_and(|header| header.kind == Kind::List);
     if is_awaited && transfer(ctx, from, to, out)? {
         let name = |end: End| -> &[u8] { if end == End::Left { b"LEFT" } else { b"RIGHT" } };

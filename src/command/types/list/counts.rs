@@ -1,12 +1,12 @@
 //! Uneven stretches of a split list: their stored counts, lookups by index, insertions and removals.
 //!
-//! A stretch is 256 positions. It becomes uneven when an element is removed from its middle, which leaves a hole, or inserted there, at a
-//! fraction. From then on it has a stored count, until it is cut off or the list is rewritten. A lookup by index adds up the counts, and
-//! then scans one stretch.
+//! A *stretch* is a block of 256 positions. It becomes *uneven* when an element is removed from its middle, leaving a
+//! hole, or inserted at a fractional position. It then has a stored count until it is trimmed away or the list is
+//! rewritten. An index lookup sums the counts and then scans one stretch.
 //!
-//! **Insertion** takes a sixteenth of the space between two neighbours, on the side away from its pivot, since the next insertion is often
-//! at the same pivot. So more than 800 elements fit beside one pivot, and 32 in the worst order. After that, the elements of the stretch
-//! are spread evenly.
+//! **Insertion** uses a sixteenth of the gap between two neighbors, on the side away from the pivot, because the next
+//! insertion often uses the same pivot. More than 800 elements fit next to one pivot, or 32 in the worst case, after
+//! which the stretch's elements are respaced evenly.
 
 use super::format::{ElementPosition, decode_count, encode_count, parse_count, put_stretch};
 use super::span::{End, Span};
@@ -51,7 +51,7 @@ impl Span {
         ctx.put_element(&raw, encode_count(count));
     }
 
-    /// Deletes the `count` stored counts of the stretches from `from` to below `to`.
+    /// Deletes the `count` stored counts for the stretches in `from..to`.
     pub(super) fn forget_counts(&mut self, ctx: &mut Ctx<'_>, from: u64, to: u64, count: u32) -> Outcome {
         if count == 0 {
             return Ok(());
@@ -104,7 +104,8 @@ impl Span {
         Ok(Located { location: ElementPosition::at(position + left), stored: None, offset: 0, passed })
     }
 
-    /// Finds the location of an index in the first or the last stretch, if that is even. So queues with holes elsewhere stay fast.
+    /// Finds the location of an index in the first or the last stretch, if that is even. So queues with holes elsewhere
+    /// stay fast.
     fn near_end(&self, ctx: &Ctx<'_>, index: u64) -> Result<Option<Located>, Failure> {
         let from_end = self.len - 1 - index;
         let locations =
@@ -158,7 +159,8 @@ impl Span {
         (low.max(self.first), (low + (self.limits.stretch - 1)).min(self.last))
     }
 
-    /// Inserts an element before the one at `index`, which must not be the first. Space is kept beside the neighbour `pivot`.
+    /// Inserts an element before the one at `index`, which must not be the first. Space is kept beside the neighbour
+    /// `pivot`.
     pub(super) fn insert(&mut self, ctx: &mut Ctx<'_>, index: u64, pivot: End, item: Vec<u8>) -> Outcome {
         let location = loop {
             let low = self.locate(ctx, index - 1)?.location;

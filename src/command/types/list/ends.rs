@@ -128,8 +128,8 @@ fn rpoplpush(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// Moves an element from an end of one list to an end of another, or of the same, and replies with it. Returns false without a reply if
-/// there is none.
+/// Moves an element from an end of one list to an end of another, or of the same, and replies with it. Returns false
+/// without a reply if there is none.
 pub(super) fn transfer(
     ctx: &mut Ctx<'_>,
     from: (&[u8], End),

@@ -1,7 +1,7 @@
-//! Format of a split list in the store: the positions of its elements, and the payload of its record.
+//! Storage format of a split list: element positions and the record payload.
 //!
-//! Small lists are `packed` in their records, first element first. Larger ones have an id, with these entries under it (zone 2 of
-//! [`command::format`](crate::command::model::format)):
+//! Small lists are `packed` in their records, first element first. Larger ones have an id, with these entries under it
+//! (zone 2 of [`command::format`](crate::command::model::format)):
 //!
 //! | part | rest of the key, big-endian | value |
 //! |---|---|---|
@@ -15,11 +15,12 @@
 //! | 0 | 8 | first: position of the first element |
 //! | 8 | 8 | last: position of the last element |
 //! | 16 | 4 | uneven: entries in part 2 |
-//! | 20 | 4 | weight: bytes that Redis would need for the list in one piece; 0 if the encoding says large |
+//! | 20 | 4 | weight: the list's size as a single Redis listpack; 0 if the encoding is large |
 //!
-//! **Fractions** put elements between two neighbours: up to 16 bytes, a binary fraction without trailing zeros, empty for
-//! zero, so that keys sort as numbers do. **Validity:** a stretch without an entry in part 2 has one element at each of its
-//! positions from first to last, without fractions; the entries are of stretches between those of first and last.
+//! **Fractions** position elements between two neighbors. They are binary fractions of up to 16 bytes without trailing
+//! zeros (empty for zero), so that keys sort numerically. **Validity:** a stretch with no entry in part 2 has exactly
+//! one element, without a fraction, at each position from first to last. Entries exist only for stretches within that
+//! range.
 //!
 //! Example: a list of `a`, `b` with `x` inserted before `b` has elements `8000000000000000`, `8000000000000000 10` and
 //! `8000000000000001`, and an entry `0080000000000000` of 3.
@@ -28,7 +29,7 @@ use crate::base::coding::{Decoder, get_u32, put_u32, put_u64};
 use crate::command::model::format::ELEMENT_PREFIX_BYTES;
 use crate::command::types::packed;
 
-/// Names of the first release.
+/// Aliases kept for compatibility with the first release.
 #[doc(hidden)]
 pub use self::ElementPosition as Place;
 
@@ -126,7 +127,7 @@ pub struct Payload {
     pub last: u64,
     /// Stretches with a stored count.
     pub uneven: u32,
-    /// Bytes that Redis would need for the list in one piece, or 0.
+    /// The list's size as a single Redis listpack, or 0.
     pub weight: u32,
 }
 

@@ -1,11 +1,12 @@
-//! [`List`]: the list at a key, in any form. Commands see elements and indexes, never positions or bytes.
+//! [`List`]: a handle to the list at a key, in any encoding. Commands see elements and indexes, never positions or
+//! encoded bytes.
 //!
-//! A command opens the list, validates its arguments, changes the list, and saves it with [`List::store`]. Every change needs that call. A
-//! list is `packed` up to 64 elements and 2 KiB, and then split. It is packed again only when it is rewritten, once less than a quarter of
-//! its positions are filled.
+//! A command opens the list, validates its arguments, makes its changes and must then call [`List::store`]. A list is
+//! `packed` up to 64 elements and 2 KiB, and split beyond that. It can be packed again only when it is rewritten, which
+//! happens once less than a quarter of its positions are occupied.
 //!
-//! **Cost** of a split list, in reads and writes of the store: a push takes 1 and 2, a pop 2 and 2, an element 2 reads. A range takes one
-//! read and one scan of its elements.
+//! **Store operations** on a split list: a push takes 1 read and 2 writes, a pop 2 reads and 2 writes, and an element
+//! lookup 2 reads. A range takes one read and one scan.
 
 use super::format::{ElementPosition, LIMITS, ListLimits, Payload};
 use super::open_ends::{ITEMS_MAX, OpenEnds};
@@ -21,7 +22,7 @@ use std::ops::ControlFlow;
 /// Receives each element, and returns whether to continue.
 pub(super) type OnItem<'a> = &'a mut dyn FnMut(&[u8]) -> ControlFlow<()>;
 
-/// The list at a key; see the module.
+/// A handle to the list at a key. Changes must be saved with `store`.
 pub(in crate::command) struct List<'k> {
     key: &'k [u8],
     expiry: Option<u64>,
@@ -108,10 +109,10 @@ impl<'k> List<'k> {
         }
     }
 
-    // --- reading ------------------------------------------------------------------------------------------------------
+    // ---
+    // reading ------------------------------------------------------------------------------------------------------
 
-    /// Visits the elements from an index on, until `each` breaks off. The index must exist. They come in order, or in reverse if `from` is
-    /// the right end.
+    /// Visits elements starting at an existing index until `each` breaks, in reverse if `from` is the right end.
     ///
     /// # Errors
     /// The store fails.
@@ -167,7 +168,7 @@ impl<'k> List<'k> {
         if left == 0 { Ok(()) } else { Err(damaged("a list has fewer elements than it counts").into()) }
     }
 
-    /// As [`range`](Self::range) from the left, for a client that may read the same elements again: on disk it keeps those at an end in memory.
+    /// Like [`range`](Self::range) from the left, but caches an on-disk list's end elements for repeated reads.
     ///
     /// # Errors
     /// The store fails.
@@ -218,7 +219,8 @@ impl<'k> List<'k> {
         Ok(())
     }
 
-    // --- changing -----------------------------------------------------------------------------------------------------
+    // ---
+    // changing -----------------------------------------------------------------------------------------------------
 
     /// Adds elements at an end, one after the other.
     ///
@@ -418,7 +420,8 @@ impl<'k> List<'k> {
         Ok(found.len() as u64)
     }
 
-    /// Removes elements by index and location, in ascending order. Elements at the ends are cut off, so that they leave no holes.
+    /// Removes elements by index and location, in ascending order. Elements at the ends are cut off, so that they leave
+    /// no holes.
     fn remove_found(&mut self, ctx: &mut Ctx<'_>, found: &[(u64, ElementPosition)]) -> Outcome {
         let len = self.len();
         let left = (0..).zip(found).take_while(|(number, (index, _))| number == index).count();
@@ -441,7 +444,8 @@ impl<'k> List<'k> {
         self.cut(ctx, End::Left, left as u64)
     }
 
-    // --- forms --------------------------------------------------------------------------------------------------------
+    // ---
+    // forms --------------------------------------------------------------------------------------------------------
 
     fn split_if_large(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
         match &self.form {

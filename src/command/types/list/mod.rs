@@ -1,4 +1,4 @@
-//! The list commands. Clients decide the order of a list, and mostly use its ends.
+//! List commands. Lists are ordered by the client, and are mostly accessed at their ends.
 //!
 //! | module | content |
 //! |---|---|
@@ -7,7 +7,7 @@
 //! | `inside` | commands on elements by index or value |
 //! | `handle` | the list at a key; packed lists |
 //! | `span`, `counts` | split lists: positions, uneven stretches |
-//! | `open_ends` | the outermost elements, in memory |
+//! | `open_ends` | caches the head and tail elements |
 //! | `weight` | the reply of `OBJECT ENCODING` |
 //! | `transfer` | lists in dumps and files |
 //! | [`format`](mod@format) | the format |

@@ -1,22 +1,24 @@
-//! [`OpenEnds`]: the outermost elements of a split list on disk, kept in memory. They speed up repeated reads of an end, as of a timeline.
+//! [`OpenEnds`]: caches the head and tail of a split on-disk list, which speeds up repeated reads such as timeline
+//! queries.
 //!
-//! A range that begins at an end of the list is kept when it is read, and later reads of it need no scan of the store. Pushes and pops
-//! change the kept elements along with the list. All other changes forget them.
+//! A range that starts at either end is cached when read, so later reads need no store scan. Pushes and pops update the
+//! cache, and any other change invalidates it.
 //!
-//! **Invariant:** these are the outermost elements of each end, without a gap (`check`). **Tripped by** `cmd_list_end_stale`.
+//! **Invariant:** these are the outermost elements of each end, without a gap (`check`). **Tripped by**
+//! `cmd_list_end_stale`.
 
 use super::span::End;
 use crate::command::db::{Companion, Ctx};
 use crate::planted;
 use std::collections::VecDeque;
 
-/// The most elements to keep of an end, and their most bytes.
+/// Maximum elements and bytes cached per end.
 pub(super) const ITEMS_MAX: usize = 1024;
 const BYTES_MAX: usize = 64 << 10;
 /// The memory of an element, except for its bytes.
 const ITEM_BYTES: usize = size_of::<Box<[u8]>>();
 
-/// The kept elements of both ends; see the module.
+/// The cached head and tail elements of a list.
 #[derive(Debug, Default)]
 pub(in crate::command) struct OpenEnds([OpenEnd; 2]);
 
@@ -34,17 +36,17 @@ impl Companion for OpenEnds {
 }
 
 impl OpenEnds {
-    /// Takes the kept elements of list `id`. The caller must [`keep`](Self::keep) them again.
+    /// Takes the cached elements of list `id`. The caller must return them with [`keep`](Self::keep).
     pub(super) fn take(ctx: &mut Ctx<'_>, id: u64) -> Option<Box<OpenEnds>> {
         ctx.take_companion(id)
     }
 
-    /// Keeps elements for the next command. An undo of this one drops them.
+    /// Caches the elements for the next command. Rolling back this command drops them.
     pub(super) fn keep(self: Box<Self>, ctx: &mut Ctx<'_>, id: u64) {
         ctx.keep_companion(id, self, true);
     }
 
-    /// Changes the kept elements of list `id`, if there are any.
+    /// Updates the cached elements of list `id`, if any.
     pub(super) fn change(ctx: &mut Ctx<'_>, id: u64, change: impl FnOnce(&mut OpenEnds)) {
         if !ctx.is_in_place()
             && let Some(mut ends) = OpenEnds::take(ctx, id)
@@ -54,7 +56,7 @@ impl OpenEnds {
         }
     }
 
-    /// Drops the kept elements of list `id`, because others are about to change.
+    /// Invalidates the cached elements of list `id` before a change that the cache does not track.
     pub(super) fn forget(ctx: &mut Ctx<'_>, id: u64) {
         planted!(ctx, "cmd_list_end_stale" => return);
         drop(OpenEnds::take(ctx, id));

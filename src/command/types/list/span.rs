@@ -1,12 +1,13 @@
 //! [`Span`]: the elements of a split list, at positions from first to last.
 //!
-//! Most lists change only at their ends. Their positions are consecutive, so an index gives the position by addition, and a push or a pop
-//! changes one element. Removing an element from the middle leaves a hole, and inserting one there uses a fraction. Such an *uneven*
-//! stretch of positions has a stored count (see [`counts`](super::counts)), and [`Span::locate`] adds up these counts.
+//! Most lists change only at their ends, so their positions are consecutive: an index is a simple offset, and a push or
+//! pop touches one element. Removing an element from the middle leaves a hole, and inserting one uses a fractional
+//! position. Such an *uneven* stretch of positions has a stored count (see [`counts`](super::counts)), and
+//! [`Span::locate`] sums these counts.
 //!
-//! **Invariants:** there is an element at both positions `first` and `last`, so that no read begins among the tombstones of popped
-//! elements. The fields match the store when each method returns. **Tripped by** `cmd_stretch_miscounted`. **Checked by**
-//! `lists_agree_with_a_deque`.
+//! **Invariants:** there is an element at both positions `first` and `last`, so that no read begins among the
+//! tombstones of popped elements. The fields match the store when each method returns. **Tripped by**
+//! `cmd_stretch_miscounted`. **Checked by** `lists_agree_with_a_deque`.
 
 use super::format::{ElementPosition, ListLimits, POSITION_START, Payload};
 use crate::command::db::{Ctx, damaged};
@@ -34,7 +35,7 @@ impl End {
 /// Visits an element: its location, and its bytes.
 pub(super) type OnElement<'a> = &'a mut dyn FnMut(ElementPosition, &[u8]) -> ControlFlow<()>;
 
-/// The elements of a split list; see the module.
+/// The range of positions that a split list's elements occupy.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Span {
     pub(super) id: u64,
@@ -122,7 +123,7 @@ impl Span {
         Ok((location, value))
     }
 
-    /// Visits the elements from an index on towards the other end, until `each` breaks off.
+    /// Visits elements from an index toward the other end until `each` breaks.
     pub(super) fn walk(&self, ctx: &Ctx<'_>, index: u64, from: End, each: OnElement<'_>) -> Outcome {
         let location = self.locate(ctx, index)?.location;
         let (low, high) = match from {
@@ -199,7 +200,8 @@ impl Span {
         Ok(())
     }
 
-    /// Deletes the `count` elements between two store keys. `even` is the position of the first one if their stretches are even.
+    /// Deletes the `count` elements between two store keys. `even` is the position of the first one if their stretches
+    /// are even.
     fn delete(&self, ctx: &mut Ctx<'_>, low: &[u8], high: &[u8], even: Option<u64>, count: u64) -> Outcome {
         if count > self.limits.singles {
             ctx.delete_elements(low, high);

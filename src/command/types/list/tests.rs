@@ -1,4 +1,5 @@
-//! Tests lists against a model, with limits so small that all forms occur, and counts the store accesses of commands.
+//! Tests lists against a model, with limits small enough to exercise every encoding, and counts store accesses per
+//! command.
 
 use super::check::check_with;
 use super::format::ListLimits;
@@ -29,7 +30,8 @@ enum Step {
 }
 
 thread_local! {
-    /// The next steps for the function below, and the model that it has to match. It is static, since commands take only bytes.
+    /// The next steps for the function below, and the model that it has to match. It is static, since commands take
+    /// only bytes.
     static STEP: RefCell<(VecDeque<Step>, VecDeque<Vec<u8>>)> = const { RefCell::new((VecDeque::new(), VecDeque::new())) };
 }
 
@@ -43,7 +45,8 @@ fn item(number: u8) -> Vec<u8> {
     }
 }
 
-/// Applies a step to the list and the model. Indexes are taken modulo the length. A kept range ends at the given distance from the end.
+/// Applies a step to the list and the model. Indexes are taken modulo the length. A kept range ends at the given
+/// distance from the end.
 fn act(ctx: &mut Ctx<'_>, list: &mut List<'_>, model: &mut VecDeque<Vec<u8>>, step: &Step) -> Outcome {
     let len = model.len();
     let index = |number: u8| usize::from(number) % len;

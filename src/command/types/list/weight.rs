@@ -1,18 +1,20 @@
-//! Chooses the `OBJECT ENCODING` of a list: `listpack` while Redis would keep it in one piece, and `quicklist` after that.
+//! Determines a list's `OBJECT ENCODING`: `listpack` while Redis would use a single listpack, and `quicklist` after
+//! that.
 //!
-//! Redis counts the bytes of that piece, and small integers take fewer bytes than their text. So this module counts the same bytes while
-//! the list is below the limit. Above the limit it stops counting, and a list becomes small again only when it is rewritten.
+//! Redis decides by the listpack's size, in which small integers take less space than their text, so this module tracks
+//! the same size (the *weight*). Tracking stops above the limit, and a list becomes small again only when it is
+//! rewritten.
 //!
 //! Source: the format described in Redis' `listpack.md`, the limit of `list-max-listpack-size -2`.
 
 use crate::command::model::number::parse_integer;
 
-/// The most bytes of a list in one piece.
+/// Maximum size of a single-listpack list.
 const WEIGHT_MAX: u64 = 8192;
 /// Bytes around the elements.
 pub(super) const WEIGHT_EMPTY: u32 = 7;
 
-/// The bytes of a list in one piece; `None` if it is too large for that.
+/// A list's size as a single listpack; `None` if it is too large for one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Weight(Option<u32>);
 

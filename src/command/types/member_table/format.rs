@@ -1,7 +1,7 @@
 //! Format of hashes and sets in the store.
 //!
-//! Both are tables from members (fields) to [`Cell`]s, which are empty in sets. A small table is the payload of its record: a `packed` list
-//! of items, in the order of insertion.
+//! Both are tables from members (fields) to [`Cell`]s, which are empty in sets. A small table is the payload of its
+//! record: a `packed` list of items, in the order of insertion.
 //!
 //! | table | items for each member |
 //! |---|---|
@@ -9,8 +9,8 @@
 //! | hash | field, value |
 //! | hash whose record has a next field expiry | field, value, expiry: empty or u64 |
 //!
-//! A large table is split into elements under its id. Members are ordered by their hash (u32, big-endian in keys), then by name. The keys
-//! have shortened forms of long members, see `member`, and the values have the full ones.
+//! A large table is split into elements under its id, ordered by member hash (u32, big-endian in keys) and then by
+//! name. Long members are abbreviated in keys (see `member`) and stored in full in values.
 //!
 //! | part: rest of the key | value |
 //! |---|---|
@@ -18,18 +18,19 @@
 //! | | of a hash: flags u8 (1 EXPIRY), [expiry u64], [varint length and field if it is long], value |
 //! | 2: expiry u64 (big-endian), hash, field | empty |
 //!
-//! The payload of the record is then the number of elements removed since the table was last written whole (u32, saturating). Other
-//! integers are little-endian; other flags are reserved, zero, and refused. Times are milliseconds since 1970.
+//! The record payload is then the number of elements removed since the table was last rewritten (u32, saturating).
+//! Other integers are little-endian. Other flags are reserved, and rejected if set. Times are milliseconds since 1970.
 //!
-//! `packed` has two further forms of packed tables.
+//! `packed` defines two more encodings for packed tables.
 //!
-//! Example: field `a` = `x` that expires at 5 lies at `.. 01 | hash | 61` as `01 | 05 00 00 00 00 00 00 00 | 78`.
+//! Example: field `a` = `x` with expiry time 5 has the key `.. 01 | hash | 61` and the value
+//! `01 | 05 00 00 00 00 00 00 00 | 78`.
 
 use crate::base::coding::{Decoder, get_u32, get_u64, put_slice, put_u64};
 use crate::command::model::format::{ELEMENT_PREFIX_BYTES, Kind};
 use crate::command::types::{member, packed};
 
-/// Names of the first release.
+/// Aliases kept for compatibility with the first release.
 #[doc(hidden)]
 pub use self::put_sort_key as put_place;
 

@@ -1,13 +1,14 @@
-//! `Table`: members by hash, each with a value if the type has values. Hashes and sets are tables.
+//! `Table`: the shared implementation of hashes and sets, with members ordered by hash and optional values.
 //!
-//! Their modules open a table for each command, change its members, and `save` it, which writes the record. [`format`](mod@format) has the
-//! format.
+//! Each command opens a table, modifies its members and calls `save` to write the record. See [`format`](mod@format)
+//! for the storage format.
 //!
 //! **Invariants** (checked by `check`)
 //! - A table is either packed or split into elements. A table without members has no record.
-//! - The record has the number of elements, and the next expiry of a field. [`format::TIMES`] lists exactly the fields with an expiry.
-//! - A split table stays split until it is rewritten. That happens when far more members were removed than remain, so that scans pass few
-//!   tombstones.
+//! - The record holds the element count and the earliest field expiry. [`format::TIMES`] lists exactly the fields with
+//!   an expiry.
+//! - A split table stays split until it is rewritten, which happens when removed members far outnumber the remaining
+//!   ones. This limits the tombstones that scans must skip.
 //!
 //! **Checked by** `hashes_and_sets_are_maps` and `a_set_worn_by_removals_is_written_anew`.
 //!
@@ -15,7 +16,7 @@
 //! |---|---|
 //! | `walk` | iterates over members in order, also of several tables in parallel |
 //! | `random` | random members |
-//! | `sample` | members in memory for the next random draws |
+//! | `sample` | caches members for upcoming random picks |
 //! | `scan` | the options and replies of `HSCAN` and `SSCAN` |
 
 pub mod format;
@@ -78,7 +79,7 @@ impl<'v> MemberChange<'v> {
     }
 }
 
-/// The table of one key during a command; see the module.
+/// A command's handle to a hash or set. Changes must be saved with `save`.
 pub(in crate::command) struct Table<'k> {
     key: &'k [u8],
     header: Header,
@@ -90,7 +91,7 @@ pub(in crate::command) struct Table<'k> {
     removed: u32,
     /// The record differs from the one in the store.
     changed: bool,
-    /// Reads pass over the fields that have expired at this time.
+    /// Reads skip fields that have expired by this time.
     hidden_until: Option<u64>,
 }
 
@@ -121,10 +122,10 @@ impl<'k> Table<'k> {
         })
     }
 
-    /// Prepares for so many changes of members that are mostly new.
+    /// Prepares for `count` updates to mostly new members.
     ///
     /// # Errors
-    /// The record is damaged.
+    /// The record is corrupt.
     pub(in crate::command) fn expect_members(&mut self, count: usize) -> Outcome {
         if self.header.split.is_some() { Ok(()) } else { self.packed.expect_searches(self.cell_items(), count) }
     }
@@ -165,7 +166,8 @@ impl<'k> Table<'k> {
         Ok(self.shows(&cell).then(|| read(cell)))
     }
 
-    /// Calls `decide` with the cell of a member, or `None` if it does not exist, and applies the change that it returns.
+    /// Calls `decide` with the cell of a member, or `None` if it does not exist, and applies the change that it
+    /// returns.
     ///
     /// # Errors
     /// The store or `decide` fails.
@@ -225,8 +227,8 @@ impl<'k> Table<'k> {
         Ok(())
     }
 
-    /// Writes the record if it has changed, or removes the key if the table is empty. Call it after all changes were recorded for
-    /// notifications.
+    /// Writes the record if it has changed, or removes the key if the table is empty. Call it after all changes were
+    /// recorded for notifications.
     ///
     /// # Errors
     /// The store fails, or the key is too long.
@@ -252,7 +254,8 @@ impl<'k> Table<'k> {
         ctx.put_record(self.key, self.header, &[&format::encode_removed(self.removed)])
     }
 
-    // --- packed -------------------------------------------------------------------------------------------------------
+    // ---
+    // packed -------------------------------------------------------------------------------------------------------
 
     fn entries(&self) -> Entries<'_> {
         Entries {
@@ -326,7 +329,7 @@ impl<'k> Table<'k> {
     }
 
     fn split_if_large(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
-        // The split reports a damaged payload.
+        // A corrupt payload is reported by the split.
         let len = || self.len().unwrap_or(u64::MAX);
         let stays =
             self.header.split.is_some() || packed::fits(ctx, self.header.encoding, self.packed.bytes().len(), len);
@@ -346,7 +349,7 @@ impl<'k> Table<'k> {
         Ok(())
     }
 
-    /// Packs the members anew, with or without expiry items. None of them has an expiry.
+    /// Repacks the members, with or without expiry items. None of them may have an expiry.
     fn repack(&mut self, timed: bool) -> Outcome {
         let mut items = Vec::with_capacity(self.packed.bytes().len() + self.len()? as usize);
         for entry in self.entries() {
@@ -375,7 +378,8 @@ impl<'k> Table<'k> {
         Ok(ranges.len())
     }
 
-    // --- split --------------------------------------------------------------------------------------------------------
+    // ---
+    // split --------------------------------------------------------------------------------------------------------
 
     /// Converts the packed members into elements under a new id.
     fn split(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
@@ -472,7 +476,8 @@ impl<'k> Table<'k> {
         Ok(())
     }
 
-    /// Rewrites a worn table: packed, or under a new id. A table with very large values stays as it is for now.
+    /// Rewrites a tombstone-heavy table, either packed or under a new id. Tables with very large values are left alone
+    /// for now.
     fn write_anew(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
         let kind = self.header.kind;
         let timed = self.header.fields.is_some();
@@ -485,7 +490,7 @@ impl<'k> Table<'k> {
         })?;
         self.removed = 0;
         if payload.len() > ANEW_BYTES_MAX {
-            // The counter begins again under the same id, so a sample could be taken for valid later.
+            // The counter restarts under the same id, so a stale sample could later appear valid.
             let sample = self.header.split.and_then(|(id, _)| ctx.take_companion::<Sample>(id));
             drop(sample);
             return Ok(());
@@ -496,9 +501,11 @@ impl<'k> Table<'k> {
         self.split_if_large(ctx)
     }
 
-    // --- times --------------------------------------------------------------------------------------------------------
+    // ---
+    // times --------------------------------------------------------------------------------------------------------
 
-    /// Hides the expired fields of a split table from [`find`](Self::find), [`walk`](Self::walk) and scans. The table must not change.
+    /// Hides the expired fields of a split table from [`find`](Self::find), [`walk`](Self::walk) and scans. The table
+    /// must not change.
     pub(in crate::command) fn hide_due(&mut self, now_ms: u64) {
         self.hidden_until = Some(now_ms);
     }

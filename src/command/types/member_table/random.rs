@@ -1,9 +1,9 @@
-//! Random members with equal probability. Choosing a few does not scan the table.
+//! Picks members uniformly at random, without a full scan when only a few are needed.
 //!
-//! In a split table, a draw reads a window of the hash space. The window begins at a random hash, and its length holds eight members on
-//! average. The draw picks a random number below 16, and takes the member with that number in the window. If there is none, it draws again.
-//! So every member has the same probability, however the hashes are distributed. The exception are members with 16 others right before
-//! them: one in a hundred is drawn a few percent less often. A larger number would correct that, but twice as many draws would fail.
+//! Split tables use rejection sampling. Each attempt reads a window of the hash space that starts at a random hash and
+//! holds eight members on average, picks a random index below 16, and retries if the window has no such member. This is
+//! uniform for any hash distribution, except for members closely preceded by 16 others: one in a hundred is picked a
+//! few percent less often. A larger bound would fix that, but double the retries.
 
 use super::Table;
 use super::format::{self, Cell, SORT_KEY_AT};
@@ -18,14 +18,14 @@ pub(super) const HASHES: u64 = 1 << 32;
 /// The members of a window, on average.
 pub(super) const WINDOW_MEMBERS: u64 = 8;
 const NUMBERS: u64 = 16;
-/// Every second draw fails. After this many failures the hashes are not evenly distributed, and the table is scanned.
+/// Half of all attempts are rejected. This many rejections indicate skewed hashes, and the table is scanned instead.
 pub(super) const DRAWS_MAX: usize = 200;
-/// A draw costs as much as scanning this many members.
+/// One random pick costs as much as scanning this many members.
 const DRAW_STEPS: u64 = 64;
 /// The longest reply that may repeat members.
 const REPLY_BYTES_MAX: usize = 1 << 30;
 
-/// A generator of random numbers.
+/// A random number generator.
 pub(in crate::command) struct Chances(u64);
 
 impl Chances {
@@ -43,7 +43,7 @@ impl Chances {
     }
 }
 
-/// Limits the length of a reply that otherwise depends only on the client's number.
+/// Caps a reply whose size otherwise depends only on the client's count.
 ///
 /// # Errors
 /// The reply is too long.
@@ -100,7 +100,7 @@ impl Table<'_> {
         if taken { Ok(()) } else { Err(damaged("a hash or set has fewer members than it says").into()) }
     }
 
-    /// Returns whether `count` draws cost less than a scan of the table.
+    /// Returns whether `count` random picks are cheaper than a full scan.
     pub(super) fn is_large_for(&self, count: u64) -> Result<bool, Failure> {
         Ok(self.header.split.is_some() && self.len()? > count.saturating_mul(DRAW_STEPS))
     }
@@ -143,8 +143,8 @@ impl Table<'_> {
         })
     }
 
-    /// Visits `count` random members, with duplicates. If the table has at most `count` members, it is read into memory first, with the
-    /// values if `valued`.
+    /// Visits `count` random members, with duplicates. If the table has at most `count` members, it is read into memory
+    /// first, with the values if `valued`.
     ///
     /// # Errors
     /// The store or `take` fails.
@@ -179,7 +179,8 @@ impl Table<'_> {
     }
 }
 
-/// Returns the range of the store keys in a random window of hashes, which holds `members` of the `len` members on average.
+/// Returns the range of the store keys in a random window of hashes, which holds `members` of the `len` members on
+/// average.
 pub(super) fn window(ctx: &Ctx<'_>, id: u64, len: u64, members: u64, chances: &mut Chances) -> (Vec<u8>, Vec<u8>) {
     // Windows may extend beyond both edges, so that each hash is in the same number of windows.
     let window = (HASHES * members / len).clamp(1, HASHES);

@@ -1,14 +1,15 @@
-//! [`Sample`]: members of a large set that the next random draws take. Commands that draw often read the store once for many draws.
+//! [`Sample`]: caches members of a large set, so that many random picks share one store read.
 //!
-//! A sample holds all members in a stretch of hashes, each until a draw takes it. When half of them are taken, the next draw reads another
-//! stretch, so that a shrinking set loses members everywhere. A stretch begins at a random hash, and is refused with a probability that
-//! falls with the number of its members. So every member has the same chance, however the hashes are distributed.
+//! A sample holds all members in a hash range until they are picked. Once half are gone, the next pick reads another
+//! range, so that a shrinking set loses members evenly. A range starts at a random hash and is rejected with a
+//! probability that decreases with its member count, which keeps the choice uniform for any hash distribution.
 //!
-//! The first stretch is short, and costs as much as a single draw. Each further one is twice as long, up to [`MEMBERS_MAX`] members on
-//! average.
+//! The first range is short, and costs as much as a single pick. Each subsequent one doubles in size, up to an average
+//! of [`MEMBERS_MAX`] members.
 //!
-//! **Invariant:** the members of a sample are in the set while `removed` equals that of the table (`check`). Every removal raises it, so a
-//! command that removes members need not know of samples. New members wait for the next stretch. **Tripped by** `cmd_sample_stale`.
+//! **Invariant:** sampled members are in the set as long as `removed` matches the table's counter (`check`). Every
+//! removal increments that counter, so commands that remove members need not know about samples. New members become
+//! eligible with the next range. **Tripped by** `cmd_sample_stale`.
 
 use super::random::{Chances, DRAWS_MAX, WINDOW_MEMBERS, window};
 use super::{Found, Table, element};
@@ -18,20 +19,20 @@ use crate::command::{Failure, Outcome};
 use crate::planted;
 use std::collections::BTreeSet;
 
-/// The members of a long stretch, on average.
+/// Average member count of the largest hash range.
 const MEMBERS_MAX: u64 = 256;
-/// Larger samples are not kept. A stretch becomes longer only if the sample then probably stays below this size.
+/// Larger samples are not cached. A range grows only if the sample is likely to stay below this size.
 const BYTES_MAX: usize = 64 << 10;
 
-/// Members for the next draws; see the module.
+/// Members cached for upcoming random picks.
 #[derive(Debug, Default)]
 pub(in crate::command) struct Sample {
     members: Found,
-    /// The indexes of members that no draw has taken.
+    /// Indexes of the members not yet picked.
     left: Vec<u32>,
     /// The table's number of removed members for which the sample is valid.
     removed: u32,
-    /// The average number of members in a stretch as long as the last one; 0 before the first.
+    /// Average member count for the last range's width; 0 before the first read.
     width: u64,
 }
 
@@ -42,7 +43,7 @@ impl Companion for Sample {
 }
 
 impl Sample {
-    /// Lists the members that no draw has taken, if the sample is valid for a table with this number of removed members.
+    /// Lists the members not yet picked, if the sample is valid for this removal count.
     pub(super) fn members(&self, removed: u32) -> impl Iterator<Item = &[u8]> {
         let left = if self.removed == removed { &self.left[..] } else { &[] };
         left.iter().map(|at| self.members.get(*at as usize))
@@ -60,7 +61,7 @@ impl Sample {
 }
 
 impl Table<'_> {
-    /// Visits a random member, which must exist. Cheaper than [`draw`](Self::draw) for a client that draws again and again.
+    /// Visits a random member, which must exist. Cheaper than [`draw`](Self::draw) for repeated picks.
     ///
     /// # Errors
     /// The store fails.
@@ -147,7 +148,7 @@ impl Table<'_> {
     fn sample(&self, ctx: &mut Ctx<'_>, id: u64, chances: &mut Chances) -> Result<Box<Sample>, Failure> {
         let is_valid = |sample: &Sample, ctx: &Ctx<'_>| {
             planted!(ctx, "cmd_sample_stale" => return true);
-            // The counter stops at its maximum, and says nothing there.
+            // A saturated counter cannot detect removals.
             sample.removed == self.removed && self.removed < u32::MAX
         };
         let mut sample = match ctx.take_companion::<Sample>(id) {
@@ -167,7 +168,7 @@ impl Table<'_> {
         }
     }
 
-    /// Reads the members of another stretch.
+    /// Reads the members of another hash range.
     fn read_sample(&self, ctx: &Ctx<'_>, id: u64, chances: &mut Chances, sample: &mut Sample) -> Outcome {
         let len = self.len()?;
         sample.width = match sample.width {
@@ -183,7 +184,7 @@ impl Table<'_> {
             while let Some((raw, stored)) = walk.next()? {
                 sample.members.push(element(self.header.kind, &raw[SORT_KEY_AT..], stored)?.0);
             }
-            // No stretch has more members than the table, and hardly one more than twice the average.
+            // A range never has more members than the table, and almost never more than twice the average.
             if chances.below(len.min(2 * sample.width)) < sample.members.len() as u64 {
                 sample.left = (0..sample.members.len() as u32).collect();
                 return Ok(());

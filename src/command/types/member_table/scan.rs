@@ -1,7 +1,7 @@
 //! `HSCAN` and `SSCAN`: a cursor is the hash at which the next call begins, so it never becomes invalid.
 //!
-//! The hash of a member never changes, so a scan returns every member that exists from the first call to the last. It returns a packed
-//! table at once, and all members with the same hash together.
+//! A member's hash never changes, so a scan returns every member that exists throughout. A packed table is returned in
+//! one call, and members with the same hash are always returned together.
 //!
 //! Source: `scanGenericCommand` of Redis 7.4, for options and error texts.
 

@@ -1,4 +1,4 @@
-//! Iterates over the members of tables in order: of one table, or of several in parallel.
+//! Ordered iteration over one table, or over several in lockstep.
 
 use super::format::{self, Cell, SORT_KEY_AT};
 use super::{PackedMember, Table, element};
@@ -17,8 +17,8 @@ const STEPS_MAX: usize = 8;
 pub(in crate::command) type Visit<'v> = dyn FnMut(u32, &[u8], Cell<'_>) -> ControlFlow<()> + 'v;
 
 impl Table<'_> {
-    /// Visits the members whose hash is `from` or greater, until `visit` breaks off. The members of a split table come in the order of
-    /// their hashes, those of a packed one in the order of insertion. Packed integers come in numeric order.
+    /// Visits members with a hash of at least `from` until `visit` breaks. Split tables are visited in hash order,
+    /// packed tables in insertion order, and packed integers in numeric order.
     ///
     /// # Errors
     /// The store fails. Earlier members were visited.
@@ -29,7 +29,8 @@ impl Table<'_> {
         })
     }
 
-    /// Returns the hash before which one call of a scan for `count` members has to end, because many tombstones lie ahead of `from`.
+    /// Returns the hash before which one call of a scan for `count` members has to end, because many tombstones lie
+    /// ahead of `from`.
     pub(super) fn scan_end(&self, ctx: &Ctx<'_>, from: u32, count: i64) -> Result<Option<u32>, Failure> {
         let Some((id, _)) = self.header.split else { return Ok(None) };
         let (low, high) = member_keys(ctx, id, from, None);
@@ -51,7 +52,7 @@ impl Table<'_> {
         Ok(())
     }
 
-    /// Returns whether Redis returns the members in numeric order. Some programs rely on that.
+    /// Returns whether Redis would return the members in numeric order, which some applications rely on.
     fn has_integers(&self) -> bool {
         self.header.kind == Kind::Set && self.header.encoding == Encoding::ByValue
     }
@@ -110,7 +111,7 @@ impl Table<'_> {
     }
 }
 
-/// Returns the range of the members with hashes from `from` to below `end`.
+/// Returns the store key range for members with hashes in `from..end`.
 fn member_keys(ctx: &Ctx<'_>, id: u64, from: u32, end: Option<u32>) -> (Vec<u8>, Vec<u8>) {
     let mut low = ctx.element_key(id);
     let mut high = ctx.element_key(id);
@@ -195,7 +196,8 @@ enum Source<'t> {
 }
 
 impl<'t> Ordered<'t> {
-    /// Creates iterators that together return every member of `sets`: one for each split set, and one for all packed sets.
+    /// Creates iterators that together return every member of `sets`: one for each split set, and one for all packed
+    /// sets.
     ///
     /// # Errors
     /// The store fails.
@@ -270,7 +272,8 @@ impl<'t> Ordered<'t> {
         Ok(())
     }
 
-    /// Moves to the member at `sort_key`, or to the first one after it. Returns whether the member at `sort_key` exists.
+    /// Moves to the member at `sort_key`, or to the first one after it. Returns whether the member at `sort_key`
+    /// exists.
     ///
     /// # Errors
     /// The store fails.

@@ -1,15 +1,16 @@
-//! [`Detached`]: a small collection on disk whose items have left the record. It reads them, and decides where a change is written.
+//! [`Detached`]: a small on-disk collection stored outside its record, as a base plus patches.
 //!
-//! A change joins the recent patches, and so writes only the record. When those are full, they join the older patches. When these are
-//! dear enough, all patches are *folded* into a new base. So a read takes at most two lookups besides the record, and applies at most about
-//! 200 patches, however long the collection is edited.
+//! A change is added to the recent patches, which writes only the record. When those fill up they are merged into the
+//! older patches, and when these become too expensive, all patches are *folded* into a new base. However many edits are
+//! made, a read therefore takes at most two lookups beyond the record and applies at most about 200 patches.
 //!
-//! **Why two stages:** with changes of `p` bytes in a collection of `N`, patches in the record alone cost `sqrt(2 N p)` bytes for each change.
-//! With the second stage that is about `1.9 * cbrt(N p p)`. Each further stage would save less, and cost every read another lookup.
-//! **Why no element for each member, or for each page:** whole reads, ranks and copies would visit them all.
+//! **Why two levels?** For changes of `p` bytes to a collection of `N` bytes, keeping patches only in the record writes
+//! `sqrt(2 N p)` bytes per change. A second level reduces that to about `1.9 * cbrt(N p p)`. More levels would save
+//! less, and each would add a lookup to every read. **Why not one element per member or page?** Full reads, rank
+//! queries and copies would have to visit them all.
 //!
-//! **Invariant:** the base with both stages of patches equals the items. **Tripped by** `cmd_patch_forgotten` and
-//! `cmd_older_patches_forgotten`.
+//! **Invariant:** applying both patch levels to the base yields the current items. **Tripped by** `cmd_patch_forgotten`
+//! and `cmd_older_patches_forgotten`.
 
 use super::ITEMS_MAX;
 use super::format::{self, DETACHED_SIZE, DetachedPart, DetachedPayload, put_patched};
@@ -23,14 +24,15 @@ use crate::planted;
 
 /// The record is written with all its recent patches, so a change writes half of this on average.
 const RECENT_BYTES_MAX: u64 = 256;
-/// Older patches are folded once the base costs each change since the last fold at most this many bytes. Reads then save a lookup.
+/// Older patches are folded once rewriting the base amortizes to at most this many bytes per change since the last
+/// fold. Folding saves reads a lookup.
 const FOLD_SHARE_BYTES: u64 = 100;
 /// Room for a further member, so that patched items are seldom moved again.
 const SPARE_BYTES: usize = 144;
-/// The count of changes stops here, and so keeps two bytes.
+/// The change count saturates here, so that it fits in two bytes.
 const CHANGES_MAX: u64 = (1 << 14) - 1;
 
-/// See the module.
+/// A small collection stored as a base plus two levels of patches.
 pub(super) struct Detached {
     id: u64,
     /// The payload of the record, which is well-formed.
@@ -87,14 +89,14 @@ impl Detached {
         Ok((Detached { id, payload, older }, items, members))
     }
 
-    /// Writes the `items` of so many `members` as the base under a new id, and the record of `key`.
+    /// Writes `items` as the base under a new id, and the record for `key` with a count of `members`.
     pub(super) fn create(ctx: &mut Ctx<'_>, key: &[u8], header: Header, items: &[u8], members: u64) -> Outcome {
         let id = ctx.new_id(key)?;
         ctx.set_element(&DetachedPart::Base.key(ctx.element_prefix(id)), Some(items));
         put_record(ctx, key, header, id, DetachedPayload { members, ..DetachedPayload::default() })
     }
 
-    /// Writes the `changes` of one command, after which the collection has these `items` and so many `members`.
+    /// Writes one command's `changes`. `items` and `members` describe the resulting collection.
     pub(super) fn save(
         &self,
         ctx: &mut Ctx<'_>,
@@ -132,7 +134,8 @@ impl Detached {
             older.add_stored(&recent);
             let older = older.encode(items);
 
-            // Growing in steps of this size, the older patches have cost so many bytes. A fold pays once that equals the base.
+            // Estimate the bytes written so far to grow the older patches in steps of this size. Folding pays off once
+            // that equals the base.
             let spent_bytes = older.len() as u64 * older.len() as u64 / (2 * recent.len() as u64);
             if spent_bytes < items.len() as u64 {
                 ctx.put_element(&DetachedPart::OlderPatches.key(prefix), older);
@@ -158,7 +161,7 @@ fn put_record(ctx: &mut Ctx<'_>, key: &[u8], header: Header, id: u64, payload: D
     ctx.put_record(key, Header { split: Some((id, DETACHED_SIZE)), ..header }, &[&payload.encode()])
 }
 
-/// Returns the payload with which a detached collection would lie whole in its record; `None` for any other.
+/// Returns a detached collection's equivalent inline payload; `None` for other collections.
 pub(super) fn gather(ctx: &Ctx<'_>, id: u64, size: u64, payload: &[u8]) -> Result<Option<RecordPayload>, Failure> {
     if size != DETACHED_SIZE {
         return Ok(None);
@@ -189,7 +192,8 @@ pub(in crate::command::types) fn element_bytes(ctx: &Ctx<'_>, id: u64) -> Result
     Ok(bytes as u64)
 }
 
-/// Returns the counted members and the items of a committed collection; `None` if its record and its elements do not fit together.
+/// Returns the counted members and the items of a committed collection; `None` if its record and its elements do not
+/// fit together.
 pub(super) fn checked(value: &StoredValue<'_>, id: u64) -> Result<Option<(u64, Vec<u8>)>> {
     let Some(payload) = DetachedPayload::decode(value.payload) else { return Ok(None) };
     let mut elements = Vec::new();

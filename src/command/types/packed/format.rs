@@ -1,6 +1,6 @@
-//! Format of the two further forms in which a small collection stores its packed items. Both need the feature `edited-collections`.
+//! The counted and detached encodings of packed collections. Both require the `edited-collections` feature.
 //!
-//! **Counted.** The payload of the record has the number of members in front of the items, if that is above 64:
+//! **Counted.** With more than 64 members, the record payload stores the member count before the items:
 //!
 //! | offset | size | field |
 //! |---|---|---|
@@ -8,8 +8,9 @@
 //! | 2 | 4 | members, u32, little-endian |
 //! | 6 | rest | the items |
 //!
-//! **Detached.** The record is split and has the size 0, which no other list, hash, set or sorted set has. The items are the *base*, changed
-//! by the *older patches* and then by the *recent patches*. The first two are elements of part 0:
+//! **Detached.** The record is marked as split with size 0, which never occurs otherwise for a list, hash, set or
+//! sorted set. The items are obtained by applying the *older patches* and then the *recent patches* to the *base*. The
+//! base and older patches are elements in part 0:
 //!
 //! | rest of the key | value |
 //! |---|---|
@@ -23,7 +24,7 @@
 //! | u8 | 1 if there are older patches, or else 0 |
 //! | rest | the recent patches |
 //!
-//! **Patches** are steps of one pass over the earlier bytes. The bytes after the last step are kept.
+//! **Patches** are a sequence of steps, applied in one pass over the input. Bytes after the last step are kept.
 //!
 //! | size | field of a step |
 //! |---|---|
@@ -32,9 +33,10 @@
 //! | 1 | bytes that are inserted there |
 //! | that many | the inserted bytes |
 //!
-//! **Validity:** no step reaches beyond the end of the earlier bytes.
+//! **Validity:** no step extends past the end of the input.
 //!
-//! Example: the base `01 61 01 37` is the field `a` = `7`. With the payload `01 01 00 | 03 00 01 01 38` its value is `8`.
+//! Example: the base `01 61 01 37` is the field `a` = `7`. With the payload `01 01 00 | 03 00 01 01 38` its value is
+//! `8`.
 
 use crate::base::coding::{Decoder, put_u32, put_varint};
 use crate::command::model::format::ELEMENT_PREFIX_BYTES;
@@ -46,7 +48,8 @@ pub(in crate::command::types) const DETACHED_SIZE: u64 = 0;
 /// The bytes of a step before those that it inserts.
 pub(super) const STEP_BYTES: usize = 4;
 
-/// An element of a detached collection. The older patches come first, so that they mostly share the block of their base.
+/// An element of a detached collection. The older patches come first, so that they mostly share the block of their
+/// base.
 #[derive(Clone, Copy)]
 pub(in crate::command::types) enum DetachedPart {
     OlderPatches = 0,
@@ -76,7 +79,8 @@ pub(super) fn count_prefix(members: u64) -> Vec<u8> {
     prefix
 }
 
-/// Reads the number of members in the payload of a record that is not split, if it is stored. Returns the offset of the items too.
+/// Reads the number of members in the payload of a record that is not split, if it is stored. Returns the offset of the
+/// items too.
 #[inline]
 pub(super) fn parse_count(payload: &[u8]) -> (Option<u64>, usize) {
     match payload.strip_prefix(&COUNTED).and_then(|rest| Decoder::new(rest).u32()) {
@@ -85,7 +89,7 @@ pub(super) fn parse_count(payload: &[u8]) -> (Option<u64>, usize) {
     }
 }
 
-/// The payload in the record of a detached collection; see the module.
+/// The record payload of a detached collection: counters and recent patches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DetachedPayload<'p> {
     pub(super) members: u64,
@@ -150,7 +154,7 @@ impl<'p> PatchStep<'p> {
     }
 }
 
-/// Appends the result of `patches` on the `earlier` bytes. Returns `None` if they are malformed.
+/// Applies `patches` to `earlier` and appends the result. Returns `None` if they are malformed.
 pub fn put_patched(out: &mut Vec<u8>, earlier: &[u8], mut patches: &[u8]) -> Option<()> {
     let mut at = 0;
     while let Some(PatchStep { kept, removed, inserted }) = PatchStep::take(&mut patches) {

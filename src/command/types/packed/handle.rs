@@ -1,17 +1,17 @@
-//! [`PackedItems`]: the items of a small collection during a command. Reads borrow them from the store.
+//! [`PackedItems`]: a command's handle to a small collection's items. Reads borrow them from the store.
 //!
-//! On disk, the use of a collection above 1 KiB decides its form:
+//! On disk, the encoding of a collection larger than 1 KiB depends on how it is used:
 //!
-//! | use | form | a small change writes | a cold read takes |
+//! | usage | encoding | a small change writes | a cold read takes |
 //! |---|---|---|--:|
 //! | written whole | all in the record | - | 1 lookup |
-//! | edited, or given another expiry or name | [detached](super::detached): a base, and patches | 400 bytes or less, on average | 2 or 3 |
+//! | edited, renamed or given a new expiry | [detached](super::detached) | at most 400 bytes on average | 2 or 3 |
 //!
-//! The first small change writes the base, which costs as much as a rewrite of the record. A large change counts as writing the collection
-//! whole, and so does a copy.
+//! The first small change writes the base, which costs as much as rewriting the record. Large changes and copies count
+//! as writing the whole collection.
 //!
-//! **In memory** the first change splices a copy of the record, and the commit overwrites the stored one with that. **Why not in the
-//! store:** scans, eviction and snapshots read records without the locks of their keys, so a record changes only at the commit.
+//! **In memory**, the first change copies the record, and the commit overwrites the stored record with the copy. It
+//! cannot be updated in place earlier, because scans, eviction and snapshots read records without key locks.
 
 use super::detached::{self, Detached};
 use super::format::{self, DETACHED_SIZE};
@@ -29,7 +29,7 @@ use std::ops::Range;
 
 /// A change is small up to this many bytes of patches, or up to a quarter of the collection.
 const SMALL_CHANGE_BYTES: usize = 160;
-/// A command with so many searches builds a [`Filter`] first.
+/// Minimum number of lookups for which a command builds a [`Filter`].
 const FILTERED_SEARCHES_MIN: usize = 16;
 const FILTER_WORDS: usize = 256;
 
@@ -70,7 +70,8 @@ pub(in crate::command::types) enum Opened {
     Split(RecordPayload),
 }
 
-/// Opens the collection at `key`; `None` if there is no such key. The header of a packed one is never split, also if it is detached.
+/// Opens the collection at `key`; `None` if there is no such key. The header of a packed one is never split, also if it
+/// is detached.
 ///
 /// # Errors
 /// The key has another type, or the store fails.
@@ -105,7 +106,8 @@ pub(in crate::command::types) fn open(
     }
 }
 
-/// Counts the members of the collection at `key` by its record alone. Returns the next expiry of a field too: expired ones still count.
+/// Counts the members of the collection at `key` by its record alone. Returns the next expiry of a field too: expired
+/// ones still count.
 ///
 /// # Errors
 /// The key has another type, or the store fails.
@@ -132,13 +134,14 @@ pub(in crate::command::types) fn stored_len(
     Ok((len, header.fields))
 }
 
-/// See the module. Each member is followed by some `further` items, whose number the type passes to the methods.
+/// A small collection's items. Each member is followed by `further` items, a count that the data type passes to each
+/// method.
 pub(in crate::command::types) struct PackedItems {
     bytes: RecordPayload,
     /// The number of members, once it is known.
     len: Cell<Option<u64>>,
     origin: Origin,
-    /// Whether the store is known to have the mark of the feature.
+    /// Whether the store is known to have the feature marker.
     is_marked: bool,
     /// The changes of this command, unless the origin is cheap.
     changes: Vec<Patch>,
@@ -197,7 +200,7 @@ impl PackedItems {
         Ok(search(&self.bytes, further, Some(member))?.inspect_err(|len| self.len.set(Some(*len))).ok())
     }
 
-    /// Prepares for so many searches of members that are mostly new.
+    /// Prepares for `count` lookups of mostly new members.
     pub(in crate::command::types) fn expect_searches(&mut self, further: usize, count: usize) -> Outcome {
         if count < FILTERED_SEARCHES_MIN {
             return Ok(());
@@ -247,12 +250,13 @@ impl PackedItems {
         matches!(self.origin, Origin::Detached(_))
     }
 
-    /// Returns whether the items stay out of the record, or leave it, because this command has changed only a small part.
+    /// Returns whether the items stay out of the record, or leave it, because this command has changed only a small
+    /// part.
     fn is_patched(&self, ctx: &Ctx<'_>) -> bool {
         let is_long = match self.origin {
             Origin::Cheap => return false,
             Origin::Record => ctx.is_dear_to_rewrite(self.bytes.len()),
-            // A collection at the limit would otherwise change its form again and again.
+            // Otherwise a collection near the threshold would keep switching encodings.
             Origin::Detached(..) => ctx.is_dear_to_rewrite(2 * self.bytes.len()),
         };
         let changed_bytes: usize = self.changes.iter().map(|change| change.stored_bytes()).sum();
@@ -306,7 +310,8 @@ pub(super) fn put_apart(ctx: &mut Ctx<'_>, key: &[u8], header: Header, payload: 
     PackedItems::in_record(payload.into()).detach(ctx, key, header)
 }
 
-/// Checks the form of a committed value, and returns its items; `None` if it has an element for each member, or cannot be read.
+/// Checks the form of a committed value, and returns its items; `None` if it has an element for each member, or cannot
+/// be read.
 pub(in crate::command::types) fn checked_items(
     value: &StoredValue<'_>,
     report: &mut Report<'_>,

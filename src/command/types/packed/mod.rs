@@ -1,14 +1,14 @@
-//! Format of small collections in their records: a sequence of items, each with its length (varint) and bytes.
+//! The packed encoding for small collections: a sequence of varint length-prefixed items, inline in the record.
 //!
-//! All types use it for collections of up to `ITEMS_MAX` items and `BYTES_MAX` bytes. Hashes, sets and sorted sets stay packed beyond
-//! that while Redis would keep them small (`fits`). Larger ones are split into elements of the store. The type determines the items and
-//! their order. Every release reads packed collections of any size.
+//! All types use it for collections of up to `ITEMS_MAX` items and `BYTES_MAX` bytes. Hashes, sets and sorted sets stay
+//! packed beyond that while Redis would keep them small (`fits`). Larger ones are split into elements of the store. The
+//! type determines the items and their order. Every release reads packed collections of any size.
 //!
 //! | file | content |
 //! |---|---|
-//! | `handle` | the items during a command; when they leave their record on disk |
-//! | `detached`, `patches` | items that have left their record: where a change is written; joins changes |
-//! | [`format`](mod@format) | the bytes of a stored count, and of patches |
+//! | `handle` | a command's access to the items; decides when to detach them |
+//! | `detached`, `patches` | items stored outside the record as a base plus patches; patch merging |
+//! | [`format`](mod@format) | the counted and detached encodings |
 
 mod detached;
 pub mod format;
@@ -24,10 +24,10 @@ use crate::command::Failure;
 use crate::command::db::{Ctx, Upkeep, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
 
-/// Any collection of so many items and bytes is packed. Hashes and sorted sets count pairs.
+/// Collections within these item and byte limits are always packed. Hashes and sorted sets count pairs.
 pub(super) const ITEMS_MAX: usize = 64;
 pub(super) const BYTES_MAX: usize = 2048;
-/// The most bytes of a collection that is small for Redis. Each change copies all of them.
+/// Maximum packed size of a collection that Redis considers small. Every change copies all of it.
 const SMALL_BYTES_MAX: u64 = 128 << 10;
 const SMALL_BYTES_MAX_ON_DISK: u64 = 16 << 10;
 
@@ -65,7 +65,8 @@ pub(super) fn may_hold(encoding: Encoding, bytes: usize, len: usize) -> bool {
     encoding != Encoding::Raw && bytes as u64 <= SMALL_BYTES_MAX || bytes <= BYTES_MAX && len <= ITEMS_MAX
 }
 
-/// Searches a payload in which each member is followed by `further` items. Returns the offset of `wanted`, or else the number of members.
+/// Searches a payload in which each member is followed by `further` items. Returns the offset of `wanted`, or else the
+/// number of members.
 #[inline]
 fn search(payload: &[u8], further: usize, wanted: Option<&[u8]>) -> Result<Result<usize, u64>, Failure> {
     let mut rest = payload;

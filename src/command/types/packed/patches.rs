@@ -1,10 +1,10 @@
-//! [`Patches`]: joins a sequence of changes into patches that one pass applies.
+//! [`Patches`]: merges a sequence of changes into patches that can be applied in one pass.
 //!
-//! Changes of the same place replace each other, so a hot counter keeps one patch however often it is raised.
+//! Changes to the same location replace each other, so a hot counter needs one patch however often it is incremented.
 
 use super::format::{PatchStep, STEP_BYTES};
 
-/// A stretch of `inserted` bytes from offset `at` of the later bytes. It stands for `removed` bytes of the earlier ones.
+/// Replaces `removed` bytes of the old data with `inserted` bytes, found at offset `at` of the new data.
 #[derive(Clone, Copy)]
 pub(super) struct Patch {
     pub(super) at: usize,
@@ -13,7 +13,8 @@ pub(super) struct Patch {
 }
 
 impl Patch {
-    /// Returns the patch that replaces the bytes `old` at an offset by `new`. It leaves out the ends that both have in common.
+    /// Returns the patch that replaces the bytes `old` at an offset by `new`. It leaves out the ends that both have in
+    /// common.
     pub(super) fn between(at: usize, old: &[u8], new: &[u8]) -> Patch {
         let front = old.iter().zip(new).take_while(|(old, new)| old == new).count();
         let old = &old[front..];
@@ -26,7 +27,7 @@ impl Patch {
         self.removed == 0 && self.inserted == 0
     }
 
-    /// Returns about the bytes that it takes in the store.
+    /// Returns the approximate stored size.
     pub(super) fn stored_bytes(self) -> usize {
         STEP_BYTES + self.inserted
     }
@@ -36,8 +37,8 @@ impl Patch {
     }
 }
 
-/// The difference between earlier and later bytes. **Invariant:** the patches ascend, and no two of them touch. **Checked by**
-/// `joined_patches_repeat_their_changes` and `changes_of_one_place_replace_each_other`.
+/// The difference between earlier and later bytes. **Invariant:** the patches ascend, and no two of them touch.
+/// **Checked by** `joined_patches_repeat_their_changes` and `changes_of_one_place_replace_each_other`.
 pub(super) struct Patches(Vec<Patch>);
 
 impl Patches {

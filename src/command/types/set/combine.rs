@@ -1,7 +1,7 @@
 //! Intersections, unions and differences of several sets, which are returned or stored.
 //!
-//! All sets are ordered by hash, and are scanned in parallel. If one set has a gap, the others seek past it. So an intersection costs as
-//! much as scanning its smallest set, and needs memory only for the result.
+//! All sets are ordered by hash and scanned in lockstep, and when one has a gap the others seek past it. An
+//! intersection therefore costs as much as scanning its smallest set, and needs memory only for the result.
 //!
 //! Source: `t_set.c` of Redis 7.4, for the order of checks and the error texts.
 
@@ -64,7 +64,7 @@ fn combine(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]], visit: OnMember
     }
 }
 
-/// Visits the result for small sets, in the same order as Redis, since some programs rely on it.
+/// Visits the result for small sets in the same order as Redis, which some applications rely on.
 fn combine_small(how: SetOperation, mut sets: Vec<Found>, visit: OnMember<'_>) {
     if how == SetOperation::Intersection {
         sets.sort_by_key(Found::len);

@@ -1,4 +1,4 @@
-//! [`Set`]: the members of one key during a command: a [`Table`] whose cells are empty.
+//! [`Set`]: a command's handle to the set at a key, implemented as a [`Table`] with empty cells.
 
 use crate::command::db::Ctx;
 use crate::command::model::format::{Encoding, Header, Kind};

@@ -1,4 +1,4 @@
-//! The commands on sets.
+//! Set commands.
 //!
 //! | file | content |
 //! |---|---|

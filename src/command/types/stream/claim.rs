@@ -113,8 +113,8 @@ fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let mut last = Id::MIN;
     let mut rest = Arguments(&args[5 + ids.len()..]);
 
-    // A time in the future or before 1970 becomes the current time. While a log is loaded, the clock is 0, and every logged time is in the
-    // past.
+    // A time in the future or before 1970 becomes the current time. While a log is loaded, the clock is 0, and every
+    // logged time is in the past.
     let is_past = |time: &u64| *time <= now_ms || now_ms == 0;
     let time = |millis: i64| u64::try_from(millis).ok().filter(is_past).unwrap_or(now_ms);
     while let Some(name) = rest.word() {

@@ -1,4 +1,4 @@
-//! Format of a stream in the store: entries by id, groups with their consumers and pending entries, and the payload of the record.
+//! Storage format of a stream: entries, consumer groups, consumers, pending entries and the record payload.
 //!
 //! Every stream has an id for its elements, even if it is short or empty. Below it are these parts (zone 2 of
 //! [`command::format`](crate::command::model::format)):
@@ -6,26 +6,28 @@
 //! | part | rest of the key, big-endian | value |
 //! |---|---|---|
 //! | 1 | ms u64, seq u64 | an entry: number of fields (varint), then each name and value with its length (varint) |
-//! | 2 | name of a group | [`Group`]; behind it the name, if the key has not all of it |
-//! | 3 | group u64, 1, name of a consumer | [`Consumer`]; behind it the name, if the key has not all of it |
+//! | 2 | group name | [`Group`], followed by the name if the key abbreviates it |
+//! | 3 | group u64, 1, consumer name | [`Consumer`], followed by the name if the key abbreviates it |
 //! | 3 | group u64, 2, round u32, ms u64, seq u64 | [`Pending`] |
 //! | 3 | group u64, 3, round u32, consumer u64, ms u64, seq u64 | empty: the entry is pending for this consumer |
 //!
 //! Names are encoded in keys like members of sets: those of 1,024 bytes and more as 992 bytes and a SHA-256.
 //!
-//! Values and the payload of the record are little-endian, their fields in the order of the structures below; an id is ms u64, seq u64.
-//! **Groups and consumers have numbers** that a stream and a group never reuse, so a recreated one begins empty. A **round** is one
-//! generation of a group's pending entries. When most of them were acknowledged, the remaining ones are rewritten under the next round, so
-//! that scans pass no tombstones. A pending entry that `XNACK` has returned has **no owner**: its time is 2^64 - 1, its name is empty, and no
-//! consumer lists it.
+//! Values and the record payload are little-endian, with fields in the order of the structs below. An id is ms u64, seq
+//! u64. **Group and consumer numbers** are never reused within their stream or group, so a recreated one starts empty.
+//! A **round** is one generation of a group's pending entries: once most have been acknowledged, the rest are rewritten
+//! under the next round so that scans avoid the tombstones. A pending entry released by `XNACK` has **no owner**: its
+//! time is 2^64 - 1, its consumer name is empty, and no consumer lists it.
 //!
-//! **In memory** the payload is followed by the field names of the first entry, as an entry without values. An entry with just these names
-//! has the number 0, and only its values. No file contains that form.
+//! **In memory**, the payload is followed by the first entry's field names, encoded as an entry without values. An
+//! entry with exactly those names stores a field count of 0 and only its values. This encoding is never written to a
+//! file.
 //!
-//! **Validity:** the size in the record is the number of elements in part 1; `first` is the id of the first of them, 0-0 if
-//! there are none; `last` is not below any of them.
+//! **Validity:** the size in the record is the number of elements in part 1; `first` is the id of the first of them,
+//! 0-0 if there are none; `last` is not below any of them.
 //!
-//! Example: the entry `1-2` with the field `a` = `b` is key `.. 01 | 0000000000000001 | 0000000000000002`, value `01 01 61 01 62`.
+//! Example: the entry `1-2` with the field `a` = `b` is key `.. 01 | 0000000000000001 | 0000000000000002`, value
+//! `01 01 61 01 62`.
 
 use super::id::Id;
 use crate::base::coding::{Decoder, put_slice, put_u32, put_u64, put_varint};
@@ -44,7 +46,7 @@ const PAYLOAD_BYTES: usize = 72;
 /// Longer names stay in their entries, since each write copies the record.
 const NAMES_BYTES_MAX: usize = 768;
 
-/// Marks an unknown number, or a time that never was.
+/// Marks an unknown number or an unset time.
 const NONE: u64 = u64::MAX;
 
 /// The payload of a stream's record.
@@ -71,7 +73,7 @@ pub struct Group {
     pub number: u64,
     /// The last delivered id.
     pub last: Id,
-    /// The number of entries of the stream read up to there, if known.
+    /// The number of entries read up to that id, if known.
     pub read: Option<u64>,
     /// The greatest id that was ever pending.
     pub top: Id,
@@ -105,7 +107,7 @@ pub struct Consumer {
 pub struct Pending {
     /// The time of its last delivery, in milliseconds since 1970.
     pub time: u64,
-    /// The number of its deliveries.
+    /// The delivery count.
     pub count: u64,
     /// The name of the consumer that owns it.
     pub consumer: Vec<u8>,
@@ -218,7 +220,8 @@ impl Pending {
         self.owner().is_none() || now_ms.saturating_sub(self.time) >= min_idle
     }
 
-    /// Returns the number of deliveries after one more. Replies and requests have no greater numbers than those of an i64.
+    /// Returns the number of deliveries after one more. Replies and requests have no greater numbers than those of an
+    /// i64.
     pub(super) fn next_count(&self) -> u64 {
         self.count.saturating_add(1).min(i64::MAX as u64)
     }
@@ -363,7 +366,7 @@ fn inside(raw: &[u8]) -> Option<(u8, &[u8])> {
     Some((*kind, rest))
 }
 
-/// Returns the value of an entry whose fields and values follow each other in `fields`.
+/// Encodes an entry from the alternating names and values in `fields`.
 pub fn encode_entry(fields: &[&[u8]]) -> Vec<u8> {
     let mut out = Vec::with_capacity(10 + fields.iter().map(|field| field.len() + 2).sum::<usize>());
     put_varint(&mut out, fields.len() as u64 / 2);
@@ -373,7 +376,7 @@ pub fn encode_entry(fields: &[&[u8]]) -> Vec<u8> {
     out
 }
 
-/// Returns the number of fields of an entry, and their names and values in turn; `None` if the value is malformed.
+/// Decodes an entry into its field count and alternating names and values; `None` if it is malformed.
 pub fn decode_entry(value: &[u8]) -> Option<(usize, Fields<'_>)> {
     let mut decoder = Decoder::new(value);
     let count = usize::try_from(decoder.varint()?).ok()?;
@@ -430,7 +433,7 @@ impl Names {
     }
 }
 
-/// Names and values of an entry's fields in turn.
+/// Iterates over an entry's alternating field names and values.
 #[derive(Clone, Debug)]
 pub struct Fields<'e> {
     decoder: Decoder<'e>,

@@ -1,11 +1,12 @@
 //! [`Group`]: a consumer group of a stream, with its consumers and pending entries.
 //!
-//! A command opens it with its stream, changes it, and saves it with [`Group::store`]. Every change of a pending entry uses
-//! [`hand`](Group::hand) or [`release`](Group::release), which update the counts and the list of each consumer.
+//! A command opens it with its stream, changes it, and saves it with [`Group::store`]. Every change of a pending entry
+//! uses [`hand`](Group::hand) or [`release`](Group::release), which update the counts and the list of each consumer.
 //!
-//! **Rounds.** A queue acknowledges the entries that it reads, which leaves as many tombstones before the pending ones. When the tombstones
-//! far outnumber the pending entries, `store` rewrites those under the next round, and deletes the old round as a range. So a scan passes
-//! few tombstones, wherever it begins. Scans count the elements and stop at the last one, since a step beyond it might pass tombstones.
+//! **Rounds.** In a queue workload, every acknowledgment leaves a tombstone in front of the pending entries. When
+//! tombstones far outnumber pending entries, `store` rewrites the latter under the next round and range-deletes the old
+//! round, so a scan skips few tombstones wherever it starts. Scans also count elements and stop at the last one,
+//! because stepping past it could run into more tombstones.
 
 use super::format::{self, Consumer, Keys, Pending, behind, parse_owned, parse_pending};
 use super::handle::Stream;
@@ -18,7 +19,7 @@ use crate::planted;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-/// The most tombstones that a scan may pass, in addition to four for each pending entry.
+/// Maximum tombstones that a scan may skip, in addition to four per pending entry.
 const REMOVED_MAX: u64 = 1024;
 /// Groups with more pending entries are not rewritten.
 const REWRITTEN_MAX: u64 = 4096;
@@ -26,7 +27,7 @@ const REWRITTEN_MAX: u64 = 4096;
 /// Receives the name and the state of a consumer.
 pub(super) type EachConsumer<'e> = &'e mut dyn FnMut(&[u8], &Consumer) -> Outcome;
 
-/// A consumer group; see the module.
+/// A handle to a consumer group. Changes must be saved with `store`.
 pub(super) struct Group<'g> {
     pub(super) name: &'g [u8],
     pub(super) head: format::Group,
@@ -123,7 +124,8 @@ impl<'g> Group<'g> {
         Ok(())
     }
 
-    // --- consumers ----------------------------------------------------------------------------------------------------
+    // ---
+    // consumers ----------------------------------------------------------------------------------------------------
 
     /// Returns a consumer to read or change, if there is one with this name.
     ///
@@ -205,7 +207,8 @@ impl<'g> Group<'g> {
         Ok(())
     }
 
-    // --- pending entries ----------------------------------------------------------------------------------------------
+    // --- pending
+    // entries ----------------------------------------------------------------------------------------------
 
     /// Returns the state of a pending entry; `None` if it is not pending.
     ///
@@ -277,7 +280,7 @@ impl<'g> Group<'g> {
         self.head.removed = self.head.removed.saturating_add(u32::try_from(count).unwrap_or(u32::MAX));
     }
 
-    /// Visits the pending entries of an inclusive range, until `each` breaks off.
+    /// Visits the pending entries in an inclusive range until `each` breaks.
     ///
     /// # Errors
     /// The store fails.
@@ -320,7 +323,7 @@ impl<'g> Group<'g> {
         Ok(last.transpose()?.map(|(_, id)| id))
     }
 
-    /// Visits the ids from `from` on that are pending for a consumer, until `each` breaks off.
+    /// Visits a consumer's pending ids, starting at `from`, until `each` breaks.
     ///
     /// # Errors
     /// The store fails.

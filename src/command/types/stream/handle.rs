@@ -1,10 +1,11 @@
 //! [`Stream`]: the entries at a key. Commands see ids and fields, never bytes.
 //!
-//! A command opens it, changes it, and saves it with [`Stream::store`]. Each entry is an element under the stream's id, in order. The
-//! record has the first id, so that reading a stream which is trimmed often passes no tombstones.
+//! A command opens the stream, modifies it and saves it with [`Stream::store`]. Each entry is an element under the
+//! stream's id, in id order. The record stores the first id, so that reads avoid the tombstones left by trimming.
 //!
-//! **Cost**, in reads and writes of the store: adding an entry takes 1 and 2. A range takes 1 read and a scan of its entries. On disk a trim scans
-//! the removed or the remaining entries, whichever are fewer, and takes one write if it removes more than [`SINGLES_MAX`] entries.
+//! **Store operations:** adding an entry takes 1 read and 2 writes. A range takes 1 read and a scan. On disk, a trim
+//! scans either the removed or the remaining entries, whichever are fewer, and uses a single write if it removes more
+//! than [`SINGLES_MAX`] entries.
 
 use super::format::{Group, Keys, Names, Payload, behind, decode_entry, encode_entry, parse_entry};
 use super::id::Id;
@@ -38,7 +39,7 @@ impl Stays {
     }
 }
 
-/// The stream at a key; see the module.
+/// A handle to the stream at a key. Changes must be saved with `store`.
 pub(super) struct Stream<'k> {
     pub(super) key: &'k [u8],
     expiry: Option<u64>,
@@ -93,9 +94,10 @@ impl<'k> Stream<'k> {
         ctx.put_record(self.key, header, &[&self.head.encode(), &self.names.0])
     }
 
-    // --- reading ------------------------------------------------------------------------------------------------------
+    // ---
+    // reading ------------------------------------------------------------------------------------------------------
 
-    /// Visits the entries from `from` to `to`, both inclusive, or in reverse, until `each` breaks off.
+    /// Visits the entries between `from` and `to` inclusive, in either direction, until `each` breaks.
     ///
     /// # Errors
     /// The store fails.
@@ -145,7 +147,8 @@ impl<'k> Stream<'k> {
         Ok(stored.map(|value| self.names.restore(&value, &mut Vec::new()).map_or(value, Value::from)))
     }
 
-    // --- changing -----------------------------------------------------------------------------------------------------
+    // ---
+    // changing -----------------------------------------------------------------------------------------------------
 
     /// Appends an entry; `fields` are names and values in turn.
     pub(super) fn add(&mut self, ctx: &mut Ctx<'_>, id: Id, fields: &[&[u8]]) {
@@ -227,7 +230,8 @@ impl<'k> Stream<'k> {
         Ok(self.cut(ctx, stays)?.count)
     }
 
-    /// Finds the first entry that stays. On disk it searches from the front, and after some entries from both ends at once.
+    /// Finds the first entry that stays. On disk it searches from the front, and after some entries from both ends at
+    /// once.
     fn cut(&self, ctx: &Ctx<'_>, stays: Stays) -> Result<Cut, Failure> {
         if self.len == 0 || stays.includes(0, self.head.first) {
             return Ok(Cut { count: 0, first: Some(self.head.first), singles: None });
@@ -274,7 +278,8 @@ impl<'k> Stream<'k> {
         Ok(Cut { count: self.len, first: None, singles: Some(singles) })
     }
 
-    // --- counting -----------------------------------------------------------------------------------------------------
+    // ---
+    // counting -----------------------------------------------------------------------------------------------------
 
     /// Returns whether a client may have deleted an entry at or after `id`.
     pub(super) fn has_holes_from(&self, id: Id) -> bool {

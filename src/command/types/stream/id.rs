@@ -1,4 +1,4 @@
-//! [`Id`]: the id of an entry in a stream: a time in milliseconds and a sequence number. Also parses the forms that clients write.
+//! [`Id`]: a stream entry id, made of a millisecond timestamp and a sequence number, and parsers for its textual forms.
 
 use crate::command::Failure;
 use crate::command::model::number::parse_cursor;
@@ -10,7 +10,7 @@ use std::io::Write;
 const TEXT_BYTES_MAX: usize = 127;
 const INVALID: Failure = Failure::Text("ERR Invalid stream ID specified as stream command argument");
 
-/// The id of an entry. The order of ids is that of the entries.
+/// A stream entry id. Entries are ordered by id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Id {
     /// Milliseconds since 1970, or any number that the client chose.

@@ -1,7 +1,7 @@
-//! Ignores the idempotent producers of Redis 8 in the commands of a master or a log, and refuses them from clients.
+//! Redis 8 idempotent producer options: ignored in commands from a master or log, and rejected from clients.
 //!
-//! Redis remembers the latest requests of each producer, and adds no entry for a repeated one. The entries arrive here in any case; only
-//! that memory is lost. A client would rely on it, so it gets an error.
+//! Redis deduplicates entries by remembering each producer's recent requests. Replication delivers the entries
+//! regardless, and only the deduplication state is lost. A client would rely on that state, so it gets an error.
 
 use crate::command::db::Ctx;
 use crate::command::registry::{DENYOOM, FAST, Keys, STREAM, SYSCMD, WRITE};
@@ -23,7 +23,8 @@ fn ignored(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// Parses `IDMP producer id` or `IDMPAUTO producer` of `XADD`. Returns the remaining arguments, or `None` for another word.
+/// Parses `IDMP producer id` or `IDMPAUTO producer` of `XADD`. Returns the remaining arguments, or `None` for another
+/// word.
 ///
 /// # Errors
 /// A client has sent the option.

@@ -1,13 +1,13 @@
-//! The command log of a consumer group. It has the effects of commands that depend on the clock or block.
+//! Logs consumer group commands by their effects, because the commands themselves depend on the clock or block.
 //!
 //! | effect | in the log |
 //! |---|---|
 //! | a consumer is created | `XGROUP CREATECONSUMER` |
-//! | entries are delivered or claimed | `XCLAIM` with `TIME`, `RETRYCOUNT`, `FORCE`; one for consecutive entries with the same values |
+//! | entries are delivered or claimed | `XCLAIM` with `TIME`, `RETRYCOUNT`, `FORCE`; one per run of equal values |
 //! | deleted entries are no longer pending | `XACK` |
 //! | the group moves to another id | `XGROUP SETID` with `ENTRIESREAD` |
 //!
-//! `XNACK` is logged as it arrived.
+//! `XNACK` is logged verbatim.
 
 use super::format::{Consumer, Group, Pending};
 use super::id::Id;

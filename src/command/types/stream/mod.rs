@@ -1,5 +1,5 @@
-//! The stream commands. A stream is a log of entries, each with fields, ordered by their ids. The consumers of a group share the new
-//! entries, and the group records the entries that each consumer has not acknowledged.
+//! The stream commands. A stream is a log of entries, each with fields, ordered by their ids. The consumers of a group
+//! share the new entries, and the group records the entries that each consumer has not acknowledged.
 //!
 //! | module | content |
 //! |---|---|
@@ -9,16 +9,17 @@
 //! | `entries`, `trim` | commands on entries; trimming options |
 //! | `read` | commands that read new entries, alone and in a group, and may block |
 //! | `groups`, `pending`, `claim` | commands on groups and pending entries |
-//! | `references` | removes entries with regard to the groups that refer to them |
+//! | `references` | entry deletion that takes consumer group references into account |
 //! | `idempotent` | ignores the idempotent producers of Redis 8 |
 //! | `info` | information about a stream |
-//! | `logged` | the command log of a group |
+//! | `logged` | logs consumer group changes |
 //! | `transfer` | streams in dumps and files |
 //! | `check` | checks the stored invariants |
 //!
 //! A command opens the stream, and the group if it needs one. It validates, changes them, and saves them.
 //!
-//! Source: `t_stream.c` of Redis 7.4, for the order of checks and the error texts; the replies of Redis 8.8 for later commands.
+//! Source: `t_stream.c` of Redis 7.4, for the order of checks and the error texts; the replies of Redis 8.8 for later
+//! commands.
 
 mod check;
 mod claim;

@@ -1,7 +1,7 @@
-//! The nodes that Redis would divide a stream into. An approximate trim removes only whole ones.
+//! Emulates Redis' stream nodes, because approximate trimming removes only whole nodes.
 //!
-//! A node ends after `stream-node-max-entries` entries, or before its listpack reaches `stream-node-max-bytes`. Here each entry is stored
-//! separately, so only the first node is measured, and the later ones count as equally long.
+//! A node ends after `stream-node-max-entries` entries, or before its listpack reaches `stream-node-max-bytes`. Entries
+//! are stored individually here, so only the first node is measured and the rest are assumed to have the same length.
 //!
 //! Source: the layout described at `streamAppendItem` in `t_stream.c` of Redis 7.4.
 
@@ -18,10 +18,11 @@ const NODE_BYTES: u64 = 15;
 /// The bytes of an entry without id and fields, and the usual ones of an id.
 const ENTRY_BYTES: u64 = 4;
 const ID_BYTES: u64 = 5;
-/// `XADD` measures the first node after so many entries at the latest, since older entries may be larger than new ones.
+/// `XADD` measures the first node at least once per this many entries, because older entries may be larger than new
+/// ones.
 const MEASURED_EVERY: u64 = 32;
 
-/// Returns the most entries of a node.
+/// Returns the maximum number of entries per node.
 pub(super) fn entries_max(ctx: &Ctx<'_>) -> u64 {
     Some(ctx.limit(Limit::StreamNode)).filter(|entries| *entries > 0).unwrap_or(u64::MAX)
 }
@@ -34,7 +35,7 @@ fn packed_bytes<'i>(items: impl Iterator<Item = &'i [u8]>) -> u64 {
     items.map(|item| u64::from(entry_bytes(item))).sum()
 }
 
-/// Returns whether the first `count` entries may fill a node, to judge by the `fields` of a new one. It reads nothing.
+/// Estimates from a new entry's `fields` whether the first `count` entries may fill a node, without reading the store.
 pub(super) fn may_fill(ctx: &Ctx<'_>, count: u64, fields: &[&[u8]]) -> bool {
     let [names, values] = [0, 1].map(|first| packed_bytes(fields[first..].iter().copied().step_by(2)));
     let text: u64 = fields.iter().map(|item| item.len() as u64).sum();

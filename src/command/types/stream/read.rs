@@ -1,9 +1,10 @@
-//! Commands that read the entries after an id, and block if there are none: XREAD, and XREADGROUP for the consumers of a group.
+//! Commands that read the entries after an id, and block if there are none: XREAD, and XREADGROUP for the consumers of
+//! a group.
 //!
-//! A blocked client keeps the ids from its request: `$` means the end of the stream at that time. Changes to a consumer are kept even if
-//! the client blocks. If its group or key is deleted, the client gets an error.
+//! A blocked client keeps the ids from its request: `$` means the end of the stream at that time. Changes to a consumer
+//! are kept even if the client blocks. If its group or key is deleted, the client gets an error.
 //!
-//! With `CLAIM` a consumer first gets the entries that have been pending for long, the oldest first. That reads all pending entries.
+//! With `CLAIM`, a consumer first receives idle pending entries, oldest first. This scans all pending entries.
 //!
 //! Source: `t_stream.c` of Redis 7.4, for the order of checks and the error texts.
 
@@ -351,7 +352,8 @@ impl GroupReader<'_> {
         Ok(claimed > 0 || !ids.is_empty())
     }
 
-    /// Gives the consumer up to `count` entries that have been pending for `min_idle` milliseconds, and replies with each. Returns their number.
+    /// Gives the consumer up to `count` entries that have been pending for `min_idle` milliseconds, and replies with
+    /// each. Returns their number.
     fn claim_idle(&mut self, ctx: &mut Ctx<'_>, min_idle: u64, count: u64, out: &mut Encoder) -> Result<u64, Failure> {
         let now_ms = ctx.now_ms;
         let mut idle = Vec::new();

@@ -1,6 +1,8 @@
-//! Removes entries with regard to the groups that refer to them: `XDELEX`, `XACKDEL`, and the same options of trims.
+//! Entry deletion that takes consumer group references into account: `XDELEX`, `XACKDEL` and the equivalent trim
+//! options.
 //!
-//! A group refers to an entry that is pending there, or that it has not read yet. The effect is logged as `XDEL`, and `XACK` for each group.
+//! A group references the entries that are pending in it or that it has not read yet. The effect is logged as `XDEL`,
+//! plus an `XACK` per group.
 
 use super::group::{Group, walk_groups};
 use super::handle::Stream;
@@ -25,7 +27,7 @@ pub(super) const COMMANDS: &[Command] = &[
             "Deletes stream entries by ID, with a policy for pending ones.").key_flags(&["RW delete"]),
 ];
 
-// The replies for an id, with the numbers of Redis.
+// Per-id reply codes, as in Redis.
 const NOT_FOUND: i64 = -1;
 const REMOVED: i64 = 1;
 const STILL_REFERRED_TO: i64 = 2;

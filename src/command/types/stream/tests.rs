@@ -1,4 +1,5 @@
-//! Tests streams and groups against a model, exports and imports whole streams, and counts the store accesses of commands.
+//! Tests streams and groups against a model, exports and imports whole streams, and counts the store accesses of
+//! commands.
 
 use super::transfer::{Parts, export};
 use crate::base::test_scale::scaled;

@@ -1,8 +1,10 @@
 //! The trimming options of `XADD` and `XTRIM`.
 //!
-//! With `~`, a server removes only whole [`nodes`]. So clients see the same lengths as with Redis, and most calls remove nothing.
+//! With `~`, only whole [`nodes`] are removed, so clients see the same lengths as with Redis and most calls remove
+//! nothing.
 //!
-//! The nodes of another server begin at other entries. So the log has only exact trims, without the options that Redis 7.4 lacks.
+//! Node boundaries differ between servers, so trims are always logged as exact trims, using only options that Redis 7.4
+//! supports.
 
 use super::handle::{Stays, Stream};
 use super::id::Id;
@@ -12,7 +14,7 @@ use crate::command::model::number::unsigned;
 use crate::command::{Ctx, Failure, Outcome};
 use std::ops::ControlFlow;
 
-/// The most nodes that an approximate trim removes without `LIMIT`, and the most entries.
+/// Maximum nodes and entries that an approximate trim removes without `LIMIT`.
 const NODES_MAX: u64 = 100;
 const LIMIT_MAX: u64 = 1_000_000;
 
@@ -109,7 +111,8 @@ impl Trim {
         if self.keep.is_none() && must {
             return Err(Failure::Text("ERR syntax error, XTRIM must be called with a trimming strategy"));
         }
-        // A master replaces `~` by `=` and the length that its trim has left. It passes `LIMIT` on, which has no effect then.
+        // A master replaces `~` by `=` and the length that its trim has left. It passes `LIMIT` on, which has no effect
+        // then.
         if limits && !self.approximate && !ctx.is_replayed() {
             return Err(Failure::Text("ERR syntax error, LIMIT cannot be used without the special ~ option"));
         }
@@ -121,8 +124,8 @@ impl Trim {
         !self.approximate && self.limit.is_none() && self.references.is_none()
     }
 
-    /// Trims the stream, and logs the removals if `logs_effect`. `added` has the fields of a new entry. Returns the number of
-    /// removed entries.
+    /// Trims the stream, and logs the removals if `logs_effect`. `added` has the fields of a new entry. Returns the
+    /// number of removed entries.
     ///
     /// # Errors
     /// The store fails.
@@ -159,7 +162,7 @@ impl Trim {
         Ok(front + stream.delete(ctx, &later)?)
     }
 
-    /// Returns the most entries that may be removed.
+    /// Returns the maximum number of entries to remove.
     fn removed_max(&self, ctx: &Ctx<'_>) -> u64 {
         let node = nodes::entries_max(ctx);
         let default = if node == u64::MAX { 10_000 } else { node.saturating_mul(NODES_MAX).min(LIMIT_MAX) };

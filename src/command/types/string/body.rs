@@ -1,9 +1,9 @@
-//! [`Body`]: access to parts of the string at a key.
+//! [`Body`]: partial reads and writes of the string at a key.
 //!
-//! A short string is read whole from its record. For a long one, commands read and write only the pieces that they need.
-//! [`save`](Body::save) completes the changes, and a command validates before it changes anything.
+//! A short string is read whole from its record, while a long one is accessed only in the chunks needed. A command
+//! validates its arguments first, and calls [`save`](Body::save) after its changes.
 //!
-//! **Invariant:** a string is split into pieces before it grows beyond its record. **Checked by**
+//! **Invariant:** a string is split into chunks before it outgrows its record. **Checked by**
 //! `commands_on_long_strings_cost_what_they_tell_or_change` and `strings_agree_with_a_vector`.
 
 use super::format::WHOLE_BYTES_MAX;
@@ -13,7 +13,7 @@ use crate::command::model::format::{Encoding, Header};
 use crate::command::{Failure, Outcome};
 use std::ops::ControlFlow;
 
-/// A string that can be read and changed in part; see the module.
+/// A handle for partial reads and writes of a string. Changes must be saved with `save`.
 pub(in crate::command) struct Body<'k> {
     key: &'k [u8],
     /// The header of the key; `None` if there is no such key.
@@ -43,7 +43,7 @@ impl<'k> Body<'k> {
     /// Opens the string of a key, or an empty one if there is no such key.
     ///
     /// # Errors
-    /// As [`open`](Self::open).
+    /// Same as [`open`](Self::open).
     pub(in crate::command) fn open_or_new(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Body<'k>, Failure> {
         Ok(Body::open(ctx, key)?.unwrap_or(Body { key, stored: None, form: Form::Whole(Vec::new()) }))
     }
@@ -66,7 +66,7 @@ impl<'k> Body<'k> {
         }
     }
 
-    /// Visits the existing bytes from `from` to below `to`, part by part, until `each` breaks off.
+    /// Visits the existing bytes in `from..to`, chunk by chunk, until `each` breaks.
     ///
     /// # Errors
     /// The store fails.
@@ -118,7 +118,8 @@ impl<'k> Body<'k> {
         Ok(())
     }
 
-    /// Writes bytes at a position, which may lie beyond the end. The caller must [`save`](Self::save), since the form may change.
+    /// Writes bytes at a position, which may lie beyond the end. The caller must [`save`](Self::save), since the form
+    /// may change.
     ///
     /// # Errors
     /// The store fails.

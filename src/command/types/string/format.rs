@@ -1,27 +1,29 @@
-//! Format of long strings in the store: pieces of 4 KiB under the id in the record.
+//! Storage format of long strings: 4 KiB chunks, called *pieces* in the code, under the id in the record.
 //!
-//! Strings of up to 16 KiB lie whole in their records. The record of a longer one has [id and length](Header::split), so
-//! scans over keys pass it as fast as any other; zone 2 of [`command::format`](crate::command::model::format) has the bytes:
+//! Strings of up to 16 KiB are stored inline. A longer string's record holds only its [id and length](Header::split),
+//! so it does not slow down key scans. The bytes are in zone 2 of [`command::format`](crate::command::model::format):
 //!
 //! | part | rest of the key | value |
 //! |---|---|---|
-//! | 1 | number u32, big-endian | up to 4 KiB: the bytes of the string from number * 4,096 on |
+//! | 1 | number u32, big-endian | up to 4 KiB of the string, starting at offset number * 4,096 |
 //!
-//! **Missing bytes are zeros**, both at the end of a piece and as whole pieces. So a write far beyond the end of a string stores only the
-//! written bytes. **Validity:** no piece is empty, or goes on behind the end of the string.
+//! **Missing bytes read as zeros**, whether at the end of a chunk or as whole chunks, so a write far past the end of a
+//! string stores only the bytes written. **Validity:** no chunk is empty or extends past the end of the string.
 //!
-//! **Wide pieces.** A string of up to 512 KiB that is set whole has pieces of 32 KiB, with every eighth number. Its record has the payload
-//! `08`, and its store the feature `wide-pieces`. The first change of a part divides them all, so that later ones write 4 KiB.
+//! **Wide chunks.** A string of up to 512 KiB that is written whole uses 32 KiB chunks, numbered in steps of eight. Its
+//! record payload is `08`, and it requires the `wide-pieces` feature. The first partial update splits them all, so that
+//! later updates write 4 KiB.
 //!
-//! A string above 1 KiB also moves into one wide piece when it is renamed, or when its expiry changes again, with the feature
-//! `edited-collections`. Further such changes then write only the record.
+//! With the `edited-collections` feature, a string larger than 1 KiB also moves into one wide chunk when it is renamed
+//! or its expiry changes again. Subsequent changes of that kind write only the record.
 //!
-//! **Why not in one piece:** on disk that saves a quarter of a `SET` of 100 KB and half of a `GET` that misses the cache, and in memory
-//! nothing. But `SCAN` would read each value, and `EXPIRE` would write it again.
+//! **Why not always inline?** On disk, that would save a quarter of the cost of a 100 KB `SET` and half that of an
+//! uncached `GET`; in memory, nothing. But `SCAN` would read every value, and `EXPIRE` would rewrite it.
 //!
-//! Release 0.1.0 stored strings of any length whole. They can still be read, and the next write splits them into pieces.
+//! Release 0.1.0 stored strings of any length inline. They remain readable, and are split on the next write.
 //!
-//! Example: `SET` of 40,000 bytes makes the wide pieces 0 and 8. After `SETBIT` there are pieces 0 to 9, the last one of 3,136 bytes.
+//! Example: a `SET` of 40,000 bytes creates wide chunks 0 and 8. After a `SETBIT` there are chunks 0 to 9, the last
+//! holding 3,136 bytes.
 
 use crate::command::model::format::ELEMENT_PREFIX_BYTES;
 #[cfg(doc)]
@@ -29,11 +31,11 @@ use crate::command::model::format::Header;
 
 const PIECES: u8 = 1;
 
-/// The longest string that lies whole in its record.
+/// Maximum length of a string stored inline in its record.
 pub const WHOLE_BYTES_MAX: usize = 16 << 10;
-/// Longest piece, unless it is wide.
+/// Maximum size of a regular (not wide) chunk.
 pub const PIECE_BYTES: usize = 4 << 10;
-/// The numbers that a wide piece covers, and the longest string in such pieces.
+/// How many chunk numbers a wide chunk spans, and the longest string stored in wide chunks.
 pub(super) const WIDE: u8 = 8;
 pub(super) const WIDE_STRING_BYTES_MAX: usize = 512 << 10;
 
@@ -46,13 +48,13 @@ pub(super) fn parse_width(payload: &[u8]) -> Option<u8> {
     }
 }
 
-/// Appends the number of a piece to the prefix of its store key.
+/// Appends a chunk number to a store key prefix.
 pub fn put_number(raw: &mut Vec<u8>, number: u32) {
     raw.push(PIECES);
     raw.extend_from_slice(&number.to_be_bytes());
 }
 
-/// Reads the number of a piece from its store key.
+/// Parses the chunk number from a store key.
 pub fn parse_number(raw: &[u8]) -> Option<u32> {
     let (&PIECES, number) = raw.get(ELEMENT_PREFIX_BYTES..)?.split_first()? else { return None };
     Some(u32::from_be_bytes(number.try_into().ok()?))

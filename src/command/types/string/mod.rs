@@ -8,12 +8,12 @@
 //! | `number` | strings that are numbers |
 //! | `bounded` | `INCREX`: a number with bounds and an expiry |
 //! | `body` | access to parts of a string |
-//! | `pieces` | long strings, stored in pieces |
+//! | `pieces` | long strings, stored in chunks |
 //! | `transfer` | strings in dumps and files |
 //! | [`format`](mod@format) | the format |
 //!
-//! The dispatcher calls the function of a command with a checked number of arguments. The function reads and validates everything before it
-//! changes anything.
+//! The dispatcher checks the arity before calling a handler. Handlers read and validate everything before making any
+//! change.
 //!
 //! Source: `t_string.c` of Redis 7.0, for the order of checks and the error texts.
 

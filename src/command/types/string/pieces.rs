@@ -1,4 +1,4 @@
-//! [`Pieces`]: a long string. Commands read and write only the pieces that they need.
+//! [`Pieces`]: a long string stored in chunks, of which commands access only those that they need.
 //!
 //! [`put`] writes every string that is too long for its record. [`Ctx::put`] calls it for all commands.
 
@@ -62,7 +62,8 @@ impl<'o> Text<'o> {
         }
     }
 
-    /// Returns the bytes of a short string, which may be a number. A long one is never a number, and gives an empty slice.
+    /// Returns the bytes of a short string, which may be a number. A long one is never a number, and gives an empty
+    /// slice.
     #[inline]
     pub(super) fn digits(self) -> &'o [u8] {
         match self {
@@ -72,7 +73,7 @@ impl<'o> Text<'o> {
     }
 }
 
-/// A string in pieces; see the module.
+/// A long string stored in sparse chunks.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::command) struct Pieces {
     id: u64,
@@ -122,7 +123,7 @@ impl Pieces {
         raw
     }
 
-    /// Replies with the bytes from `from` to below `to`, which must exist.
+    /// Replies with the bytes in `from..to`, which must exist.
     pub(super) fn reply(&self, ctx: &Ctx<'_>, from: u64, to: u64, out: &mut Encoder) -> Outcome {
         out.bulk_in_parts((to - from) as usize, |out| self.read(ctx, from, to, &mut |bytes| out.raw(bytes)))
     }
@@ -134,7 +135,7 @@ impl Pieces {
         Ok(bytes)
     }
 
-    /// Visits the bytes from `from` to below `to`, part by part.
+    /// Visits the bytes in `from..to`, chunk by chunk.
     fn read(&self, ctx: &Ctx<'_>, from: u64, to: u64, each: &mut dyn FnMut(&[u8])) -> Outcome {
         self.visit(ctx, from, to, &mut |part| {
             each(part);
@@ -142,7 +143,7 @@ impl Pieces {
         })
     }
 
-    /// Visits the bytes from `from` to below `to`, part by part, until `each` breaks off. The bytes must exist.
+    /// Visits the bytes in `from..to`, which must exist, chunk by chunk until `each` breaks.
     ///
     /// # Errors
     /// The store fails.
@@ -232,7 +233,7 @@ impl Pieces {
         Ok(())
     }
 
-    /// Deletes the pieces from number `from` to below `to`.
+    /// Deletes the chunks numbered `from..to`.
     fn delete(&self, ctx: &mut Ctx<'_>, from: u32, to: u32) {
         if u64::from(to.saturating_sub(from)) > ctx.internal_limit("cmd.pieces_deleted", SINGLE_DELETES_MAX) {
             let (low, high) = (self.key(ctx, from), self.key(ctx, to));
@@ -246,7 +247,7 @@ impl Pieces {
     }
 }
 
-/// Visits zeros for the bytes from `at` to below `to`.
+/// Visits zeros for the bytes in `at..to`.
 fn zeros(at: u64, to: u64, each: OnPart<'_>) -> ControlFlow<()> {
     let mut left = to.saturating_sub(at) as usize;
     while left > 0 {
@@ -282,8 +283,8 @@ fn put(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]]) -> Outcom
     if len > WHOLE_BYTES_MAX { put_pieces(ctx, key, header, parts, len) } else { ctx.put_record(key, header, parts) }
 }
 
-/// Moves a string whose expiry or name changes into one wide piece. A string that commands change in place stays whole: they would read a
-/// piece for each of their accesses. So does a number, since commands expect it in the record.
+/// Moves a string into one wide chunk when its expiry or name changes. Strings that are modified in place stay inline,
+/// because every access would need an extra read. So do numbers, which commands expect in the record.
 fn put_apart(ctx: &mut Ctx<'_>, key: &[u8], header: Header, bytes: Vec<u8>) -> Outcome {
     let is_opaque = header.kind == Kind::String
         && header.encoding != Encoding::Raw
@@ -321,7 +322,7 @@ pub(in crate::command) const UPKEEP: Upkeep = Upkeep {
         delete_pieces(ctx, id, len);
         Ok(())
     },
-    // Short strings expire in masses, and each deleted range costs later reads a little.
+    // Short strings expire in bulk, and every range tombstone slows later reads a little.
     delete_expired: |ctx, id, len| {
         if len <= WHOLE_BYTES_MAX as u64 { delete_pieces(ctx, id, len) } else { ctx.delete_collection(id) }
     },

@@ -1,4 +1,4 @@
-//! Tests strings of all lengths against a vector, and the cost of commands on long strings and beside them.
+//! Tests strings of all lengths against a byte vector, and the cost of commands on long strings and neighboring keys.
 
 use super::format::{PIECE_BYTES, WHOLE_BYTES_MAX};
 use crate::base::test_scale::scaled;

@@ -1,6 +1,7 @@
 //! Blocking commands on the ends of sorted sets: BZPOPMIN, BZPOPMAX, BZMPOP.
 //!
-//! As for lists, a command returns [`Failure::Empty`] if there is nothing, and a change that fills a set serves the blocked clients.
+//! As for lists, a command returns [`Failure::Empty`] if there is nothing, and a change that fills a set serves the
+//! blocked clients.
 
 use super::remove::{log_pop, pop, pop_many};
 use crate::command::db::{EmptyReply, WaitingLine};

@@ -1,6 +1,6 @@
 //! Parses scores and the bounds of ranges: `1.5`, `(1.5`, `-inf`; `[a`, `(a`, `-`, `+`.
 //!
-//! Scores are parsed as strictly as in Redis, and bounds as leniently.
+//! Parsing matches Redis, which is strict for scores and lenient for bounds.
 
 use super::format::{self, FIRST, LAST, from_score, past_score};
 use super::handle::Zset;
@@ -116,9 +116,9 @@ pub(super) enum Bounds<'a> {
 
 /// The position of a range in the set.
 pub(super) enum Part {
-    /// From a sort key to below another.
+    /// A half-open range of sort keys.
     SortKeys(Vec<u8>, Vec<u8>),
-    /// From a rank to below another.
+    /// A half-open range of ranks.
     Ranks(u64, u64),
 }
 
@@ -207,8 +207,8 @@ impl Name<'_> {
     }
 }
 
-/// Finds a range of members in a set whose scores differ. The result is exact if the scores rise with the members. Otherwise it is the
-/// result of the same search as in Redis.
+/// Finds a range of members in a set whose scores differ. The result is exact if the scores rise with the members.
+/// Otherwise it is the result of the same search as in Redis.
 fn rising(zset: &mut Zset<'_, '_>, min: Name<'_>, max: Name<'_>) -> Result<Part, Failure> {
     let mut begins = false;
     let mut ends = false;

@@ -1,8 +1,8 @@
-//! Commands on several sets: `ZUNION`, `ZINTER`, `ZDIFF`, whose results are returned, stored or counted. Plain sets are allowed, with a
-//! score of 1 for each member.
+//! Commands on several sets: `ZUNION`, `ZINTER`, `ZDIFF`, whose results are returned, stored or counted. Plain sets are
+//! allowed, with a score of 1 for each member.
 //!
-//! The inputs are processed in sequence. A union collects all entries. The other two start with the entries of one set, the smallest or the
-//! first, and look them up in the others.
+//! The inputs are processed in sequence. A union collects all entries. The other two start with the entries of one set,
+//! the smallest or the first, and look them up in the others.
 //!
 //! Source: `zunionInterDiffGenericCommand` of Redis 7, for options, error texts and the handling of infinities.
 
@@ -133,7 +133,8 @@ impl<'a> Input<'a> {
         Ok(found)
     }
 
-    /// Keeps the entries for which `decide` returns a score. It gets the weighted score of the member in this set, if it has one.
+    /// Keeps the entries for which `decide` returns a score. It gets the weighted score of the member in this set, if
+    /// it has one.
     fn filter(
         &self,
         ctx: &mut Ctx<'_>,

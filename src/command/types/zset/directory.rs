@@ -1,16 +1,18 @@
-//! [`Directory`]: the fences of a split set, in memory. It finds the page for a rank or a sort key without reading the store.
+//! [`Directory`]: an in-memory index of a split set's fences, which maps a rank or sort key to its page without reading
+//! the store.
 //!
-//! It has two levels: groups of up to [`GROUP_MAX`] fences, each with the sum of its live entries. A lookup by sort key is a binary search in
-//! both levels. A lookup by rank adds up groups, and then the fences of one group.
+//! It has two levels: fences are arranged in groups of up to [`GROUP_MAX`], and each group stores its total live entry
+//! count. A lookup by sort key binary-searches both levels. A lookup by rank sums the groups, and then the fences
+//! within one group.
 //!
-//! **Invariants:** the ends ascend; there is always a last page, whose end is [`LAST`]; the sums match the fences; no group is empty.
-//! **Tripped by** `cmd_directory_outlives_undo`. **Checked by** `sorted_sets_match_a_model`.
+//! **Invariants:** the ends ascend; there is always a last page, whose end is [`LAST`]; the sums match the fences; no
+//! group is empty. **Tripped by** `cmd_directory_outlives_undo`. **Checked by** `sorted_sets_match_a_model`.
 
 use super::format::{FIRST, LAST, Page};
 use super::open::{OpenPage, PageEntry};
 use crate::command::db::Companion;
 
-/// The most fences of a group. A larger one is split.
+/// Maximum fences per group. Larger groups are split.
 const GROUP_MAX: usize = if cfg!(test) { 4 } else { 256 };
 /// The memory of a fence, except for its end.
 const FENCE_BYTES: usize = 48;
@@ -34,7 +36,7 @@ pub(super) struct At {
     fence: usize,
 }
 
-/// The fences of a set; see the module.
+/// A two-level in-memory index of a set's fences.
 #[derive(Debug)]
 pub(in crate::command) struct Directory {
     groups: Vec<Group>,
@@ -50,7 +52,8 @@ impl Companion for Directory {
 }
 
 impl Directory {
-    /// Creates a directory from fences in ascending order; `None` if they are out of order, or the last page is missing.
+    /// Creates a directory from fences in ascending order; `None` if they are out of order, or the last page is
+    /// missing.
     pub(super) fn new(fences: impl IntoIterator<Item = (Vec<u8>, Page)>) -> Option<Directory> {
         let mut directory = Directory { groups: Vec::new(), bytes: 0, open: [None, None] };
         let mut before: Option<Vec<u8>> = None;

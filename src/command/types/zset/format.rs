@@ -1,23 +1,24 @@
-//! Format of a sorted set in its record and in the store.
+//! Storage format of a sorted set.
 //!
-//! **Packed** sets lie in the record, in ascending order of score and member. Each pair has two items (`packed`): the member, and the score
-//! as 8 bytes of a little-endian f64. `packed` has two further forms of these items.
+//! **Packed** sets are stored inline, ordered by score and then member. Each pair is two `packed` items: the member,
+//! and the score as an 8-byte little-endian f64. `packed` defines two more encodings for these items.
 //!
-//! **Split** sets have the number of the next new page (u32, little-endian) as the payload of the record, and these elements in the store:
+//! **Split** sets store the next page number (u32, little-endian) as the record payload, and have these elements:
 //!
 //! | part | rest of the key | value |
 //! |---|---|---|
-//! | 1 members | hash u32, member | score f64; a long member whole |
-//! | 2 entries | page u32, sort key | empty; a long member whole |
+//! | 1 members | hash u32, member | score f64, then the full member if it is long |
+//! | 2 entries | page u32, sort key | empty, or the full member if it is long |
 //! | 3 fences | end | page, live, dead: u32 each |
 //!
-//! A **sort key** gives the position of an entry in the order: its score as 8 bytes that sort like the number, then the member. So sort
-//! keys and their bytes have the same order, and -0 is 0. A page holds the sort keys from the end of the previous page to below its own
-//! **end**, which is any string of bytes. The end of the last page is `LAST`, above every sort key. Integers in keys are big-endian, in
-//! values little-endian. `member` describes the keys of long members; those with the same beginning are ordered by their digests.
+//! An entry's **sort key** is an order-preserving 8-byte encoding of its score, with -0 normalized to 0, followed by
+//! the member, so sort keys compare bytewise. A page holds the sort keys from the previous page's end up to, but
+//! excluding, its own **end**, which is an arbitrary byte string. The last page ends at `LAST`, which is greater than
+//! every sort key. Integers are big-endian in keys and little-endian in values. See `member` for the encoding of long
+//! members, which are ordered by digest when they share a prefix.
 //!
-//! A **ranked** set has no payload and no fences, and page 0 in the keys of all its entries. Only storage in memory has such sets, so no
-//! file contains one.
+//! A **ranked** set has no payload or fences, and all its entries use page 0. Only the in-memory store uses this
+//! encoding, so it never appears in a file.
 //!
 //! Example: score 1 is the code `bff0000000000000`, -1 is `400fffffffffffff`.
 
@@ -26,7 +27,7 @@ use crate::command::Ctx;
 use crate::command::model::format::ELEMENT_PREFIX_BYTES;
 use crate::command::types::member;
 
-/// Names of the first release.
+/// Aliases kept for compatibility with the first release.
 #[doc(hidden)]
 pub use self::sort_key as place;
 
@@ -171,7 +172,7 @@ impl Keys {
     }
 }
 
-/// Returns the value of a member. -0 becomes 0, as in places.
+/// Encodes a member's value. -0 is normalized to 0, as in sort keys.
 pub fn member_value(score: f64, name: &[u8]) -> Vec<u8> {
     let mut value = Vec::with_capacity(8);
     put_u64(&mut value, (score + 0.0).to_bits());

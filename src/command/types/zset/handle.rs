@@ -1,10 +1,10 @@
 //! [`Zset`]: the sorted set at a key. It hides whether the set is packed, split into pages, or ranked by the store.
 //!
-//! An open set reads on demand, and applies changes at once. [`save`](Zset::save) writes the record, or removes the key if the set is
-//! empty. Dropping the set returns its directory to the cache for the next command.
+//! An open set reads on demand, and applies changes at once. [`save`](Zset::save) writes the record, or removes the key
+//! if the set is empty. Dropping the set returns its directory to the cache for the next command.
 //!
-//! **Invariants:** an empty set is never stored. -0 is stored as 0, so that equal scores have equal bytes. **Checked by**
-//! `sorted_sets_match_a_model` and `sim/src/check/server/laws.rs`.
+//! **Invariants:** an empty set is never stored. -0 is stored as 0, so that equal scores have equal bytes.
+//! **Checked by** `sorted_sets_match_a_model` and `sim/src/check/server/laws.rs`.
 
 use super::format;
 use super::long::is_in_run;
@@ -37,7 +37,7 @@ enum Body {
     Ranked(Ranked, u64),
 }
 
-/// An open sorted set; see the module.
+/// A handle to the sorted set at a key, in any encoding. Changes must be saved with `save`.
 pub(in crate::command) struct Zset<'a, 'c> {
     ctx: &'a mut Ctx<'c>,
     key: &'a [u8],
@@ -68,7 +68,7 @@ impl<'a, 'c> Zset<'a, 'c> {
     /// Opens the set at `key`, or an empty one.
     ///
     /// # Errors
-    /// As [`open`](Self::open).
+    /// Same as [`open`](Self::open).
     pub(in crate::command) fn open_or_new(ctx: &'a mut Ctx<'c>, key: &'a [u8]) -> Result<Zset<'a, 'c>, Failure> {
         match packed::open(ctx, key, Kind::Zset)? {
             Some((header, opened)) => Zset::read(ctx, key, header, opened),
@@ -110,7 +110,7 @@ impl<'a, 'c> Zset<'a, 'c> {
         }
     }
 
-    /// Prepares for so many changes of members that are mostly new.
+    /// Prepares for `count` updates to mostly new members.
     pub(super) fn expect_members(&mut self, count: usize) -> Outcome {
         if let Body::Packed(packed) = &mut self.body { packed.expect_members(count) } else { Ok(()) }
     }
@@ -147,7 +147,7 @@ impl<'a, 'c> Zset<'a, 'c> {
         })
     }
 
-    /// Visits the entries with scores from `from` to below `to`, in order, until `visit` breaks off.
+    /// Visits the entries with scores in `from..to`, in order, until `visit` breaks.
     ///
     /// # Errors
     /// The store fails.
@@ -156,7 +156,8 @@ impl<'a, 'c> Zset<'a, 'c> {
         self.visit(Span { low: &low, high: &high, ..Span::ALL }, visit)
     }
 
-    /// Visits `limit` entries from a rank on, until `visit` breaks off. The rank counts from the end at which the visit begins.
+    /// Visits up to `limit` entries starting at a rank, until `visit` breaks. Ranks count from the end at which
+    /// iteration starts.
     ///
     /// # Errors
     /// The store fails.
@@ -170,7 +171,8 @@ impl<'a, 'c> Zset<'a, 'c> {
         self.visit(Span::ranks(start, limit, backward), visit)
     }
 
-    /// Visits the entries of a span in the order of the store. There, long members with the same beginning are out of order.
+    /// Visits the entries of a span in the order of the store. There, long members with the same beginning are out of
+    /// order.
     pub(super) fn visit_stored(&mut self, span: Span<'_>, visit: &mut Visit<'_>) -> Outcome {
         if span.low >= span.high {
             return Ok(());
@@ -247,7 +249,8 @@ impl<'a, 'c> Zset<'a, 'c> {
         }
     }
 
-    /// Returns whether the set stays in its record with a member of this length. A packed set cannot order two long members.
+    /// Returns whether the set stays in its record with a member of this length. A packed set cannot order two long
+    /// members.
     fn fits(&self, bytes: usize, len: u64, member_bytes: usize) -> bool {
         let encoding = if member_bytes < member::KEPT_BYTES { self.header.encoding } else { Encoding::Raw };
         packed::fits(self.ctx, encoding, bytes, || len)
@@ -290,8 +293,9 @@ impl<'a, 'c> Zset<'a, 'c> {
         }
     }
 
-    /// Visits the members of a large set whose hash is `from` or greater, in the order of their hashes. A small set is visited whole.
-    /// `visit` receives hash and score of each, and returns whether to continue. Returns the next cursor of a scan for `count` members.
+    /// Visits the members of a large set whose hash is `from` or greater, in the order of their hashes. A small set is
+    /// visited whole. `visit` receives hash and score of each, and returns whether to continue. Returns the next cursor
+    /// of a scan for `count` members.
     pub(super) fn scan(&self, from: u32, count: i64, visit: &mut Scan<'_>) -> Result<u32, Failure> {
         match &self.body {
             Body::Packed(packed) => packed.walk(Span::ALL, &mut |score, name| visit(None, score, name)).map(|()| 0),

@@ -1,7 +1,9 @@
-//! Sorts long members. Store keys must be short, so long members with the same beginning are ordered by digest in the store.
+//! Sorts long members. Store keys must be short, so long members with the same beginning are ordered by digest in the
+//! store.
 //!
-//! All members with the same score and the same first 992 bytes are adjacent in the store. They form a *run*. A walk returns the members of
-//! a run in the order of all their bytes. It uses the order of the store until it reaches a run, which it then reads whole and sorts.
+//! Members with the same score and the same first 992 bytes are adjacent in the store, and form a *run*. To return them
+//! in true lexicographic order, iteration follows store order until it reaches a run, then reads the whole run and
+//! sorts it.
 
 use super::bounds::Part;
 use super::format::{LAST, from_score, sort_key};
@@ -22,7 +24,7 @@ fn run_of(score: f64, name: &[u8]) -> Vec<u8> {
 }
 
 impl Zset<'_, '_> {
-    /// Visits the entries of a span, until `visit` breaks off.
+    /// Visits the entries in a span until `visit` breaks.
     pub(super) fn visit(&mut self, mut span: Span<'_>, visit: &mut Visit<'_>) -> Outcome {
         loop {
             let mut told = 0;
@@ -46,7 +48,8 @@ impl Zset<'_, '_> {
         }
     }
 
-    /// Visits the part of a span that lies in the current run. Returns the number of entries, or `None` if `visit` broke off.
+    /// Visits the part of a span that lies in the current run. Returns the number of entries, or `None` if `visit`
+    /// broke off.
     fn visit_run(&mut self, span: Span<'_>, run: &[u8], visit: &mut Visit<'_>) -> Result<Option<u64>, Failure> {
         let entries = self.run(run)?;
         let start = self.count_before(run)?;

@@ -1,4 +1,4 @@
-//! The members of a split set, in the order of their hashes, each with its score. Both forms of such sets have them.
+//! A split set's member-to-score index, ordered by member hash. Both paged and ranked sets use it.
 
 use super::format::{self, Keys};
 use super::handle::Scan;

@@ -1,7 +1,7 @@
-//! [`OpenPage`]: a cached page. It speeds up repeated pops from an end of a set, as from a queue.
+//! [`OpenPage`]: a cached page, which speeds up repeated pops from one end of a set, as in a priority queue.
 //!
-//! It belongs to the [`Directory`](super::directory::Directory), and changes with the page. When the page is split, copied or merged, its
-//! cached entries are returned and dropped.
+//! It belongs to the [`Directory`](super::directory::Directory), and changes with the page. When the page is split,
+//! copied or merged, its cached entries are returned and dropped.
 
 use super::format;
 use super::handle::ScoredMember;
@@ -15,7 +15,7 @@ const ENTRY_BYTES: usize = 2 * size_of::<Vec<u8>>();
 /// A larger page is not cached. Only its number is kept, so that it is not read for this again.
 const BYTES_MAX: usize = 64 << 10;
 
-/// The entries of a page, in order; see the module.
+/// A page's cached entries, in sort order.
 #[derive(Debug)]
 pub(super) struct OpenPage {
     number: u32,

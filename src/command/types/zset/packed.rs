@@ -13,7 +13,7 @@ use std::ops::Range;
 /// Each member is followed by one item, its score.
 const SCORE_ITEMS: usize = 1;
 
-/// See the module.
+/// A small sorted set, stored as ordered member-score pairs.
 #[derive(Default)]
 pub(super) struct Packed {
     items: PackedItems,
@@ -56,7 +56,7 @@ impl Packed {
         Ok(Packed { len: items.len(SCORE_ITEMS)? as usize, items, scratch: Vec::new() })
     }
 
-    /// Packs entries that are in order, and need so many `bytes`.
+    /// Packs sorted entries whose encoded size is `bytes`.
     pub(super) fn of(entries: &[(f64, &[u8])], bytes: usize) -> Packed {
         let mut items = Vec::with_capacity(bytes + 16);
         for (score, name) in entries {
@@ -77,7 +77,7 @@ impl Packed {
         self.len
     }
 
-    /// Prepares for so many changes of members that are mostly new.
+    /// Prepares for `count` updates to mostly new members.
     pub(super) fn expect_members(&mut self, count: usize) -> Outcome {
         self.items.expect_searches(SCORE_ITEMS, count)
     }

@@ -1,23 +1,25 @@
-//! [`Pages`]: a large sorted set on disk. Its entries are in pages, and each page has a fence with the number of its entries.
+//! [`Pages`]: a large on-disk sorted set. Its entries are grouped into pages, each with a *fence* that stores the
+//! page's upper bound and entry count.
 //!
-//! For every query, the [`Directory`] finds the page, and one scan through that page finds the entries. The scan stops at the end of the
-//! page, so it never passes tombstones that a split has left.
+//! A query finds its page in the [`Directory`] and scans it. The scan stops at the page's end, so it never encounters
+//! tombstones left by a split.
 //!
-//! **Invariants:** a fence has the number of entries in its page. Each member has one entry, in the page of its sort key, and one element
-//! with its score. Only the last page may be empty. `check` verifies all of this. **Tripped by** `cmd_fence_count_lost` and
-//! `cmd_page_copied_short`.
+//! **Invariants:** a fence has the number of entries in its page. Each member has one entry, in the page of its sort
+//! key, and one element with its score. Only the last page may be empty. `check` verifies all of this. **Tripped by**
+//! `cmd_fence_count_lost` and `cmd_page_copied_short`.
 //!
-//! - When a page with [`LIVE_MAX`] entries gets another one, it is split: the upper half moves to a new page. If the new entry is at an
-//!   edge, it starts a new page instead, so that growing scores leave full pages.
-//! - When the removed entries of a page exceed the others by more than [`WORN`], the page is copied to a new one. So a scan passes at most
-//!   `LIVE_MAX + WORN` tombstones, even at the head of a queue.
-//! - When a page has few entries left, they move to the next page if that has space. So a shrinking set has few pages.
+//! - Inserting into a page with [`LIVE_MAX`] entries moves its upper half to a new page. An entry at either edge starts
+//!   a new page instead, so that increasing scores leave full pages.
+//! - When a page's deleted entries outnumber its live ones by more than [`WORN`], it is copied to a new page. A scan
+//!   therefore skips at most `LIVE_MAX + WORN` tombstones, even at the head of a queue.
+//! - A nearly empty page is merged into the next one if there is room, so the page count shrinks with the set.
 //! - A page is deleted as one range, whatever its content.
 //!
-//! **Every change writes its fence.** Counting pages on demand instead would save a quarter of a `ZADD` on disk. But released programs, and
-//! cluster nodes that run them, trust the stored counts.
+//! **Every change writes its fence.** Counting pages on demand would save a quarter of the cost of an on-disk `ZADD`,
+//! but existing releases, including cluster nodes that run them, rely on the stored counts.
 //!
-//! **Limits:** 2^32 pages in the life of a set, which allows about a hundred changes for each page. After that the set must be rewritten.
+//! **Limits:** a set can allocate 2^32 pages over its lifetime, at about a hundred changes per page. After that it must
+//! be rewritten.
 
 use super::directory::{At, Directory};
 use super::format::{self, FIRST, Keys, LAST, Page};
@@ -32,11 +34,11 @@ use crate::planted;
 use std::cmp::{max, min};
 use std::ops::ControlFlow;
 
-/// The most entries of a page. Tests use many small pages.
+/// Maximum entries per page. Tests use many small pages.
 pub(super) const LIVE_MAX: u32 = if cfg!(test) { 8 } else { 256 };
 /// Pages with fewer entries are never split, even if the limit is lower.
 const SPLIT_MIN: u64 = 4;
-/// The most removed entries of a page, beyond the number of remaining ones.
+/// How far a page's deleted entries may outnumber its live ones.
 pub(super) const WORN: u32 = if cfg!(test) { 4 } else { 128 };
 /// A page with at most this many entries is merged with the next one, if both together fill at most half a page.
 const SPARSE: u32 = LIVE_MAX / 8;
@@ -45,7 +47,7 @@ const FILLED: usize = LIVE_MAX as usize * 3 / 4;
 
 const USED_UP: Failure = Failure::Text("ERR the sorted set has changed too often; write it anew with ZRANGESTORE");
 
-/// A split set during a command; see the module.
+/// A command's handle to a paged, on-disk sorted set.
 #[derive(Debug)]
 pub(super) struct Pages {
     pub(super) id: u64,
@@ -131,7 +133,8 @@ impl Pages {
         Ok(Directory::new(fences).ok_or_else(|| damaged("a sorted set has no last page"))?)
     }
 
-    // --- reading ------------------------------------------------------------------------------------------------------
+    // ---
+    // reading ------------------------------------------------------------------------------------------------------
 
     /// Counts the entries before a sort key.
     pub(super) fn count_before(&mut self, ctx: &mut Ctx<'_>, sort_key: &[u8]) -> Result<u64, Failure> {
@@ -225,8 +228,8 @@ impl Pages {
 
     /// Returns up to `count` entries from one end, the outermost first.
     ///
-    /// If entries of the page were removed before, more pops are likely. Then all of its entries are read and cached, since opening a scan
-    /// costs more than reading a few entries.
+    /// If entries of the page were removed before, more pops are likely. Then all of its entries are read and cached,
+    /// since opening a scan costs more than reading a few entries.
     pub(super) fn outermost(
         &mut self,
         ctx: &mut Ctx<'_>,
@@ -258,7 +261,8 @@ impl Pages {
         Ok(found)
     }
 
-    // --- writing ------------------------------------------------------------------------------------------------------
+    // ---
+    // writing ------------------------------------------------------------------------------------------------------
 
     /// Adds an entry for a new member.
     pub(super) fn insert(&mut self, ctx: &mut Ctx<'_>, score: f64, name: &[u8]) -> Outcome {

@@ -1,7 +1,8 @@
-//! `ZRANDMEMBER`, which chooses members by random ranks with equal probability, and `ZSCAN`.
+//! `ZRANDMEMBER`, which picks members by uniformly random rank, and `ZSCAN`.
 //!
-//! A large set is scanned in the order of its members' hashes. A cursor is the hash at which the next call begins, so it never becomes
-//! invalid, and a scan returns every member that exists from the first call to the last. A small set is returned whole.
+//! A large set is scanned in the order of its members' hashes. A cursor is the hash at which the next call begins, so
+//! it never becomes invalid, and a scan returns every member that exists from the first call to the last. A small set
+//! is returned whole.
 //!
 //! Source: `t_zset.c` and `scanGenericCommand` of Redis 7, for options and error texts.
 
@@ -88,7 +89,7 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
     Ok(())
 }
 
-/// Draws `count` different numbers below `end`. All combinations have the same probability.
+/// Picks `count` distinct numbers below `end`, uniformly over all combinations.
 ///
 /// Source: Bentley and Floyd, "A sample of brilliance", 1987.
 fn distinct(chances: &mut Chances, count: u64, end: u64) -> BTreeSet<u64> {

@@ -1,6 +1,7 @@
 //! [`Ranked`]: a large sorted set in memory. The store counts its entries, so it has no pages, fences or directory.
 //!
-//! **Invariant:** each member has one entry, and one element with its score (`check`). **Tripped by** `cmd_old_score_kept`.
+//! **Invariant:** each member has one entry, and one element with its score (`check`). **Tripped by**
+//! `cmd_old_score_kept`.
 
 use super::format::{self, FIRST, Keys, LAST, RANKED_PAGE};
 use super::handle::{ScoredMember, Visit};
@@ -16,7 +17,7 @@ const TOGETHER: usize = 32;
 /// Fewer entries are deleted one by one.
 const RANGE_MIN: usize = 8;
 
-/// A split set during a command; see the module.
+/// A command's handle to a large in-memory sorted set, which gets ranks from the store.
 #[derive(Debug)]
 pub(super) struct Ranked {
     pub(super) id: u64,

@@ -2,7 +2,7 @@
 
 use super::format::{FIRST, LAST};
 
-/// The entries from one sort key to below another, in one direction. The first `skip` are skipped, and at most `limit` follow.
+/// A directed, half-open range of sort keys. Skips the first `skip` entries and yields at most `limit`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Span<'s> {
     pub(super) low: &'s [u8],

@@ -1,4 +1,4 @@
-//! Tests documents against trees of `serde_json`, and the forms of a document against each other. Leaves and pages are tiny here.
+//! Tests documents against `serde_json` trees and the storage formats against each other, using tiny leaves and pages.
 
 mod reference;
 
@@ -169,7 +169,8 @@ fn patched(value: Value, patch: &Value) -> Value {
     members.into()
 }
 
-/// Copies a tree. `change` gets each of the `targets` as often as it is one, with its changed content; `None` stands for no value.
+/// Copies a tree. `change` gets each of the `targets` as often as it is one, with its changed content; `None` stands
+/// for no value.
 fn rebuilt(value: &Value, targets: &[&Value], change: &dyn Fn(Value) -> Option<Value>) -> Option<Value> {
     let inner = |child| rebuilt(child, targets, change);
     let copy = match value {

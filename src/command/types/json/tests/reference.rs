@@ -1,6 +1,7 @@
-//! The reference for paths: it translates them to those of RFC 9535, which `serde_json_path` evaluates on a tree.
+//! Reference implementation for paths: translates them to RFC 9535 and evaluates them with `serde_json_path`.
 //!
-//! The operators of that crate compare integers as doubles, and refuse a path with several values. So comparisons become functions.
+//! That crate's operators compare integers as doubles and reject multi-valued paths, so comparisons are translated to
+//! functions.
 
 use regex::Regex;
 use serde_json::Value;
