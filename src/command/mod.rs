@@ -1,18 +1,18 @@
-//! Layer 4: the data model and the data commands, over the engine or over memory.
+//! Layer 4: the Redis data model and data commands, backed by the engine or by memory.
 //!
-//! The server's sessions use [`db::Databases`], and run the commands in [`COMMANDS`]. Commands are deterministic: state, arguments, time
-//! and seed determine the reply and the write batch, so replicas stay equal.
+//! Server sessions run the commands in [`COMMANDS`] against [`db::Databases`]. Commands are deterministic: the state,
+//! arguments, time and seed determine the reply and the write batch, which keeps replicas identical.
 //!
-//! A module uses only those in the rows above it. `tests/tidy.rs` holds the code to this table.
+//! A module may depend only on those in the rows above it, which `tests/tidy.rs` enforces.
 //!
 //! | module | content |
 //! |---|---|
-//! | `model`, `registry` | store keys, records, slots, numbers and errors; the rows that describe commands |
-//! | `store` | ordered bytes: the engine, or memory |
-//! | `db` | the databases: locks, batches, counters, epochs, expiry. They know no type |
+//! | `model`, `registry` | store keys, records, slots, numbers and errors; the command table |
+//! | `store` | an ordered key-value store, backed by the engine or by memory |
+//! | `db` | type-independent database logic: locks, batches, counters, epochs and expiry |
 //! | `types` | strings, lists and the other types, each with its format and its commands |
 //! | `keyspace` | the commands on keys of any type |
-//! | `transfer` | `DUMP`, RDB files, command logs, and the stream of a master |
+//! | `transfer` | `DUMP`, RDB files, command logs and replication from a master |
 
 pub mod db;
 mod keyspace;
@@ -46,20 +46,20 @@ use registry::{Registry, Spec};
 use std::ops::Range;
 use std::sync::{Arc, LazyLock};
 
-/// Names of the first release.
+/// Aliases kept for compatibility with the first release.
 #[doc(hidden)]
 pub use self::{CommandFn as Run, member_table as hashed};
 
 /// The result of a command: either its reply is written, or it failed without a reply.
 pub type Outcome = Result<(), Failure>;
 
-/// A command's function. The arguments begin with the command's name, and their number was checked.
+/// A command handler. The arguments start with the command name, and the arity has already been checked.
 pub type CommandFn = fn(&mut Ctx<'_>, &[&[u8]], &mut Encoder) -> Outcome;
 
-/// The row of a data command.
+/// A data command's table entry.
 type Command = registry::Command<CommandFn>;
 
-/// Every data command, family by family.
+/// All data commands, grouped by family.
 pub const COMMANDS: &[&[Command]] = &{
     let mut all: [&[Command]; family_count()] = [&[]; _];
     let mut filled = append(&mut all, 0, keyspace::COMMANDS);
@@ -112,10 +112,10 @@ impl<E: Env> Databases<E> {
         Ok(databases)
     }
 
-    /// As [`open`](Self::open), for the keys of some slots only. Other databases have the rest.
+    /// Like [`open`](Self::open), but for a subset of the hash slots.
     ///
     /// # Errors
-    /// As [`open`](Self::open).
+    /// Same as [`open`](Self::open).
     pub fn open_part(
         store: Arc<dyn Store>,
         count: usize,
@@ -127,7 +127,8 @@ impl<E: Env> Databases<E> {
 }
 
 impl db::DatabaseSnapshot {
-    /// Reads the databases of a store that does not change, without the keys and fields that have expired at `now_ms`. Nothing is written.
+    /// Reads the databases of a store that does not change, without the keys and fields that have expired at `now_ms`.
+    /// Nothing is written.
     ///
     /// # Errors
     /// The store fails, or contains other data.
@@ -137,14 +138,14 @@ impl db::DatabaseSnapshot {
     }
 }
 
-/// Returns the need that a store key names, if it is the key of a feature. Fails if this program lacks that feature.
+/// Returns the release requirement that a feature key records. Fails if this binary does not support the feature.
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 pub(crate) fn need_of_key(key: &[u8]) -> Result<Option<crate::base::release::Need<'static>>> {
     db::features::need_of_key(key, types::upkeep_of)
 }
 
-/// Bugs of this layer that the simulator can switch on and must find, each with its effect. Others are in `tests/planted.rs`
-/// and in kept cases.
+/// Planted bugs in this layer that the simulator must detect, with their effects. Others are covered by
+/// `tests/planted.rs` and saved cases.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cmd_count_outside_stripe", "a batch counts its keys where others do, whose lock it does not hold"),
     ("cmd_due_fields_forgotten", "maintenance that leaves some expired fields of a hash does not come back for them"),
@@ -169,8 +170,8 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cmd_watch_ignores_expiry", "EXEC runs although a watched key has expired"),
 ];
 
-/// As [`PLANTED_BUGS`], for the code of commands. That code is compiled once for all environments, so only a build with debug assertions
-/// has these bugs.
+/// Like [`PLANTED_BUGS`], for command handlers. Handlers are compiled once for all environments, so these bugs exist
+/// only in builds with debug assertions.
 pub const HANDLER_PLANTED_BUGS: &[(&str, &str)] = &[
     ("cmd_due_field_shown", "a field whose time has come is seen until it is removed in passing"),
     ("cmd_epoch_reused", "a flushed database gets an epoch that another one has"),
@@ -192,7 +193,7 @@ pub const HANDLER_PLANTED_BUGS: &[(&str, &str)] = &[
 /// Whether this build has the [`HANDLER_PLANTED_BUGS`].
 pub const HAS_HANDLER_BUGS: bool = cfg!(any(test, debug_assertions));
 
-/// Bugs of databases that follow a master, each with its effect. Scenarios of the simulator find them.
+/// Planted bugs in replica databases, with their effects. Simulator scenarios detect them.
 pub const FOLLOW_PLANTED_BUGS: &[(&str, &str)] = &[
     ("repl_maintains", "maintenance removes expired keys before the master does"),
     ("repl_place_apart", "the position in the stream is written in another batch than the data"),

@@ -1,4 +1,4 @@
-//! Repeated arguments, hash tags, replicas and reloads, where the stored form differs from that of Redis.
+//! Tests edge cases where the storage format differs from Redis: repeated arguments, hash tags, replicas and reloads.
 
 use super::*;
 use crate::command::model::eviction::{By, Frequency, MaxMemory, Policy};

@@ -1,4 +1,4 @@
-//! Small collections on disk that are edited: they write little, and reply as if they had stayed packed.
+//! Tests that edits to small on-disk collections write little data and give the same replies as packed collections.
 
 use super::*;
 use crate::base::hash::scatter;
@@ -6,7 +6,8 @@ use crate::command::db::Common;
 use crate::command::model::slot::SLOTS;
 use crate::command::testing::Counted;
 
-/// The command that makes a collection, the words of its member number `#`, and a size at which it is packed with kilobytes.
+/// The command that makes a collection, the words of its member number `#`, and a size at which it is packed with
+/// kilobytes.
 const COLLECTIONS: [(&str, &str, u64); 6] = [
     ("HSET", "/page/of/the/site/# 0", 400),
     ("HSET", "field:# twenty-bytes-of-text", 400),

@@ -1,4 +1,4 @@
-//! Tests keyspace events and the count of changes against those of Redis.
+//! Compares keyspace events and change counts with Redis.
 
 use super::*;
 use crate::command::db::Class;

@@ -1,4 +1,4 @@
-//! Tests the memory of collections against that of Redis 8.8.
+//! Compares the memory footprint of collections with Redis 8.8.
 
 use super::*;
 

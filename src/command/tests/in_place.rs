@@ -1,4 +1,4 @@
-//! Large collections in memory are changed in place. A batch without a commit leaves no trace of that.
+//! Tests that in-place updates to large in-memory collections are fully rolled back unless their batch commits.
 
 use super::*;
 use crate::command::db::DatabaseSnapshot;
@@ -47,7 +47,8 @@ fn fill(client: &mut Client) {
     ]);
 }
 
-/// Runs `lines` in one batch. It is dropped, or else commits after an undo of all. Returns a snapshot from before its end.
+/// Runs `lines` in one batch. It is dropped, or else commits after an undo of all. Returns a snapshot from before its
+/// end.
 fn abandon(client: &mut Client, lines: &[&str], is_dropped: bool) -> DatabaseSnapshot {
     let calls_and_undoes: CommandFn = |ctx, lines, out| {
         let mark = ctx.mark();

@@ -1,4 +1,4 @@
-//! Tests the memory and the time of commands beside large values and many tombstones.
+//! Tests command memory use and cost in the presence of large values and many tombstones.
 
 use super::*;
 

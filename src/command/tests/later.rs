@@ -1,4 +1,5 @@
-//! Tests the commands of Redis 8 and Valkey 9 where scripts of replies cannot: their logged forms, and the forms that only masters send.
+//! Tests aspects of Redis 8 and Valkey 9 commands that reply scripts cannot cover: how they are logged, and the
+//! variants that only masters send.
 
 use super::logged::logged;
 use super::*;

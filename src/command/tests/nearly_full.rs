@@ -1,4 +1,4 @@
-//! A nearly full disk: commands that may add data are refused, and all others pass.
+//! Tests that a nearly full disk rejects only the commands that may add data.
 
 use super::*;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! Tests the order of replies. Programs rely on it, even if Redis does not promise it.
+//! Tests the order of elements in replies, which applications rely on even where Redis does not guarantee it.
 
 use crate::command::model::limits::Limit;
 use crate::command::testing::Counted;

@@ -1,4 +1,4 @@
-//! Batches that overlap act as if they ran one at a time.
+//! Tests that concurrent batches are serializable.
 
 use super::*;
 use crate::command::db::{Ticket, find_command};

@@ -1,4 +1,5 @@
-//! Planted bugs that need longer collections or rarer failures than the simulator's clients produce. Each must be detected here.
+//! Planted bugs that need longer collections or rarer failures than the simulator's clients produce. Each must be
+//! detected here.
 
 use super::*;
 use crate::command::db::WatchFlag;

@@ -1,4 +1,5 @@
-//! Tests hashes and sets against maps, with enough members to be split, worn and rewritten; random members; the cost of commands; RESP3.
+//! Tests hashes and sets against reference maps at sizes that trigger splits and rewrites. Also covers random sampling,
+//! command costs and RESP3.
 
 use super::*;
 use crate::command::model::format::{Header, Zone, element_range};

@@ -1,4 +1,4 @@
-//! Serving blocked clients costs the same, however many of them wait.
+//! Tests that the cost of serving a blocked client is independent of how many are waiting.
 
 use crate::command::Plan;
 use crate::command::db::{Executed, Request};
