@@ -1,4 +1,4 @@
-//! Tools of the tests: a store that counts accesses and injects faults, and functions that run requests.
+//! Test helpers: a store that counts accesses and injects faults, and functions that run requests.
 
 use crate::base::key::ValueKind;
 use crate::base::{Error, Result};

@@ -651,7 +651,8 @@ fn expired_keys_are_removed_once_and_nothing_is_looked_for_until_the_next_is_due
     client.check();
 }
 
-/// A repair that loses a table may keep the entries of the indexes by time, and lose their records or bring older ones back.
+/// A repair that loses a table may keep the entries of the indexes by time, and lose their records or bring older ones
+/// back.
 #[test]
 fn entries_of_the_time_indexes_without_their_records_do_not_stop_expiry() {
     let store = TestStore::as_on_disk("");

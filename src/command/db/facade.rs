@@ -1,7 +1,7 @@
-//! The methods of [`Databases`] through which the layers above reach its parts.
+//! The [`Databases`] methods that expose its components to the layers above.
 //!
-//! The parts are private. Each method here states the contract, and passes the call to the part that owns the state. No rule is decided
-//! here.
+//! The components are private. Each method documents its contract and delegates to the component that owns the state,
+//! without adding any logic.
 
 use super::batch::observed::{self, Observer, Occasion};
 use super::replication::logged::Logged;
@@ -36,14 +36,15 @@ impl<E: Env> Databases<E> {
         self.locks.try_hold(plan)
     }
 
-    /// Tries to add the locks of a further request to those of `plan`, before their batch begins. If it returns true, the batch may execute
-    /// that request. A later wait with `plan` does not include its keys.
+    /// Tries to add another request's locks to those of `plan` before the batch begins. On success, the batch may
+    /// execute that request. Its keys are not included if `plan` later has to wait.
     #[doc(hidden)]
     pub fn try_extend(&self, held: &mut KeyLocks<'_, E>, plan: &mut Plan, spec: &Spec, args: &[&[u8]]) -> bool {
         held.try_extend(plan, spec, args)
     }
 
-    /// Blocks until it has the locks of `plan`. Ten times a second it asks `keeps_waiting`, and otherwise returns `None`.
+    /// Blocks until the locks of `plan` are acquired. Polls `keeps_waiting` ten times a second, and returns `None` if
+    /// it is false.
     #[doc(hidden)]
     pub fn hold_while<'d>(
         &'d self,
@@ -59,14 +60,14 @@ impl<E: Env> Databases<E> {
         self.locks.ticket(plan)
     }
 
-    /// As [`try_hold`](Self::try_hold), for a task whose turn has come. It has planned its requests again, and `plan` gets back the locks
-    /// that earlier attempts have added.
+    /// Like [`try_hold`](Self::try_hold), for a task whose ticket is ready. The task has rebuilt `plan`, so this
+    /// restores the locks that earlier attempts added.
     #[doc(hidden)]
     pub fn redeem<'d>(&'d self, ticket: Ticket<E>, plan: &mut Plan) -> Option<KeyLocks<'d, E>> {
         self.locks.redeem(ticket, plan)
     }
 
-    /// Waits until all batches have ended that began before this call.
+    /// Waits for all batches that started before this call to finish.
     pub fn await_batches(&self) {
         drop(self.locks.lock_exclusive());
     }
@@ -81,7 +82,8 @@ impl<E: Env> Databases<E> {
         waiter.leave(self)
     }
 
-    /// Returns the number of keys in this process that clients are blocked on, and of those whose removal would end a wait.
+    /// Returns the number of keys in this process that clients are blocked on, and of those whose removal would end a
+    /// wait.
     #[doc(hidden)]
     pub fn awaited_keys(&self) -> [u64; 2] {
         self.common.awaited_keys.each_ref().map(|count| count.load(Ordering::Relaxed))
@@ -94,12 +96,12 @@ impl<E: Env> Databases<E> {
         self.evictor.configure(settings);
     }
 
-    /// Sets the memory in use besides the data.
+    /// Sets the memory overhead, which is the memory used for anything but data.
     pub fn set_bytes_beside(&self, bytes: u64) {
         self.evictor.set_bytes_beside(bytes);
     }
 
-    /// Returns the memory in use besides the data.
+    /// Returns the memory overhead, which is the memory used for anything but data.
     #[doc(hidden)]
     pub fn bytes_beside(&self) -> u64 {
         self.evictor.bytes_beside()
@@ -117,7 +119,7 @@ impl<E: Env> Databases<E> {
         self.evictor.evicts()
     }
 
-    /// Returns the counted memory in bytes: the data, and the rest in use.
+    /// Returns the bytes that count toward the limit: data plus overhead.
     pub fn counted_bytes(&self) -> u64 {
         self.evictor.counted_bytes()
     }
@@ -128,8 +130,8 @@ impl<E: Env> Databases<E> {
         self.evictor.fits(coming)
     }
 
-    /// Evicts keys until `coming` more bytes are within the limit. It stops after freeing slightly more than `bytes_max`. Calls `notify`
-    /// for each batch, under its locks.
+    /// Evicts keys until `coming` more bytes are within the limit. It stops after freeing slightly more than
+    /// `bytes_max`. Calls `notify` for each batch, under its locks.
     ///
     /// The caller must hold no locks.
     ///
@@ -145,7 +147,7 @@ impl<E: Env> Databases<E> {
         self.evictor.evict(self, context, coming, bytes_max, notify)
     }
 
-    /// As [`evict`](Self::evict), but it never waits. Returns `None` if it finds only keys that other batches use.
+    /// Like [`evict`](Self::evict), but never blocks. Returns `None` if all candidates are locked by other batches.
     #[doc(hidden)]
     pub fn try_evict(
         &self,
@@ -163,13 +165,13 @@ impl<E: Env> Databases<E> {
         self.evictor.uses().begin(now_ms);
     }
 
-    /// Limits the memory of the companions of all groups together, and evicts those of this group that exceed it.
+    /// Sets the collection cache limit shared by all groups, and evicts this group's entries while it is exceeded.
     #[doc(hidden)]
     pub fn limit_companions(&self, bytes_max: Option<usize>) {
         self.companions.limit_share(bytes_max);
     }
 
-    /// Returns the memory of the companions of all groups in bytes.
+    /// Returns the total size of all groups' collection caches in bytes.
     #[doc(hidden)]
     pub fn companion_bytes(&self) -> usize {
         self.common.companions.held_bytes()
@@ -177,9 +179,9 @@ impl<E: Env> Databases<E> {
 
     // --- maintenance -------------------------------------------------------------------------------------------------
 
-    /// Removes up to `limit` expired keys of each database, and up to `limit` expired fields from each of as many hashes. Calls `notify`
-    /// for each batch, under its locks. It also deletes the data of an unfinished load, if the store has refused that before, and that of
-    /// unfinished copies.
+    /// Removes up to `limit` expired keys per database, and up to `limit` expired fields from each of as many hashes.
+    /// Calls `notify` for each batch while holding its locks. Also cleans up after unfinished copies, and after
+    /// unfinished loads whose cleanup failed earlier.
     ///
     /// # Errors
     /// The store fails. Earlier removals are kept.
@@ -199,23 +201,25 @@ impl<E: Env> Databases<E> {
         self.due.has_come(now_ms)
     }
 
-    /// Writes the bound again. After a full copy it is the only record in older tables that is still needed.
+    /// Rewrites the id upper bound, which after a full resync is the only live record in the older tables.
     #[doc(hidden)]
     pub fn rewrite_id_bound(&self) -> Result<()> {
         self.ids.rewrite_bound()
     }
 
-    /// Marks the directory for the features that the store names. Release 0.1.1 has written the names without a mark.
+    /// Writes format markers to the directory for the features recorded in the store. Release 0.1.1 recorded features
+    /// without markers.
     ///
     /// # Errors
-    /// The data needs a later release than the store is to stay compatible with, or the disk fails.
+    /// The data requires a release newer than the store must stay compatible with, or an I/O error occurs.
     #[doc(hidden)]
     pub fn mark_features(&self) -> Result<()> {
         features::mark_stored(&*self.store, self.upkeep_of)
     }
 
-    /// Compares counters, times, elements, layout and the data in memory with the records, under the exclusive lock. Returns the
-    /// differences. Do not call it while [`remove_expired`](Self::remove_expired) runs, which holds the earliest due time meanwhile.
+    /// Compares counters, times, elements, layout and the data in memory with the records, under the exclusive lock.
+    /// Returns the differences. Do not call it while [`remove_expired`](Self::remove_expired) runs, which holds the
+    /// earliest due time meanwhile.
     ///
     /// # Errors
     /// The store fails.
@@ -225,10 +229,10 @@ impl<E: Env> Databases<E> {
 
     // --- following a master ------------------------------------------------------------------------------------------
 
-    /// Lets the databases follow a master from now on, or none. Returns the number of the term that begins. Batches that have begun before
-    /// still end as they began: see [`await_batches`](Self::await_batches).
+    /// Starts replicating from a master, or stops replicating, and returns the new term. Batches already in progress
+    /// finish under the previous role; see [`await_batches`](Self::await_batches).
     ///
-    /// Without a master the stream goes on as that of these databases, under the new `id`.
+    /// Without a master, these databases take over the replication stream under the new `id`.
     ///
     /// # Errors
     /// The store fails, and nothing has changed.
@@ -236,11 +240,12 @@ impl<E: Env> Databases<E> {
         self.following.follow(&self.propagator, master, id)
     }
 
-    /// As [`follow`](Self::follow) for a group of a cluster, which has no stream of its own. Orders have growing numbers, and the data
-    /// keeps the last one. So a later leader that has not learned of an order yet cannot take it back.
+    /// Like [`follow`](Self::follow), for a cluster group, which has no stream of its own. Replication directives have
+    /// increasing sequence numbers and the latest is stored with the data, so a new leader that has not yet seen a
+    /// directive cannot revert it.
     ///
-    /// Returns the term in which the group is under order `number` now; `None` if `term` is over, or the group has obeyed a later order. A
-    /// new term begins only if the master changes.
+    /// Returns the term in which directive `number` is in effect, or `None` if `term` has ended or the group has
+    /// applied a later directive. A new term starts only if the master changes.
     ///
     /// # Errors
     /// The store fails, and nothing has changed.
@@ -248,7 +253,8 @@ impl<E: Env> Databases<E> {
         self.following.obey(&self.locks, term, number, master)
     }
 
-    /// Lets a group follow the master that its data names, if there is one. A new leader calls it before it serves clients.
+    /// Resumes replication from the master recorded in the group's data, if any. A new leader calls this before serving
+    /// clients.
     ///
     /// # Errors
     /// The store fails.
@@ -262,17 +268,18 @@ impl<E: Env> Databases<E> {
         self.following.has_master()
     }
 
-    /// Returns the current term, which is over once the databases follow another master, or are reopened.
+    /// Returns the current term, which ends when the master changes or the databases are reopened.
     pub fn term(&self) -> u64 {
         self.following.term()
     }
 
-    /// Begins a new term with the same master, unless `term` is over. Batches and snapshots of earlier links are dropped from now on.
+    /// Begins a new term with the same master, unless `term` is over. Batches and snapshots of earlier links are
+    /// dropped from now on.
     pub fn next_term(&self, term: u64) -> Option<u64> {
         self.following.next_term(term)
     }
 
-    /// Returns how often the databases were reopened.
+    /// Returns how many times the databases have been reopened.
     #[doc(hidden)]
     pub fn openings(&self) -> u64 {
         self.following.openings()
@@ -293,8 +300,8 @@ impl<E: Env> Databases<E> {
         self.propagator.stream()
     }
 
-    /// Begins the stream under a new `id`, unless it is on. It goes on from the stream that the data belongs to, if there is one: replicas
-    /// that have no more than this data may continue under their old id.
+    /// Starts the replication stream under a new `id`, unless it is already active. If the data belongs to an earlier
+    /// stream, the new one continues it, and replicas that are not ahead can partially resync with their old id.
     ///
     /// # Errors
     /// The store fails, and there is no stream.
@@ -302,8 +309,8 @@ impl<E: Env> Databases<E> {
         self.propagator.lead(&self.locks, &self.following, id)
     }
 
-    /// Passes the stream of the master on to other replicas, from the position of the data. Batches of a [`Follower`](super::Follower)
-    /// then include its bytes.
+    /// Relays the master's stream to sub-replicas, starting at the data's position. [`Follower`](super::Follower)
+    /// batches then include the stream's bytes.
     ///
     /// # Errors
     /// The store fails.
@@ -311,15 +318,15 @@ impl<E: Env> Databases<E> {
         self.propagator.relay()
     }
 
-    /// Ends the stream. Replicas that come later copy all data.
+    /// Stops the replication stream. Replicas that connect later need a full resync.
     ///
     /// # Errors
-    /// The store fails, and the stream goes on.
+    /// The store fails, in which case the stream stays active.
     pub fn end_stream(&self) -> Result<()> {
         self.propagator.end_stream(&self.locks, &self.following)
     }
 
-    /// Passes a command to replicas that changes no data, such as `PUBLISH`. Without a stream it does nothing.
+    /// Replicates a command that changes no data, such as `PUBLISH`. Does nothing without a stream.
     ///
     /// # Errors
     /// The storage failed or is full, and replicas do not get the command.
@@ -327,7 +334,7 @@ impl<E: Env> Databases<E> {
         self.propagator.propagate(&self.following, command)
     }
 
-    /// Writes data outside of the databases, and logs the commands that have the same effect. Repeating them must change nothing.
+    /// Writes data outside the keyspace and logs the equivalent commands, which must be idempotent.
     ///
     /// # Errors
     /// The storage failed or is full, or the databases follow a master.
@@ -345,7 +352,8 @@ impl<E: Env> Databases<E> {
         self.propagator.write_records(turn, history, position)
     }
 
-    /// Returns whether the data belongs to a stream, so that it has to go on before the first client writes.
+    /// Returns whether the data belongs to a replication stream, which must then be resumed before the first client
+    /// write.
     ///
     /// # Errors
     /// The store fails.
@@ -353,7 +361,8 @@ impl<E: Env> Databases<E> {
         stream_records::has_stream(&*self.store)
     }
 
-    /// Returns the position of the data in a stream, and the history of that stream; `None` if the data belongs to none.
+    /// Returns the position of the data in a stream, and the history of that stream; `None` if the data belongs to
+    /// none.
     ///
     /// # Errors
     /// The store fails.
@@ -376,7 +385,7 @@ impl<E: Env> Databases<E> {
         self.propagator.log().get()
     }
 
-    /// Logs a command that has changed data outside of the databases. Repeating it must have the same effect.
+    /// Logs a command that changed data outside the keyspace. It must be idempotent.
     ///
     /// # Errors
     /// The device failed or is full.
@@ -391,8 +400,8 @@ impl<E: Env> Databases<E> {
 
     // --- snapshots and loads -----------------------------------------------------------------------------------------
 
-    /// Takes a snapshot, without the keys and fields that have expired at `now_ms`. Data of a replication stream keeps them: master and
-    /// replicas have a key until the stream removes it.
+    /// Takes a snapshot that excludes keys and fields expired at `now_ms`. Replicated data keeps them, because master
+    /// and replicas retain a key until the stream deletes it.
     ///
     /// # Errors
     /// The store fails.
@@ -400,8 +409,8 @@ impl<E: Env> Databases<E> {
         DatabaseSnapshot::take(self, &self.locks.layout(), now_ms)
     }
 
-    /// As [`change_log`](Self::change_log), and takes a snapshot at the moment of the change. The commands behind it begin with the
-    /// position of the snapshot in a stream.
+    /// Like [`change_log`](Self::change_log), but also takes a snapshot at the moment of the switch. The commands
+    /// logged afterwards are preceded by the snapshot's replication position.
     ///
     /// # Errors
     /// The store or `change` fails.
@@ -413,7 +422,8 @@ impl<E: Env> Databases<E> {
         self.propagator.freeze_with_log(self, now_ms, change)
     }
 
-    /// Takes a snapshot for a replica. It has expired keys too: only the master's clock counts, and the stream has their removal.
+    /// Takes a snapshot for a full resync. It includes expired keys, because only the master decides on expiry and it
+    /// replicates the deletions.
     ///
     /// # Errors
     /// The store fails, or there is no stream.
@@ -421,7 +431,7 @@ impl<E: Env> Databases<E> {
         self.propagator.copy_for_replica(self)
     }
 
-    /// Starts to load databases, as many as there are.
+    /// Starts loading a replacement for every database.
     ///
     /// # Errors
     /// The store fails.
@@ -431,8 +441,8 @@ impl<E: Env> Databases<E> {
 
     // --- settings of the process -------------------------------------------------------------------------------------
 
-    /// Attaches data for the commands of the layer above, which get it from [`Ctx::attached`](super::Ctx::attached). Only the first call
-    /// has an effect.
+    /// Attaches data for the commands of the layer above, which get it from [`Ctx::attached`](super::Ctx::attached).
+    /// Only the first call has an effect.
     pub fn attach(&self, attached: Arc<dyn Any + Send + Sync>) {
         let _ = self.common.attached.set(attached);
     }
@@ -453,7 +463,8 @@ impl<E: Env> Databases<E> {
         self.common.records_all_events.store(all, Ordering::Relaxed);
     }
 
-    /// Sets whether clients get keyspace events. If not, [`Plan::changes`] may leave out repeated changes of a key by one script.
+    /// Sets whether clients get keyspace events. If not, [`Plan::changes`] may leave out repeated changes of a key by
+    /// one script.
     #[doc(hidden)]
     pub fn set_has_events(&self, has_events: bool) {
         self.common.has_no_events.store(!has_events, Ordering::Relaxed);
@@ -464,18 +475,19 @@ impl<E: Env> Databases<E> {
         self.common.expiry_paused_until_ms.store(until_ms, Ordering::Relaxed);
     }
 
-    /// Sets how much memory one command may take for elements, in bytes; 0 for any amount.
+    /// Sets the maximum bytes of elements that one command may buffer; 0 means unlimited.
     pub fn set_collected_bytes_max(&self, bytes_max: u64) {
         self.common.collected_bytes_max.store(bytes_max, Ordering::Relaxed);
     }
 
-    /// Sets how much memory one command may take for its undo and for the changed pieces of a Bloom filter; 0 for any amount.
+    /// Sets the maximum bytes that one command may use for undo values and modified Bloom filter chunks; 0 means
+    /// unlimited.
     #[doc(hidden)]
     pub fn set_changed_bytes_max(&self, bytes_max: u64) {
         self.common.changed_bytes_max.store(bytes_max, Ordering::Relaxed);
     }
 
-    /// Sets the function that measures the space for further data, on the disk or in memory. Only the first call has an effect.
+    /// Sets the function that measures free disk space or memory. Only the first call has an effect.
     #[doc(hidden)]
     pub fn measure_free_bytes(&self, measure: impl Fn() -> u64 + Send + Sync + 'static) {
         let _ = self.common.free_bytes.set(Box::new(measure));
@@ -483,22 +495,23 @@ impl<E: Env> Databases<E> {
 
     // --- refusal of writes -------------------------------------------------------------------------------------------
 
-    /// Makes commands that write fail, or allows them again.
+    /// Sets whether write commands are rejected.
     pub fn refuse_writes(&self, refuses: bool) {
         self.common.refuses_writes.store(refuses, Ordering::Relaxed);
     }
 
-    /// Makes commands that write fail while too few replicas would get their data.
+    /// Sets whether write commands are rejected for lack of replicas.
     pub fn set_lacks_replicas(&self, lacks: bool) {
         self.common.lacks_replicas.store(lacks, Ordering::Relaxed);
     }
 
-    /// Returns whether commands that write fail because of too few replicas.
+    /// Returns whether write commands are rejected for lack of replicas.
     pub fn lacks_replicas(&self) -> bool {
         self.common.lacks_replicas.load(Ordering::Relaxed)
     }
 
-    /// Refuses commands that may add data while `is_nearly_full` is set, in all groups. Only the first call has an effect.
+    /// Refuses commands that may add data while `is_nearly_full` is set, in all groups. Only the first call has an
+    /// effect.
     #[doc(hidden)]
     pub fn refuse_growth_while(&self, is_nearly_full: Arc<AtomicBool>) {
         let _ = self.common.is_disk_nearly_full.set(is_nearly_full);
@@ -512,7 +525,8 @@ impl<E: Env> Databases<E> {
         self.common.export_guard.get_or_init(|| engine.export_guard());
     }
 
-    /// Extends [that protection](Self::protect_reserve_of) to exports of a snapshot that was taken directly from a store.
+    /// Extends [that protection](Self::protect_reserve_of) to exports of a snapshot that was taken directly from a
+    /// store.
     #[doc(hidden)]
     pub fn guard_export(&self, snapshot: &mut DatabaseSnapshot) {
         snapshot.export_guard = self.export_guard();
@@ -522,8 +536,8 @@ impl<E: Env> Databases<E> {
         self.common.export_guard.get().cloned().unwrap_or_default()
     }
 
-    /// Sets whether enough other nodes have space to go on without this one. It then refuses nothing, and gives up its leaderships when
-    /// its disk is full.
+    /// Sets whether enough other nodes have disk space to continue without this one. If so, this node rejects nothing,
+    /// and steps down as leader when its disk fills up.
     #[doc(hidden)]
     pub fn set_peers_have_space(&self, have_space: bool) {
         self.common.peers_have_space.store(have_space, Ordering::Relaxed);
@@ -535,7 +549,7 @@ impl<E: Env> Databases<E> {
         self.common.lacks_space()
     }
 
-    /// Returns the error that a command gets now if it writes.
+    /// Returns the error that a write command would currently get.
     #[doc(hidden)]
     pub fn write_refusal(&self) -> Option<Failure> {
         self.refusal().failure()
@@ -549,7 +563,7 @@ impl<E: Env> Databases<E> {
         self.observer.get_or_init(|| observer);
     }
 
-    /// Shows the content to the observer, once no batch runs.
+    /// Waits until no batch is running, then exposes the contents to the observer.
     #[doc(hidden)]
     pub fn show(&self, occasion: Occasion) {
         observed::show(self, occasion);

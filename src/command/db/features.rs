@@ -1,14 +1,17 @@
-//! [`Feature`]: a form of stored data that earlier releases cannot read. A store names the features that it uses.
+//! [`Feature`]: a storage format that older releases cannot read. A store records the features that it uses.
 //!
-//! The batch that first writes such data writes a key with the name of the feature. So the name reaches each node, checkpoint and backup
-//! with the data. Before that, the store [marks its directory](Store::require), since releases before 0.1.1 read no such keys.
+//! The first batch to use a feature also writes a key with its name, so the name travels with the data to every node,
+//! checkpoint and backup. Before that, the store [writes a format marker to its directory](Store::require), because
+//! releases before 0.1.1 ignore these keys.
 //!
 //! **Invariants:**
-//! - A program that finds an unknown name refuses the store, before it reads or changes a key.
-//! - No feature is written that the release of `compatible-with` lacks.
-//! - A cluster begins to use a feature only when it knows that all its nodes have it. **Tripped by** `gate_ignores_old_nodes`.
+//! - A binary that finds an unknown feature refuses to open the store, before reading or changing any key.
+//! - A feature is never written unless the `compatible-with` release supports it.
+//! - A cluster starts using a feature only once every node is known to support it. **Tripped by**
+//!   `gate_ignores_old_nodes`.
 //!
-//! A name stays when its data is deleted. A copy through an RDB file has only the names that its keys need.
+//! A feature stays recorded after its data is deleted. A copy made through an RDB file records only the features that
+//! its keys need.
 
 use super::format::{feature_key, feature_keys, feature_name};
 use super::upkeep::UpkeepOf;
@@ -23,12 +26,12 @@ use crate::lsm::{unless_full, writes_marks};
 use crate::planted;
 use std::sync::atomic::Ordering;
 
-/// A form of stored data.
+/// A storage format feature.
 #[derive(Clone, Copy)]
 pub(in crate::command) struct Feature {
-    /// It never changes.
+    /// The stored name, which must never change.
     name: &'static str,
-    /// The first release that reads this form.
+    /// The first release that can read this format.
     release: Release,
 }
 
@@ -52,12 +55,12 @@ impl Feature {
     const KNOWN: &[Feature] =
         &[Feature::XNACK, Feature::WIDE_PIECES, Feature::EDITED_COLLECTIONS, Feature::JSON_LEAVES];
 
-    /// Names a form that nodes read from version `protocol` on.
+    /// Defines a format that nodes can read since version `protocol`.
     pub(in crate::command) const fn new(name: &'static str, protocol: u32) -> Feature {
         Feature { name, release: Release::of_protocol(protocol) }
     }
 
-    /// Returns whether a command may choose this form over a former one.
+    /// Returns whether a command may choose this format over an older one.
     pub(in crate::command) fn is_usable(self, ctx: &Ctx<'_>) -> bool {
         let readers = ctx.shared.readers();
         if self.obstacle(ctx, &readers).is_some() {
@@ -67,7 +70,8 @@ impl Feature {
             return true;
         }
 
-        // Nobody has asked for this form. So it must not be the first reason to turn a node away, or to misread an unmarked directory.
+        // This format is optional, so it must not be what first locks a node out or makes an unmarked directory be
+        // misread.
         let is_unguarded = ctx.store.in_memory().is_none() && !writes_marks(readers.compatible_with);
         readers.peers != Peers::Future && !is_unguarded
     }
@@ -98,8 +102,8 @@ impl Feature {
         }
     }
 
-    /// Marks the store for this form, and adds the name to the writes of a command. Data in memory needs neither, since no other program
-    /// opens it.
+    /// Writes this feature's format marker and adds its name to the command's writes. In-memory data needs neither,
+    /// because no other binary opens it.
     ///
     /// # Errors
     /// The setting or a node of the cluster rules the feature out, or the disk fails.
@@ -129,8 +133,8 @@ impl Feature {
     }
 }
 
-/// Refuses a `form` of a command that only `release` and later ones apply, if `compatible-with` names an earlier one. Logs and replicas
-/// get the command as it is.
+/// Refuses a `form` of a command that only `release` and later ones apply, if `compatible-with` names an earlier one.
+/// Logs and replicas get the command as it is.
 #[cfg(feature = "json")]
 pub(in crate::command) fn admit_logged_form(ctx: &Ctx<'_>, form: &str, release: Release) -> Outcome {
     match ctx.shared.readers().compatible_with {
@@ -142,8 +146,8 @@ pub(in crate::command) fn admit_logged_form(ctx: &Ctx<'_>, form: &str, release: 
 }
 
 impl Common {
-    /// Sets the version of the protocol that all nodes of the cluster understand. Later features are not written. 0 stands for an unknown
-    /// version, which allows none.
+    /// Sets the protocol version that every cluster node supports. Newer features are not written. 0 means unknown, and
+    /// allows none.
     #[doc(hidden)]
     pub fn set_cluster_version(&self, version: u32) {
         self.cluster_version.store(version, Ordering::Relaxed);
@@ -176,10 +180,10 @@ pub(super) fn mark_stored(store: &dyn Store, upkeep_of: UpkeepOf) -> Result<()> 
     Ok(())
 }
 
-/// Returns the need that a store key names; `None` if it is no key of a feature.
+/// Returns the release requirement that a feature key records; `None` for other keys.
 ///
 /// # Errors
-/// This program lacks the feature.
+/// This binary does not support the feature.
 pub(in crate::command) fn need_of_key(key: &[u8], upkeep_of: UpkeepOf) -> Result<Option<Need<'static>>> {
     let Some(name) = feature_name(key) else { return Ok(None) };
 
@@ -198,10 +202,10 @@ pub(in crate::command) fn need_of_key(key: &[u8], upkeep_of: UpkeepOf) -> Result
     Err(Error::new(ErrorKind::InvalidArgument, why))
 }
 
-/// Lists the needs of the features that a store names.
+/// Lists the release requirements of the features recorded in a store.
 ///
 /// # Errors
-/// This program lacks one of them, or the store fails.
+/// This binary does not support one of them, or the store fails.
 pub(in crate::command) fn stored_needs(store: &dyn Store, upkeep_of: UpkeepOf) -> Result<Vec<Need<'static>>> {
     let (low, high) = feature_keys();
     let mut walk = store.walk(&low, &high, false)?;

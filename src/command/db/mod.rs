@@ -11,18 +11,18 @@
 //! ```
 //!
 //! **Invariants**
-//! - Locks are taken in one order: keys, layout, a stripe of counts, ids; or layout, term, the stream's turn. A thread holds one batch.
+//! - Lock order: keys, layout, count stripe, ids; or layout, term, stream turn. A thread holds one batch at a time.
 //! - A key is read only under its lock, and written only under its exclusive lock (asserted).
-//! - The counters of a database match its records. The zones of times list exactly the records that have a time. The elements in the store
-//!   belong to records or to marks of copies ([`Databases::check`]). Only `Batch::commit` updates them, from each key's state before and
-//!   after the batch.
+//! - A database's counters match its records, the expiry indexes list exactly the records with an expiry time, and
+//!   every stored element belongs to a record or a copy marker ([`Databases::check`]). Only `Batch::commit` updates
+//!   them, based on each key's state before and after the batch.
 //! - A failed commit changes nothing: counters and layout change only after the store has accepted the write.
-//! - The number of a collection is issued only once the store has a bound above it, so every number is unique.
+//! - A collection number is allocated only after a higher bound has been stored, so numbers are unique.
 //!
 //! **Tripped by** `cmd_count_outside_stripe` and `cmd_id_before_mark`. **Checked by** `stores_agree`,
 //! `a_refused_commit_changes_nothing_and_takes_its_replies_back` and `sim/src/check/quiescence.rs`.
 //!
-//! **Commands run on many threads, and act as if they ran one at a time.** Each rule for that is an invariant of one module:
+//! **Commands run concurrently but are serializable.** Each rule that ensures this is an invariant of one module:
 //!
 //! | rule | module |
 //! |---|---|
@@ -35,29 +35,29 @@
 //!
 //! | folder | job |
 //! |---|---|
-//! | `locks` | waiting for keys |
+//! | `locks` | key locks, watches and blocked clients |
 //! | `batch` | running commands, and committing their changes |
 //! | `replication` | logs, streams and snapshots, at both ends |
 //! | `upkeep` | expiry, eviction, counts, caches and checks |
 //!
-//! **Parts.** Each part owns its state, and `facade` passes the public methods on to it. This file has the steps that concern several
-//! parts.
+//! **Components** own their state, and `facade` delegates to them. This file has the operations that span several.
 //!
-//! | part | owns |
+//! | component | owns |
 //! |---|---|
-//! | `LockManager` | the locks of keys and layout; watches and blocked clients |
-//! | `Evictor` | the memory limit, the candidates for eviction, and the uses of keys |
+//! | `LockManager` | key and layout locks, watches and blocked clients |
+//! | `Evictor` | the memory limit, eviction candidates and key access tracking |
 //! | `Following` | whether there is a master, and the term |
 //! | `Propagator` | the stream to replicas, and the command log |
-//! | `Counts`, `Ids` | the stored numbers of keys; the numbers of collections |
-//! | `NextExpiry`, `Leftovers` | the work that waits for maintenance |
-//! | `CollectionCache` | the companions of collections |
+//! | `Counts`, `Ids` | persistent key counts; collection id allocation |
+//! | `NextExpiry`, `Leftovers` | pending maintenance work |
+//! | `CollectionCache` | companions (cached per-collection state) |
 //!
-//! **In a cluster** each group of slots has its own `Databases` ([`Databases::open_part`]). All of a process share limits, statistics and
-//! scripts in [`Common`]. Keys of other slots are refused. A command that accesses keys it does not name sees only those in the slot of its
-//! named key.
+//! **In a cluster**, each slot group has its own `Databases` ([`Databases::open_part`]), which rejects keys in other
+//! slots. All instances in a process share limits, statistics and scripts through [`Common`]. A command that accesses
+//! undeclared keys sees only the slot of its declared key.
 //!
-//! **Limits:** user keys up to [`USER_KEY_BYTES_MAX`](crate::command::model::format::USER_KEY_BYTES_MAX); one batch writes at most 2 GiB.
+//! **Limits:** user keys up to [`USER_KEY_BYTES_MAX`](crate::command::model::format::USER_KEY_BYTES_MAX); one batch
+//! writes at most 2 GiB.
 
 mod batch;
 mod facade;
@@ -140,7 +140,7 @@ use std::ops::{ControlFlow, Range};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// Names of the first release.
+/// Aliases kept for compatibility with the first release.
 #[doc(hidden)]
 pub use self::{
     EmptyReply as Empty,
@@ -153,10 +153,10 @@ pub use self::{
     upkeep::maxmemory::Eviction as Made,
 };
 
-/// The inputs of a command besides the data and its arguments. They are the same wherever the command is applied.
+/// A command's inputs other than the data and its arguments. They are identical wherever the command is applied.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Context {
-    /// The time of the batch, in milliseconds since 1970.
+    /// The batch's Unix timestamp in milliseconds.
     pub now_ms: u64,
     /// The seed of all random numbers.
     pub seed: u64,
@@ -202,12 +202,12 @@ pub struct Common {
     limits: Limits,
     module_settings: ModuleSettings,
     refuses_writes: AtomicBool,
-    /// Whether too few replicas follow closely.
+    /// Whether too few replicas are within the allowed lag.
     lacks_replicas: AtomicBool,
     /// The flag of the engine for a nearly full disk.
     is_disk_nearly_full: OnceLock<Arc<AtomicBool>>,
     export_guard: OnceLock<ExportGuard>,
-    /// Whether enough other nodes have space to go on without this one.
+    /// Whether enough other nodes have disk space to continue without this one.
     peers_have_space: AtomicBool,
     companions: Arc<CompanionShare>,
     /// The keys that clients are blocked on, and those among them whose removal ends a wait.
@@ -218,7 +218,7 @@ pub struct Common {
     has_no_events: AtomicBool,
     /// The time until which expired keys stay, in milliseconds since 1970.
     expiry_paused_until_ms: AtomicU64,
-    /// The most memory for the elements of one command; 0 for any amount.
+    /// Maximum bytes of elements that one command may buffer; 0 means unlimited.
     collected_bytes_max: AtomicU64,
     /// The same for its unwritten changes and their undo.
     changed_bytes_max: AtomicU64,
@@ -244,10 +244,11 @@ impl Common {
         }
     }
 
-    /// Returns whether the disk is nearly full, and the other nodes cannot go on without this one.
+    /// Returns whether the disk is nearly full and the other nodes cannot continue without this one.
     ///
-    /// The disk is treated as `maxmemory` is under `noeviction`. Commands that may add data are refused, and all others pass, as do expiry
-    /// and the stream of a master. A script that has changed something runs to its end, and so does a transaction that was admitted.
+    /// The disk is treated as `maxmemory` is under `noeviction`. Commands that may add data are refused, and all others
+    /// pass, as do expiry and the stream of a master. A script that has changed something runs to its end, and so does
+    /// a transaction that was admitted.
     #[inline]
     fn lacks_space(&self) -> bool {
         let is_nearly_full = self.is_disk_nearly_full.get().is_some_and(|flag| flag.load(Ordering::Relaxed));
@@ -327,7 +328,7 @@ impl Stats {
     }
 }
 
-/// A session's next batch: the locks that it needs, and memory that one batch after the other uses.
+/// The locks that a session's next batch needs, plus buffers that are reused across batches.
 #[derive(Default)]
 pub struct Plan {
     locks: LockSet,
@@ -356,20 +357,20 @@ impl Plan {
         self.locks.widen(&mut self.work.locks.lacked);
     }
 
-    /// Removes every request, and lets the next ones share the locks of the keys that they only read. A read may then be
-    /// [`Executed::Unlocked`] too, for example when it finds an expired key.
+    /// Removes all requests, and lets subsequent ones take shared locks on keys that they only read. A read can then
+    /// also return [`Executed::Unlocked`], for example when it finds an expired key.
     #[doc(hidden)]
     pub fn clear_for_shared_reads(&mut self) {
         self.clear();
         self.locks.scope = Scope::SharedReads;
     }
 
-    /// Sets whether the client's commands leave the last use of keys unchanged.
+    /// Sets whether the client's commands leave key access times unchanged.
     pub fn set_no_touch(&mut self, no_touch: bool) {
         self.no_touch = no_touch;
     }
 
-    /// Sets the rights that scripts and `SORT` have to observe. Without them they may do everything.
+    /// Sets the permissions that scripts and `SORT` must respect. By default they are unrestricted.
     pub fn guard(&mut self, rights: Arc<dyn Rights>) {
         self.rights = Some(rights);
     }
@@ -457,15 +458,16 @@ impl<E: Env> Databases<E> {
         })
     }
 
-    /// Calls `exchange` to replace the content of the store, and reloads all state derived from it. Watched keys count as changed.
+    /// Calls `exchange` to replace the content of the store, and reloads all state derived from it. Watched keys count
+    /// as changed.
     ///
-    /// In a cluster, a node calls this when it gains or loses a leadership, on a thread that may block. No other thread runs commands
-    /// meanwhile.
+    /// In a cluster, a node calls this when it gains or loses a leadership, on a thread that may block. No other thread
+    /// runs commands meanwhile.
     ///
     /// Waits until no batch runs. Blocked clients stay blocked.
     ///
     /// # Errors
-    /// The store fails, or has data that no version of this program wrote. Run no command before another call succeeds.
+    /// The store fails or contains unrecognized data. Do not run commands until a later call succeeds.
     pub fn reopen(&self, exchange: impl FnOnce()) -> Result<()> {
         let mut alone = self.locks.lock_exclusive();
         let state = alone.access.state_mut();
@@ -544,7 +546,7 @@ impl<E: Env> Databases<E> {
         visit(&mut batch.ctx(db), key).map_err(Failure::into_error)
     }
 
-    /// Visits the keys of a hash slot in database `db`, until `visit` breaks off.
+    /// Visits the keys in a hash slot of database `db` until `visit` breaks.
     ///
     /// # Errors
     /// The store fails.
@@ -595,7 +597,7 @@ impl<E: Env> Databases<E> {
         if self.is_on_disk { None } else { self.store.in_memory()?.element_trees() }
     }
 
-    /// Returns the hash slots that belong here.
+    /// Returns the hash slots that these databases own.
     pub fn slots(&self) -> Range<u16> {
         self.slots.clone()
     }
@@ -610,12 +612,13 @@ impl<E: Env> Databases<E> {
         self.sizes.lock().len()
     }
 
-    /// Returns the number of keys in database `db`, and of keys with an expiry. Expired keys count until they are removed.
+    /// Returns the number of keys in database `db`, and of keys with an expiry. Expired keys count until they are
+    /// removed.
     pub fn size(&self, db: usize) -> (u64, u64) {
         self.sizes.lock().get(db).map_or((0, 0), |db| db.counts())
     }
 
-    /// Starts to read the record of `key` in database `db`, as [`Store::prefetch`] does. It takes no lock of a key.
+    /// Prefetches the record of `key` in database `db`, like [`Store::prefetch`], without locking the key.
     pub fn prefetch(&self, db: usize, key: &[u8]) -> bool {
         let Some(raw) = self.record_key(db, key) else { return true };
         self.store.prefetch(&raw)
@@ -629,8 +632,8 @@ impl<E: Env> Databases<E> {
         Some(raw)
     }
 
-    /// As [`prefetch`](Self::prefetch), and then for an element of the key. `complete` gets the size in the record, and finishes
-    /// the store key.
+    /// As [`prefetch`](Self::prefetch), and then for an element of the key. `complete` gets the size in the record, and
+    /// finishes the store key.
     pub(in crate::command) fn prefetch_element(
         &self,
         db: usize,
@@ -668,7 +671,7 @@ impl<E: Env> Databases<E> {
     /// Makes everything committed so far durable.
     ///
     /// # Errors
-    /// As [`sync_to`](Self::sync_to).
+    /// Same as [`sync_to`](Self::sync_to).
     pub fn sync(&self) -> Result<()> {
         // Read the offset first: these syncs need not cover later writes.
         let stream = self.propagator.stream();
@@ -681,8 +684,8 @@ impl<E: Env> Databases<E> {
         Ok(())
     }
 
-    /// Tests whether writes succeed, with one that changes nothing. Returns false without a test while another thread needs the databases
-    /// exclusively.
+    /// Probes whether writes succeed by issuing a no-op write. Returns false without probing while another thread needs
+    /// exclusive access.
     ///
     /// # Errors
     /// Writes fail.
@@ -707,7 +710,8 @@ struct Stored {
 }
 
 impl Stored {
-    /// Reads the layout and the counters of `count` databases, and creates missing ones. Deletes the data of unused epochs.
+    /// Reads the layout and the counters of `count` databases, and creates missing ones. Deletes the data of unused
+    /// epochs.
     fn read(store: &dyn Store, count: usize, upkeep_of: UpkeepOf) -> Result<Stored> {
         let stored = store.get(LAYOUT_KEY)?;
         if stored.is_some() {
@@ -752,8 +756,8 @@ impl Stored {
     }
 }
 
-/// Lists epochs with data that no database has. They remain when the program ends during a flush or a load. The records of
-/// [replication](crate::replication::position) have an epoch of their own, which is not among them.
+/// Lists orphaned epochs, which have data but no database because the process exited during a flush or load. Excludes
+/// the epoch reserved for [replication](crate::replication::position) records.
 fn strange_epochs(store: &dyn Store, layout: &Layout) -> Result<Vec<u32>> {
     let mut strange = Vec::new();
     for zone in [Zone::Record, Zone::Element, Zone::Expiry, Zone::Fields] {

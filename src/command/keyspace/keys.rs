@@ -1,4 +1,4 @@
-//! Commands on keys of any type: existence, names, copies, and information about a key.
+//! Generic key commands: existence checks, renaming, copying and introspection.
 //!
 //! The dispatcher has checked the number of arguments. The plan includes every key, in any database.
 //!

@@ -1,7 +1,7 @@
 //! `SORT`: sorts the elements of a list, set or sorted set, or returns the values of other keys for each of them.
 //!
-//! A pattern gives a key for each element, which replaces the first `*`. `->` and a field may follow. So the keys are known only after
-//! reading the elements, and are locked while the command runs.
+//! A pattern derives a key from each element by substituting the element for the first `*`, and may end with `->` and a
+//! hash field. These keys are unknown until the elements have been read, so they are locked while the command runs.
 //!
 //! Source: `sort.c` of Redis 7, for the order of checks, the error texts, and the order of equal elements.
 

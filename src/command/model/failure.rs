@@ -1,4 +1,4 @@
-//! The errors of commands, with the texts that clients know.
+//! Command errors, with the messages that Redis clients expect.
 
 use super::data_errors;
 use super::refusals::{RAISED_BY_SCRIPT, STORE_FAILED, STORE_REPAIRS};
@@ -42,13 +42,13 @@ pub enum Failure {
     Store(Error),
     /// A blocking command found nothing, so its client may block.
     Empty(EmptyReply),
-    /// The command accesses a key that it did not name, and whose lock the batch does not hold. Its changes are undone, and it runs again
-    /// in a batch with that lock: see [`Plan::widen`](crate::command::Plan::widen).
+    /// The command accesses a key that it did not name, and whose lock the batch does not hold. Its changes are undone,
+    /// and it runs again in a batch with that lock: see [`Plan::widen`](crate::command::Plan::widen).
     Unlocked,
 }
 
 impl Failure {
-    /// The key has another type than the command needs.
+    /// The key holds the wrong type for this command.
     pub const WRONG_TYPE: Failure = Failure::Text("WRONGTYPE Operation against a key holding the wrong kind of value");
     /// The options are invalid.
     pub const SYNTAX: Failure = Failure::Text("ERR syntax error");
@@ -71,9 +71,9 @@ impl Failure {
         "MISCONF a restart would lose what is written now: the server is about to end, or its last snapshot has failed, as its log \
          says. BGSAVE tries again, and the setting stop-writes-on-bgsave-error lets writes go on",
     );
-    /// The databases copy those of a master.
+    /// The databases are a read-only replica.
     pub const READ_ONLY: Failure = Failure::Text("READONLY You can't write against a read only replica.");
-    /// Too few replicas follow closely (`min-replicas-to-write`).
+    /// Too few replicas are within the allowed lag (`min-replicas-to-write`).
     pub const LACKS_REPLICAS: Failure = Failure::Text("NOREPLICAS Not enough good replicas to write.");
     /// The command accesses a key that belongs to other databases.
     pub const CROSS_SLOT: Failure = Failure::Text(
@@ -123,13 +123,13 @@ pub struct EmptyReply {
 }
 
 impl EmptyReply {
-    /// Writes the reply of a command that does not block, or whose time is over.
+    /// Writes the reply for a command that timed out or may not block.
     pub fn reply(&self, out: &mut Encoder) {
         if self.array { out.null_array() } else { out.null() }
     }
 }
 
-/// Returns the error for a stored record or system entry that no version of this program wrote.
+/// Returns the corruption error for an unrecognized record or system entry.
 pub(in crate::command) fn damaged(what: &str) -> Error {
     Error::corruption(Path::new("database"), 0, what)
 }

@@ -1,4 +1,4 @@
-//! The terms of the data model: keys and records, slots, numbers, patterns, limits and errors. Nothing here reads or writes data.
+//! Data model definitions: keys, records, slots, numbers, patterns, limits and errors. Nothing here accesses the store.
 
 pub(super) mod arguments;
 pub(super) mod data_errors;

@@ -1,47 +1,48 @@
-//! The error replies that depend on the state of a server or on the rights of a client, and whose code does not say so.
+//! Error replies that depend on server state or client permissions, but cannot be recognized as such by their error
+//! code.
 
 use crate::base::template::Template;
 
-/// With the error of the store.
+/// A storage failure. Takes the store's error.
 pub const STORE_FAILED: Template = Template("ERR storage: {}");
-/// The same for damage of which other servers have a copy. Clients retry after it.
+/// Corruption of data that is replicated on other servers, so clients should retry. Takes the store's error.
 pub const STORE_REPAIRS: Template = Template("TRYAGAIN storage: {}");
 
-/// With the feature, its release, and the value of the setting.
+/// The compatibility setting forbids a feature. Takes the feature, its release and the setting's value.
 pub const FEATURE_RULED_OUT: Template =
     Template("ERR the feature {} needs release {}, and compatible-with is {}: restart without that setting");
-/// The same for a form of a command that logs and replicas would get.
+/// The same, for a command variant that would be logged or replicated.
 pub const FORM_RULED_OUT: Template =
     Template("ERR {} needs release {}, and compatible-with is {}: restart without that setting");
-/// With the feature.
+/// It is not yet known whether all nodes support a feature. Takes the feature name.
 pub const FEATURE_LACKING_AT_NODE: Template = Template(
     "ERR a node of this cluster runs a release without the feature {}, or has compatible-with set: upgrade all nodes first",
 );
-/// With the feature.
+/// It is not yet known whether all nodes support a feature. Takes the feature name.
 pub const FEATURE_UNKNOWN_AT_NODES: Template =
     Template("TRYAGAIN this cluster does not know yet whether all its nodes have the feature {}");
 
-/// With the option.
+/// An ACL forbids a `SORT` option. Takes the option name.
 pub const SORT_DENIED: Template = Template("ERR {} option of SORT denied due to insufficient ACL permissions.");
-/// With the denial.
+/// An ACL forbids a script's call. Takes the reason.
 pub const DENIED_IN_SCRIPT: Template = Template("ERR ACL failure in script: {}");
 
-/// A script calls a command that is not for scripts.
+/// A script called a command that is not allowed in scripts.
 pub const NOT_IN_SCRIPT: Template = Template("ERR This Redis command is not allowed from script");
-/// A script that may only read calls a command that writes.
+/// A read-only script called a write command.
 pub const WRITE_IN_READ_ONLY_SCRIPT: Template = Template("ERR Write commands are not allowed from read-only scripts.");
-/// An operator has ended a script.
+/// An operator killed the script.
 pub const SCRIPT_KILLED: Template = Template("ERR Script killed by user with SCRIPT KILL...");
 /// No loaded library has the function.
 pub const NO_FUNCTION: Template = Template("ERR Function not found");
-/// With the error that ends a script, and the name of the script, which its line may follow.
+/// A script failed. Takes the error and the script name, optionally followed by a line number.
 pub const RAISED_BY_SCRIPT: Template = Template("{} script: {}");
 
-/// A leader may have begun a change of the cluster.
+/// The leader may have started a cluster change, whose outcome is unknown.
 pub const UNKNOWN_OUTCOME: Template =
     Template("ERR the outcome is unknown: the change may still take effect when a majority of the nodes runs");
 
-/// The answer of `/readyz` at a server whose memory is used up.
+/// The `/readyz` response when the memory limit is reached.
 pub const UNREADY_BY_MAXMEMORY: Template = Template("writes are refused by maxmemory");
 
 #[cfg(test)]

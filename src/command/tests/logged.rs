@@ -1,4 +1,4 @@
-//! Tests that loading the command log, at any time, gives the content of the databases.
+//! Tests that replaying the command log at any time reproduces the databases.
 
 use super::*;
 use crate::command::Replayer;

@@ -1,4 +1,5 @@
-//! The life of the command log of databases in memory: [`load`] at the start, [`begin`] for existing data, and [`rewrite`].
+//! Command log (AOF) lifecycle for in-memory databases: [`load`] at startup, [`begin`] for existing data, and
+//! [`rewrite`].
 //!
 //! The server and the simulator call them, one at a time. Clients may write meanwhile, except during a load.
 
@@ -11,24 +12,26 @@ use crate::persistence::append_only::{CommandLog, Files, Loaded, LogPaths};
 use std::path::Path;
 use std::sync::Arc;
 
-/// A time before every expiry. A base keeps expired keys: a replica that copies them later waits for their removal in the stream.
+/// A time before every expiry. A base keeps expired keys: a replica that copies them later waits for their removal in
+/// the stream.
 const BASE_MS: u64 = 0;
 
 /// The result of a [`load`].
 #[derive(Debug)]
 pub struct LoadedLog {
-    /// The figures of its files.
+    /// Statistics for the loaded files.
     pub files: Loaded,
-    /// Whether the log keeps no position in a replication stream until it is rewritten.
+    /// Whether the log must be rewritten before it can record a replication position.
     pub needs_rewrite: bool,
 }
 
-/// Loads the log at `paths` into empty databases, and attaches it for further commands. Returns `None` if there is no log.
+/// Loads the log at `paths` into empty databases, and attaches it for further commands. Returns `None` if there is no
+/// log.
 ///
-/// The data gets the position in a replication stream that the log names. Clients must not write before that stream goes on.
+/// The data takes on the replication position recorded in the log. Clients must not write until that stream is resumed.
 ///
 /// # Errors
-/// As [`Files::load`] and [`CommandLog::open`].
+/// Same as [`Files::load`] and [`CommandLog::open`].
 pub fn load<E: Env>(
     env: &E,
     databases: &Databases<E>,
@@ -53,7 +56,8 @@ pub fn load<E: Env>(
     Ok(Some(LoadedLog { files: loaded, needs_rewrite }))
 }
 
-/// Creates a log for databases that may hold data; returns its size in bytes. Its base is an RDB file if it `has_snapshot`.
+/// Creates a log for databases that may hold data; returns its size in bytes. Its base is an RDB file if it
+/// `has_snapshot`.
 ///
 /// # Errors
 /// The disk fails, and the databases have no log.
@@ -85,7 +89,7 @@ pub fn begin<E: Env>(
 /// Replaces the logged commands by the current data, if there is a log; returns its size in bytes.
 ///
 /// # Errors
-/// The disk fails, and the log goes on with its files.
+/// An I/O error occurs, in which case the log keeps using its existing files.
 pub fn rewrite<E: Env>(env: &E, databases: &Databases<E>, has_snapshot: bool) -> Result<u64> {
     let Some(log) = databases.command_log() else { return Ok(0) };
     let prepared = log.prepare()?;

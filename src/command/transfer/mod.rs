@@ -1,10 +1,10 @@
-//! Moves data into the databases and out of them.
+//! Data import and export.
 //!
 //! | module | content |
 //! |---|---|
 //! | [`dump`] | exports and imports values and whole databases |
 //! | [`replica`] | loads the snapshot of a master, and applies its stream |
-//! | [`append_only`] | loads, begins and rewrites the command log of databases in memory |
+//! | [`append_only`] | loads, starts and rewrites the command log for in-memory databases |
 //! | [`replay`] | runs the commands of a log |
 //! | `noop_copy` | detects logged `COPY` commands that had no effect |
 

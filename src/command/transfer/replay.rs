@@ -1,10 +1,11 @@
-//! [`Replayer`]: runs the commands of a log on databases, as if no time passed.
+//! [`Replayer`]: replays a command log with expiry suspended.
 //!
-//! One thread calls it at startup, before the first client connects. Nothing expires during a load, since the log itself removes expired
-//! keys. Keys that have expired since are removed at their next access. So each command finds the same data as when it was logged.
+//! It runs on one thread at startup, before any client connects. Nothing expires during replay because the log records
+//! expirations itself, so each command sees the same data as when it was logged. Keys that have expired since are
+//! removed on their next access.
 //!
-//! A command that this server does not know, or cannot parse, ends the load. A command that does not fit the data has no effect, as in
-//! Redis. It ends an import, whose user still has the source and has to learn that the copy differs.
+//! An unknown or malformed command aborts the load. A command that fails because of the data is ignored, as in Redis,
+//! except during an import, where the user still has the source and needs to know that the copy differs.
 
 use super::dump;
 use super::noop_copy::NoopCopyFilter;
@@ -24,7 +25,7 @@ use std::path::Path;
 /// A time before every expiry.
 const NEVER: Context = Context { now_ms: 0, seed: 0 };
 
-/// Runs logged commands; see the module.
+/// Replays logged commands without expiring any keys.
 pub struct Replayer<'d, E: Env> {
     env: E,
     databases: &'d Databases<E>,
@@ -37,14 +38,14 @@ pub struct Replayer<'d, E: Env> {
     noop_copies: NoopCopyFilter,
     /// Whether the current batch has other commands than `SELECT`.
     has_data: bool,
-    /// Whether a command that does not fit the data ends the load.
+    /// Whether a command that fails because of the data aborts the load.
     is_strict: bool,
     /// The number of such commands.
     failed: u64,
 }
 
 impl<'d, E: Env> Replayer<'d, E> {
-    /// Replays into `databases`. Logs of other programs may have times relative to now; `now_ms` is that time.
+    /// Creates a replayer for `databases`. Relative times, which other servers may log, count from `now_ms`.
     pub fn new(env: E, databases: &'d Databases<E>, now_ms: u64) -> Replayer<'d, E> {
         // Loaded keys count as used at this time.
         databases.begin_uses(now_ms);
@@ -67,13 +68,13 @@ impl<'d, E: Env> Replayer<'d, E> {
         }
     }
 
-    /// Sets whether a command that does not fit the data ends the load. By default it only has no effect.
+    /// Sets whether a command that fails because of the data aborts the load. By default it is ignored.
     #[doc(hidden)]
     pub fn set_strict(&mut self, is_strict: bool) {
         self.is_strict = is_strict;
     }
 
-    /// Returns the number of commands that had no effect, because they did not fit the data.
+    /// Returns the number of commands that failed because of the data and were ignored.
     #[doc(hidden)]
     pub fn failed_commands(&self) -> u64 {
         self.failed
@@ -84,7 +85,7 @@ impl<'d, E: Env> Replayer<'d, E> {
         self.annotated
     }
 
-    /// Changes the libraries of functions. They are loaded at the end.
+    /// Updates the stored function libraries, which are loaded once replay ends.
     fn function(&self, args: &[&[u8]]) -> Result<(), String> {
         let mut writes = WriteBatch::new();
         put_functions(&mut writes, args)?;
@@ -102,7 +103,7 @@ fn find<'c>(commands: &'c Registry<CommandFn>, args: &[&[u8]]) -> Result<&'c Reg
     command.called(args).map_err(|error| String::from_utf8_lossy(&error).into_owned())
 }
 
-/// Judges the error `reply` of a logged command. Returns `Ok` if the load goes on.
+/// Classifies a logged command's error `reply`. Returns `Ok` if the load can continue.
 fn judge_failure(name: &str, reply: &[u8], is_strict: bool) -> Result<(), String> {
     let reply = String::from_utf8_lossy(reply);
     let error = reply.trim_start_matches('-').trim_end();

@@ -1,18 +1,20 @@
-//! [`Follower`]: applies the commands that a master has executed, in batches that include their position in its stream.
+//! [`Follower`]: applies a master's commands in batches, each of which also stores the replication position.
 //!
-//! One thread passes each command of the stream to [`take`](Follower::take), and writes the collected ones with
-//! [`commit`](Follower::commit), between two commands and never within a transaction. Readers therefore see whole transactions.
+//! A single thread feeds each replicated command to [`take`](Follower::take) and writes the accumulated commands with
+//! [`commit`](Follower::commit). It commits only between commands and never inside a transaction, so readers see whole
+//! transactions.
 //!
-//! **Time.** Commands run at a time before every expiry, so a key exists until the master deletes it. Expiry times relative to now, which
-//! old masters send, count from the arrival of the command.
+//! **Time.** Commands run with a timestamp earlier than any expiry, so a key exists until the master deletes it.
+//! Relative TTLs, which older masters send, count from the command's arrival.
 //!
 //! **Invariants**
-//! - The data has exactly the commands before its position, also after a crash: one write has both.
-//! - The position never passes a command that has failed: such a batch is dropped whole.
-//! - A batch is written only during the [term](super::following) in which its commands came.
+//! - The data reflects exactly the commands before its position, even after a crash, because both are written
+//!   atomically.
+//! - The position never advances past a failed command, because the whole batch is discarded.
+//! - A batch is written only during the [term](super::following) in which its commands arrived.
 //!
-//! **Tripped by** `repl_place_apart` and `repl_place_in_multi`. **Checked by** `position_stays_before_a_command_that_fails` and
-//! `later_order_stays_in_force`.
+//! **Tripped by** `repl_place_apart` and `repl_place_in_multi`. **Checked by**
+//! `position_stays_before_a_command_that_fails` and `later_order_stays_in_force`.
 
 use super::functions::put_functions;
 use crate::base::{Error, Result};
@@ -37,7 +39,8 @@ const NEVER: Context = Context { now_ms: 0, seed: 0 };
 /// Memory that is kept for the next batch: its arguments, and the replies, which nobody reads.
 const BYTES_KEPT: usize = 4 << 20;
 
-/// Finds the function of a request. Returns `None` if there is no such data command, or the number of arguments is wrong.
+/// Finds the function of a request. Returns `None` if there is no such data command, or the number of arguments is
+/// wrong.
 pub type FindCommand = fn(&[&[u8]]) -> Option<(CommandFn, &'static Spec)>;
 
 /// A command that has failed here, although the master has executed it.
@@ -50,7 +53,7 @@ pub struct Diverged {
 }
 
 impl Diverged {
-    /// Returns whether the data differs from the master's. Otherwise this server cannot apply the command to any data.
+    /// Returns whether the data has diverged from the master's. If not, this server cannot apply the command at all.
     #[doc(hidden)]
     pub fn is_of_data(&self) -> bool {
         FailureKind::of(&self.error) == FailureKind::Data
@@ -73,7 +76,7 @@ enum BatchRun {
     Diverged(Diverged),
 }
 
-/// Applies commands of a master; see the module.
+/// Applies a master's commands atomically with their replication position.
 pub struct Follower<'d, E: Env> {
     env: E,
     databases: &'d Databases<E>,
@@ -88,7 +91,7 @@ pub struct Follower<'d, E: Env> {
     /// The arguments of all requests, and the end of each.
     bytes: Vec<u8>,
     ends: Vec<usize>,
-    /// Changes of the libraries of functions, and their requests for the command log.
+    /// Function library changes, and the corresponding requests for the command log.
     functions: WriteBatch,
     function_requests: Vec<Vec<Vec<u8>>>,
     /// The bytes of the stream since the last batch, for replicas of these databases.
@@ -96,8 +99,8 @@ pub struct Follower<'d, E: Env> {
 }
 
 impl<'d, E: Env> Follower<'d, E> {
-    /// Applies commands to `databases` during `term`, from a position on at which the stream has selected `database`. `find` returns the
-    /// functions of commands, such as [`find_command`](crate::command::find_command).
+    /// Creates a follower that applies commands to `databases` during `term`, starting with `database` selected. `find`
+    /// looks up command handlers, for example [`find_command`](crate::command::find_command).
     pub fn new(env: E, databases: &'d Databases<E>, term: u64, database: u32, find: FindCommand) -> Follower<'d, E> {
         Follower {
             env,
@@ -117,7 +120,7 @@ impl<'d, E: Env> Follower<'d, E> {
         }
     }
 
-    /// Takes the bytes of the commands, which replicas of these databases get unchanged.
+    /// Buffers raw stream bytes to forward unchanged to sub-replicas.
     pub fn relay(&mut self, bytes: &[u8]) {
         if !self.databases.stream().is_on() {
             return;
@@ -137,7 +140,7 @@ impl<'d, E: Env> Follower<'d, E> {
         self.requests.is_empty() && self.functions.is_empty() && self.relayed.is_empty()
     }
 
-    /// Returns whether the next batch changes libraries of functions.
+    /// Returns whether the next batch changes any function library.
     pub fn changes_functions(&self) -> bool {
         !self.functions.is_empty()
     }
@@ -147,10 +150,11 @@ impl<'d, E: Env> Follower<'d, E> {
         self.db = database as usize;
     }
 
-    /// Takes the next command of the stream. Returns false if it is not about data, so that the caller has to run it.
+    /// Queues the next replicated command. Returns false if it is not a data command, in which case the caller must run
+    /// it.
     ///
     /// # Errors
-    /// It cannot be applied: there is no such database, or the command has another number of arguments than here. The text names it.
+    /// Returns a message naming the command if the database does not exist or the argument count is invalid here.
     pub fn take(&mut self, args: &[&[u8]]) -> Result<bool, String> {
         let is = |name: &str| args[0].eq_ignore_ascii_case(name.as_bytes());
         if is("multi") || is("exec") {
@@ -192,8 +196,9 @@ impl<'d, E: Env> Follower<'d, E> {
         }
     }
 
-    /// Writes the collected commands in one batch, with their end in the stream, `offset`. Calls `notify` with the changes before any blocked
-    /// client gets its reply. Returns `None` if the term is over, and a command if that has failed. In both cases nothing was applied.
+    /// Writes the queued commands in one batch, together with their end `offset` in the stream. Calls `notify` with the
+    /// changes before any blocked client gets its reply. Returns `None` if the term has ended, or the offending command
+    /// if one failed. In both cases nothing is applied.
     ///
     /// # Errors
     /// The store fails, and nothing was applied.
@@ -269,7 +274,7 @@ impl<'d, E: Env> Follower<'d, E> {
 /// Runs the commands of a batch, up to one that fails.
 ///
 /// # Errors
-/// The store has failed under a command. The data does not differ for that, so the batch has to be repeated.
+/// The store failed during a command. This does not indicate divergence, so the batch must be retried.
 fn run_all<E: Env>(
     batch: &mut Batch<'_, E>,
     requests: &[Request],
@@ -323,7 +328,7 @@ impl<E: Env> Batch<'_, E> {
         self.admit_logged();
     }
 
-    /// Adds changes of the libraries of functions.
+    /// Adds function library changes.
     fn put_functions(&mut self, functions: &WriteBatch, requests: &[Vec<Vec<u8>>]) {
         if functions.is_empty() {
             return;

@@ -1,7 +1,7 @@
 //! [`DatabaseSnapshot`]: a snapshot of all databases, which can be read while others write.
 //!
-//! It holds no lock. Each key gets its own [`Ctx`], so typed handles read it as commands do. Changes, such as the removal of expired
-//! fields, are dropped with the next key.
+//! The snapshot holds no locks. Each key is read through its own [`Ctx`], so typed handles work as they do in commands.
+//! Any changes, such as removing expired fields, are discarded before the next key.
 
 use super::stream_records::stream_state;
 use crate::base::Result;
@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// The first number for collections that a reader creates for itself: half of those that the 48 bits in an id allow.
 const FIRST_UNWRITTEN_NUMBER: u64 = 1 << 47;
 
-/// A snapshot of all databases; see the module.
+/// A snapshot of all databases that can be read concurrently with writes.
 pub struct DatabaseSnapshot {
     store: Arc<dyn Store>,
     state: State,
@@ -68,7 +68,8 @@ impl BatchServices for Unwritten {
         None
     }
 
-    /// A reader removes expired fields for itself. It must choose no new form for the rest, since that would mark the store.
+    /// A reader removes expired fields for itself. It must choose no new form for the rest, since that would mark the
+    /// store.
     fn readers(&self) -> Readers {
         Readers { compatible_with: Some(Release::V0_1_1), ..Readers::default() }
     }
@@ -83,7 +84,8 @@ impl DatabaseSnapshot {
     ) -> Result<DatabaseSnapshot> {
         let uses = databases.evictor.saved_uses(now_ms);
 
-        // Master and replicas have a key until the stream removes it, so such a snapshot is read at a time before every expiry.
+        // Master and replicas have a key until the stream removes it, so such a snapshot is read at a time before every
+        // expiry.
         let keeps_expired = databases.propagator.stream().is_on() || databases.following.has_master();
         let now_ms = if keeps_expired { 0 } else { now_ms };
 
@@ -119,7 +121,7 @@ impl DatabaseSnapshot {
         })
     }
 
-    /// Returns the place of the data, if all of it is in an engine.
+    /// Returns the snapshot's location, if all its data is in an engine.
     pub(crate) fn slice(&self) -> Option<EngineSlice> {
         self.store.slice()
     }
@@ -129,7 +131,8 @@ impl DatabaseSnapshot {
         self.state.dbs.iter().map(|db| db.counts())
     }
 
-    /// Returns the position of the data in a replication stream, and the history of that stream; `None` if the data belongs to none.
+    /// Returns the position of the data in a replication stream, and the history of that stream; `None` if the data
+    /// belongs to none.
     ///
     /// # Errors
     /// The store fails.
@@ -151,7 +154,7 @@ impl DatabaseSnapshot {
         Ok(false)
     }
 
-    /// Returns the texts of all libraries of functions.
+    /// Returns the source code of all function libraries.
     ///
     /// # Errors
     /// The store fails.

@@ -1,11 +1,12 @@
-//! The rules of the program that has executed the commands of a stream or a log, where programs differ.
+//! Handles replay behavior that depends on which server produced a stream or log.
 //!
-//! Redis 8 deletes a JSON document together with its last member, and replicates only the request. Redis Stack and Valkey keep the empty
-//! document. This server replicates the deletion of the key itself.
+//! Redis 8 deletes a JSON document when its last member is removed, but replicates only the request. Redis Stack and
+//! Valkey keep the empty document. This server replicates the key deletion explicitly.
 //!
-//! **Invariant:** replay deletes an emptied document only if a snapshot of the same log or stream names Redis 8 or later as its writer.
-//! A stream with a new id may come from another program, so the mark of the former id does not count for it. **Checked by**
-//! `an_emptied_document_stays_unless_redis_8_has_deleted_it` and `a_successor_of_redis_8_is_an_unknown_source`.
+//! **Invariant:** replay deletes an emptied document only if a snapshot from the same log or stream was written by
+//! Redis 8 or later. A stream with a new id may come from a different server, so the previous id's marker does not
+//! apply. **Checked by** `an_emptied_document_stays_unless_redis_8_has_deleted_it` and
+//! `a_successor_of_redis_8_is_an_unknown_source`.
 
 use super::stream_records::stream_history;
 use crate::command::Failure;

@@ -1,4 +1,5 @@
-//! Tests snapshots, streams and logs of servers with modules: the rules of the source, and types that are left out.
+//! Tests migration from servers with modules via snapshots, streams and logs, including source-specific behavior and
+//! skipped types.
 
 use super::*;
 use crate::command::Replayer;

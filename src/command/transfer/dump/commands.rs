@@ -1,4 +1,4 @@
-//! Writes a snapshot of all databases as commands that create it: the base of a command log without an RDB file.
+//! Writes a snapshot as the commands that recreate it, for a command log base without an RDB preamble.
 
 use super::{Receiver, export};
 use crate::base::Result;

@@ -26,7 +26,7 @@ const BATCH_BYTES: usize = if cfg!(test) { 1 << 10 } else { 4 << 20 };
 /// The same in a running cluster. A node applies a batch at once, and sends no heartbeats meanwhile.
 const REPLICATED_BATCH_BYTES: usize = 128 << 10;
 
-/// The least length of a file that is read on a thread of its own.
+/// Minimum file size for reading on a separate thread.
 const PARALLEL_BYTES_MIN: u64 = 1 << 20;
 
 /// Receives the amount that was read so far, and the total.
@@ -35,7 +35,7 @@ type Progress<'p> = &'p mut dyn FnMut(u64, u64);
 /// The result of a load.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Loaded {
-    /// Keys of all databases.
+    /// The total number of keys.
     pub keys: u64,
     /// Expired keys that were skipped.
     pub expired: u64,
@@ -44,9 +44,9 @@ pub struct Loaded {
 /// Tells how the data of a load relates to a replication stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Origin {
-    /// It will belong to none.
+    /// The data will not belong to any stream.
     Detached,
-    /// It goes on with the stream that the file names, if there is one.
+    /// The data continues the stream recorded in the file, if any.
     File,
     /// It comes from a master.
     Master,
@@ -62,7 +62,7 @@ struct Loader<'d, E: Env> {
     now_ms: u64,
     /// The current key, with its part and its database, unless it is skipped.
     key: Option<(usize, usize, Vec<u8>, ValueBuilder)>,
-    /// The use of that key.
+    /// That key's idle time or access frequency.
     used: KeyUse,
     /// Bytes since the last write, and the number at which the next one is due.
     gathered: usize,
@@ -85,17 +85,17 @@ struct Loader<'d, E: Env> {
     left_out: BTreeMap<ForeignType, u64>,
     /// Whether the file names Redis 8 or later as its writer.
     is_from_redis_8: bool,
-    /// The libraries of a master, if there are several groups: they lie in none of them.
+    /// The master's function libraries when there are several groups, since they belong to no group.
     shared_libraries: Vec<Vec<u8>>,
 }
 
-/// Replaces all databases with the content of the RDB file at `path`. Calls `progress` with the bytes read so far, and the length of the
-/// file. The data gets the position in a stream that the file names. Then it keeps expired keys, which the stream has
-/// to remove. Clients must not write before that stream goes on.
+/// Replaces all databases with the RDB file at `path`, calling `progress` with the bytes read and the file size. If the
+/// file records a replication position, the data takes it on and keeps expired keys for the stream to delete. Clients
+/// must not write until that stream is resumed.
 ///
 /// # Errors
-/// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) with the offset of the error in the file; or the store or the device fails.
-/// The databases are then unchanged.
+/// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) with the offset of the error in the file; or the store or
+/// the device fails. The databases are then unchanged.
 pub fn load<E: Env>(
     env: &E,
     databases: &Databases<E>,
@@ -116,7 +116,7 @@ pub fn load<E: Env>(
     Ok(loaded)
 }
 
-/// The source of the data with which a cluster begins.
+/// The data source from which a cluster is bootstrapped.
 #[derive(Clone, Copy)]
 pub enum Source<'s> {
     /// An RDB file.
@@ -128,7 +128,7 @@ pub enum Source<'s> {
 /// Fills the empty databases of each group of slots. With several groups, only database 0 may have keys.
 ///
 /// # Errors
-/// As [`load`]. Some groups may have the data by then, so the caller drops all of them.
+/// Same as [`load`]. Some groups may already hold data, so the caller must discard them all.
 pub fn load_parts<'d, E: Env>(
     env: &E,
     groups: impl IntoIterator<Item = &'d Databases<E>>,
@@ -155,11 +155,11 @@ pub(crate) fn load_from<'d, E: Env>(
     Ok(loaded)
 }
 
-/// As [`load`] for a server that has clients, so that the data belongs to no stream afterwards. It checks `still` once no other thread can
-/// change the databases. If that returns false, they stay unchanged, and the result is `None`.
+/// Like [`load`], for a server that already has clients, so the data ends up belonging to no stream. Checks `still`
+/// under exclusive access, and if it is false, leaves the databases unchanged and returns `None`.
 ///
 /// # Errors
-/// As [`load`].
+/// Same as [`load`].
 pub fn load_if<E: Env>(
     env: &E,
     databases: &Databases<E>,
@@ -171,10 +171,11 @@ pub fn load_if<E: Env>(
     reload_if(env, databases, path, context, false, progress, still)
 }
 
-/// As [`load_if`]. If the file `may_differ` from the current data, the command log takes no command until it is rewritten.
+/// Like [`load_if`]. If the file `may_differ` from the current data, the command log accepts no commands until it is
+/// rewritten.
 ///
 /// # Errors
-/// As [`load`].
+/// Same as [`load`].
 #[doc(hidden)]
 pub fn reload_if<E: Env>(
     env: &E,
@@ -218,7 +219,7 @@ fn read_whole<E: Env>(env: &E, loader: &mut dyn Content, path: &Path, progress: 
 /// Replaces all databases with the snapshot at the beginning of the file at `path`. Returns the offset of its end.
 ///
 /// # Errors
-/// As [`load`].
+/// Same as [`load`].
 pub fn load_front<E: Env>(env: &E, databases: &Databases<E>, path: &Path, context: Context) -> Result<u64> {
     load_base(env, databases, path, context).map(|base| base.end)
 }
@@ -252,14 +253,14 @@ pub(in crate::command) fn load_base<E: Env>(
 /// A snapshot from a master that was read completely, and has not replaced the databases yet.
 pub struct Received<'d, E: Env>(Loader<'d, E>);
 
-/// Reads a snapshot beside the current databases of each group of slots; the keys of groups without databases are skipped. `read` passes it on,
-/// on a thread of its own, and `tick` is called every few thousand keys. Expired keys are kept, since the master removes them. Returns the
-/// result of `read` too.
+/// Loads a snapshot alongside each slot group's current databases, skipping keys of groups that have none. `read`
+/// produces the snapshot on a separate thread, and its result is also returned. `tick` is called every few thousand
+/// keys. Expired keys are kept for the master to delete.
 ///
 /// A group whose leader changes meanwhile is skipped from then on.
 ///
 /// # Errors
-/// As [`load`], or no group is left.
+/// Same as [`load`]. Also fails if no group remains.
 pub fn receive<'d, E: Env, R: Send + 'static>(
     env: &E,
     groups: impl IntoIterator<Item = Option<&'d Databases<E>>>,
@@ -279,13 +280,13 @@ impl<E: Env> Received<'_, E> {
         [self.0.loaded.keys, self.0.loaded.keys + self.0.skipped, self.0.announced]
     }
 
-    /// Returns the libraries of functions, if there are several groups. Otherwise they are part of the databases.
+    /// Returns the function libraries if there are several groups. With one group, they are part of the databases.
     pub fn shared_libraries(&self) -> Option<&[Vec<u8>]> {
         (self.0.parts.len() > 1).then_some(&self.0.shared_libraries)
     }
 
-    /// Replaces the databases of a group, unless `term` is over. `offset` is the position of the data in the stream of `history`. Returns
-    /// whether it did.
+    /// Replaces the databases of a group, unless `term` is over. `offset` is the position of the data in the stream of
+    /// `history`. Returns whether it did.
     ///
     /// # Errors
     /// The store fails. The databases are then unchanged.
@@ -363,7 +364,8 @@ impl<'d, E: Env> Loader<'d, E> {
         Ok(())
     }
 
-    /// Works on a part, unless it is skipped. If another node leads its group now, the load goes on with the other parts.
+    /// Operates on a part unless it is skipped. If its group now has another leader, the load continues with the other
+    /// parts.
     fn with_part<R: Default>(
         &mut self,
         part: usize,

@@ -18,9 +18,9 @@ type Progress<'p> = &'p mut dyn FnMut(u64) -> Result<()>;
 /// The result of a save.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Saved {
-    /// Keys of all databases.
+    /// The total number of keys.
     pub keys: u64,
-    /// Bytes of the file.
+    /// The file size in bytes.
     pub bytes: u64,
 }
 
@@ -53,8 +53,8 @@ impl<E: Env> Receiver for Writer<'_, E> {
     }
 }
 
-/// Writes a snapshot of the databases to the file at `path`, whose directory must exist. From time to time it calls `progress` with the
-/// number of keys so far, which may stop the save with an error.
+/// Writes a snapshot of the databases to the file at `path`, whose directory must exist. From time to time it calls
+/// `progress` with the number of keys so far, which may stop the save with an error.
 ///
 /// # Durability
 /// The file survives a power loss once this returns. Until then, `path` is the old file or does not exist.
@@ -65,10 +65,10 @@ pub fn save<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path, progress:
     save_parts(env, std::slice::from_ref(snapshot), path, progress)
 }
 
-/// As [`save`], for databases whose keys are divided among several `snapshots`.
+/// Like [`save`], for databases whose keys are spread across several `snapshots`.
 ///
 /// # Errors
-/// As [`save`].
+/// Same as [`save`].
 pub fn save_parts<E: Env>(
     env: &E,
     snapshots: &[DatabaseSnapshot],
@@ -78,10 +78,10 @@ pub fn save_parts<E: Env>(
     save_parts_as(env, snapshots, path, SaveOptions::default(), progress)
 }
 
-/// As [`save_parts`], with other options.
+/// Like [`save_parts`], with custom options.
 ///
 /// # Errors
-/// As [`save`].
+/// Same as [`save`].
 pub fn save_parts_as<E: Env>(
     env: &E,
     snapshots: &[DatabaseSnapshot],
@@ -100,14 +100,14 @@ pub fn save_parts_as<E: Env>(
     write(saver, snapshots, progress)
 }
 
-/// The keys of database 0 in some snapshots, in figures.
+/// Key statistics for database 0 across several snapshots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeySummary {
-    /// About how many there are.
+    /// The approximate number of keys.
     pub keys: u64,
-    /// About how many of them expire.
+    /// The approximate number of keys with an expiry.
     pub expires: u64,
-    /// Whether a field of a hash expires, which needs a later version of the file.
+    /// Whether any hash field has an expiry, which requires a newer RDB version.
     pub expires_fields: bool,
 }
 
@@ -124,7 +124,7 @@ impl KeySummary {
 
 /// Keys of database 0 that another process [encodes](encode_keys).
 pub trait RemoteKeys {
-    /// Returns their figures.
+    /// Returns the key statistics.
     fn summary(&self) -> KeySummary;
 
     /// Appends the next bytes to `out`. Returns the number of keys once there are no more.
@@ -134,23 +134,23 @@ pub trait RemoteKeys {
     fn read(&mut self, out: &mut Vec<u8>) -> Result<Option<u64>>;
 }
 
-/// Encodes the keys of database 0 for a file that another process [writes](save_with_remote). `sink` gets the bytes as they grow. Returns
-/// the last bytes, and the number of keys.
+/// Encodes the keys of database 0 for a file that another process [writes](save_with_remote). `sink` gets the bytes as
+/// they grow. Returns the last bytes, and the number of keys.
 ///
 /// # Errors
 /// The store fails, or `sink` does.
 pub fn encode_keys<E: Env>(snapshots: &[DatabaseSnapshot], options: SaveOptions, sink: Sink) -> Result<(Vec<u8>, u64)> {
     let mut saver = Saver::<E>::to_sink(sink, VERSION, 0).with_options(SaveOptions { has_checksum: false, ..options });
-    // The file has a beginning of its own.
+    // The destination file has its own header.
     saver.out.clear();
     let keys = write_first_database(&mut saver, snapshots, &mut |_| Ok(()))?;
     Ok((saver.out, keys))
 }
 
-/// As [`save_parts_as`], with further keys from other processes. All keys are in database 0.
+/// Like [`save_parts_as`], but includes keys from other processes. All keys are in database 0.
 ///
 /// # Errors
-/// As [`save`], or one of `remote` fails.
+/// Same as [`save`]. Also fails if any `remote` source does.
 pub fn save_with_remote<E: Env>(
     env: &E,
     (snapshots, remote): (&[DatabaseSnapshot], &mut [Box<dyn RemoteKeys + Send>]),
@@ -217,7 +217,7 @@ fn write_first_database<E: Env>(
     Ok(keys)
 }
 
-/// As [`save`], for the beginning of a command log. A reader finds the end of the snapshot by itself.
+/// Like [`save`], for a command log's RDB preamble. The snapshot is self-delimiting.
 ///
 /// # Errors
 /// The store or the device fails.
@@ -231,12 +231,12 @@ pub fn save_front<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path) -> 
 pub struct SnapshotParts {
     /// All keys.
     pub keys: bool,
-    /// The libraries of functions.
+    /// The function libraries.
     pub functions: bool,
 }
 
-/// Passes a snapshot to `sink` as it grows, with the position of its data in the stream `id`. Returns its length. The same arguments give the
-/// same bytes.
+/// Streams a snapshot to `sink`, including its position in replication stream `id`, and returns its length. The output
+/// is deterministic.
 ///
 /// # Errors
 /// The store fails, or `sink` does.
@@ -250,10 +250,10 @@ pub fn save_for_replica<E: Env>(
     save_for_replica_as::<E>(snapshot, parts, false, position, created_seconds, sink)
 }
 
-/// As [`save_for_replica`]. If the replica `is_valkey`, from version 9 on, expiring fields have the form that it reads.
+/// Like [`save_for_replica`]. If the replica `is_valkey` (version 9 or later), field expiry uses Valkey's encoding.
 ///
 /// # Errors
-/// As [`save_for_replica`].
+/// Same as [`save_for_replica`].
 #[doc(hidden)]
 pub fn save_for_replica_as<E: Env>(
     snapshot: &DatabaseSnapshot,
@@ -337,8 +337,8 @@ fn write_databases<E: Env>(
     Ok(keys)
 }
 
-/// Writes the keys of database `db` in a snapshot, and counts them; `before` keys were written before. The first key starts the database in
-/// the file.
+/// Writes the keys of database `db` in a snapshot, and counts them; `before` keys were written before. The first key
+/// starts the database in the file.
 fn write_keys<E: Env>(
     saver: &mut Saver<E>,
     snapshot: &DatabaseSnapshot,

@@ -1,8 +1,9 @@
-//! [`StreamApplier`]: parses the stream of a master, and passes each command to the [`Follower`] of its target.
+//! [`StreamApplier`]: parses a master's replication stream and routes each command to its target's [`Follower`].
 //!
-//! The stream begins at the earliest position of all targets. A target that is ahead skips the commands before its own position.
+//! The stream begins at the earliest position of all targets. A target that is ahead skips the commands before its own
+//! position.
 //!
-//! **With several groups of slots** a command goes to the group of its keys, and a transaction is whole within each group:
+//! **With several slot groups**, a command is routed by its keys, and a transaction is atomic within each group:
 //!
 //! | command | goes to |
 //! |---|---|
@@ -10,7 +11,7 @@
 //! | `FLUSHALL`, `FLUSHDB` | each group |
 //! | `PUBLISH`, `FUNCTION` | the caller that has group 0 |
 //! | `SPUBLISH` | the caller that has the group of the channel |
-//! | others with keys of several groups, data of other databases than 0, `MOVE`, `SWAPDB` | none: the stream stops there |
+//! | other cross-group commands, databases other than 0, `MOVE`, `SWAPDB` | none: replication stops |
 
 use super::{TakeOther, Target};
 use crate::base::{Error, ErrorKind, Result};
@@ -25,7 +26,7 @@ use crate::command::types::string;
 use crate::env::Env;
 use crate::resp::{Limits, Parser};
 
-/// The most commands and bytes of a batch. A transaction may exceed them.
+/// Maximum commands and bytes per batch. A transaction may exceed them.
 const BATCH_COMMANDS_MAX: u64 = 4096;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The longest command, and its longest argument.
@@ -33,7 +34,7 @@ const COMMAND_BYTES_MAX: usize = 3 << 30;
 
 const ONE_GROUP: &str = "--cluster-groups 1 makes a cluster that takes it";
 
-/// Applies a stream to the targets of a connection; see the module.
+/// Routes a replication stream to a connection's targets, and applies it in batches.
 pub struct StreamApplier<'d, E: Env> {
     parser: Parser,
     commands_max: usize,
@@ -48,7 +49,7 @@ struct Router<'d, E: Env> {
     find: FindCommand,
     /// `None` without a target.
     settings: Option<&'d ModuleSettings>,
-    /// The offset behind the commands that were taken before.
+    /// The stream offset after the commands consumed so far.
     offset: u64,
     /// With several groups: the database that the stream has selected, and whether it is within a transaction.
     database: u32,
@@ -58,15 +59,16 @@ struct Router<'d, E: Env> {
 /// The result of a batch.
 #[derive(Debug, Default)]
 pub struct Applied {
-    /// For each target, the command that has failed. Such a target has nothing of the batch, so the connection has to end.
+    /// The failed command for each diverged target. Such a target applied none of the batch, so the connection must be
+    /// closed.
     pub diverged: Vec<Diverged>,
-    /// Whether libraries of functions have changed.
+    /// Whether any function library changed.
     pub changes_functions: bool,
 }
 
 impl<'d, E: Env> StreamApplier<'d, E> {
-    /// Applies a stream to `targets`, which are among so many `groups` of slots, from their earliest position on. `find` returns the
-    /// functions of commands.
+    /// Creates an applier that starts at the earliest position among `targets`. `groups` is the total number of slot
+    /// groups, and `find` looks up command handlers.
     ///
     /// # Errors
     /// The store fails, or a target has no position.
@@ -90,7 +92,7 @@ impl<'d, E: Env> StreamApplier<'d, E> {
         Ok(StreamApplier { parser, commands_max, noop_copies: NoopCopyFilter::default(), router })
     }
 
-    /// Returns the offset behind the commands that were taken.
+    /// Returns the stream offset after the commands consumed so far.
     pub fn offset(&self) -> u64 {
         self.router.offset
     }
@@ -100,11 +102,11 @@ impl<'d, E: Env> StreamApplier<'d, E> {
         self.router.followers.iter().all(Option::is_none)
     }
 
-    /// Takes whole commands from the front of `buffer`, at most those of a batch. Returns false if it needs more bytes. Commands that are
-    /// not about data go to `other`.
+    /// Takes whole commands from the front of `buffer`, at most those of a batch. Returns false if it needs more bytes.
+    /// Commands that are not about data go to `other`.
     ///
     /// # Errors
-    /// A command is malformed or cannot be applied. The text names it, and the way out.
+    /// A command is malformed or cannot be applied. The message names the command and the remedy.
     pub fn take(&mut self, buffer: &mut Vec<u8>, other: &mut TakeOther<'_>) -> Result<bool, String> {
         let router = &mut self.router;
         let parser = &mut self.parser;
@@ -148,11 +150,11 @@ impl<'d, E: Env> StreamApplier<'d, E> {
         !router.is_in_transaction && router.followers.iter().flatten().all(|(follower, _)| follower.may_commit())
     }
 
-    /// Writes one batch with the new position to each target. Calls `tell` with its group and its changes, under its locks. A target whose
-    /// term is over gets no further commands.
+    /// Writes one batch with the new position to each target. Calls `tell` with its group and its changes, under its
+    /// locks. A target whose term is over gets no further commands.
     ///
     /// # Errors
-    /// The store fails. Each target has its whole batch or nothing of it.
+    /// The store fails. Each target has applied either all of its batch or none of it.
     pub fn commit(&mut self, tell: &mut dyn FnMut(usize, &Plan)) -> Result<Applied> {
         let Router { followers, offset, database, .. } = &mut self.router;
         let is_divided = followers.len() > 1;
@@ -217,7 +219,7 @@ impl<'d, E: Env> Router<'d, E> {
         Ok(())
     }
 
-    /// Skips a command that is no data command here, or passes it to `other`.
+    /// Skips an unrecognized or non-data command, or passes it to `other`.
     fn take_unknown(&self, args: &[&[u8]], other: &mut TakeOther<'_>) -> Result<(), String> {
         match self.settings {
             Some(settings) if settings.skips(args)? => Ok(()),

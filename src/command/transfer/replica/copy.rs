@@ -1,4 +1,4 @@
-//! [`load_copy`]: loads the snapshot of a master while it arrives.
+//! [`load_copy`]: loads a master's snapshot as it arrives during a full resync.
 
 use super::{TakeOther, Target};
 use crate::base::{Error, Result};
@@ -18,11 +18,11 @@ const NAME: &str = "the master's snapshot";
 /// The snapshot that a master has announced.
 #[derive(Clone, Debug)]
 pub struct AnnouncedCopy {
-    /// The stream that goes on behind it.
+    /// The history of the stream that follows the snapshot.
     pub history: History,
-    /// Its position there.
+    /// The snapshot's offset in that stream.
     pub offset: u64,
-    /// Its end.
+    /// How the snapshot is delimited.
     pub end: SnapshotEnd,
 }
 
@@ -61,15 +61,17 @@ impl Arrived {
     }
 }
 
-/// Loads a snapshot beside the data of `targets`, which are among so many `groups` of slots, and replaces that data with it. Targets whose term
-/// is over stay unchanged, and are removed.
+/// Loads a snapshot alongside the data of `targets`, then swaps it in. `groups` is the total number of slot groups.
+/// Targets whose term has ended are left unchanged and removed from the list.
 ///
 /// `more` waits for bytes and appends at least one, on a thread of its own. `tick` is called every few thousand keys.
 ///
-/// With several groups the libraries of functions lie outside of them. If group 0 is a target, `share` gets the commands that replace them.
+/// With several groups, function libraries are stored outside them. If group 0 is a target, `share` receives the
+/// commands that replace the libraries.
 ///
 /// # Errors
-/// The snapshot is damaged, ends early or has data that the targets cannot hold; or the store fails. Each target has its old data or the new.
+/// The snapshot is corrupt, truncated or contains data that the targets cannot hold, or the store fails. Each target is
+/// left with either its old data or the new data.
 pub fn load_copy<E: Env>(
     env: &E,
     (groups, targets): (usize, &mut Vec<Target<'_, E>>),
@@ -103,7 +105,7 @@ pub fn load_copy<E: Env>(
     Ok(LoadedCopy { keys, rest })
 }
 
-/// Passes a snapshot to `content`, and checks its end. Returns the bytes behind it that were read already.
+/// Passes a snapshot to `content` and verifies its end. Returns any bytes already read past it.
 fn read_snapshot(
     more: &impl Fn(&mut Vec<u8>) -> io::Result<()>,
     end: SnapshotEnd,

@@ -46,7 +46,8 @@ fn inside(range: &Range<u64>, first: u64) -> u8 {
     ((0xffu32 >> before) & (0xff << behind)) as u8
 }
 
-/// Calls back with the bytes that hold a range of bits: the number of the first bit, and the bytes, without the bits outside the range.
+/// Calls back with the bytes that hold a range of bits: the number of the first bit, and the bytes, without the bits
+/// outside the range.
 fn visit(
     ctx: &Ctx<'_>,
     body: &Body<'_>,
@@ -89,7 +90,7 @@ fn visit(
     Ok(())
 }
 
-/// Counts set bits. Carry-save adders reduce eight words to one count, since a portable program has no instruction for it.
+/// Counts set bits. Portable builds have no popcount instruction, so carry-save adders reduce eight words to one count.
 ///
 /// Source: Warren, "Hacker's Delight", 5-1.
 fn count_ones(bytes: &[u8]) -> i64 {

@@ -1,4 +1,4 @@
-//! The commands on Bloom filters.
+//! Bloom filter commands.
 
 use super::filter::{BloomFilter, TOO_LARGE};
 use super::format::{Chain, FIXED, Layer, SCALING};
@@ -36,7 +36,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(BLOOM, "8.0.0", "O(bytes)", "Returns the next chunk of a Bloom filter, for BF.LOADCHUNK."),
 ];
 
-/// The bounds of Redis. It lowers a higher error rate without an error.
+/// Redis' bounds. It silently clamps a higher error rate.
 const ERROR_RATE_MAX: f64 = 0.25;
 const CAPACITY_MAX: i64 = 1 << 30;
 const EXPANSION_MAX: i64 = 1 << 15;

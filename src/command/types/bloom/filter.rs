@@ -1,7 +1,7 @@
 //! [`BloomFilter`]: tests and adds items, and reads and writes ranges of bits.
 //!
-//! **Invariant:** a command with several items writes each piece once. Changed pieces wait in the filter until it is stored. **Checked by**
-//! `a_batch_of_adds_holds_each_piece_once_and_keeps_the_limit_of_memory`.
+//! **Invariant:** a multi-item command writes each chunk once, because modified chunks are buffered until the filter is
+//! stored. **Checked by** `a_batch_of_adds_holds_each_piece_once_and_keeps_the_limit_of_memory`.
 
 use super::format::{Chain, FIXED, LAYERS_MAX, Layer, PIECE_BYTES, piece_key, piece_start};
 use crate::base::Result;
@@ -17,11 +17,11 @@ use std::ops::Range;
 
 /// A smaller filter is not worth measuring the free space.
 const MEASURED_BYTES_MIN: u64 = 1 << 20;
-/// The pieces of a larger layer miss the processor's cache, so an add loads them together.
+/// Larger layers miss the CPU cache, so an add prefetches its chunks together.
 const WARMED_BYTES_MIN: u64 = 512 << 10;
-/// The memory of a changed piece besides its bytes.
+/// Memory overhead per modified chunk.
 const CHANGED_PIECE_BYTES: usize = 48;
-/// The most bytes of a chunk in `BF.SCANDUMP` and in exports.
+/// Maximum chunk size for `BF.SCANDUMP` and exports.
 const CHUNK_BYTES: u64 = if cfg!(test) { 1000 } else { 1 << 20 };
 pub(super) const TOO_LARGE: Failure =
     Failure::Text("ERR the filter would be too large: choose a lower capacity or a higher error rate");
@@ -145,7 +145,7 @@ impl BloomFilter {
             ctx.warm_elements(&probes.clone().map(|(number, ..)| piece_key(prefix, number)).collect::<Vec<_>>());
         }
 
-        // In a layer of many pieces, the probes of one item seldom share one. So in memory they need no copies to work on.
+        // In a large layer, one item's probes rarely share a chunk, so in-memory updates need no working copies.
         if is_alone && ctx.is_in_place() && last.bits / 8 >= u64::from(last.probes) * PIECE_BYTES {
             for (number, at, mask) in probes {
                 ctx.set_bits_in_place(&piece_key(prefix, number), at, mask);

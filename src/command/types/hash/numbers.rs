@@ -1,4 +1,4 @@
-//! Commands that add to the number in a field. The field keeps its expiry.
+//! Commands that increment a numeric field, preserving its expiry.
 //!
 //! Source: `t_hash.c` of Redis 7.4, for the order of checks and the error texts.
 

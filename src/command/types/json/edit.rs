@@ -1,6 +1,6 @@
 //! The commands that change numbers, strings, booleans or arrays. They skip matches of other types.
 //!
-//! With a legacy path they change all matches too, and answer for the last one.
+//! With a legacy path they also modify every match, but reply only for the last one.
 
 use super::document::{Document, JsonNode};
 use super::path::Path;
@@ -255,7 +255,7 @@ fn pop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     };
 
     let (path, index) = match rest {
-        // Redis takes any other index for the last one.
+        // Redis treats any other index as the last element.
         [path, index, ..] if ctx.is_replayed() => (Path::new(ctx, path)?, integer(index).unwrap_or(-1)),
         [path, index] => (Path::new(ctx, path)?, integer(index)?),
         rest => (Path::or_root(ctx, rest)?, -1),

@@ -1,22 +1,23 @@
-//! JSON documents, with the commands of the module `ReJSON`.
+//! JSON documents, compatible with the commands of the `ReJSON` module.
 //!
-//! A document is compact JSON text. Members keep their order, and `2.0` stays a float. A short text lies in its record, and a long one in
-//! leaves with an index. Paths run on that text, and a change replaces a range of it. So a command costs about the size of the values that
-//! it touches, and a read of the whole document only copies. Commands are logged as they arrive.
+//! A document is stored as compact JSON text, which preserves member order and keeps `2.0` a float. Short documents are
+//! inline in their record, and long ones are split into indexed leaves. Paths are evaluated directly on the text and an
+//! update splices it, so a command's cost is roughly proportional to the values that it touches, and reading a whole
+//! document is a plain copy. Commands are logged verbatim.
 //!
-//! **Why no binary form:** each read of a whole document would have to print it. **Why no element for each value:** a whole document would
-//! cost a read or a write of the store for each of them.
+//! **Why not a binary format?** Every whole-document read would have to serialize it.
+//! **Why not one element per value?** Accessing a whole document would take one store operation per value.
 //!
 //! | file | content |
 //! |---|---|
-//! | `text`, `token` | makes compact text of a client's JSON, within the limits; reads such text |
+//! | `text`, `token` | validates and compacts client JSON; tokenizes compact text |
 //! | [`format`](mod@format) | the format of leaves and their index |
-//! | `stored` | reads, writes and checks whole documents, in each form |
+//! | `stored` | reads, writes and checks whole documents in each format |
 //! | `rope`, `document` | the text of an open document, and its changes; the values in that text |
 //! | `shortcuts` | tables for a command that searches the same text many times |
 //! | `path`, `select`, `pattern` | parses paths; finds their matches; regular expressions |
 //! | `read`, `write`, `edit` | commands that read; that replace or remove values; that change values of one type |
-//! | `transfer`, `cbor` | the forms in files and payloads |
+//! | `transfer`, `cbor` | RDB and `DUMP` encodings |
 
 mod cbor;
 mod document;
@@ -78,7 +79,8 @@ fn wrong_arity(ctx: &Ctx<'_>) -> Failure {
     Failure::arity(ctx.command)
 }
 
-/// Returns the position in an array of `len` values that is nearest to `index`, which counts from the end if it is negative.
+/// Returns the position in an array of `len` values that is nearest to `index`, which counts from the end if it is
+/// negative.
 fn nearest(index: i64, len: usize) -> usize {
     let from_start = if index < 0 { index + len as i64 } else { index };
     from_start.min(len as i64 - 1).max(0) as usize

@@ -1,11 +1,11 @@
-//! [`Path`]: parses the paths of Redis.
+//! [`Path`]: parses the Redis dialect of JSONPath.
 //!
-//! They are those of RFC 9535, with these differences:
+//! It follows RFC 9535, with these differences:
 //!
-//! - A legacy path, such as `.`, `.a` or `a[0]`, stands for the same after `$`.
+//! - A legacy path such as `.`, `.a` or `a[0]` has an implicit leading `$`.
 //! - A bare name may have `-`, `:`, `/`, `~` and more. A dot may precede a bracket. In a filter, `@a` is `@.a`.
-//! - A comparison holds if it holds for any values of its sides. `=~` tests a regular expression.
-//! - There are no functions. The arithmetic and `in` of recent Redis releases are refused too.
+//! - A comparison is true if it holds for any pair of operand values. `=~` matches a regular expression.
+//! - Functions are not supported, nor are the arithmetic and `in` operators of recent Redis releases.
 
 use super::format::MemberName;
 use super::pattern::{PATTERNS_MAX, Pattern};
@@ -16,10 +16,10 @@ use crate::command::{Ctx, Failure};
 use std::str::Chars;
 
 const BYTES_MAX: usize = 64 << 10;
-/// The most parentheses around a condition: for a client, and for a master or a log.
+/// Maximum parenthesis depth in a condition: for clients, and for a master or log.
 const NESTING_MAX: usize = 32;
 const REPLAYED_NESTING_MAX: usize = 128;
-/// A filter counts as so many, since its evaluation takes more of the stack.
+/// Nesting levels charged per filter, whose evaluation uses more stack.
 const FILTER_NESTING: usize = 8;
 /// No array is that long.
 const INDEX_MAX: i128 = 1 << 40;
@@ -206,7 +206,7 @@ fn code_unit(digits: &mut Chars<'_>) -> Option<u16> {
     (0..4).try_fold(0, |unit, _| Some(unit << 4 | digits.next()?.to_digit(16)? as u16))
 }
 
-/// Its methods return `None` at a mistake, which `rest` then begins with.
+/// Path parser. On a syntax error its methods return `None`, with `rest` pointing at the error.
 struct Parser<'a> {
     rest: &'a str,
     is_replayed: bool,

@@ -46,7 +46,8 @@ fn put(ctx: &mut Ctx<'_>, key: &[u8], path: &[u8], json: &[u8], mode: Mode) -> R
     let mut exists = stored::header(ctx, key)?.is_some();
     let value = text::compact(json)?;
 
-    // An unknown source may have deleted an emptied document, which was kept here. It replicates only the requests that have an effect.
+    // An unknown source may have deleted an emptied document, which was kept here. It replicates only the requests that
+    // have an effect.
     if exists && mode == Mode::OnlyNew && path.is_root() && ctx.is_replayed() && is_empty(ctx, key)? {
         ctx.remove(key)?;
         exists = false;
@@ -185,7 +186,7 @@ fn find_members(
     Ok(members)
 }
 
-/// Appends the result of a patch on a value that is no object.
+/// Appends the result of patching a non-object value.
 fn put_without_nulls(patch: &[u8], out: &mut Vec<u8>) {
     if !patch.starts_with(b"{") {
         return out.extend_from_slice(patch);
@@ -289,7 +290,7 @@ fn remove_matches(ctx: &mut Ctx<'_>, key: &[u8], path: Path<'_>) -> Result<usize
         document.remove(*target, *target)?;
     }
 
-    // Other programs than Redis 8 keep an empty document, and their later commands need it.
+    // Servers other than Redis 8 keep an empty document, and their later commands rely on it.
     let source = document.ctx();
     if document.is_empty()? && (!source.is_replayed() || source.is_from_redis_8()?) {
         remove_key(ctx, key)?;

@@ -1,7 +1,7 @@
 //! Commands on elements by index or by value.
 //!
-//! A lookup by index adds to the first position, or adds up counts if the list has holes. A lookup by value compares one element after the
-//! other.
+//! An index is resolved as an offset from the first position, or by summing counts if the list has holes. A lookup by
+//! value is a linear scan.
 
 use super::handle::List;
 use super::span::End;

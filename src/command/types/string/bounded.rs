@@ -1,6 +1,7 @@
-//! `INCREX`: adds to a number within bounds, and sets its expiry.
+//! `INCREX`: increments a number within bounds and sets its expiry.
 //!
-//! A sum beyond a bound changes nothing, or stops at the bound with `SATURATE`. The reply has the number and the applied increment.
+//! An out-of-bounds result leaves the value unchanged, or is clamped with `SATURATE`. The reply contains the value and
+//! the increment applied.
 //!
 //! Source: the replies of Redis 8.8.
 
@@ -27,7 +28,7 @@ pub(super) const COMMANDS: &[Command] = &[
 
 /// The arithmetic of integers, or of numbers with a fraction.
 trait Number: Copy {
-    /// The end of the error text for an argument that is no such number.
+    /// Error message suffix for an argument that does not parse as this type.
     const INVALID: &str;
     const EVENT: &str;
     const ENCODING: Encoding;

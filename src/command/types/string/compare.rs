@@ -1,6 +1,6 @@
-//! Conditions on the value of a string, for `SET` and for the commands that remove a key only if it has not changed.
+//! Value conditions for compare-and-set (`SET`) and compare-and-delete commands.
 //!
-//! A digest is the XXH3 hash of a value in 64 bits, as 16 hexadecimal digits.
+//! A digest is a value's 64-bit XXH3 hash, written as 16 hexadecimal digits.
 //!
 //! Source: the replies of Redis 8.8, and of Valkey 9.1 for `DELIFEQ`.
 
@@ -41,7 +41,7 @@ impl<'a> Comparison<'a> {
         Comparison { of_digest: false, wants_equal: true, operand }
     }
 
-    /// Parses an option; `None` if `name` is no such condition.
+    /// Parses an option; `None` if `name` is not one of these conditions.
     pub(super) fn parse(name: &[u8], operand: &'a [u8]) -> Option<Comparison<'a>> {
         let names = [("ifeq", false, true), ("ifne", false, false), ("ifdeq", true, true), ("ifdne", true, false)];
         let (_, of_digest, wants_equal) = names.into_iter().find(|row| name.eq_ignore_ascii_case(row.0.as_bytes()))?;
@@ -56,7 +56,7 @@ impl<'a> Comparison<'a> {
     /// Returns whether the string at `key` meets the condition. A missing key differs from every operand.
     ///
     /// # Errors
-    /// The key has another type, the operand is no digest, or the store fails.
+    /// The key has the wrong type, the operand is not a valid digest, or the store fails.
     pub(super) fn holds(self, ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Failure> {
         let is_equal = match Body::open(ctx, key)? {
             None => false,

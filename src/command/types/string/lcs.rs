@@ -1,10 +1,12 @@
 //! `LCS`: the longest common subsequence of two strings.
 //!
-//! It fills the standard table of lengths, with one row for each byte of the first string, and then traces it back from the last corner.
+//! Uses the standard dynamic programming table, with one row per byte of the first string, and backtracks from the last
+//! cell.
 //!
 //! **Limits:** the table takes 4 bytes for each pair of bytes, at most 512 MiB. The time is proportional to its size.
 //!
-//! Source: `lcsCommand` of Redis 7.0, also for the choice among several longest subsequences, and for the division into ranges.
+//! Source: `lcsCommand` of Redis 7.0, also for the choice among several longest subsequences, and for the division into
+//! ranges.
 
 use super::{STRING_BYTES_MAX, Text};
 use crate::command::db::Ctx;

@@ -1,4 +1,4 @@
-//! Commands on strings that are numbers.
+//! Commands on numeric strings.
 
 use super::pieces::Text;
 use crate::command::db::{Class, Ctx};

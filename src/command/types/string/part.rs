@@ -1,4 +1,4 @@
-//! Commands on parts of strings. Their cost depends only on the part, not on the length of the string.
+//! Substring commands, whose cost depends on the range accessed rather than the string's length.
 
 use super::STRING_BYTES_MAX;
 use super::body::Body;
