@@ -1,7 +1,7 @@
-//! Users in files: an ACL file, `user` lines of a `redis.conf`, or the section `[users]` of a TOML file.
+//! Loads and saves users in an ACL file, the `user` lines of a `redis.conf`, or the `[users]` section of a TOML file.
 //!
-//! An ACL file has a user on each line, as `ACL LIST` shows it: `user reader on #2bb8.. ~app:* +@read`. `ACL LOAD` takes a file as a whole
-//! or not at all, and `ACL SAVE` replaces it at once. Unlike in Redis, a file without the user `default` leaves `requirepass` in force.
+//! An ACL file has one user per line, in `ACL LIST` format: `user reader on #2bb8.. ~app:* +@read`. Both `ACL LOAD` and
+//! `ACL SAVE` are atomic. Unlike in Redis, `requirepass` still applies if the file has no `default` user.
 
 use std::path::{Path, PathBuf};
 
@@ -56,7 +56,7 @@ fn read(commands: &'static CommandTable, path: &Path, config: &Config) -> Result
 /// Returns the users with which a server starts.
 ///
 /// # Errors
-/// The ACL file cannot be read or is wrong, or the settings have users too.
+/// Fails if the ACL file is unreadable or invalid, or if the configuration also defines users.
 pub(crate) fn at_start(commands: &'static CommandTable, config: &Config) -> Result<UserSet, ServerError> {
     match path_of(config) {
         None => Ok(with_default(config.sources.users.clone(), config.requirepass.reveal())),
@@ -92,8 +92,8 @@ pub(crate) fn save(config: &Config, users: &UserSet) -> Result<(), ReplyError> {
     })
 }
 
-/// Returns the settings with the users that `CONFIG REWRITE` has to write: none if there is an ACL file, or if `default` alone is there
-/// as `requirepass` makes it.
+/// Returns the configuration with the users that `CONFIG REWRITE` must write. There are none if an ACL file is in use,
+/// or if the only user is `default` as defined by `requirepass`.
 pub(crate) fn with_users(config: &Config, users: &UserSet) -> Config {
     let mut config = config.clone();
     let users: UserSet = users.iter().map(|(name, user)| (name.clone(), user.without_id())).collect();

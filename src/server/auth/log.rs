@@ -1,16 +1,16 @@
-//! `ACL LOG`: what was refused lately, newest first. Equal events of a minute share an entry.
+//! `ACL LOG`: recent access denials, newest first. Identical events within a minute share an entry.
 //!
-//! **Invariant:** an entry names a command, a key or a channel, never a password. **No checker:** no test searches the entries for a
-//! password.
+//! **Invariant:** an entry names a command, a key or a channel, never a password. **No checker:** no test searches the
+//! entries for a password.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use crate::server::host::Mutex;
 
-/// Events within this time join the entry of an equal one.
+/// Identical events within this window are merged into one entry.
 const JOIN_MS: u64 = 60_000;
-/// The newest entries, among which an equal one is searched.
+/// How many of the newest entries are searched for a match.
 const SEARCHED: usize = 10;
 
 /// The kind of a refusal.
@@ -53,7 +53,7 @@ pub(crate) struct Entry {
     pub(crate) last_ms: u64,
 }
 
-/// The log; see the module.
+/// A bounded log of access denials.
 #[derive(Debug)]
 pub(crate) struct AclLog {
     entries: Mutex<(u64, VecDeque<Entry>)>,

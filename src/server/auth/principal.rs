@@ -1,7 +1,7 @@
-//! [`Principal`]: the user as whom a client is logged in, and what that user may do.
+//! [`Principal`]: a client's authenticated user and its permissions.
 //!
-//! A principal is immutable. After a change of the users its session [renews](Principal::renewed) it before the next command. Commands of
-//! the layer below ask it through [`Rights`].
+//! A principal is immutable, so when users change, the session [renews](Principal::renewed) it before the next command.
+//! The command layer queries it through [`Rights`].
 
 use std::sync::Arc;
 
@@ -17,10 +17,10 @@ use crate::server::host::HostEnv;
 use crate::server::user::User;
 use crate::server::user::selector::Denial;
 
-/// The extent of a client's rights.
+/// A client's access level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// Only the commands to log in.
+    /// Authentication commands only.
     Stranger,
     /// Everything. Commands are not checked.
     Full,
@@ -28,7 +28,7 @@ pub(crate) enum Access {
     Limited,
 }
 
-/// A client with its user; see the module.
+/// An immutable view of a client's user and permissions.
 #[derive(Clone, Debug)]
 pub(crate) struct Principal {
     users: Arc<Users>,
@@ -69,7 +69,8 @@ impl Principal {
         Some(Principal { access: access_of(&user), user, generation, ..self.clone() })
     }
 
-    /// Logs the client in as the user that its certificate names. If that user is missing or off, the client stays `default`, as in Redis.
+    /// Logs the client in as the user that its certificate names. If that user is missing or off, the client stays
+    /// `default`, as in Redis.
     pub(crate) fn certified(self) -> Principal {
         let Some(name) = self.client.certified_user().map(str::as_bytes) else { return self };
         let generation = self.users.generation();
@@ -87,7 +88,7 @@ impl Principal {
         self.generation == self.users.generation()
     }
 
-    /// Returns the principal with the rights that its user has now; `None` if the user was deleted.
+    /// Returns a principal with the user's current permissions, or `None` if the user was deleted.
     pub(crate) fn renewed(&self) -> Option<Principal> {
         if self.access == Access::Stranger {
             return Some(Principal::new(&self.users, self.client.clone()));
@@ -108,7 +109,7 @@ impl Principal {
         }
     }
 
-    /// Checks a request with the rights that the user has at this moment.
+    /// Checks a request against the user's current permissions.
     pub(crate) fn check_now(&self, command: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
         if self.is_current() {
             return self.check(command, args);
@@ -116,7 +117,8 @@ impl Principal {
         self.renewed().map_or(Err(Denial::Command), |renewed| renewed.check(command, args))
     }
 
-    /// Returns whether the user still exists, and may send a request that has made the connection a replica's link or a monitor.
+    /// Returns whether the user still exists, and may send a request that has made the connection a replica's link or a
+    /// monitor.
     pub(crate) fn may_still(&self, request: &[&[u8]]) -> bool {
         self.users.commands.get(request[0]).is_some_and(|command| self.check_now(command, request).is_ok())
     }

@@ -1,4 +1,4 @@
-//! Rules and their texts, checks of requests, and the invariants of the module with their planted bugs.
+//! Tests ACL rule parsing and formatting, permission checks, and the access control invariants with their planted bugs.
 
 use crate::env::plant;
 use crate::server::commands::COMMANDS;

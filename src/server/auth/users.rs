@@ -1,7 +1,7 @@
-//! [`Users`]: all users of a server, and how sessions learn of changes.
+//! [`Users`]: the server's user registry.
 //!
-//! A set of users never changes. `ACL SETUSER` and its like build the next one from a copy and put it in place, so a refused change has no
-//! effect. Each change raises the generation. A session compares it before each batch, which costs one read of an atomic number.
+//! The user set is copy-on-write. Commands such as `ACL SETUSER` modify a copy and swap it in, so a rejected change has
+//! no effect. Each change increments a generation counter, which sessions check with one atomic load before each batch.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::server::user::rules::{Refusal, RuleContext};
 use crate::server::user::set::UserSet;
 use crate::server::user::{DEFAULT, User};
 
-/// The users of a server; see the module.
+/// The current user set and its generation counter.
 #[derive(Debug)]
 pub(crate) struct Users {
     pub(crate) commands: &'static CommandTable,
@@ -139,7 +139,7 @@ impl Users {
         deleted
     }
 
-    /// Replaces all users. Those that keep their names are the same users to their clients.
+    /// Replaces all users. Clients stay logged in if their user name still exists.
     ///
     /// # Panics
     /// There is no user `default`.
