@@ -1,8 +1,9 @@
-//! [`LastBackup`]: the backup by which a server recognises its target.
+//! [`LastBackup`]: detects a backup target that has been lost or replaced.
 //!
-//! An unmounted share, an emptied bucket and another endpoint all look like a new target. So a single server remembers its last backup in
-//! the file `backup-last`, and a cluster in a common setting. The text has its number, its origin in hexadecimal digits, and
-//! `backup-target`. It says nothing about a target of another name.
+//! An unmounted share, an emptied bucket and a different endpoint all look like a new target. To detect them, a
+//! standalone server records its last backup in the `backup-last` file, and a cluster records it in a shared setting.
+//! The record holds the backup number, the origin in hexadecimal, and `backup-target`. It is ignored for a target with
+//! a different name.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::server::host::HostEnv;
 
 const NAME: &str = "backup-last";
 
-/// See the module.
+/// Identifies the last backup written to the target.
 #[derive(Clone, Copy)]
 pub(super) struct LastBackup {
     pub(super) number: u64,

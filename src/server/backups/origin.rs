@@ -1,7 +1,8 @@
-//! [`Origin`]: the number that tells the backups of a single server from others, kept in its directory.
+//! [`Origin`]: the ID that distinguishes a standalone server's backups, stored in its data directory.
 //!
-//! A copy of the directory has the same number. So the file also has the times of the last backups that this directory has begun. When the
-//! newest backup of the origin has another time, a copy has written it, and the server draws a new origin.
+//! Because a copy of the directory has the same ID, the file also records when this directory started its latest
+//! backups. If the origin's newest backup has a different timestamp, a copy must have written it, and the server
+//! generates a new origin.
 //!
 //! The file is one line of hexadecimal numbers: the origin, then up to two times in milliseconds.
 
@@ -16,7 +17,7 @@ use crate::repository::restore::ORIGIN_FILE;
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
 
-/// See the module.
+/// A data directory's origin ID and latest backup timestamps.
 pub(super) struct Origin {
     dir: PathBuf,
     number: u64,
@@ -25,7 +26,8 @@ pub(super) struct Origin {
 }
 
 impl Origin {
-    /// Reads the origin of `dir`. Without a file it draws one, which [`begin_backup`](Self::begin_backup) stores.
+    /// Reads the origin of `dir`. If the file is missing, generates an origin for [`begin_backup`](Self::begin_backup)
+    /// to persist.
     pub(super) fn read(dir: &Path) -> Result<Origin, ServerError> {
         let path = dir.join(ORIGIN_FILE);
         let text = match read_file(HostEnv.disk(), &path) {

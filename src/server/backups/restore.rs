@@ -1,10 +1,11 @@
 //! `backup-restore-if-empty`: a server that starts without data restores the newest backup of its target.
 //!
-//! Data on disk is restored before the server opens it. Data in memory is loaded in place of a snapshot, so no file is left that a later
-//! start would prefer to a newer backup. The server continues the origin of the backup, and with that its retention.
+//! The disk engine's data is restored before the server opens it. The memory engine loads the backup in place of a
+//! snapshot, leaving no file that a later startup would prefer to a newer backup. The server inherits the backup's
+//! origin, and with it responsibility for retention.
 //!
-//! **Invariants:** a directory with files of data is never restored, even if they have no keys. The server starts empty only if the
-//! target has no backup; any other trouble ends the start. **Checked by**
+//! **Invariants:** a directory that contains data files is never overwritten, even if they hold no keys. The server
+//! starts empty only if the target has no backup; any other failure aborts startup. **Checked by**
 //! `a_server_without_files_starts_from_its_newest_backup_or_not_at_all`.
 
 use std::sync::Arc;
@@ -35,10 +36,11 @@ pub(crate) fn may_fill(config: &Config) -> bool {
         || config.value(setting::CLUSTER_RECOVER)
 }
 
-/// Gives an empty directory the data that the settings name, before a server opens it. Returns the settings of that server. Blocks.
+/// Populates an empty directory from the configured source before the server opens it, and returns the configuration to
+/// use. Blocks.
 ///
 /// # Errors
-/// That data cannot be read, or the settings do not fit it. The text names the way out.
+/// Fails if the source is unreadable or incompatible with the configuration. The message suggests a fix.
 pub(crate) fn prepare_dir(
     commands: &'static CommandTable,
     mut config: Config,
@@ -128,7 +130,8 @@ fn choose(config: &Config) -> Result<Option<OpenBackup<HostEnv>>, ServerError> {
     Ok(Some(backup))
 }
 
-/// Takes the users of a backup, unless the operator has some. An ACL file in the directory was lost with it.
+/// Restores the backup's users unless the operator has configured some. An ACL file inside the data directory was lost
+/// along with it.
 fn restore_users(commands: &'static CommandTable, config: &mut Config, lines: &[u8]) -> Result<(), ServerError> {
     if let Some(path) = auth::file::path_of(config) {
         let disk = HostEnv.disk();
