@@ -1,6 +1,7 @@
-//! [`ClientFilter`]: the options with which `CLIENT KILL` and `CLIENT LIST` choose connections.
+//! [`ClientFilter`]: connection filters for `CLIENT KILL` and `CLIENT LIST`.
 //!
-//! A connection has to meet every condition. Most have a second form that begins with `NOT-`. A repeated option replaces the earlier one.
+//! A connection must match every condition. Most conditions can be negated with a `NOT-` prefix. If an option is
+//! repeated, the last one wins.
 //!
 //! Source: the reference of `CLIENT KILL` in Valkey 9, for the names of the options.
 
@@ -52,12 +53,12 @@ enum Condition<'a> {
     Flags(&'a [u8]),
     CanRedirect,
     Database(usize),
-    /// The least seconds since the connection began, and since its last command.
+    /// Minimum connection age and minimum idle time, in seconds.
     Age(u64),
     Idle(u64),
 }
 
-/// See the module.
+/// A set of conditions that a connection must all match.
 pub(crate) struct ClientFilter<'a> {
     /// The conditions by their option, each with the outcome that it must have.
     conditions: BTreeMap<Vec<u8>, (Condition<'a>, bool)>,

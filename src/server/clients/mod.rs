@@ -1,11 +1,12 @@
-//! The registry of connected clients, behind `CLIENT LIST`, `CLIENT KILL`, `maxclients` and the orderly shutdown.
+//! The registry of connected clients, used by `CLIENT LIST`, `CLIENT KILL`, `maxclients` and graceful shutdown.
 //!
-//! Every session holds an `Arc<Client>` for its life and updates its notes once for each batch of requests. Other sessions and the
-//! housekeeping task read those notes. They end a session through [`Client::kill`], or send it messages through its
-//! [outbox](Client::post). The session reacts where it waits, never in the middle of a command.
+//! Every session holds an `Arc<Client>` and updates its client info once per request batch, for other sessions and the
+//! housekeeping task to read. They can end the session with [`Client::kill`] or send it messages through its
+//! [outbox](Client::post). The session reacts only while waiting, never in the middle of a command.
 //!
-//! **A killed client changes nothing more,** once `CLIENT KILL` has replied. A session announces that a request is
-//! about to take effect, and then looks for a kill. The killer marks the kill, and then waits for such a request. So one sees the other.
+//! **A killed client makes no further changes** once `CLIENT KILL` has replied. A session announces that a request is
+//! about to take effect and then checks the kill flag, while the killer sets the flag and then waits for any announced
+//! request, so at least one of them sees the other.
 //!
 //! **Invariants:** identifiers grow and are never reused. A client is registered exactly as long as its session runs:
 //! [`Registration`] removes it when dropped. **Checked by** `the_registry_is_bounded_and_forgets_who_left`.
@@ -33,7 +34,7 @@ use crate::resp::Protocol;
 use crate::server::config::output_limits::OutputLimit;
 use crate::server::host::{HostEnv, Mutex};
 
-/// Names of the first release.
+/// Alias kept for compatibility with the first release.
 #[doc(hidden)]
 pub use self::ClientInfo as Notes;
 
@@ -74,7 +75,7 @@ pub struct ClientInfo {
     pub blocked: bool,
     /// Whether it runs `MONITOR`.
     pub monitors: bool,
-    /// Whether it is a replica that gets the stream of changes.
+    /// Whether the client is a replica receiving the replication stream.
     pub is_replica: bool,
     /// Whether `CLIENT TRACKING` is on.
     pub tracks: bool,
@@ -98,14 +99,14 @@ impl ClientInfo {
     }
 }
 
-/// How a client has reached this server.
+/// How a client connected to this server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Route {
-    /// It uses TLS.
+    /// Whether the connection uses TLS.
     pub has_tls: bool,
-    /// Another node of the cluster forwards its connection.
+    /// Whether another cluster node proxies the connection.
     pub is_passed_on: bool,
-    /// It has connected to `cluster-sentinel-port`, where a node answers for itself.
+    /// Whether the client connected to `cluster-sentinel-port`, where requests are handled locally.
     pub is_at_node: bool,
 }
 
@@ -128,7 +129,7 @@ pub struct Client {
     route: OnceLock<Route>,
     /// The name of a user in its certificate.
     certified_user: OnceLock<String>,
-    /// Whether it waits for the end of a pause, or for copies of its writes.
+    /// Whether the client is waiting for a pause to end or for its writes to replicate.
     is_held: AtomicBool,
     /// The epoch of the [pauses](pause) in which its running requests began; 0 between requests.
     pause_epoch: AtomicU64,
@@ -158,17 +159,18 @@ struct OutboxLimit {
 struct Outbox {
     frames: Vec<Bytes>,
     bytes: u64,
-    /// Messages that go in front of the reply to a blocked command. `None` unless such a reply is waiting to be written.
+    /// Messages that go in front of the reply to a blocked command. `None` unless such a reply is waiting to be
+    /// written.
     before_reply: Option<usize>,
     /// For how many seconds the messages have exceeded the soft limit.
     seconds: u64,
 }
 
-/// Requests from other sessions to a session, as bits.
+/// Bit flags with which other sessions signal a session.
 pub mod call {
-    /// End after the replies to requests that were read.
+    /// Close after replying to the requests already read.
     pub const DRAIN: u8 = 1;
-    /// End at once, even if the peer does not read its replies.
+    /// Close immediately, even if the peer is not reading its replies.
     pub const KILL: u8 = 2;
     /// The outbox holds messages.
     pub const MAIL: u8 = 4;
@@ -180,7 +182,7 @@ pub mod call {
     pub const LEAD: u8 = 32;
     /// Unsubscribe from shard channels whose slots another node leads.
     pub const SHARD: u8 = 64;
-    /// Check again whether the client may wait for its key, and listen to its channels.
+    /// Recheck the client's permissions for the key it is blocked on and the channels it subscribes to.
     pub const ACCESS: u8 = 128;
 }
 
@@ -243,17 +245,17 @@ impl Client {
         let _ = self.certified_user.set(name);
     }
 
-    /// Records whether it waits for the end of a pause, or for copies of its writes.
+    /// Records whether the client is waiting for a pause to end or for its writes to replicate.
     pub(super) fn set_held(&self, is_held: bool) {
         self.is_held.store(is_held, Ordering::Relaxed);
     }
 
-    /// Returns whether a request waits: for a key, for the end of a pause, or for copies.
+    /// Returns whether a request is blocked on a key, a pause or replication.
     pub(super) fn is_blocked(&self) -> bool {
         self.is_held.load(Ordering::Relaxed) || self.notes(|notes| notes.blocked)
     }
 
-    /// Returns whether it asks this node of a cluster for itself.
+    /// Returns whether the client connected to `cluster-sentinel-port`.
     pub(super) fn is_at_node(&self) -> bool {
         self.route().is_at_node
     }
@@ -268,12 +270,12 @@ impl Client {
         self.peer.starts_with('/')
     }
 
-    /// Runs `look` on the notes, to read or change them.
+    /// Calls `look` with mutable access to the client info.
     pub fn notes<R>(&self, look: impl FnOnce(&mut ClientInfo) -> R) -> R {
         look(&mut self.notes.lock())
     }
 
-    /// Ends the session. It begins no further request.
+    /// Ends the session without starting any further requests.
     pub fn kill(&self) {
         self.call(call::KILL | call::DRAIN);
     }
@@ -285,7 +287,8 @@ impl Client {
         self.calls.load(Ordering::SeqCst) & call::KILL != 0
     }
 
-    /// Announces that its running requests take effect. Returns false if the client was killed before: then they must have none.
+    /// Announces that the running requests are about to take effect. Returns false if the client has been killed, in
+    /// which case they must be abandoned.
     #[inline]
     pub(super) fn begin_effects(&self) -> bool {
         self.has_effects.store(true, Ordering::SeqCst);
@@ -336,7 +339,7 @@ impl Client {
         self.call(call::DRAIN);
     }
 
-    /// Sends the session requests, as bits of [`call`].
+    /// Signals the session with the given [`call`] flags.
     pub fn call(&self, what: u8) {
         self.calls.fetch_or(what, Ordering::SeqCst);
         self.wake.notify_one();
@@ -358,8 +361,8 @@ impl Client {
         self.call(call::MAIL);
     }
 
-    /// Puts the message that `encode` returns, if any, into the outbox. The notes are locked meanwhile, so that the protocol cannot change.
-    /// A session that changes its notes and then [collects](Self::collect) has all earlier messages.
+    /// Posts the message that `encode` returns, if any. The client info stays locked so that the protocol cannot change
+    /// in between. A session that updates its info and then [collects](Self::collect) receives all earlier messages.
     pub(super) fn post_as(&self, encode: impl FnOnce(&mut ClientInfo) -> Option<Bytes>) {
         self.notes(|notes| {
             if let Some(frame) = encode(notes) {
@@ -420,18 +423,18 @@ impl Client {
         frames
     }
 
-    /// Returns the pending requests among the bits `of`.
+    /// Returns which of the flags in `of` are pending.
     #[inline]
     pub fn called(&self, of: u8) -> u8 {
         self.calls.load(Ordering::Acquire) & of
     }
 
-    /// Clears the bits `what`.
+    /// Clears the flags in `what`.
     pub fn withdraw(&self, what: u8) {
         self.calls.fetch_and(!what, Ordering::AcqRel);
     }
 
-    /// Completes when one of the bits `of` is set.
+    /// Waits until one of the flags in `of` is set.
     pub async fn calls(&self, of: u8) {
         while self.called(of) == 0 {
             self.wake.notified().await;

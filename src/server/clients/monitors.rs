@@ -1,6 +1,6 @@
 //! [`Monitors`]: clients that receive every command (`MONITOR`).
 //!
-//! Without such clients it costs only the check of a counter.
+//! When no client is monitoring, the only overhead is a counter check.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,7 +1,8 @@
-//! [`Notifier`]: announces changes of keys to clients that track them, and as keyspace events of the classes in `notify-keyspace-events`.
+//! [`Notifier`]: reports key changes to tracking clients and publishes the keyspace events enabled by
+//! `notify-keyspace-events`.
 //!
-//! An event `set` on key `k` in database 0 gives two messages: `set` on the channel `__keyspace@0__:k` (letter K), and `k` on the channel
-//! `__keyevent@0__:set` (letter E). They are sent once the change is stored.
+//! An event `set` on key `k` in database 0 gives two messages: `set` on the channel `__keyspace@0__:k` (letter K), and
+//! `k` on the channel `__keyevent@0__:set` (letter E). They are sent once the change is stored.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use super::tracking::Tracking;
 use crate::command::{Change, Plan};
 use crate::server::config::settings::Settings;
 
-/// The clients that listen for changes; see the module.
+/// Dispatches invalidations and keyspace events.
 #[derive(Clone)]
 pub(crate) struct Notifier {
     pub(crate) settings: Arc<Settings>,

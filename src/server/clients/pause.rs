@@ -1,11 +1,12 @@
-//! [`Pause`]: suspends clients for a time (`CLIENT PAUSE`), for instance until a successor has copied all data.
+//! [`Pause`]: temporarily suspends clients (`CLIENT PAUSE`), for example while a failover target catches up.
 //!
-//! Sessions check it before each request. A suspended session keeps its input and continues there. A replica checks it before each batch of
-//! its master.
+//! Sessions check for a pause before each request, and keep their buffered input while suspended. A replica checks
+//! before each batch from its master.
 //!
-//! **Invariant:** once a pause [is drained](Pause::is_drained), no client writes until it ends. A session publishes its epoch before it looks
-//! at the pauses, and a pause is published before its look at the sessions. So one of the two sees the other. `CLIENT PAUSE`, a failover and
-//! a shutdown wait for that. **Tripped by** `server_pause_undrained`.
+//! **Invariant:** once a pause [is drained](Pause::is_drained), no client writes until it ends. A session publishes its
+//! epoch before checking for pauses, and a pause is published before the sessions are inspected, so at least one side
+//! sees the other. `CLIENT PAUSE`, failover and shutdown all wait for the drain. **Tripped by**
+//! `server_pause_undrained`.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -28,7 +29,8 @@ pub(crate) enum Whom {
     All,
 }
 
-/// The origin of a pause. Each ends only its own, so `CLIENT UNPAUSE` lets no write into a failover.
+/// What started a pause. Each cause can end only its own pause, so `CLIENT UNPAUSE` cannot admit writes during a
+/// failover.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum PauseCause {
     Client,
@@ -57,7 +59,8 @@ impl Default for Pause {
 }
 
 impl Pause {
-    /// Suspends clients until a moment. Overlapping pauses of one cause combine: the later end and the wider choice of clients apply.
+    /// Suspends clients until a moment. Overlapping pauses of one cause combine: the later end and the wider choice of
+    /// clients apply.
     pub(crate) fn begin(&self, cause: PauseCause, whom: Whom, until: Mono) {
         let mut pauses = self.pauses.lock();
         let own = &mut pauses[cause as usize];

@@ -1,10 +1,12 @@
 //! [`PubSub`]: the subscriptions of all clients, and the delivery of messages.
 //!
-//! Sessions subscribe and publish here. A message is encoded once for each protocol and shared by all outboxes. One lock is held while a
-//! message is put into the outboxes, so that all subscribers see the messages of all publishers in one order.
+//! Sessions subscribe and publish here. A message is encoded once for each protocol and shared by all outboxes. One
+//! lock is held while a message is put into the outboxes, so that all subscribers see the messages of all publishers in
+//! one order.
 //!
-//! **Invariant:** the hub lists a client exactly where its session has subscribed. When the session ends, it leaves all channels.
-//! **Checked by** `messages_reach_who_listens_in_the_order_they_were_sent` and `sim/src/check/server/messages.rs`.
+//! **Invariant:** the hub lists a client exactly where its session has subscribed. When the session ends, it leaves all
+//! channels. **Checked by** `messages_reach_who_listens_in_the_order_they_were_sent` and
+//! `sim/src/check/server/messages.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,7 +52,7 @@ impl From<Message> for command::Message {
 
 type Listeners = BTreeMap<Vec<u8>, Vec<Arc<Client>>>;
 
-/// Subscriptions of all clients; see the module.
+/// The subscriptions of all clients.
 #[derive(Debug, Default)]
 pub(crate) struct PubSub {
     by_kind: Mutex<[Listeners; 3]>,

@@ -1,14 +1,15 @@
 //! [`Tracking`]: notifies clients of changed keys, so that they can cache what they have read (`CLIENT TRACKING`).
 //!
-//! By default a client is notified once of each key that it has read, when that key changes. With prefixes it is notified of all keys that
-//! begin with one of them. A session records the keys that it has read before it releases their locks, so that it misses no change.
-//! Invalidations go through the outbox, after the replies that the session has written. An invalidation therefore never arrives before the
-//! reply that it makes stale.
+//! By default a client is notified once of each key that it has read, when that key changes. With prefixes it is
+//! notified of all keys that begin with one of them. A session records the keys that it has read before it releases
+//! their locks, so that it misses no change. Invalidations go through the outbox, after the replies that the session
+//! has written. An invalidation therefore never arrives before the reply that it makes stale.
 //!
-//! One table serves all databases, as in Redis: a change in one database also notifies readers of the same key in another.
+//! One table serves all databases, as in Redis: a change in one database also notifies readers of the same key in
+//! another.
 //!
-//! **Limits:** the table holds `tracking-table-max-keys` keys. Beyond that, keys are evicted and their readers notified as if the keys had
-//! changed.
+//! **Limits:** the table holds `tracking-table-max-keys` keys. Beyond that, keys are evicted and their readers notified
+//! as if the keys had changed.
 
 use crate::env::Env;
 use crate::planted;
@@ -57,7 +58,7 @@ struct Table {
     evicted: Vec<u8>,
 }
 
-/// The tracking clients and their keys; see the module.
+/// The invalidation table for client-side caching.
 #[derive(Debug)]
 pub(crate) struct Tracking {
     /// The number of tracking clients. While it is 0, changes skip the table.
@@ -170,8 +171,8 @@ impl Tracking {
         }
     }
 
-    /// Notifies clients of the changes of a batch of client `author`. Must be called under the batch's locks: clients that the batch
-    /// unblocks read their keys later, and are notified of the next change.
+    /// Notifies clients of the changes of a batch of client `author`. Must be called under the batch's locks: clients
+    /// that the batch unblocks read their keys later, and are notified of the next change.
     #[inline]
     pub(crate) fn committed(&self, plan: &Plan, author: u64) {
         if self.is_on() {
@@ -286,8 +287,8 @@ impl Table {
     }
 }
 
-/// Puts the invalidation of `keys`, or of all keys, into the outbox of `target`. A RESP2 client receives only those of other clients, as
-/// messages, and only while it is subscribed to a channel.
+/// Puts the invalidation of `keys`, or of all keys, into the outbox of `target`. A RESP2 client receives only those of
+/// other clients, as messages, and only while it is subscribed to a channel.
 fn post(target: &Client, keys: Option<&[&[u8]]>, for_others: bool) {
     target.post_as(|notes| {
         let mut out = Encoder::new(notes.protocol);
