@@ -1,8 +1,8 @@
-//! Checks at startup that a directory belongs to this kind of server: a single one, or a node of a cluster.
+//! Checks at startup that the data directory matches the server's mode, standalone or cluster.
 //!
-//! Both kinds of data may lie in the same directory. One flag more or less would then start an empty server beside the old data, so that
-//! start is refused before anything changes. Released versions have created directories with both kinds. Such a directory is served as the
-//! flags say, and the log names the data that is not shown.
+//! Both modes can use the same directory, so one wrong flag could start an empty server next to existing data. Startup
+//! fails in that case, before anything is modified. Earlier releases could create directories with both kinds of data.
+//! Those are served according to the flags, and the hidden data is reported in the log.
 
 use std::path::{Path, PathBuf};
 
@@ -51,7 +51,7 @@ fn is_node(dir: &Path) -> bool {
 /// Refuses to start a node on the data of a single server, or the other way round.
 ///
 /// # Errors
-/// The start would hide existing data. The text names that data, and the way out.
+/// Fails if starting would hide existing data. The message identifies the data and suggests a fix.
 pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
     let dir = config.data_dir.display();
     let has_node = exists(&NodeDir::within(&config.data_dir).path(NodeFile::Engine));

@@ -1,11 +1,14 @@
-//! [`Idle`]: a server with `cluster-enabled yes` that is in no cluster yet, as `redis-cli --cluster create` and `add-node` expect one.
+//! [`Idle`]: a server with `cluster-enabled yes` that has not joined a cluster yet, which is the state that
+//! `redis-cli --cluster create` and `add-node` expect.
 //!
-//! It has no data, and answers only the commands with which tools look at it and introduce it to another server. That begins a
-//! [bootstrap](super::membership::bootstrap). Afterwards the process opens its node as a second server, which takes the ports over. The
-//! tools keep their connections to the idle one, so that goes on answering `CLUSTER` for the node.
+//! It holds no data and serves only the commands that tools use to inspect it and introduce it to another server. An
+//! introduction starts a [bootstrap](super::membership::bootstrap), after which the process opens the node as a second
+//! server that takes over the ports. Tools stay connected to the idle server, so it keeps answering `CLUSTER` on the
+//! node's behalf.
 //!
-//! **Invariant:** it reports the new cluster only once all groups have their copies. So `redis-cli --cluster create` returns no earlier,
-//! and no script writes to a cluster that has a single copy. **No checker:** no checker compares the moment of that report with the copies.
+//! **Invariant:** the new cluster is reported only once all groups are fully replicated, so
+//! `redis-cli --cluster create` does not return early and let a script write to a single replica. **No checker:**
+//! nothing compares the time of that report with the replica state.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -28,7 +31,7 @@ const SERVED_BEFORE: [&str; 5] = ["config|get", "function|dump", "function|list"
 /// The most addresses of `CLUSTER MEET` that wait. The first one is joined, and the others are invited afterwards.
 const INTRODUCTIONS_MAX: usize = 16;
 
-/// The state of an idle server; see the module.
+/// The state of a server that is waiting to join a cluster.
 pub(crate) struct Idle {
     name: String,
     /// Whether it was given slots. Tools wait until all servers report the same ones, which is then not yet the case.
@@ -83,7 +86,8 @@ impl Idle {
         self.has_slots.store(true, Ordering::Relaxed);
     }
 
-    /// Answers for the `node` that has replaced this server from now on, and invites the servers that were named meanwhile.
+    /// Answers for the `node` that has replaced this server from now on, and invites the servers that were named
+    /// meanwhile.
     pub(crate) async fn become_node(&self, node: &Arc<Cluster>, mut left: Introductions) {
         let _ = self.node.set(node.clone());
         left.0.close();
@@ -99,8 +103,8 @@ impl Idle {
         self.meet.try_send(address).map_err(|_| "ERR this server has too many others to meet: try again".into())
     }
 
-    /// Returns the state of the complete cluster, and until then that of this server alone. The client has connected to the address
-    /// `local`.
+    /// Returns the state of the complete cluster, and until then that of this server alone. The client has connected to
+    /// the address `local`.
     pub(crate) fn report(&self, config: &Config, local: &str) -> Report {
         if let Some(cluster) = self.node().filter(|cluster| cluster.is_complete()) {
             return cluster.report();

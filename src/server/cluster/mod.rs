@@ -1,15 +1,15 @@
-//! This server as a node of a cluster: it routes requests to leaders, and holds replies until their writes commit.
+//! Cluster mode: routes requests to leaders and holds replies until their writes commit.
 //!
 //! | part | content |
 //! |---|---|
-//! | `node`, `service` | [`Cluster`], between sessions and the node's `Membership`, and the calls from that |
+//! | `node`, `service` | [`Cluster`], which connects sessions to the node's `Membership`, and its callbacks |
 //! | `view`, `report` | the state of the cluster for the log and for commands |
 //! | `membership/` | the settings and commands that create a cluster, and add nodes to it |
-//! | `metadata/` | the users, functions and settings that hold for all nodes, and the lease on them |
+//! | `metadata/` | cluster-wide users, functions and settings, and their lease |
 //! | `backup/` | one consistent cut of all slots |
 //! | `idle` | a server that waits for `CLUSTER MEET` |
-//! | `data_dir_check` | whether a directory has the data of a node or of a single server |
-//! | `unsupported` | replaces all this on other systems than Linux, which have no library for Raft |
+//! | `data_dir_check` | detects whether a directory holds cluster or standalone data |
+//! | `unsupported` | stubs for non-Linux platforms, where the Raft library is unavailable |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ type Guard = transport::Guard<HostEnv>;
 type NodeDir = crate::membership::node_dir::NodeDir<HostEnv>;
 pub(crate) type Sockets = transport::Sockets<HostEnv>;
 
-/// The layers above a node, as it calls them.
+/// Callbacks from a node into the layers above it.
 pub(crate) trait ClusterEvents: Send + Sync {
     /// Returns the function that serves a client of another node, if this node leads or may pass it on.
     fn admit_client(self: Arc<Self>, from: NodeId, client: PassedClient) -> Option<ServeClient>;

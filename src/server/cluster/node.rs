@@ -1,10 +1,10 @@
 //! [`Cluster`]: connects the sessions of this server to its [`Membership`].
 //!
-//! Before a session executes a request, it asks `Cluster` which node leads the slot. Afterwards it asks whether the replies may leave: see
-//! `session::cluster_routing`.
+//! A session asks `Cluster` which node leads the slot before executing a request, and afterwards whether the replies
+//! can be sent. See `session::cluster_routing`.
 //!
-//! **The log** names the nodes that this one waits for, the leaders, and the reason for a shutdown. Each message is logged again only after
-//! a change.
+//! The node logs which peers it is waiting for, the current leaders, and the reason for a shutdown. A message is
+//! repeated only when it changes.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -52,7 +52,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The difference between the port for clients and the default port of the node itself.
 const NODE_PORT_OFFSET: u16 = 20_000;
 
-/// This server's part in a cluster, see the module.
+/// This server's cluster node.
 pub(crate) struct Cluster {
     membership: Arc<Membership<HostEnv>>,
     /// The IP address that the name of this node stands for; empty if it has no name, or that is not known.
@@ -93,10 +93,10 @@ impl Deref for Cluster {
     }
 }
 
-/// Writes whose copies are counted: the last entry of each group that this node leads.
+/// The last entry of each group that this node leads, used to count the replicas that have caught up.
 pub(crate) struct Copied(Vec<(usize, u64)>);
 
-/// A state in words that is logged once it is stable for a moment, since nodes and groups change one after the other.
+/// Debounces a status message, since nodes and groups change one at a time.
 #[derive(Default)]
 struct Steady {
     before: String,
@@ -128,7 +128,7 @@ pub(super) fn groups_in(dir: &NodeDir, config: &Config) -> Result<usize, ServerE
     Ok(groups)
 }
 
-/// Returns the nodes of a cluster that this one founds, or has founded.
+/// Returns the initial nodes of the cluster that this node bootstraps or has bootstrapped.
 fn founders_in(dir: &NodeDir, config: &Config) -> Result<NodeList, ServerError> {
     let lacks_list = || format!("{} has the data of one of the first nodes: start it with its --cluster-nodes", dir);
     let listed = config.find_own()?.map_or_else(|| join::founder(dir), |members| Ok(Some(members)))?;
@@ -145,7 +145,8 @@ pub(super) fn note_groups(dir: &NodeDir, groups: usize) -> Result<(), ServerErro
     dir.write(NodeFile::Groups, format!("{groups}\n"))
 }
 
-/// Binds the port for other nodes: at the addresses of `bind`, or at that of the node's entry if no other machine reaches it.
+/// Binds the port for other nodes: at the addresses of `bind`, or at that of the node's entry if no other machine
+/// reaches it.
 ///
 /// # Errors
 /// An address cannot be bound; the text names it.
@@ -173,11 +174,12 @@ fn bind_node_port(config: &Config) -> Result<Sockets, ServerError> {
 }
 
 impl Cluster {
-    /// Opens this node's data, if the settings name the nodes of a cluster. A cluster syncs every write. It has one database, unless it has
-    /// one group of slots.
+    /// Opens this node's data, if the settings name the nodes of a cluster. A cluster syncs every write. It has one
+    /// database, unless it has one group of slots.
     ///
     /// # Errors
-    /// The list is wrong, the address for other nodes is taken, or the data cannot be opened. The text says which, and the way out.
+    /// Fails if the node list is invalid, the peer address is in use, or the data cannot be opened. The message
+    /// suggests a fix.
     pub(crate) fn open(parts: Parts) -> Result<Option<Arc<Cluster>>, ServerError> {
         let env = HostEnv;
         let config = &*parts.settings.get();
@@ -296,8 +298,8 @@ impl Cluster {
         self.events.get()?.upgrade()
     }
 
-    /// Runs `work` as a task of this node, and blocks until it is done. Returns `None` if the node ends before. The calling thread may
-    /// outlive the runtime, so it must not wait for a timer itself.
+    /// Runs `work` as a task of this node, and blocks until it is done. Returns `None` if the node ends before. The
+    /// calling thread may outlive the runtime, so it must not wait for a timer itself.
     pub(crate) fn block_on<R: Send + 'static>(&self, work: impl Future<Output = R> + Send + 'static) -> Option<R> {
         let (sender, result) = oneshot::channel();
         self.runtime.enter(|| self.links.spawn("blocking", async move { _ = sender.send(work.await) }));
@@ -427,8 +429,8 @@ impl Cluster {
         (0..self.groups()).filter(|group| !self.is_led(*group)).collect()
     }
 
-    /// Returns the redirect error for a slot. It may name this node, if that has just begun to lead. A client with TLS is sent to a TLS
-    /// port.
+    /// Returns the redirect error for a slot. It may name this node, if that has just begun to lead. A client with TLS
+    /// is sent to a TLS port.
     pub(crate) fn moved(&self, slot: u16, has_tls: bool) -> String {
         let members = self.links.members();
         match self.leader(part_of(slot, self.groups())).filter(|leader| members.has(*leader)) {
@@ -457,8 +459,8 @@ impl Cluster {
         Copied(led.map(|group| (group, self.node.progress(group).1)).collect())
     }
 
-    /// Returns how many other nodes have the writes so far. At least those of a majority have all committed writes; more count if they have
-    /// everything in `written`.
+    /// Returns how many other nodes have the writes so far. At least those of a majority have all committed writes;
+    /// more count if they have everything in `written`.
     pub(crate) fn copies(&self, written: &Copied) -> usize {
         let majority = |group: usize| self.node.members(group).voters().count() / 2;
         let copies = written.0.iter().map(|(group, last)| self.node.copies(*group, *last).max(majority(*group))).min();
@@ -472,7 +474,8 @@ impl Cluster {
         }
     }
 
-    /// Waits until each of `groups` has a leader. Returns false after a timeout, or once this node has lost its majority.
+    /// Waits until each of `groups` has a leader. Returns false after a timeout, or once this node has lost its
+    /// majority.
     pub(crate) async fn wait_for_leaders(&self, groups: &[usize]) -> bool {
         let had_majority = self.has_majority();
         let are_led = || groups.iter().all(|group| self.is_led(*group));

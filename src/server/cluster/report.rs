@@ -1,4 +1,4 @@
-//! The state of the cluster, as this node sees it: in words for the log, and as a [`Report`] for commands.
+//! This node's view of the cluster, as text for the log and as a [`Report`] for commands.
 
 use super::node::Cluster;
 use super::view::{Health, LeaseState, Peer, Report, Traffic};
@@ -37,7 +37,7 @@ impl Cluster {
         }
     }
 
-    /// Counts the keys of each database in all copies of this node, and those with an expiry. A damaged copy may count as empty.
+    /// Counts total and expiring keys per database across this node's replicas. A corrupt replica may count as empty.
     pub(crate) fn stored_keys(&self) -> Vec<(u64, u64)> {
         let of_group = |group| stored_sizes(&*self.node.store(group).applied_data()).unwrap_or_default();
         let mut sum = Vec::new();
@@ -55,7 +55,7 @@ impl Cluster {
         self.node.syncs()
     }
 
-    /// Returns the figures and words that only `CLUSTER INFO` shows.
+    /// Returns the counters and status text that only `CLUSTER INFO` shows.
     pub(crate) fn health(&self) -> Health {
         let members = self.links.members();
         let metadata = self.metadata();
@@ -85,7 +85,8 @@ impl Cluster {
         }
     }
 
-    /// Returns a node as clients see it: with the addresses that it announces, or those of the list while they are not known.
+    /// Returns a node as clients see it: with the addresses that it announces, or those of the list while they are not
+    /// known.
     pub(super) fn peer(&self, members: &NodeList, node: NodeId) -> Peer {
         let is_own = node == self.number;
         let listed = members.node(node);
@@ -182,7 +183,7 @@ impl Cluster {
         }
     }
 
-    /// Names the nodes that do not answer, each with the time until its copies are made anew if another node can take them.
+    /// Lists unresponsive nodes, each with the time until its replicas are rebuilt if another node can host them.
     fn missing_in_words(&self, members: &NodeList, name: &dyn Fn(NodeId) -> String) -> Vec<String> {
         let metadata = self.metadata();
         let minutes = |node| {

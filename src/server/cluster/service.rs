@@ -1,4 +1,4 @@
-//! The server as the [`Service`] of its node.
+//! Implements the node's [`Service`] trait for the server.
 
 use std::sync::Arc;
 

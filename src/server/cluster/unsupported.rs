@@ -1,4 +1,5 @@
-//! Replaces the module `cluster` on systems without a library for Raft. Clusters are refused there, so no [`Cluster`] ever exists.
+//! Stubs for the `cluster` module on platforms without the Raft library. Cluster mode is rejected there, so a
+//! [`Cluster`] is never constructed.
 
 pub(crate) mod data_dir_check;
 pub(crate) mod idle;

@@ -12,7 +12,8 @@ use crate::server::config::settings::Settings;
 use crate::server::host::Latch;
 use crate::server::script::Scripts;
 
-/// The name of the leader for clients of Sentinel. It is the one in the examples of Redis, and the default of many clients.
+/// The name of the leader for clients of Sentinel. It is the one in the examples of Redis, and the default of many
+/// clients.
 pub(crate) const SENTINEL_MASTER: &str = "mymaster";
 
 /// The parts of the server that a node works with.
@@ -58,11 +59,11 @@ pub(crate) struct Report {
     pub(crate) lacks_lease: bool,
 }
 
-/// The state of the copies, and of the whole cluster in words.
+/// Replica health and a textual cluster status.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     pub(crate) status: String,
-    /// How many copies each group should have, and how many of all copies are incomplete or do not answer.
+    /// The replication factor, and the total number of incomplete or unresponsive replicas.
     pub(crate) copies: usize,
     pub(crate) copies_missing: usize,
     /// The sum of the terms of all groups.
@@ -88,14 +89,15 @@ impl Report {
         self.ranges_with(None)
     }
 
-    /// Lists where clients of this node should send requests. Slots without a leader point to this node, where commands wait for the
-    /// election, since clients give up on a cluster that lacks slots. A node without a majority does not claim them, so that clients ask
-    /// another one.
+    /// Lists where clients of this node should send requests. Slots without a leader point to this node, where commands
+    /// wait for the election, since clients give up on a cluster that lacks slots. A node without a majority does not
+    /// claim them, so that clients ask another one.
     pub(crate) fn routes(&self) -> Vec<(RangeInclusive<u16>, usize)> {
         self.ranges_with(self.has_majority().then_some(self.own))
     }
 
-    /// Lists the slots of each node, with adjacent ones as one range. Slots without a leader go to `stand_in`, if there is one.
+    /// Lists the slots of each node, with adjacent ones as one range. Slots without a leader go to `stand_in`, if there
+    /// is one.
     fn ranges_with(&self, stand_in: Option<usize>) -> Vec<(RangeInclusive<u16>, usize)> {
         let mut ranges: Vec<(RangeInclusive<u16>, usize)> = Vec::new();
         for (group, leader) in self.leaders.iter().enumerate() {
@@ -158,7 +160,8 @@ impl Peer {
         if has_tls && self.tls_port != 0 { self.tls_port } else { self.port }
     }
 
-    /// Returns where to send a client, as Redis writes it. Clients take everything before the last colon as the host, also for IPv6.
+    /// Returns where to send a client, as Redis writes it. Clients take everything before the last colon as the host,
+    /// also for IPv6.
     #[cfg(any(test, target_os = "linux"))]
     pub(crate) fn endpoint(&self, has_tls: bool) -> String {
         format!("{}:{}", self.host.as_deref().unwrap_or_default(), self.port_for(has_tls))

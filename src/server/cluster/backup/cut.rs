@@ -1,8 +1,9 @@
-//! Backups: asks all nodes for one cut of all slots, see [`cluster::cut`](crate::cluster::cut).
+//! Coordinates a consistent cut of all slots for a backup. See [`cluster::cut`](crate::cluster::cut).
 //!
-//! The node that saves reads the groups that it has itself. The leaders of the others keep a snapshot for it, see `remote_keys`.
+//! The coordinating node reads the groups that it replicates locally. For the other groups, the leaders hold a snapshot
+//! that it fetches through `remote_keys`.
 //!
-//! Each step is a request. Nodes of a released version get it as a question on their link instead.
+//! Each step is sent as a request or, to nodes running an earlier release, as a question frame on the cluster link.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,7 +42,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// The node that has marked a cut in each group, and keeps its snapshot.
 type Markers = BTreeMap<usize, NodeId>;
 
-/// The moment for which this node asks.
+/// The cut that this node is coordinating.
 #[derive(Default)]
 pub(crate) struct Marks {
     /// Held during a cut, since a snapshot and a backup may overlap.
@@ -69,7 +70,7 @@ impl Marks {
     }
 }
 
-/// Draws the number of a cut.
+/// Generates a random cut ID.
 fn draw() -> CutId {
     let mut id = Vec::new();
     for _ in 0..2 {
@@ -97,7 +98,8 @@ pub(super) fn decode_groups(data: &[u8]) -> Vec<usize> {
 }
 
 impl Cluster {
-    /// Takes a step of a cut for another node. `marked` gets the groups that it has marked. Returns false if the step is unknown.
+    /// Takes a step of a cut for another node. `marked` gets the groups that it has marked. Returns false if the step
+    /// is unknown.
     fn take_step(&self, step: u8, id: &[u8], marked: impl FnOnce(Vec<usize>) + Send + 'static) -> bool {
         match (step, CutId::try_from(id)) {
             (MARK, Ok(id)) => {
@@ -176,7 +178,7 @@ impl Cluster {
     /// Takes a view of all groups at one consistent cut, for a file with these `options`.
     ///
     /// # Errors
-    /// The nodes do not agree on one, or a leader cannot be reached. The text gives the reason.
+    /// Fails if the nodes cannot agree on a cut or a leader is unreachable.
     pub(crate) async fn cut(&self, options: SaveOptions) -> Result<View, ServerError> {
         let _alone = self.marks.alone.lock().await;
         let groups: Vec<usize> = (0..self.groups()).collect();
@@ -210,7 +212,8 @@ impl Cluster {
         Err(failure!("the nodes did not agree on a cut within {} ms", MARK_TIME.as_millis()))
     }
 
-    /// Connects to the other nodes before any reply is held. Returns the function that asks them all for a step of a cut.
+    /// Connects to the other nodes before any reply is held. Returns the function that asks them all for a step of a
+    /// cut.
     async fn connect_for(&self, id: CutId) -> impl Fn(u8) + Sync {
         let mut queues = Vec::new();
         let mut released = Vec::new();

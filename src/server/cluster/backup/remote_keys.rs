@@ -1,11 +1,11 @@
-//! Keys for a backup from groups that the saving node has no replica of.
+//! Streams backup keys from groups that the saving node does not replicate.
 //!
 //! ```text
 //! the node that saves   asks each leader for its groups -> gets the summaries -> writes its own keys -> appends those of each leader
 //! a leader              takes its snapshots of the cut -> a thread encodes their keys, as fast as the other node reads them
 //! ```
 //!
-//! The snapshots live as long as the connection. If that breaks, the backup fails, and the file from before stays.
+//! The snapshots live as long as the connection. If it drops, the backup fails and the previous file is kept.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! A cluster as the source of the backups at `backup-target`: which node makes them, and from which view.
+//! Cluster backups to `backup-target`: selects the node that makes them and the view that it reads.
 
 use std::sync::Arc;
 
@@ -19,8 +19,8 @@ const ORIGIN: &str = "backup-origin";
 const NOT_FORMED: &str = "the cluster has not formed yet: see CLUSTER INFO";
 
 impl Cluster {
-    /// Returns whether this node follows the schedule: the leader of the only group, or else the first node that answers. The choice
-    /// rarely changes, since only backups of the same node share tables.
+    /// Returns whether this node runs scheduled backups: the leader in a single-group cluster, otherwise the first
+    /// responsive node. The choice is kept stable because only backups from the same node share tables.
     pub(crate) fn makes_backups(&self) -> bool {
         let is_chosen = match self.has_one_group() {
             true => self.lead(0).is_some(),

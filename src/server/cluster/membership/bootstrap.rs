@@ -1,13 +1,14 @@
-//! The bootstrap: an [idle](crate::server::cluster::idle) server joins a cluster, or founds one.
+//! Bootstrap: an [idle](crate::server::cluster::idle) server joins a cluster or creates one.
 //!
-//! | an idle server | does |
+//! | when an idle server | it |
 //! |---|---|
 //! | gets `CLUSTER MEET` from a client | asks that server to admit it |
-//! | is invited by a node that got `CLUSTER MEET` | the same |
-//! | is asked to admit another server | founds a cluster of one. The other server asks again, and joins |
+//! | is invited by a node that got `CLUSTER MEET` | asks that node to admit it |
+//! | is asked to admit another server | creates a one-node cluster, which the other server joins on retry |
 //!
-//! Two servers may ask each other at the same time, and a server may be told to meet itself. The lower random number then founds the
-//! cluster. A bootstrap that fails leaves the server idle, and the log says why. The outcome is a file in the directory, see `join`.
+//! Two servers may ask each other simultaneously, and a server may be told to meet itself. The one with the lower
+//! random number then creates the cluster. A failed bootstrap is logged and leaves the server idle. The result is
+//! persisted in the data directory by `join`.
 
 use std::io;
 use std::net::SocketAddr;
@@ -41,7 +42,7 @@ use crate::server::table::CommandTable;
 enum Next {
     Stay,
     Join(ListedNode),
-    /// Found a cluster under this address.
+    /// Bootstrap a cluster with this address.
     Found(ListedNode),
 }
 

@@ -1,17 +1,18 @@
-//! `cluster-load`: founds a cluster with the data of a single server, or with a backup.
+//! `cluster-load`: bootstraps a cluster from a standalone server's data or from a backup.
 //!
 //! ```text
 //! DIR/cluster.new   is filled from an engine, a backup, an RDB file or an append-only file, as one part for each group of slots
 //!   `-> DIR/cluster   by one rename, once all of it is durable: from then on there is a cluster
 //! ```
 //!
-//! The source is only read. A load that ends early leaves no cluster, and the next start begins it anew. The other nodes of the list start
-//! with empty directories, and get the data as snapshots: see [`Bootstrap`].
+//! The source is never modified. An interrupted load leaves no cluster behind and starts over at the next startup. The
+//! other listed nodes start with empty directories and receive the data as snapshots; see [`Bootstrap`].
 //!
-//! With `backup-restore-if-empty`, the first node on the list loads the newest backup. A silent node may have a cluster with later data.
-//! So the first node waits until every other one has answered that it has none, and is no survivor that recovers.
+//! With `backup-restore-if-empty`, the first listed node loads the newest backup. Because an unresponsive node might
+//! hold newer data, it first waits for every other node to confirm that it has no cluster and is not a recovering
+//! survivor.
 //!
-//! **Limits:** the data of an append-only file has to fit into memory, since its commands are executed there first.
+//! **Limits:** an append-only file is replayed in memory first, so its data must fit there.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -64,7 +65,7 @@ enum Found {
     },
 }
 
-/// Gets the work that is done, and all work.
+/// Progress callback, called with the completed and total work.
 type Progress<'p> = &'p mut dyn FnMut(u64, u64);
 
 fn exists(path: &Path) -> bool {
@@ -222,7 +223,8 @@ fn fill(
     Ok(loaded)
 }
 
-/// Moves the libraries of functions from the first group, where a load puts them, to the meta group, which all nodes have.
+/// Moves the libraries of functions from the first group, where a load puts them, to the meta group, which all nodes
+/// have.
 fn move_libraries(from: &dyn Store, to: &dyn Store) -> Result<()> {
     let (low, high) = function_keys();
     let mut puts = WriteBatch::new();

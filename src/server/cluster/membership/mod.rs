@@ -1,4 +1,5 @@
-//! The settings and commands by which servers create a cluster, join it and leave it. [`membership`](crate::membership) does the rest.
+//! The settings and commands by which servers create a cluster, join it and leave it. [`membership`](crate::membership)
+//! does the rest.
 
 mod bootstrap;
 pub(crate) mod load;

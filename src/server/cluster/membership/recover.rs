@@ -1,4 +1,4 @@
-//! `cluster-recover`: the settings of a [recovery in place](crate::membership::recovery).
+//! `cluster-recover`: configures [in-place recovery](crate::membership::recovery).
 
 use std::path::PathBuf;
 
@@ -14,10 +14,10 @@ use crate::server::storage::opening::engine_options;
 use crate::server::table::CommandTable;
 
 impl Cluster {
-    /// Founds the cluster anew if the settings order that, or completes such a recovery after a crash. Blocks.
+    /// Bootstraps the cluster again if recovery is configured, or finishes a recovery interrupted by a crash. Blocks.
     ///
     /// # Errors
-    /// The recovery is refused, or the disk fails. The text names the way out.
+    /// Fails if recovery is refused or on a disk error. The message suggests a fix.
     pub(crate) fn recover_at_start(commands: &'static CommandTable, config: &Config) -> Result<(), ServerError> {
         let dir = NodeDir::within(&config.data_dir);
         let is_ordered = config.value(setting::CLUSTER_RECOVER);

@@ -1,4 +1,4 @@
-//! Requests for the whole cluster, from a thread that serves a client and may block.
+//! Blocking cluster-wide requests, made on behalf of a client.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use crate::server::cluster::Cluster;
 use crate::server::error::ReplyError;
 
 impl Cluster {
-    /// Changes the metadata for a client of this node. Blocks until this node follows the change. `is_open` is set if an attempt may have
-    /// taken effect although it has failed.
+    /// Changes the metadata for a client of this node. Blocks until this node follows the change. `is_open` is set if
+    /// an attempt may have taken effect although it has failed.
     ///
     /// # Errors
     /// The change is refused, or its outcome is unknown.
@@ -37,10 +37,10 @@ impl Cluster {
         })
     }
 
-    /// Lets a node go, for an operator: by its ID, its host, its address, or `MYSELF`. Blocks until that is decided.
+    /// Removes the node identified by ID, host, address or `MYSELF`. Blocks until the removal is decided.
     ///
     /// # Errors
-    /// The text tells the operator why it stays.
+    /// The error explains why the node was not removed.
     pub(crate) fn forget(self: &Arc<Self>, name: &[u8]) -> Result<(), ReplyError> {
         let members = self.links.members();
         let text = String::from_utf8_lossy(name).to_lowercase();
@@ -61,8 +61,8 @@ impl Cluster {
         self.ask_meta_leader(RequestKind::Forget, &id, &mut false)
     }
 
-    /// Asks the idle server at `address` to join this cluster. A node of the cluster is found there from now on. Blocks until it has
-    /// agreed.
+    /// Asks the idle server at `address` to join this cluster. A node of the cluster is found there from now on. Blocks
+    /// until it has agreed.
     ///
     /// # Errors
     /// It cannot be reached, or refuses; the text says why.

@@ -1,6 +1,6 @@
-//! The settings of a server as those of a node: its entry on the list, its address, and its right to join.
+//! Derives a node's list entry, address and join credentials from the server configuration.
 //!
-//! **Which entry is a new node?** The first rule that leaves one entry decides:
+//! A new node finds its own entry with the first of these rules that gives exactly one match:
 //!
 //! 1. the entry that `cluster-announce-ip` or `cluster-announce-hostname` names, with the port of this node;
 //! 2. the only entry with the port of this node;
@@ -29,7 +29,8 @@ use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, unblock};
 use crate::server::table::CommandTable;
 use crate::server::user::set::{UserSet, admin_hashes};
 
-/// How long a server waits for one of the names on its list to lead to its machine, and how long if the others are a cluster already.
+/// How long to wait for a listed name to resolve to this machine, and the same timeout when the other nodes have
+/// already formed a cluster.
 const NAME_TIME: Duration = Duration::from_secs(600);
 const OUTSIDER_TIME: Duration = Duration::from_secs(20);
 /// The pause between two look-ups of its name, before its start and afterwards.
@@ -256,8 +257,8 @@ impl NodeSettings for Config {
 }
 
 impl Cluster {
-    /// Waits until a name on the list of nodes leads to this machine, if the directory does not say which node this is. The name of a
-    /// container appears some time after its start. Errors are left to [`open`](Self::open).
+    /// Waits until a listed name resolves to this machine, unless the data directory already identifies the node. A
+    /// container's name can take a while to appear in DNS. Errors are left to [`open`](Self::open).
     pub(crate) async fn wait_for_name(commands: &'static CommandTable, config: &Config) {
         let dir = NodeDir::within(&config.data_dir);
         let mut names = config.listed_nodes().unwrap_or_default();
@@ -283,7 +284,7 @@ impl Cluster {
         }
     }
 
-    /// Looks up the name of this node again and again, if it has one. A name server may learn of a new address late.
+    /// Periodically resolves this node's host name, if it has one, because DNS may be slow to pick up a new address.
     pub(crate) async fn follow_own_name(self: Arc<Self>, config: Arc<Config>) {
         while self.links.members().node(self.number).ip().is_none() {
             let members = self.links.members();

@@ -1,8 +1,8 @@
-//! Finds the settings in which the nodes of a cluster differ, although clients expect the same of each.
+//! Detects configuration drift in settings that clients expect to be the same on every node.
 //!
-//! Settings are each node's own. A difference shows only when a slot gets another leader, often long after the mistake. So each node
-//! reports a checksum of these settings in its STATUS, and the log and `CLUSTER INFO` name those that differ. Nothing is refused for it:
-//! during a rolling change the nodes have to differ.
+//! These settings are local, so a mismatch would only surface when a slot changes leader, often long after the mistake.
+//! Each node therefore reports their checksums in its STATUS message, and mismatches appear in the log and in
+//! `CLUSTER INFO`. They are never an error, because nodes have to differ during a rolling change.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,17 +1,18 @@
-//! [`Lease`]: the time for which a node knows that its users, functions and common settings are the latest.
+//! [`Lease`]: the period during which a node knows that its users, functions and shared settings are current.
 //!
-//! They lie in the metadata, and a node may serve its slots while its copy of that is late. So each node asks the leader of the meta group
-//! for the latest revision, twice a second. Once the node has that revision, it holds a lease for [`LEASE_TIME`] from its request on.
-//! Without a lease its clients wait, and are then refused.
+//! These are stored in the cluster metadata, and a node could serve its slots from a stale copy. Each node therefore
+//! asks the meta group leader for the latest revision twice a second. Once it has that revision, it holds a lease for
+//! [`LEASE_TIME`], measured from the request. Without a lease, client requests wait and are eventually rejected.
 //!
-//! **Invariant:** once a change is acknowledged, each node has it or holds no lease. The leader delays its reply until every node has
-//! reported the revision, or its lease has run out. A new leader assumes that all nodes got a lease when its term began.
-//! **Tripped by** `cluster_serves_without_lease` and `cluster_acknowledged_before_leases`.
+//! **Invariant:** once a change is acknowledged, each node has it or holds no lease. The leader delays its reply until
+//! every node has reported the revision, or its lease has run out. A new leader assumes that all nodes got a lease when
+//! its term began. **Tripped by** `cluster_serves_without_lease` and `cluster_acknowledged_before_leases`.
 //!
-//! Behind a broken link a third node relays the requests, and a node fetches the metadata from any node that has a later one.
+//! If the direct link is down, a third node relays the requests. Metadata can be fetched from any node with a newer
+//! revision.
 //!
-//! **Limits:** the monotonic clocks of two nodes must differ by less than a tenth in their rates. A leader of a released version grants
-//! leases, but does not wait for them.
+//! **Limits:** the monotonic clock rates of any two nodes must differ by less than a tenth. A leader running an earlier
+//! release grants leases but does not wait for them.
 //!
 //! Source: Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File Cache Consistency".
 
@@ -95,7 +96,7 @@ impl Cluster {
         while timeout(RENEW_PAUSE / 5, self.lease.changes.until(is_over)).await.is_err() {}
     }
 
-    /// Renews the lease of this node again and again.
+    /// Renews this node's lease in a loop.
     pub(crate) async fn keep_lease(self: Arc<Self>) {
         let mut connection = None;
         let mut had_majority = false;
@@ -104,7 +105,7 @@ impl Cluster {
                 *self.lease.missed_at.lock() = None;
             }
 
-            // The patience of clients begins with the end of the lease, not with the first of them.
+            // The client timeout starts when the lease expires, not when the first client arrives.
             self.lease_state();
             let began = HostEnv.now();
             let way = self.way_to_meta_leader();

@@ -1,4 +1,4 @@
-//! The users, functions and settings that hold for all nodes.
+//! Cluster-wide users, functions and settings.
 
 mod agreement;
 pub(crate) mod lease;

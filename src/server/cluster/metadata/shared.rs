@@ -1,7 +1,7 @@
-//! Settings and libraries of functions that hold for all nodes. They lie in the meta group, and any node may change them.
+//! Cluster-wide settings and function libraries, which are stored in the meta group and can be changed from any node.
 //!
-//! A node changes the libraries by compare-and-set: it names the revision that it has based its change on. So the leader of the meta
-//! group runs no Lua, and two libraries never get a function of the same name. With one group of slots the libraries lie in that group.
+//! Libraries are updated by compare-and-set on the revision, so the meta group leader never runs Lua and two libraries
+//! can never define the same function name. A single-group cluster stores its libraries in that group.
 
 use std::sync::Arc;
 
@@ -25,7 +25,8 @@ use crate::server::host::{HostEnv, Instant};
 /// The settings for which the metadata's value counts, and `CONFIG SET` changes it.
 pub(crate) const SETTINGS: [&Parameter; 2] =
     [setting::CLUSTER_COPIES.parameter, setting::CLUSTER_REPLACE_AFTER.parameter];
-/// With one group of slots, `CONFIG SET` changes this one for all nodes too: applications set it, and expect it after a failover.
+/// With one group of slots, `CONFIG SET` changes this one for all nodes too: applications set it, and expect it after a
+/// failover.
 const EVENTS: &Parameter = setting::NOTIFY_KEYSPACE_EVENTS.parameter;
 /// How often a node bases a change on a newer state.
 const ATTEMPTS: usize = 16;
@@ -39,7 +40,7 @@ impl Cluster {
     /// Sets a setting of all nodes, or removes it. Blocks until that is committed.
     ///
     /// # Errors
-    /// The text tells the operator why it stays as it is.
+    /// The error explains why the setting was not changed.
     pub(crate) fn share_setting(self: &Arc<Self>, name: &str, value: Option<&str>) -> Result<(), ReplyError> {
         let request = value.map_or(name.to_owned(), |value| format!("{name} {value}"));
         self.ask_meta_leader(RequestKind::Setting, request.as_bytes(), &mut false)
@@ -59,9 +60,9 @@ impl Cluster {
         together(None, settings).map_or(Ok(()), |(kind, request)| self.ask_meta_leader(kind, &request, &mut false))
     }
 
-    /// Changes the metadata by compare-and-set. `request` returns the request that leads from this node's copy to the next state, or `None`
-    /// if nothing is to change. It is called again if another node was faster. The `settings` change together with it. Blocks until the
-    /// change is committed.
+    /// Updates the metadata by compare-and-set, atomically with `settings`, and blocks until the change commits.
+    /// `request` builds the change from this node's copy, or returns `None` if there is nothing to change. It is called
+    /// again after a conflict.
     ///
     /// # Errors
     /// `request` fails, or the cluster takes no change. The error is the text of the reply.
@@ -97,7 +98,8 @@ impl Cluster {
         decided.map(drop).map_err(|why| if is_open { ReplyError::UnknownOutcome } else { why })
     }
 
-    /// Changes the libraries of all nodes. `change` returns the writes that lead from this node's libraries to the next ones.
+    /// Changes the libraries of all nodes. `change` returns the writes that lead from this node's libraries to the next
+    /// ones.
     ///
     /// # Errors
     /// As [`compare_and_set`](Self::compare_and_set).
@@ -121,7 +123,8 @@ impl Cluster {
         })
     }
 
-    /// Carries out a request that changes settings, libraries or users, if this node leads the meta group. Returns the revision.
+    /// Carries out a request that changes settings, libraries or users, if this node leads the meta group. Returns the
+    /// revision.
     pub(crate) async fn change_shared(&self, kind: RequestKind, data: &[u8], asked: Instant) -> Result<u64, Unchanged> {
         let parts = if kind == RequestKind::Together { decode_together(data) } else { Some(vec![(kind, data)]) };
         let parts = parts.ok_or_else(Unchanged::not_understood)?;

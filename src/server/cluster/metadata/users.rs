@@ -1,17 +1,21 @@
-//! Users that hold for all nodes. They lie in the metadata, and any node may change them.
+//! Cluster-wide users, which are stored in the metadata and can be changed from any node.
 //!
-//! Each node has the users of its own settings until the first change. That change starts from the users of the node that receives it. From
-//! then on the metadata counts. The users are one value, the lines of an ACL file, so a change is never half done.
+//! Each node uses its locally configured users until the first change, which starts from the users of the node that
+//! receives it. From then on the metadata is authoritative. All users are stored as a single value in ACL file format,
+//! so changes are atomic.
 //!
-//! A password from a file or a variable is the exception: a node that starts with a changed one puts it in force for all.
+//! Passwords from a file or environment variable are the exception: a node that starts with a changed one applies it to
+//! the whole cluster.
 //!
-//! **Invariant:** a restart never brings back users that this node has given up. A node accepts clients before it has replayed the
-//! metadata, so it keeps the latest users in the file `USERS` too, and reads that first. The file has the value as the metadata stores it,
-//! [encrypted](crate::log::sealed::format) if the data is. If it is damaged, no client logs in until the node has the metadata.
-//! **Checked by** `no_start_brings_back_a_password` and `a_key_hides_the_users_of_a_node`.
+//! **Invariant:** a restart never reverts to users that this node has replaced. Because a node accepts clients before
+//! it has replayed the metadata, it caches the latest users in the `USERS` file and reads that first. The file holds
+//! the same value as the metadata, [encrypted](crate::log::sealed::format) if the data is. If it is corrupt, no client
+//! can log in until the metadata is available. **Checked by** `no_start_brings_back_a_password` and
+//! `a_key_hides_the_users_of_a_node`.
 //!
-//! A node without a [lease](super::lease) lets clients log in by its last users, so that operators see what it waits for. They can do
-//! nothing else, and lose their connections if their user turns out to have changed.
+//! A node without a [lease](super::lease) authenticates clients against its last known users, so that operators can see
+//! what it is waiting for. Those clients can do nothing else, and are disconnected if their user turns out to have
+//! changed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -39,10 +43,10 @@ use crate::server::user::{DEFAULT, User};
 const PAUSE: Duration = Duration::from_millis(50);
 
 impl Cluster {
-    /// Returns the users of the cluster with which this node has stopped; `None` if those of the settings count.
+    /// Returns the cluster users cached by the previous run, or `None` if the configured users apply.
     ///
     /// # Errors
-    /// Their file cannot be read. The text names the way out.
+    /// Fails if the file is unreadable. The message suggests a fix.
     pub(crate) fn kept_users(&self, config: &Config) -> Result<Option<UserSet>, ServerError> {
         if config.value(setting::CLUSTER_IGNORE_USERS) {
             tracing::warn!(
@@ -88,8 +92,9 @@ impl Cluster {
         Ok(Some(users))
     }
 
-    /// Shares the users of the backup with which the cluster begins, if that has any. Those of this node's settings fill the gaps,
-    /// and a user `default` that needs a password there keeps needing it. An external password replaces that of the backup.
+    /// Shares the users of the backup with which the cluster begins, if that has any. Those of this node's settings
+    /// fill the gaps, and a user `default` that needs a password there keeps needing it. An external password replaces
+    /// that of the backup.
     pub(crate) fn restore_users(&self, first: &mut ClusterMetadata, store: &dyn Store) -> Result<(), ServerError> {
         let Some(lines) = store.get(FIRST_USERS)?.filter(|lines| !lines.is_empty()) else { return Ok(()) };
         let context = RuleContext { commands: self.parts.users.commands, all_channels: false };
@@ -149,8 +154,8 @@ impl Cluster {
         self.users_revision.load(Ordering::Relaxed) > 0
     }
 
-    /// Changes the users of all nodes. `change` gets their lines, if they are shared already, and returns the next ones. The common
-    /// `settings` change together with them.
+    /// Changes the users of all nodes. `change` gets their lines, if they are shared already, and returns the next
+    /// ones. The common `settings` change together with them.
     ///
     /// # Errors
     /// As [`compare_and_set`](Self::compare_and_set).
@@ -222,7 +227,8 @@ fn revision_of(metadata: &ClusterMetadata) -> u64 {
     metadata.users.as_ref().map_or(0, |users| users.revision)
 }
 
-/// Carries out a request to replace the users. An empty one changes nothing, and neither does one that was carried out before.
+/// Carries out a request to replace the users. An empty one changes nothing, and neither does one that was carried out
+/// before.
 pub(crate) fn store(metadata: &mut ClusterMetadata, request: &[u8]) -> Result<(), Unchanged> {
     let Some(SharedUsers { revision, lines }) = decode_users(request) else { return Ok(()) };
     if metadata.users.as_ref().is_some_and(|users| users.lines == lines) {
