@@ -1,4 +1,4 @@
-//! The commands about the server as a whole: TIME, SHUTDOWN, LOLWUT, MODULE.
+//! Server administration commands: TIME, SHUTDOWN, LOLWUT and MODULE.
 
 use super::task::Task;
 use super::{Command, Flow, SYNTAX, SessionState, integer};

@@ -1,9 +1,10 @@
-//! Changes of users: on this server, or on all nodes of its cluster.
+//! Applies user changes to this server or to its whole cluster.
 //!
-//! In a cluster the change is made on a copy of the shared users, whose lines then replace them in the metadata.
+//! In a cluster, the change is applied to a copy of the shared users, which is then serialized back into the metadata.
 //!
-//! Cluster clients send `ACL SETUSER` to every node. A second execution could fail, for example at a password that is removed already. So
-//! the lines begin with a comment that has the SHA-256 of the last request, and the same request again changes nothing.
+//! Cluster clients send `ACL SETUSER` to every node, and running it twice could fail, for example when removing a
+//! password. To make it idempotent, the serialized users start with a comment holding the SHA-256 of the last request,
+//! and a repeat of that request is ignored.
 
 use super::COMMANDS;
 use crate::server::Server;
@@ -33,11 +34,11 @@ fn faithful_lines(users: &UserSet) -> Result<Vec<u8>, Vec<u8>> {
     }
 }
 
-/// Changes the users, and makes sessions check their rights again. In a cluster the common `settings` change together with them, and it
-/// blocks until no node acts on the old ones.
+/// Changes the users and makes sessions recheck their permissions. In a cluster, also changes the shared `settings`
+/// atomically and blocks until no node uses the old values.
 ///
-/// `request` has the arguments of a change that must not be made twice in a row, and is empty otherwise. `change` may be called several
-/// times.
+/// `request` has the arguments of a change that must not be made twice in a row, and is empty otherwise. `change` may
+/// be called several times.
 ///
 /// # Errors
 /// `change` fails, or the cluster takes no change.

@@ -106,7 +106,7 @@ fn change(server: &Server, changes: &[(&str, &str)]) -> Result<(), ReplyError> {
     let next = changed(&before, changes)?;
     let tls = of_tls.map(|name| tls::Context::load(&next).map_err(|why| refusal(name, why))).transpose()?;
 
-    // Sockets can be given back, and a change of the cluster cannot, so that comes last.
+    // Socket changes can be rolled back but a cluster change cannot, so it comes last.
     if let Some(name) = of_network {
         server.endpoints.change(&before, &next).map_err(|why| refusal(name, why))?;
     }
@@ -140,8 +140,8 @@ fn change(server: &Server, changes: &[(&str, &str)]) -> Result<(), ReplyError> {
     Ok(())
 }
 
-/// Passes the `common` settings to all nodes of a cluster, and a new `password` too if they share their users: all or none. Returns
-/// whether the password was among them.
+/// Passes the `common` settings to all nodes of a cluster, and a new `password` too if they share their users: all or
+/// none. Returns whether the password was among them.
 fn share(server: &Server, common: &[(&str, String)], password: Option<&str>) -> Result<bool, ReplyError> {
     let Some(cluster) = &server.cluster else { return Ok(false) };
     let password = match password {

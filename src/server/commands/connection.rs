@@ -1,4 +1,4 @@
-//! The commands about the connection: PING, ECHO, HELLO, AUTH, SELECT, RESET and QUIT.
+//! Connection commands: PING, ECHO, HELLO, AUTH, SELECT, RESET and QUIT.
 
 use super::state::Replies;
 use super::{Command, Flow, SYNTAX, SessionState, client, integer, subscribe, tracking, transaction};

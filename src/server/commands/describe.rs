@@ -1,6 +1,7 @@
 //! `COMMAND`: the contents of the registry, in the layout of Redis 7.
 //!
-//! Clients request it when they connect: redis-cli uses `COMMAND DOCS`, cluster clients and proxies use `COMMAND` and `COMMAND GETKEYS`.
+//! Clients request it when they connect: redis-cli uses `COMMAND DOCS`, cluster clients and proxies use `COMMAND` and
+//! `COMMAND GETKEYS`.
 
 use super::{COMMANDS as ALL, Command, Flow, SYNTAX, SessionState};
 use crate::command::glob;
@@ -224,7 +225,8 @@ fn document(out: &mut Encoder, command: &Registered) {
     }
 }
 
-/// Writes arguments. `keys` counts the key arguments so far; the n-th of them belongs to the n-th of `key_specs` key specifications.
+/// Writes arguments. `keys` counts the key arguments so far; the n-th of them belongs to the n-th of `key_specs` key
+/// specifications.
 fn document_arguments(out: &mut Encoder, list: &[Argument], keys: &mut usize, key_specs: usize) {
     out.array(list.len());
     for argument in list {

@@ -1,4 +1,4 @@
-//! `FAILOVER`: its arguments. The steps are in `replication`.
+//! Argument parsing for `FAILOVER`, which is implemented in `replication`.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
-//! `INFO`: the server's figures, in the fields that monitoring tools read.
+//! `INFO`: server statistics, under the field names that monitoring tools expect.
 //!
-//! Fields about features that AiDb lacks are 0, because tools read them by name and some fail if one is absent. AiDb's own fields have the
-//! prefix `aidb_`.
+//! Fields about features that AiDb lacks are 0, because tools read them by name and some fail if one is absent. AiDb's
+//! own fields have the prefix `aidb_`.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -86,7 +86,7 @@ fn text(server: &Server, wanted: &[&[u8]]) -> String {
     text
 }
 
-/// Returns the figures of all sections, but for those of single commands.
+/// Returns the fields of all sections except the per-command ones.
 pub(crate) fn figures(server: &Server) -> FigureList {
     let mut list = FigureList::default();
     for (_, add) in SECTIONS.iter().filter(|(name, _)| !OF_COMMANDS.contains(name)) {
@@ -338,7 +338,8 @@ fn cpu_section(server: &Server, list: &mut FigureList) {
 }
 
 fn keyspace_section(server: &Server, list: &mut FigureList) {
-    // With one group, a follower counts its copy as a replica does. With several, tools add up the keys that the nodes lead.
+    // With one group, a follower counts its copy as a replica does. With several, tools add up the keys that the nodes
+    // lead.
     let follower = server.cluster.as_ref().filter(|cluster| cluster.has_one_group() && cluster.lead(0).is_none());
     let sizes = follower.map_or_else(|| server.backend.keyspace(), |cluster| cluster.stored_keys());
     for (index, (keys, expires)) in sizes.into_iter().enumerate() {
@@ -385,7 +386,7 @@ pub(super) fn resident_bytes(server: &Server) -> Option<u64> {
     Some(pages * rustix::param::page_size() as u64)
 }
 
-/// Returns the processor time in user and in system mode, in seconds. Linux counts it in hundredths of a second.
+/// Returns user and system CPU time in seconds. Linux counts it in hundredths of a second.
 fn cpu_seconds(server: &Server) -> Option<(f64, f64)> {
     let text = system_memory::text(&server.env, Path::new("/proc/self/stat"))?;
     let mut after_name = text.rsplit_once(')')?.1.split_whitespace().skip(11);

@@ -103,7 +103,8 @@ pub(super) type Handler = fn(&Server, &mut SessionState, &[&[u8]]) -> Flow;
 /// The row of a session command.
 pub(super) type Command = registry::Command<Handler>;
 
-/// Finds the function that applies a request of a master. Its messages join the batch too, and so keep their place among the events.
+/// Finds the function that applies a request of a master. Its messages join the batch too, and so keep their place
+/// among the events.
 pub(crate) fn find_data(args: &[&[u8]]) -> Option<(command::CommandFn, &'static Spec)> {
     let command = COMMANDS.get(args[0])?.called(args).ok()?;
     match command.run {

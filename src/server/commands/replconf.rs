@@ -1,4 +1,4 @@
-//! The commands of replicas: `REPLCONF`, `PSYNC` and `SYNC`.
+//! Commands that replicas send: `REPLCONF`, `PSYNC` and `SYNC`.
 
 use super::{Command, Flow, SYNTAX, SessionState, integer};
 use crate::command::dump::SnapshotParts;

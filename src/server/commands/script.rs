@@ -1,4 +1,4 @@
-//! SCRIPT and FUNCTION: manage scripts and functions, and end those that run long.
+//! SCRIPT and FUNCTION: manage scripts and functions, and kill long-running ones.
 //!
 //! Source: `script.c` and `functions.c` of Redis 7.4, for replies and error texts.
 

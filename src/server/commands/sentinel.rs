@@ -1,10 +1,10 @@
-//! `SENTINEL`: answers clients that find the leader as they find a master with Redis Sentinel.
+//! `SENTINEL`: lets Redis Sentinel clients discover the leader.
 //!
-//! Each node of a cluster with one group of slots answers at its `cluster-sentinel-port`. The master is the leader, and the other nodes are
-//! the other Sentinels. There are no replicas to read from. Each name of a master stands for the cluster; lists call it
-//! [`SENTINEL_MASTER`].
+//! Every node of a single-group cluster answers on its `cluster-sentinel-port`, reporting the leader as the master and
+//! the other nodes as Sentinels. No read replicas are reported. Any master name refers to the cluster, which is listed
+//! as [`SENTINEL_MASTER`].
 //!
-//! Clients that listen to `+switch-master` there hear of a new leader.
+//! Clients subscribed to `+switch-master` on that port are notified of leader changes.
 
 use super::{Command, Flow, SessionState};
 use crate::command::registry::{CLUSTER, Keys, LOADING, NOSCRIPT, STALE, help};
@@ -43,7 +43,8 @@ const SUBCOMMANDS: &[Command] = &[
         .docs(CLUSTER, "2.8.0", "O(1)", "Alias of SENTINEL REPLICAS."),
 ];
 
-/// Returns the state of the cluster, and the leader if there is one. Other ports than that of a node know no such command.
+/// Returns the state of the cluster, and the leader if there is one. Other ports than that of a node know no such
+/// command.
 fn of(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Option<(Option<Peer>, Report)> {
     let cluster = match &server.cluster {
         Some(cluster) if state.client.is_at_node() => cluster,

@@ -42,7 +42,7 @@ pub(crate) struct SessionState {
     pub(crate) client: Arc<Client>,
     /// Selected database.
     pub(crate) db: usize,
-    /// The user of the client, and its rights.
+    /// The client's user and permissions.
     pub(crate) principal: Arc<Principal>,
     /// Whether replies are sent.
     pub(crate) replies: Replies,
@@ -76,7 +76,7 @@ pub(crate) struct SessionState {
     seed: u64,
     /// Whether a session command has written data, so that its reply may have to wait for a sync.
     pub(crate) wrote: bool,
-    /// Groups of slots whose election the session has awaited in vain.
+    /// Slot groups for which the session timed out waiting for an election.
     pub(crate) leaderless: Vec<usize>,
     /// The next requests have waited for a write stall, and need not wait for another one.
     pub(crate) has_awaited_disks: bool,
@@ -84,7 +84,7 @@ pub(crate) struct SessionState {
     pub(crate) group: usize,
     /// Whether the reply to the running command must wait until everything written so far is on disk.
     pub(crate) syncs: bool,
-    /// The offset in the stream to replicas behind the last write of this session.
+    /// The replication offset just past the session's last write.
     pub(crate) written_offset: u64,
     /// The properties of the client, if it is a replica.
     pub(crate) replica: ReplicaOptions,
@@ -176,8 +176,8 @@ impl SessionState {
         self.gather();
     }
 
-    /// Puts pending messages in front of the reply to the running command. A command that ends subscriptions or tracking must first end
-    /// them, then call this, and then reply.
+    /// Puts pending messages in front of the reply to the running command. A command that ends subscriptions or
+    /// tracking must first end them, then call this, and then reply.
     pub(crate) fn gather(&mut self) {
         if self.client.called(call::MAIL) != 0 {
             let mail = self.client.collect().concat();
@@ -233,8 +233,8 @@ impl SessionState {
         }
     }
 
-    /// Replies with an error. If the outcome of the request is unknown, the session ends instead, as after such a write of data: programs
-    /// take an error for a refusal.
+    /// Replies with an error. If the outcome is unknown, closes the session instead, as for data writes, because
+    /// applications assume that an error means nothing changed.
     pub(crate) fn fail(&mut self, error: &ReplyError) -> Flow {
         self.has_unknown_outcome |= *error == ReplyError::UnknownOutcome;
         self.refuse(error)

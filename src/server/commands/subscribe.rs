@@ -134,7 +134,7 @@ fn note(state: &SessionState) {
     });
 }
 
-/// Returns true if the client still has the right to all its subscriptions.
+/// Returns true if the client still has permission for all its subscriptions.
 pub(crate) fn are_permitted(state: &SessionState) -> bool {
     let kinds = [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard];
     kinds.into_iter().all(|kind| {
@@ -153,8 +153,8 @@ pub(crate) fn leave_all(server: &Server, state: &mut SessionState) {
     note(state);
 }
 
-/// Unsubscribes from shard channels whose slots another node leads, and notifies the client, as Redis does. The client then subscribes
-/// there.
+/// Unsubscribes from shard channels whose slots another node leads, and notifies the client, as Redis does. The client
+/// then subscribes there.
 pub(crate) fn leave_moved(server: &Server, state: &mut SessionState) {
     let Some(cluster) = server.cluster.as_ref().filter(|cluster| !cluster.has_one_group()) else { return };
     let shard = state.subscriptions.0[ChannelKind::Shard as usize].iter();
@@ -166,7 +166,8 @@ pub(crate) fn leave_moved(server: &Server, state: &mut SessionState) {
     }
 }
 
-/// Returns the reason for refusing a command while a RESP2 session is subscribed. The client could mistake its reply for a message.
+/// Returns the reason for refusing a command while a RESP2 session is subscribed. The client could mistake its reply
+/// for a message.
 pub(crate) fn refusal(state: &SessionState, name: &str) -> Option<String> {
     const ALLOWED: [&str; 9] = [
         "ping",

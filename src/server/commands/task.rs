@@ -1,4 +1,4 @@
-//! [`Task`]: the work of commands that wait for a device, such as `SAVE` and `SHUTDOWN`.
+//! [`Task`]: deferred work for commands that block on I/O, such as `SAVE` and `SHUTDOWN`.
 
 use std::time::Duration;
 
@@ -25,8 +25,8 @@ pub(crate) enum Task {
     Backup { is_anew: bool },
     /// Writes a snapshot if `saves` is set, then loads the file in place.
     Reload { saves: bool },
-    /// Stops the server, after a snapshot if there is to be one. If that fails, the server stops only with `force`. With `waits`, replicas
-    /// get all data first.
+    /// Stops the server, after a snapshot if there is to be one. If that fails, the server stops only with `force`.
+    /// With `waits`, replicas get all data first.
     Shutdown { force: bool, waits: bool },
     /// Writes a snapshot because all keys of the last one were deleted. The reply is written already.
     Emptied,
@@ -38,11 +38,13 @@ pub(crate) enum Task {
     SaveUsers,
     /// Waits for the requests that began before `CLIENT PAUSE`, at most until the pause ends.
     Drain,
-    /// Waits for the running requests of killed clients. The reply is written already. With `ends_itself` the session then ends.
+    /// Waits for the running requests of killed clients. The reply is written already. With `ends_itself` the session
+    /// then ends.
     Killed { ends_itself: bool },
 }
 
-/// Begins a task. Within a transaction the reply must keep its place among the others, so the task is not deferred there.
+/// Begins a task. Within a transaction the reply must keep its place among the others, so the task is not deferred
+/// there.
 pub(super) fn begin(server: &Server, state: &mut SessionState, task: Task) -> Flow {
     if state.messages.is_none() {
         return Flow::Run(task);
@@ -107,8 +109,8 @@ fn shut_down(server: &Server, force: bool, waits: bool) -> Result<(), ReplyError
     Ok(())
 }
 
-/// Writes the last snapshot while writers wait, then starts the shutdown. No client therefore gets a reply to a write that the snapshot
-/// lacks.
+/// Writes the last snapshot while writers wait, then starts the shutdown. No client therefore gets a reply to a write
+/// that the snapshot lacks.
 fn save_and_stop(server: &Server, force: bool) -> Result<(), ReplyError> {
     server.pause.begin(PauseCause::Shutdown, Whom::Writers, server.env.now().after(WRITERS_WAIT_MAX));
     let saved = server.saves.save_last();
@@ -124,7 +126,8 @@ fn save_and_stop(server: &Server, force: bool) -> Result<(), ReplyError> {
     Ok(())
 }
 
-/// Starts the shutdown according to the named `setting` for signals: `default`, or any of `save`, `nosave`, `now` and `force`.
+/// Starts the shutdown according to the named `setting` for signals: `default`, or any of `save`, `nosave`, `now` and
+/// `force`.
 ///
 /// # Errors
 /// The data cannot be saved, and the server continues.

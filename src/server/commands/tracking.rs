@@ -1,4 +1,4 @@
-//! `CLIENT TRACKING` and related commands: select the keys whose changes this connection is notified of, so that it can cache them.
+//! `CLIENT TRACKING` and related commands, which configure invalidation for client-side caching.
 //!
 //! Source: `tracking.c` and `networking.c` of Redis 7.0, for the texts and the valid combinations.
 

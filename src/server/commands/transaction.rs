@@ -1,10 +1,11 @@
 //! Transactions: MULTI queues requests, EXEC executes them as one batch, and WATCH makes EXEC depend on unchanged keys.
 //!
-//! EXEC locks all keys, including watched ones, checks whether a watched key has changed, and writes everything at once. Other clients see
-//! all of it or nothing, also after a crash. Session commands run in order among the others. As in Redis, a command that fails does not
-//! undo the others. If the storage refuses the batch, the whole transaction fails.
+//! EXEC locks all keys, including watched ones, checks whether a watched key has changed, and writes everything at
+//! once. Other clients see all of it or nothing, also after a crash. Session commands run in order among the others. As
+//! in Redis, a command that fails does not undo the others. If the storage refuses the batch, the whole transaction
+//! fails.
 //!
-//! A script among the commands may find a further key locked. The transaction is then undone, and starts again with that lock.
+//! If a queued script needs another key that is locked, the transaction is rolled back and retried with that lock.
 //!
 //! Source: `multi.c` of Redis 7.0, for the error texts.
 
@@ -289,7 +290,8 @@ fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
     if flow == Flow::Continue && server.saves.has_to_save(&plan, flushes) { Flow::Run(Task::Emptied) } else { flow }
 }
 
-/// Executes the requests of a transaction. Returns `None`, with nothing changed, if a script among them needs more locks.
+/// Executes the requests of a transaction. Returns `None`, with nothing changed, if a script among them needs more
+/// locks.
 fn attempt(
     server: &Server,
     state: &mut SessionState,
@@ -409,7 +411,7 @@ fn conclude(
     }
 }
 
-/// Checks the rights to a queued command again. Returns true if the client has lost them, with the error as the reply.
+/// Rechecks permissions for a queued command. If they were revoked, writes the error reply and returns true.
 fn is_refused(state: &mut SessionState, command: &Registered, args: &[&[u8]]) -> bool {
     let Err(denial) = state.principal.check_now(command, args) else { return false };
     planted!(HostEnv, "acl_exec_free" => return false);
@@ -432,8 +434,8 @@ fn refusal(denial: Denial) -> String {
     )
 }
 
-/// Counts the commands of a transaction, and reports them to `MONITOR` and `SLOWLOG`. `traces` has the bytes of each reply, and the
-/// calls of each script.
+/// Counts the commands of a transaction, and reports them to `MONITOR` and `SLOWLOG`. `traces` has the bytes of each
+/// reply, and the calls of each script.
 fn note(
     server: &Server,
     state: &mut SessionState,

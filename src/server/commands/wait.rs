@@ -1,11 +1,11 @@
 //! `WAIT` and `WAITAOF`: wait until the writes of a session are replicated or on disk.
 //!
-//! A master asks its replicas for an acknowledgement, and counts those that have the last write of the session. A server that has had no
-//! replica replies at once, whatever the timeout. `WAITAOF` syncs everything written so far before its reply, under any `appendfsync`, and
-//! counts replicas that have the write on disk.
+//! A master asks its replicas for an acknowledgement, and counts those that have the last write of the session. A
+//! server that has had no replica replies at once, whatever the timeout. `WAITAOF` syncs everything written so far
+//! before its reply, under any `appendfsync`, and counts replicas that have the write on disk.
 //!
-//! In a cluster both count the nodes, without the leader, that have the write on disk. When the reply to a write leaves, a majority has
-//! that write. `WAIT` and `WAITAOF` wait for further nodes until the timeout.
+//! In a cluster, both count the followers that have the write on disk. A majority already has it when the write is
+//! acknowledged, and `WAIT` and `WAITAOF` wait for additional nodes until the timeout.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .categories(acl::CONNECTION).tips(TIPS),
 ];
 
-/// The number of copies that a client wants, and its timeout.
+/// The replica count and timeout that a client requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Wanted {
     copies: usize,
@@ -37,11 +37,11 @@ pub(crate) struct Wanted {
     timeout: Duration,
     /// The copies on the local disk, if the reply begins with them (`WAITAOF`).
     own: Option<bool>,
-    /// The offset behind the last write of the session, in the stream to replicas.
+    /// The replication offset just past the session's last write.
     offset: u64,
 }
 
-/// A client that waits for copies of its writes.
+/// A client waiting for its writes to replicate.
 pub(crate) struct Copies {
     wanted: Wanted,
     /// In a cluster, the writes committed so far.
@@ -99,8 +99,8 @@ impl Copies {
     }
 }
 
-/// Returns the offset that a replica must reach to have the last write of a session. The write may belong to an earlier stream with
-/// greater offsets; the copy of each replica has it then.
+/// Returns the offset that a replica must reach to have the session's last write. If the write belongs to an earlier
+/// stream with higher offsets, every replica received it in its full resync.
 fn last_write(server: &Server, state: &SessionState) -> u64 {
     let stream = server.backend.databases().stream();
     if stream.is_on() { state.written_offset.min(stream.written()) } else { 0 }

@@ -1,4 +1,4 @@
-//! The sections of `INFO` about the disk and about backups. Redis has neither.
+//! The disk and backup sections of `INFO`, which Redis does not have.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

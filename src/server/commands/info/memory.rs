@@ -1,8 +1,8 @@
-//! The section of `INFO` about memory, in the fields of Redis.
+//! The memory section of `INFO`, with Redis-compatible fields.
 //!
-//! `used_memory` is the data with its overhead, buffers of clients, and Lua. With the data on disk it
-//! includes the parts of the budget instead of the data. `used_memory_rss` is the system's figure, and also has the memory that the
-//! allocator retains.
+//! `used_memory` covers the data and its overhead, client buffers and Lua. With the disk engine, the memory budget's
+//! components take the place of the data. `used_memory_rss` comes from the OS and includes memory retained by the
+//! allocator.
 //!
 //! Source: `genRedisInfoString` of Redis 7.0, for the fields and their relations.
 
@@ -37,7 +37,7 @@ let total = system_memory::memory_bytes(&server.env).unwrap_or(0);
     list.gauge("used_memory_dataset", used.data, "Bytes of the data in memory, or of the engine.").named(&["memory_used_dataset_bytes"]);
     list.field("used_memory_dataset_perc", percent(used.data, used.total()));
     let allocator = allocator::figures().unwrap_or_else(|| {
-        // As Redis does with an allocator without figures, count the process without Lua.
+        // Like Redis without allocator statistics, use the resident size excluding Lua.
         let pages = resident.saturating_sub(used.lua);
         Figures { allocated: used.total(), active: pages, resident: pages, retained: 0 }
     });
