@@ -1,7 +1,7 @@
-//! Settings from outside the settings file and the flags: variables `AIKV_NAME` and `AIKV_DEFAULT_NAME`, and files with passwords.
+//! External settings: the `AIKV_NAME` and `AIKV_DEFAULT_NAME` environment variables, and password files.
 //!
-//! **Invariants:** `CONFIG REWRITE` copies no such value into the settings file. An empty variable or file never removes a password.
-//! **Checked by** `variables_stand_between_file_and_flags_and_stay_out_of_the_file`.
+//! **Invariants:** `CONFIG REWRITE` copies no such value into the settings file. An empty variable or file never
+//! removes a password. **Checked by** `variables_stand_between_file_and_flags_and_stay_out_of_the_file`.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -22,7 +22,8 @@ const PASSWORD_FILES: [(&Parameter, Setting<String>); 2] = [
 ];
 
 impl Config {
-    /// Applies the variables that name a setting, unless it `has_flag`. Others with the prefix get a [warning](Self::warnings).
+    /// Applies the variables that name a setting, unless it `has_flag`. Others with the prefix get a
+    /// [warning](Self::warnings).
     ///
     /// # Errors
     /// A value is refused.
@@ -43,7 +44,7 @@ impl Config {
         Ok(())
     }
 
-    /// Applies the variables with defaults, as an image has them, to the settings that nothing else has set.
+    /// Applies default-value variables, such as those in a container image, to settings that are still unset.
     ///
     /// # Errors
     /// A value is refused.

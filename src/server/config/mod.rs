@@ -1,15 +1,17 @@
 //! The settings of `aikv`: one table for the TOML file, the command line and `CONFIG GET` / `CONFIG SET`.
 //!
-//! A setting has one name everywhere: `--maxclients 100` on the command line, `maxclients = 100` in section `[server]` of the TOML file or
-//! `maxclients 100` in a `redis.conf`, and `CONFIG SET maxclients 100`. TOML may use `_` for `-`. All of these call [`Config::set`], so the
-//! same code checks a value and gives the same error. [`PARAMETERS`](parameters::PARAMETERS) lists every name with its section, its
-//! kind and its purpose; `--help` prints it.
+//! A setting has one name everywhere: `--maxclients 100` on the command line, `maxclients = 100` in section `[server]`
+//! of the TOML file or `maxclients 100` in a `redis.conf`, and `CONFIG SET maxclients 100`. TOML may use `_` for `-`.
+//! All of these call [`Config::set`], so the same code checks a value and gives the same error.
+//! [`PARAMETERS`](parameters::PARAMETERS) lists every name with its section, its kind and its purpose; `--help` prints
+//! it.
 //!
-//! **Invariants:** a refused change has no effect, because callers change a copy and then swap it. The password appears in no `Debug`
-//! output, log line or error. **Checked by** `a_refused_change_changes_nothing` and `the_password_is_not_shown`.
+//! **Invariants:** a refused change has no effect, because callers change a copy and then swap it. The password appears
+//! in no `Debug` output, log line or error. **Checked by** `a_refused_change_changes_nothing` and
+//! `the_password_is_not_shown`.
 //!
 //! There are three kinds of settings:
-//! - Those with an effect are read at start or can change at run time. They have types, see `setting`.
+//! - Effective settings are either read at startup or changeable at runtime. Their types are declared in `setting`.
 //! - *Kept* ones have no effect in AiDb. They are stored and reported, because clients and test suites set them.
 //! - *Fixed* ones belong to features that AiDb lacks, and accept only their default.
 
@@ -84,7 +86,8 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Bounds of settings for which Redis accepts further numbers. The server uses the nearest number within the bounds, and logs that.
+/// Bounds of settings for which Redis accepts further numbers. The server uses the nearest number within the bounds,
+/// and logs that.
 const SERVED: &[(&str, i64, i64)] = &[
     ("client-query-buffer-limit", 1 << 20, 1 << 30),
     ("databases", 1, 1 << 16),
@@ -124,12 +127,12 @@ pub enum EngineKind {
     Memory,
 }
 
-/// A save point: data in memory is saved once this many keys have changed and the last file is this old.
+/// A save point: the memory engine writes a snapshot once both the change count and the age threshold are reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SavePoint {
-    /// The age of the file in seconds, at least 1.
+    /// Seconds since the last snapshot; at least 1.
     pub seconds: u64,
-    /// The number of key changes since that file.
+    /// Key changes since the last snapshot.
     pub changes: u64,
 }
 
@@ -163,7 +166,7 @@ pub enum AppendFsync {
 /// The memory that one command may take for elements under any limit.
 const COLLECTED_BYTES_MIN: u64 = 32 << 20;
 
-/// Every setting, with its value.
+/// The server configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Addresses to listen on. A leading `-` marks an optional one.
@@ -204,7 +207,8 @@ pub struct Config {
     pub debug_command: DebugCommand,
     /// The classes of keyspace events that are published.
     pub(crate) events: EventClasses,
-    /// Execution time from which a command is logged as slow, in microseconds. 0 logs all commands, and a negative value none.
+    /// Execution time from which a command is logged as slow, in microseconds. 0 logs all commands, and a negative
+    /// value none.
     pub slowlog_slower_than: i64,
     /// The number of slow commands to keep.
     pub slowlog_entries_max: usize,
@@ -233,7 +237,7 @@ pub(crate) struct Sources {
     periods_without_unit: BTreeSet<&'static str>,
     /// The backup that a server in memory loads at its start.
     pub(crate) backup_to_load: Option<u64>,
-    /// The former passwords of the user `default`.
+    /// Previous passwords of the `default` user.
     pub(crate) password_history: PasswordHistory,
     /// Numbers used instead of given ones that are out of bounds, by setting.
     replaced: BTreeMap<&'static str, i64>,
@@ -241,15 +245,15 @@ pub(crate) struct Sources {
     pub(crate) renamed: Vec<(String, String)>,
     /// The users with which the server starts.
     pub(crate) users: UserSet,
-    /// Those of them that stand in included files.
+    /// The subset defined in included files.
     pub(crate) included_users: UserSet,
     /// The file that the settings were read from, if there is one.
     pub(crate) origin: Option<Origin>,
 }
 
 impl Config {
-    /// Returns the defaults of Redis: data in memory that is saved to the working directory, and clients from all addresses, as far as
-    /// protected mode permits.
+    /// Returns the defaults of Redis: data in memory that is saved to the working directory, and clients from all
+    /// addresses, as far as protected mode permits.
     pub(super) fn like_redis() -> Config {
         let save_points = SavePoint::parse_all("3600 1 300 100 60 10000").expect("pairs of numbers");
         let bind = vec!["*".to_owned(), "-::*".to_owned()];
@@ -259,7 +263,7 @@ impl Config {
     /// Sets parameter `name` to `value`, for every source of settings.
     ///
     /// # Errors
-    /// There is no such parameter, or the value is refused. The message lists the accepted values.
+    /// Fails if the parameter is unknown or the value is invalid. The message lists the accepted values.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         let parameter = Parameter::find(name).ok_or_else(|| unknown(name))?;
         let given = parameter.check(value)?;
@@ -322,7 +326,8 @@ impl Config {
         self.sources.given.0.contains_key(parameter.name)
     }
 
-    /// Returns whether a parameter has another effect than in `other`. `data-umask` has one as soon as it is set, also to its default.
+    /// Returns whether a parameter has another effect than in `other`. `data-umask` has one as soon as it is set, also
+    /// to its default.
     pub(crate) fn differs(&self, other: &Config, parameter: &Parameter) -> bool {
         let is_umask = parameter.name == setting::DATA_UMASK.name();
         self.get(parameter) != other.get(parameter) || is_umask && self.has(parameter) && !other.has(parameter)
@@ -366,14 +371,14 @@ impl Config {
         }
     }
 
-    /// Returns the users that do not stand in included files.
+    /// Returns the users that are not defined in included files.
     pub(super) fn own_users(&self) -> UserSet {
         let mut users = self.sources.users.clone();
         users.retain(|name, _| !self.sources.included_users.contains_key(name));
         users
     }
 
-    /// Returns whether a replica is to delete its data before a full copy.
+    /// Returns whether a replica flushes its data before a full resync.
     pub(crate) fn flushes_before_load(&self) -> bool {
         matches!(self.value(setting::REPL_DISKLESS_LOAD), DisklessLoad::FlushBeforeLoad | DisklessLoad::Flush)
     }
@@ -383,7 +388,8 @@ impl Config {
         RuleContext { commands, all_channels: self.value(setting::ACL_PUBSUB_DEFAULT) == DefaultChannels::All }
     }
 
-    /// Returns true if `enable-protected-configs` forbids a client to change a setting, which names a file or directory.
+    /// Returns true if `enable-protected-configs` forbids a client to change a setting, which names a file or
+    /// directory.
     pub(super) fn protects(&self, name: &str, is_local: bool) -> bool {
         let leads_to_files = || Parameter::find(name).is_some_and(|found| ["dir", "dbfilename"].contains(&found.name));
         match self.given(setting::ENABLE_PROTECTED_CONFIGS) {
@@ -406,8 +412,8 @@ impl Config {
         }
     }
 
-    /// Returns the most memory for the elements of one command: `maxmemory`, or half of what the process is `allowed`. Data in memory has
-    /// no such limit, since no value is larger than the memory.
+    /// Returns the memory limit for the elements that one command collects: `maxmemory`, or half of `allowed`. The
+    /// memory engine has no such limit, since every value already fits in memory.
     pub(super) fn collected_bytes_max(&self, allowed: Option<u64>) -> u64 {
         if self.engine != EngineKind::Aidb {
             return 0;
@@ -417,8 +423,8 @@ impl Config {
         bound.map_or(0, |bytes| bytes.max(COLLECTED_BYTES_MIN))
     }
 
-    /// Returns the most memory for the changes of one command and their undo: a third of what the process is `allowed`. The commit
-    /// needs up to twice as much again.
+    /// Returns the memory limit for one command's changes and undo records: a third of `allowed`, since the commit
+    /// needs up to twice as much on top.
     pub(super) fn changed_bytes_max(&self, allowed: Option<u64>) -> u64 {
         match allowed {
             Some(allowed) if self.engine == EngineKind::Aidb => allowed / 3,
@@ -466,7 +472,7 @@ impl Config {
     /// Checks settings that depend on each other.
     ///
     /// # Errors
-    /// Two settings contradict each other.
+    /// Fails if two settings conflict.
     pub fn validate(&self) -> Result<(), String> {
         if self.bind.is_empty() {
             return Err("bind: no address given; for example --bind 127.0.0.1".to_owned());
@@ -525,10 +531,10 @@ impl Config {
         Ok(())
     }
 
-    /// Applies several changes to the settings of a running server, or none. Returns the new settings.
+    /// Applies runtime changes atomically and returns the new configuration.
     ///
     /// # Errors
-    /// The first parameter that is unknown (`None`), immutable, repeated or refused, with the reason.
+    /// Returns the first parameter that is unknown (`None`), immutable, repeated or invalid, with the reason.
     pub fn changed(&self, changes: &[(&str, &str)]) -> Result<Config, (String, Option<String>)> {
         let mut next = self.clone();
         for (index, &(name, value)) in changes.iter().enumerate() {

@@ -1,8 +1,8 @@
 //! [`OutputLimits`]: the limits for unsent output, by class of client (`client-output-buffer-limit`).
 //!
-//! The text form has groups of four words: the class, the hard limit in bytes, the soft limit in bytes, and the seconds for the soft limit.
-//! A client is closed at once beyond the hard limit, and after these seconds beyond the soft limit. 0 disables a limit. Classes that a text
-//! does not name keep their limits.
+//! The text form has groups of four words: the class, the hard limit in bytes, the soft limit in bytes, and the seconds
+//! for the soft limit. A client is closed at once beyond the hard limit, and after these seconds beyond the soft limit.
+//! 0 disables a limit. Classes that a text does not name keep their limits.
 
 use super::parameters::bytes_of;
 use super::value::SettingValue;
@@ -20,7 +20,7 @@ pub(crate) struct OutputLimit {
     pub(crate) seconds: u64,
 }
 
-/// The limits of each class; see the module.
+/// Output buffer limits for each client class.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct OutputLimits([OutputLimit; 3]);
 

@@ -1,8 +1,8 @@
-//! The settings by which a server keeps its data: a backup records them, and a restored directory has them in a file.
+//! Persistence settings that a backup records and a restore writes to a file in the data directory.
 //!
-//! **Invariant:** a server never starts empty beside restored data. The recorded settings fill the gaps in those of the operator. Where
-//! the two name different engines, the start is refused. **Checked by** `a_restored_directory_shows_its_data_and_keeps_new_writes` and
-//! `no_other_engine_hides_restored_data`.
+//! **Invariant:** a server never starts empty next to restored data. Recorded settings apply wherever the operator has
+//! set none, and startup fails if the two select different engines. **Checked by**
+//! `a_restored_directory_shows_its_data_and_keeps_new_writes` and `no_other_engine_hides_restored_data`.
 
 use crate::base::release::Release;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
-//! [`Schedule`]: the times of backups, from `backup-every` and `backup-at`; and how long they stay, from `backup-keep`.
+//! [`Schedule`]: backup timing (`backup-every`, `backup-at`) and retention (`backup-keep`).
 //!
-//! The wall clock is divided into periods, and each is to have one backup. So a server that was down makes up for it once, and restarts
-//! do not shift the time.
+//! Wall-clock time is divided into fixed periods with one backup each, so a server catches up with a single backup
+//! after downtime, and restarts do not shift the schedule.
 
 use super::value::SettingValue;
 use super::{Config, setting};
@@ -68,7 +68,8 @@ impl Schedule {
         (period_ms > 0).then(|| Schedule { period_ms, offset_ms: offset_ms(config) })
     }
 
-    /// Returns whether the current period lacks its backup. One from the future, made under a wrong clock, does not count.
+    /// Returns whether the current period lacks its backup. One from the future, made under a wrong clock, does not
+    /// count.
     pub(crate) fn is_due(self, last_ms: Option<u64>, now_ms: u64) -> bool {
         let period = |ms: u64| ms.saturating_sub(self.offset_ms) / self.period_ms;
         last_ms.map(period) != Some(period(now_ms))
@@ -117,7 +118,7 @@ impl SettingValue for Keep {
     }
 }
 
-/// Returns the rule by which backups stay; `None` if all do.
+/// Returns the retention policy, or `None` to keep all backups.
 pub(crate) fn retention(config: &Config) -> Option<Retention> {
     let periods = |count: u32, length_ms| Periods { count: count as usize, length_ms, offset_ms: offset_ms(config) };
     Some(match (config.value(setting::BACKUP_KEEP), Schedule::of(config)) {

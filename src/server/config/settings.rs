@@ -1,7 +1,7 @@
 //! [`Settings`]: the settings of a running server.
 //!
-//! **Invariant:** they have one writer at a time, from reading them until their next state is applied. So two changes never undo each
-//! other. **Tripped by** `server_settings_unlocked`.
+//! **Invariant:** updates are serialized from the initial read until the new settings are applied, so no update is
+//! lost. **Tripped by** `server_settings_unlocked`.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -13,10 +13,10 @@ use crate::env::Env;
 use crate::planted;
 use crate::server::host::{HostEnv, Mutex, run_blocking};
 
-/// Puts the next settings in force. It gets those from before too.
+/// Callback that applies new settings. It also receives the previous ones.
 type Apply = dyn Fn(&Config, &Config) + Send + Sync;
 
-/// The settings in force; see the module.
+/// The active configuration.
 #[derive(Default)]
 pub(crate) struct Settings {
     current: Mutex<Arc<Config>>,

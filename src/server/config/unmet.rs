@@ -1,7 +1,8 @@
-//! Settings that are accepted, and do not hold in this server.
+//! Detects settings that this server accepts but does not honor.
 //!
-//! Each gets a warning at the start and whenever `CONFIG SET` changes it, and `INFO` names it. A setting of Redis without effect is among them once its
-//! value differs from the default. Other settings are among them only beside a certain engine, or in a cluster.
+//! Each is listed in `INFO`, and logged as a warning at startup and whenever `CONFIG SET` changes it. A Redis setting
+//! with no effect is reported when it differs from its default. Others are reported only with a particular engine or in
+//! a cluster.
 
 use super::parameters::Parameter;
 use super::value::{ClientAuth, Supervisor};
@@ -9,10 +10,10 @@ use super::{Config, EngineKind, setting};
 use crate::server::user::DEFAULT;
 use crate::server::user::set::UserSet;
 
-/// A setting that does not hold, with the reason and the way out.
+/// A setting that is not honored, with the reason and remedy.
 pub(crate) type Unmet = (&'static str, &'static str);
 
-/// Lists the settings that do not hold beside these `users`.
+/// Lists the settings that are not honored, given these `users`.
 pub(crate) fn unmet(config: &Config, users: &UserSet) -> Vec<Unmet> {
     let is = |name, word: &str| {
         Parameter::find(name).is_some_and(|found| config.has(found) && config.get(found).eq_ignore_ascii_case(word))

@@ -1,4 +1,4 @@
-//! The types of settings: [`Setting`] names one, and [`SettingValue`] converts between its type and its text.
+//! Typed settings: [`Setting`] identifies a setting, and [`SettingValue`] parses and formats its value.
 
 use crate::base::release::Release;
 use std::fmt;
@@ -115,7 +115,7 @@ words! {
     enum DefaultChannels { All = "allchannels", None = "resetchannels" }
 }
 words! {
-    /// The form of the lines of the log.
+    /// The log line format.
     enum LogFormat { Legacy = "legacy", Logfmt = "logfmt", Json = "json" }
 }
 words! {
@@ -135,7 +135,7 @@ words! {
     enum EndpointType { Ip = "ip", Hostname = "hostname", Unknown = "unknown-endpoint" }
 }
 words! {
-    /// How a replica loads a full copy. Valkey and Redis have a word each for deleting the data first.
+    /// How a replica loads a full resync. Valkey and Redis use different keywords for flushing the data first.
     enum DisklessLoad { Disabled = "disabled", OnEmpty = "on-empty-db", Swap = "swapdb", FlushBeforeLoad = "flush-before-load", Flush = "flushdb" }
 }
 words! {

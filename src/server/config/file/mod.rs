@@ -1,13 +1,13 @@
-//! The settings file, in one of two formats: TOML, or a `redis.conf` as Redis accepts it. It is read at start, and `CONFIG REWRITE` writes
-//! the settings back.
+//! The settings file, in one of two formats: TOML, or a `redis.conf` as Redis accepts it. It is read at start, and
+//! `CONFIG REWRITE` writes the settings back.
 //!
-//! First, `plain` converts the bytes to lines of UTF-8. The first line that is neither empty nor a comment then decides the format:
-//! `[section]` or `key = value` is TOML.
+//! First, `plain` converts the bytes to lines of UTF-8. The first line that is neither empty nor a comment then decides
+//! the format: `[section]` or `key = value` is TOML.
 //!
-//! **Invariant:** a rewritten file gives the current settings when it is read again. Otherwise the old file stays unchanged. After a crash
-//! either the old or the new file is in place. Users of included files are the exception: they stay as they are written there, and a
-//! rewrite reports those that have changed. **Checked by** `a_rewrite_leaves_a_file_that_the_next_start_reads` and
-//! `a_rewrite_leaves_included_users_to_their_file`.
+//! **Invariant:** a rewritten file parses back to the current settings, or else the old file is left unchanged. A crash
+//! leaves either the old file or the new one. Users defined in included files are the exception: they are never
+//! rewritten, and a rewrite reports any that have changed. **Checked by**
+//! `a_rewrite_leaves_a_file_that_the_next_start_reads` and `a_rewrite_leaves_included_users_to_their_file`.
 
 pub(crate) mod plain;
 mod redis;
@@ -108,7 +108,7 @@ pub(crate) fn read<E: Env>(env: &E, commands: &'static CommandTable, name: &str)
     Ok(config)
 }
 
-/// Replaces the file at `path` at once. The new file has the owner and the permissions of the old one.
+/// Atomically replaces the file at `path`, preserving its owner and permissions.
 pub(crate) fn replace_file<E: Env>(env: &E, path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     // Follow a symbolic link, and replace the file that it names.
     let path = path.canonicalize().unwrap_or_else(|_| env.disk().absolute(path));
@@ -116,7 +116,8 @@ pub(crate) fn replace_file<E: Env>(env: &E, path: &Path, bytes: &[u8]) -> std::i
         use rustix::fs::{Gid, Mode, Uid, chmod, chown, stat};
         let Ok(before) = stat(&path) else { return Ok(()) };
         chmod(new, Mode::from_raw_mode(before.st_mode & 0o7777))?;
-        // Ignore the result: only root can change the owner. For another user, the file belongs to that user from now on.
+        // Ignore the result: only root can change the owner. For another user, the file belongs to that user from now
+        // on.
         let _ = chown(new, Some(Uid::from_raw(before.st_uid)), Some(Gid::from_raw(before.st_gid)));
         Ok(())
     };
@@ -126,8 +127,8 @@ pub(crate) fn replace_file<E: Env>(env: &E, path: &Path, bytes: &[u8]) -> std::i
 /// Writes the settings of `config` to the file they were read from. Blocks on the disk.
 ///
 /// # Errors
-/// There is no such file, it is no longer valid, or it cannot be written; or an included user has changed. The error is the text of the
-/// reply.
+/// There is no such file, it is no longer valid, or it cannot be written; or an included user has changed. The error is
+/// the text of the reply.
 pub(crate) fn rewrite<E: Env>(env: &E, commands: &'static CommandTable, config: &Config) -> Result<(), ReplyError> {
     let Some(origin) = &config.sources.origin else {
         return Err("ERR The server is running without a config file".into());
@@ -168,8 +169,8 @@ pub(crate) fn rewrite<E: Env>(env: &E, commands: &'static CommandTable, config: 
     )))
 }
 
-/// Returns `config` with only the users that its own file has to hold, and the names of included users that have changed or were deleted.
-/// `file` has the settings as the files have them now.
+/// Returns `config` with only the users that its own file has to hold, and the names of included users that have
+/// changed or were deleted. `file` has the settings as the files have them now.
 fn without_included(config: &Config, file: &Config) -> (Config, Vec<String>) {
     let current = with_default(config.sources.users.clone(), config.requirepass.reveal());
     let usual = default_alone(config.requirepass.reveal());

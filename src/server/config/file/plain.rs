@@ -1,11 +1,12 @@
 //! Converts a settings file to lines of UTF-8.
 //!
-//! Editors save texts with a byte order mark, in UTF-16, and with lines that end with CR LF or a lone CR. All of these are accepted. Some
-//! characters end a line only in some programs, and NUL ends the text in others. They are refused, and the error names their line. A value
-//! may hold such a line end, as `CONFIG REWRITE` and `ACL SAVE` write it: in quotes or in the line of a user, but not in front of a `#`.
+//! Byte order marks, UTF-16, and CR LF or lone CR line endings are all accepted. Characters that only some programs
+//! treat as a line break are rejected with their line number, as is NUL, which some treat as the end of the text. A
+//! value may contain such a line break where `CONFIG REWRITE` and `ACL SAVE` would write one: inside quotes or on a
+//! user line, but not before a `#`.
 //!
-//! **Invariant:** a comment never hides a setting that an editor shows below it, and what an editor shows as a comment has no effect.
-//! **Checked by** `what_may_hide_a_line_is_named` and `a_password_counts_however_its_file_was_saved`.
+//! **Invariant:** a comment never hides a setting that an editor shows below it, and what an editor shows as a comment
+//! has no effect. **Checked by** `what_may_hide_a_line_is_named` and `a_password_counts_however_its_file_was_saved`.
 
 use std::borrow::Cow;
 
@@ -132,7 +133,8 @@ fn odd_end(line: &[u8]) -> Option<&'static str> {
     None
 }
 
-/// Names a character outside plain quotes that looks like a blank or a quote. Text pasted from a web page often has such characters.
+/// Names a character outside plain quotes that looks like a blank or a quote. Text pasted from a web page often has
+/// such characters.
 pub(super) fn lookalike(line: &[u8]) -> Option<String> {
     let mut quote = None;
     for character in String::from_utf8_lossy(line).chars() {

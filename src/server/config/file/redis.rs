@@ -1,11 +1,11 @@
-//! A `redis.conf`: one directive on each line, with words separated by blanks. Comments have their own lines, and `include` adds other
-//! files.
+//! The `redis.conf` format: one directive per line, with whitespace-separated words. Comments take a whole line, and
+//! `include` pulls in other files.
 //!
-//! Missing settings have the defaults of Redis ([`Config::like_redis`]). `save` and `client-output-buffer-limit` may occur several times
-//! and are combined. For every other directive, the last occurrence applies.
+//! Missing settings have the defaults of Redis ([`Config::like_redis`]). `save` and `client-output-buffer-limit` may
+//! occur several times and are combined. For every other directive, the last occurrence applies.
 //!
-//! **Rewriting** keeps each line whose value is current, and replaces the others in place. Missing settings are appended at the end.
-//! Included files are not changed.
+//! **Rewriting** keeps each line whose value is current, and replaces the others in place. Missing settings are
+//! appended at the end. Included files are not changed.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -74,7 +74,8 @@ struct Reader<'e, E: Env> {
     config: Config,
     /// Whether a line has defined save points, which replace the default ones.
     has_saves: bool,
-    /// The place of each `user` line, whether its file is included, and its words. They depend on settings that may follow.
+    /// The place of each `user` line, whether its file is included, and its words. They depend on settings that may
+    /// follow.
     users: Vec<(String, bool, Vec<String>)>,
 }
 

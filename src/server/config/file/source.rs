@@ -1,7 +1,8 @@
-//! The sources of an operator's settings: regular files, pipes, and the standard input.
+//! Reads configuration from regular files, pipes and standard input.
 //!
-//! **Invariant:** a pipe is read to its end, or refused. It has the length 0, so it would otherwise pass for an empty file, and the server
-//! would start without its passwords. **Checked by** `settings_in_a_pipe_are_read_or_refused`.
+//! **Invariant:** a pipe is either read to the end or rejected. Its reported length is 0, so it could otherwise be
+//! mistaken for an empty file and the server would start without its passwords. **Checked by**
+//! `settings_in_a_pipe_are_read_or_refused`.
 
 use std::io::{self, Read};
 use std::path::Path;

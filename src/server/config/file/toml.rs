@@ -1,7 +1,7 @@
 //! A settings file in TOML, with a key for each setting in its section.
 //!
-//! **Rewriting** replaces only the bytes of changed values, and adds missing keys after the last key of their section. Comments and order
-//! are preserved.
+//! **Rewriting** replaces only the bytes of changed values, and adds missing keys after the last key of their section.
+//! Comments and order are preserved.
 
 use std::ops::Range;
 
@@ -23,7 +23,7 @@ impl Config {
     /// Applies a TOML document; `origin` names it in errors.
     ///
     /// # Errors
-    /// The text is not TOML, has an unknown section or key, or a value is refused. The message names it.
+    /// Fails on invalid TOML, an unknown section or key, or an invalid value. The message identifies the problem.
     pub(crate) fn read_toml(
         &mut self,
         commands: &'static CommandTable,
@@ -63,7 +63,8 @@ impl Config {
         self.apply_users(commands, &document).map_err(|why| failure!("{origin}: [users] {why}"))
     }
 
-    /// Applies the section of the users: a key for each, with its rules. It comes last, because it depends on other settings.
+    /// Applies the section of the users: a key for each, with its rules. It comes last, because it depends on other
+    /// settings.
     fn apply_users(&mut self, commands: &'static CommandTable, document: &toml::Table) -> Result<(), ServerError> {
         let context = self.rule_context(commands);
         let users = match document.get(USERS) {
@@ -82,7 +83,8 @@ impl Config {
     }
 }
 
-/// Returns the digits of rights that `document` has as a number with a prefix, such as `0o077`, at `path`. Its value would have other digits.
+/// Returns the digits of a file mode written as a prefixed number, such as `0o077`, at `path` in `document`. Formatting
+/// the parsed value would give different digits.
 fn octal_text(parameter: &Parameter, value: &toml::Value, document: &str, path: [&str; 2]) -> Option<String> {
     let is_octal = [setting::DATA_UMASK, setting::UNIXSOCKETPERM].iter().any(|mode| mode.name() == parameter.name);
     if !is_octal {

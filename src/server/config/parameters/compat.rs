@@ -1,5 +1,5 @@
-//! Settings of Redis that have no effect here. Most are stored and reported, because configurations, clients and test suites set them.
-//! Those for features that this server lacks accept only their default.
+//! Redis settings that have no effect in AiDb. Most are stored and reported because configuration files, clients and
+//! test suites set them. Settings for unsupported features accept only their default.
 //!
 //! [`OLD_NAMES`] are aliases of settings. As in Redis, both names read and change the same value.
 
@@ -51,7 +51,7 @@ pub(super) fn refusal(name: &str) -> &'static str {
     }
 }
 
-/// The settings; see the module.
+/// Settings accepted only for Redis compatibility.
 #[rustfmt::skip]
 pub(super) const KEPT: &[Parameter] = &[
     // Features that this server lacks.

@@ -12,7 +12,7 @@ pub(crate) use nearest::{nearest, unknown};
 use super::setting;
 use crate::server::error::{ServerError, failure};
 
-/// Names of the first release.
+/// Alias kept for compatibility with the first release.
 #[doc(hidden)]
 pub use self::SettingKind as Kind;
 
@@ -23,19 +23,19 @@ pub enum SettingKind {
     Flag,
     /// An integer within bounds.
     Number {
-        /// Smallest.
+        /// The minimum value.
         min: i64,
-        /// Largest.
+        /// The maximum value.
         max: i64,
     },
     /// A number of bytes, with an optional unit such as `mb`.
     Bytes {
-        /// Smallest.
+        /// The minimum value.
         min: i64,
-        /// Largest.
+        /// The maximum value.
         max: i64,
     },
-    /// One word of a list.
+    /// One of a fixed set of keywords.
     Word(&'static [&'static str]),
     /// Any text.
     Text,
@@ -44,7 +44,7 @@ pub enum SettingKind {
 /// When a parameter takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Read at start; `CONFIG SET` refuses.
+    /// Read at startup and rejected by `CONFIG SET`.
     AtStart,
     /// Changeable while running.
     Live,
@@ -65,7 +65,7 @@ pub struct Parameter {
     pub kind: SettingKind,
     /// When it takes effect.
     pub effect: Effect,
-    /// The value shown until another is set. A size may have a unit.
+    /// The default value. Sizes may include a unit.
     pub default: &'static str,
     /// One line for `--help`.
     pub help: &'static str,
