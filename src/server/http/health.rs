@@ -1,4 +1,4 @@
-//! Health checks. They read the health of the server and the state by which sessions admit commands, and wait for no key and no device.
+//! HTTP health checks, based on the server's health and command admission state. They never block on key locks or I/O.
 
 use crate::base::health::HealthState;
 use crate::command::refusals::UNREADY_BY_MAXMEMORY;
@@ -14,7 +14,7 @@ fn unless(is_so: bool, why: &'static str) -> Verdict {
     if is_so { Err(why) } else { Ok(()) }
 }
 
-/// Describes a state without its cause, which may name places.
+/// Describes a state without its cause, which could reveal storage locations.
 pub(super) fn describe(state: HealthState) -> &'static str {
     match state {
         HealthState::Healthy => "all is well",
@@ -31,7 +31,8 @@ pub(super) fn is_alive(server: &Server) -> Verdict {
     unless(server.backend.needs_restart(), "the disk has failed, and writes are refused until a restart")
 }
 
-/// Checks that a new client could read. A node of a cluster needs no copies for that, since it sends its clients to the leaders.
+/// Checks that a new client could read. A node of a cluster needs no copies for that, since it sends its clients to the
+/// leaders.
 pub(super) fn serves_clients(server: &Server) -> Verdict {
     unless(server.stopping.is_set(), STOPPING)?;
     unless(!server.loading.is_over(), "the data is being loaded")?;
@@ -57,7 +58,7 @@ pub(super) fn serves_reads(server: &Server) -> Verdict {
     has_data(server)
 }
 
-/// A full or damaged disk passes while no other server has better data.
+/// A full or corrupt disk passes as long as no other server has better data.
 fn has_data(server: &Server) -> Verdict {
     let state = server.health().state;
     unless(!state.is_ready() && server.lacks_copies(state), describe(state))

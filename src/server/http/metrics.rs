@@ -1,6 +1,7 @@
-//! `/metrics`: the figures in the text format of Prometheus.
+//! `/metrics`: server statistics in the Prometheus text format.
 //!
-//! Names that begin with `redis_` serve the dashboards of redis_exporter. Each numeric field `aidb_*` of `INFO` is a metric of its name.
+//! Metrics prefixed with `redis_` are compatible with redis_exporter dashboards. Every numeric `aidb_*` field in `INFO`
+//! is exported under the same name.
 
 use std::collections::BTreeMap;
 

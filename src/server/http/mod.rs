@@ -1,9 +1,10 @@
-//! The port `http-port`: metrics, health checks and a status page. It changes nothing, and shows no key, value or secret.
+//! Serves metrics, health checks and a status page on `http-port`. All endpoints are read-only and expose no keys,
+//! values or secrets.
 //!
-//! **Invariant:** its clients take a bounded share of the server, whatever they do. A connection carries one request of
-//! [`REQUEST_BYTES_MAX`], and lives for [`CONNECTION_TIME`]. Beyond [`CONNECTIONS_MAX`] the oldest one is closed, so that silent peers
-//! cannot lock a probe out. The figures are read on one blocking thread, at most once in [`FRESH_TIME`]. **Checked by**
-//! `odd_requests_are_refused_and_silent_peers_lock_nobody_out`.
+//! **Invariant:** HTTP clients can consume only bounded resources. A connection carries one request of at most
+//! [`REQUEST_BYTES_MAX`] and lasts at most [`CONNECTION_TIME`]. Above [`CONNECTIONS_MAX`], the oldest connection is
+//! closed so that idle peers cannot lock out a probe. Statistics are collected on one blocking thread, at most once per
+//! [`FRESH_TIME`]. **Checked by** `odd_requests_are_refused_and_silent_peers_lock_nobody_out`.
 
 mod health;
 mod metrics;

@@ -1,7 +1,7 @@
-//! `/`: the status page. It has no script, and loads nothing.
+//! `/`: the status page, which uses no scripts or external resources.
 //!
-//! **Invariant:** all text passes [`escaped`]. Texts of errors stay in the log, since they may name keys or places. **Checked by**
-//! `names_stay_text_and_no_data_is_shown`.
+//! **Invariant:** all text goes through [`escaped`]. Error messages appear only in the log, since they may reveal keys
+//! or storage locations. **Checked by** `names_stay_text_and_no_data_is_shown`.
 
 use super::health;
 use super::units::{count, latency, size, time};

@@ -1,4 +1,4 @@
-//! [`Trends`]: rate and latency of the last minutes, and their plots on the status page.
+//! [`Trends`]: throughput and latency over the last few minutes, plotted on the status page.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,7 +18,7 @@ type Plot = (&'static str, fn(f64) -> String);
 const PLOTS: [Plot; 3] =
     [("Commands a second", count), ("Latency of execution, p99", latency), ("Latency of a sync, mean", latency)];
 
-/// See the module.
+/// A sliding window of per-second samples.
 #[derive(Default)]
 pub(crate) struct Trends(Mutex<Samples>);
 

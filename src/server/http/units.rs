@@ -1,4 +1,4 @@
-//! Numbers as the status page shows them.
+//! Number formatting for the status page.
 
 /// Returns a count with separators.
 pub(super) fn count(number: f64) -> String {
