@@ -1,7 +1,8 @@
-//! [`FigureList`]: the figures of a server at one moment, each with its type. `INFO`, `/metrics` and the status page all read it.
+//! [`FigureList`]: a typed snapshot of server statistics, shared by `INFO`, `/metrics` and the status page.
 //!
-//! A figure is declared where it is computed. A gauge or a counter is a metric too, and has a help text. The metric has the name of the
-//! figure, after `redis_` unless that begins with `aidb_`; a counter adds `_total`.
+//! Each statistic (a *figure*) is declared where it is computed. Gauges and counters have help text and are also
+//! exported as metrics. The metric name is the figure name, prefixed with `redis_` unless it starts with `aidb_`, and
+//! suffixed with `_total` for counters.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write as _};
@@ -103,12 +104,12 @@ impl Metric {
     }
 }
 
-/// See the module.
+/// A snapshot of server statistics.
 #[derive(Default)]
 pub(crate) struct FigureList(Vec<Figure>);
 
 impl FigureList {
-    /// Adds a figure that is no metric.
+    /// Adds a figure that is not exported as a metric.
     pub(crate) fn field(&mut self, name: impl Into<Cow<'static, str>>, value: impl Into<FigureValue>) {
         self.0.push(Figure { name: name.into(), value: value.into(), metric: None });
     }

@@ -1,9 +1,9 @@
-//! [`LatencyLog`] records events that took at least `latency-monitor-threshold`, for `LATENCY`. [`Histogram`] counts the calls of a command
-//! by their duration.
+//! [`LatencyLog`] records events that took at least `latency-monitor-threshold`, for `LATENCY`. [`Histogram`] counts
+//! the calls of a command by their duration.
 //!
-//! The events are commands (`fast-command` for those that Redis promises to be fast), the removal of expired keys (`expire-cycle`), syncs
-//! of the device (`fsync`), and the time that writes waited for compactions and flushes (`write-stall`). For each event the log keeps the
-//! longest duration of a second, for the last [`SAMPLES_MAX`] seconds that had one.
+//! The events are commands (`fast-command` for those that Redis flags as fast), active expiry (`expire-cycle`), disk
+//! syncs (`fsync`), and time that writes spent waiting for compactions and flushes (`write-stall`). For each event, the
+//! log keeps the per-second maximum for the last [`SAMPLES_MAX`] seconds in which it occurred.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,7 +33,7 @@ pub(crate) struct Event {
     pub(crate) millis_max: u64,
 }
 
-/// Slow events; see the module.
+/// Recent latency spikes, by event.
 #[derive(Debug)]
 pub(crate) struct LatencyLog {
     /// Shortest duration to record, in milliseconds; 0 disables the log.

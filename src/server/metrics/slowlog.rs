@@ -1,8 +1,8 @@
-//! [`SlowLog`]: the latest commands that have passed a threshold, for `SLOWLOG` and `COMMANDLOG`.
+//! [`SlowLog`]: recent commands that exceeded a threshold, for `SLOWLOG` and `COMMANDLOG`.
 //!
-//! A server has three: for the microseconds of a command, and for the bytes of its request and of its reply. A command's time includes its
-//! wait for the locks of its keys, but not that for storage or the peer. An entry keeps at most [`ARGS_MAX`] arguments of
-//! [`ARG_BYTES_MAX`] bytes each, and no password.
+//! A server keeps three logs: by execution time in microseconds, by request size and by reply size in bytes. Execution
+//! time includes waiting for key locks, but not for storage or the peer. An entry keeps at most [`ARGS_MAX`] arguments
+//! of [`ARG_BYTES_MAX`] bytes each, with passwords redacted.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};

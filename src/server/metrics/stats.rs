@@ -60,13 +60,13 @@ pub struct Stats {
     pub writes: Counter,
     /// Connections closed because their input exceeded `client-query-buffer-limit`.
     pub input_overflows: Counter,
-    /// Time that writes had waited for the storage a second ago, in nanoseconds.
+    /// Cumulative write stall time as of the previous second, in nanoseconds.
     pub stalled_nanos: Counter,
     /// Time spent on removing expired keys, in nanoseconds.
     pub expire_nanos: Counter,
-    /// Peak of memory in use, in bytes.
+    /// Peak memory usage in bytes.
     pub memory_peak: Counter,
-    /// Waits of requests for the locks of their keys, and the nanoseconds of those that have ended.
+    /// The number of key lock waits, and the total nanoseconds of completed waits.
     pub(crate) key_waits: Counter,
     pub(crate) key_wait_nanos: Counter,
     by_name: [Mutex<ByName>; SHARDS],
