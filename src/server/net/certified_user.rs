@@ -1,6 +1,7 @@
-//! The user that a client's certificate names (`tls-auth-clients-user`).
+//! Maps a client certificate to a user (`tls-auth-clients-user`).
 //!
-//! With `CN` the name is the common name of the subject. With `URI` it is the first URI among the alternative names that a user has.
+//! With `CN`, the user name is the subject's common name. With `URI`, it is the first subject alternative name URI that
+//! matches an existing user.
 
 use std::io;
 
@@ -15,7 +16,7 @@ use crate::server::config::setting;
 /// Returns the name in a verified certificate; `None` if it has none, or the setting is off.
 ///
 /// # Errors
-/// The certificate cannot be read, so the rights of its client are unknown.
+/// Fails if the certificate cannot be parsed, since the client's permissions are then unknown.
 pub(super) fn named_by(server: &Server, certificate: &[u8]) -> io::Result<Option<String>> {
     let field = server.config().value(setting::TLS_AUTH_CLIENTS_USER).to_ascii_uppercase();
     let names = names(certificate, &field)

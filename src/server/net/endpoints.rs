@@ -1,11 +1,12 @@
 //! The addresses that the server listens on: `port` and `tls-port` at each address of `bind`, and `http-port`.
 //!
-//! [`bind`] opens their sockets at the start. `CONFIG SET` of one of these settings changes them while the server runs. Addresses that
-//! stay keep their sockets, and connections stay open.
+//! [`bind`] opens the sockets at startup, and `CONFIG SET` can change them at runtime. Unchanged addresses keep their
+//! sockets, and existing connections stay open.
 //!
-//! **Invariant:** after a refused change the server listens on all addresses that it had before. So new sockets are bound first, and old
-//! ones are closed then. Only where both overlap, as `*` and `127.0.0.1` do, the old ones are closed earlier, and opened again if the
-//! change fails. **Checked by** `it_listens_where_it_is_told_and_keeps_its_connections`.
+//! **Invariant:** after a failed change, the server still listens on all its previous addresses. New sockets are
+//! therefore bound before old ones are closed. Where they overlap, as `*` and `127.0.0.1` do, the old sockets are
+//! closed first and reopened if the change fails. **Checked by**
+//! `it_listens_where_it_is_told_and_keeps_its_connections`.
 
 use std::io;
 use std::net::SocketAddr;
@@ -108,7 +109,7 @@ fn endpoints(config: &Config) -> Result<Vec<Endpoint>, ServerError> {
 /// Binds all configured addresses. Sockets that systemd has `passed` take their place.
 ///
 /// # Errors
-/// An address cannot be bound; the text names it and the way out.
+/// Fails if an address cannot be bound. The message names it and suggests a fix.
 pub(crate) fn bind(config: &Config, passed: Vec<TcpListener>) -> Result<Vec<Bound>, ServerError> {
     let kind = |address: SocketAddr| {
         [PortKind::Tls, PortKind::Http]
@@ -139,8 +140,8 @@ pub(super) fn bind_free(config: &Config) -> Result<Vec<(PortKind, TcpListener)>,
     Ok(fixed.filter_map(|endpoint| Some((endpoint.kind, bind_one(endpoint, config).ok()?))).collect())
 }
 
-/// Binds `wanted`, without optional addresses that cannot be bound. With `tells_overlap` an optional address that is in use is an error
-/// too.
+/// Binds `wanted`, without optional addresses that cannot be bound. With `tells_overlap` an optional address that is in
+/// use is an error too.
 fn bind_all(wanted: &[Endpoint], config: &Config, tells_overlap: bool) -> Result<Vec<Bound>, Refusal> {
     let mut all = Vec::new();
     for endpoint in wanted {

@@ -1,9 +1,11 @@
-//! Accepts connections: limits and protected mode.
+//! Accepts connections and enforces the client limit and protected mode.
 //!
-//! One task runs for each address of [`endpoints`](super::endpoints). As in Redis, connections are refused with an error reply if there are
-//! too many clients, or by protected mode. Protected mode refuses peers on other machines while no password is set.
+//! One task runs for each address of [`endpoints`](super::endpoints). As in Redis, connections are refused with an
+//! error reply if there are too many clients, or by protected mode. Protected mode refuses peers on other machines
+//! while no password is set.
 //!
-//! The server uses sockets only through [`Listener`], so that the tests in `tests/front` can run it on simulated networks.
+//! The server uses sockets only through [`Listener`], so that the tests in `tests/front` can run it on simulated
+//! networks.
 
 use std::io;
 use std::net::SocketAddr;
@@ -39,7 +41,8 @@ pub(crate) async fn accept<L: Listener>(
     accept_for(&server, || listener.accept(), |(stream, peer)| welcome(&server, &listener, stream, peer)).await;
 }
 
-/// Passes each connection that `accept` yields to `welcome`, from the time when the server answers clients until it stops.
+/// Passes each connection that `accept` yields to `welcome`, from the time when the server answers clients until it
+/// stops.
 pub(super) async fn accept_for<C, F: Future<Output = io::Result<C>>>(
     server: &Server,
     accept: impl Fn() -> F,
@@ -90,7 +93,8 @@ pub(super) fn admit<L: Listener>(
     Ok(listener.address_of(stream).map(|address| address.to_string()).unwrap_or_default())
 }
 
-/// Starts the session of a client, whose certificate may name a `user`. If there are too many clients, calls `refused` instead.
+/// Starts the session of a client, whose certificate may name a `user`. If there are too many clients, calls `refused`
+/// instead.
 pub(super) fn begin<IO>(
     server: &Arc<Server>,
     stream: IO,

@@ -1,7 +1,8 @@
-//! [`Probes`]: answers at the ports of a server that cannot open yet, since its data is being restored or its disk fails.
+//! [`Probes`]: answers liveness probes while the server cannot open because a restore is running or the disk is
+//! failing.
 //!
-//! A supervisor would otherwise end a long restore again and again. The HTTP port is alive and not ready. The port for clients answers
-//! `LOADING` and closes the connection. The port for TLS only accepts connections.
+//! Without this, a supervisor would repeatedly kill a long restore. The HTTP port reports live but not ready, the
+//! client port replies `LOADING` and closes the connection, and the TLS port only accepts connections.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::server::host::{Task, TcpStream, sleep};
 use crate::server::http;
 use crate::server::storage::loading::{Loading, REFUSAL};
 
-/// The tasks that accept; see the module.
+/// The tasks that accept probe connections.
 pub(crate) struct Probes(Vec<Task>);
 
 impl Probes {

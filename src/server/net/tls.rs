@@ -1,7 +1,7 @@
-//! Accepts clients at the TLS port: a task for each handshake, then the session of a client.
+//! Accepts TLS clients, running each handshake in its own task before starting the session.
 //!
-//! A client that has sent nothing yet takes none of the [`HANDSHAKES_MAX`](crate::server::tls::HANDSHAKES_MAX) permits. A client that
-//! speaks without TLS is told so, since it would take the bytes of a TLS alert for a broken server.
+//! A client does not take one of the [`HANDSHAKES_MAX`](crate::server::tls::HANDSHAKES_MAX) permits until it sends
+//! data. Plaintext clients get a plaintext error, because a TLS alert would look to them like a broken server.
 
 use std::io;
 use std::net::SocketAddr;

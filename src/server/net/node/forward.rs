@@ -1,23 +1,23 @@
-//! Serves clients at any node of a cluster with one group of slots. To them it looks like a single server.
+//! Proxies clients to the leader, so that a single-group cluster looks like one server from any node.
 //!
-//! A session runs at the leader. Another node forwards the whole connection from its first request on:
+//! Sessions always run on the leader. Any other node forwards the whole connection, starting with its first request:
 //!
 //! ```text
 //! client -> node, waits for the first bytes -> it leads: session here
 //!                                           -> another one leads: link to it, session there, bytes go both ways
 //! ```
 //!
-//! So order, transactions, subscriptions, tracking and blocked commands stay in one place. When the leadership ends, its sessions end
-//! behind the replies that are sure, as after a failover in Redis. The clients connect again. Meanwhile a new connection waits for a
-//! leader, for `cluster-wait` at most. Then it gets an error that clients retry, and is closed.
+//! This keeps ordering, transactions, subscriptions, tracking and blocked commands in one place. When the leader steps
+//! down, its sessions send their confirmed replies and close, and clients reconnect as they would after a Redis
+//! failover. A new connection waits up to `cluster-wait` for a leader, then gets a retryable error and is closed.
 //!
-//! A node may have lost the connection to the leader alone. It then takes a detour: a third node passes its clients on.
+//! A node that has lost only its link to the leader relays its clients through a third node (a *detour*).
 //!
-//! **Invariant:** a session belongs to one leadership. If it went on in a later one, it would have missed messages and invalidations.
-//! **Tripped by** `cluster_passed_on_late`.
+//! **Invariant:** a session belongs to one leader term, because continuing in a later term would miss messages and
+//! invalidations. **Tripped by** `cluster_passed_on_late`.
 //!
-//! **Invariant:** a node that leaves the cluster passes on the replies to all requests that it has forwarded. **Tripped by**
-//! `cluster_departure_drops_replies`.
+//! **Invariant:** a node that leaves the cluster passes on the replies to all requests that it has forwarded.
+//! **Tripped by** `cluster_departure_drops_replies`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +43,8 @@ const FIRST_BYTES: usize = 4 << 10;
 const COPY_BYTES: usize = 16 << 10;
 /// The pause between two attempts to find the leader. It may not know yet that it leads.
 const PAUSE: Duration = Duration::from_millis(20);
-/// How long a client waits for a leader before it tries a detour, and then between two of them. Most elections are over by then.
+/// How long a client waits for a leader before it tries a detour, and then between two of them. Most elections are over
+/// by then.
 const DETOUR_PAUSE: Duration = Duration::from_secs(1);
 /// The time for the connection to a known leader, however short `cluster-wait` is.
 const PASSING_TIME: Duration = Duration::from_secs(1);
@@ -107,8 +108,8 @@ async fn serve_at_leader<IO>(
     }
 }
 
-/// Returns the local address of a client for the leader, followed by the user that its certificate names. Returns `None` if a frame cannot
-/// carry that name: the client would get the rights of another user.
+/// Encodes a client's local address and certificate user for the leader. Returns `None` if a frame cannot carry the
+/// name, since the client would get another user's permissions.
 fn local_with_user(client: &Client) -> Option<String> {
     let Some(user) = client.certified_user() else { return Some(client.local.clone()) };
     let fits = user.len() <= USER_BYTES_MAX && !user.contains(char::is_control);
@@ -205,7 +206,8 @@ async fn serve_under<IO>(
     session.await;
 }
 
-/// Returns the function that serves a client of another node, if this node leads, or passes it on to the leader, if it may.
+/// Returns the function that serves a client of another node, if this node leads, or passes it on to the leader, if it
+/// may.
 pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) -> Option<ServeClient> {
     // Without a connection in the other direction, the session would end at once.
     let cluster = server.cluster.clone().filter(|cluster| cluster.has_one_group() && cluster.links.is_up(from))?;
@@ -244,7 +246,8 @@ pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) ->
     }))
 }
 
-/// Passes a client of the node `from` on to the leader. If that fails, the connection ends, and the client connects again.
+/// Passes a client of the node `from` on to the leader. If that fails, the connection ends, and the client connects
+/// again.
 async fn pass_further(
     cluster: Arc<Cluster>,
     registration: Registration,

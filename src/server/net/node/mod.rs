@@ -1,4 +1,4 @@
-//! Connects a node of a cluster with the clients of its server.
+//! Connects a cluster node to the server's clients.
 
 mod forward;
 

@@ -1,4 +1,4 @@
-//! Replaces the module `node` on systems without clusters.
+//! Stubs for the `node` module on platforms without cluster support.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Three servers in one process, with one group of slots. Each test runs with and without the planted bug that it has to notice.
+//! Tests forwarding with three in-process servers in a single-group cluster. Each test runs with and without the
+//! planted bug that it must detect.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::io::{BufRead, BufReader, Write};
