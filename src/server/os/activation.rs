@@ -1,7 +1,7 @@
-//! Sockets that systemd has opened for the server, as `ListenStream=` of a socket unit says.
+//! systemd socket activation (`ListenStream=` in a socket unit).
 //!
-//! A TCP socket takes the place of `bind` and `port`, or of `tls-port` if it has that number. A Unix socket takes the place of
-//! `unixsocket`. systemd keeps them open while the server starts again, so no connection is refused meanwhile.
+//! An inherited TCP socket replaces `bind` and `port`, or `tls-port` if the port number matches. A Unix socket replaces
+//! `unixsocket`. systemd keeps the sockets open across restarts, so no connection is refused in between.
 //!
 //! Source: `sd_listen_fds` of systemd.
 
@@ -13,7 +13,7 @@ use tokio::net::UnixListener;
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, Runtime, TcpListener};
 
-/// The sockets; see the module.
+/// Sockets inherited from systemd.
 #[derive(Default)]
 pub(crate) struct Passed {
     pub(crate) tcp: Vec<TcpListener>,

@@ -1,7 +1,7 @@
-//! [`Allocator`]: the program's memory allocator, as `INFO memory` and `MEMORY` report it.
+//! [`Allocator`]: allocator statistics for `INFO memory` and `MEMORY`.
 //!
-//! A library leaves the choice of an allocator to the program. The program registers its choice with [`set_allocator`] before it starts a
-//! server. Without that, the server reports the allocator of the C library, which has no figures.
+//! The application chooses the allocator and registers it with [`set_allocator`] before starting a server. Otherwise
+//! the server reports the libc allocator, without statistics.
 
 use std::sync::OnceLock;
 
@@ -10,25 +10,25 @@ use crate::server::config::{Config, setting};
 /// Huge pages take some megabytes more, and gain nothing while the data is small.
 const HUGE_PAGES_BYTES_MIN: u64 = 256 << 20;
 
-/// An allocator and its figures.
+/// An allocator's name and statistics callback.
 #[derive(Clone, Copy, Debug)]
 pub struct Allocator {
     /// The name, for `mem_allocator` in `INFO memory`.
     pub name: &'static str,
-    /// Returns the current figures; `None` if there are none.
+    /// Returns the current statistics, or `None` if they are unavailable.
     pub figures: fn() -> Option<Figures>,
 }
 
-/// The memory of the process as its allocator counts it, in bytes.
+/// Allocator statistics, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Figures {
-    /// The memory that the program has allocated.
+    /// Memory allocated by the application.
     pub allocated: u64,
     /// The pages that hold allocated memory.
     pub active: u64,
-    /// The pages that the allocator has from the system, with unused ones and its own data.
+    /// Resident pages, including unused pages and allocator metadata.
     pub resident: u64,
-    /// Addresses that the allocator keeps for later, without memory behind them.
+    /// Address space retained for reuse but not backed by physical memory.
     pub retained: u64,
 }
 
@@ -44,20 +44,21 @@ pub(crate) fn name() -> &'static str {
     ALLOCATOR.get().map_or("libc", |allocator| allocator.name)
 }
 
-/// Returns the current figures; `None` if the allocator has none.
+/// Returns the current statistics, or `None` if they are unavailable.
 pub(crate) fn figures() -> Option<Figures> {
     (ALLOCATOR.get()?.figures)()
 }
 
 static THRIFT: OnceLock<fn()> = OnceLock::new();
 
-/// Registers a function after which the allocator returns free pages to the system quickly.
+/// Registers a callback that makes the allocator return free pages to the OS quickly.
 #[doc(hidden)]
 pub fn set_thrift_switch(switch: fn()) {
     let _ = THRIFT.set(switch);
 }
 
-/// Makes the allocator return free pages quickly. In a small container they would displace the page cache, or get the process killed.
+/// Makes the allocator return free pages quickly. In a small container they would displace the page cache, or get the
+/// process killed.
 pub(crate) fn be_thrifty() {
     if let Some(switch) = THRIFT.get() {
         switch();
@@ -66,7 +67,7 @@ pub(crate) fn be_thrifty() {
 
 static THREAD_THRIFT: OnceLock<fn()> = OnceLock::new();
 
-/// Registers a function after which the allocator keeps little memory for the calling thread.
+/// Registers a callback that shrinks the allocator's cache for the calling thread.
 #[doc(hidden)]
 pub fn set_thread_thrift_switch(switch: fn()) {
     let _ = THREAD_THRIFT.set(switch);
@@ -87,7 +88,8 @@ pub fn set_huge_pages_switch(allow: fn(bool)) {
     let _ = HUGE_PAGES.set(allow);
 }
 
-/// Allows huge pages while the data in memory is large. A server with `maxmemory` gets none, since it cannot count their unused parts.
+/// Allows huge pages while the data in memory is large. A server with `maxmemory` gets none, since it cannot count
+/// their unused parts.
 pub(crate) fn choose_pages(config: &Config, data_bytes: u64) {
     if let Some(allow) = HUGE_PAGES.get() {
         allow(

@@ -1,10 +1,10 @@
-//! The server as a system service: its log, its pid file, running in the background, and messages to the supervisor.
+//! Running as a system service: logging, the pid file, daemonization and supervisor notifications.
 //!
-//! Settings: `loglevel` and `logfile` (for the system's log see [`syslog`](super::syslog)), `daemonize`, `pidfile`, `supervised`.
+//! Settings: `loglevel` and `logfile` (for the system's log see [`syslog`](super::syslog)), `daemonize`, `pidfile`,
+//! `supervised`.
 //!
-//! **In the background** the server runs as another process. [`start_in_background`] starts this program again, and waits until the new
-//! process serves clients or has reported an error. The new process then moves to a session of its own. The caller therefore knows whether
-//! the server runs.
+//! To daemonize, [`start_in_background`] spawns this binary again and waits until the child is serving clients or has
+//! reported an error, so the caller knows whether startup succeeded. The child then detaches into its own session.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{IsTerminal as _, Read as _, Write as _};
@@ -105,7 +105,7 @@ fn begin(level: &str, writer: BoxMakeWriter, colours: bool, syslog: Option<Syslo
     }
 }
 
-/// Sends the log of this process to standard error, with a level of the setting `loglevel`. It is coloured only on a terminal.
+/// Logs to standard error at the given `loglevel`. Output is colored only on a terminal.
 pub fn log_to_stderr(level: &str) {
     begin_on_stderr(level, None);
 }
@@ -114,10 +114,10 @@ fn begin_on_stderr(level: &str, syslog: Option<Syslog>) {
     begin(level, BoxMakeWriter::new(std::io::stderr), std::io::stderr().is_terminal(), syslog);
 }
 
-/// Starts the log of this process according to the settings.
+/// Initializes logging from the configuration.
 ///
 /// # Errors
-/// The file cannot be written.
+/// Fails if the log file cannot be written.
 pub fn begin_log(config: &Config) -> Result<(), String> {
     log_format::set(config.value(setting::LOG_FORMAT));
     let name = config.value(setting::LOGFILE);
@@ -139,8 +139,8 @@ pub(crate) fn set_log_level(level: &str) {
     }
 }
 
-/// Returns true if this process must start another one in the background and then exit. A supervisor watches the process that it has
-/// started, so that one stays in the foreground.
+/// Returns true if this process should spawn a daemon and exit. A supervised process stays in the foreground, because
+/// the supervisor monitors the process that it started.
 pub fn starts_in_background(config: &Config) -> bool {
     config.value(setting::DAEMONIZE) && !is_in_background() && supervisor(config).is_none()
 }
@@ -155,7 +155,8 @@ fn is_in_background() -> bool {
     std::env::var_os(MARK).is_some()
 }
 
-/// Starts this program in the background with the same arguments. Returns whether it serves clients; if not, it has reported the reason.
+/// Spawns this binary as a daemon with the same arguments. Returns whether the child is serving clients; if not, the
+/// child has reported why.
 ///
 /// # Errors
 /// The process cannot be started.

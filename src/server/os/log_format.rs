@@ -1,6 +1,6 @@
-//! `log-format`: each line of the log as plain text, as logfmt or as a JSON object.
+//! `log-format`: formats log lines as plain text, logfmt or JSON.
 //!
-//! The two forms for programs have the fields `timestamp`, `pid`, `level` and `message`.
+//! Both structured formats have the fields `timestamp`, `pid`, `level` and `message`.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -15,7 +15,7 @@ use crate::server::config::value::LogFormat;
 
 static FORMAT: AtomicU8 = AtomicU8::new(LogFormat::Legacy as u8);
 
-/// Sets the form of all further lines of this process.
+/// Sets the log format for the whole process.
 pub(crate) fn set(format: LogFormat) {
     FORMAT.store(format as u8, Ordering::Relaxed);
 }
@@ -24,7 +24,8 @@ fn is(format: LogFormat) -> bool {
     FORMAT.load(Ordering::Relaxed) == format as u8
 }
 
-/// Returns a message as one line of the log, or unchanged if that is plain text. A container mixes all output with the log.
+/// Formats a message as a log line, or returns it unchanged in plain text mode. This matters in containers, where all
+/// output is merged into the log.
 pub fn log_line(level: Level, message: &str) -> String {
     if is(LogFormat::Legacy) {
         return message.to_owned();
@@ -47,7 +48,7 @@ pub fn log_line(level: Level, message: &str) -> String {
     }
 }
 
-/// Writes events in the current form.
+/// Writes events in the current format.
 pub(super) struct LineFormat;
 
 impl<S: Subscriber + for<'a> LookupSpan<'a>, N: for<'a> FormatFields<'a> + 'static> FormatEvent<S, N> for LineFormat {

@@ -1,4 +1,4 @@
-//! The server as a process of the system: its log, its supervisor, its signals and its memory.
+//! Operating system integration: logging, supervision, signals and memory.
 
 pub(crate) mod activation;
 pub mod allocator;

@@ -1,4 +1,4 @@
-//! [`Signals`]: the signals that start an orderly shutdown, and SIGHUP, which does not.
+//! [`Signals`]: handles the signals that trigger a graceful shutdown, and SIGHUP, which does not.
 
 use tokio::sync::mpsc;
 
@@ -8,7 +8,7 @@ use crate::server::config::value::Setting;
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, Runtime};
 
-/// The signals of this process; see the module.
+/// Receives the process's signals.
 pub(crate) struct Signals(mpsc::UnboundedReceiver<Signal>);
 
 impl Signals {

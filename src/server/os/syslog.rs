@@ -1,9 +1,9 @@
-//! [`Syslog`]: a copy of the log for the system's log daemon (`syslog-enabled`, `syslog-ident`, `syslog-facility`).
+//! [`Syslog`]: mirrors the log to syslog (`syslog-enabled`, `syslog-ident`, `syslog-facility`).
 //!
 //! Each line is a datagram to the daemon's socket, `<priority>ident[pid]: text`. The daemon adds the time.
 //!
-//! **Invariant:** logging never waits. While the daemon is stopped or overloaded, its lines are lost, and `logfile` has them.
-//! **No checker:** no test stops the daemon. The socket does not block.
+//! **Invariant:** logging never blocks. While the daemon is stopped or overloaded, lines are dropped from syslog but
+//! still reach `logfile`. **No checker:** no test stops the daemon. The socket is non-blocking.
 //!
 //! Source: RFC 3164, section 4.1.
 
@@ -70,7 +70,7 @@ impl io::Write for Line<'_> {
         let Syslog { socket, daemon, facility, ident } = self.syslog;
         let mut datagram = format!("<{}>{ident}: ", facility * 8 + self.severity).into_bytes();
         datagram.extend_from_slice(line.trim_ascii());
-        // Ignore the result; see the module.
+        // Ignore the result: drop the line rather than block on the daemon.
         let _ = socket.send_to(&datagram, daemon);
         Ok(line.len())
     }

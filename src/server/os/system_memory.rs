@@ -1,8 +1,8 @@
-//! Reads figures about this machine and process from Linux. On other systems they are unknown.
+//! Reads system and process memory information on Linux. It is unavailable on other platforms.
 //!
-//! A container, or a service with `MemoryMax=`, may use less memory than the machine has, and is killed beyond that limit. Such limits
-//! belong to control groups, which form trees. `/proc/self/cgroup` names the process's group, and each group above it may have a limit too.
-//! Within a container that name may refer to the host's tree, which is not visible there. The limit is then at the root.
+//! A container or a service with `MemoryMax=` is killed when it exceeds its cgroup limit, which may be less than the
+//! machine's memory. `/proc/self/cgroup` names the process's cgroup, and each ancestor may have its own limit. Inside a
+//! container, that name may refer to the host's hierarchy, which is not visible; the limit is then found at the root.
 
 use std::path::Path;
 
@@ -33,7 +33,8 @@ pub(crate) fn allowed_bytes(env: &HostEnv) -> Option<u64> {
     groups.lines().filter_map(|group| limit_of(env, group)).chain(memory_bytes(env)).min()
 }
 
-/// Returns the lowest memory limit of a group and those above it. `group` is a line with a number, the controllers and the name.
+/// Returns the lowest memory limit of a group and those above it. `group` is a line with a number, the controllers and
+/// the name.
 fn limit_of(env: &HostEnv, group: &str) -> Option<u64> {
     let mut parts = group.splitn(3, ':').skip(1);
     let about = parts.next()?;

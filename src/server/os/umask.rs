@@ -1,6 +1,6 @@
-//! `data-umask`: the rights of new files. The mask holds for the whole process, so that no file of data is open even for a moment.
+//! `data-umask`: permissions for new files. The umask is process-wide, so data files are never exposed, even briefly.
 //!
-//! The log, the pid file and the Unix socket are for other programs. They get the rights that the inherited mask permits.
+//! The log, pid file and Unix socket are meant for other programs, so they follow the inherited umask.
 
 use std::path::Path;
 use std::sync::OnceLock;
@@ -11,7 +11,8 @@ use crate::server::config::{Config, setting};
 
 static INHERITED: OnceLock<Mode> = OnceLock::new();
 
-/// Applies `data-umask` to this process. The owner keeps all rights. Without that setting, a umask that excludes others stays.
+/// Applies `data-umask` to this process, leaving the owner with full permissions. If it is unset, an inherited umask
+/// that already excludes other users is kept.
 pub fn restrict_files(config: &Config) {
     let inherited = match config.given(setting::DATA_UMASK) {
         Some(mask) => rustix::process::umask(Mode::from_raw_mode(mask.0 as RawMode) - Mode::RWXU),
@@ -20,21 +21,21 @@ pub fn restrict_files(config: &Config) {
     let _ = INHERITED.set(inherited);
 }
 
-/// Closes new files to all but their owner, unless the umask excludes others already. Returns the former umask.
+/// Makes new files private to their owner, unless the umask already excludes other users. Returns the previous umask.
 #[doc(hidden)]
 pub fn exclude_others() -> Mode {
     let inherited = rustix::process::umask(Mode::RWXG | Mode::RWXO);
     if inherited.contains(Mode::RWXO) {
-        // The operator has chosen the rights of the group.
+        // Keep the group permissions that the operator chose.
         rustix::process::umask(inherited - Mode::RWXU);
     }
     inherited
 }
 
-/// Gives a new file without data those of the rights in `mode` that the inherited mask permits.
+/// Sets a new non-data file's permissions to `mode`, masked by the inherited umask.
 pub(crate) fn exempt(path: &Path, mode: RawMode) {
     if let Some(inherited) = INHERITED.get() {
-        // Ignore the result: some file systems have no rights.
+        // Ignore the result: some file systems do not support permissions.
         let _ = rustix::fs::chmod(path, Mode::from_raw_mode(mode) - *inherited);
     }
 }

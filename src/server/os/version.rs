@@ -1,4 +1,4 @@
-//! The number of this release, and the commit of the program. The library does not know that commit, so the program passes it.
+//! The release version and build commit. The binary supplies the commit, which the library does not know.
 
 use std::sync::OnceLock;
 
