@@ -1,8 +1,9 @@
-//! [`Publisher`]: passes messages and keyspace events to subscribers, replicas and other nodes, once their writes are committed.
+//! [`Publisher`]: passes messages and keyspace events to subscribers, replicas and other nodes, once their writes are
+//! committed.
 //!
-//! **Invariant: messages follow the order.** The messages and events of a group leave in the order of its commits. Those of one batch leave
-//! together, in the order of its commands. A single server sends them under the locks of the batch, and a node queues them there in its
-//! [`Outbox`]. **Tripped by** `cluster_messages_by_session`.
+//! **Invariant: messages follow commit order.** A group's messages and events are sent in commit order, and those of
+//! one batch are sent together in command order. A standalone server sends them while holding the batch's locks; a
+//! cluster node queues them in its [`Outbox`] under the same locks. **Tripped by** `cluster_messages_by_session`.
 
 mod outbox;
 
@@ -46,7 +47,7 @@ struct Covered {
     last: u64,
 }
 
-/// Publishes for a server; see the module.
+/// Publishes messages and keyspace events in commit order.
 pub(crate) struct Publisher {
     pub(crate) notifier: Notifier,
     pub(crate) backend: Arc<Backend>,
@@ -65,7 +66,8 @@ impl Publisher {
         Publisher { notifier, backend, syncer, cluster, outbox: Mutex::default() }
     }
 
-    /// Publishes a message of client `author`, at replicas and other nodes too; returns the number of subscribers on this node.
+    /// Publishes a message of client `author`, at replicas and other nodes too; returns the number of subscribers on
+    /// this node.
     pub(crate) fn publish(&self, author: u64, kind: ChannelKind, channel: &[u8], text: &[u8]) -> usize {
         if let Some(mut outbox) =
             self.cluster.as_ref().map(|_| self.outbox.lock()).filter(|outbox| outbox.has_client(author))
@@ -92,8 +94,8 @@ impl Publisher {
         self.sync_for_replicas();
     }
 
-    /// Requests a sync if replicas wait for one. Under `appendfsync always` only the writes of clients sync by themselves, and `PING`,
-    /// messages and expiries would stay behind.
+    /// Requests a sync if replicas wait for one. Under `appendfsync always` only the writes of clients sync by
+    /// themselves, and `PING`, messages and expiries would stay behind.
     pub(crate) fn sync_for_replicas(&self) {
         planted!(HostEnv, "server_stream_unsynced" => return);
         if self.notifier.settings.syncs_always() && self.backend.databases().stream().awaits_sync() {
@@ -101,8 +103,8 @@ impl Publisher {
         }
     }
 
-    /// Announces a batch of client `author` in `group`: its changes to clients that track keys, its events and its messages. The caller
-    /// holds the locks of the batch.
+    /// Announces a batch of client `author` in `group`: its changes to clients that track keys, its events and its
+    /// messages. The caller holds the locks of the batch.
     pub(crate) fn announce(&self, group: usize, plan: &Plan, author: u64) {
         self.notifier.tracking.committed(plan, author);
         if plan.messages().is_empty() && self.notifier.settings.events().is_empty() {
@@ -149,7 +151,8 @@ impl Publisher {
         self.notifier.pubsub.publish_all(posts.iter().map(|post| &post.message));
     }
 
-    /// As [`Cluster::confirm_writes`] for a session of `client`. The messages of the confirmed writes leave before it returns.
+    /// As [`Cluster::confirm_writes`] for a session of `client`. The messages of the confirmed writes leave before it
+    /// returns.
     pub(crate) async fn confirm(&self, cluster: &Cluster, leads: &[(usize, LeaderTerm)], client: u64) -> Vec<usize> {
         let covered = self.covered(leads);
         let lost = cluster.confirm_writes(leads).await;

@@ -1,10 +1,10 @@
-//! [`Outbox`]: the messages of a node whose writes a majority has not confirmed yet.
+//! [`Outbox`]: holds messages until a majority has confirmed their writes.
 //!
-//! Batches add their messages under their locks, after their writes. So a confirmation of a group covers all entries that were here when it
-//! was requested, whichever session has requested it.
+//! A batch queues its messages after its writes, while still holding its locks. A group's confirmation therefore covers
+//! every entry queued before it was requested, regardless of which session requested it.
 //!
-//! **Invariant:** an entry leaves after all earlier ones of its group, and of its client. **Tripped by** `cluster_messages_by_session`.
-//! **Checked by** `messages_wait_for_earlier_ones_of_their_client_until_those_are_lost`.
+//! **Invariant:** an entry leaves after all earlier ones of its group, and of its client. **Tripped by**
+//! `cluster_messages_by_session`. **Checked by** `messages_wait_for_earlier_ones_of_their_client_until_those_are_lost`.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -27,7 +27,7 @@ struct Entry {
     posts: Vec<Post>,
 }
 
-/// See the module.
+/// A queue of messages waiting for their writes to commit.
 #[derive(Default)]
 pub(super) struct Outbox {
     entries: VecDeque<Entry>,
@@ -53,8 +53,8 @@ impl Outbox {
         self.entries.iter().filter_map(|entry| Some(entry.source?.group)).collect()
     }
 
-    /// Records that the entries of the `confirmed` sources up to number `last` are committed, and takes all that may leave. It drops the
-    /// unconfirmed entries of leaderships that are over: the outcome of their writes is unknown.
+    /// Records that the entries of the `confirmed` sources up to number `last` are committed, and takes all that may
+    /// leave. It drops the unconfirmed entries of leaderships that are over: the outcome of their writes is unknown.
     pub(super) fn take(&mut self, confirmed: &[Source], last: u64, is_over: impl Fn(Source) -> bool) -> Vec<Post> {
         let mut posts = Vec::new();
         let mut waiting_sources = BTreeSet::new();
