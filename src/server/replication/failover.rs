@@ -1,4 +1,4 @@
-//! `FAILOVER`: a replica becomes the master, and this server its replica, without losing a write.
+//! `FAILOVER`: swaps roles with a replica without losing writes.
 //!
 //! ```text
 //! waiting for sync    writers are suspended; a replica has to acknowledge everything written
@@ -6,7 +6,7 @@
 //! over                the link is up: writers go on, and are sent away
 //! ```
 //!
-//! The housekeeping drives these steps. `TIMEOUT` and `ABORT` take them back.
+//! The housekeeping task drives these steps. `TIMEOUT` and `ABORT` roll them back.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ pub(crate) struct FailoverPlan {
     pub(crate) forces: bool,
 }
 
-/// The failover under way, if any; see the module.
+/// The failover in progress, if any.
 #[derive(Debug, Default)]
 pub(crate) struct Failover(Mutex<Step>);
 
@@ -107,7 +107,7 @@ impl Replication {
         Ok(())
     }
 
-    /// Takes a failover back. Returns false if there is none.
+    /// Aborts the failover. Returns false if there is none.
     pub(crate) fn abort_failover(&self, why: &str) -> bool {
         let step = std::mem::take(&mut *self.failover.0.lock());
         if step == Step::None {
@@ -153,7 +153,8 @@ impl Replication {
                     self.env.observe(&target);
                     self.env.reached("server.failed_over");
                     tracing::info!("failover: {}:{} becomes the master", target.0, target.1);
-                    // A replica that has been asked becomes a master, even if this server has given up. So it gets the time to answer.
+                    // A replica that has been asked becomes a master, even if this server has given up. So it gets the
+                    // time to answer.
                     let until = plan.until.map(|until| until.max(self.env.now().after(HANDOVER_TIME_MIN)));
                     planted!(self.env, "server_handover_given_up_at_once" => let until = plan.until);
                     *self.failover.0.lock() = Step::InProgress(FailoverPlan { until, ..plan });

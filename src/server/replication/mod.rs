@@ -1,4 +1,4 @@
-//! Replication with other servers: follows a master, and has replicas.
+//! Redis-style replication, as a master and as a replica.
 //!
 //! ```text
 //! command: REPLICAOF -> state: the master, and a new term -> link: a task that connects, reads and acknowledges
@@ -6,22 +6,22 @@
 //!                      databases <- apply: a thread that loads and applies <- spool
 //! ```
 //!
-//! The link reads as fast as the network, since a master closes a replica that reads slowly. The thread loads a snapshot beside the current
-//! data, which is served until the new data replaces it whole, unless `repl-diskless-load` asks to delete it first. Then it applies the
-//! commands that follow. Each batch has its position in the stream, so after a broken link or a crash the master sends only what is
-//! missing.
+//! The link reads at network speed, because masters disconnect slow replicas. The apply thread loads a snapshot
+//! alongside the current data, which is served until it is atomically replaced, unless `repl-diskless-load` asks to
+//! flush it first. The thread then applies the command stream. Each batch records its replication offset, so a dropped
+//! link or a crash needs only a partial resync.
 //!
 //! | file | content |
 //! |---|---|
 //! | `master/replicas` | the replicas of this server |
-//! | `master/sender` | the session of a replica: sends it the data and its changes |
-//! | `master/shutdown` | the wait for replicas before the server ends |
+//! | `master/sender` | sends a replica the snapshot and the replication stream |
+//! | `master/shutdown` | waits for replicas before shutdown |
 //! | `failover` | a replica becomes the master |
 //! | `replica/state` | the master and the state of the link, for commands and INFO |
-//! | `replica/cluster` | the links of a node of a cluster, for the groups of slots that it leads |
-//! | `replica/status` | the groups of slots that one link fills, and its progress |
+//! | `replica/cluster` | a cluster node's links for the slot groups that it leads |
+//! | `replica/status` | a link's slot groups and progress |
 //! | `replica/link` | the connection to the master |
-//! | `replica/guard` | refuses a copy that is known to be worse than the data |
+//! | `replica/guard` | refuses a full resync from a master known to have worse data |
 //! | `replica/spool` | bytes that have arrived and are not applied yet |
 //! | `replica/apply` | loads the snapshot, and applies the stream |
 
@@ -50,7 +50,7 @@ pub(super) mod failover;
 pub(crate) mod master;
 pub(crate) mod replica;
 
-/// Both sides of replication in one server; see the module.
+/// The server's master-side and replica-side replication state.
 pub(crate) struct Replication {
     env: HostEnv,
     commands: &'static CommandTable,

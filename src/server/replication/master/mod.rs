@@ -1,4 +1,4 @@
-//! The side of a master: its replicas, and the sessions that send them data.
+//! The master side of replication: replica state and the sessions that stream data to replicas.
 
 pub(crate) mod replicas;
 pub(crate) mod sender;

@@ -1,6 +1,7 @@
-//! [`Replicas`]: the replicas of this server, how far each has come, and the figures about them.
+//! [`Replicas`]: connected replicas, with their offsets and statistics.
 //!
-//! The session of a replica registers a [`ReplicaLink`] and updates it. `WAIT`, `min-replicas-to-write`, `INFO` and `ROLE` read it.
+//! The session of a replica registers a [`ReplicaLink`] and updates it. `WAIT`, `min-replicas-to-write`, `INFO` and
+//! `ROLE` read it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -72,7 +73,8 @@ pub(super) struct ReplicaLink {
     port: u16,
     address: String,
     phase: AtomicU8,
-    /// The offset that it has acknowledged, and the one that survives a power loss there. Both are 0 until it has loaded its copy.
+    /// The offset that it has acknowledged, and the one that survives a power loss there. Both are 0 until it has
+    /// loaded its copy.
     pub(super) acked: AtomicU64,
     synced: AtomicU64,
     /// When it last sent something.
@@ -82,22 +84,24 @@ pub(super) struct ReplicaLink {
     /// The offset up to which the stream was sent to it.
     pub(super) sent: AtomicU64,
     lag: Mutex<Lag>,
-    /// Tells whether it reads the current stream. Its session may wait in a send long after a load has begun another one.
+    /// Tells whether it reads the current stream. Its session may wait in a send long after a load has begun another
+    /// one.
     is_current: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
 /// How far a replica has fallen behind, for `client-output-buffer-limit`.
 #[derive(Debug, Default)]
 struct Lag {
-    /// The fewest bytes that have waited for it. They do not count: a replica may begin far behind, with bytes of the backlog.
+    /// The fewest bytes that have waited for it. They do not count: a replica may begin far behind, with bytes of the
+    /// backlog.
     least_bytes: Option<u64>,
     /// For how many seconds the other bytes have exceeded the soft limit.
     seconds: u64,
 }
 
 impl Lag {
-    /// Returns whether the replica has to be closed, now that `bytes` wait for it. Limits below `bytes_min` count as that. Must be called once
-    /// a second.
+    /// Returns whether the replica has to be closed, now that `bytes` wait for it. Limits below `bytes_min` count as
+    /// that. Must be called once a second.
     fn exceeds(&mut self, bytes: u64, limit: OutputLimit, bytes_min: u64) -> bool {
         let grown = bytes - *self.least_bytes.insert(self.least_bytes.unwrap_or(bytes).min(bytes));
         let is_over = |bytes_max: u64| bytes_max != 0 && grown > bytes_max.max(bytes_min);
@@ -106,7 +110,7 @@ impl Lag {
     }
 }
 
-/// The replicas of a server; see the module.
+/// The registry of connected replicas.
 #[derive(Default)]
 pub(crate) struct Replicas {
     all: Mutex<BTreeMap<u64, Arc<ReplicaLink>>>,
@@ -116,7 +120,7 @@ pub(crate) struct Replicas {
     acked: Notify,
     /// When the last replica left; `None` while there is one.
     idle_since: Mutex<Option<Mono>>,
-    /// Snapshots sent, and replicas that went on without one, or could not.
+    /// Counts of full resyncs, accepted partial resyncs and rejected partial resyncs.
     pub(crate) full: Counter,
     pub(crate) partial: Counter,
     pub(crate) refused: Counter,
@@ -241,8 +245,8 @@ impl Replicas {
         }
     }
 
-    /// Counts the replicas that have acknowledged `offset`, or have it on disk if `synced` is set. Offset 0 stands for the data from before
-    /// the stream, which a replica has once it has loaded its copy.
+    /// Counts the replicas that have acknowledged `offset`, or have it on disk if `synced` is set. Offset 0 stands for
+    /// the data from before the stream, which a replica has once it has loaded its copy.
     pub(crate) fn count(&self, offset: u64, synced: bool) -> usize {
         let reached = |link: &Arc<ReplicaLink>| {
             let counter = if synced { &link.synced } else { &link.acked };
@@ -314,7 +318,8 @@ impl Replication {
         }
     }
 
-    /// Connects the stream with the sessions of replicas, and with its backlog on disk. Must be called before the stream begins.
+    /// Connects the stream with the sessions of replicas, and with its backlog on disk. Must be called before the
+    /// stream begins.
     ///
     /// # Errors
     /// The key file cannot be read.
@@ -346,7 +351,7 @@ impl Replication {
         Ok(())
     }
 
-    /// Goes on with the stream that the data belongs to, if there is one, so that replicas need no new copy.
+    /// Resumes the data's replication stream, if any, so that replicas do not need a full resync.
     ///
     /// # Errors
     /// The storage fails.
@@ -362,7 +367,8 @@ impl Replication {
         ReplicationId::random(|| self.env.rand_u64())
     }
 
-    /// Sends a `PING` to replicas when it is due, and ends the stream long after the last one has left. Must be called once a second.
+    /// Sends a `PING` to replicas when it is due, and ends the stream long after the last one has left. Must be called
+    /// once a second.
     pub(crate) fn check_replicas(&self, second: u64) {
         let databases = self.backend.databases();
         let config = self.config();

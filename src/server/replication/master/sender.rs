@@ -1,4 +1,4 @@
-//! A session that has become the link of a replica: it sends a snapshot if necessary, then the stream.
+//! Serves a replica: sends a snapshot if necessary, then the replication stream.
 //!
 //! ```text
 //! PSYNC <known id> <next offset>    +CONTINUE [<id>]             the stream goes on
@@ -6,15 +6,16 @@
 //! SYNC                              a snapshot, then the stream
 //! ```
 //!
-//! The snapshot goes out as it is read from a frozen view of the data. No file is written, and no other replica waits for it. A replica
-//! that has to know the length first (without `capa eof`) gets it from a first pass over the same view. A snapshot alone, as for `redis-cli
-//! --rdb`, begins no stream.
+//! Full resyncs are diskless: the snapshot is streamed from a frozen view, and replicas do not wait for each other. If
+//! a replica needs the length up front (no `capa eof`), an extra pass over the same view computes it. A snapshot-only
+//! request, as from `redis-cli --rdb`, does not start a stream.
 //!
-//! A copy ends early when the backlog no longer has the bytes behind it, or when the disk becomes full: its view keeps old data on the
-//! disk.
+//! A full resync is aborted if the backlog no longer reaches back to the snapshot, or if the disk fills up, since the
+//! view pins old data.
 //!
-//! One task receives acknowledgements and sends at the same time. A replica without `capa eof` gets the stream at once. Others look for the
-//! mark behind the snapshot in their last read, so the stream waits for their first acknowledgement.
+//! One task both sends data and receives acknowledgements. A replica without `capa eof` gets the stream immediately.
+//! Other replicas look for the EOF marker at the end of their last read, so the stream is held until their first
+//! acknowledgement.
 
 use crate::planted;
 use std::sync::Arc;
@@ -42,9 +43,9 @@ use crate::server::replication::Replication;
 /// The most bytes of the stream in one write.
 const WRITE_BYTES_MAX: usize = 256 << 10;
 const READ_BYTES: usize = 4 << 10;
-/// Pieces of a snapshot that wait for the connection.
+/// Maximum number of snapshot chunks queued for the connection.
 const PIECES_MAX: usize = 4;
-/// The interval of signs of life while a snapshot is prepared, and of looks at the clock.
+/// Interval for keepalives while a snapshot is prepared, and for timeout checks.
 const BEAT: Duration = Duration::from_secs(1);
 
 /// The request that makes a session the link of a replica.
@@ -178,7 +179,8 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
                 let id = if self.options.knows_ids { format!(" {id}") } else { String::new() };
                 self.send(format!("+CONTINUE{id}\r\n").as_bytes()).await?;
                 tracing::info!("replica {} goes on at offset {}", self.link.name(), reader.offset());
-                // Its request has named this offset. A copy, by contrast, counts only once the replica has loaded it and says so.
+                // Its request has named this offset. A copy, by contrast, counts only once the replica has loaded it
+                // and says so.
                 replicas.note_acked(self.link, reader.offset(), None);
                 reader
             }
@@ -321,7 +323,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
             let has_progress = reader.read(&mut bytes, WRITE_BYTES_MAX);
             if has_progress.map_err(|_| "the stream has changed, or it lags too far behind; it has to ask again")? {
                 while self.client.called(call::ACCESS) != 0 {
-                    // These bytes may be younger than a change of its rights, so those are checked first.
+                    // These bytes may postdate a permission change, so let that check run first.
                     Host::yield_now().await;
                 }
                 self.send(&bytes).await?;

@@ -1,6 +1,7 @@
-//! The wait of a shutdown for replicas: each gets all data first, for at most `shutdown-timeout`. `SHUTDOWN ABORT` ends the wait.
+//! Delays shutdown for up to `shutdown-timeout` until replicas have caught up. `SHUTDOWN ABORT` cancels the wait.
 //!
-//! Writers are suspended meanwhile, so that the replicas can catch up and no client gets a reply to a write that they lack.
+//! Writers are suspended meanwhile, so that the replicas can catch up and no client gets a reply to a write that they
+//! lack.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! [`Applier`]: the thread that loads a master's snapshot and applies the commands behind it.
+//! [`Applier`]: the thread that loads a master's snapshot and then applies its command stream.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,15 +22,15 @@ use crate::server::replication::Replication;
 use crate::server::script::{GuestCall, library};
 use crate::server::table::Dispatch;
 
-/// In a cluster a load waits for a majority after so many parts of a snapshot, each of 256 KiB at most. Pending writes become one entry,
-/// and a node that applies a large one loses its leaderships.
+/// In a cluster, a load waits for a majority after this many snapshot chunks of up to 256 KiB. Pending writes are
+/// merged into one entry, and applying a large entry can cost a node its leadership.
 const PARTS_UNCONFIRMED_MAX: u64 = 2;
 /// The pause before writes are asked for again, while their leadership is being transferred.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(5);
 /// The interval of the checks whether `CLIENT PAUSE` is over.
 const PAUSE_CHECK: Duration = Duration::from_millis(10);
 
-/// Applies the bytes of a spool; see the module.
+/// Applies spooled data from the master.
 pub(super) struct Applier {
     pub(super) replication: Arc<Replication>,
     pub(super) status: Arc<LinkStatus>,
@@ -38,7 +38,7 @@ pub(super) struct Applier {
     pub(super) runtime: Host,
 }
 
-/// Executes a command of sessions with all rights. The error is the text of the reply.
+/// Executes a session command without permission checks. Returns the error reply on failure.
 fn execute(replication: &Replication, args: &[&[u8]]) -> Result<(), String> {
     let command = replication.commands.get(args[0]).and_then(|command| command.called(args).ok());
     let Some(Dispatch::Session(handler)) = command.map(|command| command.run) else {
@@ -110,7 +110,7 @@ impl Applier {
         applied
     }
 
-    /// Records why a copy has failed. Returns that reason, with the way out of a full disk.
+    /// Records and returns why a full resync failed, adding a remedy if the disk is full.
     fn explain(&self, error: &Error) -> String {
         let is_refused = matches!(error.kind(), ErrorKind::Persistence { .. } | ErrorKind::InvalidArgument);
         self.status.has_refused_copy.store(is_refused, Ordering::Relaxed);
@@ -128,7 +128,8 @@ impl Applier {
         }
     }
 
-    /// Deletes the data of a target, and frees its space. The empty data still names its master, and belongs to no stream of that one.
+    /// Deletes the data of a target, and frees its space. The empty data still names its master, and belongs to no
+    /// stream of that one.
     fn flush(&self, target: &Target<'_, HostEnv>, copy: &AnnouncedCopy) -> Result<(), Error> {
         let replication = &self.replication;
         await_end_of_pause(replication)?;
@@ -147,7 +148,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Loads a snapshot, and replaces the data of the targets with it. Returns the bytes of the stream that were read already.
+    /// Loads a snapshot, and replaces the data of the targets with it. Returns the bytes of the stream that were read
+    /// already.
     fn load(&self, targets: &mut Vec<Target<'_, HostEnv>>, copy: AnnouncedCopy) -> Result<Vec<u8>, Error> {
         let replication = &self.replication;
         let spool = self.spool.clone();
@@ -197,7 +199,8 @@ impl Applier {
             replication.backend.scripts.open(replication.backend.databases())?;
         }
         if replication.backend.databases().command_log().is_some() {
-            // The log has the old data, so the stream waits for a new one. Ignore the result: a failure is logged, and retried.
+            // The log has the old data, so the stream waits for a new one. Ignore the result: a failure is logged, and
+            // retried.
             let _ = replication.backend.appending().rewrite_now();
         }
         Ok(())
@@ -264,7 +267,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Ends the link if a library of the master is stored, but cannot be loaded. Only a later copy can bring a better one.
+    /// Ends the link if a library of the master is stored, but cannot be loaded. Only a later copy can bring a better
+    /// one.
     fn check_libraries(&self) -> Result<(), ServerError> {
         let backend = &self.replication.backend;
         let Some(failure) = backend.scripts.load_failure() else { return Ok(()) };
@@ -276,8 +280,8 @@ impl Applier {
         Err(failure!("{failure}; change or delete it at the master"))
     }
 
-    /// Executes a `FUNCTION` of the master for all nodes of a cluster with several groups. It runs before the position moves, so it may
-    /// come twice, and has the same effect then.
+    /// Executes a `FUNCTION` of the master for all nodes of a cluster with several groups. It runs before the position
+    /// moves, so it may come twice, and has the same effect then.
     fn change_libraries(&self, args: &[&[u8]]) -> Result<(), String> {
         if !self.status.targets(&self.replication).iter().any(|of| of.group == 0 && of.databases.term() == of.term) {
             return Ok(());
@@ -304,8 +308,8 @@ impl Applier {
         }
     }
 
-    /// In a cluster, waits until a majority has the writes to `targets`. The groups that this node has lost leave the link,
-    /// since its offsets do not hold for them.
+    /// In a cluster, waits until a majority has the writes to `targets`. The groups that this node has lost leave the
+    /// link, since its offsets do not hold for them.
     fn confirm(&self, targets: &[Target<'_, HostEnv>]) {
         let Some(cluster) = &self.replication.cluster else { return };
         let mut unconfirmed: Vec<usize> = targets.iter().map(|target| target.group).collect();
@@ -324,7 +328,7 @@ impl Applier {
         }
     }
 
-    /// Ends the link at a command that has failed here. If the data differs from the master's, it is copied anew.
+    /// Closes the link after a command fails on this replica. Diverged data triggers a full resync.
     fn stop_at(&self, failed: &Diverged, offset: u64) -> ServerError {
         let Diverged { command, error } = failed;
         let replication = &self.replication.replica;

@@ -1,11 +1,12 @@
-//! A cluster that follows a master: each node fills the groups of slots that it leads.
+//! Replicates an external master into a cluster. Each node ingests the slot groups that it leads.
 //!
 //! ```text
 //! REPLICAOF at any node -> an order in the metadata -> each leader writes it into its groups -> links for those groups
 //! ```
 //!
-//! A group keeps the order and its position in the stream with its data, so its next leader goes on from there. A node opens a further link
-//! when it gains groups, so that a copy for them does not stop the others. Links that have caught up are merged again.
+//! An *order* is a numbered `REPLICAOF` request. Each group stores the order and its replication offset with its data,
+//! so the next leader can resume. A node that gains groups opens another link, so that their full resync does not stall
+//! the other groups. Links are merged once they have caught up.
 //!
 //! **Invariants**
 //! - One link at a time writes to a group: each link begins a new term of its databases.
@@ -14,8 +15,8 @@
 //! **Checked by** `later_order_stays_in_force`, `load_writes_nothing_for_a_later_leader` and
 //! `redis_moves_into_divided_slots_while_a_leader_dies`.
 //!
-//! **Limits:** the clocks of the nodes number the orders. Of two that are given at the same moment, groups may obey different ones until
-//! the next.
+//! **Limits:** orders are numbered by the nodes' clocks. If two are issued at the same instant, groups may follow
+//! different ones until the next order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,12 +34,14 @@ use crate::server::error::ReplyError;
 use crate::server::host::{Task, sleep, unblock};
 use crate::server::replication::Replication;
 
-/// The name of the order among the settings of the metadata. Its value is the number, then host and port if there is a master.
+/// The name of the order among the settings of the metadata. Its value is the number, then host and port if there is a
+/// master.
 const SETTING: &str = "replicaof";
 /// The interval of the looks at the groups, while there is a master and without one.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const CHECK_INTERVAL_IDLE: Duration = Duration::from_millis(50);
-/// Groups get a link once their number has been the same for so long. Elections of several groups end one after the other.
+/// Groups get a link once their number has been the same for so long. Elections of several groups end one after the
+/// other.
 const SETTLE: Duration = Duration::from_millis(100);
 /// Links are merged while none has more bytes to apply. The backlog of the master has to reach back so far.
 const MERGE_BYTES_MAX: u64 = 64 << 10;
@@ -143,7 +146,8 @@ fn open(replication: &Arc<Replication>, groups: Vec<LinkMember>, master: Master)
 }
 
 impl Replication {
-    /// Orders all nodes to follow a master, or none. Blocks until that is committed, and the nodes that run have obeyed.
+    /// Orders all nodes to follow a master, or none. Blocks until that is committed, and the nodes that run have
+    /// obeyed.
     ///
     /// # Errors
     /// The cluster takes no change. The error is the text of the reply.
@@ -169,7 +173,8 @@ impl Replication {
         }
     }
 
-    /// Writes an order into the groups that this node leads. Returns those that are under it, and whether these are all.
+    /// Writes an order into the groups that this node leads. Returns those that are under it, and whether these are
+    /// all.
     fn obey(&self, cluster: &Cluster, number: u64, master: Option<&Master>) -> (Vec<LinkMember>, bool) {
         let mut obeying = Vec::new();
         let mut are_all = true;

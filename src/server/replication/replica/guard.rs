@@ -1,14 +1,15 @@
-//! [`CopyGuard`]: keeps a replica from giving up its data for a copy that is known to be worse.
+//! [`CopyGuard`]: stops a replica from replacing its data with a full resync that is known to be worse.
 //!
-//! A master tells its [condition](MasterCondition) in the handshake. A restore leaves a random number in the directory of a server, and
-//! each replica keeps the number of the master whose data it has.
+//! A master reports its [condition](MasterCondition) in the handshake. A restore writes a random restore ID to the data
+//! directory, and each replica records the ID of the master that its data came from.
 //!
 //! | the master | a replica with keys |
 //! |---|---|
-//! | has another number: it has restored a backup since | refuses its copy, until `REPLICAOF` names that master again. A replica that was just restored itself takes it |
-//! | has damaged files | refuses a copy for which it would delete its data first |
+//! | has a different ID, so it has restored a backup | refuses to resync until `REPLICAOF` names that master again, unless it was just restored itself |
+//! | has corrupt files | refuses a resync that would flush its data first |
 //!
-//! **Invariant:** only an operator makes a replica go back to a backup. **Tripped by** `replica_follows_restored_master`.
+//! **Invariant:** only an operator can roll a replica back to a backup. **Tripped by**
+//! `replica_follows_restored_master`.
 //!
 //! **Limits:** both servers need release 0.2.0 or later. A cluster that follows a master has no guard.
 
@@ -27,12 +28,13 @@ pub(crate) const MASTER_IS_RESTORED: &str = "the master has restored a backup, a
 /// Follows the number in the [`RESTORE_FILE`] of a replica.
 const FOLLOWED: &str = " followed";
 
-/// See the module.
+/// Decides whether a full resync may replace this replica's data.
 #[derive(Default)]
 pub(crate) struct CopyGuard {
     /// The number of the last restore in the past of this server's data, 0 for none.
     restore: AtomicU64,
-    /// That restore was made here, and no master has been followed since. So an operator has made this server a replica after it.
+    /// That restore was made here, and no master has been followed since. So an operator has made this server a replica
+    /// after it.
     is_own_restore: AtomicBool,
     /// An operator has named the master, and the data is not that of the master yet.
     has_consent: AtomicBool,
@@ -63,7 +65,7 @@ impl Replication {
             read => read.map_err(|error| failure!("cannot read {}: {error}", path.display()))?,
         };
 
-        // A damaged file still stands for a restore.
+        // A corrupt file still indicates a restore.
         let text = String::from_utf8_lossy(&bytes);
         let followed = text.trim().strip_suffix(FOLLOWED);
         let number = u64::from_str_radix(followed.unwrap_or(text.trim()), 16);

@@ -1,11 +1,11 @@
 //! A link to the master: one task that connects, reads, and acknowledges.
 //!
-//! It reads into the spool, from which a thread applies ([`apply`](super::apply)). It tries again after a failure, at first soon and then
-//! every few seconds, and looks the name of the master up each time.
+//! Incoming data goes to the spool, which the [`apply`](super::apply) thread drains. After a failure the link
+//! reconnects, backing off to a few seconds and resolving the master's name each time.
 //!
-//! **Acknowledgements** go out each second, and when the master asks. While a snapshot arrives or is loaded, an empty line or an
-//! acknowledgement of offset 0 shows that this server is alive. The latter also makes a master send the stream that it holds back behind a
-//! snapshot without a length.
+//! Acknowledgements are sent once a second and on request. While a snapshot is transferred or loaded, an empty line or
+//! an acknowledgement of offset 0 serves as a keepalive. The latter also releases the stream that a master holds back
+//! after a snapshot of unknown length.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -33,9 +33,10 @@ use crate::server::tls;
 /// The pause between two attempts, at first and at most.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// The pause after a copy that has failed.
+/// Retry delay after a failed full resync.
 const PAUSE_AFTER_COPY: Duration = Duration::from_secs(10);
-/// The pause after a snapshot that cannot be loaded. The next one is no better, unless somebody has changed the master's data.
+/// The pause after a snapshot that cannot be loaded. The next one is no better, unless somebody has changed the
+/// master's data.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(180);
 /// The pause after a copy that has found no space, unless a new setting allows to make some.
 const PAUSE_WITHOUT_SPACE: Duration = Duration::from_secs(30);
@@ -65,7 +66,7 @@ pub(crate) async fn run(replication: Arc<Replication>) {
     }
 }
 
-/// Connects to a master again and again.
+/// Maintains the connection to a master, reconnecting as needed.
 pub(super) async fn keep_link(replication: &Arc<Replication>, status: &Arc<LinkStatus>, master: &Master) -> Infallible {
     let waiting = replication.clone();
     let members = status.clone();
@@ -88,7 +89,7 @@ pub(super) async fn keep_link(replication: &Arc<Replication>, status: &Arc<LinkS
             _ if lacks_space => pause = PAUSE_WITHOUT_SPACE,
             // A command that cannot be applied fails again, and its error stays.
             LinkState::Up if before.is_empty() => pause = PAUSE_MIN,
-            // Copies are expensive for the master.
+            // Full resyncs are expensive for the master.
             _ if status.has_refused_copy.swap(false, Ordering::Relaxed) => pause = PAUSE_AFTER_REFUSAL,
             LinkState::Copying => pause = PAUSE_AFTER_COPY,
             _ => {}
@@ -218,8 +219,8 @@ impl Link<'_> {
         self.apply(stream, input, targets.iter().map(LinkMember::of).collect(), copy, condition).await
     }
 
-    /// Passes the stream to a thread that applies it. Returns once the connection has broken and the thread has ended, so that the next one
-    /// begins behind its last command.
+    /// Passes the stream to a thread that applies it. Returns once the connection has broken and the thread has ended,
+    /// so that the next one begins behind its last command.
     async fn apply(
         &self,
         stream: impl AsyncRead + AsyncWrite,

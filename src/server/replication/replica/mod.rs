@@ -1,4 +1,4 @@
-//! The side of a replica: its links to a master, and the thread that applies what they receive.
+//! The replica side of replication: links to the master and the thread that applies their data.
 
 mod apply;
 mod cluster;

@@ -1,11 +1,12 @@
-//! [`ReplicaRepair`]: a replica with damaged tables makes a full copy, and then drops them.
+//! [`ReplicaRepair`]: repairs a replica by running a full resync and then dropping its corrupt tables.
 //!
-//! A copy has epochs of its own, so it needs nothing from a table that was there before it. If it fails, the replica goes on with the
-//! stream, and tries again later: the master may be damaged too.
+//! A full resync writes to fresh epochs, so it depends on no older table. If it fails, the replica resumes streaming
+//! and retries later, since the master may be corrupt too.
 //!
-//! **Invariant:** a copy begins only for damage that was read again after a pause. Damaged data stays until a copy has replaced it.
-//! Without space for both, it goes once the master has begun to send one, and has told of no damage itself. **Checked by**
-//! `a_replica_replaces_damaged_files_by_a_full_copy` and `sim/src/profile/node/troubles.rs`.
+//! **Invariant:** a resync starts only after a delayed second read confirms the corruption. Corrupt data is kept until
+//! the resync has replaced it. If there is no room for both, it is deleted once the master has started sending and has
+//! reported no corruption of its own. **Checked by** `a_replica_replaces_damaged_files_by_a_full_copy` and
+//! `sim/src/profile/node/troubles.rs`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -19,17 +20,17 @@ use crate::lsm::{Engine, WAY_OUT, WAY_OUT_BY_FAILOVER};
 use crate::server::host::{HostEnv, Mutex};
 use crate::server::replication::Replication;
 
-/// The pause after a copy that has failed. It doubles, up to 64 times as much.
+/// Initial retry delay after a failed resync. It doubles up to 64 times this value.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
-/// The least pause before damage is read again, to confirm it.
+/// Minimum delay before a second read confirms corruption.
 const CONFIRMING_PAUSE: Duration = Duration::from_millis(200);
 
-/// See the module.
+/// The state of a replica's corruption repair.
 #[derive(Default)]
 pub(crate) struct ReplicaRepair {
     /// The link is to end, and the next one asks for a copy.
     pub(super) wants_copy: AtomicBool,
-    /// A copy has found no space beside the damaged data.
+    /// A resync ran out of space alongside the corrupt data.
     pub(super) lacks_space: AtomicBool,
     state: Mutex<Attempts>,
 }
@@ -81,7 +82,7 @@ impl Replication {
         !self.damaged_tables().is_empty() || self.backend.aside.lock().is_some()
     }
 
-    /// Returns the state of the repair of a damaged server outside a cluster, or its way out.
+    /// Returns the repair status or remedy for a corrupt standalone server.
     pub(crate) fn repair_status(&self) -> RepairStatus {
         let copied_bytes = self.replica.copied_bytes();
         let is_replaced = self.repair.state.lock().replaced.is_some();
@@ -126,7 +127,7 @@ impl Replication {
         let Attempts { history, next, replaced, .. } = &mut *self.repair.state.lock();
         if link.is_none() || replaced.is_some() {
             *next = None;
-            // Damage that has passed is no reason to delete data before the next copy.
+            // Transient corruption does not justify flushing the data before the next resync.
             self.repair.lacks_space.store(false, Ordering::Relaxed);
             self.repair.wants_copy.store(false, Ordering::Relaxed);
             return false;
@@ -154,7 +155,7 @@ impl Replication {
         }
     }
 
-    /// Deletes the files that were set aside, and `tables`, which are older than the present databases.
+    /// Deletes quarantined files and `tables`, which predate the current databases.
     pub(super) fn drop_damage(&self, tables: Vec<u64>) -> Result<()> {
         let aside = self.backend.aside.lock().clone();
         let Some(engine) = self.own_engine() else { return Ok(()) };

@@ -1,11 +1,11 @@
-//! [`Spool`]: bytes from a master that wait to be loaded or applied.
+//! [`Spool`]: buffers data from a master until it is loaded or applied.
 //!
-//! The link appends them in order, and one thread takes them. [`MEMORY_BYTES_MAX`] wait in memory, and the rest in files. So the link reads
-//! as fast as the network, although loading a snapshot takes longer. The files have no names: each frees its space once it was read, or
-//! when the process ends.
+//! The link appends and one thread consumes. Up to [`MEMORY_BYTES_MAX`] is held in memory and the rest spills to files,
+//! so the link can read at network speed while a snapshot loads. The files are unlinked, so their space is freed once
+//! they are consumed or the process exits.
 //!
-//! **Limits:** the files give way to the data. They take at most a quarter of the space that is free or their own. Beyond that, the link
-//! stops reading until bytes were taken. Encrypted data has no such files, since they would hold it in plain form.
+//! **Limits:** spill files use at most a quarter of the free space, counting their own size as free. Beyond that, the
+//! link stops reading until data is consumed. Encrypted servers never spill, because the files would be plaintext.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,10 +20,10 @@ use crate::server::host::{HostEnv, Mutex};
 const MEMORY_BYTES_MAX: usize = 16 << 20;
 const CHUNK_BYTES: usize = 256 << 10;
 const FILE_BYTES_MIN: u64 = 4 << 20;
-/// The files may take one of so many parts of the space.
+/// Spill files may use the available space divided by this number.
 const SPACE_PARTS: u64 = 4;
 
-/// Bytes that wait; see the module.
+/// A byte queue that spills to disk.
 pub(super) struct Spool {
     state: Mutex<State>,
     filled: Condvar<HostEnv>,
@@ -176,7 +176,8 @@ impl Spool {
 }
 
 impl State {
-    /// Appends bytes to the last file, or to a new one if the memory is used up. Returns false if they have to stay in memory.
+    /// Appends bytes to the last file, or to a new one if the memory is used up. Returns false if they have to stay in
+    /// memory.
     fn write(&mut self, bytes: &[u8]) -> io::Result<bool> {
         let has_file = matches!(self.chunks.back(), Some(Chunk::File(file)) if file.end < file.bytes_max);
         let Some(path) = &self.path else { return Ok(false) };

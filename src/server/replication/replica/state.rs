@@ -1,6 +1,7 @@
 //! [`ReplicaState`]: the master that this server follows, and the links to it.
 //!
-//! **Invariant:** a replica that has become a master is still one after a power loss. **Tripped by** `server_promotion_unsynced`.
+//! **Invariant:** a replica that has become a master is still one after a power loss. **Tripped by**
+//! `server_promotion_unsynced`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,7 +26,7 @@ use crate::server::replication::Replication;
 use crate::server::storage::loading;
 use crate::server::table::Registered;
 
-/// A diverged replica copies all data anew, but not more often than this.
+/// Minimum interval between full resyncs of a diverged replica.
 const REPAIR_PAUSE: Duration = Duration::from_secs(3600);
 
 /// A replica is far behind with so many bytes of the stream left to apply.
@@ -63,7 +64,7 @@ impl Following {
     }
 }
 
-/// The master and the links to it; see the module.
+/// The current master and the links to it.
 #[derive(Default)]
 pub(crate) struct ReplicaState {
     following: Mutex<Following>,
@@ -131,7 +132,7 @@ impl ReplicaState {
         link
     }
 
-    /// Returns whether the data may be copied anew because it differs from the master's. That is rare, so a copy an hour is enough.
+    /// Returns whether diverged data may be resynced now. Divergence is rare, so one full resync per hour is enough.
     pub(super) fn begin_repair(&self, now: Mono) -> bool {
         let mut following = self.following.lock();
         let is_due = following.repaired.is_none_or(|repaired| now.since(repaired) >= REPAIR_PAUSE);
@@ -268,13 +269,14 @@ impl Replication {
         }
     }
 
-    /// Returns whether the data is deleted before a full copy (`repl-diskless-load`).
+    /// Returns whether data is flushed before a full resync (`repl-diskless-load`).
     pub(super) fn flushes_before_copy(&self) -> bool {
         self.cluster.is_none()
             && (self.config().flushes_before_load() || self.repair.lacks_space.load(Ordering::Relaxed))
     }
 
-    /// Returns whether a pause holds back the writes of the master. The pause of a failover waits for the link, so it holds back none.
+    /// Returns whether a pause holds back the writes of the master. The pause of a failover waits for the link, so it
+    /// holds back none.
     pub(super) fn holds_stream(&self) -> bool {
         self.pause.holds_data(&self.env) && !self.failover.is_on()
     }
@@ -340,7 +342,8 @@ impl Replication {
         Ok(true)
     }
 
-    /// Makes it durable that the data names no master. Else a power loss could leave two servers that follow each other.
+    /// Makes it durable that the data names no master. Else a power loss could leave two servers that follow each
+    /// other.
     fn sync_promotion(&self) {
         planted!(self.env, "server_promotion_unsynced" => return);
         if let Err(error) = run_blocking(|| self.backend.sync()) {
@@ -348,7 +351,8 @@ impl Replication {
         }
     }
 
-    /// Follows the master of the settings, or the one that the data names if there is no settings file. Called once the data is loaded.
+    /// Follows the master of the settings, or the one that the data names if there is no settings file. Called once the
+    /// data is loaded.
     ///
     /// # Errors
     /// The storage fails.

@@ -1,6 +1,6 @@
-//! [`LinkStatus`]: the groups of slots that one link to a master fills, and how far it has come.
+//! [`LinkStatus`]: the slot groups that a replication link feeds, and its progress.
 //!
-//! A single server has one link, with one member. A node of a cluster has links for the groups that it leads.
+//! A standalone server has one link with one member. A cluster node has links for the groups that it leads.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -19,7 +19,7 @@ pub(crate) enum LinkState {
     Down,
     Connecting,
     Handshake,
-    /// All data is being copied.
+    /// A full resync is in progress.
     Copying,
     /// The stream arrives.
     Up,
@@ -69,7 +69,7 @@ pub(super) struct LinkPhase {
     pub(super) error: String,
 }
 
-/// One link to a master; see the module.
+/// The status of one link to a master.
 #[derive(Debug, Default)]
 pub(super) struct LinkStatus {
     pub(super) members: Mutex<Vec<LinkMember>>,
