@@ -1,4 +1,4 @@
-//! The functions of the table `redis` except those of [`HostSlot`], and the host functions that `prelude.lua` uses.
+//! The `redis` table's functions, other than those in [`HostSlot`], and the host functions used by `prelude.lua`.
 //!
 //! Source: the scripting manual of Redis 7.4, for names and error texts.
 
@@ -16,7 +16,8 @@ use crate::server::table::REDIS_VERSION;
 
 type Args = Variadic<Value>;
 
-/// Stack bytes for each repetition in a pattern. Without optimisation, as dependencies are built for tests, the frames take 170.
+/// Stack bytes for each repetition in a pattern. Without optimisation, as dependencies are built for tests, the frames
+/// take 170.
 const FRAMES_BYTES: usize = 192;
 const LEVELS: [&str; 4] = ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"];
 
@@ -57,8 +58,8 @@ pub(super) fn define_host(lua: &Lua, host: &Table, control: &Arc<Control>, slot:
     host.raw_set("loading", loading)
 }
 
-/// Returns true if this thread has enough stack to match a pattern. Lua's matcher recurses for each repetition, and the frames of its two
-/// functions take up to [`FRAMES_BYTES`].
+/// Returns true if this thread has enough stack to match a pattern. Lua's matcher recurses for each repetition, and the
+/// frames of its two functions take up to [`FRAMES_BYTES`].
 fn fits_stack(pattern: &[u8]) -> bool {
     let repetitions = pattern.iter().filter(|byte| b"*+-?".contains(byte)).count();
     repetitions <= Host::stack_bytes() / 4 * 3 / FRAMES_BYTES

@@ -1,4 +1,4 @@
-//! The library `bit`: 32-bit operations with signed results.
+//! The `bit` library: 32-bit operations with signed results.
 //!
 //! Source: the manual of Lua BitOp 1.0.2.
 

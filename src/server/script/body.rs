@@ -1,10 +1,10 @@
-//! The cache of scripts by the digest of their text, and the parser of their first line.
+//! The script cache, keyed by digest, and the shebang parser.
 //!
-//! A script may begin with a line such as `#!lua flags=no-writes,allow-stale`, quoted as on a command line. Without it, a script may do
-//! anything.
+//! A script may begin with a line such as `#!lua flags=no-writes,allow-stale`, quoted as on a command line. Without it,
+//! a script may do anything.
 //!
-//! **Limits:** the cache holds 500 evaluated scripts and evicts the least recently used one, since programs may generate any number.
-//! Scripts of `SCRIPT LOAD` stay until `SCRIPT FLUSH`.
+//! **Limits:** the cache holds 500 evaluated scripts and evicts the least recently used one, since programs may
+//! generate any number. Scripts of `SCRIPT LOAD` stay until `SCRIPT FLUSH`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ struct Cached {
     used: Option<u64>,
 }
 
-/// The cache of scripts; see the module.
+/// The script cache, keyed by digest.
 #[derive(Debug, Default)]
 pub(crate) struct Bodies {
     by_digest: BTreeMap<String, Cached>,

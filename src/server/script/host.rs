@@ -1,9 +1,10 @@
 //! [`HostSlot`]: gives a script access to the command that runs it: its arguments, `redis.call`, and its reply.
 //!
-//! A Lua state creates these functions once, and then runs many scripts. Each script has an [`Invocation`] on the stack of its thread, which
-//! the functions reach through a pointer. The pointer is null between scripts.
+//! A Lua state creates these functions once, and then runs many scripts. Each script has an [`Invocation`] on the stack
+//! of its thread, which the functions reach through a pointer. The pointer is null between scripts.
 //!
-//! The functions work on Lua's [`Stack`]: they borrow arguments, and push replies. A function of `mlua` raises their errors.
+//! The functions work on Lua's [`Stack`]: they borrow arguments, and push replies. A function of `mlua` raises their
+//! errors.
 #![expect(unsafe_code, reason = "Lua's C interface; the functions outlive each script, so no lifetime connects them")]
 
 use std::any::Any;
@@ -105,7 +106,7 @@ fn with_words<R>(stack: &Stack, take: impl FnOnce(Words<'_, '_>) -> R) -> R {
     })
 }
 
-/// The running script; see the module.
+/// Points to the running script's invocation, and is null between scripts.
 #[derive(Debug, Default)]
 pub(super) struct HostSlot(AtomicPtr<Invocation<'static>>);
 
@@ -119,7 +120,8 @@ impl Drop for Lent<'_> {
 }
 
 impl HostSlot {
-    /// Creates the functions of a state that use the slot: in the table `redis` for scripts, and in `host` for the prelude.
+    /// Creates the functions of a state that use the slot: in the table `redis` for scripts, and in `host` for the
+    /// prelude.
     pub(super) fn define(
         self: &Arc<Self>,
         lua: &Lua,
@@ -184,8 +186,8 @@ impl HostSlot {
     }
 
     /// # Safety
-    /// The caller is a function of the slot's state, so it runs on the thread that has called `lend`. It drops the reference before it
-    /// returns or runs Lua code. No finalizer is such code, since scripts cannot make one.
+    /// The caller is a function of the slot's state, so it runs on the thread that has called `lend`. It drops the
+    /// reference before it returns or runs Lua code. No finalizer is such code, since scripts cannot make one.
     unsafe fn running<'r>(&self) -> Option<&'r mut Invocation<'static>> {
         unsafe { self.0.load(Ordering::Relaxed).as_mut() }
     }
@@ -251,8 +253,8 @@ unsafe extern "C-unwind" fn write_reply(state: *mut lua_State) -> c_int {
     unsafe { enter(state, body) }
 }
 
-/// Stands in for upvalue 1, a function of Lua's library that has no upvalues. If the first argument is a key of upvalue 2, it calls
-/// upvalue 3 before. The function runs in this frame, so its errors keep their name and line.
+/// Stands in for upvalue 1, a function of Lua's library that has no upvalues. If the first argument is a key of upvalue
+/// 2, it calls upvalue 3 before. The function runs in this frame, so its errors keep their name and line.
 unsafe extern "C-unwind" fn watched(state: *mut lua_State) -> c_int {
     unsafe {
         if ffi::lua_gettop(state) > 0 {

@@ -1,8 +1,8 @@
-//! The library `cjson`: JSON as lua-cjson 2.1 reads and writes it, with its settings and error texts.
+//! The `cjson` library, compatible with lua-cjson 2.1, including its settings and error messages.
 //!
-//! A table is an array if all its keys are positive integers, and an object otherwise. An empty table is `{}`. Gaps in an array are null,
-//! unless there are far more gaps than items. Numbers have 14 digits. `cjson.null` stands for null. Changed settings apply until the end of
-//! the script.
+//! A table is an array if all its keys are positive integers, and an object otherwise. An empty table is `{}`. Gaps in
+//! an array are null, unless there are far more gaps than items. Numbers have 14 digits. `cjson.null` stands for null.
+//! Changed settings apply until the end of the script.
 //!
 //! Source: the manual of lua-cjson 2.1.0.
 
@@ -29,8 +29,8 @@ type Field = fn(&mut Settings) -> &mut usize;
 /// The settings that scripts can change.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
-    /// Whether an array with more gaps than `sparse_ratio` times its items becomes an object, instead of an error. A ratio of 0 allows any
-    /// gaps.
+    /// Whether an array with more gaps than `sparse_ratio` times its items becomes an object, instead of an error. A
+    /// ratio of 0 allows any gaps.
     sparse_converts: bool,
     sparse_ratio: i64,
     /// Arrays up to this index may have any gaps.

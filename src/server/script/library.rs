@@ -1,14 +1,15 @@
-//! Libraries of functions. `FUNCTION LOAD` runs a library once to collect the functions that it registers. `FCALL` runs it again in each
-//! Lua state that calls one of them.
+//! Function libraries. `FUNCTION LOAD` runs a library once to collect the functions that it registers, and `FCALL` runs
+//! it again in each Lua state that calls one of them.
 //!
-//! The text of a library is stored as a record of its own, and survives a restart. Local variables of a library belong to one of several
-//! Lua states, and are lost with that state.
+//! The text of a library is stored as a record of its own, and survives a restart. Local variables of a library belong
+//! to one of several Lua states, and are lost with that state.
 //!
-//! **In a cluster** with several groups all nodes have the same libraries. Clients of Redis Cluster send each change to every node, so a
-//! node accepts a change that another one has just made.
+//! **In a cluster** with several groups all nodes have the same libraries. Clients of Redis Cluster send each change to
+//! every node, so a node accepts a change that another one has just made.
 //!
-//! **Invariants:** a function name belongs to one library. The stored libraries are those that [`Libraries`] holds. **Checked by**
-//! `a_library_that_registers_wrongly_is_refused`, `functions_are_called_by_name` and `libraries_outlive_the_server`.
+//! **Invariants:** a function name belongs to one library. The stored libraries are those that [`Libraries`] holds.
+//! **Checked by** `a_library_that_registers_wrongly_is_refused`, `functions_are_called_by_name` and
+//! `libraries_outlive_the_server`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -235,7 +236,8 @@ impl Library {
     }
 }
 
-/// Parses the first line, `#!lua name=..`. Returns the name and the remaining code, which begins with the end of that line.
+/// Parses the first line, `#!lua name=..`. Returns the name and the remaining code, which begins with the end of that
+/// line.
 fn parse(text: &[u8]) -> Result<(Vec<u8>, Vec<u8>), Vec<u8>> {
     if !text.starts_with(b"#!") {
         return Err(b"ERR Missing library metadata".to_vec());

@@ -1,22 +1,23 @@
 //! Scripts: EVAL and its variants, SCRIPT, FUNCTION, FCALL.
 //!
-//! A script is a data command like any other. It is executed in a batch, under its locks, and calls other commands through the registry in
-//! the same batch ([`run`]). All its changes are therefore stored at once, and a script that fails leaves none. Keys that it did not
-//! declare are locked when it accesses them. If such a key is locked already, the script is undone and executed again.
+//! A script is a data command like any other. It is executed in a batch, under its locks, and calls other commands
+//! through the registry in the same batch ([`run`]). All its changes are therefore stored at once, and a script that
+//! fails leaves none. Keys that it did not declare are locked when it accesses them. If such a key is locked already,
+//! the script is undone and executed again.
 //!
 //! | module | what |
 //! |---|---|
 //! | [`run`] | the commands that run scripts, and `redis.call` |
-//! | [`body`] | the cache of scripts, and the parser of their first line |
+//! | [`body`] | the script cache and shebang parser |
 //! | [`library`] | libraries of functions, and how they are stored |
 //! | [`vm`] | a Lua state, and how a running script is ended |
 //! | [`host`], [`stack`] | connect `redis.call` with the command that runs the script, on Lua's C interface |
 //! | [`api`], [`reply`] | the table `redis`; replies as Lua values |
 //! | [`json`], [`msgpack`], [`pack`], [`bits`] | `cjson`, `cmsgpack`, `struct`, `bit` |
 //!
-//! **A script that runs long** passes the other sessions to another thread after 10 ms, so it blocks only clients that need its locks. Those
-//! wait until it has run for `busy-reply-threshold`, and then get the error BUSY. `SCRIPT KILL` can end a script even after it has written,
-//! because none of its changes is stored yet.
+//! A long-running script moves the other sessions to another thread after 10 ms, so it blocks only clients that need
+//! its locks. They wait until it has run for `busy-reply-threshold` and then get a BUSY error. `SCRIPT KILL` works even
+//! after the script has written, because nothing has been committed yet.
 
 mod api;
 mod bits;
@@ -55,7 +56,7 @@ const IDLE_MAX: usize = 64;
 /// The idle states that stay although no script has used them since the last collection of garbage.
 const IDLE_MIN: usize = 2;
 
-/// A call of a session command for which there is no session: by a script, or by a master. It has all rights.
+/// A session command invoked by a script or a master, without a session or permission checks.
 pub(crate) struct GuestCall<'c> {
     pub(crate) handler: HandlerId,
     pub(crate) args: &'c [&'c [u8]],
@@ -202,8 +203,8 @@ impl Scripts {
         }
     }
 
-    /// Returns whether a request calls a script or function whose flags say that it writes. A script without a first line of flags says
-    /// nothing.
+    /// Returns whether a request calls a script or function whose flags say that it writes. A script without a first
+    /// line of flags says nothing.
     pub(super) fn declares_writes(&self, command: &str, args: &[&[u8]]) -> bool {
         match command {
             "eval" => Body::parse(args[1]).is_ok_and(|body| body.writes == Some(true)),
@@ -219,7 +220,7 @@ impl Scripts {
         idle.map_or_else(Vm::new, Ok)
     }
 
-    /// Returns the figures for `INFO`.
+    /// Returns statistics for `INFO`.
     pub(super) fn known(&self) -> Known {
         let libraries = self.libraries();
         let (scripts, script_bytes) = self.bodies.lock().size();

@@ -1,7 +1,8 @@
-//! The library `cmsgpack`: MessagePack as lua-cmsgpack 0.4 reads and writes it.
+//! The `cmsgpack` library, compatible with lua-cmsgpack 0.4.
 //!
-//! Numbers take the shortest form that preserves them. A table with the keys 1 to n is an array. Tables nested deeper than 16 levels, and
-//! values without a MessagePack form, become nil. Binary strings, extensions and timestamps are refused, as in Redis.
+//! Numbers use the shortest lossless encoding. A table with keys 1 to n is an array. Tables nested more than 16 levels
+//! deep and values that MessagePack cannot represent become nil. As in Redis, binary strings, extensions and timestamps
+//! are rejected.
 //!
 //! Source: the MessagePack specification.
 
@@ -128,7 +129,8 @@ fn write_table(stack: &mut Stack, out: &mut Vec<u8>, depth: usize) {
     }
 }
 
-/// Unpacks up to `limit` values from `offset` on. With a limit, the first result is the offset after them, or -1 at the end.
+/// Unpacks up to `limit` values from `offset` on. With a limit, the first result is the offset after them, or -1 at the
+/// end.
 fn unpack(call: &mut Call<'_>, limit: Option<usize>, offset: f64) -> Outcome {
     let bytes = call.text(1)?;
     let len = bytes.len();

@@ -1,8 +1,9 @@
-//! [`Call`]: a function of `bit`, `cjson`, `cmsgpack` or `struct` while Lua runs it.
+//! [`Call`]: the call context for native `bit`, `cjson`, `cmsgpack` and `struct` functions.
 //!
-//! These functions work on Lua's [`Stack`], and keep its invariant: their buffers belong to the Lua state, and an error is returned before
-//! it is raised. **Invariant:** a function leaves its arguments on the stack, so their strings outlive the call. **No checker:** a breach
-//! would be a read of freed memory, which only the address sanitizer of `fuzz/targets/lua_json.rs` may show.
+//! These functions work on Lua's [`Stack`], and keep its invariant: their buffers belong to the Lua state, and an error
+//! is returned before it is raised. **Invariant:** a function leaves its arguments on the stack, so their strings
+//! outlive the call. **No checker:** a breach would be a read of freed memory, which only the address sanitizer of
+//! `fuzz/targets/lua_json.rs` may show.
 #![expect(unsafe_code, reason = "Lua's C interface")]
 
 use std::ffi::c_int;
@@ -62,7 +63,8 @@ impl Natives<'_> {
 }
 
 unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
-    // SAFETY: no function runs Lua code, so only one at a time has the scratch. The text of an error is dropped before Lua raises it.
+    // SAFETY: no function runs Lua code, so only one at a time has the scratch. The text of an error is dropped before
+    // Lua raises it.
     unsafe {
         let (name, run) = *ffi::lua_touserdata(state, ffi::lua_upvalueindex(1)).cast::<Native>();
         let Scratch { buffer, json } = &mut *ffi::lua_touserdata(state, ffi::lua_upvalueindex(2)).cast();
@@ -82,7 +84,7 @@ unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
     }
 }
 
-/// See the module.
+/// The arguments and scratch memory of a native function call.
 pub(super) struct Call<'c> {
     pub(super) stack: Stack,
     /// The number of arguments.

@@ -1,4 +1,4 @@
-//! The library `struct`: packs values into the bytes of C structures.
+//! The `struct` library: packs values into C struct layouts.
 //!
 //! | option | value | bytes |
 //! |---|---|---|
@@ -9,7 +9,8 @@
 //! | `cn`, `c0` | string | n; for `c0` the whole string, or the length given by the number before it |
 //! | `x` | - | a zero byte |
 //!
-//! `>` and `<` select big-endian and little-endian order; the default is little-endian. `!n` aligns to up to n bytes; the default is 1.
+//! `>` and `<` select big-endian and little-endian order; the default is little-endian. `!n` aligns to up to n bytes;
+//! the default is 1.
 //!
 //! Source: the manual of struct 0.2 (Roberto Ierusalimschy).
 

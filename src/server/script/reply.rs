@@ -4,10 +4,10 @@
 //! |---|---|---|
 //! | integer, string | number, string | the same |
 //! | status, error | `{ok=..}`, `{err=..}` | the same |
-//! | nothing | `false` | `nil` |
+//! | null | `false` | `nil` |
 //! | array | table | the same |
 //! | map, set, double | a table, as RESP2 has them; a string | `{map={..}}`, `{set={..}}`, `{double=..}` |
-//! | truth, big number, text | a number; strings | `true`; `{big_number=..}`, `{verbatim_string={format=.., string=..}}` |
+//! | boolean, big number, verbatim string | a number; strings | `true`; `{big_number=..}`, `{verbatim_string={format=.., string=..}}` |
 //!
 //! Source: "Data type conversion" in the Lua manual of Redis.
 //!
@@ -118,7 +118,8 @@ impl ReplyWriter<'_> {
         }
     }
 
-    /// Writes a table as the reply type that one of its fields names, or else as an array. It leaves those fields on the stack.
+    /// Writes a table as the reply type that one of its fields names, or else as an array. It leaves those fields on
+    /// the stack.
     fn write_table(&mut self, stack: &mut Stack, table: c_int, depth: usize) {
         if let Item::Text(text) = stack.field(table, "err") {
             self.out.error(text.strip_prefix(b"-").unwrap_or(text));

@@ -1,7 +1,7 @@
 //! The commands that run scripts, and `redis.call`, which runs commands for scripts.
 //!
-//! **Invariants:** a call that fails is undone alone. A script that fails is undone as a whole. A script cannot use `pcall` to catch the
-//! end that a locked key or `SCRIPT KILL` forces on it. **Checked by** `a_script_is_all_or_nothing` and
+//! **Invariants:** a failed call rolls back only that call, while a failed script is rolled back entirely. `pcall`
+//! cannot catch an abort caused by a locked key or `SCRIPT KILL`. **Checked by** `a_script_is_all_or_nothing` and
 //! `a_script_that_runs_for_ever_is_ended`.
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! SHA-1 (FIPS 180-4), which names scripts by their text, as clients do. It serves no security purpose.
+//! SHA-1 (FIPS 180-4) for the script digests that clients use. It serves no security purpose.
 
 use std::fmt::Write;
 

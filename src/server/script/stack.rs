@@ -1,10 +1,11 @@
 //! [`Stack`]: the stack of a function that Lua calls through its C interface.
 //!
-//! `redis.call`, replies and libraries use it instead of the values of `mlua`. Each of those takes a lock, a reference and a protected call.
+//! `redis.call`, replies and the libraries use the stack directly, because every `mlua` value costs a lock, a reference
+//! and a protected call.
 //!
-//! **Invariant:** Lua raises its errors by `longjmp`, and so reports a lack of memory. So no frame between the function and a method of
-//! [`Stack`] owns a value with a destructor. Only the methods that take `&self` never raise one. **No checker:** a breach would skip a
-//! destructor, which no test sees.
+//! **Invariant:** no frame between the function and a [`Stack`] method owns a value with a destructor, because Lua
+//! raises errors, including out-of-memory errors, with `longjmp`. Only methods that take `&self` never raise.
+//! **No checker:** a violation would skip a destructor, which no test detects.
 #![expect(unsafe_code, reason = "Lua's C interface")]
 
 use std::ffi::{CStr, c_int};
@@ -34,14 +35,16 @@ impl Item<'_> {
 /// The index of the topmost value.
 pub(super) const TOP: c_int = -1;
 
-/// See the module. Methods that take `&mut self` may free a string, so none is borrowed then.
+/// The Lua stack of a C function. Methods that may free a string take `&mut self`, so no string can be borrowed across
+/// them.
 pub(super) struct Stack(*mut lua_State);
 
 // SAFETY, for all methods: the contract of `new`.
 impl Stack {
     /// # Safety
-    /// Lua has called the running function with `state`. Its users keep the invariant of the module, name only values that are there,
-    /// apply the methods for tables only to tables, and [`reserve`](Self::reserve) space for each level of a recursion.
+    /// Lua has called the running function with `state`. Its users keep the invariant of the module, name only values
+    /// that are there, apply the methods for tables only to tables, and [`reserve`](Self::reserve) space for each level
+    /// of a recursion.
     pub(super) unsafe fn new(state: *mut lua_State) -> Stack {
         Stack(state)
     }

@@ -1,9 +1,10 @@
 //! [`Vm`]: a Lua state with the libraries for scripts. Its [`Control`] ends a running script.
 //!
-//! States are pooled. A state runs one script at a time, on the thread of the script's session. `prelude.lua` defines the globals.
+//! States are pooled. A state runs one script at a time, on the thread of the script's session. `prelude.lua` defines
+//! the globals.
 //!
-//! **To end a script**, the hook is first set to every instruction, and then raises an error. Otherwise a loop around `pcall` would
-//! continue forever. Coroutines inherit the hook of their creator.
+//! **To end a script**, the hook is first set to every instruction, and then raises an error. Otherwise a loop around
+//! `pcall` would continue forever. Coroutines inherit the hook of their creator.
 //!
 //! **Limits:** 256 MiB of memory for each state.
 
@@ -137,7 +138,8 @@ impl Control {
     }
 }
 
-/// Records the script's position, and returns the error that ends it. The error is raised again at every following instruction.
+/// Records the script's position, and returns the error that ends it. The error is raised again at every following
+/// instruction.
 pub(super) fn raise(lua: &Lua, control: &Arc<Control>) -> mlua::Error {
     control.location.lock().get_or_insert_with(|| script_line(lua).unwrap_or_default());
     let next = control.clone();
@@ -271,7 +273,7 @@ pub(super) fn number_at(args: &[Value], at: usize, name: &str) -> Result<f64, Ra
 /// The code of functions, by name.
 pub(super) type Functions = BTreeMap<Vec<u8>, Function>;
 
-/// A Lua state; see the module.
+/// A pooled Lua state that runs one script at a time.
 pub(crate) struct Vm {
     pub(super) lua: Lua,
     pub(super) control: Arc<Control>,
@@ -354,7 +356,8 @@ impl Vm {
         Ok(function)
     }
 
-    /// Runs a script, or a library function if `named` is set. Returns its error, with text and position; `None` if it has replied.
+    /// Runs a script, or a library function if `named` is set. Returns its error, with text and position; `None` if it
+    /// has replied.
     pub(super) fn run(&self, task: &Function, invocation: Invocation<'_>, named: bool) -> mlua::Result<Option<Value>> {
         self.host.lend(invocation, || self.run.call((task, named)))
     }
@@ -401,7 +404,8 @@ impl Vm {
     }
 }
 
-/// Returns the memory of a state. It varies with the addresses of the process, so the simulator sets a limit that makes it constant.
+/// Returns the memory of a state. It varies with the addresses of the process, so the simulator sets a limit that makes
+/// it constant.
 fn counted_bytes(lua: &Lua) -> usize {
     (lua.used_memory() as u64).min(HostEnv.limit("server.lua_bytes", u64::MAX)) as usize
 }

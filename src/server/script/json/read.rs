@@ -115,7 +115,8 @@ impl Reader<'_> {
         })
     }
 
-    /// Adds the topmost value to its table, and closes all tables that end with it. Returns true at the end of the text.
+    /// Adds the topmost value to its table, and closes all tables that end with it. Returns true at the end of the
+    /// text.
     fn add_value(&mut self, stack: &mut Stack, open: &mut Vec<Open>) -> Outcome<bool> {
         loop {
             match open.last_mut() {
@@ -268,7 +269,8 @@ impl Reader<'_> {
     }
 }
 
-/// Parses a number, and tells whether JSON permits its form. Hexadecimal numbers, infinity and the like are not valid JSON.
+/// Parses a number, and tells whether JSON permits its form. Hexadecimal numbers, infinity and the like are not valid
+/// JSON.
 fn number(word: &[u8]) -> Option<(f64, bool)> {
     let text = std::str::from_utf8(word).ok()?;
     let digits = text.strip_prefix('-').unwrap_or(text);
