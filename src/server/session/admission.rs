@@ -1,4 +1,5 @@
-//! Decides whether a request may be executed: now ([`admit`]), and by this client on this server ([`authorize`]).
+//! Admission control: whether a request can run now ([`admit`]), and whether this client may run it here
+//! ([`authorize`]).
 
 use super::cluster_routing;
 use crate::command::Failure;
@@ -18,8 +19,8 @@ pub(super) enum Unit {
     Session(&'static Registered, HandlerId),
 }
 
-/// Returns the requests that need not wait, and whether the users and functions are known to be the latest. Otherwise it returns what
-/// the session does first.
+/// Returns the requests that need not wait, and whether the users and functions are known to be the latest. Otherwise
+/// it returns what the session does first.
 #[inline]
 pub(super) fn admit<'r>(
     server: &Server,
@@ -32,7 +33,7 @@ pub(super) fn admit<'r>(
     };
     let first = parsed.list[..free].first().ok_or(Flow::Paused)?;
 
-    // The lease comes before the rights: a node renews it after it has taken over new users.
+    // Check the lease before permissions, because a node renews it after applying new users.
     let has_lease = cluster_routing::has_lease(server, first).ok_or(Flow::Lease)?;
     if let Some(cluster) = &server.cluster
         && !std::mem::take(&mut state.has_awaited_disks)
@@ -122,7 +123,7 @@ fn authorize_one(
     }
 }
 
-/// Checks the rights of the client. A refusal is logged, and its error is the reply.
+/// Checks the client's permissions. A denial is logged and returned as an error reply.
 fn check_rights(
     state: &SessionState,
     command: &'static Registered,

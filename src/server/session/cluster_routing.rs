@@ -1,4 +1,5 @@
-//! The cluster's part of a session: executes requests where their slots are served, and holds replies until they are confirmed.
+//! Cluster routing for a session: executes requests where their slots are served and holds replies until they are
+//! confirmed.
 //!
 //! The slots are divided into groups, each led by one node. A node leads some groups and executes their requests:
 //!
@@ -10,16 +11,19 @@
 //!
 //! A pipeline is therefore executed in runs of one group each. It waits once, at its end, for all groups.
 //!
-//! **With one group of slots** the cluster looks like a single server: any command may access any keys. Where a request would otherwise be
-//! sent to another node, the session ends, and the client finds the new leader when it connects again. See `cluster::forward`.
+//! **With one group of slots** the cluster looks like a single server: any command may access any keys. Where a request
+//! would otherwise be sent to another node, the session ends, and the client finds the new leader when it connects
+//! again. See `cluster::forward`.
 //!
-//! **When the node has lost the leadership of a group** meanwhile, replies to reads there become `MOVED`, and nothing was changed. For a
-//! write the outcome is unknown. The connection is then closed after the replies before it, which tells clients not to simply retry.
+//! **If the node loses leadership of a group** before confirmation, replies to reads become `MOVED`. The outcome of a
+//! write is unknown, so the connection is closed after the preceding replies, which tells the client not to retry
+//! blindly.
 //!
-//! **A transfer of the leadership loses no reply.** A session pins the leadership from admission until confirmation, and while its client
-//! is blocked. **Tripped by** `cluster_handover_unpinned`.
+//! **A leadership transfer loses no replies.** A session pins the leadership from admission until confirmation, and
+//! while its client is blocked. **Tripped by** `cluster_handover_unpinned`.
 //!
-//! **Without a lease** the users and functions of this node may be out of date. It then executes only commands that tell its own state.
+//! **Without a lease**, the node's users and functions may be stale, so it runs only commands that report its own
+//! state.
 
 use std::ops::Range;
 
@@ -190,7 +194,8 @@ fn scope_of_session(
     }
 }
 
-/// Returns why a command cannot be queued for a transaction on this node: another node serves its keys, or they belong to several slots.
+/// Returns why a command cannot be queued for a transaction on this node: another node serves its keys, or they belong
+/// to several slots.
 pub(super) fn refusal_in_queue(server: &Server, has_tls: bool, command: &Registered, args: &[&[u8]]) -> Option<String> {
     let cluster = server.cluster.as_ref().filter(|cluster| !cluster.has_one_group())?;
     match scope_of(command, args, SlotScope::Anywhere) {
@@ -226,7 +231,8 @@ fn needs_lease(name: &str) -> bool {
     !WITHOUT_LEASE.contains(&name) && !WITHOUT_LEASE.contains(&container) || WITH_LEASE.contains(&name)
 }
 
-/// Returns whether the users and functions of this server are known to be the latest; `None` if `request` has to wait for that.
+/// Returns whether the users and functions of this server are known to be the latest; `None` if `request` has to wait
+/// for that.
 #[inline]
 pub(super) fn has_lease(server: &Server, request: &Request) -> Option<bool> {
     match server.cluster.as_ref().map_or(LeaseState::Held, |cluster| cluster.lease_state()) {
@@ -236,8 +242,8 @@ pub(super) fn has_lease(server: &Server, request: &Request) -> Option<bool> {
     }
 }
 
-/// Refuses a command at a node without a lease, unless it is harmless or the way out for an operator. A refused `EXEC` ends the
-/// transaction. `MULTI` is never refused, or the commands after it might run one by one.
+/// Rejects a command on a node without a lease, unless it is harmless or an operator needs it for recovery. A rejected
+/// `EXEC` ends the transaction. `MULTI` is never rejected, because the following commands could then run individually.
 pub(super) fn admit(
     server: &Server,
     state: &mut SessionState,
@@ -360,7 +366,8 @@ impl PendingReplies {
         Ok(RoutedRequests { requests, group: Some(group) })
     }
 
-    /// Admits a request to every group that the node leads. If it leads none, returns the first group, whose databases are empty then.
+    /// Admits a request to every group that the node leads. If it leads none, returns the first group, whose databases
+    /// are empty then.
     pub(super) fn admit_everywhere(
         &mut self,
         server: &Server,
@@ -378,8 +385,8 @@ impl PendingReplies {
         Ok(if groups.is_empty() { vec![0] } else { groups })
     }
 
-    /// Admits a session command. Returns true if its reply depends on data of the cluster, and sets `state.group` to the group. A refused
-    /// `EXEC` ends the transaction.
+    /// Admits a session command. Returns true if its reply depends on data of the cluster, and sets `state.group` to
+    /// the group. A refused `EXEC` ends the transaction.
     pub(super) fn admit_session(
         &mut self,
         server: &Server,
@@ -417,8 +424,8 @@ impl PendingReplies {
         Ok(true)
     }
 
-    /// Records the replies to the requests that were admitted last. `executed` is the number of executed requests, and `wrote` tells
-    /// whether they wrote.
+    /// Records the replies to the requests that were admitted last. `executed` is the number of executed requests, and
+    /// `wrote` tells whether they wrote.
     pub(super) fn note(&mut self, span: Range<usize>, admitted: RoutedRequests, executed: usize, wrote: bool) {
         let Some(group) = admitted.group else { return };
         // Outside a cluster there is no leadership to record.
@@ -439,7 +446,8 @@ impl PendingReplies {
         self.replies.extend(entered.map(reply));
     }
 
-    /// Ties a blocked client to the leadership under which its request was executed. The request is the one recorded last.
+    /// Ties a blocked client to the leadership under which its request was executed. The request is the one recorded
+    /// last.
     pub(super) fn bind(&mut self, waiting: &mut BlockedRequest) {
         let Some(reply) = self.replies.last_mut() else { return };
         // The blocked request has no reply yet.
@@ -505,8 +513,8 @@ impl PendingReplies {
         goes_on
     }
 
-    /// Corrects the replies of lost groups, up to the first reply to a write, or to the first one of all if the session `ends`. Returns
-    /// false if there is such a reply.
+    /// Corrects the replies of lost groups, up to the first reply to a write, or to the first one of all if the session
+    /// `ends`. Returns false if there is such a reply.
     fn correct(&self, out: &mut Encoder, lost: &[usize], ends: bool, moved: &dyn Fn(u16) -> String) -> bool {
         let given = out.bytes().to_vec();
         let mut at = 0;
@@ -537,7 +545,8 @@ impl PendingReplies {
 }
 
 impl LeaderBinding {
-    /// Waits until the writes under this leadership are committed. Returns false if it was lost, with the element served to a client.
+    /// Waits until the writes under this leadership are committed. Returns false if it was lost, with the element
+    /// served to a client.
     pub(super) async fn holds(self, cluster: &Cluster) -> bool {
         HostEnv.race_point();
         cluster.confirm_writes(&[(self.group, self.lead)]).await.is_empty()

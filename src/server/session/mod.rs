@@ -1,7 +1,7 @@
 //! One connection: reads the available input, executes all of it together, and sends all replies at once.
 //!
-//! [`serve`] runs as one task for each connection, on the runtime's threads. It accepts any byte stream, so that tests and simulated
-//! networks can use it.
+//! [`serve`] runs as one task for each connection, on the runtime's threads. It accepts any byte stream, so that tests
+//! and simulated networks can use it.
 //!
 //! ```text
 //! read -> parse every complete request -> execute in order -> (appendfsync always: wait for the sync) -> write -> read
@@ -9,19 +9,22 @@
 //!
 //! `Executor::step` takes a request through its stages: parse, authorize, route, execute, reply.
 //!
-//! **A peer that does not read** its replies yet is still read from: client libraries write a whole long pipeline before they read the
-//! first reply. Its requests wait unexecuted in the input, which `client-query-buffer-limit` bounds. Their replies would take more memory,
-//! and closing the client would not help it. The output therefore stays at one or two batches.
+//! **A peer that is not reading** its replies is still read from, because client libraries write an entire pipeline
+//! before reading the first reply. Its requests stay unexecuted in the input buffer, bounded by
+//! `client-query-buffer-limit`, since their replies would need more memory and disconnecting would not help the client.
+//! The output buffer therefore holds only one or two batches.
 //!
-//! **A blocked client**, on a key ([`BlockedRequest`]) or by a pause, is still read from, and its later requests wait. The session thus
-//! notices when the client disconnects, and takes no element for it. An element that was taken before the session ends is sent.
+//! **A blocked client**, whether on a key ([`BlockedRequest`]) or a pause, is also still read from while its later
+//! requests wait. This lets the session notice a disconnect and avoid popping an element for it. An element popped
+//! before the session ends is still sent.
 //!
-//! **Memory:** a task is as large as its largest state, also while it is idle. So the futures of rare work are boxed.
+//! **Memory:** a task is as large as its largest state even when idle, so futures for rare operations are boxed.
 //!
 //! **Invariants:**
-//! - Replies leave in the order of their requests. A message goes after all replies that were written before it, and in front of all later
-//!   ones ([`SessionState::gather`]).
-//! - A batch of requests ends at [`BATCH_BYTES_MAX`] of input or output, so that one connection cannot occupy a thread for long.
+//! - Replies leave in the order of their requests. A message goes after all replies that were written before it, and in
+//!   front of all later ones ([`SessionState::gather`]).
+//! - A batch of requests ends at [`BATCH_BYTES_MAX`] of input or output, so that one connection cannot occupy a thread
+//!   for long.
 //! - Before a session waits for a device, another thread takes over the other sessions; see `storage::blocking`.
 //!
 //! **Checked by** `a_pipeline_is_answered_in_order_across_kinds_of_commands`, `messages_behind_a_reply_wait_for_it`,
@@ -70,7 +73,8 @@ const READ_BYTES_MAX: usize = 256 << 10;
 const INPUT_GROWTH: usize = 4;
 /// How long a peer may take to read the end of the connection.
 const CLOSE_TIME: Duration = Duration::from_secs(1);
-/// Memory that a connection keeps until its upkeep for input, and as much for output. New memory costs more than copying into it.
+/// Memory that a connection keeps until its upkeep for input, and as much for output. New memory costs more than
+/// copying into it.
 const KEPT_BYTES_MAX: usize = 2 * READ_BYTES_MAX;
 /// The size from which an incomplete request counts as memory of its client.
 const LONG_INPUT_BYTES: usize = 64 << 10;
@@ -168,7 +172,8 @@ struct Session {
     hold: BlockedOn,
     /// Set if the blocked request is to be repeated before its timeout.
     retry: Option<Retry>,
-    /// The peer has closed its side. The session ends once it has executed the remaining requests and sent their replies.
+    /// The peer has closed its side. The session ends once it has executed the remaining requests and sent their
+    /// replies.
     peer_closed: bool,
     /// The session reads and executes no more, and ends once its output is sent.
     ending: bool,
@@ -191,7 +196,8 @@ impl Session {
                 }
                 self.step().await;
                 if has_waited {
-                    // The locks may be reserved for the next session now. It runs before the replies are sent, so that the queue dissolves.
+                    // The locks may be reserved for the next session now. It runs before the replies are sent, so that
+                    // the queue dissolves.
                     Host::yield_now().await;
                 }
             }
@@ -202,7 +208,8 @@ impl Session {
         }
     }
 
-    /// Waits for the locks of the next request. If that takes long, the replies to the earlier requests leave meanwhile.
+    /// Waits for the locks of the next request. If that takes long, the replies to the earlier requests leave
+    /// meanwhile.
     async fn wait_for_keys<IO: AsyncWrite>(&mut self, writer: &mut WriteHalf<IO>) {
         HostEnv.reached("server.queued_for_locks");
         let client = self.state.client.clone();
@@ -400,7 +407,8 @@ impl Session {
 
         if !idle {
             self.upkeep.schedule();
-            // The peer usually takes all replies at once. Then wait for its next request here, unless there is something else to do.
+            // The peer usually takes all replies at once. Then wait for its next request here, unless there is
+            // something else to do.
             if self.send_at_once(writer).await.is_err() {
                 return false;
             }
@@ -531,8 +539,9 @@ impl Session {
         let spare = self.input.capacity() - self.input.len();
         let missing = self.parser.missing(self.input.len());
         if missing > self.read_bytes && spare < missing {
-            // For a long argument, grow with the bytes received, not with the announced length. The allocator keeps outgrown buffers
-            // for a while, so the steps are counted back from that length: together the earlier ones then take a third of it.
+            // For a long argument, grow with the bytes received, not with the announced length. The allocator keeps
+            // outgrown buffers for a while, so the steps are counted back from that length: together the earlier ones
+            // then take a third of it.
             let received = self.input.len();
             let mut capacity = received + missing;
             while capacity > (INPUT_GROWTH * received).max(received + (1 << 20)) {
@@ -633,7 +642,8 @@ impl Session {
         }
     }
 
-    /// Ends the wait of a client that is blocked on a key. Returns false if it was served before: then it has its reply.
+    /// Ends the wait of a client that is blocked on a key. Returns false if it was served before: then it has its
+    /// reply.
     async fn leave_key(&mut self) -> bool {
         let BlockedOn::Key(waiting, _) = &self.hold else { return false };
         if !self.server.backend.leave(waiting) {
@@ -739,8 +749,8 @@ impl Session {
     }
 }
 
-/// Writes the next of `bytes`, and flushes the stream after the last one. `unflushed` tells whether the stream still holds some back; then
-/// the next call goes on, with further bytes or none.
+/// Writes the next of `bytes`, and flushes the stream after the last one. `unflushed` tells whether the stream still
+/// holds some back; then the next call goes on, with further bytes or none.
 async fn send<IO: AsyncWrite>(writer: &mut WriteHalf<IO>, bytes: &[u8], unflushed: &mut bool) -> io::Result<usize> {
     poll_fn(|cx| poll_send(cx, writer, bytes, unflushed)).await
 }
@@ -765,7 +775,8 @@ fn poll_send<IO: AsyncWrite>(
 }
 
 impl BlockedOn {
-    /// Completes when the session may continue, with the reply if a key delivered one. Never completes if nothing blocks the session.
+    /// Completes when the session may continue, with the reply if a key delivered one. Never completes if nothing
+    /// blocks the session.
     async fn over(&mut self, server: &Server) -> Option<Result<Vec<u8>, String>> {
         match self {
             BlockedOn::No => std::future::pending().await,

@@ -161,7 +161,8 @@ async fn large_requests_and_replies_have_logs_of_their_own() {
     assert!(client.say("COMMANDLOG GET 1 slow").contains("ECHO $4 seen"));
 }
 
-/// The snapshot of a transaction waits for the locks of that transaction, so it has not ended before the second command.
+/// The snapshot of a transaction waits for the locks of that transaction, so it has not ended before the second
+/// command.
 #[tokio::test]
 async fn a_cancelled_snapshot_leaves_no_file_and_refuses_no_write() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,8 +1,8 @@
-//! [`Upkeep`]: a second after a session has worked, it frees its working memory, and checks its unsent replies against their limit.
+//! [`Upkeep`]: one second after a session was active, frees its scratch memory and checks its output buffer limit.
 //!
-//! A pipeline leaves buffers and lists of several hundred kilobytes, which the next batch uses again. A busy session therefore allocates
-//! them once a second, and an idle one has none and no timer. The first batch after a pause frees its lists at once, so that thousands
-//! of slow clients use the same memory in turn.
+//! A pipeline leaves several hundred kilobytes of buffers and lists for the next batch to reuse. A busy session thus
+//! allocates them once a second, while an idle session holds neither buffers nor a timer. The first batch after an idle
+//! period frees its lists immediately, so that thousands of slow clients can reuse the same memory.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::server::host::sleep;
 
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// The timer of a session; see the module.
+/// A session's cleanup timer.
 #[derive(Default)]
 pub(super) struct Upkeep {
     timer: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,

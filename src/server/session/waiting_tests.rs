@@ -1,4 +1,5 @@
-//! Sessions whose requests wait for keys: whom they hold up, what a kill does to them, and how operators see them.
+//! Tests sessions that wait for key locks: which clients they block, how they are killed, and how they appear to
+//! operators.
 
 use tokio::io::{AsyncBufReadExt, BufReader, DuplexStream};
 
