@@ -1,16 +1,18 @@
-//! The append-only file of a server that keeps its data in memory: loaded at start, appended to by the databases, rewritten as it grows.
+//! The memory engine's append-only file, which is loaded at startup, appended to by the databases and rewritten as it
+//! grows.
 //!
-//! Without `appendonly`, `BGREWRITEAOF` writes a file for other servers to load, and then closes it. It does the same for data on disk,
-//! which has a log of its own.
+//! Without `appendonly`, `BGREWRITEAOF` writes a file for other servers to load, and then closes it. It does the same
+//! for data on disk, which has a log of its own.
 //!
-//! Callers such as [`AppendOnlyLog::adopt`] and [`rewrite`](Appending::rewrite) only record a request and return. One background thread
-//! carries out the recorded requests one after another, and ends when none is left.
+//! Callers such as [`AppendOnlyLog::adopt`] and [`rewrite`](Appending::rewrite) only record a request and return. One
+//! background thread carries out the recorded requests one after another, and ends when none is left.
 //!
-//! After a failed sync, and after a full copy from a master, the log accepts no commands until it is rewritten. The server retries the
-//! rewrite each minute.
+//! After a failed sync or a full resync from a master, the log accepts no commands until it is rewritten. The rewrite
+//! is retried once a minute.
 //!
-//! **Invariant:** the log either holds all data of the databases or does not exist. A log that begins while there is data gets its name
-//! once that data is in it. **Tripped by** `cmdlog_begins_unnamed`. **Checked by** `a_log_that_begins_late_is_named_with_its_base`.
+//! **Invariant:** the log either contains all the data or does not exist. A log created for non-empty databases gets
+//! its final name only once it holds their data. **Tripped by** `cmdlog_begins_unnamed`. **Checked by**
+//! `a_log_that_begins_late_is_named_with_its_base`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -60,7 +62,7 @@ struct Work {
     report: Report,
 }
 
-/// Figures about rewrites, for `INFO`.
+/// Rewrite statistics for `INFO`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Report {
     /// How long the current rewrite has been running, if there is one.
@@ -75,7 +77,7 @@ pub(crate) struct Report {
     pub(crate) bytes: Option<(u64, u64)>,
 }
 
-/// Maintains the append-only file of databases in memory; see the module.
+/// Maintains the memory engine's append-only file.
 pub(crate) struct AppendOnlyLog {
     env: HostEnv,
     paths: LogPaths,
@@ -107,7 +109,8 @@ impl Settings {
 }
 
 impl AppendOnlyLog {
-    /// Prepares the log for the empty `databases`. Nothing is written before [`begin_if_missing`](Self::begin_if_missing).
+    /// Prepares the log for the empty `databases`. Nothing is written before
+    /// [`begin_if_missing`](Self::begin_if_missing).
     pub(super) fn new(env: HostEnv, config: &Config, databases: Arc<Databases<HostEnv>>) -> Arc<AppendOnlyLog> {
         let data_dir = env.disk().absolute(&config.data_dir);
         let paths = LogPaths {
@@ -131,7 +134,8 @@ impl AppendOnlyLog {
         self.load(takes_torn).map_err(ServerError::from)
     }
 
-    /// Creates the log if `appendonly` is on and no log exists. The log begins with the data that a snapshot has loaded.
+    /// Creates the log if `appendonly` is on and no log exists. The log begins with the data that a snapshot has
+    /// loaded.
     ///
     /// # Errors
     /// The disk failed.
@@ -218,7 +222,7 @@ impl AppendOnlyLog {
         self.rewrite_if(|| true)
     }
 
-    /// Waits until the log has the last full copy from a master, or a rewrite has failed.
+    /// Waits until the log contains the last full resync, or a rewrite has failed.
     pub(crate) fn await_copy(&self) {
         // Ignore the result: a failure is logged, and refused writes name it.
         let _ = self.rewrite_if(|| self.databases.command_log().is_some_and(|log| log.is_outdated()));
@@ -260,7 +264,7 @@ impl AppendOnlyLog {
         });
     }
 
-    /// Returns the figures for `INFO`.
+    /// Returns statistics for `INFO`.
     pub(crate) fn report(&self) -> Report {
         let bytes = self.databases.command_log().map(|log| log.bytes());
         let work = self.work.lock();

@@ -1,7 +1,7 @@
-//! The data behind the sessions: the command layer over one of the two stores, chosen at start.
+//! The storage backend: the command layer over the disk or memory store, selected at startup.
 //!
-//! Sessions use one type, [`Backend`]. Each session keeps a [`Plan`], the working memory of the command layer, and reuses it for all its
-//! runs. In a cluster each group of slots has its own databases and its own store.
+//! Sessions use one type, [`Backend`]. Each session keeps a [`Plan`], the working memory of the command layer, and
+//! reuses it for all its runs. In a cluster each group of slots has its own databases and its own store.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -49,7 +49,7 @@ pub(crate) struct Backend {
     refuses_writes: AtomicBool,
     /// The time of all syncs of the syncer.
     pub(crate) sync_nanos: AtomicU64,
-    /// The damaged files of a replica, until a copy has replaced them.
+    /// A replica's corrupt files, quarantined until a full resync replaces them.
     pub(crate) aside: Mutex<Option<Arc<SetAside<HostEnv>>>>,
     pub(crate) compaction: ManualCompaction,
     /// The memory that the process was allowed at its start, if the data is on disk.
@@ -62,7 +62,8 @@ pub(crate) struct Backend {
 const UNREPORTED_BYTES: u64 = 64 << 20;
 
 impl Backend {
-    /// Opens the data that `config` names, or the data of a node of a `cluster`. The caller must then call [`load`](Self::load).
+    /// Opens the data that `config` names, or the data of a node of a `cluster`. The caller must then call
+    /// [`load`](Self::load).
     pub(crate) fn open(
         config: &Config,
         cluster: Option<&dyn Replicated>,
@@ -212,7 +213,8 @@ impl Backend {
         }
     }
 
-    /// Executes `count` requests of a run under their locks. Returns `None`, with nothing changed, if the first one needs more locks.
+    /// Executes `count` requests of a run under their locks. Returns `None`, with nothing changed, if the first one
+    /// needs more locks.
     fn attempt(
         &self,
         held: KeyLocks<'_, HostEnv>,
@@ -271,8 +273,8 @@ impl Backend {
         self.groups[waiting.group].leave(&waiting.waiter)
     }
 
-    /// Returns the databases of a server outside a cluster. In a cluster it returns those of the first group, which shares limits and
-    /// counters with the others.
+    /// Returns the databases of a server outside a cluster. In a cluster it returns those of the first group, which
+    /// shares limits and counters with the others.
     pub(crate) fn databases(&self) -> &Arc<Databases<HostEnv>> {
         &self.groups[0]
     }
@@ -328,8 +330,8 @@ impl Backend {
         Ok(has_tried_all)
     }
 
-    /// Counts and logs a write that the storage refused. Only the first of consecutive failures is logged, to keep a full disk from filling
-    /// the log.
+    /// Counts and logs a write that the storage refused. Only the first of consecutive failures is logged, to keep a
+    /// full disk from filling the log.
     pub(crate) fn write_failed(&self, error: &Error) {
         if matches!(error.kind(), ErrorKind::NotLeader | ErrorKind::InvalidArgument) {
             // Either the node has lost its leadership and another node takes writes, or the write was too large.
@@ -517,7 +519,8 @@ impl Backend {
         }
     }
 
-    /// Returns the number of keys of each database, and of keys with an expiry. In a cluster it counts the keys that this node serves.
+    /// Returns the number of keys of each database, and of keys with an expiry. In a cluster it counts the keys that
+    /// this node serves.
     pub(crate) fn keyspace(&self) -> Vec<(u64, u64)> {
         let size = |db| {
             let sizes = self.groups.iter().map(|databases| databases.size(db));

@@ -1,10 +1,10 @@
-//! The memory of a server with data on disk: the budget that it gives its engine, and the parts of its own that it charges to it.
+//! The disk engine's memory budget, and the server memory charged against it.
 //!
-//! The budget is `maxmemory`, or five eighths of the memory that the process is allowed, whichever is less. The rest of a container is for
-//! the program and for the page cache, without which every read of a log or a table would wait for the device.
+//! The budget is the lesser of `maxmemory` and five eighths of the process's memory limit. The remainder is left for
+//! the binary and the page cache, without which every log or table read would hit the disk.
 //!
-//! Each second the server charges its other memory, and the engine's cache gives way: companions, buffers of clients, Lua, the Raft log,
-//! and all pages that the allocator uses beyond these. In a small container the threads have a limit too.
+//! Once a second the server charges its other memory to the budget, which shrinks the engine's cache: companions,
+//! client buffers, Lua, the Raft log and any remaining allocator pages. Small containers also limit the thread count.
 
 use crate::env::Env;
 use crate::lsm::{MEMORY_BYTES_MIN, Statistics};
@@ -20,7 +20,8 @@ const ALLOWED_BYTES_MIN: u64 = 32 << 20;
 const PROGRAM_BYTES: u64 = 16 << 20;
 /// Below this budget the allocator returns free pages quickly.
 const THRIFTY_BYTES_MAX: usize = 1 << 30;
-/// Below this limit of the process, it gets a spare thread for each [`ALLOWED_BYTES_PER_THREAD`]. A thread takes about an eighth of that.
+/// Below this limit of the process, it gets a spare thread for each [`ALLOWED_BYTES_PER_THREAD`]. A thread takes about
+/// an eighth of that.
 const SMALL_PROCESS_BYTES_MAX: u64 = 512 << 20;
 const ALLOWED_BYTES_PER_THREAD: u64 = 1 << 20;
 /// Companions may take this part of the budget.
@@ -108,7 +109,8 @@ impl MemoryParts {
         self.memtables + self.blocks + self.indexes + self.compactions + self.records + self.companions + self.raft_log
     }
 
-    /// Returns the memory to charge to the engine. Clients and Lua take `beside` bytes, and the allocator uses pages of `active` bytes.
+    /// Returns the memory to charge to the engine. Clients and Lua take `beside` bytes, and the allocator uses pages of
+    /// `active` bytes.
     pub(super) fn charge(self, beside: u64, active: Option<u64>, allowed: Option<u64>) -> u64 {
         // Memtables are mapped, so the allocator does not count them.
         let known = self.total() - self.memtables + beside;

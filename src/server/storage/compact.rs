@@ -1,4 +1,4 @@
-//! [`ManualCompaction`]: the work behind `COMPACT`, and its progress for `INFO`.
+//! [`ManualCompaction`]: runs `COMPACT` and reports its progress to `INFO`.
 //!
 //! It runs on a blocking thread, one at a time, and ends with the server. The next `COMPACT` resumes it.
 
@@ -31,12 +31,13 @@ impl CompactionProgress {
     }
 }
 
-/// See the module.
+/// Runs at most one manual compaction and tracks its progress.
 #[derive(Default)]
 pub(crate) struct ManualCompaction(Arc<Mutex<CompactionProgress>>);
 
 impl ManualCompaction {
-    /// Starts to compact `engine`, until all is done or the server `is_stopping`. Returns false if a compaction runs already.
+    /// Starts to compact `engine`, until all is done or the server `is_stopping`. Returns false if a compaction runs
+    /// already.
     pub(crate) fn start(&self, engine: &Engine<HostEnv>, is_stopping: impl Fn() -> bool + Send + 'static) -> bool {
         let mut progress = self.0.lock();
         if progress.is_running {

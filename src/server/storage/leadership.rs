@@ -1,4 +1,4 @@
-//! The leadership under which a node of a cluster executes a request. Builds without clusters have none.
+//! The leader term under which a cluster node executes a request, with stubs for builds without cluster support.
 
 #[cfg(target_os = "linux")]
 pub(crate) use crate::raft::{LeadPin, LeaderTerm};

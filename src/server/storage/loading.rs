@@ -1,10 +1,10 @@
-//! The state of a server that loads its data into memory. It already answers clients.
+//! Tracks loading the data into memory, during which the server already answers clients.
 //!
-//! As in Redis, commands that need no data work, and others get the error `LOADING`. Connections first wait for [`GRACE_TIME`]. Most loads
-//! are complete by then, so clients need not retry.
+//! As in Redis, commands that need no data work, and others get the error `LOADING`. Connections first wait for
+//! [`GRACE_TIME`]. Most loads are complete by then, so clients need not retry.
 //!
-//! **Invariant:** partly loaded data is never saved, logged or changed. A shutdown during the load therefore leaves all files unchanged.
-//! **Checked by** `clients_are_answered_while_data_is_loaded_and_nothing_is_saved`.
+//! **Invariant:** partly loaded data is never saved, logged or changed. A shutdown during the load therefore leaves all
+//! files unchanged. **Checked by** `clients_are_answered_while_data_is_loaded_and_nothing_is_saved`.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -20,7 +20,7 @@ const GRACE_TIME: Duration = Duration::from_millis(100);
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) const REFUSAL: &[u8] = b"LOADING Redis is loading the dataset in memory";
 
-/// The progress of the load; see the module.
+/// Progress of the initial data load.
 pub(crate) struct Loading {
     /// Whether the server answers clients during the load.
     answers: bool,
@@ -84,7 +84,8 @@ impl Loading {
         }
     }
 
-    /// Keeps clients from the data for good, so that the process may end at once. Returns false if they have it already.
+    /// Keeps clients from the data for good, so that the process may end at once. Returns false if they have it
+    /// already.
     pub(crate) fn abandon(&self) -> bool {
         planted!(HostEnv, "server_stop_after_load_drops_replies" => return true);
         !self.is_decided.swap(true, Ordering::AcqRel)

@@ -1,11 +1,12 @@
-//! The server's part of `maxmemory`: counts memory besides the data, and decides when to evict keys.
+//! Enforces `maxmemory`: accounts for non-data memory and decides when to evict keys.
 //!
-//! Before commands that take memory, keys are evicted until their arguments fit. After commands that have written, keys are evicted until
-//! the limit holds again. Whenever a reply leaves, the limit therefore holds, if the policy allows eviction. For the eviction itself see
-//! [`Databases::evict`](crate::command::Databases::evict).
+//! Before commands that allocate, keys are evicted until their arguments fit. After a write, keys are evicted until
+//! usage is within the limit again. The limit therefore holds whenever a reply is sent, provided that the policy allows
+//! eviction. Eviction itself is implemented by [`Databases::evict`](crate::command::Databases::evict).
 //!
-//! A session never waits for the keys that it evicts. If all candidates are locked, its request queues for all keys, and evicts afterwards.
-//! Memory that no eviction has to make up for is left out: the garbage of scripts, and a request above the limit.
+//! A session never blocks on the keys that it evicts. If all candidates are locked, its request queues for a lock on
+//! all keys and evicts afterwards. Script garbage and requests larger than the limit are not counted, since eviction
+//! need not compensate for them.
 
 use std::sync::Arc;
 
@@ -21,7 +22,8 @@ use crate::server::clients::pause::Pause;
 use crate::server::host::HostEnv;
 use crate::server::metrics::stats::Stats;
 
-/// The most input to make room for at once, in bytes. The rest of a long pipeline follows when the first part is stored.
+/// The most input to make room for at once, in bytes. The rest of a long pipeline follows when the first part is
+/// stored.
 const COMING_BYTES_MAX: u64 = 64 << 10;
 
 /// The memory in use before some commands.
@@ -55,7 +57,7 @@ impl UsedMemory {
     }
 }
 
-/// Keeps the memory of a server within `maxmemory`; see the module.
+/// Keeps memory usage within `maxmemory`.
 pub(crate) struct MemoryLimit {
     pub(crate) backend: Arc<Backend>,
     pub(crate) clients: Arc<Clients>,
@@ -145,7 +147,7 @@ impl MemoryLimit {
         UsedMemory { data: self.backend.held_bytes(), buffers, lua: self.backend.scripts.held_bytes() as u64 }
     }
 
-    /// Updates the peak of memory in use, and returns the current figures.
+    /// Updates the peak memory usage and returns the current usage.
     pub(crate) fn note_memory_peak(&self) -> UsedMemory {
         let used = self.used_memory();
         self.stats.memory_peak.set(self.stats.memory_peak.get().max(used.total()));
@@ -160,7 +162,8 @@ impl MemoryLimit {
         counted.map(|client| client.held_bytes()).sum::<u64>() + self.backend.scripts.lasting_bytes() as u64
     }
 
-    /// Counts the memory besides the data, and evicts keys until the limit holds. Called periodically, on a thread that may wait for locks.
+    /// Counts the memory besides the data, and evicts keys until the limit holds. Called periodically, on a thread that
+    /// may wait for locks.
     pub(crate) fn enforce_limit(&self, now_ms: u64) {
         let databases = self.backend.databases();
         self.note_memory_peak();

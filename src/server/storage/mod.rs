@@ -1,4 +1,4 @@
-//! The data behind the sessions, and its files: snapshots, the append-only file, and syncs.
+//! Storage and persistence: the backend, snapshots, the append-only file and syncs.
 //!
 //! | module | job |
 //! |---|---|
@@ -36,7 +36,8 @@ pub(crate) mod save;
 pub(crate) mod syncer;
 pub(crate) mod turn;
 
-/// Takes the view of a snapshot, and blocks until all data in it is committed. Its argument freezes the data of this server.
+/// Takes the view of a snapshot, and blocks until all data in it is committed. Its argument freezes the data of this
+/// server.
 pub(crate) type TakeView = Box<dyn FnOnce(Box<dyn FnOnce() -> Result<View> + Send>) -> Result<View> + Send>;
 
 /// Data that the nodes of a cluster hold together.

@@ -1,7 +1,7 @@
-//! Opens the engine of a server: its options and keys, and the explanation of a failure.
+//! Opens the storage engine with its options and encryption keys, and explains any failure.
 //!
-//! A replica whose files are damaged sets them aside, and starts with an empty engine. It takes them back at a later start if they can be
-//! read, and no copy has arrived meanwhile.
+//! A replica with corrupt files quarantines them and starts with an empty engine. A later startup restores them if they
+//! have become readable and no full resync has arrived.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub(crate) fn engine_options(env: &HostEnv, config: &Config) -> Result<Options, 
     let allowed = system_memory::allowed_bytes(env);
     budget::check_allowed(allowed)?;
     let encryption = keys(env, &config.key_file)?;
-    // Wide pieces of strings go to value files. Records stay in the tables, since scans read them all.
+    // Large string chunks go to blob files. Records stay in the tables, since scans read all of them.
     let separated_value_bytes_min = Some(command::string::format::WHOLE_BYTES_MAX + 64);
     let compatible_with = config.value(setting::COMPATIBLE_WITH);
     Ok(Options {
@@ -51,8 +51,8 @@ pub(crate) fn engine_options(env: &HostEnv, config: &Config) -> Result<Options, 
     })
 }
 
-/// Returns the longest segment of the log for a disk with `free_bytes`. A segment takes its space at once and keeps it until its end, so
-/// it must fit into the slack of the engine's reserve.
+/// Returns the longest segment of the log for a disk with `free_bytes`. A segment takes its space at once and keeps it
+/// until its end, so it must fit into the slack of the engine's reserve.
 fn segment_bytes_max(free_bytes: u64) -> u64 {
     const MIB: u64 = 1 << 20;
     (free_bytes / 16 / MIB).max(1) * MIB
@@ -81,7 +81,7 @@ pub(super) fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEn
     opened.and_then(|engine| engine.watch_damage().map(|()| engine)).map_err(|error| unopened(config, &error))
 }
 
-/// Returns the number of the engine that a replica has set aside, if that opens after all and no copy has filled the `present` one.
+/// Returns the number of a quarantined engine that now opens, unless a full resync has populated the `present` one.
 fn sound_engine_aside(present: &Engine<HostEnv>, aside: &SetAside<HostEnv>, options: &Options) -> Option<u64> {
     let engines = aside.engines().ok()?;
     let records = || [Zone::Record as u8]..[Zone::Record as u8 + 1];
@@ -102,7 +102,7 @@ fn take_back(present: Engine<HostEnv>, aside: &SetAside<HostEnv>, number: u64) -
     aside.bring_back(number)
 }
 
-/// Opens the engine of a replica. If damage would keep the server from starting, an empty engine takes its place.
+/// Opens a replica's engine, substituting an empty one if corruption would prevent startup.
 fn open_replica(
     aside: &SetAside<HostEnv>,
     databases: usize,

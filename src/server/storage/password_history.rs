@@ -1,4 +1,4 @@
-//! The file `password-history`, which keeps a [`PasswordHistory`] between two starts. It is encrypted if the data is.
+//! The `password-history` file, which persists a [`PasswordHistory`] across restarts. It is encrypted if the data is.
 
 use std::io::ErrorKind;
 

@@ -1,7 +1,8 @@
 //! [`QuickScripts`]: the scripts that were quick when a session last ran them.
 //!
-//! A batch holds the keys of all its requests until it commits. A slow script in a pipeline would so block the clients of keys that it does
-//! not use. Therefore a script gets a batch of its own, unless it is known to be quick. Pipelines of quick scripts still share one write.
+//! A batch locks the keys of all its requests until it commits, so a slow script in a pipeline would block clients on
+//! keys that it does not use. A script therefore gets its own batch unless it is known to be quick. Pipelined quick
+//! scripts still share one write.
 //!
 //! **Limits:** a quick script that turns slow holds the other keys of its batch once.
 

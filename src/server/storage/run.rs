@@ -1,7 +1,7 @@
-//! [`CommandRun`]: consecutive data commands of one session, which run as one batch, and the report on them.
+//! [`CommandRun`]: a session's consecutive data commands, executed as one batch, and their results.
 //!
-//! The [`Backend`](super::backend::Backend) takes the locks of a run, and commits its batch. This file executes the requests in between,
-//! and blocks the client of a request that finds nothing.
+//! The [`Backend`](super::backend::Backend) takes the locks of a run, and commits its batch. This file executes the
+//! requests in between, and blocks the client of a request that finds nothing.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::server::table::request::{BATCH_BYTES_MAX, Request};
 /// A command in a pipeline sees a time that is at most this old. A script always reads the clock.
 const CLOCK_AGE_MAX: Duration = Duration::from_micros(50);
 
-/// The figures of one executed request.
+/// The cost of one executed request.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Expense {
     /// The execution time, without locks and storage.
@@ -71,13 +71,13 @@ pub(crate) struct CommandRun<'a> {
     pub(crate) notes_reads: bool,
     /// Whether to execute commands although memory is used up, because keys are being evicted.
     pub(crate) admits_all: bool,
-    /// The client's rights; `None` if the requests come from the server itself or were checked already.
+    /// The client's permissions, or `None` if the requests are internal or already authorized.
     pub(crate) principal: Option<&'a Arc<Principal>>,
 }
 
 impl CommandRun<'_> {
-    /// Puts pending messages in front of the replies, so that a client that reads a value has received all earlier invalidations. Returns
-    /// where the replies begin.
+    /// Puts pending messages in front of the replies, so that a client that reads a value has received all earlier
+    /// invalidations. Returns where the replies begin.
     #[inline]
     pub(super) fn gather(&self, out: &mut Encoder) -> usize {
         if let Some(client) = self.listener.filter(|client| client.called(call::MAIL) != 0) {
@@ -109,7 +109,7 @@ impl CommandRun<'_> {
         }
     }
 
-    /// Gives a script the rights that it has to observe.
+    /// Passes the client's permissions to a script.
     #[inline]
     fn guard(&self, plan: &mut Plan, spec: &'static Spec) {
         if let Some(principal) = self.principal
@@ -122,7 +122,8 @@ impl CommandRun<'_> {
         }
     }
 
-    /// Adds the locks of the requests after the first one, up to one whose keys are busy. Returns the number of requests with locks.
+    /// Adds the locks of the requests after the first one, up to one whose keys are busy. Returns the number of
+    /// requests with locks.
     #[inline]
     pub(super) fn extend(
         &self,
@@ -158,7 +159,8 @@ impl CommandRun<'_> {
             let (command, spec) = data_command(request);
             let args = &self.args[request.args.clone()];
 
-            // Earlier requests are stored first if that may make room, or if this one reads all keys without their locks.
+            // Earlier requests are stored first if that may make room, or if this one reads all keys without their
+            // locks.
             if report.requests > 0 && (!batch.admits(spec, args) || spec.has(WHOLE) && batch.ran_write_command()) {
                 break;
             }
@@ -214,12 +216,13 @@ impl CommandRun<'_> {
     }
 }
 
-/// The figures of a run, for syncs, statistics and monitors.
+/// The results of a run, used for syncs, statistics and monitors.
 #[derive(Default)]
 pub(crate) struct RunReport {
     /// Where its replies begin in the output.
     pub(crate) start: usize,
-    /// The number of executed requests. It is less than all when the output grew large. It is 0 if the rights have changed meanwhile.
+    /// The number of requests executed. Execution stops early if the output grows large, and the count is 0 if
+    /// permissions changed.
     pub(crate) requests: usize,
     /// Whether none was executed, because a key is locked.
     pub(crate) is_locked_out: bool,
@@ -227,7 +230,8 @@ pub(crate) struct RunReport {
     pub(super) is_killed: bool,
     /// Whether the run wrote data.
     pub(crate) stored: bool,
-    /// Whether it had a write, also one that changed nothing. Such a reply rests on the writes of others, which may not be synced yet.
+    /// Whether it had a write, also one that changed nothing. Such a reply rests on the writes of others, which may not
+    /// be synced yet.
     pub(crate) ran_write_command: bool,
     /// Whether the store refused the writes. All of them are then answered with an error.
     pub(crate) is_refused: bool,
@@ -271,8 +275,8 @@ impl BlockedRequest {
 
 type Reply = Result<Vec<u8>, String>;
 
-/// Creates the channel that delivers a reply to a blocked session. If the client tracks its reads, `reads` are the keys that the reply
-/// reads.
+/// Creates the channel that delivers a reply to a blocked session. If the client tracks its reads, `reads` are the keys
+/// that the reply reads.
 fn mailbox(run: &CommandRun<'_>, reads: Vec<Vec<u8>>) -> (db::ReplyCallback, oneshot::Receiver<Reply>) {
     let (sender, reply) = oneshot::channel();
     let sender = Mutex::new(Some((sender, reads)));

@@ -1,12 +1,12 @@
-//! Snapshots of the data: `SAVE`, `BGSAVE`, save points, `DEBUG RELOAD`, the snapshot at shutdown, and the figures for `INFO`.
+//! RDB snapshots: `SAVE`, `BGSAVE`, save points, `DEBUG RELOAD`, the shutdown snapshot, and their `INFO` statistics.
 //!
-//! A snapshot reads a frozen view of the data, so that clients continue meanwhile. It waits for a device, and therefore runs on a thread
-//! that may block. With the data in memory, the next start loads the file. With the data on disk the file is an export, and nothing depends
-//! on it. In a cluster any node saves all slots, as of one moment.
+//! A snapshot reads a frozen view on a blocking thread, so clients keep running. The memory engine loads the file at
+//! the next startup, whereas for the disk engine it is only an export. In a cluster, any node can save all slots at a
+//! consistent point in time.
 //!
-//! **Invariants:** one snapshot runs at a time. The file in place is always complete: a snapshot that fails, is cancelled or is interrupted
-//! by the shutdown leaves the previous file. **Tripped by** `rdb_named_before_sync`. **Checked by**
-//! `a_cancelled_snapshot_leaves_no_file_and_refuses_no_write`.
+//! **Invariants:** one snapshot runs at a time. The file in place is always complete: a snapshot that fails, is
+//! cancelled or is interrupted by the shutdown leaves the previous file. **Tripped by** `rdb_named_before_sync`.
+//! **Checked by** `a_cancelled_snapshot_leaves_no_file_and_refuses_no_write`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -70,7 +70,7 @@ pub(crate) struct Progress {
     pub(crate) loaded: Loaded,
 }
 
-/// The snapshots of a server; see the module.
+/// Schedules and writes RDB snapshots.
 pub(crate) struct Saves {
     backend: Arc<Backend>,
     settings: Arc<Settings>,
@@ -82,7 +82,8 @@ pub(crate) struct Saves {
     stopping: AtomicBool,
     /// Whether `BGSAVE CANCEL` ends the running snapshot. It changes under the lock of `progress`.
     is_cancelled: AtomicBool,
-    /// Held by [`save_last`](Self::save_last), so that a shutdown and a `FLUSHALL`, or two shutdowns, do not interrupt each other.
+    /// Held by [`save_last`](Self::save_last), so that a shutdown and a `FLUSHALL`, or two shutdowns, do not interrupt
+    /// each other.
     last_save: Mutex<()>,
     /// Whether writes are refused after a failed snapshot.
     stops_writes: AtomicBool,
@@ -141,7 +142,7 @@ impl Saves {
         self.keys[1].store(all, Ordering::Relaxed);
     }
 
-    /// Records the figures of the data loaded at start.
+    /// Records statistics about the data loaded at startup.
     pub(crate) fn note_loaded(&self, loaded: Loaded) {
         self.progress.lock().loaded = loaded;
     }
@@ -232,8 +233,8 @@ impl Saves {
         }
     }
 
-    /// Marks a snapshot as running. Returns the function that takes its view, with the count of changes before it. With `freezes` the data
-    /// of a single group is frozen at once.
+    /// Marks a snapshot as running. Returns the function that takes its view, with the count of changes before it. With
+    /// `freezes` the data of a single group is frozen at once.
     fn begin(&self, freezes: bool) -> Result<impl FnOnce() -> Result<(u64, View)> + Send + use<>, ReplyError> {
         let take_view = self.cluster.clone().map(|cluster| cluster.prepare_view(self.options())).transpose()?;
         let mut progress = self.progress.lock();
@@ -265,8 +266,8 @@ impl Saves {
         })
     }
 
-    /// Starts a snapshot of the current data in the background. Within a transaction, whose locks are held, the snapshot includes the
-    /// changes of that transaction.
+    /// Starts a snapshot of the current data in the background. Within a transaction, whose locks are held, the
+    /// snapshot includes the changes of that transaction.
     ///
     /// # Errors
     /// Another snapshot is running, another node has to write it, or the system cannot create a thread.
@@ -354,8 +355,8 @@ impl Saves {
         }
     }
 
-    /// Returns true if a snapshot must be written before the replies of a batch. After all data was deleted, the last snapshot still holds
-    /// it and would restore it. `has_flushed` tells whether the batch was to empty all databases.
+    /// Returns true if a snapshot must be written before the replies of a batch. After all data was deleted, the last
+    /// snapshot still holds it and would restore it. `has_flushed` tells whether the batch was to empty all databases.
     pub(crate) fn has_to_save(&self, plan: &Plan, has_flushed: bool) -> bool {
         if !plan.exchanged() || self.cluster.is_some() {
             return false;
@@ -365,8 +366,9 @@ impl Saves {
         depends && (has_flushed || self.backend.keyspace().iter().all(|(keys, _)| *keys == 0))
     }
 
-    /// Writes a snapshot if `saves` is set, then loads the file in place. If clients change data meanwhile, both steps are repeated, so
-    /// that no change is lost. A replica loads nothing, since its data has to stay at a position in the stream of its master.
+    /// Writes a snapshot if `saves` is set, then loads the file in place. If clients change data meanwhile, both steps
+    /// are repeated, so that no change is lost. A replica loads nothing, since its data has to stay at a position in
+    /// the stream of its master.
     pub(crate) fn reload(&self, saves: bool) -> Result<(), ReplyError> {
         if !self.backend.has_one_group() {
             return Err(IN_CLUSTER.into());
@@ -404,7 +406,8 @@ impl Saves {
             }
 
             self.tracking.flushed();
-            // Until the log is rewritten, a crash would bring the old data back, or cost the position in the new stream for replicas.
+            // Until the log is rewritten, a crash would bring the old data back, or cost the position in the new stream
+            // for replicas.
             if (!saves || databases.stream().is_on()) && databases.command_log().is_some() {
                 self.backend.appending().rewrite_now().map_err(|error| format!("ERR The data is loaded: {error}"))?;
             }
@@ -423,7 +426,8 @@ impl Saves {
         *self.at_end.lock() = None;
     }
 
-    /// Returns true if the shutdown writes a snapshot. By default it does for data in memory with save points, once that data is loaded.
+    /// Returns true if the shutdown writes a snapshot. By default it does for data in memory with save points, once
+    /// that data is loaded.
     pub(crate) fn saves_at_end(&self) -> bool {
         if !self.loading.is_over() {
             return false;
@@ -443,8 +447,8 @@ impl Saves {
     }
 }
 
-/// Loads the snapshot at the start of a server with its data in memory, if there is one. `progress` receives the bytes read so far and the
-/// size of the file.
+/// Loads the snapshot at the start of a server with its data in memory, if there is one. `progress` receives the bytes
+/// read so far and the size of the file.
 ///
 /// # Errors
 /// The snapshot cannot be loaded. The message has the reason and the solution.

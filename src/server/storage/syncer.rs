@@ -1,13 +1,14 @@
-//! The thread that syncs writes, so that one sync serves many sessions and blocks none of their threads.
+//! Group commit: a dedicated thread syncs writes for many sessions at once, without blocking their threads.
 //!
-//! Under `appendfsync always`, a session that has committed writes awaits [`Syncer::synced`] before it sends the replies. Its thread is not
-//! blocked. The syncer takes all waiting sessions, runs one sync for them, and wakes them. During a sync the next group gathers. Under
-//! `everysec` the housekeeping task calls [`Syncer::tick`] each second. When those syncs are [overdue](Syncer::is_overdue), sessions wait as
-//! under `always`.
+//! Under `appendfsync always`, a session that has committed writes awaits [`Syncer::synced`] before it sends the
+//! replies. Its thread is not blocked. The syncer takes all waiting sessions, runs one sync for them, and wakes them.
+//! During a sync the next group gathers. Under `everysec` the housekeeping task calls [`Syncer::tick`] each second.
+//! When those syncs are [overdue](Syncer::is_overdue), sessions wait as under `always`.
 //!
-//! **Invariants:** the sync that answers a session *began* after its request, so it covers the session's commits. After a failed sync every
-//! waiting session gets the error, and no reply claims success. [`Syncer::stop`] answers all waiting sessions first. **Tripped by**
-//! `server_sync_answers_late_write`. **Checked by** `one_sync_serves_a_group_and_failures_reach_everybody`.
+//! **Invariants:** the sync that answers a session *began* after its request, so it covers the session's commits. After
+//! a failed sync every waiting session gets the error, and no reply claims success. [`Syncer::stop`] answers all
+//! waiting sessions first. **Tripped by** `server_sync_answers_late_write`. **Checked by**
+//! `one_sync_serves_a_group_and_failures_reach_everybody`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,7 +24,7 @@ use crate::server::host::{HostEnv, Mutex};
 /// The longest time for which `everysec` acknowledges writes beside older ones that are not synced.
 const UNSYNCED_MAX: Duration = Duration::from_secs(2);
 
-/// Syncs writes for sessions; see the module.
+/// A handle to the group commit thread.
 pub(crate) struct Syncer {
     state: Mutex<State>,
     changed: Condvar<HostEnv>,

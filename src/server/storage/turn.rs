@@ -1,9 +1,10 @@
-//! [`Turn`]: a session waits for the locks of its next request, and occupies no thread meanwhile.
+//! [`Turn`]: lets a session wait for key locks without occupying a thread.
 //!
-//! A request that finds a key locked is not executed. The session first completes its earlier requests, since those may wait for a sync.
-//! Then it queues, and takes the request through all stages again: rights, pauses and leaders may have changed.
+//! A request that finds a key locked is not executed. The session first completes its earlier requests, which may be
+//! waiting for a sync. It then queues for the locks and reruns all stages of the request, because permissions, pauses
+//! and leaders may have changed.
 //!
-//! Behind a script that has run for `busy-reply-threshold`, the wait ends with the error BUSY. A kill of the client ends it too.
+//! The wait fails with BUSY behind a script that has run for `busy-reply-threshold`. Killing the client also ends it.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ const WAIT_MIN: Duration = Duration::from_millis(20);
 /// After this time a waiter sees a lower `busy-reply-threshold`.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// The wait of a session's next request; see the module.
+/// The lock wait state of a session's next request.
 #[derive(Debug, Default)]
 pub(crate) enum Turn {
     #[default]
@@ -61,8 +62,8 @@ impl Turn {
         matches!(self, Turn::Ticket(_))
     }
 
-    /// Waits until the locks are reserved for this session, which must then execute its request at once. With `is_brief` it returns after
-    /// [`WAIT_MIN`] at the latest, and keeps its place. Returns whether the wait is over.
+    /// Waits until the locks are reserved for this session, which must then execute its request at once. With
+    /// `is_brief` it returns after [`WAIT_MIN`] at the latest, and keeps its place. Returns whether the wait is over.
     pub(crate) async fn wait(&mut self, scripts: &Scripts, client: &Client, is_brief: bool) -> bool {
         let Turn::Ticket(ticket) = self else { return true };
         let kill = call::KILL;

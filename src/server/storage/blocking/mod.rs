@@ -1,7 +1,7 @@
 //! Runs blocking and long work so that other sessions continue on another thread.
 //!
-//! Sessions share the threads of a runtime. Before a session blocks its thread, another thread takes over the other sessions. The blocked
-//! session then finishes its work beside them:
+//! Sessions share the threads of a runtime. Before a session blocks its thread, another thread takes over the other
+//! sessions. The blocked session then finishes its work beside them:
 //!
 //! ```text
 //! waits for the disk, for time or for another thread   the environment calls it: see `set_wait_hook`
@@ -9,11 +9,12 @@
 //! a script                                             `Calls::note_time`, after 10 ms
 //! ```
 //!
-//! Reads that wait for the disk therefore run in parallel, one for each session, and no work is repeated for them. While they are frequent,
-//! sessions avoid most of these waits ([`prefetch`]). A small container limits their threads; see `Runtime::limit_threads`.
+//! Reads that wait for the disk therefore run in parallel, one for each session, and no work is repeated for them.
+//! While they are frequent, sessions avoid most of these waits ([`prefetch`]). A small container limits their threads;
+//! see `Runtime::limit_threads`.
 //!
-//! **Tried, and no better:** a runtime with one thread for each core, whose sessions stay there. It uses as much processor time, because
-//! each thread sleeps and wakes for fewer requests.
+//! A thread-per-core runtime with pinned sessions uses just as much CPU time, because each thread handles fewer
+//! requests per wakeup.
 
 use std::time::Duration;
 

@@ -1,18 +1,21 @@
-//! [`Prefetcher`]: starts the reads of the device that requests will need, before they are executed.
+//! [`Prefetcher`]: starts disk reads before the requests that need them are executed.
 //!
-//! A read that waits for the device moves all other sessions to another thread, which costs more than the read. So while such reads are
-//! frequent, a session first asks the device for the records of its keys, and lets other sessions run. By its next turn the records are in
-//! the page cache. The reads of a pipeline, and of all sessions of a thread, reach the device together.
+//! A read that blocks on the disk moves all other sessions to another thread, which costs more than the read itself.
+//! While such reads are frequent, a session therefore prefetches its keys' records and yields, so that they are in the
+//! page cache by its next turn. Reads from a whole pipeline, and from all sessions on a thread, reach the disk
+//! together.
 //!
-//! A prefetch is a hint. It takes no lock of a key and returns no data, so it changes no reply. When a record has not arrived after
-//! [`TURNS_MAX`] turns, the server has little else to do, and the command waits for it as usual.
+//! A prefetch is only a hint: it takes no key locks and returns no data, so it cannot affect replies. If a record has
+//! not arrived after [`TURNS_MAX`] turns, the server has little else to do, and the command blocks as usual.
 //!
-//! **Credit.** A prefetch of a record in memory is a wasted lookup. Each key therefore takes one unit of a credit, and each read that
-//! needed the device adds [`CREDIT_OF_READ`]. Without credit, sessions skip the prefetch.
+//! **Credit.** Prefetching a cached record wastes a lookup, so each key costs one credit and each read that hit the
+//! disk earns [`CREDIT_OF_READ`]. Sessions skip prefetching when the credit runs out.
 //!
-//! The page cache holds the reads in flight, so they need neither io_uring, which many containers forbid, nor buffers of their own.
+//! The page cache holds the reads in flight, so they need neither io_uring, which many containers forbid, nor buffers
+//! of their own.
 //!
-//! **Limits:** the first [`KEYS_MAX`] keys of a batch. Of a large hash, set or sorted set, one member for each request.
+//! **Limits:** only the first [`KEYS_MAX`] keys of a batch are prefetched, and only one member per request for a large
+//! hash, set or sorted set.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -36,7 +39,7 @@ pub(crate) struct Wanted<'a> {
     pub(crate) members: Vec<(&'a [u8], &'a [u8])>,
 }
 
-/// Decides whether sessions prefetch; see the module.
+/// Enables prefetching while disk reads are frequent.
 #[derive(Debug, Default)]
 pub(crate) struct Prefetcher {
     credit: AtomicU32,
@@ -59,7 +62,8 @@ impl Prefetcher {
         }
     }
 
-    /// Prefetches `keys`, and lets other sessions run meanwhile. `prefetch` returns true for a key whose record is in memory.
+    /// Prefetches `keys`, and lets other sessions run meanwhile. `prefetch` returns true for a key whose record is in
+    /// memory.
     pub(crate) async fn fetch<K>(&self, keys: &[K], prefetch: impl Fn(&K) -> bool) {
         let mut missing = Vec::new();
         for (turn, keys) in keys.chunks(KEYS_OF_TURN).enumerate() {
@@ -102,7 +106,8 @@ mod tests {
         assert!(!prefetcher.is_on(), "a long time of cold reads is soon forgotten");
     }
 
-    /// Prefetches three keys from a device that answers during the turn of another task. Returns the probes and their results.
+    /// Prefetches three keys from a device that answers during the turn of another task. Returns the probes and their
+    /// results.
     async fn probes_beside_a_device() -> Vec<(u8, bool)> {
         let prefetcher = Prefetcher::default();
         let has_answered = Cell::new(false);

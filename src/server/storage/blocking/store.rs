@@ -1,7 +1,7 @@
-//! [`YieldingStore`]: the storage as sessions see it. Long commands do not block other sessions.
+//! [`YieldingStore`]: a store wrapper that keeps long commands from blocking other sessions.
 //!
-//! Long commands read many entries or large ones, or write much at once. An iteration therefore checks the clock regularly. After [`LONG`]
-//! it moves other sessions to another thread, and again after twice that time.
+//! Long commands read many entries or large ones, or write much at once. An iteration therefore checks the clock
+//! regularly. After [`LONG`] it moves other sessions to another thread, and again after twice that time.
 
 use crate::base::release::Need;
 use crate::command::store::Readers;
@@ -22,7 +22,7 @@ const MANY_BYTES: usize = 1 << 20;
 /// Size from which processing a value takes long, in bytes.
 const VALUE_BYTES: usize = 1 << 20;
 
-/// A store that lets other sessions run during long work; see the module.
+/// A store that yields to other sessions during long operations.
 pub(crate) struct YieldingStore(pub(crate) Arc<dyn Store>);
 
 struct GivingWalk<'s> {
