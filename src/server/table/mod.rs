@@ -1,4 +1,4 @@
-//! The table of commands, and requests that are parsed against it.
+//! The command table and parsed requests.
 
 use crate::command;
 use crate::command::registry::{self, Registry};

@@ -1,4 +1,5 @@
-//! [`CommandNames`]: the names by which clients and scripts call commands. `rename-command` in a `redis.conf` changes or removes a name.
+//! [`CommandNames`]: the names by which clients and scripts call commands. `rename-command` in a `redis.conf` changes
+//! or removes a name.
 //!
 //! Once found, a renamed command continues under its original name, which logs and statistics use.
 
@@ -7,7 +8,7 @@ use std::collections::BTreeMap;
 use super::{CommandTable, Registered};
 use crate::server::error::{ServerError, failure};
 
-/// The names that differ from the registry; see the module.
+/// Command names as changed by `rename-command`.
 #[derive(Debug)]
 pub(crate) struct CommandNames {
     pub(crate) table: &'static CommandTable,
