@@ -1,9 +1,9 @@
-//! Chooses TLS versions and cipher suites by the words of OpenSSL, in which `tls-protocols`, `tls-ciphers` and `tls-ciphersuites` are
-//! written.
+//! Selects TLS versions and cipher suites from `tls-protocols`, `tls-ciphers` and `tls-ciphersuites`, which use OpenSSL
+//! syntax.
 //!
-//! rustls has nine suites, all of them AEAD with forward secrecy. A word selects those of its kind: `HIGH` and `DEFAULT` all, `AES256`
-//! some, a full name one. As in OpenSSL, `A+B` selects suites of both kinds, and `!A` or `-A` removes some. Words about order have no
-//! effect.
+//! rustls has nine suites, all AEAD with forward secrecy. `HIGH` and `DEFAULT` select all of them, a keyword such as
+//! `AES256` selects a subset, and a full name selects one. As in OpenSSL, `A+B` is an intersection, and `!A` or `-A`
+//! removes suites. Ordering keywords are ignored.
 
 use rustls::crypto::ring::cipher_suite::{
     TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
@@ -92,7 +92,7 @@ fn selected(
 /// Returns the TLS versions of `tls-protocols`.
 ///
 /// # Errors
-/// A word is no version, or only versions are left that this server does not speak.
+/// Fails if a version is unknown or none of the listed versions is supported.
 pub(super) fn versions(config: &Config) -> Result<Vec<&'static SupportedProtocolVersion>, ServerError> {
     let text = config.value(setting::TLS_PROTOCOLS);
     let mut versions = Vec::new();

@@ -1,4 +1,4 @@
-//! [`ClientCheck`]: checks the certificate of a client by its chain, or finds it in the files of the CAs.
+//! [`ClientCheck`]: accepts a client certificate that has a valid chain or is itself listed in the CA files.
 
 use std::sync::Arc;
 

@@ -1,10 +1,10 @@
-//! Reads certificates and private keys, and refuses files that could not serve a single connection.
+//! Loads certificates and private keys, and rejects unusable files.
 //!
-//! The files have the PEM format, as for Redis. A certificate file may continue with the chain up to its CA, and may have the key as well.
-//! The files of the CAs complete a chain that ends early.
+//! As in Redis, the files are in PEM format. A certificate file may also contain the chain and the private key. An
+//! incomplete chain is completed from the CA files.
 //!
-//! **Invariant:** an [`Identity`] has a key that belongs to its certificate, and a certificate that has not expired. **Checked by**
-//! `files_that_cannot_work_are_refused_with_the_way_out`.
+//! **Invariant:** an [`Identity`] has a key that belongs to its certificate, and a certificate that has not expired.
+//! **Checked by** `files_that_cannot_work_are_refused_with_the_way_out`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -66,8 +66,9 @@ pub(super) struct Authorities {
 pub(super) struct Listed(Arc<[(CertificateDer<'static>, Certificate)]>);
 
 impl Listed {
-    /// Returns whether a peer shows one of these certificates itself, within its validity. Small sites use one self-signed certificate for
-    /// everything. It is marked as a CA, so the check of a chain would refuse it. The handshake still proves that the peer has its key.
+    /// Returns whether a peer shows one of these certificates itself, within its validity. Small sites use one
+    /// self-signed certificate for everything. It is marked as a CA, so the check of a chain would refuse it. The
+    /// handshake still proves that the peer has its key.
     pub(super) fn has(&self, shown: &CertificateDer<'_>, now: UnixTime) -> bool {
         self.0.iter().filter(|(bytes, _)| bytes == shown).any(|(_, certificate)| {
             let validity = certificate.tbs_certificate().validity();
@@ -118,7 +119,7 @@ impl Source {
 /// Reads the certificate and the key that two settings name. Without either of them there is no identity.
 ///
 /// # Errors
-/// Only one of them is set, or the files cannot be used. The text names the file and the way out.
+/// Fails if only one is set or the files are unusable. The message names the file and suggests a fix.
 pub(super) fn identity(
     config: &Config,
     certificate: Setting<String>,
@@ -185,7 +186,8 @@ pub(super) fn now_seconds() -> u64 {
     HostEnv.wall().0 / 1_000_000
 }
 
-/// Reads the certificates of `tls-ca-cert-file` and of all files in `tls-ca-cert-dir`. Without both settings there are none.
+/// Reads the certificates of `tls-ca-cert-file` and of all files in `tls-ca-cert-dir`. Without both settings there are
+/// none.
 ///
 /// # Errors
 /// A file cannot be read, or there is no certificate that is still valid.

@@ -1,7 +1,7 @@
 //! Connects to a master, over TLS if `tls-replication` is on.
 //!
-//! As in Redis, the master's certificate has to be signed by a CA of `tls-ca-cert-file`, and its name is not checked: masters change, and
-//! `REPLICAOF` often has an address.
+//! As in Redis, the master's certificate has to be signed by a CA of `tls-ca-cert-file`, and its name is not checked:
+//! masters change, and `REPLICAOF` often has an address.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -27,8 +27,9 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// Connects to the server at `host`, a name or an address, as the settings say: over TLS if `tls-replication` is on, and from
-/// `source` if there is one. The name is looked up each time. The caller limits the time: dropping the future leaves nothing.
+/// Connects to the server at `host`, a name or an address, as the settings say: over TLS if `tls-replication` is on,
+/// and from `source` if there is one. The name is looked up each time. The caller limits the time: dropping the future
+/// leaves nothing.
 ///
 /// # Errors
 /// The server cannot be reached, or the handshake failed; the text gives the reason.

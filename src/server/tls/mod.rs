@@ -1,7 +1,7 @@
-//! TLS of the server: the port `tls-port`, links to a master, and the certificates of both.
+//! TLS for `tls-port` and replication links, and certificate management for both.
 //!
-//! Replicas connect to their master with [`connect`], which encrypts the link if `tls-replication` says so. The nodes of a cluster have
-//! keys of their own: see `ClusterSecrets`.
+//! Replicas use [`connect`], which encrypts the link if `tls-replication` is enabled. Cluster links use separate keys;
+//! see `ClusterSecrets`.
 //!
 //! | file | content |
 //! |---|---|
@@ -10,11 +10,11 @@
 //! | `clients` | the check of a client's certificate |
 //! | `link` | connections to a master |
 //!
-//! **Renewed files** replace the [`Context`] in use. `CONFIG SET` of any TLS setting reads all files again, and so does
-//! [`Tls::renew`] every `tls-auto-reload-interval`. Connections keep the context of their handshake.
+//! Reloading certificates replaces the active [`Context`]. All files are reloaded by `CONFIG SET` of any TLS setting,
+//! and by [`Tls::renew`] every `tls-auto-reload-interval`. Existing connections keep the context from their handshake.
 //!
-//! **Invariant:** a context is complete, and its files fit each other. Files that do not fit leave the one in use unchanged, so that
-//! certificate and key can be replaced one after the other. **Checked by** `renewed_files_come_into_use`.
+//! **Invariant:** a context is always complete and consistent. Mismatched files leave the active context unchanged, so
+//! the certificate and key can be replaced one at a time. **Checked by** `renewed_files_come_into_use`.
 
 mod ciphers;
 mod clients;
@@ -47,7 +47,8 @@ pub(crate) use link::connect;
 /// The most handshakes at a time, so that they finish in time when all clients come back at once.
 const HANDSHAKES_MAX: usize = 256;
 
-/// The most sessions that are kept for clients that come back, which take some 300 bytes each. Redis keeps any number with 0.
+/// The most sessions that are kept for clients that come back, which take some 300 bytes each. Redis keeps any number
+/// with 0.
 const SESSIONS_MAX: usize = 1 << 17;
 
 /// The TLS state of a server.
@@ -91,7 +92,7 @@ impl Context {
     /// Reads the files of the settings.
     ///
     /// # Errors
-    /// A file is missing or does not work. The text names it and the way out.
+    /// Fails if a file is missing or unusable. The message names it and suggests a fix.
     pub(super) fn load(config: &Config) -> Result<Context, ServerError> {
         let has_port = config.value(setting::TLS_PORT) != 0;
         let has_links = config.value(setting::TLS_REPLICATION);
@@ -129,8 +130,8 @@ impl Context {
 }
 
 impl Tls {
-    /// Uses `context` for new connections. `CONFIG SET` calls it after the settings have changed, so that [`renew`](Self::renew) never
-    /// brings back a context of older settings.
+    /// Uses `context` for new connections. `CONFIG SET` calls it after the settings have changed, so that
+    /// [`renew`](Self::renew) never brings back a context of older settings.
     pub(super) fn adopt(&self, context: Context) {
         *self.context.lock() = Arc::new(context);
     }
