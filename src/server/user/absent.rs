@@ -1,6 +1,7 @@
-//! Commands and categories of Redis and Valkey that this server lacks. Rules may name them, so that the files of those servers load.
+//! Redis and Valkey commands and categories that this server does not implement. ACL rules may name them, so that
+//! existing ACL files still load.
 //!
-//! Such a rule is kept and shown, and permits nothing.
+//! Such rules are stored and listed, but grant nothing.
 
 #[rustfmt::skip]
 const COMMANDS: &[&str] = &[

@@ -1,7 +1,7 @@
 //! [`CommandSet`]: the commands that a selector permits, and the rules that it was made of.
 //!
-//! A bit for each command and subcommand answers a request. The rules are kept as well, because `ACL LIST` shows them and a later version
-//! of the server applies them to its own commands.
+//! Requests are checked against a bitmap of commands and subcommands. The rules are also kept, so that `ACL LIST` can
+//! show them and a later server version can apply them to its own commands.
 
 use super::absent;
 use super::rules::RuleError;

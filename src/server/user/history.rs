@@ -1,10 +1,13 @@
-//! [`PasswordHistory`]: lets a changed password from a file or a variable replace the one that stored rules have.
+//! [`PasswordHistory`]: lets a rotated password from a file or environment variable replace the one in stored ACL
+//! rules.
 //!
-//! An ACL file, a backup and the metadata of a cluster all hold the hash of the password of `default`, and their rules win over
-//! `requirepass`. So a server remembers the `requirepass` of its last start. When that has changed, the former one is retired.
+//! ACL files, backups and cluster metadata all store the `default` user's password hash, and take precedence over
+//! `requirepass`. The server therefore remembers `requirepass` from its last startup, and retires the old password when
+//! it changes.
 //!
-//! The stored form is a list of digests of 32 bytes: that of the last password, then the retired ones. A digest is the SHA-256 of a
-//! password's hash, since the hash itself lets a node join. The lack of a password counts as an empty one.
+//! The history is stored as a list of 32-byte digests: the latest password, then the retired ones. Each digest is the
+//! SHA-256 of the password hash, because the hash itself is enough to join a cluster. No password is treated as an
+//! empty one.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,7 +16,7 @@ use std::sync::Arc;
 use super::set::UserSet;
 use super::{DEFAULT, Hash, User, hash};
 
-/// See the module. By default it changes no user.
+/// The current and retired passwords of the `default` user. The default value changes no user.
 #[derive(Clone, Default)]
 pub(crate) struct PasswordHistory {
     /// The hash of the password of this start.
@@ -49,7 +52,8 @@ impl PasswordHistory {
         [hash(&self.current)].iter().chain(&self.retired).flatten().copied().collect()
     }
 
-    /// As [`replace_retired`](Self::replace_retired). After a change, a user that knows no password of this history loses all its own.
+    /// As [`replace_retired`](Self::replace_retired). After a change, a user that knows no password of this history
+    /// loses all its own.
     pub(crate) fn apply(&mut self, users: &mut UserSet) -> bool {
         let user = &users[DEFAULT];
         if self.has_changed && !self.has_retired(user) && !user.passwords.contains(&self.current) {
@@ -81,7 +85,8 @@ impl PasswordHistory {
 mod tests {
     use super::*;
 
-    /// Starts with each password in turn, always with the same stored rules. Returns the passwords that let in at the end.
+    /// Starts with each password in turn, always with the same stored rules. Returns the passwords that let in at the
+    /// end.
     fn accepted(rules: &str, starts: &[&str]) -> String {
         let passwords = rules.bytes().map(|letter| hash(&[letter])).collect();
         let user = Arc::new(User { passwords, ..User::default_with(rules) });

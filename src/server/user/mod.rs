@@ -1,7 +1,8 @@
 //! [`User`]: a name, passwords, and selectors.
 //!
-//! **Invariant:** passwords are kept as SHA-256, and compared in constant time. No output of this file has a password, and `Debug` not even
-//! a hash. **No checker:** no test sees the time of a comparison. `the_password_is_not_shown` covers the output of the settings.
+//! **Invariant:** passwords are stored as SHA-256 hashes and compared in constant time. This module never outputs a
+//! password, and `Debug` omits the hashes too. **No checker:** no test measures comparison time.
+//! `the_password_is_not_shown` covers the configuration output.
 
 mod absent;
 pub(crate) mod commands;
@@ -31,14 +32,14 @@ fn has_separator(word: &[u8]) -> bool {
     word.iter().any(|byte| byte.is_ascii_whitespace() || matches!(*byte, b'\0' | VERTICAL_TAB))
 }
 
-/// A user with its rights. It is replaced as a whole when its rules change.
+/// A user and its permissions. It is replaced as a whole when its rules change.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct User {
     pub(crate) name: Vec<u8>,
     /// Distinguishes it from a deleted user of the same name.
     pub(super) id: u64,
     pub(super) is_on: bool,
-    /// Whether every password is right.
+    /// Whether any password is accepted.
     pub(super) needs_no_password: bool,
     /// Has no effect here, where `RESTORE` checks every payload.
     pub(super) sanitizes: bool,
@@ -64,13 +65,13 @@ pub(super) fn hex(bytes: &[u8]) -> String {
 }
 
 impl User {
-    /// Creates a user that may not log in and has no rights, except for all channels if `all_channels` is set.
+    /// Creates a disabled user with no permissions, other than all channels if `all_channels` is set.
     pub(crate) fn new(name: &[u8], all_channels: bool) -> User {
         let selectors = vec![Selector::new(all_channels)];
         User { name: name.to_vec(), sanitizes: true, selectors, ..User::default() }
     }
 
-    /// Creates the user `default` of a server without users: it has all rights, and the password of `requirepass`, if that is set.
+    /// Creates the implicit `default` user, with full permissions and the `requirepass` password if one is set.
     pub(crate) fn default_with(password: &str) -> User {
         let mut user = User { is_on: true, selectors: vec![Selector::all()], ..User::new(DEFAULT, true) };
         user.set_password(password);
@@ -144,7 +145,7 @@ impl User {
         Arc::new(User { id: 0, ..self.clone() })
     }
 
-    /// Lists its properties other than passwords and rights.
+    /// Lists the user's flags, excluding passwords and permissions.
     pub(super) fn flags(&self) -> Vec<&'static str> {
         let mut flags = vec![if self.is_on { "on" } else { "off" }];
         flags.extend(self.needs_no_password.then_some("nopass"));

@@ -1,4 +1,4 @@
-//! Patterns of keys and channels. The usual forms, a whole name and a prefix such as `app:*`, are compared without the glob matcher.
+//! Key and channel patterns. Exact names and prefixes such as `app:*` bypass the glob matcher.
 
 use crate::command::glob;
 

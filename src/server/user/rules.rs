@@ -188,7 +188,8 @@ impl Refusal {
         }
     }
 
-    /// Returns the reason for a message about a file or setting, which may be logged. It names the rule, but no password.
+    /// Returns the reason for a message about a file or setting, which may be logged. It names the rule, but no
+    /// password.
     pub(crate) fn explain(&self) -> String {
         match self {
             Refusal::Unmatched(word) => format!("{}: this selector has no )", String::from_utf8_lossy(word)),
@@ -203,7 +204,7 @@ impl Refusal {
     }
 }
 
-/// The commands that rules may name, and the rights with which users begin.
+/// The commands that rules may name, and the initial permissions for new users.
 #[derive(Clone, Copy)]
 pub(crate) struct RuleContext {
     pub(crate) commands: &'static CommandTable,

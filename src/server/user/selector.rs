@@ -103,7 +103,7 @@ impl Selector {
             (_, b"allcommands") => self.commands.set_all(true),
             (_, b"nocommands") => self.commands.set_all(false),
             (_, b"alldbs") => {}
-            // Ignoring these would give the user more rights than intended.
+            // Ignoring these would grant more permissions than intended.
             (_, b"resetdbs" | [b'd', b'b', b'=', ..]) => return Err(RuleError::OfDatabases),
             ([b'~', pattern @ ..], _) => self.add_key(pattern, READS | WRITES)?,
             ([b'%', rest @ ..], _) => {

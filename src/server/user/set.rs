@@ -12,13 +12,13 @@ use crate::server::words::quote;
 /// All users by name. There is always a user `default`.
 pub(crate) type UserSet = BTreeMap<Vec<u8>, Arc<User>>;
 
-/// Returns a set with the user `default` alone, who has all rights and the password of `requirepass`.
+/// Returns a set containing only the `default` user, with full permissions and the `requirepass` password.
 pub(crate) fn default_alone(password: &str) -> UserSet {
     UserSet::from([(DEFAULT.to_vec(), Arc::new(User::default_with(password)))])
 }
 
-/// Lists the hashes of the passwords of all users who may add a node to a cluster, or of all users if none may. Returns `None` if one of
-/// these users needs no password.
+/// Lists the hashes of the passwords of all users who may add a node to a cluster, or of all users if none may. Returns
+/// `None` if one of these users needs no password.
 #[cfg(target_os = "linux")]
 pub(crate) fn admin_hashes(commands: &CommandTable, users: &UserSet) -> Option<Vec<super::Hash>> {
     let request: [&[u8]; 4] = [b"cluster", b"meet", b"host", b"1"];
