@@ -1,4 +1,4 @@
-//! Says what a directory is when it is no database, and which command works on it.
+//! Identifies a directory that is not a database, and suggests the right command for it.
 
 use aidb::env::StdEnv;
 use aidb::repository::is_repository;

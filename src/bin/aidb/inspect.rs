@@ -1,4 +1,4 @@
-//! `aidb get`, `scan`, `levels`, `stats` and `verify`: read a database without changing it, beside a process that writes it.
+//! `aidb get`, `scan`, `levels`, `stats` and `verify`: read-only commands that can run alongside a writer.
 
 use crate::keys::KeyFile;
 use crate::output::{Output, escape, unescape};

@@ -1,4 +1,4 @@
-//! The file of encryption keys, for every command on a database or log that may be encrypted.
+//! The encryption key file option, shared by all commands that open a database or log.
 
 use crate::output::tell;
 use aidb::{KeyRing, Options};

@@ -1,7 +1,7 @@
-//! `aidb`: the operator's tool. It measures an engine, reads, checks and copies a database, and works on logs.
+//! The `aidb` CLI: benchmarks the engine; inspects, verifies and copies databases; and manages logs.
 //!
-//! Every failure ends with one line on standard error and a non-zero exit code: 1 for a failure or damage, 2 for a bad command line. No
-//! user input and no file on a disk makes it panic.
+//! Every failure prints one line to standard error and exits with 1 for an error or corruption, or 2 for invalid usage.
+//! It never panics on user input or file contents.
 #![allow(clippy::disallowed_methods, reason = "a tool at the edge: it runs the engine on the real system")]
 
 mod aof;

@@ -1,4 +1,4 @@
-//! `aidb checkpoint`, `backup` and `restore`: copies of a database's directory; `aidb compact` and `repair`.
+//! Maintenance commands: `aidb checkpoint`, `backup`, `restore`, `compact` and `repair`.
 
 use crate::aof::time;
 use crate::keys::KeyFile;

@@ -1,7 +1,7 @@
-//! The output of the commands, and the format of bytes as text.
+//! Command output and byte escaping.
 //!
-//! [`Output`] treats a closed pipe as a normal end. [`escape`] and [`unescape`] are inverse to each other, so that a printed key can be
-//! passed to a command.
+//! [`Output`] treats a closed pipe as a normal end. [`escape`] and [`unescape`] are inverse to each other, so that a
+//! printed key can be passed to a command.
 
 use std::io::{self, BufWriter, ErrorKind, StdoutLock, Write};
 

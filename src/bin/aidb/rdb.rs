@@ -1,4 +1,4 @@
-//! `aidb import` and `aidb export`: transfer the server's data on disk from and to files of Redis.
+//! `aidb import` and `aidb export`: convert between a server's data directory and Redis files.
 
 use crate::keys::KeyFile;
 use crate::output::say;
@@ -81,7 +81,7 @@ impl Data {
         let options = Options { create_if_missing: create, compatible_with, ..self.keys.options()? };
         let engine = DB::open(&self.data_dir, options).map_err(|error| error.to_string())?;
         let store = Arc::new(EngineStore::new(engine));
-        // Unlike `Databases::open`, this marks no directory. So an export keeps the way back to an earlier release.
+        // Unlike `Databases::open`, this writes no format marker, so an export does not prevent a downgrade.
         let databases = Databases::open_part(store.clone(), self.databases as usize, Arc::default(), 0..SLOTS);
         Ok((store, databases.map_err(|error| format!("{dir} holds other data than the server's: {error}"))?))
     }
@@ -237,8 +237,8 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
     let context = Context { now_ms: StdEnv.wall().millis(), seed: StdEnv.rand_u64() };
     let loaded = dump::load(&StdEnv, &databases, file, context, progress);
     if loaded.is_err() && keys == 0 {
-        // A failed load was deleted again. Compact to remove its files, because the program ends before the background does so. An error
-        // here adds no information.
+        // A failed load was deleted again. Compact to remove its files, because the program ends before the background
+        // does so. An error here adds no information.
         let _ = store.engine().force_compaction();
     }
 
@@ -322,7 +322,8 @@ fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
     say(&format!("its groups of slots go up to these entries: {last}"))
 }
 
-/// Corrects the counts of keys after a repair, if `dir` has the data of a server. `has_lost` says whether entries are lost.
+/// Corrects the counts of keys after a repair, if `dir` has the data of a server. `has_lost` says whether entries are
+/// lost.
 pub(crate) fn recount(dir: &Path, keys: &KeyFile, has_lost: bool) -> Result<(), String> {
     let options = Options { create_if_missing: false, ..keys.options()? };
     // The database of another program may need options that this one lacks.

@@ -1,4 +1,4 @@
-//! `aidb backup` and `aidb restore` on the backups of a server, at its `backup-target`.
+//! `aidb backup` and `aidb restore` for server backups stored at `backup-target`.
 
 use crate::aof::time;
 use crate::keys::KeyFile;
@@ -60,7 +60,8 @@ pub(crate) fn purge(repository: &Repository<StdEnv>, keep: usize) -> Result<(), 
     say(&format!("removed {} backups", repository.purge(keep, None).map_err(words)?))
 }
 
-/// Creates a private directory in `TMPDIR`. Without that variable, the working directory stands in for a `/tmp` that refuses it.
+/// Creates a private directory in `TMPDIR`. Without that variable, the working directory stands in for a `/tmp` that
+/// refuses it.
 fn create_scratch() -> Result<PathBuf, String> {
     let name = format!("aidb-verify-{:016x}", StdEnv.rand_u64());
     let create = |path: PathBuf| std::fs::DirBuilder::new().mode(0o700).create(&path).map(|()| path);

@@ -1,7 +1,7 @@
-//! The rights of the files that a command writes.
+//! Permissions for files that commands create.
 //!
-//! The files of a library's database follow the umask, as they do in its own program. The files of a server are closed to other users, as
-//! they are in `aikv`.
+//! An embedded database's files follow the umask, as they do in its application. A server's files are inaccessible to
+//! other users, as they are in `aikv`.
 
 use crate::keys::KeyFile;
 use aidb::DB;
@@ -12,7 +12,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// Closes new files to other users, unless the umask does that already. Returns the former umask.
+/// Makes new files inaccessible to other users, unless the umask already does. Returns the previous umask.
 pub(crate) fn restrict() -> Mode {
     aidb::server::exclude_others()
 }
@@ -25,7 +25,8 @@ pub(crate) fn restrict_for(dir: &Path, keys: &KeyFile) {
     }
 }
 
-/// Runs `fill`, which creates a database in `dir`. Nobody knows whose it is before that, so the files stay closed until then.
+/// Runs `fill`, which creates a database in `dir`. The files stay private until it is known whether they belong to a
+/// server.
 pub(crate) fn fill_for_its_owner<T>(
     dir: &Path,
     keys: &KeyFile,
@@ -48,7 +49,7 @@ pub(crate) fn fill_for_its_owner<T>(
     Ok(filled)
 }
 
-/// Gives everything below `dir` the rights that it would have got under `mask`.
+/// Gives everything under `dir` the permissions that it would have had with `mask`.
 fn open_entries(dir: &Path, mask: Mode) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -75,7 +76,7 @@ fn is_of_server(dir: &Path, keys: &KeyFile) -> bool {
         return !fs::canonicalize(dir).is_ok_and(|dir| dir.ends_with("node"));
     }
     let has_layout = || DB::open_read_only(dir, keys.options().ok()?).ok()?.contains_key(LAYOUT_KEY).ok();
-    // Damage may hide the keys. The files then keep the rights that they have.
+    // Corruption may hide the keys, in which case the files keep their permissions.
     has_layout().unwrap_or_else(|| !is_open_to_others(dir))
 }
 

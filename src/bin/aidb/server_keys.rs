@@ -72,7 +72,8 @@ impl ServerKeys {
         Ok(Some(leaves(reply.bytes()).join(&b'\n')))
     }
 
-    /// Lists the first `limit` keys that are `wanted`, in order. A server stores keys by their hashes, so all of them are read.
+    /// Lists the first `limit` keys that are `wanted`, in order. A server stores keys by their hashes, so all of them
+    /// are read.
     pub(crate) fn list(
         &self,
         wanted: impl Fn(&[u8]) -> bool,

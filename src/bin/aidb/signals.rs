@@ -1,10 +1,11 @@
-//! Ends a long command at SIGTERM or SIGINT. The first process of a container would otherwise ignore them.
+//! Terminates a long-running command on SIGTERM or SIGINT, which a container's init process would otherwise ignore.
 
 use std::io;
 use std::path::PathBuf;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// From now on a signal removes the directory `scratch`, and ends the process with the status that a shell reports for that signal.
+/// From now on a signal removes the directory `scratch`, and ends the process with the status that a shell reports for
+/// that signal.
 pub(crate) fn exit_on_signal(scratch: Option<PathBuf>) -> Result<(), String> {
     listen(scratch).map_err(|error| format!("cannot listen for signals: {error}"))
 }

@@ -1,6 +1,7 @@
-//! `aidb aof append`: records from standard input, as lines or with lengths, under any flush strategy.
+//! `aidb aof append`: appends line-delimited or length-prefixed records from standard input, with any flush strategy.
 //!
-//! Records are appended in batches; a batch is recovered whole or not at all. At the end of the input all records are made durable.
+//! Records are appended in batches; a batch is recovered whole or not at all. At the end of the input all records are
+//! made durable.
 
 use super::Output;
 use super::location::{Archived, StoreLocation, words};

@@ -1,4 +1,4 @@
-//! `aidb aof dump`: the frames of one segment, including damaged ones, from a segment file or from an archived object.
+//! `aidb aof dump`: prints the frames of a segment file or archived object, including corrupt frames.
 
 use super::Output;
 use super::image::Image;
@@ -34,7 +34,7 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// Prints the operations of a database's log, and continues after damage.
+    /// Prints the operations in a database's WAL, continuing past corruption.
     pub(crate) fn of_database(file: PathBuf, keys_file: Option<PathBuf>, limit: Option<usize>) -> Options {
         Options { file, keys: Keys { keys_file }, records: Some(Shown::Operations), limit }
     }
@@ -207,7 +207,8 @@ impl Dump<'_> {
         Ok(())
     }
 
-    /// Searches for a valid frame after the end. With `vouches`, only a frame counts which states that the log was durable beyond it.
+    /// Searches for a valid frame after the end. With `vouches`, only a frame counts which states that the log was
+    /// durable beyond it.
     fn behind(&self, end: u64, vouches: bool) -> Result<Option<u64>, String> {
         const STEP: usize = 1 << 16;
         let mut start = end + ALIGN;

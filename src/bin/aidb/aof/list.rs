@@ -1,7 +1,7 @@
 //! `aidb aof list`: the segments of a log, as a table or as JSON.
 //!
-//! Reads the headers of the segment files, and the manifest's entries for archived segments that are no longer local. It takes no lock and
-//! changes nothing, so it works beside the process that appends. It does not contact the archive.
+//! Reads the segment headers, and the manifest entries for segments that exist only in the archive. It is read-only and
+//! takes no lock, so it can run alongside the writer. It does not contact the archive.
 
 use super::Output;
 use super::location::{with_log, words};
@@ -96,8 +96,8 @@ fn read_one(path: &Path, name: String) -> Result<Option<Segment>, String> {
     Ok(Some(Segment { name, header, file_bytes, next: None }))
 }
 
-/// Returns the archived segments below number `first`, oldest first. Local segments must be listed before, so that one which leaves the
-/// disk meanwhile appears in one of the lists.
+/// Returns the archived segments below number `first`, oldest first. Local segments must be listed before, so that one
+/// which leaves the disk meanwhile appears in one of the lists.
 fn archived(dir: &Path, first: u64) -> Result<Vec<SegmentEntry>, String> {
     let manifest = ManifestView::open(StdEnv, dir).map_err(words)?;
     let is_archived = |entry: &&SegmentEntry| {

@@ -1,4 +1,4 @@
-//! The log of a command: its directory and, if there are any, the file of its keys and its archive.
+//! Shared options that locate a log: its directory, optional key file and optional archive.
 
 use crate::keys::read;
 use aidb::aof::ArchiveConfig;

@@ -1,4 +1,4 @@
-//! `aidb aof metrics`: the metrics that a log's directory shows, in the text format of Prometheus.
+//! `aidb aof metrics`: prints metrics derived from a log directory, in the Prometheus text format.
 //!
 //! Reads without a lock and changes nothing. Only the log's own process can serve its counters ([`Aof::prometheus`]).
 

@@ -1,4 +1,4 @@
-//! `aidb aof`: works on a log from the command line.
+//! `aidb aof`: command-line tools for record logs.
 //!
 //! | file | job |
 //! |---|---|
@@ -13,8 +13,8 @@
 //! | `verify` | every byte of a log |
 //! | `metrics` | the metrics of a directory, for Prometheus |
 //!
-//! Each command is one function that returns an error as text, and `main` prints it. Output goes through [`Output`], which treats a closed
-//! pipe as a normal end.
+//! Each command is one function that returns an error as text, and `main` prints it. Output goes through [`Output`],
+//! which treats a closed pipe as a normal end.
 
 mod append;
 mod archive;

@@ -1,4 +1,4 @@
-//! How records and times are shown: text, hexadecimal, JSON.
+//! Formats records and timestamps as text, hexadecimal or JSON.
 
 use clap::ValueEnum;
 use std::fmt::Write;

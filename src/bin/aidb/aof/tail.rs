@@ -1,7 +1,7 @@
-//! `aidb aof tail`: prints the last records of a log, or those from some position on, and new ones as it grows.
+//! `aidb aof tail`: prints a log's last records, or those from a given position, and follows new ones.
 //!
-//! Opens the log read-only: it takes no lock, changes nothing, and works beside the process that appends. If the reader of its output
-//! exits, the command notices with the next record.
+//! The log is opened read-only and without a lock, so this can run alongside the writer. A closed output pipe is
+//! detected at the next record.
 
 use super::Output;
 use super::location::{Archived, StoreLocation, existing, words};

@@ -1,6 +1,7 @@
-//! `aidb aof verify`: reads every byte of a log and reports damage by file and offset.
+//! `aidb aof verify`: reads an entire log and reports corruption by file and offset.
 //!
-//! Reads without a lock and changes nothing. Only encrypted objects of an archive need their keys: other checksums cover the stored bytes.
+//! It is read-only and takes no lock. Keys are needed only for encrypted archive objects, because all other checksums
+//! cover the bytes as stored.
 
 use super::Output;
 use super::location::{Archived, StoreLocation, with_log, words};

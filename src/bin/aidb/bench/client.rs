@@ -1,4 +1,4 @@
-//! [`Client`]: the operations of one thread on any [`Store`], and the check of every answer.
+//! [`Client`]: runs one thread's operations against any [`Store`] and verifies every result.
 //!
 //! Each operation returns the bytes of the keys and values that it has written or read.
 
@@ -25,7 +25,8 @@ pub(super) struct Client<'a> {
     value: Vec<u8>,
 }
 
-/// A reader that is opened by the first read. In some engines it holds a snapshot, which would slow a thread that only writes.
+/// A reader that is opened by the first read. In some engines it holds a snapshot, which would slow a thread that only
+/// writes.
 struct LazyReader<'a>(&'a dyn Store, Option<Box<dyn Reader + 'a>>);
 
 impl LazyReader<'_> {
@@ -94,7 +95,8 @@ impl<'a> Target<'a> {
         Ok(meter.finish())
     }
 
-    /// Checks at most `entries_max` entries of a scan that must begin at `expected`, as long as `goes_on` returns true. Returns their number.
+    /// Checks at most `entries_max` entries of a scan that must begin at `expected`, as long as `goes_on` returns true.
+    /// Returns their number.
     fn walk(
         &self,
         reader: &mut dyn Reader,
@@ -133,7 +135,8 @@ impl<'a> Target<'a> {
             })?,
         };
 
-        // While another thread writes, both the old and the new generation are right. Without such a thread, the generation is 0.
+        // While another thread writes, both the old and the new generation are right. Without such a thread, the
+        // generation is 0.
         if found == before || found != 0 && found == self.generation {
             return Ok(());
         }

@@ -1,19 +1,19 @@
-//! Keys and values that can be checked: both follow from a key number and the generation that wrote it.
+//! Verifiable keys and values, derived from a key number and the generation that wrote it.
 //!
-//! A key is its number in decimal, padded with zeros to the key's length, so that byte order is numeric order. A value is a slice of a pool
-//! of half compressible bytes (db_bench's: each 100 bytes are 50 random ones, twice). Its offset is drawn from key number and generation,
-//! and its first byte is the generation. [`Ledger`] stores the generation of each key, in one byte of memory. So stale, lost, resurrected
-//! and mixed-up values are detected.
+//! A key is its decimal number, zero-padded so that byte order matches numeric order. A value is a slice of a
+//! half-compressible pool (as in db_bench, every 100 bytes are 50 random bytes repeated). Its offset is derived from
+//! the key number and generation, and its first byte is the generation. [`Ledger`] tracks each key's generation in one
+//! byte, which detects stale, lost, resurrected and swapped values.
 //!
-//! **Invariant:** one workload writes one generation, so threads that write the same key agree on its value. **Checked by**
-//! `values_tell_key_and_generation`.
+//! **Invariant:** one workload writes one generation, so threads that write the same key agree on its value.
+//! **Checked by** `values_tell_key_and_generation`.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
 const POOL_BYTES_MIN: usize = 1 << 20;
 const U64_DIGITS: usize = 20;
 
-/// SplitMix64: small, seedable, and good enough to draw keys.
+/// SplitMix64: small, seedable, and good enough for generating keys.
 pub(super) struct Random(u64);
 
 impl Random {
@@ -29,12 +29,12 @@ impl Random {
         word ^ word >> 31
     }
 
-    /// Draws numbers below `bound` without end.
+    /// Generates an endless sequence of random numbers below `bound`.
     pub(super) fn all_below(mut self, bound: u64) -> impl Iterator<Item = u64> {
         std::iter::repeat_with(move || self.below(bound))
     }
 
-    /// Draws a number below `bound`.
+    /// Returns a random number below `bound`.
     pub(super) fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(bound)) >> 64) as u64
     }

@@ -1,4 +1,4 @@
-//! The directory of a run, and the rule that decides whether its content may be deleted.
+//! The benchmark directory, and the safeguard against deleting unrelated files.
 //!
 //! ```text
 //! <dir>/LOCK               held while a run works here
@@ -7,7 +7,7 @@
 //! <dir>/db/                the database; deleted by each fill
 //! ```
 //!
-//! A directory with content but without the marker is refused: a run deletes only files that a run created.
+//! A non-empty directory without the marker is rejected, so the benchmark deletes only files that it created.
 
 use super::data::Ledger;
 use super::options::Options;

@@ -1,4 +1,4 @@
-//! The cost of a run: latencies for each thread, processor time for the process.
+//! Measures per-thread latency and process CPU time.
 
 use hdrhistogram::Histogram;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 const NANOS_MAX: u64 = 600_000_000_000;
 const PROGRESS_EVERY: u64 = 512;
 
-/// Returns the processor time that all threads of this process have used.
+/// Returns the CPU time used by all threads of this process.
 pub(super) fn process_cpu() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))

@@ -1,8 +1,8 @@
 //! `aidb bench`: measures the engine with db_bench's workloads and checks every answer.
 //!
-//! [`run`] runs the workloads in order. Each starts its threads ([`work`]), times them ([`meter`]) and becomes one [`report::Row`]. The
-//! calling thread waits and draws a progress bar. After a workload that writes, it waits for flushes and compactions outside the timing, so
-//! that amplification counts all of the work.
+//! [`run`] runs the workloads in order. Each starts its threads ([`work`]), times them ([`meter`]) and becomes one
+//! [`report::Row`]. The calling thread waits and draws a progress bar. After a workload that writes, it waits for
+//! flushes and compactions outside the timing, so that amplification counts all of the work.
 //!
 //! `benches/peers` compiles `client`, `data`, `meter` and `store` too, and runs them on other engines.
 //!

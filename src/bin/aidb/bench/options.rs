@@ -1,4 +1,4 @@
-//! The options of `aidb bench`, and the check of their combination.
+//! Options for `aidb bench`, and their validation.
 
 use super::workload::Workload;
 use aidb::{Compression, Durability, MemtableKind, Options as EngineOptions};

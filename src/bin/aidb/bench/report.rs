@@ -1,4 +1,4 @@
-//! Results as a table for people and as JSON for programs.
+//! Formats results as a table or as JSON.
 
 use super::meter::Outcome;
 use super::options::Options;
@@ -21,7 +21,7 @@ pub(super) struct Row {
     pub p99_us: f64,
     pub p999_us: f64,
     pub max_us: f64,
-    /// Processor time of the whole process, background threads included.
+    /// Process CPU time, including background threads.
     pub cpu_us_per_op: f64,
     /// Bytes written to files over bytes of keys and values written, background work included; null if none were.
     pub write_amplification: Option<f64>,

@@ -1,4 +1,4 @@
-//! The edits of a MANIFEST, the contents of CURRENT and COLD, the parts of a backup, and the commits in its log.
+//! Dumps MANIFEST edits, the CURRENT and COLD files, and a backup's parts and logged commits.
 
 use super::{number, read};
 use crate::aof::dump::operations;
@@ -10,7 +10,7 @@ use aidb::lsm::crypt::{FileKey, FileKind, KEY_HEADER_BYTES, KeyHeader};
 use aidb::lsm::manifest::format::{TreeEdit, VersionEdit, decode_current, parts, salvaged_key_header};
 use std::path::Path;
 
-/// Prints the content of CURRENT; returns false if it is damaged.
+/// Prints the CURRENT file. Returns false if it is corrupt.
 pub(super) fn current(out: &mut Output, bytes: &[u8]) -> Result<bool, String> {
     match decode_current(bytes) {
         Ok(number) => out.line(&format!("MANIFEST-{number:06}"))?,
@@ -19,7 +19,7 @@ pub(super) fn current(out: &mut Output, bytes: &[u8]) -> Result<bool, String> {
     Ok(decode_current(bytes).is_ok())
 }
 
-/// Prints the content of a file COLD; returns false if it is damaged.
+/// Prints a COLD file. Returns false if it is corrupt.
 pub(super) fn cold(out: &mut Output, bytes: &[u8]) -> Result<bool, String> {
     match Mark::decode(bytes) {
         Ok(Mark { pair, levels, other }) => {
@@ -42,7 +42,8 @@ fn key_of(
     header.map(open).transpose()
 }
 
-/// Prints at most `limit` edits of the MANIFEST `file`. Returns false if one is damaged; a torn tail is no damage.
+/// Prints up to `limit` edits from the MANIFEST `file`. Returns false on corruption, which does not include a torn
+/// tail.
 pub(super) fn edits(out: &mut Output, file: &Path, keys: Option<&KeyRing>, limit: usize) -> Result<bool, String> {
     let bytes = &read(file)?;
     let number = number(file)?;
@@ -154,7 +155,7 @@ fn print_tree(out: &mut Output, tree: &TreeEdit) -> Result<(), String> {
     Ok(())
 }
 
-/// Prints the parts of the backup with manifest `file`; returns false if the manifest is damaged.
+/// Prints the parts listed in the backup manifest `file`. Returns false if the manifest is corrupt.
 pub(super) fn backup(out: &mut Output, file: &Path, keys: Option<&KeyRing>, limit: usize) -> Result<bool, String> {
     let bytes = &read(file)?;
     let number = number(file)?;
@@ -193,7 +194,7 @@ pub(super) fn backup(out: &mut Output, file: &Path, keys: Option<&KeyRing>, limi
     Ok(true)
 }
 
-/// Prints at most `limit` records of `file`, the log of a backup. Stops and returns false at the first damage.
+/// Prints up to `limit` records from the backup log `file`. Stops and returns false at the first corruption.
 pub(super) fn backup_log(out: &mut Output, file: &Path, keys: Option<&KeyRing>, limit: usize) -> Result<bool, String> {
     let bytes = &read(file)?;
     let number = number(file)?;

@@ -1,13 +1,12 @@
-//! `aidb dump`: prints the exact content of a database's file: a table, a value file, a segment of its log, a MANIFEST, CURRENT, COLD, a
-//! backup.
+//! `aidb dump`: prints the exact contents of a table, blob file, WAL segment, MANIFEST, CURRENT, COLD or backup file.
 //!
-//! The first or last bytes of a file show its kind; if they are damaged, its name does. Damaged parts are printed with their offset. They
-//! are skipped if the format shows where the next valid part begins, and the command fails at its end.
+//! The file type is detected from its first or last bytes, or from its name if those are corrupt. Corrupt regions are
+//! reported with their offset and skipped where the format allows, and the command then exits with an error.
 //!
 //! | file | prints |
 //! |---|---|
 //! | `table` | tables |
-//! | `values` | value files |
+//! | `values` | blob files |
 //! | `manifest` | MANIFEST, CURRENT, COLD, the parts of a backup, and its log |
 
 mod manifest;
@@ -57,7 +56,7 @@ enum Kind {
     Reserve,
 }
 
-/// Prints the file in `options`, and fails if it is damaged.
+/// Prints the file named in `options`, and fails if it is corrupt.
 pub(crate) fn run(options: &Options) -> Result<(), String> {
     let file = &options.file;
     let name = file.display();

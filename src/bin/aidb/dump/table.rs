@@ -1,4 +1,4 @@
-//! The parts of a table: footer, properties, index, and the entries of each block.
+//! Dumps a table's footer, properties, index and block entries.
 
 use crate::output::{Output, escape};
 use aidb::KeyRing;
@@ -8,7 +8,7 @@ use aidb::lsm::table::format::BlockHandle;
 use aidb::lsm::table::salvage::Salvage;
 use std::path::Path;
 
-/// Prints at most `limit` entries of table `number`; returns false if it is damaged.
+/// Prints up to `limit` entries of table `number`. Returns false if it is corrupt.
 pub(super) fn print(
     out: &mut Output,
     path: &Path,

@@ -1,4 +1,4 @@
-//! The records of a value file.
+//! Dumps the records in a blob file.
 
 use crate::output::{Output, escape};
 use aidb::KeyRing;
@@ -7,7 +7,7 @@ use aidb::lsm::cache::BlockCache;
 use aidb::lsm::values::ValueFile;
 use std::path::Path;
 
-/// Prints at most `limit` values of file `number`; returns false if it is damaged.
+/// Prints up to `limit` values from file `number`. Returns false if it is corrupt.
 pub(super) fn print(
     out: &mut Output,
     path: &Path,
