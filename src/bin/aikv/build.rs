@@ -1,4 +1,4 @@
-//! The build script. It lets the linker send Lua's requests for strings to `lua_strings.rs`.
+//! Build script that has the linker redirect Lua's string interning to `lua_strings.rs`.
 
 fn main() {
     println!("cargo::rerun-if-changed=src/bin/aikv/build.rs");

@@ -1,4 +1,4 @@
-//! The commit from which the programs are built. Only they know it, so that a commit does not compile the library again.
+//! The build commit. It is embedded only in the binaries, so that a new commit does not recompile the library.
 
 /// From the variable `AIDB_COMMIT` of the build, or else from git. It is empty outside a checkout.
 pub(crate) const COMMIT: &str = match option_env!("AIDB_COMMIT") {

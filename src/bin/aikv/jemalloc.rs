@@ -1,8 +1,8 @@
-//! jemalloc, which allocates the memory of the server.
+//! Configures jemalloc as the server's allocator.
 //!
-//! The server allocates and frees many values of a few sizes, on several threads. jemalloc needs less time for that than the C library, and
-//! keeps fewer free pages between the values. Its background threads return unused memory to the system within ten seconds, or
-//! within one if memory is scarce.
+//! The server allocates and frees many values of a few sizes across several threads. jemalloc does this faster than
+//! libc and with less fragmentation. Its background threads return unused memory to the OS within ten seconds, or
+//! within one second if memory is scarce.
 
 use aidb::server::allocator::{self, Allocator, Figures};
 use rustix::thread::disable_transparent_huge_pages;
@@ -12,10 +12,11 @@ use tikv_jemallocator::Jemalloc;
 #[global_allocator]
 static JEMALLOC: Jemalloc = Jemalloc;
 
-/// The options of jemalloc, as a C string: all its memory may get huge pages. Redis avoids them because it forks, which `aikv` never does.
+/// The options of jemalloc, as a C string: all its memory may get huge pages. Redis avoids them because it forks, which
+/// `aikv` never does.
 ///
-/// By default there are four arenas for each core of the machine, however small the container is. Each keeps partly used pages, and with
-/// 256 arenas a container of 128 MiB was killed.
+/// By default there are four arenas for each core of the machine, however small the container is. Each keeps partly
+/// used pages, and with 256 arenas a container of 128 MiB was killed.
 // SAFETY: jemalloc declares this symbol as a weak pointer to a string, for programs to define.
 #[expect(unsafe_code, reason = "jemalloc reads its options before `main`")]
 #[unsafe(export_name = "_rjem_malloc_conf")]
@@ -46,8 +47,8 @@ fn shorten_decay() {
     }
 }
 
-/// Lets the calling thread cache only a few small blocks, and use the first arena. A full cache has several megabytes, and each arena
-/// keeps the large blocks that were freed in it for a second.
+/// Lets the calling thread cache only a few small blocks, and use the first arena. A full cache has several megabytes,
+/// and each arena keeps the large blocks that were freed in it for a second.
 #[expect(unsafe_code, reason = "no safe function reads or sets these options")]
 fn shrink_thread_cache() {
     const BLOCK_BYTES_MAX: usize = 1024;
@@ -60,7 +61,8 @@ fn shrink_thread_cache() {
     }
 
     // Ignore the results: jemalloc refuses an option that contradicts those of the environment.
-    // SAFETY: the options have the types `size_t`, `char *` and `unsigned`. The text ends with a zero, and the arena exists.
+    // SAFETY: the options have the types `size_t`, `char *` and `unsigned`. The text ends with a zero, and the arena
+    // exists.
     unsafe {
         let _ = raw::write(b"thread.tcache.max\0", BLOCK_BYTES_MAX);
         let _ = raw::write_str(b"thread.tcache.ncached_max.write\0", BLOCKS_OF_EACH_SIZE);
@@ -69,7 +71,7 @@ fn shrink_thread_cache() {
 }
 
 fn figures() -> Result<Figures> {
-    // The figures are those of the last epoch.
+    // jemalloc refreshes its statistics only when the epoch advances.
     epoch::advance()?;
     Ok(Figures {
         allocated: stats::allocated::read()? as u64,

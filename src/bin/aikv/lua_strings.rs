@@ -1,11 +1,13 @@
-//! Files Lua's long strings under a hash of all their bytes.
+//! Interns long Lua strings by a hash of all their bytes.
 //!
-//! Lua 5.1 keeps each string once, in a hash table, and hashes at most 32 of its bytes. Documents that differ only in an id then share one
-//! chain, and a script that gets many takes quadratic time. The crate that builds Lua has no option for that. So the linker sends each call
-//! of `luaS_newlstr` here (`build.rs`). Lua still creates the string, and this module moves it to its proper chain.
+//! Lua 5.1 interns every string in a hash table but hashes at most 32 of its bytes. Documents that differ only in an ID
+//! therefore collide, and a script that handles many of them takes quadratic time. The crate that builds Lua has no
+//! option to change this, so the linker redirects every `luaS_newlstr` call here (`build.rs`). Lua still creates the
+//! string, and this module moves it to the correct chain.
 //!
-//! **Invariant:** a string is in the chain of the hash that it stores. Lua computes that hash nowhere else, so its tables, its collector
-//! and the growth of the string table need no change. **Checked by** `similar_strings_keep_their_identity_and_get_their_own_hashes`.
+//! **Invariant:** a string is in the chain of the hash that it stores. Lua computes that hash nowhere else, so its
+//! tables, its collector and the growth of the string table need no change. **Checked by**
+//! `similar_strings_keep_their_identity_and_get_their_own_hashes`.
 //!
 //! **Limits:** Linux only. The structures are the first fields of those in Lua 5.1.5, the last version of 5.1.
 #![expect(
@@ -72,7 +74,8 @@ unsafe fn find(shared: *mut Shared, hash: u32, is_wanted: impl Fn(*mut Text) -> 
 
 #[unsafe(no_mangle)]
 unsafe extern "C-unwind" fn __wrap_luaS_newlstr(thread: *mut Thread, bytes: *const u8, len: usize) -> *mut Text {
-    // SAFETY: Lua passes its running thread and `len` bytes. Without memory it jumps over this frame, which has nothing to drop.
+    // SAFETY: Lua passes its running thread and `len` bytes. Without memory it jumps over this frame, which has nothing
+    // to drop.
     unsafe {
         if len < LONG_BYTES {
             return __real_luaS_newlstr(thread, bytes, len);

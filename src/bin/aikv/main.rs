@@ -1,4 +1,5 @@
-//! `aikv`: the Redis-compatible server on AiDb. It reads the command line, starts the server, and turns a failure into exit code 1.
+//! `aikv`: the Redis-compatible server on AiDb. It reads the command line, starts the server, and turns a failure into
+//! exit code 1.
 
 mod commit;
 #[cfg(all(feature = "jemalloc", target_os = "linux"))]

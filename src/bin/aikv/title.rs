@@ -1,6 +1,7 @@
 //! Removes secrets from the command line that `ps` shows to all users of the machine.
 //!
-//! Linux reads that line from the memory of the process. `/proc/self/stat` has its addresses, and `/proc/self/mem` writes there.
+//! Linux reads that line from the memory of the process. `/proc/self/stat` has its addresses, and `/proc/self/mem`
+//! writes there.
 
 use std::io;
 use std::path::Path;
