@@ -1,4 +1,4 @@
-//! The rules of users, for programs that check them without a server.
+//! Parses and evaluates ACL rules without a running server.
 
 use crate::server::auth::file;
 use crate::server::commands::COMMANDS;
@@ -6,15 +6,15 @@ use crate::server::config::Config;
 use crate::server::user::User;
 use crate::server::user::rules::RuleContext;
 
-/// Applies rules of `ACL SETUSER` to a new user, and returns those that `ACL LIST` shows for it.
+/// Applies `ACL SETUSER` rules to a new user and returns the rules as `ACL LIST` would show them.
 ///
 /// # Errors
-/// A rule is refused: the text of the reply.
+/// Returns the error reply if a rule is invalid.
 pub fn describe(rules: &[&[u8]]) -> Result<Vec<u8>, Vec<u8>> {
     user_with(rules).map(|user| user.describe())
 }
 
-/// Tells whether a new user with these rules may send a request; false if there is no such command.
+/// Returns whether a new user with these rules may send `request`. Returns false for an unknown command.
 ///
 /// # Errors
 /// As [`describe`].
@@ -29,7 +29,7 @@ pub fn dry_run(rules: &[&[u8]], request: &[&[u8]]) -> Result<bool, Vec<u8>> {
 /// Reads `text` as an ACL file, and returns what `ACL SAVE` would write for its users.
 ///
 /// # Errors
-/// The file is refused, or `ACL SAVE` would be: the message names the line or the user.
+/// Fails if the file is invalid or `ACL SAVE` would fail. The message names the offending line or user.
 #[doc(hidden)]
 pub fn rewrite_file(text: &[u8]) -> Result<Vec<u8>, String> {
     let name = "users.acl";

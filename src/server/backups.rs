@@ -1,12 +1,14 @@
-//! [`Backups`]: adds backups to the [repository](crate::repository) at `backup-target`, by command and on a schedule.
+//! [`Backups`]: writes manual and scheduled backups to the [repository](crate::repository) at `backup-target`.
 //!
-//! One thread does all of it, so a slow or full target holds up neither clients nor the shutdown. That thread also reads the newest manifest
-//! once a minute. So the schedule survives a restart, and all nodes of a cluster know the backups that one of them makes.
+//! Backups run on a dedicated thread, so a slow or full target blocks neither clients nor shutdown. The thread also
+//! polls the newest manifest once a minute, which lets the schedule survive a restart and lets cluster nodes see each
+//! other's backups.
 //!
-//! **Invariant:** a backup has every write that was acknowledged before it was asked for. Old backups are deleted only after a new one,
-//! and only by their origin. So neither a second server nor one that has lost its directory pushes them out. A target that lacks the
-//! [last backup](last) gets no new one, until an operator accepts it. **Tripped by** `server_forgets_backup_target` and
-//! `repository_ignores_cut`. **Checked by** `a_server_deletes_only_its_own_backups`.
+//! **Invariant:** a backup contains every write acknowledged before it was requested. Old backups are deleted only
+//! after a new one completes, and only by the origin that wrote them, so neither a second server nor one that lost its
+//! directory can purge them. If the [last backup](last) is missing from the target, backups stop until an operator
+//! accepts that target. **Tripped by** `server_forgets_backup_target` and `repository_ignores_cut`. **Checked by**
+//! `a_server_deletes_only_its_own_backups`.
 
 mod last;
 mod origin;
@@ -58,7 +60,7 @@ pub(crate) struct BackupStatus {
     pub(crate) took: Duration,
     pub(crate) attempts: u64,
     pub(crate) failures: u64,
-    /// The pieces of earlier backups that have failed their check during the last one.
+    /// Chunks of earlier backups that failed verification during the last backup.
     pub(crate) damaged_pieces: usize,
     /// How often old backups could not be deleted.
     pub(crate) purge_failures: u64,
@@ -80,7 +82,7 @@ struct State {
     failed: Option<(Mono, u32)>,
 }
 
-/// The backups of a server; see the module.
+/// Schedules and runs the server's backups.
 pub(crate) struct Backups {
     target: String,
     keys: Option<KeyRing>,
@@ -195,7 +197,8 @@ impl Backups {
             .map_err(ReplyError::because)
     }
 
-    /// Notes and logs that a backup is late. It is called once a second, and not by the thread, which may hang on its target.
+    /// Records and logs an overdue backup. Called once a second from outside the backup thread, which may hang on its
+    /// target.
     pub(crate) fn check_lateness(&self) {
         let Some(status) = self.status() else { return };
         let last_ms = status.newest.map_or(self.started_ms, |newest| newest.created_ms);
@@ -262,7 +265,7 @@ impl Backups {
 
         if let Ok(repository) = &repository {
             let own_newest = if is_foreign { None } else { newest.as_deref() };
-            // Ignore the result: the next backup meets the same trouble, and reports it.
+            // Ignore the result: the next backup will hit the same error and report it.
             let _ = self.watch_target(repository, own_newest);
         }
 
@@ -291,7 +294,8 @@ impl Backups {
             && self.backend.keyspace().iter().all(|(keys, _)| *keys == 0)
     }
 
-    /// Notes whether the target has the last backup. If none is remembered, as after an upgrade, the `own_newest` one there counts.
+    /// Checks that the target still has the last backup. Falls back to `own_newest` if none is recorded, for example
+    /// after an upgrade.
     fn watch_target(
         &self,
         repository: &Repository<HostEnv>,
@@ -390,7 +394,7 @@ impl Backups {
         let (View { snapshots, remote }, mut users) = match &self.cluster {
             Some(cluster) => cluster.view_for_backup()?,
             None => {
-                // Old copies would pass for new backups, and push the good ones out.
+                // Backups of a stale replica would look recent and displace the good ones.
                 self.replication.check_link()?;
                 let snapshots = vec![self.backend.databases().freeze(now_ms)?];
                 self.replication.check_link()?;
@@ -398,7 +402,7 @@ impl Backups {
             }
         };
 
-        // A restore must not open a server that has a password.
+        // A restore must not remove the server's password.
         remove_plain_default(&mut users, "");
         Ok(BackupSource {
             origin,

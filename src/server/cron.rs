@@ -1,9 +1,9 @@
 //! Periodic work: expires keys, frees deleted data, enforces `maxmemory`, runs `everysec` syncs and save points,
 //! closes idle clients, and measures rates.
 //!
-//! It is one task. Work that may block on a device runs on a blocking thread. Expiry has a thread of its own, which goes on until no
-//! expired key is left: at a fixed rate, busy clients would create such keys faster than they are removed.
-//! An idle server wakes those threads only once a second.
+//! A single task drives this work and moves anything that may block on I/O to a blocking thread. Expiry has its own
+//! thread, which runs until no expired keys remain, because busy clients could outpace a fixed rate. An idle server
+//! wakes these threads only once a second.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -150,7 +150,7 @@ fn expire(server: &Arc<Server>) {
             Ok(_) => return,
             // The orderly shutdown may have closed the data meanwhile.
             Err(error) if error.kind() == &ErrorKind::Closed => return,
-            // The health reports damage, and other writes go on.
+            // The health state reports the corruption, and other writes continue.
             Err(error) if error.is_corruption() => return,
             Err(error) => return server.backend.write_failed(&error),
         }
@@ -164,7 +164,8 @@ fn await_majority(server: &Server) {
     }
 }
 
-/// Closes the clients with the largest buffers until all buffers fit into `bytes_max` (`maxmemory-clients`); 0 disables the limit.
+/// Closes the clients with the largest buffers until all buffers fit into `bytes_max` (`maxmemory-clients`); 0 disables
+/// the limit.
 fn bound_buffers(server: &Server, bytes_max: u64) {
     if bytes_max == 0 {
         return;

@@ -1,4 +1,4 @@
-//! The two errors of the server: a [`ServerError`] is for the operator, and a [`ReplyError`] for the client that has sent a request.
+//! Server error types: [`ServerError`] is reported to the operator and [`ReplyError`] to the client.
 
 use std::fmt;
 

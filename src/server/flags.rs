@@ -1,12 +1,12 @@
-//! The command line of `aikv`: Redis-style flags over the table of settings.
+//! Command-line parsing for `aikv`, with Redis-style flags generated from the settings table.
 //!
-//! Every setting is a flag: `--name value`, `--name=value`, or `'--name value'` in one argument. A value may have several words, up to the
-//! next `--` (`--bind 127.0.0.1 -::1`, `--save 900 1`). The file of `--config FILE`, or of a first argument without dashes as for
-//! `redis-server`, is read first; `-` stands for the standard input. Flags therefore override the [`file`], wherever they stand. `--include
-//! FILE` reads a `redis.conf` at its place among the flags. Variables `AIKV_NAME` override the file, and flags override them.
-//! Variables `AIKV_DEFAULT_NAME` give way to all of these.
+//! Every setting is a flag: `--name value`, `--name=value`, or `'--name value'` as one argument. A value extends to the
+//! next `--`, so it can have several words (`--bind 127.0.0.1 -::1`, `--save 900 1`). The configuration [`file`] is
+//! given by `--config FILE` or, as with `redis-server`, by a first argument without dashes; `-` means standard input.
+//! It is read first, regardless of position, whereas `--include FILE` reads a `redis.conf` in flag order. From highest
+//! to lowest, the precedence is flags, `AIKV_NAME` variables, the file, and `AIKV_DEFAULT_NAME` variables.
 //!
-//! A container gets the name of a program in front of its flags. After `redis-server`, the defaults are those of Redis.
+//! Container command lines may put a program name before the flags. If it is `redis-server`, Redis defaults apply.
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
@@ -21,7 +21,7 @@ use crate::server::os::version;
 use crate::server::user::set::add;
 use crate::server::words;
 
-/// Flags that are no settings.
+/// Flags that do not correspond to a setting.
 const DIRECTIVES: [&str; 4] = ["config", "include", "rename-command", "user"];
 
 /// The text of `-h`, which fits a terminal of 80 by 24.
@@ -57,12 +57,12 @@ pub enum Invocation {
 /// Parses the command line, without the program's name, and reads the settings file that it names.
 ///
 /// # Errors
-/// A flag, a value or a line of the file is wrong. The message names it and the solution.
+/// Fails if a flag, value or configuration line is invalid. The message identifies it and suggests a fix.
 pub fn parse<E: Env>(env: &E, arguments: &[String]) -> Result<Invocation, String> {
     parse_with_variables(env, arguments, &[])
 }
 
-/// As [`parse`], with the variables of the process.
+/// Like [`parse`], but also applies environment variables.
 #[doc(hidden)]
 pub fn parse_with_variables<E: Env>(
     env: &E,
@@ -144,7 +144,7 @@ fn without_program<'a, E: Env>(env: &E, arguments: &'a [String]) -> (bool, &'a [
     if (is_redis || first == "aikv") && !is_text() { (is_redis, rest) } else { (false, arguments) }
 }
 
-/// Returns the arguments without the values that other users of the machine must not see.
+/// Returns the arguments with secrets redacted, so that other local users cannot see them.
 #[doc(hidden)]
 pub fn without_secrets(arguments: &[String]) -> Vec<String> {
     let mut hides = false;
@@ -280,7 +280,7 @@ impl Config {
     /// Applies a TOML document; `origin` names it in errors.
     ///
     /// # Errors
-    /// The text is not TOML, has an unknown section or key, or a value is refused. The message names it.
+    /// Fails on invalid TOML, an unknown section or key, or an invalid value. The message identifies the problem.
     pub fn apply_toml(&mut self, text: &str, origin: &str) -> Result<(), String> {
         Ok(self.read_toml(&COMMANDS, text, origin)?)
     }

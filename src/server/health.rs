@@ -1,6 +1,6 @@
-//! The [`NodeHealth`] of a server. A node of a cluster has it from `src/membership`; any other server derives it here.
+//! The server's [`NodeHealth`]. A cluster node gets it from `src/membership`; other servers compute it here.
 //!
-//! It waits for no device, so probes get an answer while the disk hangs.
+//! This never blocks on I/O, so probes are answered even while the disk hangs.
 
 use crate::base::health::{HealthState, NodeHealth, RepairStatus, stall};
 use crate::server::Server;
@@ -46,7 +46,7 @@ impl Server {
         Some(format!("{what}; {}", self.replication.repair_status().words))
     }
 
-    /// Returns the state of the repair, or the way out where none can run; `None` without damage.
+    /// Returns the repair status, or the remedy if no repair can run. Returns `None` if there is no corruption.
     pub(super) fn repair_status(&self) -> Option<RepairStatus> {
         if let Some(cluster) = &self.cluster {
             return cluster.repair_status();

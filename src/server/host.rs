@@ -1,6 +1,7 @@
-//! The server's one way to its host: the locks, timers, tasks and sockets of one [`Platform`](crate::runtime::Platform).
+//! The server's only interface to its host: the locks, timers, tasks and sockets of a
+//! [`Platform`](crate::runtime::Platform).
 //!
-//! The crate that compiles the server chooses it. The invariant of [`tasks`] holds here too.
+//! The crate that compiles the server selects the platform. The [`tasks`] invariant also applies here.
 
 use std::io;
 use std::net::SocketAddr;

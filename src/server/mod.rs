@@ -1,4 +1,4 @@
-//! The Redis-compatible server: sockets, sessions, settings, and the commands about them.
+//! The Redis-compatible server: networking, sessions, configuration and administrative commands.
 //!
 //! `src/bin/aikv` calls [`run`]; tests and embedders call [`Server::start`] inside a tokio runtime of their own. Data
 //! commands live in `command`; the wire format in `resp`.
@@ -9,12 +9,14 @@
 //! cron (a task): expire cycle, everysec sync, idle clients, rates
 //! ```
 //!
-//! The modules form layers, which `README.md` in this folder lists. This file builds the parts, gives each what it needs, and stops them.
+//! The modules are layered as described in this directory's `README.md`. This file constructs the components, wires
+//! them together and shuts them down.
 //!
-//! **Invariants:** a session that waits for a device blocks no other session (`storage::blocking`). A write has reached the operating
-//! system before its reply, and under `always` the device. [`Server::stop`] lets sessions send their pending replies, then syncs and closes
-//! the data. **Tripped by** `cmd_reply_before_sync`. **Checked by** `who_waits_or_goes_on_for_long_holds_up_nobody`,
-//! `acknowledged_writes_survive_under_everysec` and `sim/src/check/server/promises.rs`.
+//! **Invariants:** a session waiting for I/O never blocks another session (`storage::blocking`). A write reaches the
+//! operating system before it is acknowledged, and under `always` it also reaches the disk. [`Server::stop`] lets
+//! sessions send their pending replies, then syncs and closes the storage. **Tripped by** `cmd_reply_before_sync`.
+//! **Checked by** `who_waits_or_goes_on_for_long_holds_up_nobody`, `acknowledged_writes_survive_under_everysec` and
+//! `sim/src/check/server/promises.rs`.
 //!
 //! **API boundary:** the server reaches tasks, timers and sockets only through `host.rs`.
 
@@ -107,23 +109,23 @@ use user::set::UserSet;
 pub use crate::membership::{bus::tls::ClusterSecrets, join::rewrite_joining, node_list::NodeList};
 pub use crate::runtime::{Listener, Network};
 
-/// The connections of a node to all others on its list.
+/// A node's connections to its listed peers.
 #[cfg(target_os = "linux")]
 #[doc(hidden)]
 pub type Links = crate::membership::bus::link::Links<HostEnv>;
 
-/// The identities of the logs of a cluster's nodes, as one of them has met them.
+/// The log identities that a node has seen from its peers.
 #[cfg(target_os = "linux")]
 #[doc(hidden)]
 pub type PeerIdentities = crate::membership::bus::peer_ids::PeerIdentities<HostEnv>;
 
-/// Names of the first release.
+/// Aliases kept for compatibility with the first release.
 #[cfg(target_os = "linux")]
 #[doc(hidden)]
 pub use self::{NodeList as Members, PeerIdentities as Known};
 
-/// The planted bugs that the simulator finds by running the whole server: the name and the effect of each.
-/// Those that only a case in `corpus/sim/node` finds in time are named there.
+/// The name and effect of each planted bug that the simulator finds by running the whole server. Bugs that need a saved
+/// case to be found in time are listed in `corpus/sim/node`.
 #[doc(hidden)]
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("acl_exec_free", "EXEC runs a command whose right was revoked after it was queued"),
@@ -190,7 +192,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("space_waits_for_idle", "deleted values keep their space while small writes go on"),
 ];
 
-/// The recovery paths of the server that simulated runs have to reach.
+/// Coverage points on the server's recovery paths, which simulated runs must reach.
 #[doc(hidden)]
 pub const MARKS: &[&str] = &[
     "cmd.batch_refused",
@@ -321,16 +323,17 @@ impl Server {
     /// Opens the data, binds the addresses and serves clients in the background of the current tokio runtime.
     ///
     /// # Errors
-    /// An address is taken or the data cannot be opened; the message names which.
+    /// Fails if an address is in use or the data cannot be opened.
     ///
     /// # Panics
-    /// Outside a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     pub fn start(config: Config) -> Result<Arc<Server>, String> {
         let config = restore::prepare_dir(&COMMANDS, config, &Loading::begin(&HostEnv, false))?;
         Ok(Server::open(config, Arc::default())?.loaded()?)
     }
 
-    /// Binds the addresses and opens the data. The caller must then call [`load`](Self::load). `stopping` ends the wait for a cluster.
+    /// Binds the addresses and opens the data. The caller must then call [`load`](Self::load). `stopping` ends the wait
+    /// for a cluster.
     fn open(config: Config, stopping: Arc<Latch>) -> Result<Arc<Server>, ServerError> {
         Host::allow_connections(config.maxclients);
         let tls = tls::Context::load(&config)?;
@@ -349,13 +352,14 @@ impl Server {
         Ok(server)
     }
 
-    /// As [`start`](Self::start), for connections from `listeners`. The addresses of the configuration are not bound.
+    /// Like [`start`](Self::start), but accepts connections from `listeners` instead of binding the configured
+    /// addresses.
     ///
     /// # Errors
-    /// The data cannot be opened, or the settings contradict each other.
+    /// Fails if the data cannot be opened or the settings conflict.
     ///
     /// # Panics
-    /// Outside a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     pub fn start_on<L: Listener>(config: Config, listeners: Vec<L>) -> Result<Arc<Server>, String> {
         let config = restore::prepare_dir(&COMMANDS, config, &Loading::begin(&HostEnv, false))?;
         let addresses = listeners.iter().filter_map(|listener| listener.local_addr().ok()).collect();
@@ -458,7 +462,8 @@ impl Server {
         self
     }
 
-    /// Loads the data into memory, and starts the background tasks. The server answers clients meanwhile; see [`Loading`].
+    /// Loads the data into memory, and starts the background tasks. The server answers clients meanwhile; see
+    /// [`Loading`].
     fn load(self: &Arc<Self>) -> Result<(), ServerError> {
         let config = self.config();
         self.backend.load(&config)?;
@@ -506,7 +511,8 @@ impl Server {
         &self.addresses
     }
 
-    /// Begins the orderly shutdown: the server accepts no new connections, sends pending replies, then syncs and closes the data.
+    /// Starts a graceful shutdown: the server stops accepting connections, sends pending replies, then syncs and closes
+    /// the storage.
     pub fn stop(&self) {
         self.stopping.set();
     }
@@ -520,7 +526,7 @@ impl Server {
         self.settings.get()
     }
 
-    /// Puts changed settings in force, and logs what does not hold of them.
+    /// Applies changed settings and warns about any that are not honored.
     fn adopt_change(&self, before: &Config, next: &Config) {
         let known = before.warnings();
         for warning in next.warnings().iter().filter(|warning| !known.contains(warning)) {
@@ -545,7 +551,7 @@ impl Server {
         }
     }
 
-    /// Logs the settings that do not hold, except for those that are `known`.
+    /// Warns about settings that are not honored, except those already `known`.
     fn warn_of_unmet(&self, config: &Config, known: &[Unmet]) {
         for (name, why) in unmet(config, &self.users.all()).into_iter().filter(|unmet| !known.contains(unmet)) {
             tracing::warn!("{name} has no effect: {why}");
@@ -615,7 +621,7 @@ impl Server {
     }
 }
 
-/// Returns the users of the settings, with a changed external password in place of the former one.
+/// Returns the configured users, with any rotated external password applied.
 fn first_users(config: &mut Config) -> Result<UserSet, ServerError> {
     let mut users = auth::file::at_start(&COMMANDS, config)?;
     config.sources.password_history = password_history::read(config);

@@ -1,4 +1,4 @@
-//! The server as the whole of a process: from its start, through signals and the steps of a new node, to its exit.
+//! The server process lifecycle: startup, signal handling, joining a cluster and exit.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,7 +28,7 @@ const DISK_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// Runs the server until a signal or `SHUTDOWN` stops it; prints its addresses and how to connect.
 ///
 /// # Errors
-/// The server could not start. The message names the reason and the solution.
+/// Fails if the server cannot start. The message gives the cause and suggests a fix.
 pub fn run(mut config: Config) -> Result<(), String> {
     config.read_passwords(&HostEnv)?;
     Ok(Host::run(config.threads, serve(config)).map_err(|error| format!("cannot start: {error}"))??)

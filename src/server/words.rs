@@ -1,7 +1,8 @@
 //! Splits lines into words, as Redis does for its configuration file, and quotes words for it.
 //!
-//! Words are separated by blanks. In double quotes a backslash starts `\n`, `\r`, `\t`, `\a`, `\b` or `\xff`, and otherwise stands for the
-//! next character. In single quotes it only escapes a single quote. A word ends at its closing quote.
+//! Words are separated by blanks. In double quotes a backslash starts `\n`, `\r`, `\t`, `\a`, `\b` or `\xff`, and
+//! otherwise stands for the next character. In single quotes it only escapes a single quote. A word ends at its closing
+//! quote.
 //!
 //! Source: `sdssplitargs` of Redis.
 
