@@ -2,12 +2,14 @@
 //!
 //! [`Executor::step`] takes a parsed request through its stages: authorize, route, execute, reply.
 //!
-//! A request is a *session* command (about the connection or the server), a *data* command, or refused (unknown, wrong number of arguments,
-//! not authenticated). Consecutive data commands form a run. Their keys are locked together, and each command sees the changes of those
-//! before it. A run ends before a request whose keys are busy, and before a script that may be slow. All changes reach the engine as one batch before any reply of the run is sent.
+//! A request is a *session* command (about the connection or the server), a *data* command, or refused (unknown, wrong
+//! number of arguments, not authenticated). Consecutive data commands form a run. Their keys are locked together, and
+//! each command sees the changes of those before it. A run ends before a request whose keys are busy, and before a
+//! script that may be slow. All changes reach the engine as one batch before any reply of the run is sent.
 //!
-//! **When the storage refuses a batch**, none of it is stored, and every reply of the run that is then untrue becomes an error. When only
-//! the sync fails (under `appendfsync always`), an error replaces the replies to writes. No write is acknowledged that may be lost.
+//! **If storage rejects a batch**, none of it is stored, and every reply that this invalidates becomes an error. If
+//! only the sync fails (under `appendfsync always`), the replies to writes become errors. A write that may be lost is
+//! never acknowledged.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -85,8 +87,8 @@ pub(super) struct Executor {
 }
 
 impl Executor {
-    /// Executes the parsed requests from index `from`. It ends when all are executed, the output is large, or the session has to do
-    /// something else.
+    /// Executes the parsed requests from index `from`. It ends when all are executed, the output is large, or the
+    /// session has to do something else.
     #[inline(never)] // The cost table counts instructions by this symbol.
     pub(super) fn execute(
         &mut self,
@@ -144,7 +146,8 @@ impl Executor {
         self.calls.clear();
     }
 
-    /// Counts error replies that were written after their batch. With `is_of_last` they belong to the last command, which has waited.
+    /// Counts error replies that were written after their batch. With `is_of_last` they belong to the last command,
+    /// which has waited.
     #[inline]
     pub(super) fn count_errors(&mut self, server: &Server, state: &mut SessionState, is_of_last: bool) {
         if state.out.errors() != self.counted_errors {
@@ -161,7 +164,8 @@ impl Executor {
         *self = Executor { last_command, counted_errors, reply_off, pending_replies, ..Executor::default() };
     }
 
-    /// Takes the first of the `parsed` requests through its stages, with the following ones that fit into the same batch.
+    /// Takes the first of the `parsed` requests through its stages, with the following ones that fit into the same
+    /// batch.
     fn step(&mut self, server: &Server, state: &mut SessionState, parsed: Requests<'_>) -> Flow {
         if state.client.is_killed() {
             return Flow::Close;
@@ -290,8 +294,8 @@ impl Executor {
         Flow::Close
     }
 
-    /// Executes the `admitted` data commands as one engine batch of `group`. It executes none if the rights of
-    /// the client have changed meanwhile, or if it was killed.
+    /// Executes the `admitted` data commands as one engine batch in `group`, unless the client has since been killed or
+    /// its permissions have changed.
     fn run_batch(
         &mut self,
         server: &Server,
@@ -411,7 +415,8 @@ impl Executor {
         &mut self.calls[at].1
     }
 
-    /// Counts the requests of a run, and reports them to `MONITOR` and `SLOWLOG`. `waits` tells whether the last one blocks.
+    /// Counts the requests of a run, and reports them to `MONITOR` and `SLOWLOG`. `waits` tells whether the last one
+    /// blocks.
     fn record(
         &mut self,
         server: &Server,
