@@ -1,10 +1,10 @@
-//! The calls of a log's clients and their results: the evidence that the checkers of profile `aof` judge.
+//! The history of client calls and results that the `aof` profile's checkers verify.
 //!
-//! Fibers write it outside the simulated process, so a crash does not touch it. Time is a counter that grows at each call and each return,
-//! which gives the real-time order of all operations.
+//! The history is stored outside the simulated process, so it survives crashes. A logical clock advances on every call
+//! and return, which captures the real-time order of operations.
 //!
-//! A record stays known by its id from its acknowledgement until a recovery shows that it is gone. After a reopened log was read completely
-//! and found legal, its content is the new base, and is durable.
+//! A record is tracked by ID from its acknowledgement until a recovery shows that it is gone. Once a reopened log has
+//! been fully read and validated, its contents become the new durable baseline.
 
 pub use super::evidence::{Stop, Time};
 use crate::check::aof_record::{Stamp, StepId, decode, encode};
@@ -69,7 +69,7 @@ pub struct Open {
 pub struct History {
     /// Acknowledged records, by id.
     pub known: BTreeMap<u64, Known>,
-    /// Records that were truncated before the last opening, by id.
+    /// Records truncated before the last open, by ID.
     pub truncated: BTreeMap<u64, Known>,
     /// Appends without an answer, by step.
     pub open: BTreeMap<StepId, Open>,
@@ -108,7 +108,8 @@ impl History {
         self.written = self.written.max(next);
     }
 
-    /// Records a call that sets or removes a pin. The pin is uncertain until the call returns. Returns the call's number.
+    /// Records a call that sets or removes a pin. The pin is uncertain until the call returns. Returns the call's
+    /// number.
     pub fn pin_called(&mut self, name: u8) -> u64 {
         self.pins.remove(&name);
         let (calls, running) = self.pin_calls.entry(name).or_default();
@@ -143,7 +144,7 @@ impl History {
         self.known.last_key_value().map_or(1, |(id, _)| id + 1)
     }
 
-    /// Judges one record that a reader received.
+    /// Checks a record returned to a reader.
     ///
     /// # Errors
     /// The record differs from the one appended under its id.
@@ -164,7 +165,8 @@ impl History {
     /// Like [`judge`](Self::judge), for a reader that may return truncated records.
     ///
     /// # Errors
-    /// As for `judge`. If a record was truncated before its append returned, only the record itself can prove its content.
+    /// As for `judge`. If a record was truncated before its append returned, only the record itself can prove its
+    /// content.
     pub fn judge_or_truncated(&self, got: &Got) -> Result<(), String> {
         if got.id >= self.first_min || self.known.contains_key(&got.id) {
             return self.judge(got);

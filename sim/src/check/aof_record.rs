@@ -1,7 +1,8 @@
-//! Records of the workload, which can be identified from any bytes that a read returns.
+//! Self-identifying records for log workloads.
 //!
-//! The first record of a batch contains the step that appended it, its index and its length. The rest is a pattern computed from these. So
-//! a stale, mixed, torn or misplaced record never passes for another one. A shorter record contains only the pattern.
+//! The first record in a batch encodes the step that appended it, its index and its length, followed by a pattern
+//! derived from them. A stale, mixed, torn or misplaced record therefore cannot be mistaken for another. Shorter
+//! records contain only the pattern.
 //!
 //! ```text
 //! record: step id u32, index in the batch u32 (little-endian), then pattern(step id, index, length)

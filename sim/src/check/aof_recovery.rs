@@ -1,21 +1,22 @@
 //! The recovery oracle of profile `aof`: acknowledged <= recovered <= issued.
 //!
-//! **Invariant.** A reopened log has contiguous ids. Each record is, whole and once, the one appended under its id, or it belongs to an
-//! append that never returned; then every record of that append is present. Positions and times never decrease. Every record promised
-//! before the stop is present: after a close, all appended records; after a power loss, all that were awaited, flushed, or seen by a
-//! reader; after a process crash, also those seen by a reader of written records. No record whose truncation was acknowledged returns, as
-//! long as the manifest is kept. The front loses no record that no call asked to truncate, unless both the manifest and objects of the
-//! archive were lost. The next id follows the last record.
+//! **Invariant.** A reopened log has contiguous ids. Each record is, whole and once, the one appended under its id, or
+//! it belongs to an append that never returned; then every record of that append is present. Positions and times never
+//! decrease. Every record promised before the stop is present: after a close, all appended records; after a power loss,
+//! all that were awaited, flushed, or seen by a reader; after a process crash, also those seen by a reader of written
+//! records. No record whose truncation was acknowledged returns, as long as the manifest is kept. The front loses no
+//! record that no call asked to truncate, unless both the manifest and objects of the archive were lost. The next id
+//! follows the last record.
 //!
-//! Damage at rest may truncate the end of the log, because it looks like a torn write. After a close it costs at most the records that
-//! share the last bytes with the MARK, otherwise any tail.
+//! At-rest corruption may truncate the log because it is indistinguishable from a torn write. After a clean close, only
+//! records that share the final bytes with the MARK may be lost; otherwise any tail may be.
 //!
 
 use super::aof_history::{Got, History, Known, Stop};
 use crate::check::aof_record::{Stamp, StepId, decode, encode};
 use std::collections::BTreeMap;
 
-/// The number of bytes before the end that damage in the last MARK may cost, beyond the damaged bytes.
+/// Additional bytes at the end of the log that may be lost when the last MARK is corrupted.
 pub const ROT_BYTES: u64 = 64 + 48;
 
 /// The content of a reopened log.
@@ -23,7 +24,7 @@ pub const ROT_BYTES: u64 = 64 + 48;
 pub struct Recovered {
     /// The records, in order.
     pub records: Vec<Got>,
-    /// Ids that were unreadable because the archive lost or damaged them, as half-open ranges.
+    /// Half-open ID ranges that were unreadable because the archive lost or corrupted them.
     pub unreadable: Vec<(u64, u64)>,
     /// The log's oldest id, as it reports it.
     pub first_id: u64,
@@ -31,18 +32,19 @@ pub struct Recovered {
     pub next_id: u64,
 }
 
-/// How strictly to judge.
+/// The losses that a recovery check tolerates.
 #[derive(Clone, Copy, Debug)]
 pub struct Rules {
     /// How the process ended.
     pub stop: Stop,
-    /// Whether something at rest was damaged since the last opening.
+    /// Whether data was corrupted at rest since the last open.
     pub damaged: bool,
-    /// The number of bytes before the end that damage may cost after a close.
+    /// Bytes at the end of the log that may be lost to corruption after a clean close.
     pub rot_bytes: u64,
     /// Whether the log still has the manifest that it wrote.
     pub manifest_kept: bool,
-    /// Whether the archive may have lost or damaged objects. A lost manifest is rebuilt from them, down to the first missing one.
+    /// Whether the archive may have lost or corrupted objects. A lost manifest is rebuilt from them, down to the first
+    /// missing one.
     pub archive_lost: bool,
     /// The furthest id up to which retention may have truncated.
     pub first_retained: u64,
@@ -59,7 +61,7 @@ pub enum Fault {
     Front(String),
 }
 
-/// Judges a recovery; returns the known facts about each surviving record.
+/// Checks a recovery and returns what is known about each surviving record.
 ///
 /// # Errors
 /// The recovery violates the invariant.
@@ -70,7 +72,8 @@ pub fn check(history: &History, recovered: &Recovered, rules: Rules) -> Result<B
     let mut answered: BTreeMap<StepId, (u64, u32)> = BTreeMap::new();
     for got in &recovered.records {
         let stamp = if got.id < history.first_min {
-            // It was truncated once, and returned with the loss of the manifest. Its stamp is forgotten, but the record itself contains it.
+            // It was truncated once, and returned with the loss of the manifest. Its stamp is forgotten, but the record
+            // itself contains it.
             let none = Stamp { step: StepId::MAX, index: 0, bytes: 0 };
             let stamp = decode(&got.bytes).unwrap_or(none);
             if encode(stamp) != got.bytes {
@@ -98,7 +101,7 @@ pub fn check(history: &History, recovered: &Recovered, rules: Rules) -> Result<B
 
 fn front(history: &History, recovered: &Recovered, rules: Rules) -> Result<(), Fault> {
     let first = recovered.first_id;
-    // A damaged manifest may have lost its end: its pins, or its only frame.
+    // A corrupted manifest may have lost its tail, and with it its pins or its only frame.
     let is_manifest_whole = rules.manifest_kept && !rules.damaged;
     if is_manifest_whole && first < history.first_min {
         return Err(Fault::Front(format!("the log begins with id {first}; up to {} was truncated", history.first_min)));
@@ -208,7 +211,7 @@ fn promises(history: &History, recovered: &Recovered, rules: Rules) -> Result<()
 
     if rules.damaged {
         let end = history.known.values().map(|known| known.lsn).max().unwrap_or(0);
-        // Damage costs the whole frame that it touches, also at its last byte. The records of a frame share one time.
+        // Corrupting even the last byte loses the whole frame. All records in a frame share a timestamp.
         let first = history.known.get(&next).map(|known| known.ts);
         let behind = history.known.range(next..).find(|(_, known)| Some(known.ts) != first);
         let lost = behind.map_or(0, |(_, known)| end.saturating_sub(known.lsn));

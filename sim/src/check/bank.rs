@@ -1,7 +1,7 @@
-//! Checker of the bank: transfers keep the sum of all accounts.
+//! Bank checker: transfers preserve the total balance.
 //!
-//! Some keys are accounts. An account has an amount, which may be negative; an absent account has the amount zero. Every transaction keeps
-//! the sum of all amounts, which starts at zero.
+//! Some keys are accounts with a balance, which may be negative and is zero for a missing key. The total starts at zero
+//! and every transaction preserves it.
 //!
 //! **Invariant.** The sum is zero in every snapshot, every transaction and every recovery.
 //!
@@ -10,7 +10,7 @@
 use crate::check::value::{KeyId, Stamp};
 use std::collections::BTreeMap;
 
-/// The amount in each account that a value of this stamp states; keys that are no accounts are absent.
+/// The balance that each stamped value represents. Non-account keys are absent.
 pub type Amounts = BTreeMap<(KeyId, Stamp), i64>;
 
 /// Checks the values of all keys at one moment.

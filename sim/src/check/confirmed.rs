@@ -1,11 +1,12 @@
-//! Checker of profile `cluster`: a majority stands behind every reply.
+//! Quorum checker for the `cluster` profile: every reply must be backed by a majority.
 //!
-//! **Invariant.** When a node confirms the commands of a client,
-//! - the disks of a majority hold their last write, and
-//! - if the node still leads in the same term, a majority has acknowledged this term since the request arrived. The node itself is one of
-//!   them.
+//! **Invariant.** When a node acknowledges a client's commands,
+//! - their last write is durable on a majority of nodes, and
+//! - if the node is still leader in the same term, a majority (counting the node itself) has acknowledged that term
+//!   since the request arrived.
 //!
-//! A wrong reply harms a client only if the node loses its leadership within milliseconds. This checker does not wait for that.
+//! A client would notice a premature reply only if the node lost leadership within milliseconds, so this checker tests
+//! the condition directly.
 //!
 //! **Tripped by** `raft_reply_with_earlier_entry`, `raft_old_proof_counts`.
 
@@ -71,7 +72,7 @@ impl Acknowledged {
         }
     }
 
-    /// Judges a reply of `leader` in `term` to a request that arrived at `since`, in a group with these voters.
+    /// Checks a reply sent by `leader` in `term` to a request that arrived at `since`, given the group's voters.
     ///
     /// # Errors
     /// No majority has acknowledged the term since then.
@@ -108,7 +109,8 @@ impl fmt::Debug for LastWrite {
 }
 
 impl LastWrite {
-    /// Returns the last write of `calls` to `key`; `None` if they write nothing, or if no value shows which call has written it.
+    /// Returns the last write of `calls` to `key`; `None` if they write nothing, or if no value shows which call has
+    /// written it.
     pub fn of(key: &str, calls: &[Call]) -> Option<LastWrite> {
         let end = match calls.iter().rfind(|call| !matches!(call, Call::Get))? {
             Call::Set(number) => number.to_string(),
@@ -124,8 +126,8 @@ impl LastWrite {
         writes(data).flatten().any(is_it)
     }
 
-    /// Returns whether the log in `files` holds the write in an entry of `group`, or has dropped entries after `last`. The entry of the write
-    /// comes after `last`.
+    /// Returns whether the log in `files` holds the write in an entry of `group`, or has dropped entries after `last`.
+    /// The entry of the write comes after `last`.
     pub fn is_held<'f>(&self, files: impl Iterator<Item = &'f [u8]>, group: usize, last: u64) -> bool {
         let mut held = None;
         let mut base = 0;

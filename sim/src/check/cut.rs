@@ -1,8 +1,10 @@
-//! Checker of profile `node`: a backup is a consistent cut of all groups.
+//! Backup checker for the `node` profile: a backup must be a consistent cut across all groups.
 //!
-//! Clients increment one counter in each group. A backup has an increment if its counter is at least the reply to that increment.
+//! Clients increment one counter per group. A backup contains an increment if its counter is at least the value that
+//! the increment returned.
 //!
-//! **Invariant (D15).** A backup has every write that was answered before the backup began, or before the call of a write that it has.
+//! **Invariant (D15).** A backup contains every write that was acknowledged before the backup started, or before any
+//! write in the backup was issued.
 //!
 //! **Tripped by** `cluster_moment_not_held` and `cluster_moment_in_batch`.
 

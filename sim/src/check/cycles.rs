@@ -1,7 +1,7 @@
-//! Checker of serializability by dependency cycles, independent of sequence numbers.
+//! Serializability checker that looks for dependency cycles, without relying on sequence numbers.
 //!
-//! Values are unique, so a read identifies the write that it saw. Transactions, batches and readers are nodes of a graph; an edge says that
-//! one must come before the other in every serial order:
+//! Values are unique, so a read identifies the write that it saw. Transactions, batches and readers are nodes of a
+//! graph; an edge says that one must come before the other in every serial order:
 //!
 //! | edge | from | to |
 //! |---|---|---|
@@ -10,12 +10,12 @@
 //! | rw | the reader of a value | the writer of the next value |
 //! | ww | the writer of a value | the writer of the next value |
 //!
-//! The graph itself determines which value is the next one. Suppose `r` read a value of `w`, and `v` wrote the same key. If there is a path
-//! from `w` to `v`, then `r` comes before `v`. If there is a path from `v` to `r`, then `v` comes before `w`. This is repeated until no
-//! edge is new.
+//! The graph itself determines which value is the next one. Suppose `r` read a value of `w`, and `v` wrote the same
+//! key. If there is a path from `w` to `v`, then `r` comes before `v`. If there is a path from `v` to `r`, then `v`
+//! comes before `w`. This is repeated until no edge is new.
 //!
-//! **Invariant.** There is no cycle, and every read value was left by some commit. An absent key counts only if exactly one node can have
-//! left it absent.
+//! **Invariant.** The graph is acyclic, and every value read was written by some commit. A read of an absent key counts
+//! only if exactly one node could have left it absent.
 //!
 //! **Tripped by** `txn_validation_skipped`, `txn_ranges_unchecked`, `txn_misses_unrecorded`, `txn_group_unchecked`.
 //!

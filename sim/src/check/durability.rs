@@ -1,30 +1,32 @@
 //! Checker 1, the durability oracle: acknowledged <= recovered <= issued, in whole values, as a prefix in commit order.
 //!
-//! It receives everything that the clients wrote in an incarnation and everything that the reopened database contains.
+//! It compares everything the clients wrote during an incarnation with the contents of the reopened database.
 //!
-//! **Invariant.** Order the commits by sequence number. The recovered content equals the content after some prefix of that order: batches
-//! are whole, and no value comes from elsewhere. The prefix contains every commit that was promised to survive the stop: a power loss keeps
-//! synced commits, a process crash keeps commits written to the system, a close keeps all. Commits without an answer have no known sequence
-//! number; they may stand in any gap of the order, at its end, or nowhere.
+//! **Invariant.** With commits ordered by sequence number, the recovered state equals the state after some prefix:
+//! batches are atomic and no other values appear. The prefix includes every commit guaranteed to survive, meaning
+//! synced commits after a power loss, commits written to the OS after a process crash, and all commits after a clean
+//! close. Unacknowledged commits have no known sequence number, so they may fill any gap in the order, come at its end,
+//! or be absent.
 //!
 //! The result of a merge depends on the earlier value, so merges are applied in order like all other writes.
 //!
-//! A value that expires, or that a filter removes, may be absent from the earliest such moment. It must be absent once it has surely
-//! expired.
+//! A value that expires or is removed by a filter may be absent from the earliest time that could happen, and must be
+//! absent once it has certainly expired.
 //!
-//! Damage at rest may cost the newest [`DAMAGE_COMMITS`] synced commits, because damage in the last records of the log looks like a torn
-//! write. The rest is still whole and a prefix. If all commits since the last opening may be gone, the newest commits before that opening
-//! may be gone too.
+//! At-rest corruption may lose the newest [`DAMAGE_COMMITS`] synced commits, because a corrupted log tail looks like a
+//! torn write. What remains must still be an intact prefix. If every commit since the last open may be lost, so may the
+//! newest commits before it.
 //!
-//! **Tripped by** `aof_ack_before_sync`, `aof_append_after_torn_tail`, `aof_no_crc`, `aof_ignore_sync_error`, `aof_no_dir_sync_on_roll`,
-//! `manifest_not_synced`, `wal_deleted_before_flush_installed`, `table_not_synced`, `current_rename_without_dir_sync`, and most other
-//! planted bugs of the engine.
+//! **Tripped by** `aof_ack_before_sync`, `aof_append_after_torn_tail`, `aof_no_crc`, `aof_ignore_sync_error`,
+//! `aof_no_dir_sync_on_roll`, `manifest_not_synced`, `wal_deleted_before_flush_installed`, `table_not_synced`,
+//! `current_rename_without_dir_sync`, and most other planted bugs of the engine.
 
 use super::history::{Commit, History, Promise, Stop};
 use crate::check::value::{KeyId, Stamp};
 use std::collections::BTreeMap;
 
-/// The number of newest synced commits that one damaged sector may turn into a torn tail: the smallest records have 80 bytes.
+/// Maximum number of synced commits that one corrupted sector can turn into a torn tail, given that the smallest record
+/// is 80 bytes.
 pub const DAMAGE_COMMITS: usize = 8;
 /// The number of orders of unanswered commits to try. After that the checker gives up and lets the run pass.
 const ARRANGEMENTS_MAX: usize = 20_000;
@@ -52,10 +54,11 @@ pub struct Recovered<'a> {
     pub seq: u64,
 }
 
-/// Checks `recovered` against `history` after `stop`, with `damages` places damaged at rest.
+/// Checks `recovered` against `history` after `stop`, allowing for `damages` corrupted locations.
 ///
 /// # Errors
-/// A write is lost, the content is no prefix, or it contains commits beyond the reported sequence number.
+/// Fails if a write is lost, the contents are not a prefix, or they include commits beyond the reported sequence
+/// number.
 pub fn check(history: &History, recovered: Recovered<'_>, stop: Stop, damages: usize) -> Result<(), Fault> {
     let mut line: Vec<&Commit> = history.commits.iter().filter(|commit| commit.seqs().is_some()).collect();
     line.sort_by_key(|commit| commit.seqs());
@@ -67,7 +70,7 @@ pub fn check(history: &History, recovered: Recovered<'_>, stop: Stop, damages: u
         let recovered = recovered.content;
         let line = &line;
         let (from, to) = history.fading.moments_of_opening();
-        // Damage may also affect the recorded time of the clock.
+        // Corruption may also affect the persisted clock.
         let moments = (if damages > 0 { 0 } else { from }, to);
         let mut search = Search { history, recovered, moments, line, seq_max, tried: 0, order: Vec::new(), best: None };
         let placed = search.place(&unknown, survivors);
@@ -120,7 +123,7 @@ fn survivors(history: &History, line: &[&Commit], stop: Stop, damages: usize) ->
     let is_synced_before = |commit: &Commit, moment| {
         history.promise(commit) == Promise::Power && commit.acknowledged().is_some_and(|at| at < moment)
     };
-    // Go back through synced commits that did not overlap in time: damage reaches that far.
+    // Walk back through non-overlapping synced commits to find how far the corruption can reach.
     let mut before = u64::MAX;
     for _ in 0..damages.saturating_mul(DAMAGE_COMMITS) {
         let earlier = line.iter().filter(|commit| is_synced_before(commit, before));
@@ -160,7 +163,8 @@ impl<'a> Search<'a> {
             return true;
         }
 
-        // Place it after every commit that was acknowledged before it was called, where sequence numbers are free, last places first.
+        // Place it after every commit that was acknowledged before it was called, where sequence numbers are free, last
+        // places first.
         let earliest = self.line.iter().rposition(|other| other.acknowledged().is_some_and(|at| at < commit.called));
         let earliest = earliest.map_or(0, |at| at + 1);
         for position in (earliest..=self.line.len()).rev() {

@@ -1,12 +1,12 @@
-//! Checker of errors: every error of the engine or the log has a cause, and errors about damage name the file.
+//! Error checker: every engine or log error must have a cause, and corruption errors must name the file.
 //!
-//! **Invariant.** Without damage at rest no call reports corruption; damage is reported as corruption that names a file of the database.
-//! Without a failing disk operation no call reports an I/O error, a full disk or poison. An undamaged database reports no invalid argument
-//! and no missing key, and none ever reports a locked directory or a closed handle, because the workload causes none of them. Once the disk
-//! works again, an undamaged database opens (else `unavailable`).
+//! **Invariant.** A call reports corruption only if some was injected, and the error names a database file. A call
+//! reports an I/O error, a full disk or poisoning only if a disk operation failed. An intact database never reports an
+//! invalid argument or a missing key, and no database reports a locked directory or a closed handle, because the
+//! workload causes none of these. Once the disk recovers, an intact database must open (otherwise `unavailable`).
 //!
-//! **Tripped by** `orphans_deleted_before_manifest_switch`, `aof_truncate_too_far` (missing files count as damage that no fault injected),
-//! `file_number_reused`.
+//! **Tripped by** `orphans_deleted_before_manifest_switch`, `aof_truncate_too_far` (missing files count as damage that
+//! no fault injected), `file_number_reused`.
 
 use crate::{At, Fault, FaultEvent, Outcome, Violation};
 use aidb::{Error, ErrorKind};
@@ -21,7 +21,7 @@ pub struct Complaint {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Class {
-    /// Only damage at rest explains it.
+    /// Only at-rest corruption explains the error.
     Damage,
     /// Only a failing disk operation explains it.
     Disk,
@@ -55,7 +55,7 @@ impl std::fmt::Display for Complaint {
     }
 }
 
-/// Judges `complaints` by the faults that were injected in the run; `tampered` says that files were damaged by hand.
+/// Checks that the injected faults explain all `complaints`. `tampered` means that the workload corrupted files itself.
 pub fn check(complaints: &[Complaint], outcome: &Outcome, tampered: bool) -> Option<Violation> {
     let archive = outcome.fired.iter().any(|event| matches!(event.at, At::Remote(_)));
     let lost = |event: &FaultEvent| matches!(event.fault, Fault::RemoteGone | Fault::RemoteRot { .. });
@@ -69,7 +69,7 @@ pub fn check(complaints: &[Complaint], outcome: &Outcome, tampered: bool) -> Opt
 
     let unexplained = complaints.iter().find(|complaint| match complaint.class {
         Class::Damage => !damaged,
-        // Poison may come from damage that a background thread read.
+        // A background thread that reads corrupted data may poison the engine.
         Class::Disk => !failed && !damaged,
         Class::Archive => !archive,
         Class::Limit => false,

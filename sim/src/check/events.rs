@@ -1,10 +1,10 @@
-//! The checker of events: compares the events of an engine with each other and with the engine's statistics.
+//! Event checker: verifies that engine events are consistent with each other and with the statistics.
 //!
-//! **Invariant.** Every start has one end, which follows it. A table is created once and deleted at most once. After a close every start
-//! has its end, no event follows, and sums and counts equal those of the engine's `Statistics`.
+//! **Invariant.** Every start has one end, which follows it. A table is created once and deleted at most once. After a
+//! close every start has its end, no event follows, and sums and counts equal those of the engine's `Statistics`.
 //!
-//! The listener takes no lock of the simulated world. A process that is killed in such a lock unwinds through the listener, and the engine
-//! would treat that as a panic of the listener.
+//! The listener takes no lock of the simulated world. A process that is killed in such a lock unwinds through the
+//! listener, and the engine would treat that as a panic of the listener.
 //!
 //! Byte sums of a poisoned engine are not checked: it may have counted work that it then failed to finish.
 //!
@@ -15,7 +15,7 @@ use aidb::lsm::{Event, Listener, Statistics};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The events since one opening of an engine.
+/// The events recorded since an engine was opened.
 #[derive(Clone, Default)]
 pub struct Told(Arc<Mutex<Vec<Event>>>);
 

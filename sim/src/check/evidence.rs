@@ -1,6 +1,6 @@
-//! Evidence that every profile uses: moments, and how a process ended.
+//! History types shared by all profiles: logical timestamps and how a process stopped.
 
-/// A moment of a run: the number of calls and returns before it.
+/// A logical timestamp: the number of calls and returns so far.
 pub type Time = u64;
 
 /// How the process ended, in increasing severity.

@@ -1,11 +1,12 @@
-//! The calls of a run's clients and their results: the evidence that the checkers judge.
+//! The history of client calls and results that the checkers verify.
 //!
-//! Client fibers write it, and the checkers read it when an incarnation of the process has ended. It lives outside the simulated process,
-//! so a crash does not touch it. Time is a counter that grows at each call and each return, which gives the real-time order of all
-//! operations.
+//! Client fibers record the history, and the checkers read it after each incarnation of the process. It is stored
+//! outside the simulated process, so it survives crashes. A logical clock advances on every call and return, which
+//! captures the real-time order of operations.
 //!
-//! Only the current incarnation is kept in full. After a reopened database was read completely and found legal, its content is the new
-//! [`History::base`]. The commits before it answer one question only: whether damage at rest may have cost the newest of them.
+//! Only the current incarnation is kept in full. Once a reopened database has been fully read and validated, its
+//! contents become the new [`History::base`]. Earlier commits are used only to decide whether at-rest corruption could
+//! have lost the newest of them.
 
 pub use super::evidence::{Stop, Time};
 use crate::check::value::{KeyId, Stamp, StepId, filtered_step};
@@ -104,16 +105,16 @@ pub struct View {
     pub sights: Vec<Sight>,
 }
 
-/// The evidence of one incarnation, and the content at its start.
+/// One incarnation's operations, and the database contents at its start.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     /// The content of the database when this incarnation was opened.
     pub base: BTreeMap<KeyId, Stamp>,
-    /// The newest sequence number that the base surely holds.
+    /// The highest sequence number known to be in the baseline.
     pub base_seq: u64,
-    /// All writes since the opening.
+    /// All writes since the database was opened.
     pub commits: Vec<Commit>,
-    /// All reads since the opening.
+    /// All reads since the database was opened.
     pub views: Vec<View>,
     /// Successful calls that make all earlier writes durable: the moment of the call, and the durability.
     pub persists: Vec<(Time, Promise)>,
@@ -124,7 +125,7 @@ pub struct History {
     clock: Time,
 }
 
-/// Values that expire or that a filter removes, and the times that the clock has shown, by which readers judge them.
+/// Values subject to expiry or filtering, and the clock readings that determine their visibility.
 #[derive(Clone, Debug, Default)]
 pub struct Fading {
     /// By key and step: the earliest and the latest moment at which the value may expire.
@@ -174,12 +175,12 @@ impl Fading {
         at.checked_sub(1).map_or_else(Shown::default, |at| self.shown[at].1)
     }
 
-    /// Returns the earliest and latest time by which a reader judges that was called at `called` and open at `there`.
+    /// Returns bounds on the expiry time used by a reader that was requested at `called` and open by `there`.
     pub fn moments(&self, called: Time, there: Time) -> (u64, u64) {
         (self.shown_at(called).since, self.shown_at(there).ever)
     }
 
-    /// Returns the earliest and latest time by which a reader judges that reads everything after an opening.
+    /// Returns bounds on the expiry time used by the full scan after an open.
     pub fn moments_of_opening(&self) -> (u64, u64) {
         self.moments(self.opened, Time::MAX)
     }
@@ -236,14 +237,15 @@ impl History {
         self.former = if former.commits.is_empty() { former.former } else { Some(Box::new(former)) };
     }
 
-    /// Records that the database is opened. After a clean close (`closed`), the time that the clock had shown remains valid.
+    /// Records that the database is opened. After a clean close (`closed`), the time that the clock had shown remains
+    /// valid.
     pub fn opens(&mut self, closed: bool) {
         clock_restarts(closed && !is_damaged());
         let now = self.tick();
         self.fading.opened = now;
     }
 
-    /// Returns the durability of a commit in the end: by its acknowledgement or by a later persist.
+    /// Returns a commit's final durability guarantee, from its acknowledgement or a later persist.
     pub fn promise(&self, commit: &Commit) -> Promise {
         let Some(acknowledged) = commit.acknowledged() else { return Promise::None };
         let persisted =

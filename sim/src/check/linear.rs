@@ -1,14 +1,17 @@
-//! Checker of profile `cluster`: to its clients a cluster behaves like one server that executes one operation at a time.
+//! Linearizability checker for the `cluster` profile: clients must see what looks like a single server executing one
+//! operation at a time.
 //!
-//! **Invariant.** For each key there is an order of all operations in which each stands between its call and its answer, and has the answer
-//! that this order implies. An operation without an answer may have taken effect at any time after its call, or never.
+//! **Invariant.** For each key, there is a total order in which every operation takes effect between its call and its
+//! response and returns the result that the order implies. An operation with no response may take effect at any time
+//! after its call, or never.
 //!
-//! The search places one possible operation after another, and backtracks when none fits. It does not visit a state twice. It also skips a
-//! state that it reached before with fewer unanswered operations.
+//! The search places one possible operation after another, and backtracks when none fits. It does not visit a state
+//! twice. It also skips a state that it reached before with fewer unanswered operations.
 //!
 //! **Limits:** after [`STATES_MAX`] states the checker gives no verdict.
 //!
-//! **Tripped by** `raft_reply_before_commit`, `raft_read_without_proof`, `raft_pending_survives_lead`, `raft_unknown_repeated`.
+//! **Tripped by** `raft_reply_before_commit`, `raft_read_without_proof`, `raft_pending_survives_lead`,
+//! `raft_unknown_repeated`.
 //!
 //! Source: Wing, Gong: Testing and Verifying Concurrent Objects (1993); Lowe: Testing for Linearizability (2017).
 
@@ -124,10 +127,11 @@ struct Search<'h> {
     best: (usize, Set, Option<String>),
 }
 
-/// A position in an order: the number of answered operations, which they are, which unanswered ones took part, and the value.
+/// A position in an order: the number of answered operations, which they are, which unanswered ones took part, and the
+/// value.
 type SearchState = (usize, Set, Set, Option<String>);
 
-/// Judges the operations on one key, which was absent at first.
+/// Checks the operations on one key, which is initially absent.
 ///
 /// # Errors
 /// There is no such order; the text says how far the best one reaches.
@@ -144,7 +148,8 @@ pub(crate) fn verdict(history: &[Operation]) -> Result<bool, String> {
     let none = Set(vec![0; history.len().div_ceil(64)]);
     let every = (answered..history.len()).fold(none.clone(), |set, at| set.with(at));
 
-    // Try first without the unanswered writes that no reply shows: they need not have happened, and the search is short without them.
+    // Try first without the unanswered writes that no reply shows: they need not have happened, and the search is short
+    // without them.
     let was_read = |at: &usize| history[*at].numbers().all(|number| is_read(&history[..answered], number));
     let read = (answered..history.len()).filter(was_read).fold(none.clone(), |set, at| set.with(at));
     let mut failure = String::new();

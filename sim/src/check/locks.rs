@@ -1,8 +1,8 @@
-//! Checker of locks: locks exclude each other, and every refusal has a cause.
+//! Lock checker: verifies mutual exclusion, and that every failed lock request has a cause.
 //!
-//! Clients report when they request a lock, when they get it or not, and when they start to release it. Between a call and its answer the
-//! state is unknown. So each transaction has locks that it **holds** (they were granted, and their release has not begun) and locks that it
-//! **may hold** (from the call until the release has ended).
+//! Clients report when they request a lock, when they get it or not, and when they start to release it. Between a call
+//! and its answer the state is unknown. So each transaction has locks that it **holds** (they were granted, and their
+//! release has not begun) and locks that it **may hold** (from the call until the release has ended).
 //!
 //! **Invariant.**
 //! - Two transactions never hold a key at once, unless both hold it shared.
@@ -83,7 +83,7 @@ struct Transaction {
     waited: Vec<Interval>,
 }
 
-/// The transactions of one opening, by number, and their locks.
+/// The transactions since the database was opened, by number, and their locks.
 #[derive(Clone, Debug, Default)]
 pub struct Locks(BTreeMap<u64, Transaction>);
 

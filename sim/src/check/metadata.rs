@@ -1,7 +1,8 @@
-//! Checker of profile `node`: the leases on the metadata of a cluster.
+//! Metadata lease checker for the `node` profile.
 //!
-//! **Invariant.** Once a change is acknowledged, each node has it or holds no lease. The harm would need a client at that node, in that
-//! moment. So the rule is judged whenever a change is acknowledged or a lease begins.
+//! **Invariant.** Once a change is acknowledged, every node either has it or holds no lease. A client would notice a
+//! violation only by using the right node at the right moment, so the rule is checked directly whenever a change is
+//! acknowledged or a lease starts.
 //!
 //! **Tripped by** `cluster_acknowledged_before_leases`.
 
@@ -16,7 +17,7 @@ struct Holder {
     until_ns: u64,
 }
 
-/// See the module.
+/// Checks that no node holds a lease while missing an acknowledged metadata change.
 #[derive(Default)]
 pub(crate) struct MetadataLeases {
     holders: BTreeMap<u8, Holder>,
@@ -28,7 +29,7 @@ impl MetadataLeases {
     /// Records that a node acts on a revision from now on.
     pub(crate) fn note_adopted(&mut self, node: u8, cluster: u64, revision: u64) {
         let holder = self.holders.entry(node).or_default();
-        // A process that opens its directory anew begins without a lease.
+        // A process that reopens its directory starts without a lease.
         let goes_on = holder.cluster == cluster && holder.revision < revision;
         *holder = Holder { cluster, revision, until_ns: if goes_on { holder.until_ns } else { 0 } };
     }
@@ -47,7 +48,7 @@ impl MetadataLeases {
         self.holders.remove(&node);
     }
 
-    /// Judges all leases. `clock_ns` reads the clock of a node.
+    /// Checks all leases. `clock_ns` reads a node's clock.
     pub(crate) fn check(&self, clock_ns: impl Fn(u8) -> u64) -> Result<(), String> {
         for (node, Holder { cluster, revision, until_ns }) in &self.holders {
             let acknowledged = self.acknowledged.get(cluster).copied().unwrap_or(0);

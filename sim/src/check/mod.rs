@@ -1,10 +1,10 @@
-//! The checkers: one file each, each with its invariant and the planted bugs that trip it.
+//! Invariant checkers. Each file states its invariant and the planted bugs that trip it.
 //!
 //! | checker | file | kinds of violation |
 //! |---|---|---|
 //! | durability oracle | `durability.rs` | `lost-write`, `not-a-prefix` |
 //! | versioned model | `model.rs` | `wrong-read`, `sequence`, and at the read itself `wrong-bytes`, `cursor`, `iterator-after-error` |
-//! | clock of expiry | `env.rs` | `clock` |
+//! | expiry clock | `env.rs` | `clock` |
 //! | keyspaces | `profile/engine/process.rs` | `keyspaces-apart` |
 //! | async ordering | `profile/engine/async_client/write.rs` | `async-order` |
 //! | repairs | `profile/engine/mend.rs` | `repair` |
@@ -13,7 +13,7 @@
 //! | quiescence | `quiescence.rs` | `deadlock`, `livelock`, `leak`, `drop-blocks` |
 //! | events | `events.rs` | `events` |
 //! | errors | `errors.rs` | `error-without-cause`, `unavailable` |
-//! | asserts of the engine | | `panic` |
+//! | engine assertions | | `panic` |
 //!
 //! Profile `aof`:
 //!
@@ -22,9 +22,9 @@
 //! | recovery oracle | `aof_recovery.rs` | `lost-record`, `wrong-record`, `front` |
 //! | readers | `profile/aof/reader.rs`, `client.rs` | `wrong-read`, `cursor`, `past-durable` |
 //! | answers | `profile/aof/client.rs` | `ids`, `ack`, `fence`, `watch`, `two-opens` |
-//! | remains | `profile/aof/remains.rs` | `kept`, `reserve`, `stray-file`, `stray-object` |
+//! | leftover files | `profile/aof/remains.rs` | `kept`, `reserve`, `stray-file`, `stray-object` |
 //!
-//! Profile `txn`, beside those of the engine:
+//! Profile `txn`, in addition to the engine checkers:
 //!
 //! | checker | file | kinds of violation |
 //! |---|---|---|
@@ -43,12 +43,12 @@
 //! | promises | `promise.rs` | `broken-promise` |
 //! | replies | `confirmed.rs` | `unproved-reply`, `unsaved-reply` |
 //! | replicas | `replicas.rs` | `two-leaders`, `replicas-apart` |
-//! | parts of snapshots | `parts.rs` | `part-out-of-turn` |
+//! | snapshot chunks | `parts.rs` | `part-out-of-turn` |
 //! | liveness | `profile/cluster/drive.rs` | `no-progress` |
-//! | the databases' own | `profile/cluster/process.rs` | `databases-apart` |
+//! | database self-checks | `profile/cluster/process.rs` | `databases-apart` |
 //!
-//! Profile `node` has its tables in `server/mod.rs` and `profile/node/mod.rs`.
-//! Its rules take their excuses from `sim/src/excuses.rs`. Quiescence, errors and asserts apply to all profiles.
+//! The `node` profile's checkers are listed in `server/mod.rs` and `profile/node/mod.rs`, and their exemptions come
+//! from `sim/src/excuses.rs`. The quiescence, error and assertion checks apply to all profiles.
 
 pub mod aof_history;
 pub mod aof_recovery;
@@ -93,7 +93,7 @@ pub mod value;
 pub struct Counts {
     /// Operations of clients.
     pub operations: u64,
-    /// Those of them on which no checker has given a verdict.
+    /// How many of them no checker could verify.
     pub unjudged: u64,
     /// Recoveries that were checked.
     pub recoveries: u64,

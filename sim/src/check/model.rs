@@ -1,19 +1,22 @@
-//! Checker 2, the versioned model: every read equals the content at one moment of the commit order, and that moment is allowed.
+//! Checker 2, the versioned model: every read must match the database state at one permitted point in the commit order.
 //!
-//! Each get, each iterator in either direction, and each snapshot with all its reads is a [`View`]. The model keeps every version of every
-//! key with its sequence number, and computes the set of sequence numbers at which the view could have been taken.
+//! Each get, each iterator in either direction, and each snapshot with all its reads is a [`View`]. The model keeps
+//! every version of every key with its sequence number, and computes the set of sequence numbers at which the view
+//! could have been taken.
 //!
 //! **Invariant.** That set is never empty. A view
-//! - contains every commit that was acknowledged before the view was requested, and all commits of an earlier finished view;
+//! - contains every commit that was acknowledged before the view was requested, and all commits of an earlier finished
+//!   view;
 //! - contains no commit that was called after the view was open;
 //! - contains each commit wholly or not at all;
-//! - shows exactly the newest contained version of every key in its range, and no key twice; a version is absent if it had expired at the
-//!   moment by which the view judges, and may be absent if a filter removes it;
+//! - shows exactly the newest contained version of every key in its range, with no duplicates; a version must be absent
+//!   if it had expired by the view's read time, and may be absent if a filter removes it;
 //! - shows each key the same on every read.
 //!
-//! Sequence numbers follow real time too. A commit that is called after another one's acknowledgement has the larger number, no two share
-//! one, and none is reused after recovery. Versions of commits without an answer have no number, so seeing one is legal. A key is skipped
-//! if such a commit explains its absence, or if it has merges and such a commit writes it.
+//! Sequence numbers follow real time too. A commit that is called after another one's acknowledgement has the larger
+//! number, no two share one, and none is reused after recovery. Versions of commits without an answer have no number,
+//! so seeing one is legal. A key is skipped if such a commit explains its absence, or if it has merges and such a
+//! commit writes it.
 //!
 //! **Tripped by** `visible_before_batch_complete`, `compaction_ignores_snapshots`, `compaction_drops_tombstone_early`,
 //! `l0_newest_order_wrong`, `immutable_dropped_before_install`, `seq_reused_after_recovery`, `merge_across_snapshot`,

@@ -1,14 +1,15 @@
-//! [`PartRequests`]: the order in which a process asks for the parts of snapshots.
+//! [`PartRequests`]: checks the order in which a process requests snapshot chunks.
 //!
-//! A replica stores only the part that it has asked for last. A late part of another snapshot would mix two states, but few runs have one.
-//! Repeated parts are common, and a replica that takes one asks again for a part that it has stored. So that is judged.
+//! A replica must store only the chunk it requested last. Accepting a delayed chunk from another snapshot would mix two
+//! states, but few runs produce one. Duplicate chunks are common, however, and a replica that accepts one goes on to
+//! request a chunk it has already stored, which is what this checker detects.
 
 use aidb::raft::GroupId;
 use aidb::raft::wire::format::{Message, MessageKind};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// See the module.
+/// Checks that a process never requests a snapshot chunk it has already stored.
 #[derive(Default)]
 pub(crate) struct PartRequests {
     /// For each group, the places at which the parts of its last snapshot begin, in the order of the requests.
@@ -18,7 +19,7 @@ pub(crate) struct PartRequests {
 }
 
 impl PartRequests {
-    /// Judges a message that the process sends.
+    /// Checks an outgoing message.
     pub(crate) fn sends(&mut self, group: GroupId, message: &Message) -> Result<(), String> {
         if message.kind == MessageKind::InstallSnapshot {
             self.offered.insert((group, message.index));

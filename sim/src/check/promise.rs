@@ -1,21 +1,23 @@
-//! Checker of profile `cluster`: a node persists every promise before it sends it to others.
+//! Raft persistence checker for the `cluster` profile: a node must persist its promises (term, vote and acknowledged
+//! entries) before sending them.
 //!
-//! **Invariant.** When a node sends a message, a power loss at this moment would keep everything that the receivers may rely on: the node's
-//! term, its vote in that term, and every entry that it acknowledges (D1 of the [log](aidb::raft)).
+//! **Invariant.** When a node sends a message, a power loss at this moment would keep everything that the receivers may
+//! rely on: the node's term, its vote in that term, and every entry that it acknowledges (D1 of the [log](aidb::raft)).
 //!
 //! The checker reads the durable bytes of the simulated disk; it does not query the log.
 //!
-//! **A lost disk** loses promises that others may rely on. After a disk was replaced, a node votes and stands for election only when its
-//! log has an entry of a later term than any lost promise ([`Lost`]).
+//! **A lost disk** loses promises that others may rely on. After a disk was replaced, a node votes and stands for
+//! election only when its log has an entry of a later term than any lost promise ([`Lost`]).
 //!
-//! **The harm of a wrong term or generation needs a second event,** so both are judged at once. Along a log, the term and the generation of
-//! a group never go back, and a vote stays for its term. No two groups share a generation. The past of a recovering replica is at least the
-//! term of each promise that it has lost, and of each node's first reply to it.
+//! **A wrong term or generation causes harm only after a second event,** so both are checked immediately. Within a log,
+//! a group's term and generation never decrease, and a vote never changes within its term. No two groups share a
+//! generation. A recovering replica's `past` term is at least the term of every promise it lost and of each node's
+//! first reply to it.
 //!
-//! **A dropped replica** loses its promises too, so its successor has another number (D7).
+//! **A dropped replica** also loses its promises, so its successor gets a different number (D7).
 //!
-//! **Tripped by** `raft_replica_number_reused`, `raft_vote_before_sync`, `raft_ack_before_sync`, `raft_vote_not_logged`,
-//! `raft_wiped_node_votes`, `raft_past_of_lowest_term`, `cluster_generation_reused`.
+//! **Tripped by** `raft_replica_number_reused`, `raft_vote_before_sync`, `raft_ack_before_sync`,
+//! `raft_vote_not_logged`, `raft_wiped_node_votes`, `raft_past_of_lowest_term`, `cluster_generation_reused`.
 
 use aidb::base::hash::hash64;
 use aidb::env::NodeId;
@@ -103,10 +105,10 @@ impl Durable {
         self.wrong_state.get_or_insert_with(|| format!("a log {wrong}; group {}, {former:?}, then {state:?}", group.0));
     }
 
-    /// Judges the log by itself.
+    /// Checks the log's internal consistency.
     ///
     /// # Errors
-    /// A state must not follow the one before it, or a replica has dropped its promises and goes on under the same number.
+    /// Fails on an invalid state transition, or if a replica dropped its promises but kept its number.
     pub fn is_sound(&self) -> Result<(), String> {
         if let Some(why) = &self.wrong_state {
             return Err(why.clone());
@@ -118,7 +120,7 @@ impl Durable {
         })
     }
 
-    /// Judges a message of a group at the moment it is sent.
+    /// Checks a group's message as it is sent.
     ///
     /// # Errors
     /// The message promises more than a power loss would keep.
@@ -212,10 +214,11 @@ impl Lost {
         }
     }
 
-    /// Judges a message at the moment it is sent by a node whose disk contains `durable`.
+    /// Checks a message as it is sent by a node whose disk contains `durable`.
     ///
     /// # Errors
-    /// The message is a vote, and the node may have given a different vote on a lost disk. Or it names a past that is too early.
+    /// The message is a vote, and the node may have given a different vote on a lost disk. Or it names a past that is
+    /// too early.
     pub fn allows(&self, group: GroupId, message: &Message, durable: &Durable) -> Result<(), String> {
         let Message { kind, from, to, term, refuses, .. } = message;
         let [given, lost] = &self.terms[self.first_of(*from) + group.0 as usize - 1];
@@ -229,7 +232,8 @@ impl Lost {
             return Err(format!("node {from} sends {kind:?} of term {term} to {to}, but {what}"));
         }
 
-        // The node's own candidacy binds no other node. Nor does a reply without an index: it only tells a stale leader the term.
+        // The node's own candidacy binds no other node. Nor does a reply without an index: it only tells a stale leader
+        // the term.
         let acknowledges = *kind == MessageKind::AppendEntriesReply && message.index > 0;
         if (acknowledges || *kind == MessageKind::RequestVoteReply) && !refuses {
             given.fetch_max(*term, Ordering::Relaxed);
@@ -237,7 +241,8 @@ impl Lost {
         Ok(())
     }
 
-    /// Follows the recovery of a replica, and judges the past in its requests. The sender has `lost` promises up to that term.
+    /// Tracks a replica's recovery and checks the past term in its requests. The sender has lost promises up to term
+    /// `lost`.
     fn judge_past(&self, group: GroupId, message: &Message, lost: u64) -> Result<(), String> {
         let Message { kind, from, to, term, index: past, context, .. } = message;
         let recovery_of = |node: &NodeId| &self.recoveries[self.first_of(*node) + group.0 as usize - 1];

@@ -2,9 +2,10 @@
 //!
 //! The world itself checks this, because it alone knows every thread, lock and timer.
 //!
-//! **Invariant.** At each moment some thread can run or a timer is set (else `deadlock`); a run takes a bounded number of steps (else
-//! `livelock`); when the main thread has closed the database and returned, every other thread ends on its own (else `leak`); no destructor
-//! waits while its process is killed (else `drop-blocks`). This holds under all faults too.
+//! **Invariant.** At each moment some thread can run or a timer is set (else `deadlock`); a run takes a bounded number
+//! of steps (else `livelock`); when the main thread has closed the database and returned, every other thread ends on
+//! its own (else `leak`); no destructor waits while its process is killed (else `drop-blocks`). This holds under all
+//! faults too.
 //!
 //! **Tripped by** `close_forgets_worker`, `ingests_wake_each_other`.
 

@@ -1,7 +1,9 @@
-//! Checker of profile `node`: once a change of a library, a user or a setting is acknowledged, no node acts on an older state.
+//! Regular-register checker for the `node` profile: once a change to a library, user or setting is acknowledged, no
+//! node may act on an older value.
 //!
-//! **Invariant.** A read returns the value of a write that began before the read ended, unless another write began after that one's
-//! acknowledgement and was acknowledged before the read began. A write without an acknowledgement may show at any later time.
+//! **Invariant.** A read returns the value of a write that began before the read ended, unless another write began
+//! after that one's acknowledgement and was acknowledged before the read began. A write without an acknowledgement may
+//! show at any later time.
 //!
 //! This is weaker than linearizability: while a change is under way, one node may have it and another one not yet.
 //!
@@ -38,7 +40,8 @@ impl Register {
         self.writes.iter().map(|write| write.value).collect()
     }
 
-    /// Lists the results that a read may have which began at `called` and ends now. `None` is the state before all writes.
+    /// Lists the results that a read may have which began at `called` and ends now. `None` is the state before all
+    /// writes.
     pub(crate) fn allowed(&self, called: Time) -> Vec<Option<u32>> {
         let done = self.writes.iter().filter(|write| write.acknowledged.is_some_and(|at| at < called));
         let newest = done.map(|write| write.called).max();

@@ -1,7 +1,7 @@
-//! Checker of the profiles `cluster` and `node`: all nodes have the same content.
+//! Replica consistency checker for the `cluster` and `node` profiles.
 //!
-//! **Invariant.** No two nodes lead in the same term. The last applied entry determines the content of a node's engine: at the same entry
-//! all nodes have the same content, before and after crashes.
+//! **Invariant.** No two nodes lead in the same term. The last applied entry determines the content of a node's engine:
+//! at the same entry all nodes have the same content, before and after crashes.
 //!
 //! A replica votes only once it has data (D14). Its node keeps it until the group has removed that voter (D16).
 //!
@@ -59,7 +59,7 @@ impl Replicas {
         empty.map_or(Ok(()), |voter| Err(format!("replica {voter} votes, and has not received any data")))
     }
 
-    /// Judges that a node runs `replica`, and so has dropped all earlier ones.
+    /// Checks that a node may run `replica`, which implies that it has dropped all earlier ones.
     ///
     /// # Errors
     /// One of those is a voter.

@@ -1,20 +1,22 @@
-//! [`MapHistory`]: the model of a replicated map. It is a map with deadlines, revisions and leases, and has the state after every write.
+//! [`MapHistory`]: a model of the replicated map that tracks deadlines, revisions and leases, and retains the state
+//! after every write.
 //!
-//! The log gives the order of the writes: the first node that applies an entry shows it. The model takes the writes of the user's keys, the
-//! time, and the deadlines from there. It derives the revisions itself, and learns of times to live and leases from the calls. Each put has
-//! a value of its own, so a call is found by its values. A put that repeats a value follows such a put in its batch, and is named after it.
+//! Write order comes from the log, as reported by the first node to apply each entry. The model takes user-key writes,
+//! the time and deadlines from the entries, derives revisions itself, and learns about TTLs and leases from client
+//! calls. Every put writes a unique value, which identifies its call. A put that repeats a value is identified by the
+//! unique put before it in the same batch.
 //!
-//! | judged | rule | violation |
+//! | subject | rule | violation |
 //! |---|---|---|
 //! | a write | an acknowledged one took effect once, during its call; a refused one never does | `wrong-outcome` |
 //! | a delete | its keys are gone at the next put of its call | `wrong-outcome` |
 //! | `call_once` | a second call with its key has no effect and the same reply, until the map may forget the key | `wrong-outcome` |
 //! | a transaction | its conditions chose the batch, in the state before its first write | `wrong-outcome` |
-//! | a read | it shows a state from during its call, with the revisions of that | `wrong-read`, `wrong-revision` |
+//! | a read | it returns the values and revisions of a state during its call | `wrong-read`, `wrong-revision` |
 //! | a time to live | the time never goes back; a key lasts that long, and no call sees it afterwards | `wrong-expiry` |
 //! | a deadline | after each entry, exactly the keys whose last put had a time to live have one | `wrong-expiry` |
 //! | a lease, a lock | while a handle is valid, or was to be, its lease does not end, and no later token holds its lock | `false-holder` |
-//! | a watch | it yields the next write of its prefix, and passes none | `wrong-change` |
+//! | a watch | it yields the next write under its prefix and skips none | `wrong-change` |
 //! | a cache | it has the keys of its revision | `wrong-cache` |
 
 use super::text::Text;
@@ -104,7 +106,7 @@ pub(crate) struct MapMoment {
     time_ms: u64,
 }
 
-/// See the module.
+/// A model of the replicated map that retains the state after every write.
 #[derive(Default)]
 pub(crate) struct MapHistory {
     last_index: u64,
@@ -126,7 +128,7 @@ pub(crate) struct MapHistory {
     /// The leases that the map has, and those of which a key has expired.
     leases: BTreeSet<u64>,
     expired_leases: BTreeSet<u64>,
-    /// For the leases that their holders rely on: the time of the world until which each must last.
+    /// For each lease that a holder relies on, the simulated time until which it must last.
     promises: BTreeMap<u64, u64>,
     /// The highest token that has held each lock.
     tokens: BTreeMap<String, u64>,
@@ -147,7 +149,7 @@ impl MapHistory {
         self.announce(&repetition_after(value), lifetime);
     }
 
-    /// Records that a holder relies on its lease until a time of the world. That stays so when its process ends.
+    /// Records that a holder relies on its lease until `until_ns`, even if its process exits.
     pub(crate) fn note_promise(&mut self, lease: u64, until_ns: u64) {
         let promised_ns = self.promises.entry(lease).or_default();
         *promised_ns = until_ns.max(*promised_ns);
@@ -190,7 +192,8 @@ impl MapHistory {
         self.judge_lifetimes(now_ns)
     }
 
-    /// Judges the deadlines and the leases after an entry. The harm of a wrong one would need time, and a caller who looks then.
+    /// Checks deadlines and leases right after an entry, because a client would notice an error only by reading at the
+    /// right time later.
     fn judge_lifetimes(&self, now_ns: u64) -> Result<(), Finding> {
         for (key, model) in &self.keys {
             let has_deadline = self.deadlines.contains(&[DEADLINE, key.as_bytes()].concat());
@@ -365,13 +368,15 @@ impl MapHistory {
         }
     }
 
-    /// Judges a read of `key` that began at `began`, and ends now. `shows` says whether its result is that of a state.
+    /// Checks a read of `key` that started at `began` and ends now. `shows` tests whether its result matches a given
+    /// state.
     pub(crate) fn judge_read(&self, key: &str, began: MapMoment, shows: impl Fn(Option<&ModelKey>) -> bool) -> bool {
         let times = (began.time_ms, self.time_ms);
         (began.writes..=self.writes.len()).flat_map(|writes| self.visible(writes, key, times)).any(shows)
     }
 
-    /// Returns whether a call shows the revision of a put as `shown`. Puts from before the records have the revision of their beginning.
+    /// Returns whether a call shows the revision of a put as `shown`. Puts from before the records have the revision of
+    /// their beginning.
     pub(crate) fn shows(&self, put: Revision, shown: Revision) -> bool {
         put.max(self.recording) == shown
     }
@@ -381,7 +386,7 @@ impl MapHistory {
         self.lease_of(key) == lease
     }
 
-    /// Judges the acknowledged put of `value`, whose call began at `began`. Returns its revision.
+    /// Checks an acknowledged put of `value` that was called at `began`, and returns its revision.
     pub(crate) fn judge_put(&self, value: &str, began: MapMoment) -> Result<Revision, Finding> {
         match self.puts.get(value) {
             Some(at) if *at >= began.writes => Ok(self.writes[*at].revision),
@@ -389,12 +394,13 @@ impl MapHistory {
         }
     }
 
-    /// Judges the acknowledged put that has repeated a value after the put of `value`. It counts as a write like any other.
+    /// Checks an acknowledged put that rewrote an existing value after the put of `value`. It counts as an ordinary
+    /// write.
     pub(crate) fn judge_repetition(&self, value: &str, began: MapMoment) -> Result<Revision, Finding> {
         self.judge_put(&repetition_after(value), began)
     }
 
-    /// Judges a put that must never take effect.
+    /// Checks a put that must never take effect.
     pub(crate) fn judge_refusal(&mut self, value: &str) -> Result<(), Finding> {
         self.refused.insert(value.to_owned());
         if self.puts.contains_key(value) {
@@ -403,7 +409,7 @@ impl MapHistory {
         Ok(())
     }
 
-    /// Judges a call that has deleted the keys from `from` to below `to`, and then put `value`.
+    /// Checks a call that deleted the keys from `from` up to but excluding `to`, and then put `value`.
     pub(crate) fn judge_removal(&self, value: &str, from: &str, to: &str) -> Result<(), Finding> {
         for (key, model) in &self.writes[self.puts[value]].keys {
             if (from..to).contains(&key.as_str()) && model.put != value {
@@ -418,7 +424,7 @@ impl MapHistory {
         self.puts.contains_key(value)
     }
 
-    /// Returns the most time of the cluster that lies between two committed puts.
+    /// Returns an upper bound on the cluster time between two committed puts.
     pub(crate) fn time_between(&self, first: &str, second: &str) -> Duration {
         let from_ms = self.writes[self.puts[first]].time_ms.0;
         let to_ms = self.writes[self.puts[second]].time_ms.1;
@@ -470,7 +476,7 @@ impl MapHistory {
         self.next_change(prefix, after).map(|(write, _)| write.revision)
     }
 
-    /// Judges the change that a watch of `prefix` yields after a revision.
+    /// Checks the change that a watch on `prefix` yields after a revision.
     pub(crate) fn judge_change(&self, prefix: &str, after: Revision, change: &Change) -> Result<(), Finding> {
         let yielded = (change.revision, text(&change.key), change.kind.clone(), change.value.as_deref().map(text));
         let wanted = self
@@ -492,7 +498,7 @@ impl MapHistory {
         Ok(())
     }
 
-    /// Judges the keys of a cache of `prefix`. It may lack keys whose deadline has come.
+    /// Checks the keys cached under `prefix`. Expired keys may be missing.
     pub(crate) fn judge_cache(&self, prefix: &str, cached: &Cached) -> Result<(), Finding> {
         let writes = self.writes.partition_point(|write| write.revision <= cached.revision());
         let model = writes.checked_sub(1).map(|last| self.writes[last].keys.clone()).unwrap_or_default();

@@ -1,18 +1,19 @@
-//! Checker 6, the structure scrub: after the last opening, without faults, the directory contains exactly the files that the MANIFEST
-//! lists.
+//! Checker 6, the structure scrub: after the final, fault-free open, the directory must contain exactly the files
+//! listed in the MANIFEST.
 //!
-//! **Invariant.** `validate_integrity` finds no error. After close there is one `CURRENT` and one MANIFEST, which is the one that `CURRENT`
-//! names. There are as many tables and value files as the engine counts, including tables in the cold directory. There is no temporary
-//! file, and every other name is one that the engine documents.
+//! **Invariant.** `validate_integrity` finds no error. After close there is one `CURRENT` and one MANIFEST, which is
+//! the one that `CURRENT` names. There are as many tables and value files as the engine counts, including tables in the
+//! cold directory. There is no temporary file, and every other name is one that the engine documents.
 //!
-//! Not checked after damage at rest: the engine may then keep files that it cannot judge.
+//! The check is skipped after at-rest corruption, because the engine may then keep files it cannot classify.
 //!
-//! **Tripped by** `obsolete_files_never_deleted`, `manifest_edit_dropped`, `block_crc_unchecked` (with rot, by the model).
+//! **Tripped by** `obsolete_files_never_deleted`, `manifest_edit_dropped`, `block_crc_unchecked` (with rot, by the
+//! model).
 
 use aidb::env::DirEntry;
 
-/// Checks the names in the database's directory and in the cold one. `current` is the content of `CURRENT`; `tables` is the number of
-/// tables and value files that the engine counts.
+/// Checks the names in the database's directory and in the cold one. `current` is the content of `CURRENT`; `tables` is
+/// the number of tables and value files that the engine counts.
 pub fn check(entries: &[DirEntry], cold: &[DirEntry], current: &[u8], tables: u64) -> Result<(), String> {
     let mut found = 0;
     let mut manifests = Vec::new();

@@ -1,10 +1,10 @@
-//! The checker of encryption: reads every file of the simulated disk.
+//! Encryption checker, which scans every file on the simulated disk.
 //!
-//! **Invariant.** If every write used a key, no file shows a plain value, whether it belongs to a store, log, copy or backup. No two files
-//! of a database share a salt; the salt and the file's number make the key of each file unique.
+//! **Invariant.** If every write was encrypted, no store, log, copy or backup file contains a plaintext value. No two
+//! files in a database share a salt, which together with the file number gives each file a unique key.
 //!
-//! A value can be recognised (`value.rs`): it starts with twelve bytes and a hash of them. Other bytes match by chance with
-//! a probability of one in 2^64.
+//! A value can be recognised (`value.rs`): it starts with twelve bytes and a hash of them. Other bytes match by chance
+//! with a probability of one in 2^64.
 //!
 //! Not checked: values whose first twenty bytes were changed by compression.
 //!

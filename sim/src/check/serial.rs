@@ -1,15 +1,16 @@
-//! Checker of serializability by replay: every read must match the order of commits.
+//! Serializability checker that replays transactions in commit order and compares their reads.
 //!
-//! A commit has a sequence number, so the serial order is known. The checker runs transactions and batches on a model, one after another by
-//! their numbers. Each must see exactly what it saw when it ran concurrently: present keys, absent keys, and every entry of every range, so
-//! phantoms are found. A transaction without a write reads at the number that it was given.
+//! A commit has a sequence number, so the serial order is known. The checker runs transactions and batches on a model,
+//! one after another by their numbers. Each must see exactly what it saw when it ran concurrently: present keys, absent
+//! keys, and every entry of every range, so phantoms are found. A transaction without a write reads at the number that
+//! it was given.
 //!
-//! **Invariant.** Every committed transaction read the same values as if it had run alone at its position in that order. A commit without an
-//! answer (the process died, or the disk failed) took effect completely or not at all. If a reader saw it, it is placed where its numbers
-//! fit.
+//! **Invariant.** Every committed transaction read the same values as if it had run alone at its position in that
+//! order. A commit without an answer (the process died, or the disk failed) took effect completely or not at all. If a
+//! reader saw it, it is placed where its numbers fit.
 //!
-//! **Tripped by** `txn_validation_skipped`, `txn_ranges_unchecked`, `txn_misses_unrecorded`, `txn_range_end_unrecorded`,
-//! `txn_group_unchecked`, `txn_tables_unchecked`.
+//! **Tripped by** `txn_validation_skipped`, `txn_ranges_unchecked`, `txn_misses_unrecorded`,
+//! `txn_range_end_unrecorded`, `txn_group_unchecked`, `txn_tables_unchecked`.
 
 use super::history::{Ending, History, Sight};
 use super::txn_history::{Commits, Node, Txn, TxnEnd};
@@ -108,7 +109,8 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Places those commits of `unknown` that were seen, and any of the others; returns whether some order explains every read.
+    /// Places those commits of `unknown` that were seen, and any of the others; returns whether some order explains
+    /// every read.
     ///
     /// Commits in the same gap are ordered as they are placed, so each of them is tried as the first.
     fn place(&mut self, unknown: &[(usize, bool)], free: &Free) -> bool {

@@ -1,4 +1,4 @@
-//! [`Text`]: keys and values as violations print them.
+//! [`Text`]: formats keys and values for violation messages.
 
 use std::collections::BTreeMap;
 use std::fmt;

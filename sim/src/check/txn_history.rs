@@ -1,7 +1,7 @@
-//! The calls of transactions and their results, beside the [`History`] with their commits and snapshots.
+//! Transaction calls and results, supplementing the commits and snapshots in [`History`].
 //!
-//! Client fibers write it. Reads of a transaction's own writes are judged at once and not kept: a [`Txn`] contains its reads of other
-//! writes.
+//! Client fibers record this history. Reads of a transaction's own writes are checked immediately and discarded, so a
+//! [`Txn`] holds only reads of other writes.
 
 use super::history::{Commit, Ending, History, Sight, Time};
 use crate::check::value::{KeyId, Stamp, StepId};

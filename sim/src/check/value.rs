@@ -1,15 +1,15 @@
-//! Keys and values of the workload, which can be identified from any bytes that a read returns.
+//! Self-identifying keys and values for database workloads.
 //!
-//! A [`Keys`] is the sorted universe of a run. A [`KeyId`] is a position in it, so ids order like the keys' bytes. A value contains the
-//! operation that wrote it, its key and its length. The rest is a pattern computed from these. So a stale, mixed, torn or misplaced value
-//! never passes for another one.
+//! [`Keys`] is the sorted set of all keys in a run, and a [`KeyId`] is an index into it, so IDs sort in key order. A
+//! value encodes the operation that wrote it, its key and its length, followed by a pattern derived from them. A stale,
+//! mixed, torn or misplaced value therefore cannot be mistaken for another.
 //!
 //! ```text
 //! value: step id u32, key id u32, length u32 (little-endian), then length - 12 bytes of pattern(step id, key id)
 //! ```
 //!
-//! An operand of a merge has the same form, with the highest bit of the length set. Merging appends. So a merged value shows its base and
-//! its operands, in order.
+//! Merge operands use the same encoding with the top bit of the length set. Merging concatenates, so a merged value
+//! reveals its base and its operands in order.
 
 use crate::chooser::Salted;
 use aidb::base::coding::{Decoder, put_u32, put_u64};

@@ -1,4 +1,4 @@
-//! Bits of strings in the model: in order, the highest bit of each byte first.
+//! Bitmap commands in the model. Bits are numbered from the most significant bit of each byte.
 
 use super::model::{Call, Code, Db, ERR, Outcome};
 use super::reply::Reply;

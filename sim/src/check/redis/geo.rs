@@ -1,4 +1,5 @@
-//! Geographic positions in the model: members of sorted sets, whose scores have the bits of latitude and longitude in turn.
+//! Geospatial commands in the model. Positions are sorted-set members whose scores interleave the latitude and
+//! longitude bits.
 //!
 //! Results computed from positions are compared with a small tolerance, because the model does its own arithmetic.
 

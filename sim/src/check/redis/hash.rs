@@ -1,4 +1,4 @@
-//! Hashes in the model: one map each, with expiry times of fields.
+//! Hashes, modelled as maps with per-field expiry times.
 //!
 //! A hash whose last field has expired exists until a command reads it or active expiry removes it.
 

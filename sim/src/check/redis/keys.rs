@@ -1,4 +1,4 @@
-//! Keys of any type, their expiry times, and whole databases in the model.
+//! Generic key, expiry and database commands in the model.
 
 use super::model::{Call, Db, ERR, Model, Outcome, Value};
 use super::reply::Reply;

@@ -1,4 +1,4 @@
-//! Lists in the model: one vector each.
+//! Lists, modelled as vectors.
 
 use super::model::{Call, Code, Db, ERR, Outcome, Value, collection};
 use super::reply::Reply;

@@ -1,4 +1,4 @@
-//! A model of the data commands that shares no code with the product. `check/server` puts it behind whole servers.
+//! An independent model of the Redis data commands, which `check/server` uses to verify complete servers.
 
 mod bitfield;
 mod bits;

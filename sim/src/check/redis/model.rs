@@ -1,5 +1,5 @@
-//! The model: numbered databases as plain maps. It is written from the documented behaviour of the commands, and shares no code with the
-//! product.
+//! The model: numbered databases as plain maps. It is written from the documented behaviour of the commands, and shares
+//! no code with the product.
 //!
 //! **Limits:** it implements the common forms of the common commands; `known_form` tells them from the others.
 
@@ -118,8 +118,8 @@ pub(super) fn number(bytes: &[u8]) -> Result<i64, Code> {
     text.parse::<i64>().ok().filter(|number| number.to_string() == text).ok_or(ERR)
 }
 
-/// Judges the size of a random sample from `len` members: `key [count [option]]`. The option adds a value to each member. A negative count
-/// allows repeats.
+/// Checks the size of a random sample of `len` members for `key [count [option]]`. The option adds a value to each
+/// member, and a negative count allows repeats.
 pub(super) fn sample(len: usize, call: Call<'_>) -> Outcome {
     if call.args.len() == 2 {
         return Ok(if len == 0 { Reply::Null } else { Reply::maybe(call.given.bytes().or(Some(b"a member"))) });
@@ -220,7 +220,8 @@ pub fn run(model: &mut Model, db: usize, call: Call<'_>) -> Reply {
     done.unwrap_or_else(|| panic!("the model does not know {name}")).unwrap_or_else(|code| Reply::Error(code.into()))
 }
 
-/// Removes the keys and hash fields that have expired by `now_ms`. A hash without fields stays until a command reads it.
+/// Removes the keys and hash fields that have expired by `now_ms`. A hash without fields stays until a command reads
+/// it.
 pub fn expire(model: &mut Model, now_ms: u64) {
     let is_alive = |expiry: Option<u64>| expiry.is_none_or(|expiry| expiry > now_ms);
     for db in model {
@@ -440,8 +441,8 @@ fn usual_form(args: &[Vec<u8>]) -> Vec<Vec<u8>> {
     usual.into_iter().map(<[u8]>::to_vec).collect()
 }
 
-/// Returns a valid request as the model takes it, with times in milliseconds from now; `None` if the model lacks its command or an option.
-/// The name must be in lower case, and the options in capitals.
+/// Returns a valid request as the model takes it, with times in milliseconds from now; `None` if the model lacks its
+/// command or an option. The name must be in lower case, and the options in capitals.
 pub(crate) fn known_form(args: &[Vec<u8>], now_ms: u64) -> Option<Vec<Vec<u8>>> {
     let mut args = usual_form(args);
     for at in 0..args.len() {

@@ -1,4 +1,4 @@
-//! A reply as data: parsed from the wire format, or returned by the model, and compared.
+//! Structured replies, for comparing the server's wire output with the model's results.
 
 use crate::check::text::Text;
 use std::fmt;
@@ -52,7 +52,8 @@ impl Reply {
         }
     }
 
-    /// Reads one reply from the front of `bytes`, with the types of RESP3 as their nearest ones; `None` if there is none.
+    /// Reads one reply from the front of `bytes`, with the types of RESP3 as their nearest ones; `None` if there is
+    /// none.
     pub fn read(bytes: &mut &[u8]) -> Option<Reply> {
         let end = bytes.windows(2).position(|pair| pair == b"\r\n")?;
         let kind = *bytes.first()?;
@@ -100,7 +101,8 @@ impl Reply {
         if let Reply::Error(text) = self { Some(text) } else { None }
     }
 
-    /// Returns whether two replies are equal after their way through a script, which rounds large numbers and may reword errors.
+    /// Returns whether two replies match after passing through a script, which rounds large numbers and may reword
+    /// errors.
     pub(crate) fn is_like(&self, other: &Reply) -> bool {
         match (self, other) {
             (Reply::Error(own), Reply::Error(other)) => own.split(' ').next() == other.split(' ').next(),

@@ -1,4 +1,5 @@
-//! Sets in the model: one ordered set each. Where the result is random, the model follows the product's reply if it is legal.
+//! Sets, modelled as ordered sets. For commands with random results, the model adopts the server's reply if it is
+//! valid.
 
 use super::model::{Call, Code, Db, Outcome, Value, collection, sample};
 use super::reply::Reply;

@@ -1,6 +1,7 @@
-//! HyperLogLogs in the model: the registers that are not zero. The product stores them in strings, which the model can read.
+//! HyperLogLogs, modelled as their nonzero registers. The model can decode the strings in which the server stores them.
 //!
-//! Estimates are compared, with a small tolerance, with the estimate from the number of zero registers, which is good for few elements.
+//! Cardinalities are compared, with a small tolerance, against an estimate from the number of zero registers, which is
+//! accurate for small sets.
 
 use super::model::{Call, Code, Db, Outcome, Value, WRONG_TYPE};
 use super::reply::Reply;
@@ -46,7 +47,7 @@ fn add(sketch: &mut Sketch, element: &[u8]) -> bool {
     raise(sketch, (hash % REGISTERS) as u16, rest.trailing_zeros() as u8 + 1)
 }
 
-/// Reads the registers of a string; `None` if it is no HyperLogLog.
+/// Decodes the registers, or returns `None` if the string is not a HyperLogLog.
 pub fn read(bytes: &[u8]) -> Option<Sketch> {
     let (head, rest) = bytes.split_at_checked(16)?;
     let mut sketch = Sketch::new();

@@ -1,6 +1,6 @@
 //! Streams in the model: entries by id, and consumer groups with their pending entries.
 //!
-//! A stream remains when its last entry is deleted. The lag of a group and the time at which a consumer was last seen are not judged.
+//! A stream still exists after its last entry is deleted. Group lag and consumer last-seen times are not checked.
 
 use super::model::{Call, Code, Db, ERR, Outcome, Value, WRONG_TYPE};
 use super::reply::Reply;
@@ -20,7 +20,7 @@ const NO_GROUP: Code = "NOGROUP";
 /// A stream.
 #[derive(Clone, Default, PartialEq)]
 pub struct Stream {
-    /// Names and values of the fields of each entry, in turn.
+    /// Each entry's alternating field names and values.
     pub entries: BTreeMap<Id, Vec<Vec<u8>>>,
     /// The last id; new ids are larger.
     pub last: Id,
@@ -352,7 +352,8 @@ fn pending(db: &mut Db, call: Call<'_>) -> Outcome {
     Ok(Reply::Array(vec![Reply::count(group.pending.len()), told(*first), told(*last), Reply::Array(consumers)]))
 }
 
-/// Delivers a pending entry to a claiming consumer, if it has been pending for at least `idle_ms`. Removes it if the stream has deleted it.
+/// Delivers a pending entry to a claiming consumer, if it has been pending for at least `idle_ms`. Removes it if the
+/// stream has deleted it.
 fn take(entries: &Entries, group: &mut Group, id: Id, idle_ms: u64, call: Call<'_>) -> Option<Reply> {
     let Some(fields) = entries.get(&id) else {
         group.pending.remove(&id);
@@ -372,7 +373,8 @@ fn claim(db: &mut Db, call: Call<'_>) -> Outcome {
     Ok(Reply::Array(ids.filter_map(|id| take(entries, group, id, idle_ms, call)).collect()))
 }
 
-/// `XAUTOCLAIM key group consumer min-idle-time start COUNT count`: returns the next id, the claimed entries, and the deleted ones.
+/// `XAUTOCLAIM key group consumer min-idle-time start COUNT count`: returns the next id, the claimed entries, and the
+/// deleted ones.
 fn claim_any(db: &mut Db, call: Call<'_>) -> Outcome {
     let (entries, group) = db.group(&call.args[1], &call.args[2])?;
     let idle_ms = call.number(4)? as u64;

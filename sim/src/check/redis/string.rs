@@ -1,4 +1,4 @@
-//! Strings in the model: one byte vector each.
+//! Strings, modelled as byte vectors.
 
 use super::model::{Call, Code, Db, ERR, Outcome, Value, WRONG_TYPE, number};
 use super::reply::Reply;

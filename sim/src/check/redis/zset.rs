@@ -1,4 +1,4 @@
-//! Sorted sets in the model: one map from member to score each, sorted on demand.
+//! Sorted sets, modelled as member-to-score maps that are sorted on demand.
 
 use super::model::{Call, Code, Db, ERR, Outcome, Value, collection, sample};
 use super::reply::Reply;
@@ -148,7 +148,8 @@ pub(super) fn tell(all: &[(Vec<u8>, f64)], call: Call<'_>) -> Reply {
     Reply::Array(all.iter().flat_map(pair).collect())
 }
 
-/// Returns the members between the bounds at `at`. The name of the command and the options after the bounds say what those mean.
+/// Returns the members between the bounds at `at`. The name of the command and the options after the bounds say what
+/// those mean.
 fn range(zset: &Zset, at: usize, call: Call<'_>) -> Result<Vec<(Vec<u8>, f64)>, Code> {
     let name = call.word(0);
     let options = at + 2;

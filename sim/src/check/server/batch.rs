@@ -1,7 +1,7 @@
-//! Judges each batch when it goes to the store, while it holds its locks.
+//! Checks each batch as it is submitted to the store, while it still holds its locks.
 //!
-//! **Invariants.** Each reply is that of the [reference](super::reference). A command sees a time from after its locks were taken. Keys
-//! vanish only when they are due, or as `maxmemory-policy` allows. No client writes during a pause.
+//! **Invariants.** Every reply matches the [reference](super::reference). The time a command sees is read after its
+//! locks are acquired. Keys disappear only on expiry or as `maxmemory-policy` allows. No client writes during a pause.
 
 use super::content::{Content, DbKey, KeyValue, LIBRARY, is_modified, put};
 use super::errors::{is_refused_by_state, is_ruled_out};
@@ -49,7 +49,7 @@ pub(super) struct OpenBatch {
     commands: Vec<RanCommand>,
     /// Whether the client of its last own command blocks.
     blocks: bool,
-    /// One for each command, once the batch is judged.
+    /// One per command, filled in once the batch has been checked.
     ends: Vec<CommandEnd>,
     changes: Rc<[KeyChange]>,
     /// The number of its write in the history.
@@ -128,19 +128,20 @@ impl ServerModel {
         self.queueings.remove(&place.fiber);
     }
 
-    /// Checks that a session gets its turn. It queues again only for the further locks of blocked clients, or after a stall.
+    /// Checks that a session gets its turn. It queues again only for the further locks of blocked clients, or after a
+    /// stall.
     pub(crate) fn judge_queueing(&mut self, fiber: u32) -> Judged {
         let count = self.queueings.entry(fiber).or_insert(0);
         *count += 1;
         ensure(*count <= QUEUEINGS_MAX, "starved", || "a session queues for its locks again and again".to_owned())
     }
 
-    /// Records that a request is refused in the queue, so that the next one counts anew.
+    /// Records that a request was rejected while queued, so that counting restarts with the next one.
     pub(crate) fn end_queueing(&mut self, fiber: u32) {
         self.queueings.remove(&fiber);
     }
 
-    /// Adds a command to the open batch of its fiber. Its reply is judged with the batch.
+    /// Adds a command to its fiber's open batch. The reply is checked along with the batch.
     pub(super) fn note_command(&mut self, place: Place, ran: ObservedCommand<'_>) -> Judged {
         let ObservedCommand { db, now_us, args, mut reply, protocol, waiter } = ran;
         let args: Words = args.iter().map(|arg| arg.to_vec()).collect();
@@ -248,7 +249,7 @@ impl ServerModel {
         self.batches.insert(place.fiber, batch);
     }
 
-    /// Judges the commands, expiries and evictions of a batch. Returns the content after it, and its changes.
+    /// Checks a batch's commands, expiries and evictions. Returns the resulting contents and the changes.
     fn run_batch(
         &mut self,
         place: Place,
@@ -311,7 +312,7 @@ impl ServerModel {
         batch: &mut OpenBatch,
         commit: &ObservedCommit<'_>,
     ) -> Judged {
-        // Blocked clients have been offered so many changes.
+        // Number of changes already offered to blocked clients.
         let mut offered = 0;
         for command in &batch.commands {
             if let Some(waiter) = &command.served {
@@ -401,7 +402,8 @@ impl ServerModel {
         }
     }
 
-    /// Judges the reply to a command, and adds its changes to the draft. It `is_isolated` within a script or a transaction.
+    /// Checks a command's reply and adds its changes to the draft. `is_isolated` is true inside a script or
+    /// transaction.
     fn judge_command(&mut self, place: Place, draft: &mut Draft, command: &RanCommand, is_isolated: bool) -> Judged {
         let RanCommand { db, now_us, args, reply, protocol, .. } = command;
         let keeps_way_back = !self.setting(place.node, "compatible-with").is_empty();
@@ -440,7 +442,8 @@ impl ServerModel {
         if expected.reply.is_none() {
             self.counts.unjudged += 1;
         }
-        // While the node was a master, the reference may have dropped expired fields that its new master deletes only now.
+        // While the node was a master, the reference may have dropped expired fields that its new master deletes only
+        // now.
         let is_relayed_removal = is_logged && spec.name == "hdel" && !self.copy(place).own.is_empty();
         let has_removed_more =
             matches!((reply, &expected.reply), (Reply::Integer(given), Some(Reply::Integer(own))) if given > own);
@@ -472,7 +475,7 @@ impl ServerModel {
         Ok(())
     }
 
-    /// Judges the reply of a `script`, and each of its `calls` by its own element of that reply.
+    /// Checks the reply to a `script`, matching each of its `calls` with the corresponding element.
     fn judge_script(
         &mut self,
         place: Place,

@@ -1,7 +1,7 @@
-//! The content of databases as plain data, and the first difference between two contents.
+//! Database contents as plain data, and a comparison that reports the first difference.
 //!
-//! A value is read from its `DUMP` payload, so a new type needs no code here. Copies may drop expired data at different moments. They are
-//! therefore compared at a *horizon*: without the keys and fields that have expired by then.
+//! Values are read from their `DUMP` payloads, so new types need no code here. Because replicas may drop expired data
+//! at different times, contents are compared at a *horizon*, ignoring keys and fields that have expired by then.
 
 use crate::check::redis::hash::Field;
 use crate::check::redis::model::{Entry, Value};
@@ -23,7 +23,7 @@ pub(crate) type Content = BTreeMap<DbKey, Rc<KeyValue>>;
 /// Stands for the one library of functions that workloads load.
 pub(super) const LIBRARY: DbKey = (usize::MAX, Vec::new());
 
-/// A message shows so many equal bytes before the first difference of two values.
+/// Bytes of context shown before the first difference between two values.
 const CONTEXT_BYTES: usize = 40;
 
 /// The value of a key.
@@ -182,7 +182,8 @@ fn visit_stream(stream: &Stream, visit: &mut VisitPart<'_>) {
         visit(format!("consumers of {name}").as_bytes(), &consumers, None);
 
         for (id, Pending { consumer, at_ms, count }) in &group.pending {
-            // No command makes a deleted entry pending, so a log that was rewritten as commands lacks those, as in Redis.
+            // No command makes a deleted entry pending, so a log that was rewritten as commands lacks those, as in
+            // Redis.
             if !stream.entries.contains_key(id) {
                 continue;
             }
@@ -265,7 +266,7 @@ impl ValueBuilder {
         if let Some(sketch) = sketch::read(text) {
             self.value = Value::Sketch(sketch);
         } else if text.starts_with(b"HYLL") {
-            // Commands on strings have damaged a sketch.
+            // String commands have corrupted a sketch.
             self.is_modelled = false;
         }
     }
@@ -293,7 +294,8 @@ pub(super) fn hash((db, name): &DbKey, value: Option<&Rc<KeyValue>>, horizon_ms:
     hash64(name, parts ^ expiry_ms ^ ((*db as u64) << 56))
 }
 
-/// Hashes a whole content at a horizon. The hashes of its keys are combined by XOR, so that a change can be added and taken back.
+/// Hashes a whole content at a horizon. The hashes of its keys are combined by XOR, so that a change can be added and
+/// taken back.
 pub(super) fn hash_content(content: &Content, horizon_ms: u64) -> u64 {
     content.iter().fold(0, |all, (key, value)| all ^ hash(key, Some(value), horizon_ms))
 }
@@ -309,7 +311,7 @@ pub(super) fn is_modified(before: Option<&Rc<KeyValue>>, after: Option<&Rc<KeyVa
     }
 }
 
-/// Sets a key, or removes it. Returns its former value.
+/// Sets or removes a key, and returns its previous value.
 pub(super) fn put(content: &mut Content, key: &DbKey, value: Option<Rc<KeyValue>>) -> Option<Rc<KeyValue>> {
     match value {
         Some(value) => content.insert(key.clone(), value),

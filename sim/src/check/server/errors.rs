@@ -1,6 +1,6 @@
-//! Tells the errors of a server apart: by their code, or by a whole text that the product defines.
+//! Classifies server errors by error code or by exact message.
 //!
-//! No checker accepts an error for a part of its text. An error with a new cause would pass as long as it had that word.
+//! Checkers never match on substrings, because an unrelated error containing the same word would then pass.
 
 use aidb::base::template::Template;
 use aidb::command::{Failure, refusals};
@@ -43,7 +43,8 @@ pub(crate) fn is_whole(text: &str, template: Template) -> bool {
     template.matches(text) || template.matches(as_raised(text))
 }
 
-/// Returns the values of a template that is the cause of an error. The layers above put their contexts before it, each with a colon.
+/// Returns the values of a template that is the cause of an error. The layers above put their contexts before it, each
+/// with a colon.
 pub(crate) fn cause_in(text: &str, template: Template) -> Option<Vec<&str>> {
     let text = as_raised(text);
     let after_contexts = text.match_indices(": ").map(|(at, colon)| &text[at + colon.len()..]);

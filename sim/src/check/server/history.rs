@@ -1,9 +1,11 @@
-//! [`WriteHistory`]: every write that a master or leader of one group has tried to commit, and the states that a copy may have.
+//! [`WriteHistory`]: every write that a group's master or leader has tried to commit, and the states a replica may be
+//! in.
 //!
-//! A *branch* has the writes of one node from the moment at which it took over some content. They are in the order in which they held
-//! their locks. Writes that overlap have no key in common, and a log may have them in either order.
+//! A *branch* holds one node's writes since it took over a data set, in lock acquisition order. Concurrent writes touch
+//! disjoint keys and may be logged in either order.
 //!
-//! **Invariant.** A copy has the content after a prefix of a branch, with any choice among the writes that overlap its end.
+//! **Invariant.** Every copy of the data matches a prefix of some branch, with any subset of the writes that are
+//! concurrent with the end of that prefix.
 
 use super::content::{Content, DbKey, KeyValue, difference, differing, hash, hash_content, is_modified, put};
 use std::cell::RefCell;
@@ -131,7 +133,7 @@ impl BatchWrite {
     }
 }
 
-/// See the module.
+/// All attempted writes, from which the valid replica states are derived.
 struct Branch {
     group: usize,
     /// The content that the node took over, and the writes in it.
@@ -150,14 +152,14 @@ struct Candidate {
     has: WriteSet,
 }
 
-/// See the module.
+/// All attempted writes, from which the valid replica states are derived.
 #[derive(Default)]
 pub(super) struct WriteHistory {
     writes: Vec<BatchWrite>,
     branches: Vec<Branch>,
     /// Whether a copy may end between two commands of a pipeline, as that of a replica does.
     pub(super) splits_batches: bool,
-    /// The groups in which a node has written to a damaged content. Their copies cannot be explained from then on.
+    /// Groups in which a node has written on top of corrupted data, so that replica states can no longer be explained.
     pub(super) incomplete: Vec<usize>,
 }
 
@@ -237,7 +239,8 @@ impl WriteHistory {
         explained.ok_or_else(|| self.compare_with_nearest(group, content, horizon_ms))
     }
 
-    /// Adds a stored write that has overlapped no other to a `prefix`, and reports the states on the way that close its gap.
+    /// Adds a stored write that has overlapped no other to a `prefix`, and reports the states on the way that close its
+    /// gap.
     fn pass_sole_write(
         &self,
         number: usize,
@@ -336,8 +339,8 @@ impl WriteHistory {
     }
 }
 
-/// Reports each set of the `open` writes whose deltas close a `gap`, with those `chosen` before. With `may_split`, one more write may end
-/// between two of its units.
+/// Reports each set of the `open` writes whose deltas close a `gap`, with those `chosen` before. With `may_split`, one
+/// more write may end between two of its units.
 fn choose(
     open: &[(usize, Rc<[u64]>)],
     mut gap: u64,

@@ -1,17 +1,18 @@
-//! Laws that hold for every data command. They follow from its row in the registry, and not from its handler.
+//! Properties that every data command must satisfy, derived from its registry entry rather than its handler.
 //!
-//! The reference runs the product's own handlers, so it repeats their bugs. The laws find such a bug in any command, also in a new one.
+//! The reference runs the production handlers and so shares their bugs. These laws catch such bugs in any command,
+//! including newly added ones.
 //!
-//! | law | by |
+//! | law | derived from |
 //! |---|---|
 //! | a failed command changes nothing | its reply |
 //! | a command changes only keys that it names, and none whose use is `RO`; so a read changes nothing | the uses of its keys |
 //! | it creates a key only with `insert` or `update`, and removes one only with `delete` or `update` | the same |
 //! | a key keeps its type and its expiry, and a new key has no expiry; with `OW` the key is a new one | the same, and [`SETS_EXPIRY`] |
-//! | no collection stays without elements | |
+//! | no empty collection remains | |
 //!
-//! Two more laws need a second run, so they are in `reference.rs`. An expired key is as good as none. `DUMP` and `RESTORE` change neither a
-//! value nor any later reply.
+//! Two more laws require a second execution and live in `reference.rs`: an expired key behaves like a missing one, and
+//! a round trip through `DUMP` and `RESTORE` changes neither the value nor any later reply.
 //!
 //! **Tripped by** `cmd_json_edit_drops_expiry`.
 

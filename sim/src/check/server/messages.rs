@@ -1,7 +1,9 @@
-//! Subscriptions, and the messages that they must and may get. Each message of a workload has a text of its own.
+//! Pub/sub checker: tracks which messages each subscription must or may receive. Every workload message has a unique
+//! payload.
 //!
-//! **Invariants.** A subscriber gets each message and keyspace event of its node once, before the reply to any request that it sends later.
-//! Messages arrive in the order of their client's requests, and of their batches. None leaves before its batch is committed.
+//! **Invariants.** A subscriber gets each message and keyspace event of its node once, before the reply to any request
+//! that it sends later. Messages arrive in the order of their client's requests, and of their batches. None leaves
+//! before its batch is committed.
 
 use super::session::SessionModel;
 use super::{Judged, Place, ServerModel, Words, ensure, now_ns, script_calls, script_fails};
@@ -142,7 +144,8 @@ impl ServerModel {
 
     /// Records the reply to a `PUBLISH`: its message has left the node.
     pub(super) fn note_published(&mut self, place: Place, text: &[u8]) {
-        // The messages of a batch follow earlier ones, which may wait for another group. Later ones of its client wait with them.
+        // The messages of a batch follow earlier ones, which may wait for another group. Later ones of its client wait
+        // with them.
         let is_in_own_batch = |post: &Post| post.batch.is_some_and(|batch| batch.place.fiber == place.fiber);
         if self.groups > 1 && self.posts.iter().any(is_in_own_batch) {
             return;
@@ -203,7 +206,7 @@ impl ServerModel {
         }
     }
 
-    /// Judges a message that a session sends. Its `parts` are its kind, perhaps a pattern, its channel, and its text.
+    /// Checks an outgoing message, whose `parts` are its kind, an optional pattern, its channel and its payload.
     pub(super) fn judge_message(&self, session: &mut SessionModel, parts: &[Reply]) -> Judged {
         let parts: Vec<&[u8]> = parts.iter().filter_map(Reply::bytes).collect();
         let key = (parts[0][0], parts[1].to_vec());
@@ -258,7 +261,8 @@ impl ServerModel {
         Ok(())
     }
 
-    /// Checks that a subscriber has the messages that had left when it `sent` a request, and still has the rights to them.
+    /// Checks that a subscriber received the messages published before it `sent` a request, and is still permitted to
+    /// receive them.
     pub(super) fn judge_subscriber(&self, session: &SessionModel, sent: Time) -> Judged {
         for (key @ (kind, name), subscription) in &session.subscriber.0 {
             // A login keeps earlier subscriptions, as in Redis.

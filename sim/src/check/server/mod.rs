@@ -1,8 +1,10 @@
-//! [`ServerModel`]: the reference behind whole servers. It sees the requests of all clients, and the [`Observed`] events of all nodes.
+//! [`ServerModel`]: the reference model for complete servers. It sees every client request and every node's
+//! [`Observed`] events.
 //!
-//! It runs on the fiber that reports an event, and makes no operation of the environment. So it judges each event at its moment.
+//! The model runs on the fiber that reports an event and makes no environment calls, so each event is checked at the
+//! instant it occurs.
 //!
-//! | file | judges | kinds of violation |
+//! | file | checks | kinds of violation |
 //! |---|---|---|
 //! | `batch.rs`, `reference.rs` | replies, time, expiry, eviction, pauses | `wrong-reply`, `time-goes-back`, `lost-key`, `broken-pause` |
 //! | `laws.rs` | the effect of any command, by its row in the registry | `wrong-reply` |
@@ -12,7 +14,7 @@
 //! | `promises.rs` | acknowledgements, `WAIT`, `WAITAOF`, reads in a cluster | `lost-write`, `wait-broken`, `unproved-reply` |
 //! | `session.rs` | connections, client caches | `false-refusal`, `lost-reply`, `stale-cache` |
 //! | `messages.rs` | subscriptions | `messages-apart`, `lost-message` |
-//! | `rights.rs` | users | `wrong-rights` |
+//! | `rights.rs` | ACL permissions | `wrong-rights` |
 //! | `errors.rs` | the kind of an error | |
 //!
 //! **Limits:** the only script that may write is [`SCRIPT`]. The names of keyspace events are taken from the server.
@@ -48,15 +50,15 @@ use history::WriteSet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-/// Runs its arguments as commands, whose words are separated by blanks. The command `fail` ends it with an error, and `spin` is a long
-/// `EXISTS`.
+/// Runs its arguments as commands, whose words are separated by blanks. The command `fail` ends it with an error, and
+/// `spin` is a long `EXISTS`.
 pub(crate) const SCRIPT: &str = "local replies = {} for at, line in ipairs(ARGV) do local words = {} \
     for word in string.gmatch(line, '%S+') do table.insert(words, word) end \
     if line == 'fail' then error('failed') elseif line == 'spin' then words = {'exists', KEYS[1]} \
     for _ = 1, 100 do redis.pcall(unpack(words)) end end \
     replies[at] = redis.pcall(unpack(words)) end return replies";
 
-/// A message shows so many words of a request, and so many bytes of each.
+/// Maximum number of request arguments, and of bytes per argument, shown in a message.
 const SHOWN_WORDS_MAX: usize = 16;
 const SHOWN_BYTES_MAX: usize = 60;
 
@@ -90,7 +92,7 @@ struct Modification {
     author: u32,
 }
 
-/// See the module.
+/// The reference model that checks all client requests and node events.
 #[derive(Default)]
 pub(crate) struct ServerModel {
     is_cluster: bool,
@@ -99,7 +101,8 @@ pub(crate) struct ServerModel {
     has_clock_stepped: bool,
     /// The last moment in the order of all events.
     clock: Time,
-    /// The latest time that a batch or a clock has shown. Contents are compared without the data that has expired by then.
+    /// The latest time that a batch or a clock has shown. Contents are compared without the data that has expired by
+    /// then.
     horizon_ms: u64,
     /// The largest distance between the time of a command in a cluster and the true one.
     pub(crate) clock_error_us: u64,
@@ -124,8 +127,8 @@ pub(crate) struct ServerModel {
 
     /// The open batch of each fiber.
     batches: BTreeMap<u32, batch::OpenBatch>,
-    /// By fiber: the violation of a batch that has passed over a blocked client. It counts only once that batch has written, since a
-    /// deposed leader serves nobody.
+    /// By fiber: the violation of a batch that has passed over a blocked client. It counts only once that batch has
+    /// written, since a deposed leader serves nobody.
     passed_over: BTreeMap<u32, String>,
     /// By fiber: how often its request has queued for locks.
     queueings: BTreeMap<u32, u32>,
@@ -141,7 +144,8 @@ pub(crate) struct ServerModel {
     ever_watched: BTreeSet<(u32, content::DbKey)>,
     /// By node and name of the key.
     modified: BTreeMap<(u8, Vec<u8>), Modification>,
-    /// By node: the end of its `CLIENT PAUSE`. No pause counts while a `CLIENT UNPAUSE` is under way, or if one has overlapped it.
+    /// By node: the end of its `CLIENT PAUSE`. No pause counts while a `CLIENT UNPAUSE` is under way, or if one has
+    /// overlapped it.
     paused_until_ns: BTreeMap<u8, u64>,
     open_unpauses: u32,
     /// The moment of the last reply to a `CLIENT UNPAUSE`.
@@ -151,14 +155,16 @@ pub(crate) struct ServerModel {
 }
 
 impl ServerModel {
-    /// Makes it the model of a cluster with so many `groups`, or else of servers that may have replicas.
+    /// Configures the model for a cluster with the given number of `groups`, or for standalone servers with optional
+    /// replicas.
     pub(crate) fn configure(&mut self, groups: Option<usize>, has_replicas: bool) {
         self.is_cluster = groups.is_some();
         self.groups = groups.unwrap_or(1);
         self.history.splits_batches = has_replicas;
     }
 
-    /// Counts the commands that batches have run. One is unjudged if no single reply is right, or if its acknowledged write is excused.
+    /// Counts executed commands. A command counts as unchecked if it has no single correct reply or its acknowledged
+    /// write is exempt.
     pub(crate) fn counts(&self) -> Counts {
         let mut counts = self.counts;
         for writes in self.acknowledged.values() {
@@ -173,7 +179,7 @@ impl ServerModel {
         self.clock
     }
 
-    /// Judges an event. The caller handles those that need the environment.
+    /// Checks an event. The caller handles events that need the environment.
     pub(crate) fn judge(&mut self, place: Place, event: Observed<'_>) -> Judged {
         self.has_clock_stepped |= wall(place.node).ahead_us != 0;
 
@@ -235,7 +241,7 @@ fn now_ns() -> u64 {
     world().core.borrow().now_ns
 }
 
-/// Returns whether the present process of a node has met a failing or damaged disk.
+/// Returns whether a node's current process has encountered disk errors or corruption.
 fn has_bad_disk(node: u8) -> bool {
     is_excused(DISK, Nodes::One(node), since(now_ns()))
 }

@@ -1,4 +1,5 @@
-//! The writes that each copy must have, judged when a reply is sent and whenever a node shows its content.
+//! Durability checker: tracks the writes that each node must have, and checks them whenever a reply is sent or a node
+//! exposes its contents.
 //!
 //! | from this moment on | a write survives |
 //! |---|---|
@@ -7,8 +8,9 @@
 //! | without a log: twice that time under `save 1 1`; the reply to a later `FLUSHALL` | a power loss |
 //! | in a cluster, any reply that rests on it | every fault |
 //!
-//! A fault excuses only the writes that have not reached their moment, and only at its own node. If a log has unsynced bytes when a promise is made, the node
-//! becomes a *suspect*: the profile cuts its power at once, so that its recovery decides.
+//! A fault exempts only writes that have not yet reached these points, and only on the affected node. If a log has
+//! unsynced bytes when durability is promised, the node becomes a *suspect*: the profile immediately cuts its power and
+//! checks what it recovers.
 
 use super::content::{Content, DbKey, KeyValue, LIBRARY, differing};
 use super::history::WriteSet;
@@ -46,7 +48,7 @@ pub(super) struct DataCopy {
     /// Those of them that it lacked when it last took over a content, and the time of that.
     lacked: WriteSet,
     adopted_ns: u64,
-    /// The writes that it has dropped with an excuse, and has not got back from their author.
+    /// Writes that were dropped under an exemption and have not been received again from their origin.
     excused: WriteSet,
     /// The writes that must survive its process.
     kept: WriteSet,
@@ -78,7 +80,8 @@ impl DataCopy {
         self.ageing.clear();
     }
 
-    /// Records that all its data is synced. Those of the `acknowledged` writes that it has made, and still has, are durable then.
+    /// Records that all its data is synced. Those of the `acknowledged` writes that it has made, and still has, are
+    /// durable then.
     fn note_synced(&mut self, acknowledged: &WriteSet) {
         let synced = acknowledged.within(&self.has).within(&self.own);
         self.durable.add(&synced);
@@ -109,12 +112,12 @@ impl ServerModel {
         }
     }
 
-    /// Excuses the writes on a node's disk, which was replaced or damaged. A cluster must keep them all the same.
+    /// Exempts the writes on a node's replaced or corrupted disk. A cluster must still retain them.
     pub(crate) fn excuse_disk(&mut self, node: u8) {
         self.copies.entry((node, 0)).or_default().forget_promises();
     }
 
-    /// Records the end of a process. A slow disk may delay an orderly end, but does not excuse it from its last sync.
+    /// Records a process exit. A slow disk may delay a graceful shutdown, but the final sync is still required.
     pub(crate) fn end_node(&mut self, node: u8, is_orderly: bool) {
         let now_ns = now_ns();
         let persists = self.has_log(node) || !self.setting(node, "save").is_empty();
@@ -145,7 +148,7 @@ impl ServerModel {
         self.paused_until_ns.remove(&node);
     }
 
-    /// Judges the promise in a reply that leaves a node.
+    /// Checks the durability guarantee implied by an outgoing reply.
     pub(super) fn acknowledge(&mut self, execution: &Execution) -> Judged {
         let place = execution.place;
         let promised = if self.is_cluster {
@@ -169,7 +172,7 @@ impl ServerModel {
         Ok(())
     }
 
-    /// Checks that a leader has heard of another node since the batch began, and had all writes that were acknowledged by then.
+    /// Checks that a leader has heard from another node since the batch began, and had all writes acknowledged by then.
     fn judge_reply_in_cluster(&self, execution: &Execution) -> Judged {
         let Execution { command, place, began, rests_on, required, .. } = execution;
         self.require_answer(*place, *began, || show(&command.args))?;
@@ -208,7 +211,8 @@ impl ServerModel {
         }
     }
 
-    /// Checks that another node has answered the leader of a group since a batch `began`. Profile `cluster` counts the majority.
+    /// Checks that another node has answered the leader of a group since a batch `began`. Profile `cluster` counts the
+    /// majority.
     pub(super) fn require_answer(&self, place: Place, began: Time, what: impl FnOnce() -> String) -> Judged {
         let is_answered = self.answered.get(&(place.node, place.group)).is_some_and(|at| *at > began);
         ensure(is_answered, "unproved-reply", || {
@@ -245,7 +249,7 @@ impl ServerModel {
         }
     }
 
-    /// Judges the reply to `WAIT`, or to `WAITAOF` if `is_local` is given. `last` is the session's last write.
+    /// Checks the reply to `WAIT`, or to `WAITAOF` if `is_local` is given. `last` is the session's last write.
     pub(super) fn judge_wait(&mut self, last: &Execution, is_local: Option<bool>, replicas: usize) -> Judged {
         let place = last.place;
         let Some(number) = last.write else { return Ok(()) };
@@ -282,8 +286,8 @@ impl ServerModel {
         Ok(())
     }
 
-    /// Checks that replicas have all writes of a master that hands over, or that has waited for them before its end.
-    /// A `successor` must have them all itself.
+    /// Checks that replicas have all writes from a master that is failing over or that waited for them before shutdown.
+    /// A `successor` must have every write itself.
     pub(crate) fn judge_handover(&self, master: u8, successor: Option<u8>) -> Judged {
         let original = &self.copies[&(master, 0)];
         let mut copied = WriteSet::default();
@@ -300,7 +304,7 @@ impl ServerModel {
             .map_err(|why| ("lost-write", format!("a master leaves while its replicas lag; {why}")))
     }
 
-    /// Returns the writes that were acknowledged before a moment, and have no excuse.
+    /// Returns the non-exempt writes acknowledged before the given time.
     fn acknowledged_before(&self, moment: Time) -> WriteSet {
         let mut all = WriteSet::default();
         for (_, writes) in self.acknowledgements.iter().filter(|(at, _)| *at < moment) {
@@ -349,7 +353,8 @@ impl ServerModel {
         Ok(())
     }
 
-    /// Excuses the writes that a node has dropped since its last content, if a cause has struck this node in that time.
+    /// Exempts the writes a node has dropped since its contents were last checked, if a qualifying fault hit it in that
+    /// interval.
     fn excuse_discards(&mut self, place: Place, has_lost_memory: bool) {
         let mut at_authors = WriteSet::default();
         for (&(node, _), other) in &self.copies {
@@ -365,7 +370,7 @@ impl ServerModel {
         copy.lacked = lacked;
         copy.adopted_ns = now_ns();
 
-        // The crash of a replica must not excuse what its master loses later.
+        // A replica crash must not exempt writes that its master loses later.
         copy.excused = copy.excused.without(&copy.has.within(&at_authors));
         if discarded.is_empty() {
             return;
@@ -396,7 +401,7 @@ impl ServerModel {
         }
     }
 
-    /// Judges the content of a node's databases, which it shows under all locks. `None` means that it does not serve them.
+    /// Checks a node's database contents, captured under all locks. `None` means that it is not serving them.
     pub(crate) fn judge_content(
         &mut self,
         place: Place,
@@ -411,7 +416,7 @@ impl ServerModel {
             copy.is_unreadable = read.is_err();
         }
 
-        // A cluster's library is metadata, which a register judges.
+        // In a cluster the library is metadata, which the register checker covers.
         let mut content = read.unwrap_or_default();
         if self.is_cluster
             && let Some(content) = &mut content
@@ -436,7 +441,8 @@ impl ServerModel {
             .map_err(|why| ("copy-apart", format!("a store differs from its batches; {why}")))
     }
 
-    /// Gives a copy the content of a start, a load or an election, and checks that it has the writes that the node has promised.
+    /// Gives a copy the content of a start, a load or an election, and checks that it has the writes that the node has
+    /// promised.
     fn take_over(&mut self, place: Place, occasion: Occasion, content: Option<Content>) -> Judged {
         self.touch_watches(|watch| watch.place.node == place.node);
 
@@ -480,7 +486,7 @@ impl ServerModel {
             .map_err(|why| ("lost-write", format!("a promised write is gone {when}; {why}")))
     }
 
-    /// Judges a backup, or the copy of a follower. It must have the writes that were acknowledged before it was `requested`.
+    /// Checks a backup or a follower's copy, which must contain every write acknowledged before it was `requested`.
     pub(crate) fn judge_backup(&mut self, mut content: Content, requested: Time) -> Result<(), String> {
         let horizon_ms = self.advance_horizon();
         if self.is_cluster {
@@ -502,7 +508,8 @@ impl ServerModel {
             .map_err(|why| format!("a backup misses an acknowledged write; {why}"))
     }
 
-    /// Checks that a master has every acknowledged write without an excuse and no expired key, and that all nodes at its offset have its content.
+    /// Checks that a master has every non-exempt acknowledged write and no expired keys, and that all nodes at its
+    /// offset have the same contents.
     pub(crate) fn judge_settled(&mut self, master: u8) -> Judged {
         let horizon_ms = self.advance_horizon();
         let original = &self.copies[&(master, 0)].content;
@@ -572,7 +579,8 @@ impl ServerModel {
     }
 }
 
-/// Returns whether a reply is that of a write. A command that has found nothing to change counts, unless it has timed out.
+/// Returns whether a reply is that of a write. A command that has found nothing to change counts, unless it has timed
+/// out.
 fn is_reply_to_write(execution: &Execution) -> bool {
     if execution.write.is_some() {
         return true;

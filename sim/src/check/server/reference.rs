@@ -1,8 +1,9 @@
-//! [`Reference`]: the reply and the effect of one command on a content.
+//! [`Reference`]: computes a command's expected reply and effect for a given database state.
 //!
-//! Two implementations run each command. The product's own handler runs alone, in memory, without faults, caches or low limits; so every
-//! registered command has a reference. The [model](crate::check::redis) shares no code with it, and must agree on the requests that it knows.
-//! The [laws](super::laws) judge the handler on all requests.
+//! Each command runs on two implementations. The production handler runs in isolation and in memory, without faults,
+//! caches or lowered limits, which gives every registered command a reference. The independent
+//! [model](crate::check::redis) must agree with it on the requests it supports, and the [laws](super::laws) check the
+//! handler on all requests.
 
 use super::content::{Content, DbKey, KeyValue, LIBRARY, hash, put};
 use super::errors::code;
@@ -49,7 +50,7 @@ const SAMPLES: [([&str; 2], &str); 3] = [
 /// Commands whose replies may have any order.
 const UNORDERED: [&str; 8] = ["hgetall", "hkeys", "hvals", "keys", "sdiff", "sinter", "smembers", "sunion"];
 
-/// Before one command in so many, its keys pass through `DUMP` and `RESTORE`. Those of the server do not.
+/// Inverse probability that a command's keys first round-trip through `DUMP` and `RESTORE`, in the reference only.
 const RESTORED_ONE_IN: u64 = 8;
 /// The planted bugs that the reference has too, as it would have a real bug of a handler. Only a law can find them.
 const SHARED_BUGS: [&str; 1] = ["cmd_json_edit_drops_expiry"];
@@ -58,13 +59,13 @@ const SHARED_BUGS: [&str; 1] = ["cmd_json_edit_drops_expiry"];
 #[derive(Default)]
 pub(super) struct Expected {
     pub(super) changes: Vec<(DbKey, Option<Rc<KeyValue>>)>,
-    /// The handler's reply, if the given one can be judged.
+    /// The handler's reply, if the server's reply can be checked against it.
     pub(super) reply: Option<Reply>,
     /// Why the given reply or the effect is wrong.
     pub(super) objection: Option<String>,
 }
 
-/// See the module.
+/// Computes expected replies and effects using an in-memory handler and the independent model.
 pub(super) struct Reference {
     databases: Databases<StdEnv>,
     plan: Plan,
@@ -88,7 +89,7 @@ impl Reference {
         self.databases.module_settings().set_bloom_defaults(defaults);
     }
 
-    /// Runs a data command in database `db` of a content, and judges the reply that the server has given.
+    /// Runs a data command against database `db` and checks the server's reply.
     pub(super) fn run(&mut self, content: &Content, db: usize, call: Call<'_>, protocol: Protocol) -> Expected {
         let Some((_, spec)) = find_command(&views(call.args)) else { return Expected::default() };
         let keys = self.reachable_keys(content, db, spec, call.args);
@@ -147,7 +148,8 @@ impl Reference {
             let when = if is_restored { " as after DUMP and RESTORE" } else { "" };
             Some(format!("it replies {}, not {reply}{when}", call.given))
         } else if is_refused || call.now_ms == 0 {
-            // The model takes only valid requests. Commands of a master run at time 0 in a replica, where some have other rules.
+            // The model takes only valid requests. Commands of a master run at time 0 in a replica, where some have
+            // other rules.
             None
         } else {
             self.ask_model(content, &keys, (db, spec), call, protocol)
@@ -157,7 +159,8 @@ impl Reference {
         Expected { changes, reply: is_judged.then_some(reply), objection }
     }
 
-    /// Runs a command as if its expired keys had been removed before. Returns its reply, and the hashes of its keys afterwards.
+    /// Runs a command as if its expired keys had been removed before. Returns its reply, and the hashes of its keys
+    /// afterwards.
     fn run_without_expired(
         &mut self,
         content: &Content,
@@ -329,7 +332,8 @@ impl Reference {
     }
 }
 
-/// Returns the `keys` of a content as the model has them at `now_ms`; `None` if it cannot judge this command on one of their values.
+/// Loads `keys` into the model as of `now_ms`. Returns `None` if the model does not support this command on one of
+/// their values.
 fn model_of(content: &Content, keys: &[DbKey], spec: &Spec, now_ms: u64) -> Option<Model> {
     // The model has the registers of a sketch, and not its bytes.
     let reads_bytes = ["string", "bitmap"].contains(&spec.group.name);
@@ -357,7 +361,7 @@ fn entry_in<'m>(model: &'m Model, (db, name): &DbKey) -> Option<&'m Entry> {
     }
 }
 
-/// Returns the `SREM` of the members that a `SPOP` has replied with. The reference would draw other ones.
+/// Returns an `SREM` of the members returned by `SPOP`, because the reference would pick different ones.
 fn removal_of_popped(spec: &Spec, call: Call<'_>) -> Option<Words> {
     if spec.name != "spop" {
         return None;
@@ -369,7 +373,8 @@ fn removal_of_popped(spec: &Spec, call: Call<'_>) -> Option<Words> {
     Some([vec![b"srem".to_vec(), call.args[1].clone()], popped].concat())
 }
 
-/// Returns whether a command sorts a set by weights. The members have no order among equal weights, unless they are stored.
+/// Returns whether a command sorts a set by weights. The members have no order among equal weights, unless they are
+/// stored.
 fn may_have_ties(content: &Content, db: usize, spec: &Spec, args: &[Vec<u8>], reply: &Reply) -> bool {
     let is_stored = matches!(reply, Reply::Integer(_));
     if !spec.name.starts_with("sort") || is_stored || !args.iter().any(|arg| arg == b"BY") {

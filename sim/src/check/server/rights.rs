@@ -1,8 +1,10 @@
-//! The rights of users, from the rules of `ACL SETUSER`. It shares no code with the server's users.
+//! An independent model of the user permissions defined by `ACL SETUSER` rules.
 //!
-//! A user is followed if its first change begins with `reset`. One client makes all its changes, at the node where it logs in.
+//! A user is tracked if its first change starts with `reset`. A single client makes all changes to it, on the node
+//! where it logs in.
 //!
-//! **Invariant.** A command runs exactly if the user's rules allow it. While a change is under way, the old or the new rules apply.
+//! **Invariant.** A command runs exactly if the user's rules allow it. While a change is under way, the old or the new
+//! rules apply.
 
 use super::errors::{code, is_whole};
 use super::{Judged, Words, ensure, show, views};
@@ -67,7 +69,7 @@ impl UserRights {
         user.register.allowed(moment).into_iter().map(rules_of).collect()
     }
 
-    /// Judges the reply to a command of `user` that ran between two moments. Follows logins and changes of users.
+    /// Checks the reply to a command that `user` ran in the given interval, and tracks logins and ACL changes.
     pub(super) fn judge(
         &mut self,
         user: &mut Option<Vec<u8>>,
@@ -81,7 +83,7 @@ impl UserRights {
             None => true,
             Some(text) if code(text) == "WRONGTYPE" => true,
             Some(text) if matches!(code(text), "NOPERM" | "WRONGPASS") || is_whole(text, DENIED_IN_SCRIPT) => false,
-            // Another error does not show whether the rights were checked.
+            // Other errors do not reveal whether permissions were checked.
             Some(_) => return Ok(()),
         };
 

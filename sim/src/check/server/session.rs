@@ -1,7 +1,8 @@
-//! Follows each connection: pairs the replies that a session sends with its client's requests, and with the batches that have run them.
+//! Tracks each connection, matching replies with the client's requests and the batches that executed them.
 //!
-//! **Invariants.** A client receives the bytes that its session has sent. A result comes from a batch that has run this request in the
-//! selected database. A refused request has written nothing. A client that caches a key is told of its change before any later reply.
+//! **Invariants.** A client receives the bytes that its session has sent. A result comes from a batch that has run this
+//! request in the selected database. A refused request has written nothing. A client that caches a key is told of its
+//! change before any later reply.
 
 use super::batch::RanCommand;
 use super::errors::code;
@@ -168,13 +169,13 @@ impl ServerModel {
         self.killed_ports.insert(port);
     }
 
-    /// Returns whether a session may lack rights, since it has logged in or was killed.
+    /// Returns whether a session may lack permissions because it logged in or was killed.
     pub(super) fn is_restricted(&self, place: Place) -> bool {
         let Some(port) = self.ports.get(&place.fiber) else { return false };
         self.killed_ports.contains(port) || self.sessions.get(port).is_some_and(|session| session.user.is_some())
     }
 
-    /// Judges the bytes that the client at `port` has received.
+    /// Checks the bytes received by the client on `port`.
     pub(crate) fn judge_received(&mut self, port: u16, bytes: &[u8]) -> Judged {
         let Some(session) = self.sessions.get_mut(&port) else { return Ok(()) };
         if session.place.node == 0 {
@@ -191,7 +192,7 @@ impl ServerModel {
         Ok(())
     }
 
-    /// Judges a connection that a server has ended in an orderly way.
+    /// Checks a connection that the server closed gracefully.
     pub(crate) fn judge_closed(&self, port: u16) -> Judged {
         let Some(session) = self.sessions.get(&port) else { return Ok(()) };
         if session.user.is_some() {
@@ -205,7 +206,7 @@ impl ServerModel {
         Err(("lost-reply", format!("a connection ends without the reply to a write; {}", show(&write.command.args))))
     }
 
-    /// Judges the replies and messages that a session is about to send.
+    /// Checks the replies and messages that a session is about to send.
     pub(super) fn judge_sent(&mut self, place: Place, bytes: &[u8]) -> Judged {
         self.queueings.remove(&place.fiber);
         let Some(&port) = self.ports.get(&place.fiber) else { return Ok(()) };
@@ -238,7 +239,7 @@ impl ServerModel {
         Ok(())
     }
 
-    /// Judges the reply to the oldest open request of a session.
+    /// Checks the reply to a session's oldest pending request.
     fn judge_reply(&mut self, session: &mut SessionModel, reply: &Reply) -> Judged {
         let (sent, args) = session.take_request(reply)?;
         self.judge_cache(session, sent)?;
@@ -289,7 +290,7 @@ impl ServerModel {
         Ok(())
     }
 
-    /// Ends a transaction, and judges each of its requests by its own element of the reply.
+    /// Ends a transaction and checks each request against the corresponding reply element.
     fn judge_transaction(&mut self, session: &mut SessionModel, sent: Time, reply: &Reply) -> Judged {
         let queue = session.queue.take().unwrap_or_default();
         if session.is_in_doubt && reply.error().is_some() {
@@ -302,7 +303,7 @@ impl ServerModel {
         Ok(())
     }
 
-    /// Judges the reply to a request that was not queued, or that `EXEC` has run.
+    /// Checks the reply to a request that ran directly or through `EXEC`.
     fn judge_result(&mut self, session: &mut SessionModel, sent: Time, args: &Words, reply: &Reply) -> Judged {
         let Some(spec) = spec_of(args) else { return Ok(()) };
         let mut answered = Answered { spec, args, reply, began: sent, unit: sent };
@@ -362,7 +363,7 @@ impl ServerModel {
         session.executions.iter().position(|execution| is_it(&execution.command))
     }
 
-    /// Judges the rights to a command, and follows its effect on the session.
+    /// Checks a command's permissions and applies its effect to the session.
     fn follow(&mut self, session: &mut SessionModel, answered: Answered<'_>) -> Judged {
         let Answered { spec, args, reply, began, .. } = answered;
         let now = self.tick();
@@ -520,7 +521,8 @@ impl SessionModel {
         ensure(is_right, "wrong-reply", || format!("a transaction has a wrong state; {reply} to {name}"))
     }
 
-    /// Drops the first executions, whose results the client has not got. None may have written, unless an error has left that open.
+    /// Discards the oldest executions, whose results the client never received. None may have written, unless an error
+    /// left the outcome unknown.
     fn skip(&mut self, count: usize) -> Judged {
         let write = self.executions.drain(..count).find(|execution| execution.write.is_some());
         match write {

@@ -1,7 +1,7 @@
-//! Judges the service of blocked clients.
+//! Checks how blocked clients are served.
 //!
-//! **Invariants.** Blocked clients are served in their order, by the batch that fills their key, and never after they have left. They do
-//! not stay at a node that no longer leads.
+//! **Invariants.** Blocked clients are served in order, by the batch that fills their key, and never after they have
+//! left. No client stays blocked on a node that has lost leadership.
 
 use super::batch::RanCommand;
 use super::content::{Content, DbKey};
@@ -78,7 +78,8 @@ impl ServerModel {
             if !is_in_line || !waiter.keys.iter().any(is_offered) {
                 continue;
             }
-            // A client goes on waiting if it has lost its rights, or if its command is refused or fails in the store.
+            // A client stays blocked if it has lost its permissions, or if its command is rejected or fails in the
+            // store.
             if !count(
                 "no blocked client is passed over",
                 !self.is_restricted(waiter.place) && !has_bad_disk(place.node),

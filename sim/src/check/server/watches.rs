@@ -1,7 +1,7 @@
-//! Judges `WATCH`, and the decision on a transaction.
+//! Checks `WATCH` and the decision to execute or abort a transaction.
 //!
-//! **Invariant.** A transaction runs only if its watched keys are unchanged. It is refused only if one of them was written, perhaps with
-//! the value that it had.
+//! **Invariant.** A transaction executes only if its watched keys are unchanged, and aborts only if one of them was
+//! written, possibly with the same value.
 
 use super::content::{Content, DbKey, KeyValue, is_modified};
 use super::{Judged, Place, ServerModel, ensure};
@@ -59,7 +59,7 @@ impl ServerModel {
         }
     }
 
-    /// Judges the decision on a transaction.
+    /// Checks the decision to execute or abort a transaction.
     pub(super) fn judge_watches(&self, place: Place, now_ms: u64, runs: bool) -> Judged {
         let Some(content) = self.content(place.node, place.group) else { return Ok(()) };
         let own: Vec<&KeyWatch> = self.watches.iter().filter(|watch| watch.place == place).collect();
