@@ -1,7 +1,7 @@
-//! The course of a run: starts, crashes and power losses, and a last opening on a healthy disk.
+//! Drives a run through restarts, crashes and power losses to a final open on a healthy disk.
 //!
-//! The process starts again until all steps are done, or after too many starts. Then the faults stop and it is opened a last time. The
-//! [`Subject`] defines the work of the simulated process.
+//! The process restarts until all steps are done or the restart limit is reached. Faults then stop for the final open.
+//! The [`Subject`] defines what the process does.
 
 use super::Run;
 use super::shared::{Shared, Subject};

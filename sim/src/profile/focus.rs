@@ -1,4 +1,4 @@
-//! The focus of a seed: most mix everything, some concentrate on one thing.
+//! Focused seeds, which concentrate on one scenario instead of mixing everything.
 //!
 //! Each focus gets one seed in ten. Four are common to the profiles that use this file, and a profile may add its own.
 
@@ -14,9 +14,9 @@ const SHARES: usize = 10;
 /// The thing on which a seed concentrates.
 #[derive(Clone, Copy)]
 pub(super) enum Focus<Own> {
-    /// Frequent damage at rest, after clean closes.
+    /// Frequent at-rest corruption after clean closes.
     DamageAtRest,
-    /// One power loss after another: most strike a recovery.
+    /// Repeated power losses, mostly during recovery.
     PowerLosses,
     /// Only threads, without faults.
     Threads,
@@ -54,7 +54,8 @@ pub(super) fn world(seed: u64, planted: &BTreeSet<String>) -> WorldConfig {
     WorldConfig { planted: planted.clone(), steps_max, ..world }
 }
 
-/// Draws the focus of `seed` among the common ones and the profile's `own`. Applies a common one to the world and the workload.
+/// Picks a focus for `seed` from the common ones and the profile's `own`. A common focus is applied to the world and
+/// workload here.
 pub(super) fn focus<W: Work, Own: Copy>(
     seed: u64,
     own: &[Own],
@@ -113,7 +114,7 @@ fn pick<T: Copy>(seed: u64, index: u64, choices: &[T]) -> T {
     choices[(roll(seed, "focus", index) % choices.len() as u64) as usize]
 }
 
-/// Returns the rate that a focused seed draws.
+/// Picks a rate for a focused seed.
 pub(super) fn one_of<const N: usize>(seed: u64, rates: [u32; N]) -> Rate {
     Rate::one_in(pick(seed, 1, &rates))
 }

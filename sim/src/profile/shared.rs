@@ -1,9 +1,9 @@
-//! The state that survives the simulated process: the evidence, the progress of each client, and the violation.
+//! State that survives the simulated process: the history, each client's progress and any violation.
 //!
-//! The fibers of a run and its body share it. They all live on one OS thread. It is never borrowed across an operation of the environment.
+//! The fibers and the test body share this state on one OS thread. It is never borrowed across an environment call.
 //!
-//! A [`Subject`] is the part that a profile tests. It has its own evidence and its own process. Plan, progress and recorded errors are the
-//! same for all, and belong to this module.
+//! A [`Subject`] is the component that a profile tests, and defines its own history and process. This module holds what
+//! all subjects share: the plan, progress and recorded errors.
 
 use super::Counts;
 use super::steps::{Ending, Segment, StepId, Work, segments};
@@ -52,7 +52,8 @@ pub(super) trait Subject: Sized + 'static {
     /// Records an error that a call returned.
     fn complained(_state: &mut State<Self>, _error: &Error) {}
 
-    /// Opens it, has its recovery judged, serves the clients, and closes or drops it; returns whether the process is done.
+    /// Opens the subject, checks recovery, serves the clients, and closes or drops it. Returns whether the process is
+    /// done.
     fn serve_once(env: &SimEnv, shared: &Shared<Self>) -> bool;
 
     /// Returns whether a process that is not done reopens it itself, instead of leaving that to the next process.
@@ -67,15 +68,15 @@ pub(super) trait Subject: Sized + 'static {
     /// Runs before the last incarnation, when the faults have stopped.
     fn before_last() {}
 
-    /// Records how an incarnation ended; returns the violation, unless damage explains it.
+    /// Records how an incarnation ended. Returns the violation unless corruption explains it.
     fn survived(state: &mut State<Self>, harness: &Harness) -> Option<Violation>;
 
-    /// Returns whether files were damaged by hand.
+    /// Returns whether the workload deliberately corrupted files.
     fn tampered(_state: &State<Self>) -> bool {
         false
     }
 
-    /// Returns whether a cause other than damage on the disk explains that it does not open.
+    /// Returns whether something other than disk corruption explains a failure to open.
     fn excused(_state: &State<Self>) -> bool {
         false
     }
@@ -103,12 +104,12 @@ pub(super) struct State<S: Subject> {
     /// The number of steps of the segment that each client has started.
     begun: Vec<usize>,
     pub(super) violation: Option<Violation>,
-    /// When a write first failed in this opening.
+    /// When a write first failed since the last open.
     pub(super) trouble: Option<Time>,
     pub(super) complaints: Vec<Complaint>,
-    /// Whether damage prevents it from being opened or read.
+    /// Whether corruption prevents the subject from being opened or read.
     pub(super) unavailable: bool,
-    /// Whether the last opening could read all data.
+    /// Whether the final open could read all data.
     pub(super) finished: bool,
     /// The number of faults so far that cause failing syncs.
     pub(super) sync_failures: usize,
@@ -173,7 +174,7 @@ impl<S: Subject> Shared<S> {
         self.with(|state| state.violation.is_some())
     }
 
-    /// Records an error that a call returned. Whether a fault explains it is judged when the run is over.
+    /// Records an error, to be matched against the injected faults when the run ends.
     pub(super) fn complain(&self, what: impl FnOnce() -> String, error: &Error) {
         let what = what();
         tell(|| format!("{what}: {error}"));
@@ -193,8 +194,9 @@ impl<S: Subject> Shared<S> {
 
     /// Runs one incarnation: the steps of the current segment that were not started.
     ///
-    /// After a failed write it is closed and opened again, by another process or by the same one. The difference matters: data of a failed
-    /// sync remains visible to the process that met the failure, and is lost for the next one.
+    /// After a failed write it is closed and opened again, by another process or by the same one. The difference
+    /// matters: data of a failed sync remains visible to the process that met the failure, and is lost for the next
+    /// one.
     pub(super) fn serve(&self, env: &SimEnv) {
         for opening in 1.. {
             let done = S::serve_once(env, self);
@@ -247,8 +249,8 @@ impl<S: Subject> Shared<S> {
         }
     }
 
-    /// Ends an opening with `leave`, whose argument says whether to close or to drop. Returns whether all steps of the segment were
-    /// started; the run then continues with the next segment.
+    /// Ends an opening with `leave`, whose argument says whether to close or to drop. Returns whether all steps of the
+    /// segment were started; the run then continues with the next segment.
     pub(super) fn end_opening(&self, leave: impl FnOnce(bool)) -> bool {
         let segment = &self.plan().segments[self.with(|state| state.segment)];
         let begun = |(steps, begun): (&Vec<_>, &usize)| *begun >= steps.len();
@@ -299,7 +301,7 @@ impl<S: Subject> Shared<S> {
     }
 }
 
-/// Returns whether an error of an opening is permanent: no transient fault of the disk or the archive explains it.
+/// Returns whether an open error is permanent, meaning that no transient disk or archive fault explains it.
 pub(super) fn lasting(error: &Error) -> bool {
     !matches!(error.kind(), ErrorKind::Io | ErrorKind::NoSpace | ErrorKind::Poisoned | ErrorKind::Remote)
 }

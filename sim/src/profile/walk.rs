@@ -1,7 +1,7 @@
-//! An iteration: forwards, backwards, from both ends, or as a cursor, with the entries that it saw.
+//! Iterates forwards, backwards, from both ends or with a cursor, and records the entries seen.
 //!
-//! Called by the clients of databases. It checks what can be judged at once: entries that some client wrote, a legal position of a cursor,
-//! and an iterator that ends after an error.
+//! Used by the database clients. It immediately checks that each entry was written by some client, that cursor
+//! positions are valid, and that an iterator stops after an error.
 
 use super::database::Database;
 use super::engine::case::{Scan, Walk};

@@ -1,4 +1,4 @@
-//! The workload of the process under test: options, followers and a flat list of steps. It is plain data, so all of it can shrink.
+//! The log workload as plain, shrinkable data: options, followers and a flat list of steps.
 
 use crate::SimArchive;
 use crate::profile::steps::{self, Ending, Work};
@@ -12,7 +12,7 @@ use std::time::Duration;
 #[doc(hidden)]
 pub use self::{LogPosition as Place, ManifestOutcome as ManifestFate};
 
-/// [`FlushStrategy`], as it is written in a case.
+/// The case-file representation of [`FlushStrategy`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "each is the strategy of the same name")]
 pub enum Strategy {
@@ -209,7 +209,7 @@ impl Default for End {
     }
 }
 
-/// A reader that tails the log from one opening to its close.
+/// A reader that tails the log from open to close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Follower {
     /// Where it starts.
@@ -220,7 +220,7 @@ pub struct Follower {
     pub pause_us: u32,
 }
 
-/// The log's options, as they are written in a case.
+/// The case-file representation of the log options.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "each is the option of the same name")]
 pub struct AofOptions {
@@ -236,7 +236,7 @@ pub struct AofOptions {
     pub retention_age_us: Option<u64>,
     pub retention_bytes: Option<u64>,
     pub compression_level: Option<i32>,
-    /// The number of the encryption key; 0 for none. Each opening uses the next one, so that keys rotate.
+    /// The encryption key number, or 0 for none. Each open rotates to the next key.
     pub key: u32,
     pub archive: bool,
     pub local_segments: usize,
@@ -248,7 +248,7 @@ pub struct AofOptions {
 const KEYS: u32 = 64;
 
 impl AofOptions {
-    /// Returns the log's configuration for opening number `opening`.
+    /// Returns the log configuration for open number `opening`.
     pub fn config(&self, opening: u64) -> AofConfig {
         let mut config = AofConfig {
             segment_bytes: self.segment_bytes,
@@ -293,7 +293,7 @@ pub fn retention(age_us: Option<u64>, bytes: Option<u64>) -> Retention {
 pub struct Workload {
     /// The log's options.
     pub options: AofOptions,
-    /// Readers that tail the log in every opening.
+    /// Readers that tail the log whenever it is open.
     pub followers: Vec<Follower>,
     /// The steps.
     pub steps: Vec<Step>,

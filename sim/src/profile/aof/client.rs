@@ -1,7 +1,7 @@
 //! A client: runs its steps against the open log and records its calls and their results.
 //!
-//! It runs in its own fiber. It checks what can be judged at once: reads, ids, fences and refusals. The checkers judge what a recovery must
-//! contain.
+//! Each client runs on its own fiber and checks reads, IDs, fences and rejections immediately. Recovery is left to the
+//! checkers.
 
 use super::case::{LogPosition, Op, Wait, retention};
 use super::process::{self, DIR};
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-/// A client during one opening of the log.
+/// A client of one open log instance.
 pub(super) struct Client {
     pub(super) env: SimEnv,
     pub(super) aof: Aof<SimEnv>,

@@ -1,9 +1,9 @@
-//! Profile `aof`: the segmented log as a store of records, with its archive, under concurrent clients and readers, crashes, and
-//! faults of disk and archive.
+//! Profile `aof`: tests the segmented record log and its archive under concurrent clients and readers, crashes, and
+//! disk and archive faults.
 //!
-//! The process opens the log and has its recovery judged. It serves its clients and followers until they are done, until it is killed, or
-//! until a failed write poisons the log. Between starts the manifest may be lost. At the end every record is read and verified, and one
-//! more is appended.
+//! The process opens the log and checks the recovered state, then serves clients and followers until they finish, it is
+//! killed, or a failed write poisons the log. The manifest may be lost between restarts. Finally, every record is read
+//! and verified, and one more is appended.
 //!
 //! | file | holds |
 //! |---|---|
@@ -13,8 +13,8 @@
 //! | `client.rs` | one client |
 //! | `reader.rs` | cursors, followers, read-only openings |
 //! | `remains.rs` | the remaining files after the last close |
-//! | `sabotage.rs` | damage by hand, which a verification must find |
-//! | `shared.rs` | state that survives an incarnation, beside that of all profiles |
+//! | `sabotage.rs` | deliberate corruption that verification must detect |
+//! | `shared.rs` | profile-specific state that survives restarts |
 
 pub mod case;
 mod client;
@@ -176,7 +176,7 @@ fn move_files(disk: &impl Disk, files: &[PathBuf], to: &Path) -> std::io::Result
     Ok(())
 }
 
-/// Returns how many adjacent bytes an event damages at rest.
+/// Returns how many contiguous bytes an event corrupts at rest.
 fn damaged_bytes(event: &FaultEvent) -> u64 {
     match event.fault {
         Fault::Misdirected { .. } => 512,

@@ -1,4 +1,4 @@
-//! One incarnation of the process: opens the log, has its recovery judged, serves the clients, and ends cleanly or not.
+//! One incarnation of the process: opens the log, checks recovery, serves the clients, and exits cleanly or uncleanly.
 
 use super::case::{End, Follower, Workload};
 use super::client::Client;
@@ -18,10 +18,10 @@ use std::time::Duration;
 
 /// The log's directory.
 pub(super) const DIR: &str = "/log";
-/// The step of the record that the last opening appends.
+/// The step ID of the record appended during the final open.
 const OWN_STEP: u32 = 0;
 
-/// Returns the configuration of the current opening.
+/// Returns the configuration of the currently open log.
 pub(super) fn config(shared: &Shared) -> AofConfig {
     let opening = shared.with(|state| state.own.openings);
     shared.plan().workload.options.config(opening)
@@ -118,7 +118,7 @@ impl common::Subject for Subject {
 
     fn survived(state: &mut State, harness: &Harness) -> Option<Violation> {
         let damaged = !harness.damage().is_empty();
-        // Damage may look like the torn end of the manifest, which then has its earlier content.
+        // Corruption may look like a torn manifest tail, which rolls the manifest back.
         state.own.manifest_kept &= !damaged;
         state.own.archive_lost = harness.fired().iter().any(super::loses_objects);
         let violation = state.own.unless_damaged.take();
@@ -148,7 +148,8 @@ fn open(env: &SimEnv, shared: &Shared) -> Option<Aof<SimEnv>> {
     })
 }
 
-/// Reads every record, has the oracle judge them, and starts a new history from them. Returns false if they could not be read.
+/// Reads everything, checks it against the oracle, and makes it the baseline for a new history. Returns false if
+/// reading fails.
 fn establish(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> bool {
     let Some(recovered) = read_all(env, shared, aof) else { return false };
     let peak = latest(env);
@@ -162,7 +163,7 @@ fn establish(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> bool {
         let rules = Rules { stop, damaged: false, rot_bytes, manifest_kept, archive_lost, first_retained };
         state.counts.recoveries += 1;
         let judged = aof_recovery::check(&state.history, &recovered, rules).or_else(|fault| {
-            // Whether a fault damaged data is only known when the incarnation is over.
+            // Whether a fault corrupted data is known only once the incarnation ends.
             let lenient = aof_recovery::check(&state.history, &recovered, Rules { damaged: true, ..rules });
             if lenient.is_ok() {
                 state.own.unless_damaged.get_or_insert_with(|| violation(fault.clone()));

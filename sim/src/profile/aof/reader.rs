@@ -1,9 +1,10 @@
-//! Readers: cursors of all kinds, tailing readers, and a process that opens the log read-only. Each record is judged as it arrives.
+//! Log readers: cursors, tailing readers and a read-only process. Each record is checked on arrival.
 //!
-//! **Invariant.** Records arrive in order without a gap, and each equals the one appended under its id. A record that is not durable is
-//! returned only on request. A cursor ends only at its bound, or after the last record that was durable when it was created. A record is
-//! reported as truncated only if a client or retention truncated it. After an error a cursor returns no more records. A follower
-//! that ends without an error has returned the last record of the closed log.
+//! **Invariant.** Records arrive in order without a gap, and each equals the one appended under its id. A record that
+//! is not durable is returned only on request. A cursor ends only at its bound, or after the last record that was
+//! durable when it was created. A record is reported as truncated only if a client or retention truncated it. After an
+//! error a cursor returns no more records. A follower that ends without an error has returned the last record of the
+//! closed log.
 
 use super::case::{Bound, LogPosition};
 use super::client::position;
@@ -152,7 +153,7 @@ impl Reading<'_> {
         Ended::End { next, count, bytes }
     }
 
-    /// Judges the first record of a cursor.
+    /// Checks a cursor's first record.
     fn first(&self, record: &Got, start: &Start) {
         self.check(record.id >= start.id_min, || format!("began with id {}, which was truncated", record.id));
         let most = self.shared.first_most(self.env);
@@ -238,8 +239,8 @@ struct Start {
 
 /// Opens the directory read-only, beside the writer, and reads every record.
 ///
-/// Such a reader uses neither the manifest nor the archive: it starts at the first local segment. That may be before the first id, because
-/// truncated records remain in the segment of that id. With an archive it may be at any later id.
+/// Such a reader uses neither the manifest nor the archive: it starts at the first local segment. That may be before
+/// the first id, because truncated records remain in the segment of that id. With an archive it may be at any later id.
 pub(super) fn read_only(env: &SimEnv, shared: &Shared, step: StepId) {
     let who = format!("the reader of step {step}");
     let reader = match Aof::open_read_only(env.clone(), DIR, process::config(shared)) {

@@ -1,9 +1,10 @@
-//! The remaining files after a run. The last opening checks them, with a healthy disk and archive.
+//! Checks for leftover files during the final open, when the disk and archive are healthy.
 //!
-//! **Invariants.** Expired records are removed, except for pinned records and the segment that contains the oldest kept record. The
-//! directories of the log and of its manifest keep a reserve for a full disk (R9), and contain no file that the log would not adopt (R10).
-//! The manifest lists each object of the archive, as a segment or as an abandoned upload, unless the manifest was lost. One exception: a
-//! put that takes effect after its abandoned upload was collected twice leaves an unknown object.
+//! **Invariants.** Expired records are removed, except for pinned records and the segment that contains the oldest kept
+//! record. The directories of the log and of its manifest keep a reserve for a full disk (R9), and contain no file that
+//! the log would not adopt (R10). The manifest lists each object of the archive, as a segment or as an abandoned
+//! upload, unless the manifest was lost. One exception: a put that takes effect after its abandoned upload was
+//! collected twice leaves an unknown object.
 //!
 //! **Tripped by** `aof_ttl_uses_wall_only`, `aof_no_reserve`, `aof_spares_forgotten`, `aof_archive_attempt_forgotten`.
 

@@ -1,6 +1,7 @@
-//! Damage by hand after the last close: half of the runs change one sealed segment or archived object, and verify the closed log.
+//! Deliberate corruption after the final close. Half of the runs modify a sealed segment or archived object and then
+//! verify the closed log.
 //!
-//! **Invariant.** `verify_read_only` names a file or object in which a bit was changed, or whose end was cut off.
+//! **Invariant.** `verify_read_only` reports any file or object that has a flipped bit or was truncated.
 
 use super::process::{self, DIR};
 use super::shared::Shared;
@@ -13,20 +14,21 @@ use aidb::log::format::HEADER_BYTES;
 use aidb::log::names::segment_name;
 use std::path::Path;
 
-/// Headers and trailers lie within so many bytes of the ends. They are small, so they get more than their share of the damage.
+/// Size of the regions at each end that hold headers and trailers. Corruption is biased towards them because they are
+/// small.
 const EDGE_BYTES: u64 = 256;
 
-/// Damages a segment of the closed log, and checks that a verification finds it.
+/// Corrupts a segment of the closed log and checks that verification detects it.
 pub(super) fn is_found(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) {
     let mut random = Salted::new(shared.with(|state| state.history.next_known() ^ (state.own.openings << 32)));
-    // Earlier damage may hide a segment from the verification.
+    // Earlier corruption may hide a segment from verification.
     let is_sound = shared.with(|state| state.own.manifest_always_kept && !state.own.archive_lost);
     if random.one_in(2) || !is_sound || is_damaged() || has_bad_sectors() {
         return;
     }
 
     let mut segments = aof.segments();
-    // Damage at the end of the active segment looks like a torn write.
+    // Corruption at the end of the active segment looks like a torn write.
     segments.retain(|segment| !matches!(segment.status, SegmentStatus::Active | SegmentStatus::RemoteDeleted));
     if segments.is_empty() {
         return;
@@ -74,7 +76,7 @@ fn damage_file(env: &SimEnv, segment: &SegmentEntry, random: &mut Salted) -> std
     Ok((name, offset))
 }
 
-/// Draws an offset below `bytes`: near the start, near the end, or anywhere.
+/// Picks an offset below `bytes`: near the start, near the end, or anywhere.
 fn place(random: &mut Salted, bytes: u64) -> u64 {
     let near = random.below(bytes.min(EDGE_BYTES));
     let anywhere = random.below(bytes);

@@ -1,4 +1,4 @@
-//! The state of the log's runs, beside that of all profiles: appends, promises, retention.
+//! Run state specific to the log profile: appends, durability guarantees and retention.
 
 use super::Subject;
 use super::case::AofOptions;
@@ -40,19 +40,19 @@ pub(super) type Limits = (Option<u64>, Option<u64>);
 /// The mutable state of the log's runs only.
 #[derive(Default)]
 pub(super) struct Own {
-    /// A violation, unless data at rest was damaged since the last opening.
+    /// A violation, unless data was corrupted at rest since the last open.
     pub(super) unless_damaged: Option<Violation>,
     /// Every retention that was set.
     pub(super) limits: Vec<Limits>,
-    /// The number of openings.
+    /// How many times the log has been opened.
     pub(super) openings: u64,
-    /// Whether the manifest is unchanged since the last opening.
+    /// Whether the manifest is unchanged since the last open.
     pub(super) manifest_kept: bool,
     /// Whether the manifest was never changed or refused. Otherwise abandoned uploads may be forgotten.
     pub(super) manifest_always_kept: bool,
-    /// Whether objects of the archive may be lost or damaged.
+    /// Whether archived objects may be lost or corrupted.
     pub(super) archive_lost: bool,
-    /// The followers of this opening that have ended without an error, each with the id after its last record.
+    /// Followers that have finished without error since the last open, each with the ID after its last record.
     pub(super) followed: Vec<(String, u64)>,
 }
 
@@ -64,7 +64,7 @@ impl Own {
 }
 
 impl Shared {
-    /// Reports a violation, unless data at rest was damaged since the last opening.
+    /// Reports a violation, unless data was corrupted at rest since the last open.
     pub(super) fn fail_unless_damaged(&self, kind: &str, message: String) {
         self.with(|state| {
             state.own.unless_damaged.get_or_insert_with(|| Violation { kind: kind.into(), message });
@@ -136,7 +136,7 @@ impl Shared {
         self.with(|state| state.history.promise(next));
     }
 
-    /// Judges a record that a reader received.
+    /// Checks a record returned to a reader.
     pub(super) fn judge(&self, who: &str, got: &Got) -> bool {
         let judged = self.with(|state| state.history.judge(got));
         judged.map_err(|message| self.fail("wrong-read", format!("{who}: {message}"))).is_ok()
@@ -165,7 +165,7 @@ impl Shared {
         let peak = latest(env);
         self.with(|state| {
             let first = state.history.first_max.max(retained(&state.history, &state.own.limits, peak));
-            // Damage of the manifest may have cost its pins.
+            // A corrupted manifest may have lost its pins.
             if is_damaged() { first } else { first.min(state.history.pinned()) }
         })
     }
@@ -179,8 +179,8 @@ pub(super) fn latest(env: &SimEnv) -> u64 {
 
 /// Returns the id before which retention may have truncated every record.
 ///
-/// An append without an answer may lie between the known records or after them, and retention truncates it like the others. Its time is no
-/// earlier than that of the records before it, and its position is known no more precisely.
+/// An append without an answer may lie between the known records or after them, and retention truncates it like the
+/// others. Its time is no earlier than that of the records before it, and its position is known no more precisely.
 pub(super) fn retained(history: &History, limits: &[Limits], wall_peak_us: u64) -> u64 {
     let unanswered = history.open.values().flat_map(|open| &open.records).copied();
     let size = |bytes: u32| u64::from(bytes) + SLACK_RECORD_BYTES;
@@ -217,7 +217,8 @@ pub(super) fn retained(history: &History, limits: &[Limits], wall_peak_us: u64) 
     first
 }
 
-/// The bytes that a store may count beyond the frames of the known records: marks, footers, and frames of unknown records.
+/// The bytes that a store may count beyond the frames of the known records: marks, footers, and frames of unknown
+/// records.
 const SLACK_BYTES: u64 = 4 << 10;
 /// The overhead of a record.
 const SLACK_RECORD_BYTES: u64 = 64;

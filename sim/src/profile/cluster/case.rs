@@ -1,4 +1,4 @@
-//! The workload of a cluster's clients. It is plain data, so all of it can shrink.
+//! The cluster workload as plain, shrinkable data.
 
 use crate::check::linear::Call;
 use crate::profile::engine::case::End;
@@ -16,7 +16,7 @@ pub struct Op {
     pub calls: Vec<Call>,
 }
 
-/// A change of the nodes. It may begin while groups still follow the last one.
+/// A membership change. It may start while groups are still applying the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[doc(hidden)]
 pub struct Change {
@@ -26,7 +26,7 @@ pub struct Change {
     pub kind: ChangeKind,
 }
 
-/// The kinds of changes. A node is chosen by its index among the members, counted round.
+/// The kinds of membership change. Nodes are selected by index, modulo the member count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[doc(hidden)]
 pub enum ChangeKind {
@@ -34,7 +34,7 @@ pub enum ChangeKind {
     Join,
     /// A node leaves, and then ends.
     Forget(u8),
-    /// A node dies for ever, and a new one takes its place.
+    /// A node fails permanently and is replaced.
     Die(u8),
     /// The groups get this number of copies.
     Copies(u8),
@@ -46,7 +46,7 @@ pub enum ChangeKind {
 pub struct Save {
     /// The pause before it.
     pub pause_ms: u32,
-    /// Has no effect: the network decides the time between the questions to two nodes.
+    /// Has no effect: the network determines the skew between requests to different nodes.
     pub skew_ms: u32,
 }
 
@@ -64,10 +64,10 @@ pub struct Workload {
     pub groups: u8,
     /// The size of each group's memtable in bytes.
     pub memtable_bytes: usize,
-    /// Extra bytes in each write, beside the client's data, so that the log grows.
+    /// Padding added to each write to make the log grow.
     #[serde(default)]
     pub ballast_bytes: u32,
-    /// The log limit of a node in bytes. It is so small that the log is truncated, and a node that was away receives a snapshot.
+    /// A node's log size limit in bytes, small enough that the log is truncated and a lagging node needs a snapshot.
     #[serde(default = "mebibyte")]
     pub log_bytes: u64,
     /// The percentage of starts with a new disk, if all other nodes have their data and can replace it.
@@ -79,7 +79,7 @@ pub struct Workload {
     pub away_ms_max: u32,
     /// The steps.
     pub steps: Vec<Step>,
-    /// The changes of the members, in order. Only cases of release 0.1.0 have them.
+    /// Membership changes, in order. Only present in cases from release 0.1.0.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<Change>,

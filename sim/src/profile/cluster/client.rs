@@ -40,7 +40,8 @@ impl Client {
         self.ask(id, op.key, &op.calls, SEARCH, patience);
     }
 
-    /// Tries until a node has executed the commands, or may have, or the time is over. Returns whether they were executed.
+    /// Tries until a node has executed the commands, or may have, or the time is over. Returns whether they were
+    /// executed.
     pub(super) fn ask(&mut self, step: StepId, key: u8, calls: &[Call], search: Duration, patience: Duration) -> bool {
         let called = self.shared.tick();
         let until = self.env.now().after(search);
@@ -91,7 +92,8 @@ impl Client {
     }
 }
 
-/// Leaves out the commands whose read of the disk has failed, and their replies. They write nothing, and the rest of their batch counts.
+/// Leaves out the commands whose read of the disk has failed, and their replies. They write nothing, and the rest of
+/// their batch counts.
 fn without_failed(calls: &[Call], replies: &str) -> (Vec<Call>, String) {
     let mut rest = replies.as_bytes();
     let mut executed = Vec::new();

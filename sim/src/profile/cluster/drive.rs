@@ -1,4 +1,5 @@
-//! The course of a run of a cluster: nodes start and restart, clients send commands, the faults end, and all nodes are compared.
+//! Drives a cluster run: starts and restarts nodes while clients send commands, then stops the faults and compares all
+//! nodes.
 
 use super::case::{Op, Workload};
 use super::client::Client;
@@ -28,7 +29,7 @@ const HEALED: Duration = Duration::from_secs(10);
 const PATIENCE: Duration = Duration::from_secs(1);
 /// The interval of the checks whether all nodes have the same content.
 const LOOK: Duration = Duration::from_millis(100);
-/// The most nodes that a run kills during snapshots.
+/// Maximum number of nodes killed during snapshots in one run.
 const KILLS_MAX: u32 = 6;
 
 /// Runs `workload` in `world`.
@@ -106,7 +107,7 @@ fn outside(env: &SimEnv, shared: &Rc<Shared>, seed: u64) {
     }
 }
 
-/// Cuts snapshots into small parts, and at times kills a node between two of them.
+/// Splits snapshots into small chunks, and sometimes kills a node between two of them.
 fn interrupt_copies(shared: Rc<Shared>, seed: u64) {
     let nodes = shared.workload.nodes;
     let parts = Cell::new(0);

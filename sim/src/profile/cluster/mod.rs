@@ -1,14 +1,14 @@
-//! Profile `cluster`: several nodes with the same data. Each runs the production code of a cluster on its own disk, and the network loses,
+//! Profile `cluster`: tests the production replication code on nodes with separate disks, over a network that drops,
 //! duplicates, delays and blocks frames.
 //!
-//! Clients outside the nodes send commands to the leader. Nodes crash or lose power, alone or together, and restart. Some pause for
-//! seconds, and some lose their disks. When the clients are done the faults end. In half of the runs they end first for a random majority,
-//! which must work without the others: each key must be readable and writable within ten simulated seconds. When all nodes are back, they
-//! must reach the same content as soon.
+//! External clients send commands to the leader while nodes crash or lose power, individually or together, and restart.
+//! Some nodes pause for seconds or lose their disks. Faults stop when the clients finish. In half of the runs a random
+//! majority recovers first and must make every key readable and writable within ten simulated seconds. Once all nodes
+//! are back, they must converge within the same limit.
 //!
-//! The seeds from [`FIRST_SEED`](replicated::FIRST_SEED) on are those of a [replicated map](replicated).
+//! Seeds starting at [`FIRST_SEED`](replicated::FIRST_SEED) test a [replicated map](replicated).
 //!
-//! Changes of the members and backups are steps of the server, so profile [`node`](super::node) draws them.
+//! Membership changes and backups are server operations, so the [`node`](super::node) profile generates them.
 //!
 //! | file | holds |
 //! |---|---|
@@ -19,7 +19,7 @@
 //! | `client.rs` | one client |
 //! | `drive.rs` | the run |
 //!
-//! **Limits:** data at rest is never damaged. It runs on Linux only, like the cluster itself.
+//! **Limits:** no at-rest corruption is injected. Like the cluster itself, this profile runs only on Linux.
 
 pub mod case;
 #[cfg(target_os = "linux")]
@@ -65,8 +65,8 @@ pub fn run(case: &Case) -> Run {
     panic!("{} nodes cannot run here: clusters are for Linux", workload.nodes);
 }
 
-/// These bugs need a failing device, a crash at one moment of a snapshot or a change of members, a late refusal, or a lost replica that
-/// votes again. Tests of `aidb` find them.
+/// These bugs need a failing device, a crash at one moment of a snapshot or a change of members, a late refusal, or a
+/// lost replica that votes again. Tests of `aidb` find them.
 const BY_TESTS: [&str; 10] = [
     "cluster_load_not_flushed",
     "raft_change_before_known",
@@ -90,10 +90,10 @@ pub(super) const BY_SERVERS: [&str; 6] = [
     "raft_replica_number_reused",
 ];
 
-/// The mark that only a change of the members reaches.
+/// A coverage point that only membership changes reach.
 pub(super) const RENEWED: &str = "raft.replica_renewed";
 
-/// Returns the declared coverage marks.
+/// Returns the declared coverage points.
 pub(super) fn marks() -> Vec<&'static str> {
     #[cfg(target_os = "linux")]
     return aidb::raft::MARKS.iter().copied().filter(|mark| *mark != RENEWED).collect();

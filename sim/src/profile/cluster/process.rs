@@ -1,6 +1,7 @@
-//! One process of a node: the production code of a cluster, with a simple interface for clients instead of the server.
+//! A node process: the production cluster code behind a minimal client interface that stands in for the server.
 //!
-//! The main thread receives frames. It passes frames of other nodes to the node, and starts a thread for each client request.
+//! The main thread receives frames. It passes frames of other nodes to the node, and starts a thread for each client
+//! request.
 #![expect(clippy::disallowed_types, reason = "the lock of a checker must be no switch point")]
 
 use super::case::Workload;
@@ -228,7 +229,8 @@ impl Opened {
         self.node.ask(group, lead, Box::new(answer));
     }
 
-    /// Returns the replies. The caller must confirm them with the node before it sends them. `None` if there was no effect.
+    /// Returns the replies. The caller must confirm them with the node before it sends them. `None` if there was no
+    /// effect.
     fn execute(&self, group: usize, key: &str, calls: &[Call]) -> Option<String> {
         let mut words: Vec<Vec<String>> = calls.iter().map(|call| call.words(key)).collect();
         let ballast = self.shared.workload.ballast_bytes as usize;

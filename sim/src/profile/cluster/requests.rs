@@ -1,4 +1,4 @@
-//! Turns a workload with changes of the members or with backups into the flags and steps of whole servers.
+//! Converts a workload with membership changes or backups into flags and steps for complete servers.
 
 use super::case::{ChangeKind, Op, Step, Workload};
 use crate::profile::node::case::{self as node, Action, Form, Stop};

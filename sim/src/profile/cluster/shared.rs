@@ -1,6 +1,6 @@
-//! The state that survives the nodes of a run: the clients' calls and replies, and the observations of all nodes together.
+//! State that survives node crashes: client calls and replies, and observations from all nodes.
 //!
-//! It belongs to the one OS thread of the world, and is never borrowed across an operation of the environment.
+//! The state is confined to the world's OS thread and is never borrowed across an environment call.
 
 use super::case::{Op, Workload};
 use crate::check::confirmed::Acknowledged;
@@ -24,7 +24,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// Returns the data directory of a node that has lost so many disks.
+/// Returns a node's data directory, given how many disks it has lost.
 pub(super) fn disk(lost: u64) -> PathBuf {
     PathBuf::from(format!("/disk{lost}"))
 }
@@ -90,7 +90,8 @@ impl Shared {
         })
     }
 
-    /// Returns the data directory of a node that is about to start. Sometimes it starts with a new disk, which is another directory here.
+    /// Returns the data directory of a node that is about to start. Sometimes it starts with a new disk, which is
+    /// another directory here.
     ///
     /// A new disk requires that all others have theirs. Otherwise no node could tell which data was lost.
     pub(super) fn dir(&self, node: u8, starts: u64) -> PathBuf {
@@ -113,7 +114,7 @@ impl Shared {
         Duration::from_millis(roll(self.seed, "away", starts) % max)
     }
 
-    /// Records an error of a node. Whether a fault explains it is judged when the run is over.
+    /// Records an error, to be matched against the injected faults when the run ends.
     pub(super) fn complain(&self, what: String, error: &Error) {
         tell(|| format!("{what}: {error}"));
         self.with(|state| state.complaints.push(Complaint::new(what, error)));

@@ -1,4 +1,4 @@
-//! The workload of the process under test: options, keys and a flat list of steps. It is plain data, so all of it can shrink.
+//! The engine workload as plain, shrinkable data: options, keys and a flat list of steps.
 
 use crate::check::history::Promise;
 use crate::check::value::{Filter, KeyId, KeyShape, Keys, VALUE_BYTES_MIN};
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// [`Durability`], as it is written in a case.
+/// The case-file representation of [`Durability`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Level {
     /// [`Durability::Buffered`].
@@ -65,7 +65,7 @@ pub struct Write {
 }
 
 impl Write {
-    /// Returns a put of so many bytes, or a delete.
+    /// Returns a put of the given size, or a delete.
     pub(super) fn plain(key: KeyId, bytes: Option<u32>) -> Write {
         Write { key, bytes, merge: false, until: None, ttl_us: None }
     }
@@ -175,9 +175,9 @@ pub enum Op {
     },
     /// Checks the structure.
     Verify,
-    /// Creates a checkpoint, which is judged at the next opening.
+    /// Creates a checkpoint, which is checked at the next open.
     Checkpoint,
-    /// Creates a backup, which is judged at the next opening.
+    /// Creates a backup, which is checked at the next open.
     Backup,
     /// Reads every entry through a read-only view of the directory.
     Look,
@@ -222,7 +222,7 @@ impl Default for End {
     }
 }
 
-/// The engine's options, as they are written in a case.
+/// The case-file representation of the engine options.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "each is the option of the same name")]
 pub struct EngineOptions {
@@ -252,24 +252,25 @@ pub struct EngineOptions {
     /// Whether a compaction filter removes values of some steps.
     #[serde(default)]
     pub filter: bool,
-    /// 0 for no cold directory. Otherwise there is one, and each opening uses another number of cold levels.
+    /// 0 disables the cold directory. Otherwise, each open uses a different number of cold levels.
     #[serde(default)]
     pub cold: u8,
     #[serde(default)]
     pub background_bytes_per_second: u64,
-    /// 0 for leveled compaction, 1 for tiered, 2 for a change at each opening.
+    /// 0 for leveled compaction, 1 for tiered, 2 to switch at each open.
     #[serde(default)]
     pub tiered: u8,
-    /// 0 for no encryption, 1 for one key, 2 for another key in each process, 3 for the same with no key in some processes.
+    /// 0 for no encryption, 1 for a single key, 2 for a new key per process, and 3 to also run some processes without a
+    /// key.
     #[serde(default)]
     pub encryption: u8,
-    /// Values from this size on are stored in separate files; 0 for none.
+    /// Minimum size of values stored in blob files, or 0 to disable them.
     #[serde(default)]
     pub separated: usize,
     /// Whether a listener receives the events, which are then checked.
     #[serde(default)]
     pub listener: bool,
-    /// The budget of memory; 0 for none. Under low limits its tables have partitions.
+    /// The memory budget, or 0 for none. With lowered limits, its tables are partitioned.
     #[serde(default)]
     pub memory_bytes: usize,
 }
@@ -282,7 +283,7 @@ fn wal_bytes_max() -> u64 {
 }
 
 impl EngineOptions {
-    /// Returns the options with which process `incarnation` opens the database, for opening number `opening`.
+    /// Returns the options that process `incarnation` uses for open number `opening`.
     pub fn opened(&self, opening: u64, incarnation: u64) -> Options {
         let levels = (u64::from(self.cold) + opening) % self.levels_max as u64;
         let cold = (self.cold > 0).then(|| ColdStorage { dir: COLD_DIR.into(), levels: levels as usize });

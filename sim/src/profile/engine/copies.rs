@@ -1,12 +1,12 @@
-//! Checkpoints and backups that a client of the process creates. They are judged when the database is next opened.
+//! Checkpoints and backups created by clients, and checked when the database is next opened.
 //!
-//! **Invariant.** An acknowledged checkpoint opens after any crash. So does one that was not acknowledged, if it has a file `CURRENT` and
-//! no file `INCOMPLETE`. An acknowledged backup can be restored after any crash, and every backup in the directory is valid. Each copy
-//! contains, in every keyspace, the content of a possible snapshot during the call, at the sequence number that it reports. The model
-//! judges it as such a snapshot.
+//! **Invariant.** An acknowledged checkpoint opens after any crash, as does an unacknowledged one that has a `CURRENT`
+//! file and no `INCOMPLETE` file. An acknowledged backup can be restored after any crash, and every backup in the
+//! directory is valid. In every keyspace, each copy matches a snapshot that could have been taken during the call, at
+//! the sequence number it reports. The model checks it like any such snapshot.
 //!
-//! **Tripped by** `checkpoint_without_log`, `checkpoint_current_first`, `checkpoint_copy_not_synced`, `backup_manifest_first`,
-//! `backup_table_not_synced`.
+//! **Tripped by** `checkpoint_without_log`, `checkpoint_current_first`, `checkpoint_copy_not_synced`,
+//! `backup_manifest_first`, `backup_table_not_synced`.
 
 use super::process::read_keyspaces;
 use super::twin::Opened;
@@ -107,7 +107,7 @@ fn purge(env: &SimEnv, shared: &Shared) {
     }
 }
 
-/// Opens the copies created since the last opening, and adds their content to the history.
+/// Opens the copies created since the last open, and adds their contents to the history.
 pub(super) fn judge(env: &SimEnv, shared: &Shared) {
     while let Some(copy) = shared.with(|state| state.own.copies.last().cloned()) {
         match copy.kind {
@@ -206,12 +206,12 @@ fn look_after_backups(env: &SimEnv, shared: &Shared) {
 
 fn saw(shared: &Shared, copy: &Copy, content: Content, seq: u64) {
     if let Some((_, told)) = copy.made.filter(|(_, told)| *told != seq) {
-        // A damaged end of its log looks like a torn write.
+        // A corrupted log tail looks like a torn write.
         let what = format!("it opens at sequence {seq}, told was {told}");
         return shared.complain_beside(|| copy.name(), &Error::corruption(&checkpoint_dir(copy.step), 0, what));
     }
 
-    // Without an acknowledgement, nothing tells whether damage has cost the end of its log.
+    // Without an acknowledgement, there is no way to tell whether corruption truncated its log.
     if copy.made.is_none() && is_damaged() {
         return;
     }

@@ -1,10 +1,10 @@
-//! A read-only view beside the writer, opened by a client that shares only the disk with it.
+//! A read-only instance that runs alongside the writer and shares only its disk.
 //!
-//! **Invariant.** It shows one moment of the commit order, in every keyspace, with all commits that were acknowledged as written to the
-//! operating system or synced before. It changes nothing, which every other checker judges.
+//! **Invariant.** The instance shows a single point in the commit order across all keyspaces, including every commit
+//! previously acknowledged as written to the OS or synced. It modifies nothing, which the other checkers verify.
 //!
-//! It may show a commit that the writer's own readers do not see yet, because the log receives it before the memtable. So it does not
-//! constrain later views.
+//! It may show a commit that the writer's own readers do not see yet, because the log receives it before the memtable.
+//! So it does not constrain later views.
 //!
 //! **Tripped by** `read_only_looks_once`, `read_only_without_log`, `read_only_removes_orphans`.
 

@@ -1,13 +1,13 @@
-//! Repairs of damaged checkpoints. The profile damages a file of a valid checkpoint, repairs it, and reads it again.
+//! Repair tests: corrupt a file in a valid checkpoint, repair the checkpoint and read it back.
 //!
-//! **Invariant.** The repaired checkpoint has the content from before the damage. The exception is data that the repair announced as lost:
-//! it may be missing or older. The checkpoint opens and is valid, and a second repair has nothing to do. All of this holds if the process
-//! dies or the machine loses power in the middle: the next process repairs again.
+//! **Invariant.** The repaired checkpoint has its original contents, except that data the repair reported as lost may
+//! be missing or stale. It opens and validates, and a second repair does nothing. This also holds if a crash or power
+//! loss interrupts the repair, in which case the next process repeats it.
 //!
-//! A log that is damaged at its end looks torn, so the missing data cannot be detected.
+//! A corrupted log tail looks like a torn write, so data lost there cannot be detected.
 //!
-//! **Tripped by** `repair_counts_unfinished_manifest`, `repair_trusts_damaged_manifest`, `salvage_forgets_moved_tables`,
-//! `salvage_takes_named_tables_only`.
+//! **Tripped by** `repair_counts_unfinished_manifest`, `repair_trusts_damaged_manifest`,
+//! `salvage_forgets_moved_tables`, `salvage_takes_named_tables_only`.
 
 use super::Shared;
 use super::case::Op;
@@ -26,13 +26,13 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A checkpoint that is damaged and repaired.
+/// A checkpoint being corrupted and repaired.
 #[derive(Clone, Debug)]
 pub(super) struct Trial {
     step: StepId,
-    /// Its content before the damage; `None` while its history is being created.
+    /// Its contents before corruption, or `None` while its history is being created.
     before: Option<Content>,
-    /// Whether its log was damaged.
+    /// Whether its log was corrupted.
     log_is_damaged: bool,
     /// The losses that the repair announced before it began.
     losses: Option<Losses>,
@@ -80,7 +80,7 @@ pub(super) fn is_changed(shared: &Shared, step: StepId) -> bool {
     shared.with(|state| state.own.trial.as_ref().is_some_and(|trial| trial.step == step))
 }
 
-/// Damages, repairs and judges the checkpoint of `step` in `dir`, or continues an interrupted trial.
+/// Corrupts, repairs and checks the checkpoint of `step` in `dir`, or resumes an interrupted trial.
 pub(super) fn judge(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) {
     if fades(shared) {
         return;
@@ -102,7 +102,8 @@ pub(super) fn judge(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) {
     shared.with(|state| state.own.trial = None);
 }
 
-/// Returns whether a fault damaged more than the trial did, or made it permanently unreadable: the announced losses do not include that.
+/// Returns whether a fault caused additional corruption or permanent read errors, which the reported losses do not
+/// cover.
 fn is_struck() -> bool {
     crate::env::is_damaged() || crate::env::has_bad_sectors()
 }
@@ -150,7 +151,7 @@ fn go_on(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Resul
 
     let report = repair(false)?;
     let again = loop {
-        // Unreadable data counts as damage, so only a run without a failed read is judged.
+        // Unreadable data counts as corruption, so only runs without failed reads are checked.
         let failed = failed_reads(env);
         let again = repair(true)?;
         if !again.needed || failed_reads(env) == failed || is_struck() {
@@ -177,8 +178,8 @@ fn go_on(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Resul
     Ok(())
 }
 
-/// Gives the MANIFEST a history that can be lost. In most steps all entries are written again in order, one range after another, and their
-/// tables move down the levels unchanged. Otherwise the whole database is compacted.
+/// Gives the MANIFEST a history that can be lost. In most steps all entries are written again in order, one range after
+/// another, and their tables move down the levels unchanged. Otherwise the whole database is compacted.
 fn load_anew(engine: &Engine<SimEnv>, step: StepId) -> aidb::Result<()> {
     engine.force_compaction()?;
     let entries = engine.iter().collect::<aidb::Result<Vec<_>>>()?;
@@ -227,7 +228,7 @@ fn choose(env: &SimEnv, step: StepId, dir: &Path) -> aidb::Result<PathBuf> {
     Ok(paths.swap_remove(at))
 }
 
-/// The ways to damage a file.
+/// Ways to corrupt a file.
 #[derive(Clone, Copy)]
 enum FileDamage {
     Remove,

@@ -1,17 +1,18 @@
 //! Metamorphic test: one operation log gives the same answers under every set of options.
 //!
-//! The engine is its own model. The test runs the log of one client: writes, batches, reads both ways, cursors, snapshots, flushes,
-//! compactions, reopenings, in order. The first run uses plain options, where next to nothing happens in the background. Further runs use
-//! random options: tiny blocks and memtables, few levels, compression, filters, limits of level 0. Every answer is compared: values, the
-//! results of iterators, sequence numbers, the content at each opening. Half of the logs are also written to a second keyspace.
+//! The engine is its own model. The test runs the log of one client: writes, batches, reads both ways, cursors,
+//! snapshots, flushes, compactions, reopenings, in order. The first run uses plain options, where next to nothing
+//! happens in the background. Further runs use random options: tiny blocks and memtables, few levels, compression,
+//! filters, limits of level 0. Every answer is compared: values, the results of iterators, sequence numbers, the
+//! content at each opening. Half of the logs are also written to a second keyspace.
 //!
 //! **Invariant.** Options change speed and space, never an answer. Without faults no call fails.
 //!
 //! **Tripped by** `l0_newest_order_wrong`, `compaction_drops_tombstone_early`, `compaction_ignores_snapshots`,
 //! `merge_operand_lost`, `merge_operand_twice`, `merge_across_snapshot`.
 //!
-//! A difference is reduced: first the log, by removing parts, then its steps, then each option towards the plain one. The reduced case
-//! still differs, and every step and option in it matters.
+//! A mismatch is shrunk by removing parts of the log, simplifying its steps, and then moving each option towards its
+//! baseline value. Every step and option that remains is needed to reproduce it.
 //!
 //! Source: Chen, Cheung, Yiu: Metamorphic Testing (1998); Pebble's `metamorphic` package (options, operation logs).
 
@@ -174,7 +175,7 @@ impl Difference {
         first_difference(&plain, &other).map(|answers| Difference { answers, ..self.clone() })
     }
 
-    /// Makes it smaller, in at most `runs_max` runs; returns the smallest difference found.
+    /// Shrinks the difference in at most `runs_max` runs and returns the smallest one found.
     pub fn reduced(&self, runs_max: u64) -> Difference {
         let mut reducer = Reducer { best: self.clone(), tries: runs_max };
         loop {

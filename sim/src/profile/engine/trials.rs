@@ -1,10 +1,10 @@
-//! Trials of promises that the history of concurrent clients cannot judge. After the last opening some runs make one in a new database,
-//! with the options of the run, one client and no faults.
+//! Tests for guarantees that cannot be checked from a concurrent history. After the final open, some runs perform one
+//! on a fresh database with the same options, a single client and no faults.
 //!
 //! **Invariants.**
-//! - An operand expires with the value below it, and one that is merged later begins a new value. No flush or compaction changes that, also
-//!   for a snapshot.
-//! - A flush keeps to the rate of background writes while no writer is stalled, also after earlier stalls.
+//! - An operand expires with the value below it, and one that is merged later begins a new value. No flush or
+//!   compaction changes that, also for a snapshot.
+//! - Flushes respect the background write rate limit while no writer is stalled, even after earlier stalls.
 //! - With leveled compaction, deleted values count as garbage until their space is freed.
 //! - A close trims the log if every commit is in a table.
 
@@ -207,7 +207,7 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Judges the value that a read has found, if the model knows it.
+    /// Checks a read result, if the model knows the expected value.
     fn compare(&self, step: u32, key: &str, found: Option<&[u8]>, due: Option<&Held>) {
         let Some(due) = due else { return };
         if found != due.value.as_deref() {
@@ -286,7 +286,7 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Flushes and closes the database, and judges what is left of its log.
+    /// Flushes and closes the database, then checks what remains of its log.
     fn close(&self) -> Result<()> {
         self.engine.flush()?;
         self.engine.close()?;

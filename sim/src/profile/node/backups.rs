@@ -1,12 +1,14 @@
-//! Backups and health checks: the steps of operators, and the checks of saved files and of each node's `backup-target`.
+//! Backup and health-check operations, and verification of saved files and each node's `backup-target`.
 //!
-//! The target is on the node's own disk, so every fault of that disk reaches it. The target alone also fills up, rots, vanishes and
-//! refuses deletes. The nodes of a cluster share no target here, so the operator accepts the next one with `BACKUP ANEW`.
+//! The target lives on the node's own disk and shares its faults. It can also independently fill up, suffer bit rot,
+//! disappear or reject deletes. Cluster nodes do not share a target here, so the operator accepts each new one with
+//! `BACKUP ANEW`.
 //!
-//! **Invariants:** at any moment each listed backup can be restored, and is a cut. An acknowledged one stays until a later one exists, and
-//! has the writes, the library and the user from before its request. After the last fault a backup succeeds, and all nodes are ready.
-//! Rot excuses only the backups that need the rotten piece. Once a later backup is acknowledged, those are no longer listed as sound. No
-//! backup is acknowledged while the target of the last one has vanished.
+//! **Invariants:** every listed backup is always restorable and a consistent cut. An acknowledged backup is kept until
+//! a newer one exists, and contains the writes, library and user that preceded its request. After the last fault, a
+//! backup succeeds and all nodes are ready. Bit rot exempts only backups that need the corrupted chunk, and these are
+//! no longer listed as intact once a newer backup is acknowledged. No backup is acknowledged while the previous
+//! backup's target is missing.
 
 use super::case::{Metadata, TargetFault};
 use super::client::{Client, Connection, Outcome, deadline};
@@ -43,7 +45,7 @@ pub(super) struct TargetCopy {
     /// The time of the request, if a backup has just been acknowledged.
     requested: Option<Time>,
     files: Vec<(String, Vec<u8>)>,
-    /// The pieces that have rotted, in that order.
+    /// The corrupted chunks, in order of corruption.
     rotten: Vec<String>,
     /// How many of them had rotted before the acknowledged request.
     rotten_before: usize,
@@ -71,7 +73,7 @@ impl TargetCopy {
     }
 }
 
-/// Lists the damaged files of a node's target, in the order of their damage.
+/// Lists the corrupted files in a node's target, in order of corruption.
 fn rotten(node: u8) -> Vec<String> {
     let damage = world().disks[usize::from(node)].borrow().damage.clone();
     damage.iter().filter_map(|damage| Some(damage.path.strip_prefix(TARGET)?.to_owned())).collect()
@@ -131,7 +133,7 @@ impl Client {
         let disk = || world.disks[usize::from(node)].borrow_mut();
         self.tell(node, || format!("harms its backup-target: {fault:?}"));
         if !matches!(fault, TargetFault::RefuseDeletes(_)) {
-            // With this setting, a server without data does not start beside a damaged or missing backup.
+            // With this setting, an empty server refuses to start if its backup is corrupted or missing.
             let setting = ("backup-restore-if-empty".to_owned(), "no".to_owned());
             self.shared.node(node, |of| of.changed_settings.extend([setting]));
         }
@@ -143,7 +145,7 @@ impl Client {
                     excuse(Cause::Damage, Nodes::One(node), Lasts::UntilRestart);
                 }
                 disk().rot_below("/backups/pieces/0", salt.into());
-                // Ignore the result: the copy of the target is judged at the end.
+                // Ignore the result: the copy of the target is checked at the end.
                 let _ = self.back_up(node, None);
             }
             TargetFault::RefuseDeletes(of_manifests) => {
@@ -157,7 +159,8 @@ impl Client {
                 }
             }
             TargetFault::Vanish => {
-                // A server cannot know a target before its first backup, and a late `BACKUP ANEW` would accept the mount point.
+                // A server cannot know a target before its first backup, and a late `BACKUP ANEW` would accept the
+                // mount point.
                 if !has_backup || self.shared.with(|state| state.open_anews > 0) {
                     return;
                 }
@@ -191,7 +194,7 @@ impl Client {
         Err(format!("a node is not ready: {text}; node {node}"))
     }
 
-    /// Returns all that a node sends for a `GET`, until it closes the connection or the client's patience ends.
+    /// Returns a node's response to a `GET`, reading until the connection closes or times out.
     fn http_get(&self, node: u8, path: &str) -> String {
         let until = deadline(self.patience_ms);
         let Ok(mut connection) = Connection::open((node, HTTP_PORT), until) else { return String::new() };
@@ -205,7 +208,7 @@ impl Client {
     }
 }
 
-/// Judges the saved files and the targets.
+/// Checks the saved files and backup targets.
 pub(super) fn judge(harness: &mut Harness, shared: &Shared) {
     let env = harness.env();
     // The body of a run cannot start the thread that reads a large file.
@@ -261,7 +264,8 @@ fn judge_target(env: &SimEnv, shared: &Shared, target: &TargetCopy, dir: &str, l
         let backup = repository.backup(Some(number)).map_err(broken)?;
         let groups = [empty_databases(env)];
 
-        // An acknowledged backup has found all earlier rot. That excuses only older backups which it has marked as unsound.
+        // An acknowledged backup has detected all earlier bit rot, which then exempts only the older backups it marked
+        // as corrupted.
         let known_rot = if is_sound || number == newest { target.rotten_before } else { 0 };
         let mut excuses = target.rotten.iter().skip(known_rot);
         match backup.load(&groups, CONTEXT, Path::new("/scratch"), &mut |_, _| {}) {
@@ -291,7 +295,7 @@ fn check_cut(shared: &Shared, databases: &Databases<SimEnv>, began: Time) -> Res
     drop(snapshot);
     shared.with(|state| state.model.judge_backup(content, began))?;
 
-    // The model judges each group by itself, and the counters show whether the groups fit together.
+    // The model checks each group separately, and the counters check consistency across groups.
     if shared.with(|state| state.model.groups) == 1 {
         return Ok(());
     }
@@ -325,7 +329,7 @@ fn check_metadata(shared: &Shared, databases: &Databases<SimEnv>, users: &[u8], 
         return Err(format!("a backup has an old library; it is that of step {version:?}"));
     }
 
-    // Outside a cluster, only the backups of a single server are judged here.
+    // Outside a cluster, only single-server backups are checked here.
     let owner = if is_cluster { 0 } else { 1 };
     let needs_user = !allowed((Metadata::User, owner)).contains(&None);
     if needs_user && !String::from_utf8_lossy(users).contains("user app ") {

@@ -1,11 +1,11 @@
-//! A server that is never idle, data that comes and goes, and the bounds of space and memory.
+//! Checks disk and memory bounds under continuous load and data churn.
 //!
 //! **Invariants**, after a turnover and at the end of each run, however busy a server is:
 //!
-//! - Its tables and value files take at most one and a half times the live data, plus the garbage that the manual allows. The simulated
-//!   disk gives the sizes. **Tripped by** `space_waits_for_idle`.
-//! - With data in memory, it counts at most twice the live data. With data on disk, it stays within `maxmemory`. These figures are the
-//!   server's own. **Tripped by** `server_budget_ignored`.
+//! - Its tables and value files take at most one and a half times the live data, plus the garbage that the manual
+//!   allows. The simulated disk gives the sizes. **Tripped by** `space_waits_for_idle`.
+//! - With data in memory, it counts at most twice the live data. With data on disk, it stays within `maxmemory`. These
+//!   figures are the server's own. **Tripped by** `server_budget_ignored`.
 //! - Its append-only file has no part that a later one has replaced, unless the manifest still names it.
 
 use super::case::{MASTER, Removal};
@@ -26,10 +26,10 @@ const PULSE: Duration = Duration::from_millis(50);
 /// The least budget of a server with data on disk, and its setting.
 pub(super) const BUDGET_FLAG: &str = "maxmemory 4mb";
 const BUDGET_BYTES: u64 = 4 << 20;
-/// The garbage that may stay: so many memtables, and so many bytes in any case.
+/// Permitted garbage is the larger of this many memtables and the minimum below.
 const GARBAGE_MEMTABLES: u64 = 4;
 const GARBAGE_BYTES_MIN: u64 = 1 << 20;
-/// Deletes in a memtable may hide so many bytes more, until they are worth a flush.
+/// Additional garbage that memtable deletes may cover before they justify a flush.
 const UNFLUSHED_BYTES: u64 = 1 << 20;
 /// Covers indexes, filters and empty structures.
 const SLACK_BYTES: u64 = 256 << 10;
@@ -46,7 +46,8 @@ fn log_part(name: &str) -> Option<(&str, u64)> {
     Some((kind, pieces.next()?.parse().ok()?))
 }
 
-/// Judges a log that has begun a new increment. A power loss would leave a hole if an earlier one were not synced.
+/// Checks that earlier increments are synced when the log starts a new one, because a power loss would otherwise leave
+/// a hole.
 pub(super) fn judge_former_increments(node: u8) -> Judged {
     if !applies("an increment is synced before the next one", DISK, Nodes::One(node), since(0)) {
         return Ok(());
@@ -77,7 +78,7 @@ impl Client {
         });
     }
 
-    /// Writes so many `pages`, reads them, and removes them.
+    /// Writes, reads and removes the given number of `pages`.
     pub(super) fn turn_over(&mut self, step: StepId, pages: u8, keys_per_page: u8, removal: Removal) {
         let master = self.shared.pick(MASTER);
         let count = u32::from(pages) * u32::from(keys_per_page);
@@ -109,7 +110,7 @@ impl Client {
         self.is_quiet = was_quiet;
     }
 
-    /// Checks that a bound holds within so many `seconds`.
+    /// Checks that a bound is met within `seconds`.
     fn await_bound(&mut self, rule: &'static str, seconds: u32, check: impl Fn(&mut Client) -> Judged) {
         for _ in 0..seconds {
             if check(self).is_ok() {

@@ -1,4 +1,4 @@
-//! The workload of whole nodes. It is plain data, so all of it can shrink.
+//! The server workload as plain, shrinkable data.
 
 use crate::check::linear::Call;
 use crate::profile::engine::case::End;
@@ -6,9 +6,9 @@ use crate::profile::steps::{self, Work};
 use crate::{Fault, Harm};
 use serde::{Deserialize, Serialize};
 
-/// Where a step names a node, stands for the master, or for a node that led when the operator last looked.
+/// A placeholder node number for the master, or for a node that was leader when the operator last checked.
 pub const MASTER: u8 = 0;
-/// Stands for a running node that had a copy then, and led nothing.
+/// A placeholder for a running node that held a replica but led no group when the operator last checked.
 pub const FOLLOWER: u8 = u8::MAX;
 /// Numbers that name every node.
 pub(super) const ALL_NODES: std::ops::RangeInclusive<u8> = 1..=crate::scheduler::NODES_MAX as u8;
@@ -18,7 +18,8 @@ pub(super) const ALL_NODES: std::ops::RangeInclusive<u8> = 1..=crate::scheduler:
 pub enum Topology {
     /// One server.
     Single,
-    /// So many servers. The first one begins as the master; the others follow it, or form a chain.
+    /// The given number of servers. The first starts as master, and the others replicate from it directly or in a
+    /// chain.
     Replicas(u8),
     /// A cluster. More nodes may join.
     Cluster {
@@ -59,9 +60,10 @@ impl Topology {
 /// One operation of a client or an operator: it pauses, and then acts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Op {
-    /// The length of the pause. A client's pause ends when an operator acts, and lasts until those before it in the list have.
+    /// The length of the pause. A client's pause ends when an operator acts, and lasts until those before it in the
+    /// list have.
     pub pause_ms: u32,
-    /// The node that it concerns, counted round over the nodes so far; or [`MASTER`], or [`FOLLOWER`].
+    /// The target node, modulo the number of nodes so far, or [`MASTER`] or [`FOLLOWER`].
     pub node: u8,
     /// The action.
     pub action: Action,
@@ -78,7 +80,7 @@ pub enum Form {
     Script,
 }
 
-/// State that all nodes of a cluster share beside the keys.
+/// Cluster-wide state other than keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Metadata {
     /// A library of functions.
@@ -106,25 +108,25 @@ pub enum Stop {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Action {
-    /// Sends commands on one key, and the number of that key.
+    /// Sends commands on the key with the given number.
     Calls(u8, Vec<Call>, Form),
     /// Increments these counters, one after the other. They lie in different groups.
     Count(Vec<u8>),
-    /// Appends to a text, and counts that, in one transaction; if true, waits for the replicas.
+    /// Appends to a string and increments a counter in one transaction. If the flag is set, waits for the replicas.
     Extend(bool),
     /// Reads that text.
     Trace,
-    /// Pushes so many jobs to the queue at once.
+    /// Pushes the given number of jobs to the queue at once.
     Push(u8),
-    /// Takes a job, and waits for one so many milliseconds; if true, moves it to a second list.
+    /// Pops a job, with a timeout in milliseconds. If the flag is set, moves the job to a second list.
     Pop(u32, bool),
-    /// Sets a key that lives for an hour, or for a moment if true.
+    /// Sets a key with a one-hour TTL, or a very short one if the flag is set.
     Lease(bool),
-    /// Listens to keyspace events for so many milliseconds.
+    /// Listens for keyspace events for the given number of milliseconds.
     Listen(u32),
-    /// Writes so many bytes, so that memtables are flushed and logs truncated.
+    /// Writes the given number of bytes to force memtable flushes and log truncation.
     Ballast(u32),
-    /// Sends requests on a connection of their own. Blanks separate their words, and replies are not judged.
+    /// Sends requests with space-separated arguments on a dedicated connection. Replies are not checked.
     Send(Vec<String>),
     /// Sends requests on several connections.
     Talk(Talk),
@@ -134,26 +136,27 @@ pub enum Action {
     Change(Metadata),
     /// Uses metadata.
     Probe(Metadata),
-    /// Changes a setting of the node so many times, and reads it back. Each client has a setting of its own.
+    /// Changes a node setting the given number of times and reads it back. Each client uses a different setting.
     Tune(u8),
     /// Asks `/readyz`.
     AskReadiness,
     /// Begins to make a small write every 50 ms, until the end of the run.
     Pulse,
-    /// Kills a client whose write is under way, by this filter of `CLIENT KILL`.
+    /// Uses this `CLIENT KILL` filter to kill a client with a write in flight.
     Fence(Obstacle, String),
 
-    /// Waits until all nodes are well, as the manual asks between two steps of an upgrade.
+    /// Waits until all nodes are healthy, as required between the steps of a rolling upgrade.
     AwaitHealth,
-    /// Ends the node's process. It starts again after so many milliseconds, or when the faults end.
+    /// Stops the node. It restarts after the given number of milliseconds, or when faults stop.
     Stop(Stop, Option<u32>),
-    /// Restarts the node with an earlier release. If that refuses the data, or is refused, the current one starts again.
+    /// Downgrades the node. If the older release rejects the data or is rejected by its peers, the node is upgraded
+    /// again.
     GoBack(Stop),
-    /// Holds the bytes from the node to these others, for so many milliseconds; if true, also those in the other direction.
+    /// Blocks traffic to the listed nodes for the given number of milliseconds, in both directions if the flag is set.
     Cut(Vec<u8>, u32, bool),
-    /// Cuts the node off from all others, until it must have noticed that.
+    /// Isolates the node for long enough that it must notice.
     Mute,
-    /// Connects to the node as strangers that pose as other nodes.
+    /// Connects to the node as impostors posing as its peers.
     Intrude,
     /// Starts a new node, which joins by its flag, or by `CLUSTER MEET` if true.
     Join(bool),
@@ -165,29 +168,29 @@ pub enum Action {
     Restore,
     /// Copies the directory of the running node, and puts the copy back while only a node that has missed writes is up.
     RollBack,
-    /// Restarts the node under another address. Its name follows after so many milliseconds.
+    /// Restarts the node at a new address. Its hostname is updated after the given number of milliseconds.
     Move(u32),
-    /// Sets the node's wall clock ahead by so many seconds.
+    /// Steps the node's wall clock forward by the given number of seconds.
     StepClock(i32),
     /// `SAVE`, or `BGSAVE` if true.
     Save(bool),
-    /// `BACKUP`, perhaps while its target has only so many bytes left.
+    /// Runs `BACKUP`, optionally limiting the target's free space to the given number of bytes.
     Backup(Option<u32>),
-    /// `BACKUP`, and again after a fault of its target.
+    /// Runs `BACKUP` before and after a fault on its target.
     HarmTarget(TargetFault),
-    /// Waits until all is well, and gives the node's disk a fault.
+    /// Waits until all nodes are healthy, then injects a disk fault on this node.
     Ail(DiskFault),
-    /// Waits until all is well, and begins a trouble that must cost no data.
+    /// Waits until all nodes are healthy, then starts a fault scenario that must not lose data.
     Trouble(Trouble),
-    /// `DEBUG RELOAD`; if true with `NOSAVE`, which goes back to the saved file.
+    /// Runs `DEBUG RELOAD`. If the flag is set, adds `NOSAVE` to revert to the saved file.
     Reload(bool),
     /// Asks the master for a `FAILOVER`.
     Failover,
-    /// Sends a request for administration. Blanks separate its words, and `@replica0` stands for the address of the first replica.
+    /// Sends an admin request with space-separated arguments. `@replica0` expands to the first replica's address.
     Order(String),
     /// Makes the first of these nodes the master. The others follow it, or each other in a chain if true.
     Arrange(Vec<u8>, bool),
-    /// Begins the first action, and so many milliseconds later the second one, at the same node.
+    /// Starts the first action and, after a delay in milliseconds, the second on the same node.
     Beside(Box<Action>, u32, Box<Action>),
 }
 
@@ -235,7 +238,7 @@ pub enum Obstacle {
 /// Requests on several connections to one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Talk {
-    /// If there is a key, the talk goes to the node that takes writes for it.
+    /// If set, the requests go to the node that accepts writes for this key.
     pub key: Option<String>,
     /// The requests.
     pub rounds: Vec<Round>,
@@ -246,8 +249,8 @@ pub struct Talk {
 pub struct Round {
     /// The number of the connection.
     pub connection: u8,
-    /// Blanks separate words. `v*300` stands for about 300 bytes, also between quotes. `PAYLOAD` stands for a result of `DUMP`, and
-    /// `LUA key;get a;get b` for a script; `LUA_RO` may not write.
+    /// Blanks separate words. `v*300` stands for about 300 bytes, also between quotes. `PAYLOAD` stands for a result of
+    /// `DUMP`, and `LUA key;get a;get b` for a script; `LUA_RO` may not write.
     pub requests: Vec<String>,
     /// Whether the next round waits for the replies.
     pub waits: bool,
@@ -255,20 +258,21 @@ pub struct Round {
     pub pause_ms: u32,
 }
 
-/// A fault at a mark of the code. Unlike a fault at a counted operation, it keeps its place when other code changes.
+/// A fault injected at a coverage point. Unlike a fault at an operation index, it stays in place when other code
+/// changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Strike {
-    /// The name of the mark.
+    /// The name of the coverage point.
     pub mark: String,
-    /// The visit of the mark, counted from 1 over all nodes.
+    /// Which hit triggers the fault, counted from 1 across all nodes.
     pub visit: u32,
-    /// The node that it hits, as in [`Op::node`]; `None` for the one at the mark.
+    /// The target node, as in [`Op::node`], or `None` for the node that reached the coverage point.
     pub node: Option<u8>,
     /// The fault.
     pub blow: Blow,
 }
 
-/// The fault of a [`Strike`].
+/// The fault that a [`Strike`] injects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Blow {
@@ -278,22 +282,23 @@ pub enum Blow {
     PowerLoss,
     /// All nodes lose power.
     Outage,
-    /// The node is cut off from the others for so many milliseconds.
+    /// Isolates the node for the given number of milliseconds.
     Isolate(u32),
-    /// The thread at the mark sleeps for so many milliseconds.
+    /// The thread at the coverage point sleeps for the given number of milliseconds.
     Delay(u32),
-    /// The next operation of a disk that can have this fault has it.
+    /// Injects this fault into the next disk operation to which it applies.
     Disk(Fault),
-    /// As `Delay`, and it excuses nothing. A kept case widens a race with it, where no timeout of the server depends on the thread.
+    /// Like `Delay`, but grants no exemption. Saved cases use it to widen a race when no server timeout depends on the
+    /// thread.
     Hold(u32),
 }
 
 /// A fault of a node's disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskFault {
-    /// A table is damaged, at so many thousandths of its length; if true, also at the next node.
+    /// Corrupts a table at an offset in thousandths of its length. If the flag is set, does the same on the next node.
     Table(Harm, u16, bool),
-    /// The start of the file with this name is damaged, and the node is killed.
+    /// Corrupts the start of the named file and kills the node.
     File(String, Harm),
     /// Syncs crawl.
     Slow,
@@ -303,39 +308,41 @@ pub enum DiskFault {
     Replaced,
 }
 
-/// A trouble that strikes several nodes at once, or that passes.
+/// A fault scenario that is transient or affects several nodes at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Trouble {
-    /// All nodes fail the reads of their tables for some seconds; if true, they restart meanwhile.
+    /// Table reads fail on all nodes for a few seconds. If the flag is set, the nodes restart meanwhile.
     ReadErrors(bool),
     /// One read of each node returns a wrong bit; if true, while they restart.
     GarbledReads(bool),
     /// The node's reads of tables hang.
     HangingReads,
-    /// Each of three nodes has a damaged table, in different keys. If true, this node has an empty directory instead.
+    /// Three nodes each have a table corrupted in different keys. If the flag is set, this node gets an empty directory
+    /// instead.
     Rot(bool),
     /// An import writes faster than all nodes can flush.
     Import,
-    /// The nodes without copies go away, and then one with a copy.
+    /// The nodes without replicas leave, followed by one with a replica.
     ScaleDown,
-    /// The master goes back to a backup, and nobody tells its replicas.
+    /// The master is restored from a backup without its replicas being told.
     RestoredMaster,
     /// The master loses its directory, and restores its last backup by itself.
     LostVolume,
-    /// All nodes restart while they fail the reads of any file for some seconds.
+    /// All nodes restart during a few seconds in which every file read fails.
     Unreadable,
     /// Another program fills the disks of all nodes for some seconds.
     FullDisks,
     /// The syncs of all nodes hang for some seconds.
     HangingSyncs,
-    /// The node misses writes, and the two others are damaged: in a table, or if true in the MANIFEST.
+    /// This node misses writes, and the other two have a corrupted table, or a corrupted MANIFEST if the flag is set.
     TwoDamaged(bool),
-    /// The file of the node that this number chooses is damaged, at so many thousandths of its length. Then the node is killed.
+    /// Corrupts the file selected by the number, at an offset in thousandths of its length, and kills the node.
     DamagedFile(u32, Harm, u16),
-    /// So many pages are written, read and removed. Each consists of so many keys.
+    /// Writes, reads and removes data, given the number of pages and of keys per page.
     Turnover(u8, u8, Removal),
-    /// After writes in the forms of this release, the node goes back to an earlier one. If true, a new node of that release joins.
+    /// Downgrades the node after writes in the current formats. If the flag is set, a new node on the older release
+    /// joins instead.
     FormerRelease(bool),
 }
 
@@ -354,7 +361,7 @@ pub enum Removal {
 /// A fault of a `backup-target`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TargetFault {
-    /// A bit flips in the piece that this number chooses.
+    /// Flips a bit in the chunk selected by the number.
     Rot(u32),
     /// Its share is not mounted for a while.
     Vanish,
@@ -389,13 +396,15 @@ pub type Step = steps::Step<Op, End>;
 pub struct Workload {
     /// The servers.
     pub topology: Topology,
-    /// Whether nodes are on machines of their own, and know each other by name. A cluster has a secret then.
+    /// Whether nodes run on separate machines and address each other by hostname. If so, a cluster uses a shared
+    /// secret.
     pub has_names: bool,
-    /// The initial nodes of a cluster that use the protocol of an earlier release until an operator stops them, as during an upgrade.
+    /// The initial nodes of a cluster that use the protocol of an earlier release until an operator stops them, as
+    /// during an upgrade.
     pub old_nodes: Vec<u8>,
-    /// Settings beside those of the topology.
+    /// Settings in addition to those implied by the topology.
     pub flags: Vec<Flag>,
-    /// The most bytes that one write to a connection takes, if that is less than its window.
+    /// Maximum bytes accepted per socket write, if smaller than the window.
     #[serde(default)]
     pub segment_bytes_max: Option<u32>,
     /// Whether the clients begin before the nodes are ready.
@@ -404,9 +413,10 @@ pub struct Workload {
     pub patience_ms: u32,
     /// The longest time until a crashed node starts again.
     pub away_ms_max: u32,
-    /// The node that loses power when all is healed; a cluster must do without it. Outside a cluster all nodes are killed.
+    /// The node that loses power after recovery, which a cluster must tolerate. Outside a cluster, all nodes are
+    /// killed.
     pub last_blow: Option<u8>,
-    /// The faults at marks.
+    /// Faults injected at coverage points.
     #[serde(default)]
     pub strikes: Vec<Strike>,
     /// The steps.

@@ -1,7 +1,8 @@
 //! A client's connections to the nodes, and the [`Outcome`] of a request.
 //!
-//! **Invariant:** a request counts as refused only if the server has said so, or never got it. A connection that ends without a reply
-//! counts as a refusal too, unless something abrupt has happened in its time: no orderly stop may cost the reply to a committed command.
+//! **Invariant:** a request counts as refused only if the server said so or never received it. A connection that closes
+//! without a reply also counts as a refusal unless an abrupt fault occurred meanwhile, because a graceful shutdown must
+//! not drop the reply to a committed command.
 
 use super::observe::{current, report};
 use super::shared::{Shared, now_ns, world};
@@ -25,7 +26,7 @@ use std::task::{Context, Poll, Waker};
 
 /// The port where a node of a cluster with one group answers for itself.
 const NODE_PORT: u16 = PORT + 20_000;
-/// The most redirects that a request follows.
+/// Maximum number of redirects per request.
 const REDIRECTS_MAX: usize = 5;
 /// The codes of errors that say that a command was not executed.
 const REFUSALS: [&str; 11] = [
@@ -42,7 +43,7 @@ const REFUSALS: [&str; 11] = [
     "UNBLOCKED",
 ];
 
-/// One connection in so many sends its requests as lines, up to this length.
+/// Inverse probability that a connection uses inline commands, and their maximum length.
 const INLINE_ONE_IN: u64 = 16;
 const INLINE_BYTES_MAX: usize = 4000;
 
@@ -156,7 +157,7 @@ fn until<T>(deadline_ns: u64, future: impl Future<Output = io::Result<T>>) -> io
     }))
 }
 
-/// Returns the reading of the client's clock after so many milliseconds.
+/// Returns the time `ms` milliseconds from now on the client's clock.
 pub(super) fn deadline(ms: u32) -> u64 {
     host::now_ns() + u64::from(ms) * 1_000_000
 }
@@ -177,7 +178,7 @@ impl Connection {
         Ok(Connection { stream, input: Vec::new(), node, opened_ns })
     }
 
-    /// Returns whether a connection that has failed with `error` was ended in an orderly way, after the replies to all its writes.
+    /// Returns whether a connection that failed with `error` was closed gracefully, after all its writes were answered.
     fn has_ended_orderly(&self, shared: &Shared, error: &io::Error) -> bool {
         if error.kind() == io::ErrorKind::TimedOut {
             return false;
@@ -191,7 +192,7 @@ impl Connection {
         count("a connection ends after its replies", !is_excused)
     }
 
-    /// Sends requests, whose replies the model judges.
+    /// Sends requests whose replies the model checks.
     pub(super) fn write(&self, commands: &[Command], deadline_ns: u64) -> io::Result<()> {
         if let Some(shared) = current() {
             for words in commands {
@@ -314,7 +315,8 @@ impl Client {
         }
     }
 
-    /// Returns whether a `rule` about this operator's own fault applies: no other fault has struck since all was well.
+    /// Returns whether a `rule` about this operator's own fault applies, which requires that no other fault has
+    /// occurred since all nodes were healthy.
     pub(super) fn is_calm(&self, rule: &'static str) -> bool {
         applies(rule, &[Cause::Unplanned], Nodes::All, lately(self.well_ns))
     }
@@ -356,7 +358,7 @@ impl Client {
             Ok(()) => {
                 self.connections.insert(to, connection);
             }
-            // An orderly stop sends the reply to each committed command.
+            // A graceful shutdown replies to every committed command.
             Err(error) if connection.has_ended_orderly(&self.shared, &error) => {
                 outcomes.resize(commands.len(), Outcome::Refused(error.to_string()));
             }

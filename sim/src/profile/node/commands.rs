@@ -1,7 +1,9 @@
-//! Requests of operators, whose replies are not judged. They must not panic, hang, leave a replica with other data, or disturb the judged requests.
+//! Operator requests whose replies are not checked. They must not panic, hang, make a replica diverge, or interfere
+//! with checked requests.
 //!
-//! A row is sent on one connection. `;` separates its requests, `_` stands for a blank within a word, and `#` for the number of the step.
-//! No reply may depend on the real process, as `INFO server` and addresses in Lua do: the run would not repeat.
+//! Each row is sent on one connection. `;` separates requests, `_` stands for a space within an argument, and `#` for
+//! the step number. To keep runs deterministic, replies must not depend on the host process, as `INFO server` and Lua
+//! addresses do.
 
 /// Requests for any server.
 pub(super) const ANYWHERE: &[&str] = &[

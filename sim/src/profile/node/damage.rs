@@ -1,7 +1,8 @@
-//! Damages a file that is drawn from a node's directory, so that a new kind of file needs no line here.
+//! Corrupts a random file in a node's directory, which covers new file types automatically.
 //!
-//! **Invariant:** damage costs no promised write. A node of a cluster repairs it. Any other server does without the file, copies its
-//! master, or refuses to start. After a refusal the operator puts the sound file back, and all data must be there.
+//! **Invariant:** corruption never loses a write that was promised to be durable. A cluster node repairs itself. Any
+//! other server runs without the file, resyncs from its master, or refuses to start. In the last case the operator
+//! restores the intact file, after which all data must be present.
 
 use super::client::Client;
 use super::shared::{Shared, world};
@@ -9,7 +10,7 @@ use crate::Harm;
 use crate::disk::{DATA_DIR, FileContent};
 use std::collections::BTreeMap;
 
-/// The files that are never damaged, each with the reason.
+/// Files that are never corrupted, and why.
 const SPARED: [(&str, &str); 2] = [
     ("/data/backup-last", "it has no checksum, and its damage stops backups until an operator deletes it"),
     ("/data/backup-origin", "it has no checksum, and its damage stops backups until an operator deletes it"),
@@ -17,7 +18,7 @@ const SPARED: [(&str, &str); 2] = [
 /// The bytes of the checksum at the end of an RDB file. They are 0 under `rdbchecksum no`.
 const RDB_CHECKSUM_BYTES: usize = 8;
 
-/// A file of a server outside a cluster, before and after its damage.
+/// A standalone server's file, before and after corruption.
 pub(super) struct DamagedFile {
     path: String,
     sound: Vec<u8>,
@@ -41,7 +42,7 @@ fn kind_of(path: &str) -> String {
     }
 }
 
-/// Returns the nearest damage that the format of a file can show; `None` if no promise covers its damage.
+/// Returns the closest corruption that the file's format can detect, or `None` if no guarantee covers the file.
 fn fit(file: &FileContent, source: Source, harm: Harm, thousandths: u16) -> Option<(Harm, u16)> {
     let path = file.path.as_str();
     if SPARED.iter().any(|(spared, _)| *spared == path) || path.contains("/damaged/") {
@@ -58,7 +59,7 @@ fn fit(file: &FileContent, source: Source, harm: Harm, thousandths: u16) -> Opti
         return Some((Harm::BadSector, thousandths));
     }
 
-    // At the end of a log, damage looks like a crash. Without another copy, so does a cut anywhere.
+    // A corrupted log tail looks like a crash. Without another copy, so does truncation at any offset.
     let is_log = path.contains("/wal/") || path.contains("/raft/") || path.contains("/MANIFEST");
     match (is_log, source, harm) {
         (false, ..) => Some((harm, thousandths)),
@@ -67,7 +68,7 @@ fn fit(file: &FileContent, source: Source, harm: Harm, thousandths: u16) -> Opti
     }
 }
 
-/// Puts the sound file back, after a server has ended with an error. A file that has changed since keeps its bytes.
+/// Restores the intact file after a server exits with an error, unless the file has changed since.
 pub(super) fn put_back(shared: &Shared, node: u8) {
     let Some(DamagedFile { path, sound, damaged }) = shared.node(node, |of| of.damaged_file.take()) else { return };
     let world = world();
@@ -82,7 +83,7 @@ pub(super) fn put_back(shared: &Shared, node: u8) {
 }
 
 impl Client {
-    /// Damages the file that `number` chooses, and kills the node. Each kind of file is equally likely.
+    /// Corrupts the file selected by `number` and kills the node. All file types are equally likely.
     pub(super) fn damage_file(&mut self, node: u8, number: u32, harm: Harm, thousandths: u16) {
         let source = if self.shared.topology().is_cluster() {
             Source::Peers
@@ -92,7 +93,7 @@ impl Client {
             Source::None
         };
         if self.shared.node(node, |of| of.damaged_file.is_some()) {
-            // The operator has one sound file to put back.
+            // The operator keeps only one intact file to restore.
             return;
         }
 

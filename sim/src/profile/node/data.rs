@@ -1,4 +1,4 @@
-//! The steps of applications that repeat one pattern: counters, queues, leases. The model judges their replies.
+//! Application workloads with a fixed pattern: counters, queues and leases. The model checks their replies.
 
 use super::case::Form;
 use super::client::{Client, Command, Connection, command, deadline, encode, transaction};
@@ -24,7 +24,7 @@ pub(super) fn counter_key(counter: u8) -> String {
     format!("counter{counter}")
 }
 
-/// Returns a text of about so many `bytes`, which compresses badly.
+/// Returns poorly compressible text that is about `bytes` long.
 pub(super) fn noise(salt: u32, bytes: u32) -> String {
     let random = (0..bytes.div_ceil(8)).flat_map(|at| crate::roll(salt.into(), "ballast", at.into()).to_le_bytes());
     random.map(|byte| char::from(b'(' + byte % 87)).collect()
@@ -61,7 +61,7 @@ impl Client {
         self.execute(node, &commands);
     }
 
-    /// Increments a counter, by which backups are judged.
+    /// Increments a counter used to check backup consistency.
     pub(super) fn count(&mut self, node: u8, counter: u8) {
         let called = self.shared.with(|state| state.tick());
         let reply = self.ask(node, &[command(format!("INCR {}", counter_key(counter)))]).reply();
@@ -108,7 +108,8 @@ impl Client {
         self.ask(node, &[command(format!("set lease{step} 1 PX {ttl_ms}"))]);
     }
 
-    /// Checks that whole scans return each key, and each member of the largest collection, that stays unchanged meanwhile.
+    /// Checks that whole scans return each key, and each member of the largest collection, that stays unchanged
+    /// meanwhile.
     pub(super) fn check_scans(&mut self, node: u8) {
         let before = self.shared.with(|state| state.model.lasting_keys(node));
         let mut missed = self.scan(node, "SCAN", 1 + before.len() / 16, before.keys().cloned().collect());
@@ -160,7 +161,7 @@ impl Client {
         while connection.read(until).is_ok() {}
     }
 
-    /// Writes a value of so many `bytes`, which compresses badly.
+    /// Writes a poorly compressible value that is `bytes` long.
     pub(super) fn ballast(&mut self, (step, node): (StepId, u8), bytes: u32) {
         let key = format!("ballast{}", step % BALLAST_KEYS);
         self.ask(node, &[vec!["SET".to_owned(), key, noise(step, bytes)]]);

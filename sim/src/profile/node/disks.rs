@@ -1,6 +1,8 @@
-//! Damaged, slow and hanging disks. The model judges all replies meanwhile, and the nodes are well only when no damaged table is left.
+//! Corrupted, slow and hung disks. The model keeps checking all replies, and nodes count as healthy only once no
+//! corrupted table remains.
 //!
-//! A fault begins only while all is well, so each group keeps a healthy copy. `troubles.rs` has the cases without one.
+//! A fault starts only while all nodes are healthy, so every group retains a healthy replica. `troubles.rs` covers the
+//! cases where it does not.
 
 use super::backups::HTTP_FLAG;
 use super::case::{Action, DiskFault, Flag, MASTER, Op, Step, Stop, Topology, Trouble, Workload};
@@ -24,7 +26,7 @@ const FAULTS_MAX: usize = 2;
 pub(super) const SMALL_ENGINE: [&str; 3] = ["scrub-every 2s", "memtable-bytes 65536", "block-cache-bytes 65536"];
 /// Two values of this size fill such a memtable.
 pub(super) const BALLAST_BYTES: u32 = 40_000;
-/// The patience of a client that goes on writing while a disk is slow.
+/// Timeout for a client that keeps writing while a disk is slow.
 pub(super) const SHORT_PATIENCE_MS: u32 = 500;
 
 /// How long a server may go on acknowledging writes after one that it cannot sync.
@@ -66,7 +68,7 @@ pub(super) fn add_faults(workload: &mut Workload, random: &mut Salted) {
             && action.is_of_operator()
         {
             *action = draw_fault(workload.topology, random);
-            // Half of the faults are troubles of production.
+            // Half of the faults are production scenarios.
             if random.one_in(2) {
                 let trouble = production::draw(workload.topology, random);
                 production::add_flags(workload, trouble, random);
@@ -102,7 +104,7 @@ pub(super) fn draw_damaged_file(random: &mut Salted) -> Trouble {
 }
 
 impl Client {
-    /// Waits until all is well, and gives a node's disk a fault.
+    /// Waits until all nodes are healthy, then injects a disk fault.
     pub(super) fn ail(&mut self, (step, node): (StepId, u8), fault: &DiskFault) {
         if !matches!(fault, DiskFault::Slow | DiskFault::Hang) {
             // Tables fill, and logs are truncated.
@@ -134,7 +136,7 @@ impl Client {
         }
     }
 
-    /// Damages a table of a node in a cluster, or of a replica.
+    /// Corrupts a table on a cluster node or replica.
     fn harm_table(&self, node: u8, harm: Harm, thousandths: u16) {
         if self.shared.topology().is_cluster() {
             self.env.harm(node, TABLE, harm, thousandths);
@@ -144,7 +146,7 @@ impl Client {
         }
     }
 
-    /// Fails while a node has a damaged table.
+    /// Fails while a node has a corrupted table.
     pub(super) fn check_tables(&self, node: u8) -> Result<(), String> {
         match self.env.harmed_files(node).into_iter().find(|path| path.ends_with(".sst")) {
             Some(path) => Err(format!("a damaged table stays; {path} of node {node}")),
@@ -152,7 +154,8 @@ impl Client {
         }
     }
 
-    /// Writes one key after the other for `ms`, so that all groups get some. Returns the time of the last acknowledgement.
+    /// Writes one key after the other for `ms`, so that all groups get some. Returns the time of the last
+    /// acknowledgement.
     pub(super) fn write_for(&mut self, node: u8, ms: u32) -> Option<u64> {
         let until_ns = ns_after(ms);
         let patience_ms = std::mem::replace(&mut self.patience_ms, SHORT_PATIENCE_MS);
@@ -183,7 +186,8 @@ impl Client {
         }
     }
 
-    /// Checks that a single server stops acknowledging writes while its syncs hang, and that a node of a cluster becomes unready.
+    /// Checks that a single server stops acknowledging writes while its syncs hang, and that a node of a cluster
+    /// becomes unready.
     fn hang(&mut self, node: u8) {
         let topology = self.shared.topology();
         let delayed_before = self.env.delayed_syncs(node);

@@ -1,7 +1,7 @@
-//! Draws requests from the server's table, so that a new command needs no line here.
+//! Generates requests from the server's command table, which covers new commands automatically.
 //!
-//! A seed takes a few commands, and few keys and words for them. So its requests meet, and repeat one pattern for long. Half of the
-//! seeds move on to other commands after a few talks.
+//! Each seed uses only a few commands, keys and arguments, so that requests collide and repeat the same pattern for a
+//! long time. Half of the seeds switch to other commands after a few conversations.
 
 use super::habits::{self, HABITS, Habit};
 use crate::chooser::Salted;
@@ -17,7 +17,7 @@ const INTERNAL: [&str; 2] = ["pfdebug", "pfselftest"];
 const UNTYPED_GROUPS: [&str; 2] = ["generic", "server"];
 /// The words that an odd request may have in place of any argument.
 const ODD_WORDS: [&str; 9] = ["x", "0", "-1", "-7", "nan", "inf", "1e400", "(1", "1.5"];
-/// The ids of streams move on by a millisecond after so many requests.
+/// Number of requests after which stream IDs advance by a millisecond.
 const SERIALS_PER_MS: u64 = 50;
 /// The time of `LCS` grows with the square of its values.
 const LCS_BYTES_MAX: u64 = 100;
@@ -53,14 +53,14 @@ pub(super) struct Draw {
     pub(super) random: Salted,
     /// The commands, each as often as its weight.
     commands: Vec<&'static Spec>,
-    /// The parsed syntax of each command that was drawn.
+    /// The parsed syntax of each command generated so far.
     arguments: BTreeMap<&'static str, Rc<[Argument]>>,
     may_flush: bool,
     habit: Option<Habit>,
     /// The keys of each type.
     keys: u64,
     pub(super) databases: u64,
-    /// The most elements that one request adds, and the longest value.
+    /// Maximum elements added per request, and maximum value length.
     elements_max: u64,
     bytes_max: u64,
     /// The hash tag of the next keys.
@@ -109,14 +109,15 @@ impl Draw {
         draw
     }
 
-    /// Returns whether this seed may draw a command.
+    /// Returns whether this seed may generate the command.
     fn suits(&self, spec: &Spec) -> bool {
         let is_data = spec.flags & (WRITE | READONLY) != 0 && spec.group.name != "scripting" && spec.name != "lolwut";
         let is_slow = spec.name == "lcs" && self.bytes_max > LCS_BYTES_MAX;
         is_data && !is_slow && !INTERNAL.contains(&spec.name)
     }
 
-    /// Chooses the commands of the next requests. One write leads: it gets a fifth of them, so that its rarer forms are met too.
+    /// Selects the commands for the next requests. One write command gets a fifth of them, to exercise its rarer
+    /// options.
     pub(super) fn choose_commands(&mut self) {
         let all: Vec<&'static Spec> = specs().values().copied().filter(|spec| self.suits(spec)).collect();
         let writes: Vec<&'static Spec> =
@@ -146,7 +147,7 @@ impl Draw {
         self.habit = if self.random.one_in(3) { Some(self.random.pick(&HABITS)) } else { None };
     }
 
-    /// Draws the weight of a command. Of the commands on the `chosen_types`, one in `rarity` is used.
+    /// Picks a command's weight. One in `rarity` of the commands on the `chosen_types` is enabled.
     fn weight(&mut self, spec: &Spec, chosen_types: &[&str], rarity: u64) -> u64 {
         if !is_typed(spec) {
             if spec.name == "pexpire" {
@@ -169,7 +170,7 @@ impl Draw {
         if spec.flags & (WRITE | BLOCKING) != 0 { 2 * weight } else { weight }
     }
 
-    /// Draws up to `tries` commands of this seed, and returns the first one that `is_wanted`.
+    /// Samples up to `tries` of this seed's commands and returns the first that satisfies `is_wanted`.
     fn find_command(&mut self, tries: usize, is_wanted: impl Fn(&Spec) -> bool) -> Option<&'static Spec> {
         for _ in 0..tries {
             let spec = self.random.pick(&self.commands);
@@ -180,7 +181,7 @@ impl Draw {
         None
     }
 
-    /// Draws a request about the connection or the cluster that changes nothing for others.
+    /// Generates a connection or cluster request that does not affect other clients.
     pub(super) fn inquiry(&mut self) -> String {
         let is_inquiry =
             |spec: &&Spec| ["connection", "cluster"].contains(&spec.group.name) && spec.flags & (ADMIN | WRITE) == 0;
@@ -189,7 +190,7 @@ impl Draw {
         self.request_of(spec)
     }
 
-    /// Draws a data command of this seed, with these `flags` if it has such a command.
+    /// Generates one of this seed's data commands, preferring one with these `flags`.
     pub(super) fn request(&mut self, flags: u32) -> String {
         if flags == 0
             && let Some(habit) = self.habit
@@ -202,7 +203,8 @@ impl Draw {
         self.request_of(spec)
     }
 
-    /// Draws a request that adds as many elements as this seed allows. At times the key and some fields then get expiry times.
+    /// Generates a request that adds as many elements as this seed allows, sometimes followed by TTLs on the key and
+    /// some fields.
     pub(super) fn filling(&mut self) -> Vec<String> {
         let spec = self.find_command(50, fills).unwrap_or(self.commands[0]);
         self.is_filling = true;
@@ -233,14 +235,14 @@ impl Draw {
         Some(self.random.pick(&keys).escape_ascii().to_string())
     }
 
-    /// Draws a key, which mostly has the type of `group`.
+    /// Picks a key, usually of the type for `group`.
     pub(super) fn key(&mut self, group: &str) -> String {
         let other = self.find_command(20, is_typed).map_or("string", |spec| spec.group.name);
         let group = if UNTYPED_GROUPS.contains(&group) || self.random.one_in(20) { other } else { group };
         format!("{}{group:.4}{}", self.tag, self.random.below(self.keys))
     }
 
-    /// Draws a request of a command from its syntax.
+    /// Generates a request from a command's syntax.
     fn request_of(&mut self, spec: &Spec) -> String {
         // An odd request has its name in capitals, which tells the model that it is none of its forms.
         self.is_odd = self.random.one_in(8);
@@ -287,7 +289,7 @@ impl Draw {
         }
     }
 
-    /// Draws how often an argument is given.
+    /// Picks how many times an argument occurs.
     fn times(&mut self, spec: &Spec, argument: &Argument) -> u64 {
         let is_always_short = argument.name.contains("key") || argument.multiple_token || spec.name == "xadd";
         let is_long = !is_always_short && (self.is_filling || self.random.one_in(6));
@@ -300,7 +302,7 @@ impl Draw {
         if self.is_filling { most } else { 1 + self.random.below(most) }
     }
 
-    /// Appends the words of one argument so many `times`.
+    /// Appends `times` occurrences of an argument.
     fn repeat(&mut self, spec: &Spec, argument: &Argument, times: u64, words: &mut Vec<String>) {
         let repeats_token = argument.multiple_token || !argument.multiple || argument.kind == Kind::PureToken;
         // An option that an odd request repeats has the same alternative both times.
@@ -324,7 +326,7 @@ impl Draw {
         }
     }
 
-    /// Draws a word for an argument that is given so many `times`.
+    /// Generates a value for an argument with `times` occurrences.
     fn value(&mut self, spec: &Spec, Argument { name, kind, token, .. }: &Argument, times: u64) -> String {
         let name = name.as_str();
         let number = self.random.below(self.elements_max + 2);
@@ -364,7 +366,7 @@ impl Draw {
         }
     }
 
-    /// Draws an id of a stream, if the argument with this `name` is one.
+    /// Generates a stream ID if the argument called `name` takes one.
     fn stream_id(&mut self, spec: &Spec, name: &str) -> Option<String> {
         let last_ms = self.serial / SERIALS_PER_MS;
         let id = match name {
@@ -380,7 +382,7 @@ impl Draw {
         Some(id)
     }
 
-    /// Draws a text with a `number` in it. Long values are rarer in long requests.
+    /// Generates a string containing `number`. Long values are less likely in long requests.
     fn text(&mut self, name: &str, number: u64, times: u64) -> String {
         let may_be_long = matches!(name, "value" | "element");
         if may_be_long && self.random.one_in(4 * times.max(self.elements_max / 10)) {

@@ -1,6 +1,6 @@
-//! Drills: after the last fault, an operator tries functions that may fail at any earlier time. Now they have to work.
+//! Drills: operations that may fail while faults are active, but must succeed once they have stopped.
 //!
-//! A server outside a cluster gets one drill. A cluster gets all, since it has few seeds.
+//! A standalone server runs one drill. A cluster runs them all, because it gets fewer seeds.
 
 use super::case::MASTER;
 use super::client::{Client, command, count_field, field};

@@ -1,4 +1,4 @@
-//! The course of a run: nodes start, clients and operators act, the faults end, and the evidence is judged.
+//! Drives a run: starts the nodes, runs clients and operators, stops the faults and checks the history.
 
 use super::backups::{self, TargetCopy};
 use super::case::{Action, Op, Step, Workload};
@@ -17,12 +17,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Clients are ahead of an operator that has woken them by at most so many latencies of the network.
+/// Maximum head start of clients over the operator that woke them, in network latencies.
 const LEAD_TRIPS_MAX: u64 = 4;
 /// How often and how long a client looks for a node that serves, before one step.
 const SERVICE_LOOKS_MAX: u32 = 40;
 const SERVICE_LOOK: Duration = Duration::from_millis(20);
-/// One step in so many does not look.
+/// One in this many steps does not wait for the servers to be ready.
 const HASTY_STEP_ONE_IN: u32 = 4;
 
 /// Keeps the clients in step with the operators, so that requests are under way when an operator acts, and after it.

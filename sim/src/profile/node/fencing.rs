@@ -1,6 +1,7 @@
-//! An application cuts a client off with `CLIENT KILL`, while a write of that client is under way.
+//! Fences a client with `CLIENT KILL` while one of its writes is in flight.
 //!
-//! **Invariant:** after the reply to `CLIENT KILL`, the killed client changes nothing. **Tripped by** `server_killed_client_goes_on`.
+//! **Invariant:** after the reply to `CLIENT KILL`, the killed client changes nothing. **Tripped by**
+//! `server_killed_client_goes_on`.
 
 use super::case::{Action, Obstacle};
 use super::client::{Client, Connection, command, deadline, encode};
@@ -19,7 +20,7 @@ const ARRIVAL: Duration = Duration::from_millis(30);
 /// The writes of a pipeline, which are more than a server takes at once.
 const PIPELINED: usize = 100;
 
-/// Draws the step. The IDs of a cluster's nodes overlap, so another leader would kill another client.
+/// Generates the step. Client IDs overlap between cluster nodes, so a different leader would kill the wrong client.
 pub(super) fn draw(random: &mut Salted, is_cluster: bool) -> Action {
     let obstacle =
         random.pick(&[Obstacle::Locks, Obstacle::Locks, Obstacle::Pause, Obstacle::EmptyList, Obstacle::Pipeline]);
@@ -27,7 +28,7 @@ pub(super) fn draw(random: &mut Salted, is_cluster: bool) -> Action {
     Action::Fence(obstacle, random.pick(filters).to_owned())
 }
 
-/// Judges a batch that goes to the store of `node`.
+/// Checks a batch submitted to the store on `node`.
 pub(super) fn judge_commit(shared: &Shared, node: u8, commit: &ObservedCommit<'_>) -> Judged {
     // A start replays the append-only file at the time 0, with the writes from before the kill.
     let is_replayed = commit.now_ms == 0;
@@ -43,7 +44,7 @@ pub(super) fn judge_commit(shared: &Shared, node: u8, commit: &ObservedCommit<'_
     Ok(())
 }
 
-/// Sends requests whose replies the model does not judge.
+/// Sends requests whose replies the model does not check.
 fn send(connection: &Connection, requests: &[&str], until: u64) -> Option<()> {
     let commands: Vec<_> = requests.iter().map(command).collect();
     connection.write_bytes(&encode(&commands), until).ok()

@@ -1,5 +1,5 @@
-//! The focus of a seed. Most seeds mix everything. The others repeat one kind of operation beside the application that it endangers, since
-//! a mix rarely brings both together within milliseconds.
+//! Focused seeds, which repeat one kind of operation alongside the application workload it could break. The general mix
+//! used by most seeds rarely brings the two within milliseconds of each other.
 
 use super::case::{FOLLOWER, MASTER};
 use super::kinds::OperationKind::{
@@ -22,21 +22,21 @@ const MOSTLY_ONE_GROUP: &[(Groups, u64)] = &[(Groups::One, 3), (Groups::Several,
 const ONE_GROUP: &[(Groups, u64)] = &[(Groups::One, 1)];
 const SEVERAL_GROUPS: &[(Groups, u64)] = &[(Groups::Several, 1)];
 
-/// The choices that a focused seed does not draw.
+/// The choices that are fixed for a focused seed.
 pub(super) struct Focus {
     pub(super) groups: &'static [(Groups, u64)],
     /// The numbers of initial nodes.
     pub(super) nodes: &'static [u8],
-    /// Whether operators stop nodes only in an orderly way, so that no reply may be lost.
+    /// Whether operators only stop nodes gracefully, so that no reply may be lost.
     pub(super) is_gentle: bool,
     /// The weights of the requests, and of the operations.
     pub(super) requests: &'static [(RequestKind, u64)],
     pub(super) operations: &'static [(OperationKind, u64)],
     /// The node at which operators act, and in half of the runs the clients too.
     pub(super) role: Option<u8>,
-    /// Whether an operation may get a fault of its own beside it.
+    /// Whether a fault may be injected concurrently with an operation.
     pub(super) overlaps: bool,
-    /// Whether its only strike kills the leader while that sends a copy.
+    /// Whether the only targeted fault kills the leader while it is sending a snapshot.
     pub(super) interrupts_copy: bool,
     /// Whether the servers always have a target for backups.
     pub(super) has_backups: bool,
@@ -57,7 +57,7 @@ const ANY: Focus = Focus {
     keeps_way_back: false,
 };
 
-/// Upgrades and departures beside workers that wait for jobs.
+/// Upgrades and node removals while workers wait for jobs.
 const HANDOVERS: Focus = Focus {
     groups: MOSTLY_ONE_GROUP,
     nodes: &[3, 3, 4],
@@ -72,10 +72,10 @@ const HANDOVERS: Focus = Focus {
 const FORWARDERS: Focus =
     Focus { groups: ONE_GROUP, nodes: &[5], operations: &[(Stop, 1), (Forget, 2)], role: None, ..HANDOVERS };
 
-/// Backups beside counters in all groups.
+/// Backups while counters are incremented in all groups.
 const BACKUPS: Focus = Focus { groups: SEVERAL_GROUPS, requests: &[(Count, 1)], operations: &[(Save, 1)], ..ANY };
 
-/// Leaders that are cut off beside subscribers.
+/// Leader isolation while subscribers are connected.
 const CUT_LEADERS: Focus = Focus {
     groups: MOSTLY_ONE_GROUP,
     requests: &[(Lease, 2), (Listen, 1)],
@@ -84,11 +84,11 @@ const CUT_LEADERS: Focus = Focus {
     ..ANY
 };
 
-/// Changes of users, functions and settings beside cuts and crashes.
+/// Changes to users, functions and settings during partitions and crashes.
 const METADATA: Focus =
     Focus { requests: &[(Change, 1), (Probe, 2), (Tune, 1)], operations: &[(Crash, 1), (Cut, 2)], ..ANY };
 
-/// A leader's clock that steps beside leases.
+/// Steps of the leader's clock while leases are held.
 const CLOCKS: Focus = Focus { requests: &[(Lease, 1)], operations: &[(StepClock, 1)], role: Some(MASTER), ..ANY };
 
 /// Lost directories, also in a cluster that has grown.
@@ -109,7 +109,7 @@ const COPIES: Focus =
 const FAILOVERS: Focus =
     Focus { requests: &[(Extend, 2), (Calls, 1)], operations: &[(Failover, 1)], role: Some(MASTER), ..ANY };
 
-/// Replicas that lose their links, and go on or take a copy.
+/// Replicas that disconnect and then need a partial or full resync.
 const RESYNCS: Focus = Focus {
     requests: &[(Extend, 2), (Lease, 2), (Change, 2), (Ballast, 1)],
     operations: &[(Crash, 3), (Cut, 2), (Stop, 2), (SavingOrder, 2), (Arrange, 2), (Wipe, 2)],
@@ -126,7 +126,7 @@ const SAVES: Focus = Focus {
 /// Backups of one server between its restarts.
 const RESTARTS: Focus = Focus { operations: &[(Save, 2), (Stop, 2), (Crash, 1)], has_backups: true, ..SAVES };
 
-/// Clients that are killed beside others that wait.
+/// Clients that are killed while others wait.
 const FENCES: Focus =
     Focus { is_gentle: true, requests: &[(Fence, 2), (Push, 1), (Pop, 1)], operations: &[(SavingOrder, 1)], ..ANY };
 

@@ -1,8 +1,11 @@
-//! Builds a run from a seed: a topology, settings, and a random subset of the steps of applications, of operators' steps, and of faults.
+//! Generates a run from a seed: a topology, settings, and a random subset of application steps, operator steps and
+//! faults.
 //!
-//! A quarter of the runs are gentle. They have no faults, and one operator who stops nodes in an orderly way and waits in between.
+//! A quarter of the runs are gentle: they have no faults, and a single operator stops nodes gracefully and waits
+//! between steps.
 //!
-//! A seed depends on the number and the order of the draws. Some are made although their result may go unused.
+//! What a seed generates depends on the number and order of random choices, so some are made even if the result goes
+//! unused.
 
 use super::case::{
     ALL_NODES, Action, Blow, FOLLOWER, Flag, Form, MASTER, Metadata, Op, Step, Stop, Strike, TargetFault, Topology,
@@ -28,18 +31,19 @@ use std::collections::BTreeSet;
 const STEPS_MAX: u64 = 100_000_000;
 /// The longest stall of a disk: longer than an election.
 const STALL_NS_MAX: u64 = 3_000_000_000;
-/// A change of the members is over after so many of the longest latencies.
+/// Duration of a membership change, in multiples of the maximum latency.
 const TRIPS_OF_A_CHANGE: u64 = 8;
-/// The topologies take turns, so that few seeds meet them all. With these shares each gets about a third of the time.
+/// Seeds cycle through the topologies, so that a few seeds cover them all. These shares give each about a third of the
+/// time.
 const CLUSTER_ONE_IN: u64 = 16;
 const REPLICAS_ONE_IN: u64 = 3;
 /// So seldom another seed than those of production is never idle.
 const PULSE_ONE_IN: u64 = 24;
-/// One cluster in so many begins during an upgrade. They take turns, and have no focus.
+/// One in this many clusters starts mid-upgrade. They are chosen in rotation and have no focus.
 const UPGRADE_ONE_IN: u64 = 4;
-/// So seldom the servers keep the way back to an earlier release open.
+/// Inverse probability that the servers stay able to downgrade to an earlier release.
 const COMPATIBLE_ONE_IN: u64 = 10;
-/// A focused seed has so many requests of its focus for each talk.
+/// Number of focused requests per conversation in a focused seed.
 const FOCUSED_PER_TALK: u64 = 16;
 /// The numbers by which steps name nodes. Up to six nodes get equal shares of them.
 const NODE_NUMBERS: u32 = 60;
@@ -89,7 +93,7 @@ impl TopologyKind {
     }
 }
 
-/// The marks among which a strike chooses.
+/// The coverage points at which a fault may be injected.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Marks {
     /// Those of the server.
@@ -100,7 +104,7 @@ enum Marks {
     Storage,
 }
 
-/// The strikes of a run take turns with their marks.
+/// A run's targeted faults cycle through these sets of coverage points.
 const MARKS_IN_TURN: [Marks; 4] = [Marks::Server, Marks::Server, Marks::Frequent, Marks::Storage];
 
 /// The state of the target at a backup.
@@ -164,7 +168,7 @@ pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (
     (world, workload)
 }
 
-/// Returns the focus of a seed. Every second cluster has one, and those take turns. Other servers draw theirs.
+/// Returns a seed's focus. Every other cluster gets one in rotation, while other topologies pick at random.
 fn focus_of(kind: TopologyKind, seed: u64, random: &mut Salted) -> Option<&'static Focus> {
     let turn = (seed / CLUSTER_ONE_IN) as usize;
     match kind {
@@ -185,7 +189,7 @@ fn cluster(random: &mut Salted, focus: Option<&Focus>) -> Topology {
     Topology::Cluster { nodes, groups }
 }
 
-/// Draws the nodes of a cluster that an upgrade has not reached yet. There is at least one.
+/// Picks the cluster nodes that have not been upgraded yet, at least one.
 fn old_nodes(random: &mut Salted, topology: Topology) -> Vec<u8> {
     let last = 1 + random.below(topology.nodes().into()) as u8;
     (1..=topology.nodes()).filter(|node| *node == last || random.one_in(2)).collect()
@@ -227,7 +231,7 @@ impl Generator {
         };
 
         let is_gentle = match (production::turn_of(seed), focus) {
-            // Each trouble has further faults in every fourth of its runs.
+            // Every fourth run of each scenario has additional faults.
             (Some(turn), _) => turn / IN_PRODUCTION.len() as u64 % 4 != 3,
             (None, Some(focus)) => focus.is_gentle,
             (None, None) => random.one_in(4),
@@ -236,7 +240,7 @@ impl Generator {
         let is_divided = topology.is_cluster() && !topology.has_one_group();
         let draw_seed = random.bits();
         let databases = if is_divided { 1 } else { random.pick(&[1, 1, 2, DATABASES as u64]) };
-        // The counters that judge the backups of several groups must stay, and so must the tables that a trouble strikes.
+        // Preserve the counters that check multi-group backups, and the tables that a scenario targets.
         let may_flush = !is_divided && !is_production;
         let draw = Draw::new(draw_seed, databases, may_flush);
 
@@ -347,14 +351,14 @@ impl Generator {
         Some(if sends_much { 300 } else { self.one_of(&[30, 200]) })
     }
 
-    /// A third of the clusters get a last blow, and two thirds of the other runs.
+    /// Adds a final fault to a third of cluster runs and two thirds of other runs.
     fn last_blow(&mut self) -> Option<u8> {
         let is_in_third = self.one_in(3);
         let has_blow = if self.topology.is_cluster() { is_in_third } else { !is_in_third };
         if has_blow { Some(self.node()) } else { None }
     }
 
-    /// Draws faults at marks. A run reaches only some of them.
+    /// Generates faults at coverage points. A run reaches only some of them.
     fn strikes(&mut self) -> Vec<Strike> {
         if self.focus.is_some_and(|focus| focus.interrupts_copy) {
             let mark = "raft.snapshot_part_stored".to_owned();
@@ -384,7 +388,7 @@ impl Generator {
             }
         }
 
-        // A disk fails while clients write. Faults at a rate mostly meet the start of a server.
+        // Fail a disk while clients are writing, because random faults mostly hit server startup.
         for mark in ["server.replying", "server.replying", "server.syncing"] {
             let visit = 1 + self.below(100);
             let blow = self.disk_error();
@@ -419,7 +423,8 @@ impl Generator {
         Blow::Disk(self.one_of(&faults))
     }
 
-    /// Gives the servers a target and an HTTP port. Backups run beside the steps of operators, or in place of snapshots.
+    /// Gives the servers a target and an HTTP port. Backups run beside the steps of operators, or in place of
+    /// snapshots.
     fn add_backups(&mut self, workload: &mut Workload) {
         workload.flags.extend([backups::TARGET_FLAG, backups::HTTP_FLAG].map(Flag::for_all));
         for setting in settings::draw_all_with(&mut self.random, Need::BackupTarget) {
@@ -472,7 +477,7 @@ impl Generator {
             return kinds;
         }
         if self.one_in(6) {
-            // One application alone meets its rare states more often.
+            // Running a single application reaches its rare states more often.
             return self.one_of(&APPLICATIONS).to_vec();
         }
 
@@ -616,7 +621,8 @@ impl Generator {
         ops
     }
 
-    /// Returns the restarts by which an `operator` upgrades some old nodes, or all. New forms come into use after the last one.
+    /// Returns the restarts by which an `operator` upgrades some old nodes, or all. New forms come into use after the
+    /// last one.
     fn further_upgrades(&mut self, operator: u8) -> Vec<(u8, Op)> {
         let mut nodes = self.old_nodes.clone();
         if self.one_in(2) {
@@ -672,7 +678,7 @@ impl Generator {
         vec![operation]
     }
 
-    /// Returns a failover or a shutdown, mostly in a drawn form.
+    /// Returns a failover or shutdown, usually with random options.
     fn hand_over(&mut self, kind: OperationKind, plain: Action) -> Vec<Action> {
         let operation = if kind == OperationKind::Failover && !self.one_in(8) {
             orders::draw_of("failover", &mut self.random)
@@ -723,7 +729,7 @@ impl Generator {
                 } else {
                     Action::Cut(ALL_NODES.collect(), self.one_of(&[2000, 8000, 8000]), true)
                 };
-                // It strikes while the request is on its way, or is being committed.
+                // Inject the fault while the request is in flight or being committed.
                 let delay_ms = self.random.below(TRIPS_OF_A_CHANGE * self.latency_ns_max) / 1_000_000;
                 Some(vec![beside(operation.clone(), delay_ms as u32, failure)])
             }
@@ -785,7 +791,7 @@ impl Generator {
         }
     }
 
-    /// Draws the settings. A run `has_silence` if an operator cuts a node off.
+    /// Generates the settings. `has_silence` is true if an operator isolates a node during the run.
     fn flags(&mut self, has_silence: bool) -> Vec<Flag> {
         let mut flags = vec![Flag::for_all(self.one_of(&["memtable-bytes 65536", "memtable-bytes 1048576"]))];
         if self.focus.is_some() || !self.one_in(2) {
@@ -816,7 +822,7 @@ impl Generator {
         flags
     }
 
-    /// Draws the settings of all nodes of a cluster.
+    /// Generates the settings shared by all cluster nodes.
     fn cluster_flags(&mut self) -> Vec<&'static str> {
         let mut flags = Vec::new();
         flags.extend(self.one_of(&[None, Some("cluster-log-bytes 1048576")]));
@@ -828,7 +834,7 @@ impl Generator {
         flags
     }
 
-    /// Draws the settings of all servers outside a cluster.
+    /// Generates the settings shared by all standalone servers.
     fn server_flags(&mut self, has_silence: bool) -> Vec<&'static str> {
         let mut flags = Vec::new();
         let always = Some("appendfsync always");
@@ -840,7 +846,7 @@ impl Generator {
         }
 
         if self.topology.has_replicas() {
-            // A master that is cut off can be judged only if it needs a replica.
+            // An isolated master can be checked only if it requires a replica.
             let is_exception = self.one_in(6);
             let needs_replica = has_silence != is_exception;
             if needs_replica {
@@ -851,7 +857,7 @@ impl Generator {
         flags
     }
 
-    /// Draws the settings of one server outside a cluster.
+    /// Generates the settings for one standalone server.
     fn own_flags(&mut self) -> Vec<String> {
         let is_cache = self.topics.contains(&Topic::Ballast) && !self.one_in(4) && !self.keeps_way_back();
         let storage = if self.keeps_way_back() {
@@ -888,11 +894,11 @@ impl Generator {
         FaultConfig { frame_latency_ns_max: self.latency_ns_max, grows_in_order, low_limits, ..faults }
     }
 
-    /// Draws a world that only delays disks and threads.
+    /// Generates a fault configuration that only delays disks and threads.
     fn delays(&mut self) -> FaultConfig {
         FaultConfig {
             latency_ns_max: self.one_of(&[0, 50_000, 2_000_000]),
-            // Threads of a busy machine are late at times, which excuses nothing.
+            // Threads on a busy machine are sometimes delayed, which grants no exemption.
             behind: self.rate(&[0, 300, 300, 1000]),
             behind_ns_max: 2 * self.latency_ns_max + 2_000_000,
             low_limits: self.one_in(2),
@@ -925,7 +931,7 @@ impl Generator {
         }
     }
 
-    /// Draws a rate of one in so many; 0 stands for never.
+    /// Picks a rate from a list of inverse probabilities, where 0 means never.
     fn rate(&mut self, one_in: &[u32]) -> Rate {
         Rate::one_in(self.one_of(one_in))
     }

@@ -1,4 +1,4 @@
-//! Habits: a few requests that are repeated on large collections, until their pages wear and their caches age.
+//! Aging workload: repeats a few commands on large collections to fragment their pages and churn their caches.
 
 use crate::chooser::Salted;
 use Word::{
@@ -6,17 +6,17 @@ use Word::{
     Repeated, Text,
 };
 
-/// How often a [`Repeated`] list is drawn.
+/// Number of times a [`Repeated`] list is generated.
 const REPEATS: u64 = 100;
 const ELEMENTS: u64 = 2 * REPEATS;
 /// The largest [`Count`].
 const COUNT_MAX: u64 = 12;
 /// The number of [`Field`]s, with which a collection stays packed.
 const FIELDS: u64 = 60;
-/// The [`Offset`]s lie in the first three pieces of a wide string.
+/// Keeps [`Offset`]s within the first three chunks of a large string.
 const OFFSET_MAX: u64 = 80_000;
 
-/// The forms of a habit's requests. All are equally likely.
+/// The request templates for an aging workload, all equally likely.
 pub(super) type Habit = &'static [&'static [Word]];
 
 /// A part of a request.
@@ -38,7 +38,7 @@ pub(super) enum Word {
     Field,
     /// A position in a long string.
     Offset,
-    /// A text of up to so many bytes.
+    /// A string of up to this many bytes.
     Filler(u64),
     /// These words, without blanks.
     Joined(&'static [Word]),
@@ -46,7 +46,7 @@ pub(super) enum Word {
     Consumer,
     /// A value of some thousand bytes.
     LargeValue,
-    /// These words, drawn [`REPEATS`] times.
+    /// These arguments, generated [`REPEATS`] times.
     Repeated(&'static [Word]),
     /// The number [`REPEATS`].
     RepeatCount,
@@ -205,7 +205,7 @@ const DOCUMENTS: Habit = &[
     &[Text("json.get"), OneOfTwoKeys("json"), Joined(&[Text("$.a["), NUMBER, Text("]")]), Text("$.n")],
 ];
 
-/// Bloom filters of several pieces and layers.
+/// Bloom filters with multiple chunks and layers.
 const FILTERS: Habit = &[
     &[Text("bf.reserve"), OneOfManyKeys("bloo"), Text("0.001 1000")],
     &[Text("bf.reserve"), OneOfManyKeys("bloo"), Text("0.0001 40 EXPANSION 4")],
@@ -216,7 +216,7 @@ const FILTERS: Habit = &[
     &[Text("del"), OneOfManyKeys("bloo")],
 ];
 
-/// Draws a request of a habit. Its keys begin with the hash `tag`.
+/// Generates a request for an aging workload. Its keys start with the hash `tag`.
 pub(super) fn draw(habit: Habit, tag: &str, random: &mut Salted) -> String {
     let form = random.pick(habit);
     draw_words(form, tag, random)

@@ -1,4 +1,4 @@
-//! The end of a run: the faults stop, the nodes must become well, and all that was acknowledged must be there.
+//! The final phase of a run: once faults stop, all nodes must recover and every acknowledged write must be present.
 
 use super::backups::{HTTP_FLAG, RESTORE_FLAG, TARGET_FLAG};
 use super::case::{MASTER, Metadata, Stop, Topology};
@@ -83,7 +83,7 @@ impl Client {
         Ok(())
     }
 
-    /// Asks one node whether it is well, records its role, and introduces it if it still waits for that.
+    /// Checks a node's health, records its role, and introduces it to the cluster if it is still waiting to join.
     fn health_of(&mut self, node: u8, members: usize) -> Result<(), String> {
         let is_cluster = self.shared.topology().is_cluster();
         let outcome = self.ask_node(node, if is_cluster { "CLUSTER INFO" } else { "INFO replication persistence" });
@@ -163,7 +163,7 @@ impl Client {
         });
     }
 
-    /// Ends all faults, and checks the nodes. Then it deals the last blow, and checks them again.
+    /// Stops all faults and checks the nodes, then injects the final fault and checks them again.
     pub(super) fn heal(&mut self, subscribers: Vec<(u8, Connection)>) {
         self.end_faults();
         if self.shared.topology() == Topology::Single && roll(world().seed(), "rest", 0).is_multiple_of(3) {
@@ -195,7 +195,7 @@ impl Client {
         self.check_data();
     }
 
-    /// Ends the faults of the world and the cuts of operators, and lets all nodes start.
+    /// Stops injected faults and operator-made partitions, and lets all nodes start.
     fn end_faults(&mut self) {
         self.env.tell(|| "the faults end".to_owned());
         self.env.end_faults(1);
@@ -228,7 +228,8 @@ impl Client {
         }
     }
 
-    /// Cuts the power of a single server after a rest. No later write prompts the sync or the snapshot that the last ones need.
+    /// Cuts a single server's power after an idle period, when no later write can trigger the sync or snapshot that the
+    /// last writes need.
     fn lose_power_at_rest(&mut self) {
         let copies = [Some("BGSAVE"), Some("BGREWRITEAOF"), None];
         if let Some(copy) = copies[roll(world().seed(), "rest", 1) as usize % copies.len()] {
@@ -249,7 +250,7 @@ impl Client {
         }
     }
 
-    /// Waits until all nodes are well, forgotten ones have ended, and replicas have the data of their master.
+    /// Waits until all nodes are healthy, forgotten nodes have exited, and replicas have caught up.
     fn settle(&mut self) {
         self.persist(Client::check_members);
         if self.shared.topology().has_replicas() {
@@ -261,7 +262,7 @@ impl Client {
         }
     }
 
-    /// Fails until all members have their roles and are well, and forgotten nodes have ended.
+    /// Fails until all members are healthy in their roles and forgotten nodes have exited.
     fn check_members(&mut self) -> Result<(), String> {
         // A node may have missed its role, or wait for the operator's consent to follow a restored master.
         let may_lack_roles = is_excused(&[Cause::Roles, Cause::OtherData], Nodes::All, since(0))
@@ -313,7 +314,8 @@ impl Client {
         known.contains("myself") && names.iter().all(|name| !known.contains(name))
     }
 
-    /// Counts on a forgotten node again if it has joined under another name. A node without any entry does that, as an empty directory does.
+    /// Counts on a forgotten node again if it has joined under another name. A node without any entry does that, as an
+    /// empty directory does.
     fn welcome_back(&mut self) {
         for node in self.shared.nodes_where(NodeState::is_leaving) {
             let name = self.ask_node(node, "CLUSTER MYID").text();
@@ -327,8 +329,8 @@ impl Client {
         }
     }
 
-    /// Kills all servers. Each replica with a log must start at the offset that it had, although its master is still down.
-    /// With `power_loss` the master loses power, once `everysec` must have synced.
+    /// Kills all servers. Each replica with a log must start at the offset that it had, although its master is still
+    /// down. With `power_loss` the master loses power, once `everysec` must have synced.
     fn restart_replicas_first(&mut self, power_loss: bool) {
         let mut replicas = self.shared.nodes_where(|of| of.master.is_some());
         replicas.retain(|node| self.shared.with(|state| state.model.has_log(*node)));
@@ -354,7 +356,8 @@ impl Client {
         self.shared.node(master, |of| of.down_until_ns = 0);
     }
 
-    /// Waits until a replica shows an offset of `least` or more. It shows 0 until its link has read the stored position.
+    /// Waits until a replica shows an offset of `least` or more. It shows 0 until its link has read the stored
+    /// position.
     fn await_offset(&mut self, node: u8, least: u64) -> u64 {
         self.persist(|client| {
             let info = client.ask_node(node, "INFO replication persistence").text().unwrap_or_default();
@@ -451,7 +454,7 @@ impl Client {
     /// Returns the metadata that a node acts on, if it answers.
     fn metadata_of(&mut self, node: u8) -> Option<MetadataState> {
         let library = self.library(node, node.into())?;
-        // The logins also judge the user of a server outside a cluster.
+        // The logins also check the user on a standalone server.
         let user = self.password(node)?;
         if !self.shared.topology().is_cluster() {
             return Some(MetadataState { library, user: None, setting: None });
@@ -472,7 +475,7 @@ impl Client {
         }
 
         if self.shared.workload().has_flag(TARGET_FLAG) {
-            // With tiny pieces on a slow disk, a backup takes longer than its period.
+            // With tiny chunks on a slow disk, a backup takes longer than the backup interval.
             self.patience_ms = HEALED;
             self.persist(|client| {
                 client.health()?;
@@ -532,7 +535,8 @@ impl Client {
         }
     }
 
-    /// Publishes until a `subscriber` gets anything, or its connection ends. Returns whether it has waited in vain each time.
+    /// Publishes until a `subscriber` gets anything, or its connection ends. Returns whether it has waited in vain each
+    /// time.
     fn misses_all_messages(&mut self, subscriber: &mut Connection) -> bool {
         let line = "PUBLISH standing last";
         let publish = if roll(world().seed(), "publish", 0).is_multiple_of(2) {

@@ -1,6 +1,6 @@
-//! The kinds of steps that the generator draws, with their usual weights.
+//! The kinds of generated steps and their default weights.
 //!
-//! A seed depends on the order of the rows in each table, also on rows with the weight 0.
+//! What a seed generates depends on the row order in each table, including rows with weight 0.
 
 use super::case::Topology;
 
@@ -50,7 +50,7 @@ pub(super) const APPLICATIONS: [&[(RequestKind, u64)]; 8] = {
     [
         // Keys.
         &[(Calls, 1)],
-        // The counters that judge backups.
+        // The counters used to check backups.
         &[(Count, 1)],
         // A replicated text.
         &[(Extend, 2), (Trace, 1), (Ballast, 1), (Send, 1)],
@@ -89,7 +89,7 @@ pub(super) enum OperationKind {
     StepClock,
     /// A request that writes a copy of the data, or changes how it is kept.
     SavingOrder,
-    /// Some requests of any commands for administration.
+    /// A few random admin requests.
     Orders,
 }
 
@@ -130,7 +130,7 @@ pub(super) fn operations(topology: Topology, is_gentle: bool) -> Vec<(OperationK
     table
 }
 
-/// Returns the column for a topology of a table with weights at a single server, at a master with replicas, and in a cluster.
+/// Selects a topology's column from a table of single-server, master-replica and cluster weights.
 pub(super) fn weights_in<T: Copy>(topology: Topology, table: &[(T, [u64; 3])]) -> Vec<(T, u64)> {
     let column = |&(kind, [single, replicas, cluster]): &(T, [u64; 3])| match topology {
         Topology::Single => (kind, single),

@@ -1,7 +1,7 @@
-//! The steps of applications on libraries, users and settings.
+//! Application steps that use function libraries, users and settings.
 //!
-//! Each has one value at a time: the number of the step that changed it last. A cluster shares all three. Otherwise each server has users
-//! of its own, which it saves in a file.
+//! Each acts as a register holding the number of the step that last changed it. All three are cluster-wide in a
+//! cluster. Otherwise each server has its own users, which it saves to a file.
 
 use super::case::Metadata;
 use super::client::{Client, Connection, Outcome, command, deadline};
@@ -14,7 +14,7 @@ use crate::check::server::errors::code;
 use crate::excuses::count;
 use crate::profile::steps::StepId;
 
-/// The setting that all nodes of a cluster share, and the offset of its values. With them no copies are made anew within a run.
+/// A cluster-wide setting, and an offset that keeps its values too high to trigger replica replacement during a run.
 const COMMON: &str = "cluster-replace-after";
 const COMMON_OFFSET: u32 = 10_000;
 /// Settings of a node, one for each client.
@@ -84,7 +84,7 @@ impl Client {
         }
     }
 
-    /// Uses metadata at a node, and judges the state that the node acts on.
+    /// Uses metadata on a node and checks which version the node acts on.
     pub(super) fn probe(&mut self, (step, node): (StepId, u8), what: Metadata) {
         let called = self.shared.with(|state| state.tick());
         match what {
@@ -97,7 +97,7 @@ impl Client {
                 self.password(node);
             }
             Metadata::Setting => {
-                // A node may show its settings while it is cut off, so they are judged only at the end.
+                // An isolated node may still report its settings, so they are checked only at the end.
                 self.common_setting(node);
             }
         }
@@ -106,7 +106,7 @@ impl Client {
     /// Fails unless a read that began at `called` may find `value`.
     pub(super) fn judge(&self, what: Metadata, (node, called): (u8, Time), value: Option<u32>) {
         let allowed = self.allowed(what, node, called);
-        // Outside a cluster the library is data, whose writes the model judges.
+        // Outside a cluster the library is ordinary data, which the model checks.
         let is_data = what == Metadata::Library && !self.shared.topology().is_cluster();
         if is_data || !count("a node acts on the latest metadata", !self.shared.was_upgrading(called)) {
             return;
@@ -139,7 +139,7 @@ impl Client {
         Some(value.checked_sub(COMMON_OFFSET))
     }
 
-    /// Logs in with every password that the user ever had, and judges the result. Returns the one that works, if the node answers.
+    /// Tries every password the user has ever had and checks the results. Returns the valid one if the node responds.
     pub(super) fn password(&mut self, node: u8) -> Option<Option<u32>> {
         let until = deadline(self.patience_ms);
         let called = self.shared.with(|state| state.tick());

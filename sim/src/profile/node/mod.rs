@@ -1,9 +1,9 @@
-//! Profile `node`: the shipped server, whole, with clients and operators that speak RESP over simulated TCP.
+//! Profile `node`: tests the complete production server, with clients and operators speaking RESP over simulated TCP.
 //!
-//! A seed chooses a single server, a master with replicas, or a cluster of one or several groups. Clients send requests
-//! from the table of commands. Operators stop, add, forget and replace nodes meanwhile, and the world adds its faults. The model of
-//! `check/server` judges each reply and each copy at once. Then the faults end: the nodes must serve within 30 simulated seconds, have all
-//! their copies, and agree.
+//! A seed selects a single server, a master with replicas, or a cluster with one or more groups. Clients send requests
+//! generated from the command table while operators stop, add, forget and replace nodes and the simulator injects
+//! faults. The model in `check/server` checks each reply and each copy of the data immediately. Once faults stop, the
+//! nodes must serve requests within 30 simulated seconds, be fully replicated, and agree.
 //!
 //! The server is compiled into the crate `aidb-sim-node`, which installs it here.
 //!
@@ -11,29 +11,29 @@
 //! |---|---|
 //! | `case.rs` | the workload as plain data |
 //! | `releases.rs` | nodes of earlier releases, and their checker |
-//! | `generate.rs`, `kinds.rs`, `focus.rs` | from a seed to a workload and a world; the weights of steps, in a mix and with a focus |
-//! | `production.rs` | the seeds with a state of production |
-//! | `draw.rs`, `habits.rs`, `settings.rs` | requests from the server's table; those that wear large collections; settings from their table |
-//! | `talk.rs`, `commands.rs` | rounds of drawn requests; requests whose replies are not judged |
-//! | `observe.rs` | events for the model, and faults at marks |
-//! | `shared.rs` | the state of the nodes, and the evidence |
-//! | `supervisor.rs` | starts of a node, and its exits |
+//! | `generate.rs`, `kinds.rs`, `focus.rs` | case generation; step weights for mixed and focused seeds |
+//! | `production.rs` | seeds that reproduce production conditions |
+//! | `draw.rs`, `habits.rs`, `settings.rs` | random requests; aging workloads; random settings |
+//! | `talk.rs`, `commands.rs` | rounds of generated requests; requests with unchecked replies |
+//! | `observe.rs` | events for the model, and faults at coverage points |
+//! | `shared.rs` | node state and recorded history |
+//! | `supervisor.rs` | node starts and exits |
 //! | `client.rs` | connections, redirects, and the outcome of a request |
-//! | `data.rs`, `metadata.rs` | the steps of applications: on keys; on libraries, users and settings |
-//! | `operator.rs`, `orders.rs` | the steps of operators; their requests, drawn from the syntax |
+//! | `data.rs`, `metadata.rs` | application steps on keys; on libraries, users and settings |
+//! | `operator.rs`, `orders.rs` | operator steps; generated admin requests |
 //! | `fencing.rs` | clients that are killed while they write |
-//! | `backups.rs`, `restores.rs` | backups and health checks; masters that go back to a backup |
-//! | `disks.rs` | damaged, slow and hanging disks; nodes that go as soon as the last one is ready |
-//! | `damage.rs` | damage of any file of a directory |
-//! | `bounds.rs` | servers that are never idle, and data that comes and goes |
-//! | `troubles.rs` | troubles that strike all nodes at once, or that pass |
-//! | `strangers.rs` | strangers at the links of a cluster |
-//! | `healing.rs`, `drills.rs` | the checks after the last fault; the functions that an operator tries then |
+//! | `backups.rs`, `restores.rs` | backups and health checks; restoring a master from backup |
+//! | `disks.rs` | corrupted, slow and hung disks; stopping each node as soon as the previous one is ready |
+//! | `damage.rs` | corruption of arbitrary files |
+//! | `bounds.rs` | continuous load and data churn |
+//! | `troubles.rs` | correlated and transient faults |
+//! | `strangers.rs` | impostors on cluster links |
+//! | `healing.rs`, `drills.rs` | checks and operator drills after the last fault |
 //! | `drive.rs` | the run |
 //!
 //! | checker | file | kinds of violation |
 //! |---|---|---|
-//! | cut of a backup | `check/cut.rs` | `backup-gap` |
+//! | backup consistency | `check/cut.rs` | `backup-gap` |
 //! | probes, the bound of `everysec` | `disks.rs` | `false-readiness`, `unsynced-too-long` |
 //! | automatic repairs | `troubles.rs`, `restores.rs` | `data-given-up` |
 //! | space and memory | `bounds.rs` | `unbounded` |
@@ -100,7 +100,8 @@ pub(super) fn case_of(profile: Profile, seed: u64, planted: &BTreeSet<String>) -
 /// Runs a case.
 ///
 /// # Panics
-/// The case belongs to another profile, or this program lacks the server; see [`Profile::can_run`](super::Profile::can_run).
+/// The case belongs to another profile, or this program lacks the server; see
+/// [`Profile::can_run`](super::Profile::can_run).
 pub fn run(case: &Case) -> Run {
     run_counting(case).0
 }
@@ -142,7 +143,7 @@ pub(super) fn planted_bugs(profile: Profile) -> Vec<(&'static str, &'static str)
     }
 }
 
-/// Returns the declared coverage marks.
+/// Returns the declared coverage points.
 pub(super) fn marks() -> Vec<&'static str> {
     Program::installed().map_or(Vec::new(), |program| [program.marks, &[cluster::RENEWED]].concat())
 }

@@ -1,6 +1,6 @@
-//! Passes the events of the nodes to the checkers, strikes at marks, and lets nodes show their content.
+//! Forwards node events to the checkers, injects faults at coverage points, and captures node contents.
 //!
-//! All of it runs on the fibers of the nodes.
+//! All of this runs on the nodes' own fibers.
 
 use super::case::{ALL_NODES, Blow, MASTER, Strike};
 use super::client::Client;
@@ -25,13 +25,13 @@ use std::rc::Rc;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-/// The most power losses of a run that test a promise. A log may also have unsynced bytes that no write depends on.
+/// Maximum power losses per run used to probe durability. A log may also have unsynced bytes that no write depends on.
 const PROBES_MAX: u32 = 3;
-/// How often a content is read before a failing disk counts as damaged.
+/// Read attempts before a failing disk is treated as corrupted.
 const READS_MAX: usize = 200;
 /// How seldom a thread hesitates, or a snapshot is taken, in a seed that has them.
 const DRAWN_ONE_IN: u64 = 8;
-/// Parts of the names of marks in copies, rewrites and changes of roles.
+/// Substrings that identify coverage points in full syncs, rewrites and role changes.
 const BULK_WORK: [&str; 8] = [
     "server.copy",
     "server.saving",
@@ -42,7 +42,7 @@ const BULK_WORK: [&str; 8] = [
     "failed_over",
     "raft.snapshot",
 ];
-/// So many of the first visits of such a mark meet a burst of writes.
+/// Number of initial hits of such a coverage point that trigger a write burst.
 const BURSTS_MAX: u32 = 3;
 
 /// Asks the observer of the world for the state of its run.
@@ -62,7 +62,7 @@ pub(super) fn report(judged: Judged) {
     }
 }
 
-/// Makes this run the observer of the world. Clients that a mark starts run in the process `outside`.
+/// Installs this run as the world's observer. Clients started by a coverage point run in the `outside` process.
 pub(super) fn install(shared: Shared, outside: SimEnv) {
     let observer = move |event: &dyn Any| {
         let node = host::process(&world()).node;
@@ -114,7 +114,7 @@ fn on_cluster_event(shared: &Shared, node: u8, event: &dyn Any) {
     }
 }
 
-/// Judges the version of the metadata that a node adopts, and the leases on it.
+/// Checks the metadata version that a node adopts, and the leases on it.
 #[cfg(target_os = "linux")]
 fn on_metadata_event(shared: &Shared, node: u8, event: &dyn Any) {
     use aidb::cluster::metadata::{ClusterMetadata, LeaseEvent};
@@ -188,7 +188,7 @@ fn probe_suspect(shared: &Shared) {
     env.crash_nodes(Some(suspect), Some(Loss::ALL));
 }
 
-/// Returns random bits at times: in a third of the seeds, until the faults end.
+/// Returns random bits in a third of the seeds, until faults stop.
 fn draw(shared: &Shared, site: &'static str) -> Option<u64> {
     if shared.with(|state| state.is_healing) {
         return None;
@@ -201,21 +201,22 @@ fn draw(shared: &Shared, site: &'static str) -> Option<u64> {
     (is_site_active && bits.is_multiple_of(DRAWN_ONE_IN)).then_some(bits / DRAWN_ONE_IN)
 }
 
-/// Delays a thread at times, for as long as a request needs to arrive. So other clients get into the gaps around commits and marks.
+/// Occasionally delays a thread long enough for a request to arrive, so that other clients can interleave around
+/// commits and coverage points.
 fn hesitate(shared: &Shared) {
     if let Some(bits) = draw(shared, "hesitation") {
         sleep_trips(1, bits);
     }
 }
 
-/// Sleeps for up to so many round trips.
+/// Sleeps for up to `trips` round trips.
 fn sleep_trips(trips: u64, bits: u64) {
     let trip_ns = 2 * world().core.borrow().faults.config.frame_latency_ns_max + 200_000;
     SimEnv::RUNNING.sleep(Duration::from_nanos(bits % (trips * trip_ns)));
 }
 
-/// In half of the seeds, lets a client of the `outside` write while an operator acts, or a thread passes a mark. Steps rarely meet a copy
-/// or a rewrite by chance.
+/// In half of the seeds, starts a writer in the `outside` process when an operator acts or a thread reaches a coverage
+/// point. Ordinary steps rarely overlap a full sync or rewrite.
 pub(super) fn write_beside(shared: &Shared, outside: &SimEnv) {
     let bits = roll(world().seed(), "burst", 0);
     if bits.is_multiple_of(2) || shared.with(|state| state.has_burst) {
@@ -235,7 +236,7 @@ pub(super) fn write_beside(shared: &Shared, outside: &SimEnv) {
     sleep_trips(6, roll(bits, "lead", now_ns()));
 }
 
-/// Takes a snapshot on another thread, as a save or a backup does, and judges it.
+/// Takes and checks a snapshot on another thread, as a save or backup would.
 fn take_snapshot_beside(shared: &Shared, node: u8) {
     let shared = shared.clone();
     SimEnv::new(host::process(&world())).spawn_local("inspector", move || {
@@ -259,7 +260,7 @@ fn take_snapshot_beside(shared: &Shared, node: u8) {
 /// Reads a content; `None` if the node does not lead, or has closed its data.
 ///
 /// # Errors
-/// Its disk is damaged.
+/// The node's disk is corrupted.
 fn read(snapshot: &dyn Fn() -> aidb::Result<DatabaseSnapshot>) -> Result<Option<Content>, String> {
     let mut why = String::new();
     for _ in 0..READS_MAX {
@@ -274,7 +275,7 @@ fn read(snapshot: &dyn Fn() -> aidb::Result<DatabaseSnapshot>) -> Result<Option<
     Err(why)
 }
 
-/// Counts the visit of a mark, and deals the blows that wait for it.
+/// Counts a hit of a coverage point and injects any faults scheduled for it.
 fn reach(shared: &Shared, outside: &SimEnv, node: u8, mark: &'static str) {
     report(judge_giving_up(shared, node, mark));
     report(judge_mark(shared, node, mark));
@@ -304,7 +305,7 @@ fn reach(shared: &Shared, outside: &SimEnv, node: u8, mark: &'static str) {
     }
 }
 
-/// Passes the marks that the model judges to it.
+/// Forwards the relevant coverage points to the model.
 fn judge_mark(shared: &Shared, node: u8, mark: &str) -> Judged {
     let fiber = world().running().unwrap_or(0);
     shared.with(|state| match mark {
@@ -318,7 +319,7 @@ fn judge_mark(shared: &Shared, node: u8, mark: &str) -> Judged {
     })
 }
 
-/// Deals the blow of a strike whose mark `node` has reached.
+/// Injects the fault for a coverage point that `node` has reached.
 fn deal(shared: &Shared, node: u8, Strike { mark, blow, node: target, .. }: &Strike) {
     let operator = Client::new(&SimEnv::RUNNING, shared, u8::MAX);
     let target = target.map_or(node, |target| shared.pick(target));
@@ -342,7 +343,8 @@ fn deal(shared: &Shared, node: u8, Strike { mark, blow, node: target, .. }: &Str
 }
 
 impl Client {
-    /// Lets a node show the data of all its groups to the model. Returns the first finding of its own check, which holds only at rest.
+    /// Lets a node show the data of all its groups to the model. Returns the first finding of its own check, which
+    /// holds only at rest.
     pub(super) fn inspect(&self, node: u8) -> Judged {
         if !world().core.borrow().is_alive(node) {
             return Ok(());

@@ -1,7 +1,7 @@
-//! The steps of operators. They come at any moment, and overlap.
+//! Operator steps, which may run at any time and overlap.
 //!
-//! An operator keeps one rule, without which no cluster could keep its data: it destroys a directory only while all copies are complete,
-//! and removes no other node until they are complete again.
+//! Operators follow one rule that any cluster needs to avoid data loss: they destroy a directory only while all
+//! replicas are complete, and remove no other node until that is true again.
 
 use super::case::{ALL_NODES, Metadata, Stop, Topology};
 use super::client::{Client, NO_CONNECTION, Outcome, command, count_field, field};
@@ -34,7 +34,7 @@ impl Client {
         self.env.tell(|| format!("node {node}: operator {}", text()));
     }
 
-    /// Waits until all is well. Returns false if it is not in time.
+    /// Waits until all nodes are healthy. Returns false on timeout.
     pub(super) fn await_health(&mut self) -> bool {
         let until_ns = ns_after(PATIENCE_MS);
         while self.health().is_err() {
@@ -211,7 +211,8 @@ impl Client {
         line.split(' ').next().map(str::to_owned)
     }
 
-    /// Records that a `CLUSTER FORGET` was refused. Its target must not have left, unless another request explains that.
+    /// Records that a `CLUSTER FORGET` was refused. Its target must not have left, unless another request explains
+    /// that.
     fn take_back_forget(&self, target: u8, why: &str) {
         self.shared.node(target, |of| of.open_forgets -= 1);
         if self.shared.node(target, |of| of.is_retired && of.open_forgets == 0) {
@@ -239,8 +240,9 @@ impl Client {
         }
     }
 
-    /// Copies the directory of a running node, and puts the copy back at the worst time: another node has missed writes, and the rest is
-    /// down. The manual promises that this one refuses the copy, if it has met the node long enough after the copy was made.
+    /// Copies the directory of a running node, and puts the copy back at the worst time: another node has missed
+    /// writes, and the rest is down. The manual promises that this one refuses the copy, if it has met the node long
+    /// enough after the copy was made.
     pub(super) fn roll_back(&mut self, at @ (_, node): (StepId, u8)) {
         let has_old_nodes = !self.shared.nodes_where(|of| of.is_old || of.has_gone_back).is_empty();
         if has_old_nodes || !self.await_health() {
@@ -283,7 +285,8 @@ impl Client {
         self.kill(None, false);
     }
 
-    /// Gives the next process of a node a `copy` of its directory, or else an empty one. Returns false if the operator's rule forbids that.
+    /// Gives the next process of a node a `copy` of its directory, or else an empty one. Returns false if the
+    /// operator's rule forbids that.
     pub(super) fn replace_disk(&self, node: u8, copy: Option<DiskState>) -> bool {
         if !self.may_replace_disk(node) {
             return false;
@@ -328,7 +331,8 @@ impl Client {
         has_other_copies && are_copies_complete && !is_forgetting && self.shared.members().contains(&node)
     }
 
-    /// Restarts a node under another address. A newcomer stays until it knows of its admission, or it would leave an entry to forget.
+    /// Restarts a node under another address. A newcomer stays until it knows of its admission, or it would leave an
+    /// entry to forget.
     pub(super) fn relocate(&mut self, node: u8, name_delay_ms: u32) {
         let is_admitted = world().disks[usize::from(node)].borrow().content(ADMISSION.as_ref()).is_some();
         let is_joining = !is_admitted && self.shared.node(node, |of| of.origin != Origin::Initial);
@@ -386,7 +390,7 @@ impl Client {
         }
     }
 
-    /// Sends the master a `request` to hand over, perhaps to a `target`, and notes the new roles for later starts.
+    /// Sends the master a failover `request` with an optional `target`, and records the new roles for later restarts.
     pub(super) fn fail_over(&mut self, request: &str, target: Option<u8>, forces: bool) {
         if !self.shared.topology().has_replicas() {
             return;
@@ -410,7 +414,8 @@ impl Client {
                 let has_rival = self.shared.with(|state| state.roles_changed_ns) >= began_ns;
                 self.note_successor(master, successor);
 
-                // A target may have taken over although its master has given up, and a node that restarts has its former role.
+                // The target may have been promoted even though the master aborted, and a restarted node resumes its
+                // previous role.
                 let may_have_two_masters = successor.is_empty() && is_excused(ABRUPT, Nodes::All, since(began_ns));
                 if may_have_two_masters
                     || has_rival
@@ -491,7 +496,7 @@ impl Client {
     }
 }
 
-/// Returns the content of the file that `SAVE` writes at a node, unless that is damaged.
+/// Returns the contents of a node's `SAVE` file, unless it is corrupted.
 pub(super) fn saved_file(node: u8) -> Option<Vec<u8>> {
     let harmed = SimEnv::RUNNING.harmed_files(node);
     let world = world();

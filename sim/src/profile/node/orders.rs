@@ -1,9 +1,9 @@
-//! The requests of operators, drawn from the syntax of the commands for administration. So a new command or option needs no line here.
+//! Generates operator requests from the admin command syntax, which covers new commands and options automatically.
 //!
-//! Most of them must change no promise. For the others the operator notes what follows from them, as one who knows the manual does.
+//! Most must leave all guarantees intact. For the others, the operator records their documented consequences.
 //!
-//! **Invariant:** unless an operator has forced it, a master hands over only to a replica that has all its writes, and only to one that
-//! was asked for. **Tripped by** `server_failover_to_lagging`.
+//! **Invariant:** unless forced by an operator, a master fails over only to a replica that has all its writes, and only
+//! to one that was requested. **Tripped by** `server_failover_to_lagging`.
 
 use super::case::Action;
 use super::client::{Client, Outcome, field};
@@ -22,7 +22,7 @@ use std::time::Duration;
 const OWN_STEP: &str = "another step sends it, and follows its effect";
 const OF_REPLICAS: &str = "only replicas send it";
 
-/// The commands for administration that are not drawn here.
+/// Admin commands that are not generated here.
 const EXCLUDED: &[(&str, &str)] = &[
     ("acl|deluser", OWN_STEP),
     ("acl|load", "it replaces the users of talks, and the model follows users by their requests"),
@@ -69,7 +69,7 @@ pub(super) struct FailoverOrder {
     pub(super) forces: bool,
 }
 
-/// Draws a request of any command for administration.
+/// Generates a random admin request.
 pub(super) fn draw(random: &mut Salted) -> Action {
     for (name, _) in EXCLUDED {
         assert!(specs().contains_key(name), "the server has no command {name}");
@@ -81,7 +81,7 @@ pub(super) fn draw(random: &mut Salted) -> Action {
     draw_of(name, random)
 }
 
-/// Draws a request of one command. If the command can take it back, a second operator does so at times.
+/// Generates a request for one command. If it can be cancelled, a second operator sometimes cancels it.
 pub(super) fn draw_of(name: &str, random: &mut Salted) -> Action {
     if name == "config|set" {
         return Action::Order(format!("config set {}", random.pick(&DURABILITY)));
@@ -140,7 +140,7 @@ fn draw_value(argument: &Argument, random: &mut Salted) -> String {
     }
 }
 
-/// Judges a `master` that begins to hand over to the replica at `host`.
+/// Checks a `master` that is starting to fail over to the replica at `host`.
 pub(super) fn judge_successor(shared: &Shared, master: u8, host: &str) -> Judged {
     let successor = host.parse().ok().and_then(|ip| world().machines.borrow().owner(ip, master));
     // A replica that has moved has left its address.
@@ -247,7 +247,8 @@ impl Client {
         }
     }
 
-    /// Changes a setting that the promises depend on: in the running server, and for its next starts. Meanwhile it promises least.
+    /// Changes a durability setting in the running server and for later restarts. The weakest guarantee applies during
+    /// the change.
     fn change_durability(&mut self, node: u8, name: &str, value: &str) {
         let request = format!("CONFIG SET {name} {value}");
         if self.shared.node(node, |of| std::mem::replace(&mut of.is_changing_durability, true)) {

@@ -1,13 +1,13 @@
-//! The states of production. Each is common on real servers, and a mix of short steps and single faults hardly ever reaches it.
+//! Conditions that are common in production but that a mix of short steps and isolated faults almost never reaches.
 //!
-//! A tenth of the seeds are about them. The topologies take turns, and so do their troubles. Three quarters of these runs have no other
-//! fault, so that the checks of times apply.
+//! A tenth of the seeds cover them, cycling through the topologies and their scenarios. Three quarters of these runs
+//! have no other faults, so that the timing checks apply.
 //!
 //! | state | [`Trouble`] | checked in |
 //! |---|---|---|
 //! | never idle | `Turnover`; any other one in a third of the runs | `bounds.rs` |
 //! | one fault at all nodes at once | `ReadErrors`, `Unreadable`, `Rot`, `Import`, `HangingSyncs`, `FullDisks`, `TwoDamaged` | `troubles.rs` |
-//! | a fault that passes | `ReadErrors`, `Unreadable`, `GarbledReads`, `HangingSyncs`, `FullDisks` | `troubles.rs` |
+//! | a transient fault | `ReadErrors`, `Unreadable`, `GarbledReads`, `HangingSyncs`, `FullDisks` | `troubles.rs` |
 //! | reads hang while syncs work | `HangingReads` | `troubles.rs` |
 //! | an older release returns or joins | `FormerRelease` | `releases.rs` |
 //! | a master restores a backup beside a newer replica | `RestoredMaster`, `LostVolume` | `restores.rs` |
@@ -32,7 +32,7 @@ const OF_MEMORY: [&str; 5] = ["engine", "appendonly", "save", "maxmemory", "maxm
 /// The kinds of [`Trouble`].
 #[derive(Clone, Copy)]
 enum TroubleKind {
-    /// Turnovers: of strings that are single entries, of those with pieces, and of more data than the budget of memory.
+    /// Churn of single-entry strings, of chunked strings, and of more data than the memory budget.
     ShortStrings,
     LongStrings,
     FullCaches,
@@ -113,7 +113,7 @@ pub(super) fn turn_of(seed: u64) -> Option<u64> {
     (seed % SEEDS_PER_TURN == REMAINDER).then_some(seed / SEEDS_PER_TURN)
 }
 
-/// Draws a trouble for a topology.
+/// Picks a fault scenario for a topology.
 pub(super) fn draw(topology: Topology, random: &mut Salted) -> Trouble {
     let kind = random.pick(kinds(topology));
     draw_of(kind, random)
@@ -142,7 +142,7 @@ fn draw_of(kind: TroubleKind, random: &mut Salted) -> Trouble {
     }
 }
 
-/// Puts the trouble of this `turn` in place of the operators' steps.
+/// Replaces the operator steps with the scenario for this `turn`.
 pub(super) fn stage(workload: &mut Workload, turn: u64, random: &mut Salted) {
     let kinds = kinds(workload.topology);
     let trouble = draw_of(kinds[turn as usize % kinds.len()], random);
@@ -160,7 +160,7 @@ pub(super) fn stage(workload: &mut Workload, turn: u64, random: &mut Salted) {
     }
 }
 
-/// Gives the servers the settings that a trouble needs.
+/// Adds the server settings that a scenario requires.
 pub(super) fn add_flags(workload: &mut Workload, trouble: Trouble, random: &mut Salted) {
     let needs_tables = match trouble {
         Trouble::ReadErrors(_) | Trouble::GarbledReads(_) | Trouble::HangingReads => true,

@@ -1,13 +1,13 @@
-//! Nodes of earlier releases: their version, the way back to them, and the checker of their data.
+//! Mixed-version testing: nodes on older releases, downgrades, and data compatibility checks.
 //!
-//! Such a node runs today's code, and poses with an earlier version. The real program refuses a directory with a mark, and stops when the
-//! others refuse it. The operator then starts the current release again.
+//! An old node runs the current code but reports an earlier version. The real binary rejects a directory with a format
+//! marker and exits when its peers reject it, after which the operator restarts it on the current release.
 //!
-//! **Invariant:** a node never has data that its release would misread. **Tripped by** `gate_mark_not_written`, `gate_follower_unmarked`
-//! and `gate_old_node_admitted`. No node is refused that has been a member with its release all along. **Tripped by**
-//! `gate_ignores_old_nodes`. The version of a cluster stays at that of a node which was never upgraded. **Tripped by**
-//! `gate_version_of_newest_node`. Under `compatible-with`, no data needs a later release, and no directory has a mark that it would refuse.
-//! **Tripped by** `cmd_patches_skip_gate`.
+//! **Invariant:** a node never holds data that its release would misread. **Tripped by** `gate_mark_not_written`,
+//! `gate_follower_unmarked` and `gate_old_node_admitted`. A node that has always been a member on its release is never
+//! rejected. **Tripped by** `gate_ignores_old_nodes`. The cluster version stays at that of any node that was never
+//! upgraded. **Tripped by** `gate_version_of_newest_node`. Under `compatible-with`, no data requires a later release,
+//! and no directory has a format marker that the named release would reject. **Tripped by** `cmd_patches_skip_gate`.
 
 use super::case::Stop;
 use super::client::Client;
@@ -22,7 +22,8 @@ use aidb::command::db::DatabaseSnapshot;
 use aidb::command::format::{Header, Kind};
 use aidb::lsm::GateEvent;
 
-/// The versions of the protocol with which a cluster begins its upgrade. Half of the seeds have that of the last release.
+/// The versions of the protocol with which a cluster begins its upgrade. Half of the seeds have that of the last
+/// release.
 const OLD_VERSIONS: [u32; 4] = [5, Release::V0_1_0.protocol(), Release::V0_1_1.protocol(), Release::V0_1_1.protocol()];
 /// The release to which an operator goes back, unless the settings name one. It lacks most features.
 const FORMER: Release = Release::V0_1_0;
@@ -35,7 +36,7 @@ fn old_version() -> u32 {
 
 /// Gives the next process of `node` the version of its release.
 pub(super) fn install(shared: &Shared, node: u8) {
-    // Under `compatible-with` the data has no mark that would stop an earlier release than that one.
+    // Under `compatible-with`, no format marker would stop a release older than the named one.
     let former = setting(shared, node, "compatible-with").parse().unwrap_or(FORMER);
     let version = shared.node(node, |of| {
         if of.is_old {
@@ -49,7 +50,7 @@ pub(super) fn install(shared: &Shared, node: u8) {
     world().machines.borrow_mut().get(node).limits.insert(VERSION_LIMIT, version.into());
 }
 
-/// Judges an event of the engine of `node`.
+/// Checks an event from the engine on `node`.
 pub(super) fn on_gate_event(shared: &Shared, node: u8, event: GateEvent) {
     if let Ok(limit) = setting(shared, node, "compatible-with").parse::<Release>()
         && !matches!(event, GateEvent::Needs(release) if release <= limit)
@@ -71,13 +72,13 @@ pub(super) fn on_gate_event(shared: &Shared, node: u8, event: GateEvent) {
     }
 }
 
-/// Judges the records of a node under `compatible-with`. A command that forgets to ask the gate causes no event.
+/// Checks a node's record formats under `compatible-with`, because a command that bypasses the gate emits no event.
 pub(super) fn judge_forms(shared: &Shared, node: u8, snapshot: &dyn Fn() -> aidb::Result<DatabaseSnapshot>) -> Judged {
     let Ok(limit) = setting(shared, node, "compatible-with").parse::<Release>() else { return Ok(()) };
     if setting(shared, node, "engine") == "memory" {
         return Ok(());
     }
-    // The model judges a content that cannot be read.
+    // The model handles unreadable contents.
     let Ok(snapshot) = snapshot() else { return Ok(()) };
 
     let mut judged = Ok(());
@@ -104,7 +105,8 @@ fn first_reader(header: Header) -> Release {
     }
 }
 
-/// Judges the `version` of a cluster that has a member at `address`. The harm of a wrong one would need a write in a later form.
+/// Checks the `version` of a cluster with a member at `address`. A wrong version would otherwise surface only on a
+/// write in a newer format.
 #[cfg(target_os = "linux")]
 pub(super) fn judge_version(shared: &Shared, version: u32, address: &str) -> Judged {
     let host = address.split(':').next().unwrap_or(address);
@@ -120,7 +122,7 @@ pub(super) fn judge_version(shared: &Shared, version: u32, address: &str) -> Jud
     Ok(())
 }
 
-/// Judges the end of a node that is older than the data, and upgrades the node.
+/// Checks the exit of a node that is too old for the data, and upgrades it.
 pub(super) fn on_refusal(shared: &Shared, node: u8, why: &str) {
     let may_be_refused = shared.node(node, |of| of.has_ever_gone_back || of.is_replaced || of.open_forgets > 0);
     if !may_be_refused {
@@ -137,7 +139,7 @@ fn upgrade(shared: &Shared, node: u8) {
 }
 
 impl Client {
-    /// Takes a node back to the former release, or if that `joins`, starts a new node with it.
+    /// Downgrades a node to the previous release or, if `joins` is set, starts a new node on it.
     pub(super) fn bring_former_release(&mut self, node: u8, joins: bool) {
         let count = self.shared.with(|state| state.nodes.len());
         if joins && count < NODES_MAX {
@@ -149,7 +151,7 @@ impl Client {
         self.write_for(self.shared.topology().node_after(node), 3000);
     }
 
-    /// Restarts a node with the former release.
+    /// Restarts a node on the previous release.
     pub(super) fn go_back(&mut self, node: u8, how: Stop) {
         // A node that is refused ends at once, whatever its clients wait for.
         excuse(Cause::Outage, Nodes::One(node), Lasts::ToTheEnd);

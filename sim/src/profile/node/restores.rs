@@ -1,8 +1,9 @@
-//! A master that goes back to a backup: by an operator's restore, or by `backup-restore-if-empty` after the loss of its volume.
+//! Restores a master from backup, either manually or through `backup-restore-if-empty` after it loses its volume.
 //!
-//! **Invariants:** the restored server has each write from before its last acknowledged backup. A replica keeps its later writes, until
-//! an operator names its master again. **Tripped by** `replica_follows_restored_master`. A directory with data is never restored, which
-//! the model judges at each start. **Tripped by** `server_restores_over_files`.
+//! **Invariants:** the restored server has every write that preceded its last acknowledged backup. A replica keeps its
+//! newer writes until an operator points it at the master again. **Tripped by** `replica_follows_restored_master`. A
+//! directory containing data is never restored over, which the model checks at each start. **Tripped by**
+//! `server_restores_over_files`.
 
 use super::backups::TARGET;
 use super::case::{MASTER, Stop};
@@ -17,7 +18,7 @@ use crate::roll;
 use aidb::env::Env;
 use aidb::repository::restore::RESTORE_FILE;
 
-/// Judges the `content` with which a node starts, if it was to restore a backup.
+/// Checks a node's initial `content` if it was expected to restore a backup.
 pub(super) fn judge_start(shared: &Shared, node: u8, content: &Content) -> Judged {
     let Some(requested) = shared.node(node, |of| of.restores_backup_of.take()) else { return Ok(()) };
     let judged = shared.with(|state| state.model.judge_backup(content.clone(), requested));
@@ -66,7 +67,8 @@ impl Client {
         self.env.sleep(SECOND);
     }
 
-    /// Restarts a master on its next disk, and checks that its replicas keep the later write until they are told otherwise.
+    /// Restarts a master on its next disk, and checks that its replicas keep the later write until they are told
+    /// otherwise.
     fn restart_beside_replicas(&mut self, step: StepId, master: u8) {
         self.stop(master, Stop::Kill, ns_after(1000));
         self.env.sleep(LOOK);

@@ -1,6 +1,8 @@
-//! Draws settings from the server's table, so that a new flag, word or number needs no line here.
+//! Generates settings from the server's settings table, which covers new boolean, enum and numeric settings
+//! automatically.
 //!
-//! A setting is left out only by its whole name, with a reason. A setting that takes free text needs [`VALUES`] or an exclusion.
+//! Each exclusion needs the setting's full name and a reason. A free-text setting needs either an entry in [`VALUES`]
+//! or an exclusion.
 
 use super::Program;
 use super::metadata::TUNED;
@@ -17,7 +19,7 @@ const ANNOUNCED: &str = "clients and masters connect to the address that is anno
 const NEW_CLUSTER: &str = "it founds a cluster anew, and the model follows one cluster";
 const OF_REFERENCE: &str = "it changes replies, and the reference runs with its default";
 
-/// The settings that are never drawn from the table.
+/// Settings that are never generated from the table.
 const EXCLUDED: &[(&str, &str)] = &[
     ("acl-pubsub-default", OF_REFERENCE),
     ("aclfile", OF_TOPOLOGY),
@@ -116,7 +118,7 @@ const EXCLUDED: &[(&str, &str)] = &[
 
 const OF_COMMAND_LINE: &str = "the checkers read it from the command line";
 
-/// The settings that no drawn `CONFIG SET` changes.
+/// Settings that a generated `CONFIG SET` never changes.
 const ONLY_AT_START: &[(&str, &str)] = &[
     ("bf-error-rate", OF_COMMAND_LINE),
     ("bf-expansion-factor", OF_COMMAND_LINE),
@@ -161,11 +163,11 @@ const VALUES: &[(&str, &[&str])] = &[
     ("shutdown-timeout", &["0", "1", "10"]),
 ];
 
-/// A setting that runs draw.
+/// A setting that runs may randomize.
 struct Setting {
     name: &'static str,
     values: Vec<String>,
-    /// Whether a drawn `CONFIG SET` may change it.
+    /// Whether a generated `CONFIG SET` may change it.
     is_live: bool,
     need: Option<Need>,
 }
@@ -182,7 +184,7 @@ fn row<T: Copy>(table: &[(&str, T)], name: &str) -> Option<T> {
     table.iter().find(|(listed, _)| *listed == name).map(|(_, value)| *value)
 }
 
-/// Lists the settings that runs draw.
+/// Lists the settings that runs may randomize.
 ///
 /// # Panics
 /// A table here names no setting of the server, or a setting has no values.
@@ -217,14 +219,14 @@ fn drawn() -> &'static [Setting] {
     })
 }
 
-/// Draws a setting that suits any run, with a value. A `live` one suits `CONFIG SET`.
+/// Picks a setting and value that are valid in any run. With `live`, it is also valid for `CONFIG SET`.
 pub(super) fn draw(random: &mut Salted, live: bool) -> String {
     let suits = |setting: &&Setting| setting.need.is_none() && (setting.is_live || !live);
     let suitable: Vec<&Setting> = drawn().iter().filter(suits).collect();
     random.pick(&suitable).draw(random)
 }
 
-/// Draws a value for each setting that has this `need`.
+/// Picks a value for each setting with this `need`.
 pub(super) fn draw_all_with(random: &mut Salted, need: Need) -> Vec<String> {
     drawn().iter().filter(|setting| setting.need == Some(need)).map(|setting| setting.draw(random)).collect()
 }

@@ -1,6 +1,6 @@
-//! The state that survives the nodes of a run: the operator's knowledge of each node, and the evidence for the checkers.
+//! State that survives node crashes: what the operator knows about each node, and the history for the checkers.
 //!
-//! It belongs to the one OS thread of the world, and is never borrowed across an operation of the environment.
+//! The state is confined to the world's OS thread and is never borrowed across an environment call.
 
 use super::backups::TargetCopy;
 use super::case::{FOLLOWER, MASTER, Metadata, Topology, Workload};
@@ -43,13 +43,13 @@ pub(super) struct NodeState {
     pub(super) started_ns: u64,
     /// Whether its next process uses the protocol of an earlier release.
     pub(super) is_old: bool,
-    /// An operator has taken it back to the former release: for its present process, and for any.
+    /// Whether an operator has downgraded the node, for its current process and for any process.
     pub(super) has_gone_back: bool,
     pub(super) has_ever_gone_back: bool,
     pub(super) is_running: bool,
     /// Whether its process has got a signal to end.
     pub(super) is_stopping: bool,
-    /// The time of the world before which it stays down.
+    /// The simulated time until which it stays down.
     pub(super) down_until_ns: u64,
     /// The number of its `SHUTDOWN` requests that no exit has followed yet.
     pub(super) shutdowns: u32,
@@ -70,7 +70,7 @@ pub(super) struct NodeState {
     pub(super) is_forgotten: bool,
     /// The name in the last of these requests.
     pub(super) forgotten_name: String,
-    /// Whether it has ended for good, because the cluster has removed it.
+    /// Whether it has exited permanently after being removed from the cluster.
     pub(super) is_retired: bool,
     /// The disk for its next start, if that is another one.
     pub(super) next_disk: Option<DiskState>,
@@ -101,7 +101,7 @@ impl NodeState {
         !self.is_retired && !self.is_forgotten
     }
 
-    /// Returns whether it was forgotten, and has not ended for good yet.
+    /// Returns whether the node was forgotten but has not yet exited permanently.
     pub(super) fn is_leaving(&self) -> bool {
         self.is_forgotten && !self.is_retired
     }
@@ -134,11 +134,11 @@ pub(super) struct State {
     pub(super) is_over: bool,
     /// Whether the faults have ended.
     pub(super) is_healing: bool,
-    /// Counts the visits of each mark.
+    /// Hit counts per coverage point.
     pub(super) visits: BTreeMap<&'static str, u32>,
     /// Counts the power losses that have tested a promise.
     pub(super) probes: u32,
-    /// Whether a client writes because of a mark or an operator.
+    /// Whether a write burst triggered by a coverage point or operator is running.
     pub(super) has_burst: bool,
 
     pub(super) model: ServerModel,
@@ -153,7 +153,7 @@ pub(super) struct State {
     /// Saved files, each with the time of its request.
     pub(super) backups: Vec<(Time, Vec<u8>)>,
     pub(super) targets: Vec<TargetCopy>,
-    /// The requests `BACKUP ANEW` that may still arrive.
+    /// Number of `BACKUP ANEW` requests that may still arrive.
     pub(super) open_anews: u32,
     pub(super) failovers: Vec<FailoverOrder>,
     /// Counts the nodes of a cluster that have begun to lead a group.
@@ -197,7 +197,8 @@ impl State {
         self.nodes_where(NodeState::is_member)
     }
 
-    /// Records that an operator takes a node out of service. That is an outage unless all are well: a second missing node may be the majority.
+    /// Records that an operator is taking a node out of service. This counts as an outage unless all nodes are healthy,
+    /// because a second missing node may cost quorum.
     pub(super) fn note_interruption(&mut self) {
         if !self.is_well {
             excuse(Cause::Outage, Nodes::All, Lasts::UntilWell);
@@ -250,7 +251,7 @@ impl Shared {
         self.node(node, |of| of.starts)
     }
 
-    /// Returns whether a node still runs the process that it had after so many `starts`.
+    /// Returns whether a node is still running the process with start count `starts`.
     pub(super) fn still_runs(&self, node: u8, starts: u64) -> bool {
         self.node(node, |of| of.is_running && of.starts == starts)
     }
@@ -276,12 +277,12 @@ impl Shared {
     }
 }
 
-/// Returns the time of the world.
+/// Returns the simulated time.
 pub(super) fn now_ns() -> u64 {
     world().core.borrow().now_ns
 }
 
-/// Returns the time of the world after so many milliseconds.
+/// Returns the simulated time `ms` milliseconds from now.
 pub(super) fn ns_after(ms: u32) -> u64 {
     now_ns() + u64::from(ms) * 1_000_000
 }

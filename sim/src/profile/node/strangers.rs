@@ -1,4 +1,4 @@
-//! Strangers that pose as nodes of a cluster. A node answers their hello, and nothing else.
+//! Impostors posing as cluster nodes. A node must answer their hello and send nothing else.
 
 use super::client::{Client, Connection, deadline};
 use super::supervisor::PORT;
@@ -6,11 +6,11 @@ use aidb::cluster::bus::format::{FRAME_HEAD_BYTES, FrameKind, Hello, VERSION, de
 use aidb::env::NodeId;
 
 const LINK_PORT: u16 = PORT + 10_000;
-/// How long a stranger listens to a node.
+/// How long an impostor waits for data.
 const LISTEN_MS: u32 = 500;
 
 impl Client {
-    /// Connects to a node as each kind of stranger.
+    /// Connects to a node as each kind of impostor.
     pub(super) fn intrude(&mut self, node: u8) {
         let other = NodeId(self.shared.topology().node_after(node).into());
         let is_well = self.await_health();
@@ -24,7 +24,7 @@ impl Client {
             return;
         }
 
-        // Each stranger differs from the other node in one field, or sends no hello.
+        // Each impostor differs from the real peer in one field, or sends no hello.
         let genuine = Hello { node: other, identity: known.receiver, receiver: known.identity, ..known };
         let strangers = [
             None,
@@ -45,7 +45,7 @@ impl Client {
         }
     }
 
-    /// Sends a stranger's hello, and a keep-alive. Returns the node's hello, after which it must send nothing.
+    /// Sends an impostor's hello and a keep-alive. Returns the node's hello, after which it must send nothing.
     fn greet(&self, node: u8, hello: Option<Hello>) -> Option<Hello> {
         let until = deadline(LISTEN_MS);
         let mut connection = Connection::open((node, LINK_PORT), until).ok()?;

@@ -1,4 +1,4 @@
-//! Starts a node with its command line, judges each exit, and starts it again, as systemd does.
+//! A systemd-like supervisor that starts a node, checks each exit and restarts it.
 
 use super::Program;
 use super::case::{Action, Step, Topology};
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// The port for clients, on every machine.
 pub(super) const PORT: u16 = 6379;
-/// The names of the file that `SAVE` writes: the usual one, and that of a drawn `dbfilename`.
+/// The files that `SAVE` may write: the default, and the one for a generated `dbfilename`.
 pub(super) const DUMPS: [&str; 2] = ["/data/dump.rdb", "/data/saved.rdb"];
 const SECRET: &str = "/etc/secret";
 const USERS: &str = "/etc/users";
@@ -38,7 +38,8 @@ const LOW_LIMITS: [(&str, u64); 5] = [
     ("cmd.scan_tombstones", 2),
     ("server.expiry_step", 1),
 ];
-/// Each state of Lua has more memory than this. Its real size depends on addresses, and would make evictions differ between runs.
+/// A lower bound on the memory of a Lua state. The real size depends on addresses and would make eviction
+/// nondeterministic.
 const LUA_BYTES: (&str, u64) = ("server.lua_bytes", 16 << 10);
 /// With these limits, the copy of a group has many parts, which are sent one by one.
 const SMALL_PARTS: [(&str, u64); 2] = [("cluster.part_bytes", 300), ("cluster.parts_at_once", 1)];
@@ -215,7 +216,7 @@ fn prepare_start(shared: &Shared, node: u8, keeps_copies: bool) {
     releases::install(shared, node);
 }
 
-/// Runs one process of a node, and judges its exit. Returns the milliseconds until the next start.
+/// Runs one node process and checks its exit. Returns the restart delay in milliseconds.
 fn run_process(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
     let main = Program::installed().expect("this profile runs in the program sim-node").main;
     let settings = settings(shared, node);
@@ -251,7 +252,8 @@ fn run_process(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
     }
 }
 
-/// Gives a server that has only had snapshots an append-only file from its next start on. That start must load the snapshot.
+/// Gives a server that has only had snapshots an append-only file from its next start on. That start must load the
+/// snapshot.
 fn switch_log_on(shared: &Shared, node: u8) {
     let paths = world().disks[usize::from(node)].borrow().file_paths();
     let has_had_log = paths.iter().any(|path| path.contains(".aof"));
@@ -278,7 +280,7 @@ fn killed(env: &SimEnv, shared: &Shared, node: u8, exit: Exit) -> u32 {
     away_ms as u32
 }
 
-/// Judges an exit with status 0. Returns the milliseconds until the next start.
+/// Checks an exit with status 0. Returns the restart delay in milliseconds.
 fn ended(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
     env.tell(|| format!("node {node}: ends with status 0"));
     if shared.node(node, |of| of.is_stopping) {
@@ -294,12 +296,12 @@ fn ended(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
     0
 }
 
-/// Judges an exit with an error, and does what the error advises. Returns the milliseconds until the next start.
+/// Checks an error exit and follows the error's advice. Returns the restart delay in milliseconds.
 fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
     env.tell(|| format!("node {node}: ends with an error: {why}"));
     let is = |template| cause_in(&why, template).is_some();
     let wants_empty_directory = is(exits::PUT_BACK) || is(exits::ANOTHER_DIRECTORY) || is(exits::SECOND_CLUSTER);
-    // A failed write explains no damage, since the server takes it back.
+    // A failed write does not explain corruption, because the server rolls it back.
     let has_failed_sync = world().disks[usize::from(node)].borrow().has_failed_sync;
 
     // The operator has only the text of the error, as at a real server.
@@ -311,7 +313,8 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
         shared.with(|state| state.node(node).next_disk = state.blank_disk.clone());
         shared.node(node, |of| of.has_served = false);
     } else if has_failed_sync && let Some((path, offset)) = damaged_append_only_file(&why) {
-        // After a failed sync an append-only file may lack earlier appends and have later ones. The operator cuts those off.
+        // After a failed sync an append-only file may lack earlier appends and have later ones. The operator cuts those
+        // off.
         world().disks[usize::from(node)].borrow_mut().cut_off(path.as_ref(), offset);
     } else if count("a node ends with a known error", !may_fail(shared, node)) {
         env.violation("error-without-cause", format!("node {node} has ended, and no fault explains it: {why}"));
@@ -338,7 +341,7 @@ fn damaged_append_only_file(why: &str) -> Option<(&str, u64)> {
     path.ends_with(".incr.aof").then_some((path, offset.parse().ok()?))
 }
 
-/// Records that a node has left its cluster for good, which only a `CLUSTER FORGET` explains.
+/// Records that a node has permanently left its cluster, which is valid only after `CLUSTER FORGET`.
 fn retire(env: &SimEnv, shared: &Shared, node: u8, why: &str) {
     if shared.node(node, |of| of.open_forgets == 0) {
         let why = format!("node {node} has left, although no CLUSTER FORGET was accepted for it; {why}");

@@ -1,6 +1,8 @@
-//! A [`Talk`]: drawn requests on a few connections to one node. The model judges every reply, so a talk only sends and waits.
+//! A [`Talk`] is a conversation: generated requests on a few connections to one node. It only sends and waits, because
+//! the model checks every reply.
 //!
-//! Connection 0 has all rights, and speaks RESP2. The others may log in as the talk's own user, subscribe, and cache keys.
+//! Connection 0 has full permissions and speaks RESP2. The others may log in as the conversation's own user, subscribe
+//! and cache keys.
 
 use super::case::{Round, Talk};
 use super::client::{Client, Command, Connection, command, deadline};
@@ -18,13 +20,13 @@ use std::time::Duration;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Topic {
     Pipeline,
-    /// A long pipeline. Its commands cost little beside the start of a server.
+    /// A long pipeline, which is cheap compared with starting a server.
     Flood,
     Transaction,
     Script,
     Watch,
     Block,
-    /// A request that meets a key which has just expired.
+    /// A request for a key that has just expired.
     Expired,
     Wait,
     Cache,
@@ -60,7 +62,7 @@ const CLOSED_LOGINS: [&str; 2] = ["on >two", "off >one"];
 /// The rounds of a client that caches keys.
 #[derive(Clone, Copy)]
 enum CacheRound {
-    /// It begins to track anew, with other options.
+    /// Restarts tracking with different options.
     Retrack,
     /// It reads after `CLIENT CACHING`.
     FlippedRead,
@@ -124,7 +126,7 @@ fn crowds(stem: &str) -> [Crowd; 3] {
     ]
 }
 
-/// Draws a talk of step `id`, with each topic as often as it is in the list.
+/// Generates a conversation for step `id`, weighting each topic by how often it is listed.
 pub(super) fn draw(draw: &mut Draw, topics: &[Topic], id: u32) -> Talk {
     let mut talk = Talker { draw, topics, id, rounds: Vec::new() };
     if topics.contains(&Topic::User) {
@@ -185,7 +187,7 @@ impl Talker<'_> {
         self.rounds.push(Round { connection, requests, waits: self.draw.random.one_in(3), pause_ms });
     }
 
-    /// Returns true at times, if the talk has a topic.
+    /// Randomly returns true if the conversation includes the topic.
     fn adds(&mut self, topic: Topic, one_in: u64) -> bool {
         self.topics.contains(&topic) && self.draw.random.one_in(one_in)
     }
@@ -307,7 +309,7 @@ impl Talker<'_> {
         self.rounds.push(Round { connection: 0, requests: vec![fill.clone()], waits: false, pause_ms: 10 });
     }
 
-    /// Draws a few requests. They include scripts only if they `may_nest`.
+    /// Generates a few requests, including scripts only if `may_nest` is set.
     fn requests(&mut self, may_nest: bool) -> Vec<String> {
         let count = self.draw.random.pick(&[1, 1, 2, 3, 6]);
         (0..count).map(|_| self.request(may_nest)).collect()
@@ -330,7 +332,7 @@ impl Talker<'_> {
         self.draw.request(0)
     }
 
-    /// Returns a `SELECT` at times, if the seed has several databases.
+    /// Sometimes returns a `SELECT`, if the seed uses several databases.
     fn selection(&mut self, one_in: u64) -> Option<String> {
         let databases = self.draw.databases;
         if databases == 1 || !self.draw.random.one_in(one_in) {
@@ -410,7 +412,7 @@ impl Talker<'_> {
         format!("client tracking on{options}")
     }
 
-    /// Draws a request that `begins` one or two subscriptions, or else ends them.
+    /// Generates a request that starts one or two subscriptions if `begins` is set, and otherwise ends them.
     fn subscription(&mut self, begins: bool) -> String {
         let random = &mut self.draw.random;
         let count = random.pick(&[1, 1, 2]);
@@ -425,7 +427,7 @@ impl Talker<'_> {
         }
     }
 
-    /// Draws rights to commands, keys and channels.
+    /// Generates command, key and channel permissions.
     fn selector(&mut self) -> String {
         let request = self.draw.request(0);
         let name = request.split(' ').next().unwrap_or_default().to_lowercase();
@@ -569,7 +571,8 @@ impl Client {
         if round.waits { self.await_or_keep(connection, process, until) } else { Some(connection) }
     }
 
-    /// Waits for the replies of a `process`. If they are late, half of the clients keep the connection for the end of the run.
+    /// Waits for the replies of a `process`. If they are late, half of the clients keep the connection for the end of
+    /// the run.
     fn await_or_keep(&self, mut connection: Connection, process: (u8, u64), until: u64) -> Option<Connection> {
         let Err(error) = connection.await_replies(until) else { return Some(connection) };
         if error.kind() == ErrorKind::TimedOut && self.number.is_multiple_of(2) {

@@ -1,7 +1,8 @@
-//! Troubles that strike all nodes at once, or that pass. None destroys the last copy of a key, so the nodes must become well by themselves.
+//! Faults that are transient or hit all nodes at once. None destroys the last copy of a key, so the nodes must recover
+//! without operator help.
 //!
-//! **Invariant:** a node gives up data only after it has read the damage twice, with a pause, and while a peer holds better data.
-//! [`judge_giving_up`] checks that in every run, against what the disks really have.
+//! **Invariant:** a node discards data only after confirming the corruption with two reads separated by a pause, and
+//! only while a peer holds better data. [`judge_giving_up`] checks this in every run against the actual disk contents.
 
 use super::backups::HTTP_FLAG;
 use super::case::{ALL_NODES, MASTER, Stop, Trouble};
@@ -17,11 +18,11 @@ use crate::profile::steps::StepId;
 use crate::{Harm, Spell, roll};
 use aidb::env::Env;
 
-/// The least time between two reads that confirm damage.
+/// Minimum interval between the two reads that confirm corruption.
 const PAUSE_NS: u64 = 100_000_000;
-/// After this time the peers know of damage that a node has read.
+/// Time for peers to learn of corruption that a node has read.
 const GOSSIP_NS: u64 = 2_000_000_000;
-/// How often, and how patiently, an operator tries to write the table for a trouble.
+/// Attempt limit and timeout for writing a scenario's table.
 const FILLS_MAX: u32 = 3;
 const FILL_PATIENCE_MS: u32 = 5000;
 /// The time in which writes resume once a disk has space.
@@ -29,9 +30,9 @@ const RESUMED_SECONDS: u32 = 15;
 /// The start of each value in the table that rots.
 const VALUE_START: &str = "THIS-MAY-ROT:";
 
-/// Judges a mark at which a node gives up data by itself.
+/// Checks a coverage point at which a node automatically discards data.
 pub(super) fn judge_giving_up(shared: &Shared, node: u8, mark: &str) -> Judged {
-    // Without a complete copy in the same directory, the damage must be certain.
+    // Without a complete copy in the same directory, the corruption must be confirmed.
     let has_copy = match mark {
         "raft.repaired" | "server.replica_repairs" => true,
         "server.engine_set_aside" | "server.lost_directory_replaced" | "raft.damage_discarded" => false,
@@ -49,7 +50,7 @@ pub(super) fn judge_giving_up(shared: &Shared, node: u8, mark: &str) -> Judged {
         return fail("a node has not read the damage again after a pause");
     }
 
-    // Files that are set aside can come back.
+    // Quarantined files can be restored.
     let is_final = !has_copy && mark != "server.engine_set_aside";
     let peers = shared.nodes_where(|of| !of.is_retired);
     let known_ns = now_ns().saturating_sub(GOSSIP_NS);
@@ -62,7 +63,7 @@ pub(super) fn judge_giving_up(shared: &Shared, node: u8, mark: &str) -> Judged {
 }
 
 impl Client {
-    /// Writes a table, waits until all is well, and begins a trouble.
+    /// Writes a table, waits until all nodes are healthy, and starts a fault scenario.
     pub(super) fn trouble(&mut self, (step, node): (StepId, u8), trouble: Trouble) {
         // A fault or a handover may refuse the write.
         let has_table = (0..FILLS_MAX).any(|_| self.await_health() && self.fill_table(step));
@@ -124,7 +125,8 @@ impl Client {
         self.env.sleep(5 * SECOND);
     }
 
-    /// Checks that servers with data on disk take writes again by themselves, after another program has filled all disks for a while.
+    /// Checks that servers with data on disk take writes again by themselves, after another program has filled all
+    /// disks for a while.
     fn fill_disks(&mut self, step: StepId) {
         let master = self.shared.pick(MASTER);
         let members = self.shared.members();
@@ -189,7 +191,7 @@ impl Client {
         self.env.sleep(2 * SECOND);
     }
 
-    /// Lets the `lagging` node miss writes, and damages the two others. Only their logs then have these writes in a sound form.
+    /// Makes the `lagging` node miss writes and corrupts the other two, leaving those writes intact only in their logs.
     fn damage_two(&mut self, (step, lagging): (StepId, u8), loses_manifests: bool) {
         let writer = self.shared.topology().node_after(lagging);
         self.stop(lagging, Stop::Kill, u64::MAX);
@@ -208,7 +210,7 @@ impl Client {
         self.shared.node(lagging, |of| of.down_until_ns = 0);
     }
 
-    /// Damages all nodes, except that one may get an `empty` directory.
+    /// Corrupts all nodes, except that one may get an `empty` directory instead.
     fn rot(&mut self, empty: Option<u8>) {
         if let Some(node) = empty {
             if !self.replace_disk(node, None) {

@@ -1,6 +1,6 @@
-//! The workload of the clients: batches of commands, and some other operations. It is plain data, so all of it can shrink.
+//! The client workload as plain, shrinkable data: command batches and a few other operations.
 //!
-//! A command is a line of words, as a user would type it. Two notations shorten long ones:
+//! A command is written as a user would type it, with these shorthands:
 //!
 //! | word | stands for |
 //! |---|---|

@@ -1,4 +1,5 @@
-//! Profile `redis`: the part of profile [`node`](super::node) with one server. Cases of release 0.1.0 have a workload of their own.
+//! Profile `redis`: the single-server subset of the [`node`](super::node) profile. Cases from release 0.1.0 use their
+//! own workload format.
 
 pub mod case;
 pub(super) mod requests;

@@ -1,4 +1,4 @@
-//! Turns a workload of data commands into the flags and steps of one whole server.
+//! Converts a data-command workload into flags and steps for a complete server.
 
 use super::case::{Op, Step, Storage, Workload, words};
 use crate::profile::node::case::{self as node, Action, Round, Talk};

@@ -1,4 +1,4 @@
-//! The workload of a master and its replicas. It is plain data, so all of it can shrink.
+//! The master-replica workload as plain, shrinkable data.
 
 use crate::profile::steps::{self, Ending, Work};
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ pub struct Op {
 /// The actions of clients and operators.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
-    /// Executes requests as one batch. Blanks separate their words.
+    /// Executes requests with space-separated arguments as one batch.
     Batch {
         /// The database.
         db: u8,
@@ -114,7 +114,7 @@ pub struct Workload {
     pub roles: Roles,
     /// The size of a memtable in bytes.
     pub memtable_bytes: usize,
-    /// The most bytes of a connection that arrive at once.
+    /// Maximum bytes delivered at once on a connection.
     pub frame_bytes_max: u32,
     /// Has no effect: the scheduler decides when a master reads its backlog for a replica.
     pub feed_pause_ms_max: u32,

@@ -1,6 +1,6 @@
-//! Profile `replica`: the part of profile [`node`](super::node) with a master and its replicas.
+//! Profile `replica`: the master-replica subset of the [`node`](super::node) profile.
 //!
-//! Cases of release 0.1.0 have a workload of their own.
+//! Cases from release 0.1.0 use their own workload format.
 
 pub mod case;
 pub(super) mod requests;

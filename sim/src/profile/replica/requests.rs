@@ -1,4 +1,4 @@
-//! Turns a workload of replication into the flags and steps of whole servers.
+//! Converts a replication workload into flags and steps for complete servers.
 
 use super::case::{Action, NODES, Op, Roles, Settings, Step, Storage, Workload};
 use crate::profile::engine::case::End;
@@ -52,7 +52,7 @@ fn flags(settings: Settings) -> Vec<String> {
 fn action(action: &Action) -> node::Action {
     let send = |request: &str| node::Action::Send(vec![request.to_owned()]);
     match action {
-        // The pair of counters, and reads of the text, become the transaction and the reads whose lineage is judged.
+        // The counter pair and the text reads map to the transaction and reads whose lineage is checked.
         Action::Batch { requests, .. } if requests.iter().eq(["INCR left", "INCR right"]) => {
             node::Action::Extend(false)
         }

@@ -1,4 +1,4 @@
-//! [`MapClient`]: makes the calls of one step, and lets the model judge their outcomes.
+//! [`MapClient`]: issues a step's calls and checks their outcomes against the model.
 
 use super::Action;
 use super::drive::MapRun;
@@ -31,7 +31,7 @@ const HOLD_PAUSE: Duration = Duration::from_millis(40);
 /// The deadlines of calls, in milliseconds.
 const DEADLINES_MS: [u64; 3] = [5, 100, 1000];
 
-/// So many hundredths of a time on a node's clock pass at least in the world.
+/// Lower bound on elapsed simulated time, as a percentage of the time measured by a node's clock.
 const TRUE_TIME_PERCENT: u64 = 98;
 
 /// The ways to read a key.
@@ -90,7 +90,8 @@ pub(super) fn copy_key(data: &mut Data<'_>, argument: &[u8]) -> Result<Vec<u8>> 
     Ok(found.map(Vec::from).unwrap_or_default())
 }
 
-/// A command: its argument is a value, and a key or the two ends of a range. It deletes those keys, and puts that value.
+/// A command: its argument is a value, and a key or the two ends of a range. It deletes those keys, and puts that
+/// value.
 pub(super) fn remove_keys(data: &mut Data<'_>, argument: &[u8]) -> Result<Vec<u8>> {
     let argument = text(argument);
     let (value, keys) = argument.split_once(' ').expect("a value and keys");
@@ -138,7 +139,7 @@ impl NodeHandles {
         }
     }
 
-    /// Fails if the node has ended for good.
+    /// Fails if the node has stopped permanently.
     pub(super) fn check_alive(&self) -> Result<()> {
         match self.db.status() {
             Err(error) if !error.is_retryable() => Err(error),
@@ -147,14 +148,14 @@ impl NodeHandles {
     }
 }
 
-/// See the module.
+/// Issues a step's calls and checks their outcomes against the model.
 pub(super) struct MapClient {
     pub(super) node: SimNode,
     pub(super) run: Rc<MapRun>,
     pub(super) handles: Rc<NodeHandles>,
 }
 
-/// The draws of one step.
+/// The random choices for one step.
 struct StepDraws {
     id: StepId,
     random: Salted,
@@ -226,7 +227,7 @@ impl MapClient {
         value
     }
 
-    /// Judges the outcome of a call that began at `began`, and that puts `values` if it succeeds.
+    /// Checks the outcome of a call that started at `began` and puts `values` on success.
     fn settle<T>(&self, values: &[String], began: MapMoment, outcome: Result<T>) -> Result<T> {
         for value in values {
             let verdict = match &outcome {
@@ -239,7 +240,7 @@ impl MapClient {
         outcome
     }
 
-    /// Judges the revision that the put of `value` has returned.
+    /// Checks the revision returned by the put of `value`.
     fn require_revision(&self, value: &str, began: MapMoment, returned: Revision) {
         let verdict = self.run.history.borrow().judge_put(value, began);
         let revision = self.insist(verdict);
@@ -269,7 +270,7 @@ impl MapClient {
         self.settle(&values, began, self.write(draws, batch))
     }
 
-    /// Writes a batch, at times with a deadline.
+    /// Writes a batch, sometimes with a deadline.
     fn write(&self, draws: &mut StepDraws, batch: WriteBatch) -> Result<()> {
         if !draws.random.one_in(4) {
             return self.db().write(batch);
@@ -280,7 +281,8 @@ impl MapClient {
         await_within(&self.node.env(), time, "a write outlasts its deadline", call)
     }
 
-    /// Puts the value that a key has, as a program does that renews an entry: with a `lease`, with a time to live, or for good.
+    /// Rewrites a key's current value, as an application renewing an entry would: with a `lease`, with a TTL, or
+    /// permanently.
     fn put_again(&self, draws: &mut StepDraws, key: &str, lease: Option<&Lease<SimEnv>>) -> Result<()> {
         let Some(value) = self.db().get(key)? else { return Ok(()) };
         let leased = lease.map(|lease| Lifetime::Lease(lease.id().0));
@@ -547,7 +549,7 @@ impl MapClient {
         if draws.one_of(&[false, true]) { lease.close() } else { Ok(()) }
     }
 
-    /// Keeps a lease for a drawn time. `is_lost` must not find `what` within a time that the lease has promised.
+    /// Holds a lease for a random duration. `is_lost` must not detect `what` while the lease is guaranteed to be valid.
     fn hold(&self, draws: &mut StepDraws, lease: &Lease<SimEnv>, what: &str, is_lost: impl Fn() -> bool) {
         let env = self.node.env();
         let mut promised = Mono(0);
@@ -598,8 +600,8 @@ impl MapClient {
         Ok(())
     }
 
-    /// Takes up to `count` changes from the node's watch, unless another client uses that. With `is_anew`, a new watch goes on from the
-    /// revision of the last one.
+    /// Takes up to `count` changes from the node's watch, unless another client uses that. With `is_anew`, a new watch
+    /// goes on from the revision of the last one.
     fn watch(&self, count: u64, is_anew: bool) -> Result<()> {
         let handles = &self.handles;
         if handles.is_watching.replace(true) {
@@ -653,7 +655,7 @@ impl MapClient {
         Ok(())
     }
 
-    /// Judges the node's cache. Returns whether that has all changes.
+    /// Checks the node's cache and returns whether it has caught up.
     fn look_at_cache(&self) -> Result<bool> {
         let prefix = self.handles.prefix;
         let known = self.handles.cache.borrow().clone();

@@ -1,4 +1,4 @@
-//! The course of a run of a replicated map: the process of a node, and the state that survives it.
+//! Drives a replicated-map run: the node process and the state that survives its crashes.
 
 use super::Action;
 use super::client::{MapClient, NodeHandles, PREFIXES, copy_key, remove_keys};
@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The pause between two looks at the end of a run. A restless leader hands over after each.
+/// Polling interval at the end of a run. With leader churn enabled, leadership is transferred after each poll.
 const LOOK: Duration = Duration::from_millis(100);
 
 /// The times for which a map remembers calls. A run waits for the end of the short one.
@@ -178,7 +178,8 @@ fn run_clients(node: &SimNode, run: &Rc<MapRun>, handles: &Rc<NodeHandles>) -> R
     ending.take().map_or(Ok(()), Err)
 }
 
-/// Waits until all leases, times to live and short memories have run out, and until the node's watch and cache show that.
+/// Waits until all leases, times to live and short memories have run out, and until the node's watch and cache show
+/// that.
 fn finish(node: &SimNode, run: &Rc<MapRun>, handles: &Rc<NodeHandles>) -> Result<()> {
     let env = node.env();
     let client = MapClient { node: node.clone(), run: run.clone(), handles: handles.clone() };

@@ -1,17 +1,18 @@
-//! The profile of [`Replicated`](aidb::replicated): clients on three nodes make drawn calls, under the faults of a user's test.
+//! The [`Replicated`](aidb::replicated) profile: clients on three nodes make random calls under the same faults as an
+//! application's test.
 //!
-//! They write, read, compare, take leases and locks, and watch; the model in `check::replicated` judges each outcome. Some hand the
-//! leadership on, and some end their node while it holds a lease. At the end every lease and every time to live must run out, in some runs
-//! while the leader keeps changing. Then each node's watch and cache must catch up.
+//! Clients write, read, compare, take leases and locks, and watch, while the model in `check::replicated` checks each
+//! outcome. Some transfer leadership or stop their node while it holds a lease. At the end every lease and TTL must
+//! expire, in some runs under constant leader changes, and each node's watch and cache must then catch up.
 //!
-//! In some runs the map remembers calls for seconds only, and must have forgotten all at the end. In some the nodes close while they wait
-//! for a lock.
+//! In some runs the map remembers calls for seconds only, and must have forgotten all at the end. In some the nodes
+//! close while they wait for a lock.
 //!
-//! Programs match [`Profile`](super::Profile) and [`Workload`](super::Workload) exhaustively, so neither gets a further variant. These cases
-//! are those of profile [`cluster`](super::cluster) from [`FIRST_SEED`] on, and `sweep` calls them `replicated`. Their workload has no
-//! groups, and the key of a step is the number of its [`Action`].
+//! Applications match [`Profile`](super::Profile) and [`Workload`](super::Workload) exhaustively, so neither can gain a
+//! variant. These cases therefore use the [`cluster`](super::cluster) profile's seeds starting at [`FIRST_SEED`], which
+//! `sweep` calls `replicated`. Their workload has no groups, and each step's key encodes its [`Action`].
 //!
-//! **Limits:** the members stay the same, and data at rest is never damaged. `sim/tests/it/replicated.rs` has workloads for both.
+//! **Limits:** there are no membership changes and no at-rest corruption. `sim/tests/it/replicated.rs` covers both.
 
 #[cfg(target_os = "linux")]
 mod client;
@@ -58,7 +59,7 @@ const STEPS_MAX: u64 = 40_000_000;
 /// The kind of a step. Its number decides the keys and the times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Puts a key, at times with the value that it has.
+    /// Puts a key, sometimes rewriting its current value.
     Put,
     /// Puts several keys that expire together.
     PutExpiring,
@@ -66,15 +67,15 @@ pub enum Action {
     Delete,
     /// Reads a key in one of four ways.
     Read,
-    /// Writes one of two keys, by a condition on a third. At times it deletes a key too.
+    /// Writes one of two keys depending on a third, and sometimes also deletes a key.
     Transact,
-    /// Runs a command that reads one key and writes another, at times by `call_once`.
+    /// Runs a command that reads one key and writes another, sometimes through `call_once`.
     Command,
     /// Takes a lease, attaches keys, and holds it for a while.
     Register,
     /// Waits for the lock, perhaps gives up, and holds it for a while.
     Lock,
-    /// Goes on with the node's watch, or begins it anew.
+    /// Resumes or restarts the node's watch.
     Watch,
     /// Looks at the node's cache.
     Cache,

@@ -1,7 +1,7 @@
-//! The rule for the waits of a replicated map: a call ends at its deadline, and every wait ends with its node.
+//! Checks that replicated-map calls return by their deadline, and that every wait ends when its node stops.
 //!
-//! A paused node is late without a fault of its own. So the rule counts the sleeps of the waiting thread, and reads no clock: a pause
-//! lengthens only one of them.
+//! A paused node may legitimately be late, so the check counts the waiting thread's sleeps instead of reading a clock.
+//! A pause lengthens only one sleep.
 
 use super::client::LOCK;
 use crate::SimEnv;
@@ -35,7 +35,8 @@ pub(super) fn await_within<F: Future>(env: &SimEnv, time: Duration, complaint: &
     env.violation("endless-wait", format!("{complaint} by more than {DELAY_MAX:?}"))
 }
 
-/// Begins two waits for the lock, and closes the node after so many `polls` of them. The waits and their leases must end then.
+/// Starts two lock waits and closes the node after the given number of `polls`, which must end both the waits and their
+/// leases.
 pub(super) fn close_beside_waits(env: &SimEnv, db: Replicated<SimEnv>, polls: u64) {
     let calls = db.to_async();
     let mut waits = vec![calls.lock(LOCK, LOCK_TTL), calls.lock(LOCK, LOCK_TTL)];

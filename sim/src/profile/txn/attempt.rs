@@ -1,10 +1,11 @@
 //! One attempt at a transaction: runs the step's operations, and stores its own writes and its reads of others' writes.
 //!
-//! Its own writes form a model: reads of them are compared at once, and the checkers judge reads of others' writes. A failed attempt is
-//! over, but its reads are still judged: as reads of its snapshot, or of the moment of the call if it read under a lock.
+//! Reads of the transaction's own writes are checked immediately, and other reads are left to the checkers. Reads from
+//! a failed attempt are still checked, against its snapshot or, if made under a lock, against the state at the time of
+//! the call.
 //!
-//! **A conflict has a cause.** Either another commit has written, since this transaction began, a key that it accessed without a lock. Or a
-//! writer that ignores locks has changed a key that it locked and read.
+//! **Every conflict has a cause:** either a commit since the transaction began wrote a key that it accessed without a
+//! lock, or a writer that ignores locks changed a key that it locked and read.
 
 use super::case::{Act, Lock, Manner, is_account};
 use super::opened::Opened;
@@ -275,7 +276,7 @@ impl<'a> Attempt<'a> {
         Ok(all)
     }
 
-    /// Records a read: reads of own writes are judged, the rest is stored.
+    /// Checks a read of the transaction's own writes, and records any other read.
     fn saw(&mut self, sight: Sight) {
         let own: BTreeMap<KeyId, Option<Stamp>> = self.did.own.iter().copied().collect();
         let mut start = sight.start;
@@ -356,7 +357,8 @@ impl<'a> Attempt<'a> {
         Ok(())
     }
 
-    /// Returns the number of operations of its commit: each range delete, and each key whose last write is no range delete.
+    /// Returns the number of operations of its commit: each range delete, and each key whose last write is no range
+    /// delete.
     fn operations(&self) -> u64 {
         let last: BTreeMap<KeyId, usize> = self.did.own.iter().enumerate().map(|(at, (key, _))| (*key, at)).collect();
         let by_range = |at: &usize| self.did.ranges.iter().any(|range| range.contains(at));

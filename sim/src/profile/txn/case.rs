@@ -1,4 +1,4 @@
-//! The workload of the clients: transactions, and some other operations. It is plain data, so all of it can shrink.
+//! The client workload as plain, shrinkable data: transactions and a few other operations.
 
 use super::counter::Way;
 use crate::check::value::{KeyId, KeyShape, Keys, VALUE_BYTES_MIN};

@@ -14,7 +14,7 @@ use aidb::lsm::{WriteBatch, WriteOptions};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A client during one opening of the database.
+/// A client of one open database instance.
 pub(super) struct Client {
     pub(super) env: SimEnv,
     pub(super) opened: Opened,

@@ -1,7 +1,7 @@
 //! A counter in a database of its own, which clients increment with `transact`, `fetch_update` and `compare_and_set`.
 //!
-//! **Invariant.** No increment is lost, and none counts twice: of all increments that succeeded, each began from another value. A reopened
-//! counter has every increment that succeeded, and no more than were called.
+//! **Invariant.** No increment is lost or applied twice: every successful increment starts from a distinct value. A
+//! reopened counter includes every successful increment and no more than were attempted.
 //!
 //! **Tripped by** `txn_validation_skipped`.
 
@@ -33,10 +33,10 @@ pub enum Way {
     CompareAndSet,
 }
 
-/// The evidence since the last opening.
+/// The history since the last open.
 #[derive(Debug, Default)]
 pub(super) struct Counted {
-    /// The value at the opening; `None` if it could not be read.
+    /// The value at open, or `None` if it could not be read.
     base: Option<u64>,
     called: u64,
     /// The values from which increments began that succeeded.
@@ -44,7 +44,7 @@ pub(super) struct Counted {
 }
 
 impl Counted {
-    /// Judges an increment that succeeded and began from `before`.
+    /// Checks a successful increment from `before`.
     fn counts(&mut self, before: u64) -> std::result::Result<(), String> {
         let Some(base) = self.base else { return Ok(()) };
         if !(base..base + self.called).contains(&before) {
@@ -53,7 +53,7 @@ impl Counted {
         if self.before.insert(before) { Ok(()) } else { Err(format!("two increments began from {before}")) }
     }
 
-    /// Judges the value of a reopened counter, and begins anew.
+    /// Checks a reopened counter's value and makes it the new baseline.
     fn reopens(&mut self, value: u64, damaged: bool) -> std::result::Result<(), String> {
         let last = std::mem::replace(self, Counted { base: Some(value), ..Counted::default() });
         let Some(base) = last.base else { return Ok(()) };
@@ -65,7 +65,7 @@ impl Counted {
     }
 }
 
-/// Opens the counter, if the workload has one, and judges its value.
+/// Opens the counter, if the workload has one, and checks its value.
 pub(super) fn open(env: &SimEnv, shared: &Shared) -> Option<Engine<SimEnv>> {
     if !shared.plan().workload.counts() {
         return None;

@@ -183,7 +183,7 @@ fn transaction(random: &mut Salted, mix: &Mix) -> Op {
     Op::Transaction { manner, acts, close, tries: random.below(mix.tries_max) as u8 }
 }
 
-/// Draws a write of a batch. Half of the deletes are ranges with one key.
+/// Generates a batch write. Half of the deletes are single-key range deletes.
 fn write(random: &mut Salted, mix: &Mix) -> Write {
     let is_delete = random.one_in(4);
     let bytes = if is_delete { None } else { Some(bytes(random, mix)) };
@@ -192,14 +192,15 @@ fn write(random: &mut Salted, mix: &Mix) -> Write {
     Write { key, bytes, merge: false, until, ttl_us: None }
 }
 
-/// Draws an operation, or several that belong together.
+/// Generates an operation or a group of related operations.
 fn act(random: &mut Salted, mix: &Mix) -> Vec<Act> {
     let any_key = |random: &mut Salted| random.below(mix.keys) as KeyId;
     let sleep = |random: &mut Salted| Act::Sleep { us: 1 << random.below(12) };
 
     let one = match random.choose(&mix.acts) {
         ActKind::Get if random.one_in(4) => {
-            // Read a key under a shared lock, then write it: the transactions wait for each other, or one upgrades its lock.
+            // Read a key under a shared lock, then write it: the transactions wait for each other, or one upgrades its
+            // lock.
             let key = plain_key(random, mix);
             let read = Act::Get { key, lock: Lock::Share };
             let write = Act::Put { key, bytes: bytes(random, mix) };
@@ -230,7 +231,7 @@ fn act(random: &mut Salted, mix: &Mix) -> Vec<Act> {
     vec![one]
 }
 
-/// Draws a key that is no account. Every third key is such a one.
+/// Picks a non-account key. Every third key is one.
 fn plain_key(random: &mut Salted, mix: &Mix) -> KeyId {
     3 * (random.below(mix.keys / 3) as KeyId)
 }

@@ -1,9 +1,9 @@
 //! Profile `txn`: concurrent transactions on the engine, under crashes and disk faults.
 //!
-//! Some keys are accounts: transactions move amounts between them, collect ranges of them, and settle one against all others. They never
-//! change the sum. Other keys are also written blindly, by transactions and by separate batches. Three independent checkers judge from the
-//! outside whether the reads and commits are serializable: the bank's sum, a replay in commit order, and cycles of dependencies. A further
-//! checker judges the locks of pessimistic transactions.
+//! Some keys are accounts. Transactions transfer between them, collect ranges of them, and settle one against all
+//! others, always preserving the total. Other keys also receive blind writes from transactions and standalone batches.
+//! Three independent black-box checkers verify serializability: the bank total, replay in commit order, and dependency
+//! cycles. A fourth verifies locking in pessimistic transactions.
 //!
 //! | file | holds |
 //! |---|---|
@@ -13,7 +13,7 @@
 //! | `process.rs` | one incarnation |
 //! | `client.rs` | one client |
 //! | `attempt.rs` | one attempt at a transaction |
-//! | `counter.rs` | a counter, incremented by the calls that try again by themselves |
+//! | `counter.rs` | a counter incremented by the calls that retry automatically |
 
 mod attempt;
 pub mod case;
@@ -42,12 +42,12 @@ type State = common::State<Subject>;
 #[derive(Default)]
 struct Own {
     kept: Kept,
-    /// The transactions since the last opening.
+    /// The transactions since the last open.
     txns: Vec<Txn>,
     /// The commits since then that belong to pessimistic transactions.
     locked: BTreeSet<usize>,
     locks: Locks,
-    /// The number of transactions so far, over all openings.
+    /// The number of transactions so far, across reopens.
     begun: u64,
     /// The amount in every value of an account.
     amounts: Amounts,

@@ -1,4 +1,4 @@
-//! The process under test: opens the database, has its recovery judged, serves its clients, and closes.
+//! The process under test: opens the database, checks recovery, serves clients and closes.
 
 use super::case::Workload;
 use super::client::Client;
@@ -98,7 +98,7 @@ fn open(env: &SimEnv, shared: &Shared) -> Option<Opened> {
     shared.open(env, || Opened::open(env, &shared.plan().workload))
 }
 
-/// Reads every entry, has the checkers judge them, and starts a new history from them. Returns false if there is a violation.
+/// Reads and checks every entry, and makes them the baseline for a new history. Returns false on a violation.
 fn establish(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
     let Some(content) = shared.read_all(env, |backward| read_all(shared, opened, backward)) else {
         return false;
