@@ -1,14 +1,14 @@
-//! [`Behind`]: delays some threads between two of their operations for as long as a flush takes, or longer.
+//! [`Behind`]: stalls a thread between two operations for the duration of a flush or longer.
 //!
-//! Random switches hardly ever delay a thread for so long: it would have to lose every draw. So some switch points are chosen beforehand,
-//! and a thread that reaches one of them sleeps there. Threads that read shared state in several steps are delayed more often between them.
+//! Random scheduling almost never starves a thread for that long, so some switch points are selected in advance and a
+//! thread that reaches one sleeps there. Stalls are more likely in the middle of a multi-step read of shared state.
 
 use crate::chooser::roll_at;
 use crate::config::WorldConfig;
 use crate::fault::{At, Fault, FaultEvent, FaultPlan};
 use std::cmp::Reverse;
 
-/// One in so many threads is delayed while it reads shared state in several steps.
+/// Inverse probability of stalling a thread during a multi-step read of shared state.
 const RACES_ONE_IN: u64 = 4;
 
 /// The switch points that delay a thread, and the delays in nanoseconds.
@@ -16,9 +16,9 @@ const RACES_ONE_IN: u64 = 4;
 pub(crate) struct Behind {
     /// The points listed in the fault plan, the next one last.
     listed: Vec<(u64, u64)>,
-    /// The next point drawn from the seed, or the largest number if the seed has none.
+    /// The next seeded stall point, or the maximum value if there is none.
     next: u64,
-    /// The average distance between two points of the seed.
+    /// Mean distance between seeded stall points.
     apart: u64,
     ns_max: u64,
     site: u64,

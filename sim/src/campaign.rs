@@ -1,7 +1,7 @@
-//! Many runs: swarms over seeds, crashes at every disk operation, determinism, planted bugs.
+//! Test campaigns: seed swarms, exhaustive crash injection, determinism checks and planted-bug searches.
 //!
-//! Runs share nothing, so they spread over OS threads, one world each. The result of a campaign depends on the seeds alone, not on the
-//! number of threads, unless a time limit ends it early.
+//! Runs share no state, so they execute in parallel with one world per OS thread. Unless a time limit cuts it short, a
+//! campaign's result depends only on its seeds and not on the thread count.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "drives worlds from the outside")]
 
 use crate::case::Case;
@@ -14,7 +14,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// How a campaign is run.
+/// Campaign settings.
 #[derive(Clone, Debug)]
 pub struct Campaign {
     /// How many worlds run at once.
@@ -45,21 +45,21 @@ pub struct Totals {
     pub crash_runs: u64,
     /// Crashes.
     pub crashes: u64,
-    /// Starts of the process.
+    /// Process starts.
     pub incarnations: u64,
-    /// Recoveries that the oracle judged.
+    /// Recoveries checked by the oracle.
     pub recoveries: u64,
-    /// Operations of clients.
+    /// Client operations.
     pub operations: u64,
-    /// Runs that ended early because damage was detected.
+    /// Runs that ended early because corruption was detected.
     pub unavailable: u64,
     /// Simulated time, in nanoseconds.
     pub sim_ns: u64,
     /// Events.
     pub events: u64,
-    /// How many runs reached each mark.
+    /// Number of runs that reached each coverage point.
     pub marks: BTreeMap<String, u64>,
-    /// How many runs met each kind of fault.
+    /// Number of runs that hit each kind of fault.
     pub faults: BTreeMap<String, u64>,
     /// The cases that failed, lowest seed first.
     pub failures: Vec<Case>,
@@ -94,7 +94,7 @@ impl Totals {
     }
 }
 
-/// Returns the name of what a fault event does.
+/// Returns the name of an event's fault kind.
 pub fn fault_kind(event: &FaultEvent) -> &'static str {
     match event.fault {
         Fault::Crash { power: false, .. } => "process crash",
@@ -144,7 +144,7 @@ pub fn fault_kind(event: &FaultEvent) -> &'static str {
 pub struct Progress {
     /// Runs done.
     pub done: u64,
-    /// Runs in all.
+    /// Total number of runs.
     pub of: u64,
     /// Failures so far.
     pub failures: u64,
@@ -215,7 +215,7 @@ pub fn swarm(campaign: &Campaign, profile: Profile, seeds: Range<u64>, progress:
 /// Runs each seed once and panics with the replay line of the first failure. For tests.
 ///
 /// # Panics
-/// If a run meets a violation.
+/// If a run ends in a violation.
 pub fn check(profile: Profile, seeds: Range<u64>) -> Totals {
     let totals = swarm(&Campaign::default(), profile, seeds, &mut |_| {});
     if let Some(case) = totals.failures.first() {
@@ -260,11 +260,12 @@ const CRASHES: [Option<LossMode>; 6] = [
     Some(LossMode::Garbage),
     Some(LossMode::Nothing),
 ];
-/// The second crash strikes within this many disk operations after the first.
+/// The second crash is injected within this many disk operations of the first.
 const RECOVERY_IOS: u64 = 48;
 
-/// Crashes the workload of `seed` before and after each mutating disk operation, in every way. For `double` of these places, it crashes
-/// once more at each operation of the recovery. Last, it lets each operation fail.
+/// Injects every kind of crash before and after each mutating disk operation in the workload of `seed`. For `double` of
+/// these crash points, also injects a second crash at each operation during recovery. Finally, fails each operation in
+/// turn.
 pub fn enumerate(
     campaign: &Campaign,
     profile: Profile,

@@ -1,7 +1,7 @@
-//! A case: everything that determines a run, as plain data, and its file format `.simcase`.
+//! Test cases: the plain data that determines a run, and the `.simcase` file format.
 //!
-//! A `.simcase` is one JSON object. It stores the fault events, the operations and the scheduler's decisions, not just the seed. A seed
-//! leads to another run as soon as the code draws differently; stored events do not.
+//! A `.simcase` file holds one JSON object. It stores the fault events, operations and scheduling decisions along with
+//! the seed, because a seed alone produces a different run as soon as the code consumes random numbers differently.
 //!
 //! | field | meaning |
 //! |---|---|
@@ -14,7 +14,7 @@
 //! | `hash` | the event hash of that run; differs after a change of code |
 //! | `bites` | the planted bugs under which the case must fail; without them it must pass; empty for a bug that was real |
 //!
-//! Unknown fields are refused, so that a typing error in a hand-written case is noticed.
+//! Unknown fields are rejected to catch typos in hand-written cases.
 
 use crate::profile::{Profile, Workload};
 use crate::{Violation, WorldConfig};
@@ -46,7 +46,7 @@ pub struct Case {
     pub bites: Vec<String>,
 }
 
-/// A case as it is read. The profile defines the form of the workload.
+/// A partially parsed case. The workload's format depends on the profile.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Raw {
@@ -85,8 +85,9 @@ impl Case {
         self.profile.parse()
     }
 
-    /// Returns the case itself for `number` 0, and otherwise the same steps under another seed and schedule. Every second variant also
-    /// moves its listed disk faults, since a change of the code may add or remove operations before them.
+    /// Returns the case itself for `number` 0, and otherwise the same steps with a different seed and schedule. Every
+    /// other variant also shifts the explicit disk faults, because a code change may add or remove operations before
+    /// them.
     #[doc(hidden)]
     pub fn variant(&self, number: u64) -> Case {
         let mut case = self.clone();
@@ -110,7 +111,8 @@ impl Case {
         case
     }
 
-    /// Returns the first of `count` [variants](Self::variant) that fails in the stated way under the bugs that the case names.
+    /// Returns the first of `count` [variants](Self::variant) that reproduces the recorded failure with the case's
+    /// planted bugs enabled.
     #[doc(hidden)]
     pub fn biting_variant(&self, count: u64) -> Option<Case> {
         let kind = &self.violation.as_ref()?.kind;
@@ -124,7 +126,7 @@ impl Case {
     /// Reads a `.simcase` file.
     ///
     /// # Errors
-    /// It cannot be read, is not a case, or has another format version; the text names the file.
+    /// Fails if the file is unreadable, is not a case, or has a different format version. The message names the file.
     #[expect(clippy::disallowed_methods, reason = "a file of the tool, outside the simulated world")]
     pub fn read(path: &Path) -> Result<Case, String> {
         let text = std::fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
@@ -139,7 +141,7 @@ impl Case {
     /// Writes a `.simcase` file and creates its directories.
     ///
     /// # Errors
-    /// It cannot be written; the text names the file.
+    /// Fails if the file cannot be written. The message names the file.
     pub fn write(&self, path: &Path) -> Result<(), String> {
         let text = serde_json::to_string_pretty(self).map_err(|error| format!("cannot encode the case: {error}"))?;
         crate::test::write(path, &(text + "\n"))

@@ -1,15 +1,17 @@
-//! The only source of decisions.
+//! The source of all random decisions in a simulation.
 //!
-//! A [`Chooser`] returns numbers below n on separate [`Stream`]s. So a change in one part of the world, such as one more draw of the
-//! workload, does not affect the others. Faults do not draw: they are [`roll`]s, pure functions of seed, site and index.
+//! A [`Chooser`] generates bounded random numbers on independent [`Stream`]s, so that a change in one component, such
+//! as an extra random choice in the workload, does not perturb the others. Faults use no stream: they are decided by
+//! [`roll`], a pure function of seed, site and index.
 //!
-//! The world of a run uses it on its thread; workloads use it through [`crate::Harness::below`] and [`crate::SimEnv::below`].
+//! The world calls the chooser on its own thread. Workloads reach it through [`crate::Harness::below`] and
+//! [`crate::SimEnv::below`].
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
 use serde::{Deserialize, Serialize};
 
-/// The part of the world that draws.
+/// An independent random stream for one component of the simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Stream {
     /// The fiber to run, the waiter to wake.
@@ -28,33 +30,33 @@ pub enum Stream {
 
 const STREAMS: usize = 6;
 
-/// One draw: `value` out of `0..n` (`n` = 0: any 64 bits).
+/// One random choice: a `value` in `0..n`, or any 64-bit value if `n` is 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Draw {
-    /// The part that drew.
+    /// The stream it came from.
     pub stream: Stream,
-    /// The number drawn.
+    /// The chosen value.
     pub value: u64,
     /// The number of possible values.
     pub n: u64,
 }
 
-/// The source of the draws.
+/// Where random choices come from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChooserConfig {
     /// ChaCha8 from the seed, one generator for each stream: the same on every machine.
     #[default]
     Seeded,
-    /// The recorded draws, matched by stream. The draw is 0 when a stream is exhausted or a value does not fit.
+    /// Replays recorded choices per stream. Yields 0 when a stream is exhausted or a value is out of range.
     Replay(Vec<Draw>),
-    /// The bytes of a fuzzer, in order of the draws. When they run out, every draw is 0, which is the calm choice.
+    /// Consumes fuzzer input in order. Once it is exhausted, every choice is 0, the uneventful default.
     Bytes(Vec<u8>),
-    /// These values in order of the draws, then 0. Every draw is recorded in [`crate::Outcome::draws`]. [`Explorer`] walks the tree of all
-    /// runs with it.
+    /// Yields these values in order and then 0, recording every choice in [`crate::Outcome::draws`]. [`Explorer`] uses
+    /// this to enumerate all runs.
     Exhaustive(Vec<u64>),
 }
 
-/// The source of draws; see the module.
+/// A deterministic source of random choices, with an independent stream per simulation component.
 #[derive(Debug)]
 pub struct Chooser {
     source: Source,
@@ -97,17 +99,17 @@ impl Chooser {
         Chooser { source, recorded }
     }
 
-    /// Records every draw from now on.
+    /// Starts recording choices.
     pub fn record(&mut self) {
         self.recorded.get_or_insert_default();
     }
 
-    /// Returns the recorded draws.
+    /// Takes the recorded choices.
     pub fn take_recorded(&mut self) -> Vec<Draw> {
         self.recorded.take().unwrap_or_default()
     }
 
-    /// Returns whether the draws come from the seed alone.
+    /// Returns whether choices depend only on the seed.
     pub fn is_seeded(&self) -> bool {
         matches!(self.source, Source::Seeded(_))
     }
@@ -236,7 +238,8 @@ impl Salted {
         choose_by(table, |n| self.below(n))
     }
 
-    /// Chooses an index of `weights` with a probability in proportion to its weight; returns the length if all weights are 0.
+    /// Chooses an index of `weights` with a probability in proportion to its weight; returns the length if all weights
+    /// are 0.
     pub(crate) fn weighted(&mut self, weights: &[u64]) -> usize {
         let mut at = self.below(weights.iter().sum::<u64>().max(1));
         for (slot, weight) in weights.iter().enumerate() {
@@ -251,7 +254,7 @@ impl Salted {
 
 /// Returns a choice of `table` with a probability in proportion to its weight; the last one if all weights are 0.
 ///
-/// It draws once, by `below`. So a seed depends on the order of the rows, and on their weights.
+/// Calls `below` once, so reordering or reweighting the rows changes what a seed generates.
 pub(crate) fn choose_by<T: Copy>(table: &[(T, u64)], below: impl FnOnce(u64) -> u64) -> T {
     let total: u64 = table.iter().map(|(_, weight)| weight).sum();
     let mut drawn = below(total.max(1));

@@ -1,7 +1,7 @@
 //! The input of a run ([`WorldConfig`]) and its result ([`Outcome`]).
 //!
-//! Both are plain data. A `.simcase` stores nothing else: the same configuration and the same body give the same outcome, in this process
-//! or another.
+//! Both are plain data. A `.simcase` stores nothing else: the same configuration and the same body give the same
+//! outcome, in this process or another.
 
 use crate::fault::{FaultConfig, FaultEvent, FaultPlan, LossMode, Rate};
 use crate::trace::TraceEvent;
@@ -22,8 +22,8 @@ pub enum Schedule {
         /// 1 switches at every operation.
         one_in: u32,
     },
-    /// Each fiber has a random priority, and the highest runs. At `changes` points within the first `horizon` switch points, the running
-    /// fiber drops to the lowest priority.
+    /// Each fiber has a random priority, and the highest runs. At `changes` points within the first `horizon` switch
+    /// points, the running fiber drops to the lowest priority.
     Priority {
         /// The number of changes: the depth of the bugs to find, less one.
         changes: u32,
@@ -49,7 +49,7 @@ pub struct Switch {
 pub struct WorldConfig {
     /// Determines every choice that no other field determines.
     pub seed: u64,
-    /// The source of the draws of scheduler, clock, randomness and workload.
+    /// The source of random choices for the scheduler, clock, random number generator and workload.
     pub chooser: ChooserConfig,
     /// The schedule.
     pub schedule: Schedule,
@@ -57,7 +57,7 @@ pub struct WorldConfig {
     pub plan: FaultPlan,
     /// More fault events in addition to the plan, such as one requested crash.
     pub also: Vec<FaultEvent>,
-    /// Rates and standing conditions.
+    /// Fault rates and conditions that last for the whole run.
     pub faults: FaultConfig,
     /// The planted bugs that are switched on.
     pub planted: BTreeSet<String>,
@@ -90,22 +90,22 @@ impl Default for WorldConfig {
 }
 
 impl WorldConfig {
-    /// A world of `seed` without faults; the schedule is still the seed's.
+    /// Creates a fault-free configuration. `seed` still determines the schedule.
     pub fn calm(seed: u64) -> WorldConfig {
         WorldConfig { seed, ..WorldConfig::default() }
     }
 
-    /// A world of `seed` with the faults that [`FaultConfig::swarm`] gives it.
+    /// Creates a configuration with the faults that [`FaultConfig::swarm`] selects for `seed`.
     pub fn swarm(seed: u64) -> WorldConfig {
         WorldConfig { seed, faults: FaultConfig::swarm(seed), ..WorldConfig::default() }
     }
 }
 
 impl FaultConfig {
-    /// A random subset of the fault kinds with random rates. One seed in eight is calm.
+    /// Enables a random subset of fault kinds at random rates. One seed in eight has no faults.
     ///
-    /// It includes damage at rest (`bit_rot`, `misdirected`, `lost_write`) and failing disks. A workload that cannot judge one of them
-    /// clears its rate afterwards.
+    /// This includes at-rest corruption (`bit_rot`, `misdirected`, `lost_write`) and disk failures. A workload that
+    /// cannot check one of these should clear its rate afterwards.
     pub fn swarm(seed: u64) -> FaultConfig {
         let mut site = 0;
         let mut draw = |n: u64| {
@@ -158,13 +158,13 @@ impl FaultConfig {
         config
     }
 
-    /// The faults of [`swarm`](Self::swarm) under which a program can keep all its promises: crashes, power losses, and a disk that fails
-    /// or is full for a while. A disk that loses or changes stored data is excluded.
+    /// The subset of [`swarm`](Self::swarm) faults that an application can survive with all its guarantees intact:
+    /// crashes, power loss, and a temporarily failing or full disk. Excludes faults that lose or corrupt stored data.
     pub fn survivable(seed: u64) -> FaultConfig {
         FaultConfig { read_error_sticky_percent: 0, ..FaultConfig::swarm(seed).without_damage_at_rest() }
     }
 
-    /// Removes damage at rest, for workloads that expect every acknowledged byte back.
+    /// Disables at-rest corruption, for workloads that expect to read back every acknowledged byte.
     #[must_use]
     pub fn without_damage_at_rest(mut self) -> FaultConfig {
         self.bit_rot = Rate(0);
@@ -184,7 +184,7 @@ pub struct Violation {
 }
 
 impl Violation {
-    /// A thread panicked: an assert.
+    /// A thread panicked, for example on a failed assertion.
     pub const PANIC: &'static str = "panic";
     /// No fiber can run and no timer is set.
     pub const DEADLOCK: &'static str = "deadlock";
@@ -192,13 +192,13 @@ impl Violation {
     pub const LIVELOCK: &'static str = "livelock";
     /// A thread outlived the main one.
     pub const LEAK: &'static str = "leak";
-    /// The body of the run, outside every thread, panicked.
+    /// The test body panicked outside any simulated thread.
     pub const BODY: &'static str = "body";
     /// A destructor waited for something while its process was being killed.
     pub const DROP_BLOCKS: &'static str = "drop-blocks";
-    /// The run takes real time without end: a thread spins, or waits for something outside the world.
+    /// The run hung in real time, because a thread is spinning or waiting for something outside the simulation.
     pub const HANGS: &'static str = "hangs";
-    /// The run ends the whole process, as a panic within a panic does.
+    /// The run aborted the host process, for example with a double panic.
     pub const DIES: &'static str = "dies";
 }
 
@@ -208,12 +208,12 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Bytes that a fault at rest changed. A reader must detect the change.
+/// A byte range corrupted at rest. Readers must detect the corruption.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Damage {
     /// One path of the file.
     pub path: String,
-    /// Where the damage starts.
+    /// Offset of the corrupted range.
     pub offset: u64,
     /// How many bytes may differ.
     pub bytes: u64,
@@ -245,15 +245,15 @@ pub struct Outcome {
     pub crashes: u64,
     /// The first violation, if any.
     pub violation: Option<Violation>,
-    /// The marks that were reached.
+    /// The coverage points that were reached.
     pub marks: BTreeSet<String>,
     /// The faults that had an effect, in order.
     pub fired: Vec<FaultEvent>,
-    /// The bytes that faults at rest damaged.
+    /// The byte ranges that were corrupted at rest.
     pub damage: Vec<Damage>,
     /// The scheduler's decisions, if recorded.
     pub switches: Vec<Switch>,
-    /// Every draw of the chooser, if recorded (`ChooserConfig::Exhaustive`).
+    /// Every random choice, if recorded (`ChooserConfig::Exhaustive`).
     pub draws: Vec<crate::Draw>,
     /// Every event, if recorded.
     pub trace: Vec<TraceEvent>,

@@ -1,8 +1,8 @@
-//! Excuses: the faults and the steps of operators after which a rule does not hold, each with its node and its interval.
+//! Exemptions: faults and operator actions that suspend a rule for particular nodes and time intervals.
 //!
-//! The world records its own faults, and operators record their steps. A rule names the causes that excuse it, the nodes that it is about,
-//! and the time in which it must hold. Only an excuse that overlaps all three counts. A sweep prints how often each rule was applied and
-//! skipped, so a rule that is hardly ever applied shows.
+//! The world records the faults it injects, and operators record their own actions. Each rule specifies the causes that
+//! suspend it, the nodes it covers and the interval in which it must hold; an exemption applies only if it matches all
+//! three. Sweeps report how often each rule was applied or skipped, which exposes rules that are rarely checked.
 
 use crate::Fault;
 use crate::host::world;
@@ -14,34 +14,35 @@ use std::ops::Range;
 const AFTERMATH_NS: u64 = 10_000_000_000;
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// The kind of an excuse.
+/// The reason for an exemption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// A process is killed, or its machine loses power.
     Crash,
-    /// An operator may have taken the majority away.
+    /// An operator action may have caused quorum loss.
     Outage,
     /// An operation of the disk has failed.
     DiskError,
-    /// A file has other bytes than were written.
+    /// A file is corrupted.
     Damage,
-    /// A disk operation hangs, or a machine or a thread stands still.
+    /// A disk operation hangs, or a machine or thread is paused.
     Stall,
     /// A connection breaks.
     Reset,
-    /// The network holds bytes up by chance.
+    /// The network randomly delays data.
     LateBytes,
     /// An operator cuts links.
     Partition,
     /// A clock changes its speed or its date.
     Clock,
-    /// A name does not lead to its node yet.
+    /// A node's hostname does not resolve to its address yet.
     Move,
-    /// An operator gives a node an older or an empty content.
+    /// An operator wipes a node's data or replaces it with an older copy.
     OtherData,
-    /// An operator changes who follows whom, without a handover.
+    /// An operator changes the replication topology without a graceful handover.
     Roles,
-    /// Accompanies each fault that chance or a strike deals. A rule about an operator's own fault tells the others by it.
+    /// Recorded with every random or injected fault, so that a rule about an operator's own fault can tell when others
+    /// interfered.
     Unplanned,
 }
 
@@ -63,7 +64,7 @@ pub(crate) const ABRUPT: &[Cause] = &[
     Cause::Roles,
 ];
 
-/// The nodes that an excuse or a rule is about.
+/// The nodes covered by an exemption or rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Nodes {
     One(u8),
@@ -76,16 +77,16 @@ impl Nodes {
     }
 }
 
-/// The end of an excuse.
+/// How long an exemption lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lasts {
-    /// So many nanoseconds.
+    /// A duration in nanoseconds.
     For(u64),
     /// Until the next start of its node.
     UntilRestart,
-    /// Until an operator has seen that all nodes are well.
+    /// Until an operator has confirmed that all nodes are healthy.
     UntilWell,
-    /// Nothing shows that it is over.
+    /// For the rest of the run, because recovery cannot be observed.
     ToTheEnd,
 }
 
@@ -100,7 +101,7 @@ struct Excuse {
 
 const OPEN: u64 = u64::MAX;
 
-/// How often a rule was applied, and how often an excuse has suspended it.
+/// How often a rule was applied, and how often it was skipped because of an exemption.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RuleCount {
     pub(crate) applied: u64,
@@ -110,7 +111,7 @@ pub(crate) struct RuleCount {
 /// The counts of rules, by their names.
 pub(crate) type RuleCounts = BTreeMap<String, RuleCount>;
 
-/// The excuses of a run.
+/// The exemptions recorded during a run.
 #[derive(Debug, Default)]
 pub(crate) struct Excuses {
     all: Vec<Excuse>,
@@ -118,7 +119,7 @@ pub(crate) struct Excuses {
 }
 
 impl Excuses {
-    /// Records an excuse that begins at `now_ns`.
+    /// Records an exemption starting at `now_ns`.
     pub(crate) fn add(&mut self, cause: Cause, nodes: Nodes, lasts: Lasts, now_ns: u64) {
         // A failing disk repeats its error thousands of times.
         let is_same = |known: &Excuse| known.cause == cause && known.nodes == nodes && known.lasts == lasts;
@@ -130,7 +131,8 @@ impl Excuses {
         self.all.push(Excuse { cause, nodes, lasts, during_ns: now_ns..end_ns });
     }
 
-    /// Records a fault that has fired. `node` is that of the running thread, and `started` are all that have had a process.
+    /// Records a fault that has fired. `node` is that of the running thread, and `started` are all that have had a
+    /// process.
     pub(crate) fn add_fault(&mut self, fault: Fault, node: u8, started: &[u8], now_ns: u64) {
         let mut add = |cause, nodes, lasts| {
             self.add(cause, nodes, lasts, now_ns);
@@ -158,17 +160,17 @@ impl Excuses {
             Fault::Cut { seconds, .. } => add(Cause::LateBytes, Nodes::All, Lasts::For(seconds * SECOND_NS)),
             Fault::Slow { ns, seconds, .. } => add(Cause::LateBytes, Nodes::All, Lasts::For(seconds * SECOND_NS + ns)),
 
-            // Short reads and late threads excuse nothing. Whole servers do not meet the other faults.
+            // Short reads and delayed threads grant no exemption. The remaining faults do not occur in server runs.
             _ => {}
         }
     }
 
-    /// Ends the excuses of a node's last process.
+    /// Ends the exemptions for a node's previous process.
     pub(crate) fn note_start(&mut self, node: u8, now_ns: u64) {
         self.end(now_ns, |excuse| excuse.lasts == Lasts::UntilRestart && excuse.nodes == Nodes::One(node));
     }
 
-    /// Ends the excuses that last until all is well. The operator has begun to ask the nodes at `asked_ns`.
+    /// Ends the exemptions that last until all nodes are healthy. The health check started at `asked_ns`.
     pub(crate) fn note_well(&mut self, asked_ns: u64, now_ns: u64) {
         self.end(now_ns, |excuse| excuse.lasts == Lasts::UntilWell && excuse.during_ns.start < asked_ns);
     }
@@ -193,7 +195,7 @@ impl Excuses {
     }
 }
 
-/// Records an excuse that begins now.
+/// Records an exemption starting now.
 pub(crate) fn excuse(cause: Cause, nodes: Nodes, lasts: Lasts) {
     let world = world();
     let mut core = world.core.borrow_mut();
@@ -201,17 +203,17 @@ pub(crate) fn excuse(cause: Cause, nodes: Nodes, lasts: Lasts) {
     core.excuses.add(cause, nodes, lasts, now_ns);
 }
 
-/// Returns whether one of these causes has struck one of these nodes in this time.
+/// Returns whether any of the causes affected any of the nodes during the interval.
 pub(crate) fn is_excused(causes: &[Cause], nodes: Nodes, during_ns: Range<u64>) -> bool {
     world().core.borrow().excuses.overlap(causes, nodes, &during_ns)
 }
 
-/// Returns whether a rule has no excuse, and counts that.
+/// Returns whether a rule applies, meaning that no exemption matches, and updates its counters.
 pub(crate) fn applies(rule: &'static str, causes: &[Cause], nodes: Nodes, during_ns: Range<u64>) -> bool {
     count(rule, !is_excused(causes, nodes, during_ns))
 }
 
-/// Counts that a rule `is_applied`, or else skipped. Returns `is_applied`.
+/// Counts a rule as applied or skipped, and returns `is_applied`.
 pub(crate) fn count(rule: &'static str, is_applied: bool) -> bool {
     let world = world();
     let mut core = world.core.borrow_mut();
@@ -229,7 +231,7 @@ pub(crate) fn since(ns: u64) -> Range<u64> {
     ns..OPEN
 }
 
-/// As [`since`], with the earlier time whose faults may still have effects then.
+/// Like [`since`], but extended backwards to cover earlier faults whose effects may linger.
 pub(crate) fn lately(ns: u64) -> Range<u64> {
     since(ns.saturating_sub(AFTERMATH_NS))
 }

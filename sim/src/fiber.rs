@@ -1,8 +1,8 @@
 //! Stackful fibers, on which simulated threads run.
 //!
-//! A fiber is a coroutine of `corosensei` on a stack of 2 MiB; each OS thread pools stacks. The world resumes a fiber, and the fiber
-//! suspends itself inside an operation of the environment. A killed fiber is resumed one last time and unwinds with the payload [`Killed`],
-//! so that destructors run.
+//! A fiber is a `corosensei` coroutine with a 2 MiB stack from a per-OS-thread pool. The world resumes a fiber, which
+//! runs until it suspends inside an environment call. A killed fiber is resumed one last time and unwinds with a
+//! [`Killed`] payload so that its destructors run.
 
 use crate::world::{self, World};
 use corosensei::stack::DefaultStack;
@@ -55,7 +55,8 @@ impl Fiber {
             let run = move || {
                 let body = body;
                 if world::current().is_some_and(|world| world.killing()) {
-                    // It was killed before it began. Its captured values are dropped while it unwinds, as in any killed fiber.
+                    // It was killed before it began. Its captured values are dropped while it unwinds, as in any killed
+                    // fiber.
                     resume_unwind(Box::new(Killed));
                 }
                 body();
@@ -108,8 +109,8 @@ impl Fiber {
 pub(crate) fn suspend(world: &World) {
     let yielder = pool::YIELDER.get();
     assert!(!yielder.is_null(), "only a fiber suspends itself");
-    // SAFETY: set by the fiber that is running (at its start, or by `resume`), whose first frame, which owns the yielder,
-    // is live as long as the fiber runs.
+    // SAFETY: set by the fiber that is running (at its start, or by `resume`), whose first frame, which owns the
+    // yielder, is live as long as the fiber runs.
     unsafe { (*yielder).suspend(()) };
     if world.killing() && !world.is_unwinding() {
         resume_unwind(Box::new(Killed));

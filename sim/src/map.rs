@@ -1,4 +1,4 @@
-//! [`map`]: the data of a replicated map, for the check of a test on several nodes.
+//! [`map`]: reads a replicated map's contents in the check phase of a multi-node test.
 
 use crate::SimEnv;
 use aidb::replicated::{View, load_stopped};
@@ -7,15 +7,16 @@ use std::path::Path;
 
 /// Reads the map that the nodes of a test have left in `dir`, without starting them.
 ///
-/// The view has every acknowledged write. Calls whose outcome was unknown may be there too, and so may keys that are due to expire.
+/// The view contains every acknowledged write. It may also contain writes with an unknown outcome and keys that are due
+/// to expire.
 ///
 /// # Errors
-/// No node has the map in `dir`, or one is open or damaged.
+/// Fails if no node has a map in `dir`, or if one is still open or corrupted.
 pub fn map(disks: &[SimEnv], dir: impl AsRef<Path>) -> Result<View> {
     map_with(disks, dir, Options::default())
 }
 
-/// As [`map`], for nodes that need their `options` to be read, such as keys.
+/// Like [`map`], for data that requires `options` to read, such as encryption keys.
 ///
 /// # Errors
 /// As [`map`].

@@ -1,7 +1,7 @@
-//! A run as one page for a browser: threads from top to bottom, events from left to right, and the violation in view.
+//! Renders a run as an HTML timeline, with a row per thread and the violation scrolled into view.
 //!
-//! The page is self-contained and loads nothing. Events are stored as JSON in columns, each text once, so that a run of 100,000 events
-//! stays within a few megabytes. Texts of the program are inserted as text only, so no key can become markup.
+//! The page is self-contained. Events are stored as columnar JSON with interned strings, so that a run of 100,000
+//! events fits in a few megabytes. Application strings are only ever inserted as text, so a key cannot inject markup.
 
 pub(crate) mod nodes;
 
@@ -31,15 +31,15 @@ enum Kind {
     Read,
     Write,
     Sync,
-    /// A mark of the store.
+    /// A coverage point in the storage engine.
     Mark,
-    /// The program's messages, and its marks.
+    /// An application message or coverage point.
     Told,
     Fault,
     Violation,
 }
 
-/// The maximum number of lines in the story on a page.
+/// Maximum number of lines in the page's failure summary.
 const STORY_MAX: usize = 60;
 
 /// The data for the page's script: a column for each property of the events.
@@ -64,11 +64,12 @@ struct Run<'a> {
     lines: Vec<usize>,
 }
 
-/// Returns the page of a run whose trace was recorded ([`WorldConfig::record_trace`](crate::WorldConfig::record_trace)).
+/// Renders a run as a self-contained HTML page. Requires
+/// [`WorldConfig::record_trace`](crate::WorldConfig::record_trace).
 pub fn page(title: &str, outcome: &Outcome) -> String {
     let violation = outcome.violation.as_ref().map(ToString::to_string);
     let mut run = Run { title, violation: violation.clone(), story: story(&outcome.trace), ..Run::default() };
-    // A checker that judges the whole run gives its verdict after the last event.
+    // Whole-run checkers report their violations after the last event.
     let is_in_trace = outcome.trace.iter().any(|event| event.event == Event::Violation);
     let verdict = if is_in_trace { None } else { violation };
     let verdict = verdict.map(|note| TraceEvent {
@@ -113,8 +114,8 @@ pub fn page(title: &str, outcome: &Outcome) -> String {
     PAGE.replacen("RUN", &data, 1)
 }
 
-/// Returns the events that lead to the violation: starts and their ends; faults with the last change to the disk before them; and the last
-/// message of the program, which names the key or commit concerned.
+/// Returns the events that lead to the violation: starts and their ends; faults with the last change to the disk before
+/// them; and the last message of the program, which names the key or commit concerned.
 fn story(trace: &[TraceEvent]) -> Vec<usize> {
     let mut story = Vec::new();
     let mut told = None;
@@ -146,7 +147,7 @@ fn story(trace: &[TraceEvent]) -> Vec<usize> {
     story.split_off(story.len().saturating_sub(STORY_MAX))
 }
 
-/// Returns whether the store declares this mark, not the program.
+/// Returns whether this coverage point belongs to the storage engine rather than the application.
 fn is_of_store(mark: &str) -> bool {
     let declared = [aidb::aof::MARKS, aidb::aof::STORE_MARKS, aidb::lsm::MARKS, aidb::lsm::TXN_MARKS];
     declared.iter().any(|marks| marks.contains(&mark))

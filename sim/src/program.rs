@@ -20,14 +20,15 @@ pub struct Program {
     pub marks: &'static [&'static str],
     /// Lists its commands.
     pub commands: fn() -> Vec<&'static Spec>,
-    /// Lists its settings, each with some values that blanks separate, or none for free text; if true, only those that `CONFIG SET` takes.
+    /// Lists its settings with space-separated sample values (none for free text). Pass true to list only those that
+    /// `CONFIG SET` accepts.
     pub settings: fn(bool) -> Vec<(&'static str, String)>,
 }
 
 static PROGRAM: OnceLock<Program> = OnceLock::new();
 
 impl Program {
-    /// Makes it the server of all worlds in this process, unless there is one.
+    /// Registers the server for all simulations in this process, unless one is already registered.
     pub fn install(self) {
         PROGRAM.get_or_init(|| self);
     }

@@ -1,11 +1,11 @@
 //! Shrinks a failing case so that a person can read it.
 //!
-//! Every change is tested by a run: it is kept only if the same kind of violation recurs. The order is: fault events, operations, clients,
-//! magnitudes, preemptions. Each is reduced by delta debugging, which removes large parts first, then smaller ones. This repeats until
-//! nothing can be removed or the budget is used up.
+//! Each candidate is rerun and kept only if it produces the same kind of violation. Fault events, operations, clients,
+//! magnitudes and preemptions are reduced in that order by delta debugging, which removes progressively smaller chunks.
+//! This repeats until nothing more can be removed or the budget is exhausted.
 //!
-//! A fault event names the number of the disk operation at which it strikes, so removing operations moves its target. If a removal does not
-//! fail on its own, it is tried again with its crash at each disk operation in turn.
+//! Fault events refer to disk operations by index, so removing workload operations shifts their targets. If a candidate
+//! no longer fails, it is retried with the crash at each disk operation in turn.
 //!
 //! Source: Zeller, Hildebrandt: Simplifying and Isolating Failure-Inducing Input (2002).
 
@@ -52,7 +52,8 @@ pub fn shrink(case: &Case, runs_max: u64) -> Result<(Case, u64), String> {
     shrink_within(case, Bounds::runs(runs_max))
 }
 
-/// Like [`shrink`], with the time limit `time_max`. It preserves the [signature](Violation::signature) of the violation, not only its kind.
+/// Like [`shrink`], with the time limit `time_max`. It preserves the [signature](Violation::signature) of the
+/// violation, not only its kind.
 ///
 /// # Errors
 /// As [`shrink`].

@@ -1,13 +1,14 @@
-//! [`Violation::signature`]: shows whether two violations have one cause.
+//! [`Violation::signature`]: groups violations by likely cause.
 //!
-//! Thousands of seeds meet the same bug, each with other keys, steps and offsets. The signature is the kind of violation and its message,
-//! without the parts that differ from run to run:
+//! Thousands of seeds can hit the same bug with different keys, steps and offsets. A signature consists of the
+//! violation's kind and its message with the run-specific details removed:
 //! - only the first clause counts, up to a semicolon or the end of a line: the rest are details;
 //! - numbers, words with digits, quoted texts and anything in brackets become `..`; a path is reduced to its last name;
 //! - an error without a cause is identified by the error, not by the operation that returned it;
 //! - a panic is identified by its text and its place in the source, not by the thread.
 //!
-//! A signature may still split one cause, or join two causes with the same message. Fuzzers have the same limit with stack traces.
+//! A signature may still split one cause, or join two causes with the same message. Fuzzers have the same limit with
+//! stack traces.
 
 use crate::Violation;
 
@@ -15,7 +16,7 @@ use crate::Violation;
 const SOMETHING: &str = "..";
 
 impl Violation {
-    /// Returns the part of this violation that others of the same cause share.
+    /// Returns a deduplication key: the violation's kind and message without run-specific details.
     pub fn signature(&self) -> String {
         let Violation { kind, message } = self;
         let text = match kind.as_str() {

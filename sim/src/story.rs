@@ -1,7 +1,8 @@
-//! Stories: scenarios written by hand, with a fault at each operation of the process in turn.
+//! Hand-written scenarios, run with a fault injected at each operation in turn.
 //!
-//! A seed finds cases that no one expected; a story has a name, a cause and an expected end. The values of the story's body, such as an
-//! `Rc<RefCell<..>>`, survive the process, and are compared with the end.
+//! Random seeds find unexpected cases, whereas a scenario tests a specific cause against an expected outcome. State
+//! owned by the test body, such as an `Rc<RefCell<..>>`, survives process crashes and can be compared with the final
+//! result.
 //!
 //! # Example
 //! ```
@@ -33,27 +34,28 @@ use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-/// Returns a calm world for a story with these events.
+/// Returns a configuration with a non-preemptive schedule and only these faults.
 pub fn world(events: Vec<FaultEvent>) -> WorldConfig {
     let plan = FaultPlan::Explicit(events);
-    // A story may end early; threads that still run are killed.
+    // A scenario may end early, in which case its remaining threads are killed.
     WorldConfig { plan, schedule: Schedule::Calm, leak_check: false, ..WorldConfig::calm(1) }
 }
 
-/// Runs a story with these events.
+/// Runs a scenario with these fault events.
 ///
 /// # Panics
-/// If the run meets a violation; a failed assertion of the story is one.
+/// If the run ends in a violation, including a failed assertion in the scenario.
 pub fn told(events: Vec<FaultEvent>, body: impl FnOnce(&mut Harness)) -> Outcome {
     let outcome = run(&world(events.clone()), body);
     assert_eq!(outcome.violation, None, "{events:?}");
     outcome
 }
 
-/// The number of disk writes at which a story fails, and of ways in which it crashes, when tests run only a part.
+/// The number of fault positions, and of crash variants, sampled in a reduced test run.
 const FAULTS_PART: u64 = 10;
 
-/// Runs a story once for each disk write of its faultless run, with the `fault` at that write; returns the number of writes.
+/// Reruns a scenario for each disk write in its fault-free run, injecting `fault` at that write. Returns the number of
+/// writes.
 ///
 /// Plain `cargo test` tries only some of the writes, see [`test_scale`](crate::test_scale).
 ///
@@ -67,7 +69,7 @@ pub fn at_each(fault: impl Fn(u64) -> FaultEvent, story: impl Fn(&mut Harness)) 
     ios
 }
 
-/// Runs a story with a process crash before and after each of its disk writes, and then with a power loss there.
+/// Reruns a scenario with a process crash, and then a power loss, before and after each disk write.
 ///
 /// Plain `cargo test` tries only some of these crashes, see [`test_scale`](crate::test_scale).
 ///
@@ -97,10 +99,11 @@ pub fn process<T: 'static>(harness: &mut Harness, story: impl FnOnce(&SimEnv) ->
     (exit, given)
 }
 
-/// Switches every fault off, runs one incarnation and returns its result: the end of a story, on a healthy disk.
+/// Disables all faults, runs the process once and returns its result. Use this to inspect a scenario's final state on a
+/// healthy disk.
 ///
 /// # Panics
-/// If the story fails or does not finish.
+/// If the closure fails or does not finish.
 pub fn healed<T: 'static>(harness: &mut Harness, story: impl FnOnce(&SimEnv) -> aidb::Result<T> + 'static) -> T {
     harness.set_faults(false);
     harness.set_crashes(false);

@@ -1,4 +1,4 @@
-//! Each test pins one behaviour of the world: threads, locks, time, faults, replay.
+//! Tests of the simulator's threads, locks, time, faults and replay.
 #![allow(clippy::disallowed_methods, reason = "runs worlds on OS threads and in a child process")]
 
 mod faults;
@@ -445,7 +445,8 @@ fn destructor_that_waits_for_ever_is_a_violation_and_no_hang() {
         }
     }
 
-    // Use a separate thread: the fiber is abandoned while it unwinds, and this OS thread counts as panicking from then on.
+    // Use a separate thread: the fiber is abandoned while it unwinds, and this OS thread counts as panicking from then
+    // on.
     let config = WorldConfig { also: vec![FaultEvent::process_crash(0, false)], ..WorldConfig::calm(0) };
     let run = move || {
         let outcome = process(&config, |env| {

@@ -1,8 +1,8 @@
-//! The rolling hash over every event of a run, and the events themselves on request.
+//! Event tracing: a rolling hash of all events in a run and, optionally, the events themselves.
 //!
-//! Two runs are the same run if and only if their hashes are equal. No address is hashed: locks, condition variables, fibers and inodes
-//! have numbers, in order of first use. Every operation of the world calls it, on the world's thread. Unless events are requested, it
-//! records and allocates nothing.
+//! Two runs are considered identical exactly when their hashes match. Memory addresses are never hashed; locks,
+//! condition variables, fibers and inodes are numbered in order of first use instead. Every simulated operation updates
+//! the hash on the world's thread, but nothing is stored or allocated unless recording is enabled.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -92,7 +92,7 @@ pub enum Event {
 /// One recorded event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TraceEvent {
-    /// The number of the event in its run. An entry that is no event has the number of the next event.
+    /// The event's index in the run. Annotations take the index of the next event.
     pub index: u64,
     /// Its time, in simulated nanoseconds.
     pub ns: u64,

@@ -1,10 +1,11 @@
-//! Detects a test that hangs forever because a simulated thread waits for something that the simulator does not know.
+//! A watchdog that detects a simulated thread blocking on something outside the simulator's control.
 //!
-//! All threads of a world share one OS thread. If one of them waits for a `std::sync::Mutex` that another one holds, the other can never
-//! run to release it. The world itself cannot resolve this, so a separate thread watches it. When the OS thread has slept for [`PATIENCE`]
-//! and the world has made no step, the watcher reports the cause and ends the process, as a stack overflow does.
+//! All threads of a world share one OS thread. If one of them waits for a `std::sync::Mutex` that another one holds,
+//! the other can never run to release it. The world itself cannot resolve this, so a separate thread watches it. When
+//! the OS thread has slept for [`PATIENCE`] and the world has made no step, the watcher reports the cause and ends the
+//! process, as a stack overflow does.
 //!
-//! A program that computes for long is not asleep, and is not affected. This works on Linux only; elsewhere nothing is watched.
+//! Long computations do not trigger it, because the thread is not asleep. The watchdog is active only on Linux.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "looks at a world from the outside")]
 
 use std::cell::RefCell;

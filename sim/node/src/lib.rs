@@ -1,7 +1,7 @@
-//! The shipped server, compiled a second time: on fibers, with the clock, disk and network of a simulated world.
+//! The production server, recompiled to run on fibers with a simulated clock, disk and network.
 //!
-//! `src/server` names its runtime `Host` and its environment `HostEnv`, and takes both from the crate that compiles it. The workloads and
-//! checkers are in `aidb_sim::profile::node`; [`install`] gives them this server.
+//! `src/server` imports its runtime (`Host`) and environment (`HostEnv`) from whichever crate compiles it. The
+//! workloads and checkers live in `aidb_sim::profile::node`, and [`install`] registers this server with them.
 // The unit tests of the server run in its own crate, also under `cargo test --lib`.
 #![cfg(not(test))]
 
@@ -20,7 +20,7 @@ use aidb_sim::profile::node::Program;
 use server::flags::{Invocation, parse};
 use server::parameters::{Effect, PARAMETERS, SettingKind};
 
-/// Lets profile `node` and its parts run in this process. Later calls do nothing.
+/// Enables the `node` profile and its sub-profiles in this process. Later calls have no effect.
 pub fn install() {
     logs::install();
     Program {

@@ -1,6 +1,7 @@
-//! Passes the server's log to the trace of the running world.
+//! Forwards the server's log to the simulation trace.
 //!
-//! Every line is enabled in every run, recorded or not. The arguments of a line may take locks, and a run must not depend on its trace.
+//! Logging is always enabled, even when no trace is recorded, because evaluating log arguments may take locks and
+//! recording must not change the run.
 
 use std::fmt::{Debug, Write as _};
 use tracing::field::Field;

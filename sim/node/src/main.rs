@@ -1,4 +1,4 @@
-//! `sim-node`: the program `sim`, with the profiles that run the server.
+//! `sim-node`: the `sim` binary plus the profiles that run the server.
 
 fn main() -> std::process::ExitCode {
     aidb_sim_node::install();

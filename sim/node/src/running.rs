@@ -1,6 +1,7 @@
-//! The environment of whichever simulated process runs now. The server names it like a unit struct: as a type, and as a value.
+//! The environment of the currently running simulated process. The server uses it like a unit struct, as both a type
+//! and a value.
 //!
-//! The type is that of all other simulated code, so the layers below the server are not compiled again.
+//! All other simulated code uses the same type, which avoids recompiling the layers below the server.
 
 pub type RunningEnv = aidb_sim::SimEnv;
 

@@ -1,4 +1,4 @@
-//! Passes a command that needs the server on to `sim-node`, which is this program with the server compiled in.
+//! Delegates commands that need the server to `sim-node`, a build of this binary that includes it.
 
 use crate::case::Case;
 use crate::profile::Profile;

@@ -1,4 +1,4 @@
-//! `sim min`: the same violation in fewer steps.
+//! `sim min`: shrinks a failing case while preserving its violation.
 
 use super::{Common, case_of, report};
 use crate::FaultPlan;

@@ -1,6 +1,7 @@
-//! The command line: one file for each subcommand; this file has their shared parts.
+//! The command-line interface. Each subcommand has its own file, and this one holds the shared code.
 //!
-//! Exit codes: 0 success, 1 a violation (or a mutant not found, or a difference), 2 wrong usage.
+//! Exit codes: 0 for success, 1 for a violation, an undetected planted bug or a difference between runs, and 2 for a
+//! usage error.
 
 mod check;
 mod diff;

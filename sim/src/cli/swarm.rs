@@ -1,4 +1,4 @@
-//! `sim swarm` and `sim marks`: many seeds, each with other faults, options and operations.
+//! `sim swarm` and `sim marks`: run many seeds, each with different faults, options and operations.
 
 use super::{Common, Effort, Seeds, clear_progress, progress, report};
 use crate::campaign::{Totals, swarm};
@@ -44,7 +44,7 @@ impl Command {
     }
 }
 
-/// Prints the sums of a campaign.
+/// Prints a campaign's totals.
 pub(super) fn summary(totals: &Totals) {
     let seconds = totals.took.as_secs_f64().max(1e-9);
     println!(

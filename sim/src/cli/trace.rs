@@ -1,4 +1,4 @@
-//! `sim trace`: every event of a run, for people or programs.
+//! `sim trace`: prints every event of a run in a human- or machine-readable format.
 
 use super::{Common, case_of};
 use crate::{Event, page};

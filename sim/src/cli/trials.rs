@@ -1,6 +1,7 @@
-//! `sim trials`: runs the seeds that another program asks for. `cargo mutate` is that program.
+//! `sim trials`: runs seeds on behalf of `cargo mutate`.
 //!
-//! Each line of the input is `PROFILE SEED`, with a profile as in `sweep`. The answer is one line: `passed HASH` or `failed VIOLATION`.
+//! Each input line is `PROFILE SEED`, with the same profile names as `sweep`. Each response is one line, either
+//! `passed HASH` or `failed VIOLATION`.
 
 use super::sweep::Turn;
 use clap::Args;

@@ -1,4 +1,4 @@
-//! Faults that a test aims at the disk of one node, while that runs: damaged files, syncs that crawl or hang, and troubles that pass.
+//! Targeted faults on a running node's disk: file corruption, slow or hung syncs, and transient I/O failures.
 
 use super::DiskState;
 use super::state::{Node, ROOT, SECTOR_BYTES};
@@ -12,23 +12,23 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-/// The damage of a file, at some position.
+/// A way to corrupt a file at a given offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Harm {
     /// A bit flips.
     Flip,
-    /// The file ends there.
+    /// The file is truncated.
     Cut,
     /// Reads of that sector fail.
     BadSector,
 }
 
-/// A trouble with the tables of a disk, or with all its data. It passes, and leaves all files sound.
+/// A transient fault that affects a disk's tables or all of its data, and leaves every file intact.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Spell {
     /// All reads fail.
     ReadsFail,
-    /// All reads wait for its end.
+    /// All reads block until the fault ends.
     ReadsHang,
     /// One read returns a wrong bit.
     OneReadGarbled,
@@ -38,31 +38,31 @@ pub enum Spell {
     AllReadsFail,
 }
 
-/// The directory of a whole server.
+/// The server's data directory.
 pub(crate) const DATA_DIR: &str = "/data/";
 const CRAWLING_WRITE_NS: u64 = 4_000_000_000;
 
-/// The damage of one file.
+/// Corruption injected into one file.
 #[derive(Clone, Debug)]
 struct Wound {
     inode: u32,
-    /// The bytes whose read shows it.
+    /// The byte range in which a read exposes the corruption.
     bytes: Range<u64>,
     /// The times of the first and of the last such read.
     met_ns: Option<Range<u64>>,
 }
 
-/// The ailments of a disk.
+/// The targeted faults on one disk.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ailments {
     harmed: Vec<Wound>,
-    /// The present spell, and the time of the world at its end.
+    /// The active transient fault, and the simulated time at which it ends.
     spell: Option<(Spell, u64)>,
-    /// The times of the first and of the last read that has failed, apart from wounds.
+    /// Times of the first and last failed reads, excluding those caused by targeted corruption.
     failed_reads_ns: Option<Range<u64>>,
-    /// Chance has left a sector that cannot be read.
+    /// Whether a random fault has left an unreadable sector.
     has_bad_sector: bool,
-    /// Each sync takes so long, but ends by that time of the world.
+    /// Sync latency, cut short at the deadline below.
     sync_ns: u64,
     until_ns: u64,
     delayed_syncs: u64,
@@ -77,12 +77,12 @@ impl Ailments {
         self.failed_reads_ns.is_some()
     }
 
-    /// Returns whether some file has been damaged for good, on purpose or by chance.
+    /// Returns whether a targeted or random fault has permanently corrupted any file.
     pub(crate) fn has_lasting_damage(&self) -> bool {
         self.has_harmed() || self.has_bad_sector
     }
 
-    /// Returns the longest time between two reads that have met damage in one file, or have failed.
+    /// Returns the longest interval between two reads that failed or hit corruption in the same file.
     pub(crate) fn watched_ns(&self) -> u64 {
         let mut longest_ns = self.failed_reads_ns.as_ref().map_or(0, |met_ns| met_ns.end - met_ns.start);
         for first in &self.harmed {
@@ -101,7 +101,7 @@ impl Ailments {
         self.failed_reads_ns.get_or_insert(now_ns..now_ns).end = now_ns;
     }
 
-    /// Records the read of a bad sector. One that is no wound has come by chance.
+    /// Records a read of a bad sector. Unless the sector was targeted, it counts as a random fault.
     pub(super) fn note_bad_sector(&mut self, now_ns: u64) {
         if self.has_bad_sector {
             self.note_read_error(true, now_ns);
@@ -119,20 +119,20 @@ impl Ailments {
 }
 
 impl DiskState {
-    /// Returns whether the disk still has a file that was damaged on purpose.
+    /// Returns whether a deliberately corrupted file still exists.
     pub(crate) fn has_wounded_file(&self) -> bool {
         let is_wounded = |inode| self.ailments.harmed.iter().any(|wound| wound.inode == inode);
         self.ailments.has_harmed() && self.all_paths().into_iter().any(|(_, inode)| is_wounded(inode))
     }
 
-    /// Returns whether the disk still has damage that was read before `time_ns`.
+    /// Returns whether corruption that was read before `time_ns` is still on disk.
     pub(crate) fn has_damage_known_at(&self, time_ns: u64) -> bool {
         let is_known = |wound: &Wound| wound.met_ns.as_ref().is_some_and(|met_ns| met_ns.start < time_ns);
         let is_wounded = |inode| self.ailments.harmed.iter().any(|wound| wound.inode == inode && is_known(wound));
         self.all_paths().into_iter().any(|(_, inode)| is_wounded(inode))
     }
 
-    /// Gives a file new content, which only the cache of the system has. Missing directories are created.
+    /// Replaces a file's contents in the page cache only, creating any missing directories.
     pub(crate) fn put(&mut self, path: &str, bytes: &[u8]) {
         for (end, _) in path.match_indices('/').skip(1) {
             // Ignore the result: the directory may exist.
@@ -149,7 +149,7 @@ impl DiskState {
         }
     }
 
-    /// Ends the damage of a file, and gives it its `sound` content durably.
+    /// Repairs a corrupted file by durably restoring its `sound` contents.
     pub(crate) fn mend(&mut self, path: &str, sound: &[u8]) {
         let Ok(inode) = self.open(path.as_ref()) else { return };
         self.file_mut(inode).bad.clear();
@@ -164,7 +164,7 @@ impl DiskState {
         self.all_paths().into_iter().filter(is_file).map(|(path, _)| path).collect()
     }
 
-    /// Returns the bytes of the files whose path `is_it`, and of those that are deleted but still open.
+    /// Returns the total size of files whose paths match `is_it`, plus files that are deleted but still open.
     pub(crate) fn bytes_of(&self, is_it: impl Fn(&str) -> bool) -> u64 {
         let mut others = BTreeMap::new();
         for (path, inode) in self.all_paths() {
@@ -179,7 +179,7 @@ impl DiskState {
 }
 
 impl World {
-    /// Returns the spell that strikes a file now, and the nanoseconds until its end.
+    /// Returns the transient fault affecting a file, and its remaining duration in nanoseconds.
     fn spell(&self, process: Process, inode: u32) -> Option<(Spell, u64)> {
         let disk = self.disk(process).borrow();
         let (spell, until_ns) = disk.ailments.spell?;
@@ -189,7 +189,7 @@ impl World {
         is_struck.then_some((spell, left_ns))
     }
 
-    /// Holds up a read or a write of the calling fiber, if the present spell is `slowing`.
+    /// Delays the calling fiber's read or write if the active fault is `slowing`.
     pub(super) fn delay_by(&self, slowing: Spell, process: Process, inode: u32) {
         if let Some((spell, left_ns)) = self.spell(process, inode)
             && spell == slowing
@@ -202,7 +202,7 @@ impl World {
         }
     }
 
-    /// Lets the present spell strike the `bytes` of a read. Returns whether the read fails.
+    /// Applies the active fault to the `bytes` being read. Returns whether the read fails.
     pub(super) fn spoil_read(&self, process: Process, inode: u32, bytes: &mut [u8]) -> bool {
         let Some((spell, _)) = self.spell(process, inode) else { return false };
         let ailments = &mut self.disk(process).borrow_mut().ailments;
@@ -233,8 +233,8 @@ impl World {
 
 #[doc(hidden)]
 impl SimEnv {
-    /// Damages the largest durable file of a node whose path has `part`, in which `*` stands for any text. The position is at so many
-    /// thousandths of its length. Returns whether there is such a file.
+    /// Corrupts a node's largest durable file whose path contains `part`, where `*` is a wildcard. The offset is given
+    /// in thousandths of the file length. Returns whether a file matched.
     pub fn harm(&self, node: u8, part: &str, harm: Harm, thousandths: u16) -> bool {
         let world = world();
         let disk = world.disks[usize::from(node)].borrow();
@@ -251,8 +251,8 @@ impl SimEnv {
         true
     }
 
-    /// Flips a bit in the durable table of a node that has `text` most often, at so many thousandths of its occurrences. So the damage is
-    /// in known keys, however the tables of the nodes differ. Returns whether there is such a table.
+    /// Flips a bit in the node's durable table with the most occurrences of `text`; `thousandths` selects the
+    /// occurrence. This corrupts known keys regardless of each node's table layout. Returns whether a table matched.
     pub fn harm_text(&self, node: u8, text: &[u8], thousandths: u16) -> bool {
         let world = world();
         let disk = world.disks[usize::from(node)].borrow();
@@ -297,7 +297,7 @@ impl SimEnv {
         self.tell(|| format!("node {node}: {path} is damaged at offset {offset}: {harm:?}"));
     }
 
-    /// Puts the tables of a node under a spell, until `time` is over.
+    /// Injects a transient fault into a node's tables for the duration `time`.
     pub fn cast(&self, node: u8, spell: Spell, time: Duration) {
         self.tell(|| format!("node {node}: {spell:?}, for {time:?}"));
         let world = world();
@@ -305,7 +305,7 @@ impl SimEnv {
         world.disks[usize::from(node)].borrow_mut().ailments.spell = Some((spell, until_ns));
     }
 
-    /// Lists the damaged files that a node still has.
+    /// Lists the corrupted files that remain on a node.
     pub fn harmed_files(&self, node: u8) -> Vec<String> {
         let world = world();
         let disk = world.disks[usize::from(node)].borrow();
@@ -320,7 +320,7 @@ impl SimEnv {
         world().disks[usize::from(node)].borrow().ailments.delayed_syncs
     }
 
-    /// Lets each sync of a node's files take `each`, until `time` is over.
+    /// Makes every file sync on a node take `each`, for the duration `time`.
     pub fn delay_syncs(&self, node: u8, each: Duration, time: Duration) {
         self.tell(|| format!("node {node}: each sync takes {each:?}, for {time:?}"));
         let world = world();

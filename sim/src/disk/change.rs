@@ -1,12 +1,12 @@
-//! Changes of files and directories that are not durable yet, and how they apply.
+//! Unsynced file and directory changes, and how to apply them.
 //!
-//! **Invariant:** it is harmless to apply a change twice, or to remove bytes that the image never contained. So any subset of changes may
-//! survive a power loss, in order.
+//! **Invariant:** it is harmless to apply a change twice, or to remove bytes that the image never contained. So any
+//! subset of changes may survive a power loss, in order.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
-/// A change of a file that is not durable yet.
+/// An unsynced file change.
 #[derive(Clone, Debug)]
 pub(super) struct Pending {
     pub(super) seq: u64,
@@ -19,7 +19,7 @@ pub(super) enum Change {
     Truncate { bytes: u64 },
 }
 
-/// A change of a directory that is not durable yet.
+/// An unsynced directory change.
 #[derive(Clone, Debug)]
 pub(super) struct DirPending {
     pub(super) seq: u64,

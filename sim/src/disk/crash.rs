@@ -1,6 +1,6 @@
-//! The state of a disk after power losses, failed syncs and damage at rest.
+//! The effects of power loss, failed syncs and at-rest corruption on a disk.
 //!
-//! Each is a pure function of the state of the disk and a salt: see [`LossMode`].
+//! Each effect is a pure function of the disk state and a salt. See [`LossMode`].
 
 use super::change::{Change, DirChange, put};
 use super::state::{DiskState, Node, SECTOR_BYTES};
@@ -63,8 +63,8 @@ fn apply_partly(durable: &mut Vec<u8>, change: &Change, garbage: bool, salted: &
     }
 }
 
-/// Applies a change, or the part of it that the salt decides. Bytes beyond the end of a file survive as a prefix; otherwise there would be
-/// a gap. Returns false for other kinds of changes.
+/// Applies a change, or the part of it that the salt decides. Bytes beyond the end of a file survive as a prefix;
+/// otherwise there would be a gap. Returns false for other kinds of changes.
 fn grow(durable: &mut Vec<u8>, change: &Change, partly: bool, salted: &mut Salted) -> bool {
     let Change::Write { offset, bytes } = change else { return false };
     let end = *offset + bytes.len() as u64;
@@ -146,7 +146,8 @@ impl DiskState {
         (whole + partly).min(order.len()) as u64
     }
 
-    /// Fails the sync of `inode` that began at `until`. A file's pages are then clean but lost; a directory's changes remain pending.
+    /// Fails the sync of `inode` that began at `until`. A file's pages are then clean but lost; a directory's changes
+    /// remain pending.
     pub(super) fn fail_sync(&mut self, inode: u32, until: u64, salt: u64) {
         self.losses += 1;
         self.has_failed_sync = true;
@@ -175,7 +176,7 @@ impl DiskState {
         }
     }
 
-    /// Damages the disk at rest; returns whether anything changed.
+    /// Injects at-rest corruption. Returns whether anything changed.
     pub(crate) fn damage_at_rest(&mut self, fault: Fault) -> bool {
         let files: Vec<(String, u32)> =
             self.all_paths().into_iter().filter(|(_, inode)| self.durable_bytes(*inode) > 0).collect();

@@ -1,8 +1,10 @@
-//! The content of a simulated disk: for each inode the state that a process sees, the durable state, and the changes between them.
+//! Simulated disk state. Each inode has its visible contents, its durable contents, and the pending changes between the
+//! two.
 //!
-//! **Invariants:** applying all `pending` operations of a file, in order, to `durable` gives the content that a process sees. The exception
-//! is a failed sync: its lost pages exist only in the page cache. The same holds for a directory. Sequence numbers rise over the whole
-//! disk. A file's pending list is bounded: adjoining appends merge, and a long list is written back from its old end, as a kernel would.
+//! **Invariants:** applying all `pending` operations of a file, in order, to `durable` gives the content that a process
+//! sees. The exception is a failed sync: its lost pages exist only in the page cache. The same holds for a directory.
+//! Sequence numbers rise over the whole disk. A file's pending list is bounded: adjoining appends merge, and a long
+//! list is written back from its old end, as a kernel would.
 
 use aidb::base::hash::hash64;
 use aidb::env::DirEntry;
@@ -27,7 +29,7 @@ pub struct FileContent {
     pub path: String,
     /// The content that a process reads.
     pub bytes: Vec<u8>,
-    /// The least content that survives a power loss, if its name survives.
+    /// The contents guaranteed to survive a power loss, provided that the directory entry does.
     pub durable: Vec<u8>,
 }
 
@@ -72,13 +74,13 @@ pub(crate) struct DiskState {
     locks: BTreeMap<u32, u64>,
     unlinked: usize,
     pub(crate) damage: Vec<Damage>,
-    /// Former content of recently synced sectors.
+    /// Previous contents of recently synced sectors.
     pub(super) history: Option<VecDeque<(u32, u64, Vec<u8>)>>,
     /// See [`FaultConfig`](crate::FaultConfig).
     pub(crate) grows_in_order: bool,
-    /// A directory that stands for a volume of its own, and the bytes that its files may still grow by.
+    /// A directory that models a separate volume, and its free space in bytes.
     pub(crate) quota: Option<(&'static str, u64)>,
-    /// A directory in the root that stands for a share which is not mounted. Its paths lead to `/mount-point` meanwhile.
+    /// A top-level directory that models an unmounted share. While this is set, its paths resolve to `/mount-point`.
     pub(crate) unmounted: Option<&'static str>,
     /// A directory whose files cannot be removed.
     pub(crate) undeletable: Option<&'static str>,
@@ -98,7 +100,7 @@ impl DiskState {
         }
     }
 
-    /// Returns whether a file whose path `is_it` has a change up to `seq` that is not durable.
+    /// Returns whether any file whose path matches `is_it` has an unsynced change up to `seq`.
     pub(crate) fn has_unsynced(&self, seq: u64, is_it: impl Fn(&str) -> bool) -> bool {
         let is_behind = |node: &Node| matches!(node, Node::File(file) if file.links > 0 && file.pending.first().is_some_and(|first| first.seq <= seq));
         (0..).zip(&self.nodes).any(|(inode, node)| is_behind(node) && is_it(&self.path_of(inode)))

@@ -1,4 +1,4 @@
-//! Each test pins one behaviour of the disk.
+//! Tests of the simulated disk's semantics.
 
 use crate::{
     At, Exit, Fault, FaultConfig, FaultEvent, FaultPlan, Harness, Loss, LossMode, Outcome, SimEnv, WorldConfig, run,

@@ -1,4 +1,4 @@
-//! The clocks of the nodes. Each node has its own, which runs faster or slower than real time, and whose date may be wrong.
+//! Per-node clocks, each of which may drift and report the wrong wall-clock time.
 
 use super::{At, Fault, Faults};
 use crate::chooser::roll_at;

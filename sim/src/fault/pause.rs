@@ -1,7 +1,7 @@
-//! A node that stops for a while, like a virtual machine that its host has paused.
+//! Node pauses, as when a hypervisor suspends a virtual machine.
 //!
-//! A pause belongs to a simulated second, and begins a number of steps of the node later. Nodes wait most of the time, and a pause is most
-//! useful in the middle of their work.
+//! A pause is scheduled for a simulated second but starts only after the node has taken a given number of steps. Nodes
+//! are mostly idle, and this makes the pause land in the middle of their work.
 
 use super::{At, Fault, Faults};
 use crate::chooser::roll_at;

@@ -1,4 +1,5 @@
-//! [`Fibers`]: the runtime of a simulated node. Each task is a fiber, so it is preempted at every operation of the environment.
+//! [`Fibers`]: the async runtime for simulated nodes. Each task is a fiber and can be preempted at any environment
+//! call.
 
 use crate::{SimEnv, host};
 use aidb::env::{Env, Mono};
@@ -15,7 +16,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 
-/// See the module.
+/// An async runtime that runs each task on its own simulated thread.
 #[derive(Clone, Debug)]
 pub struct Fibers;
 
@@ -170,7 +171,7 @@ impl Runtime for Fibers {
     }
 }
 
-/// A socket that listens.
+/// A listening socket.
 #[derive(Debug)]
 pub struct Socket(host::Listener);
 
@@ -195,7 +196,7 @@ impl Listener for Socket {
 #[derive(Debug)]
 pub struct Stream(host::Stream);
 
-/// The most bytes of one read. The buffer has to be zeroed first, and most reads find nothing.
+/// Maximum read size. Kept small because the buffer must be zeroed first and most reads return nothing.
 const READ_BYTES_MAX: usize = 4 << 10;
 
 impl AsyncRead for Stream {

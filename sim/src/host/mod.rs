@@ -1,6 +1,6 @@
-//! The machines on which a server runs: an executor, TCP, names and signals.
+//! The simulated host platform: an executor, TCP, name resolution and signals.
 //!
-//! The server and the nodes of `Replicated` run on them. The clients of profile `node` use them too.
+//! It is used by the server, by `Replicated` nodes and by the `node` profile's clients.
 //!
 //! | file | holds |
 //! |---|---|

@@ -1,6 +1,7 @@
-//! Futures on fibers. Each task is a fiber that polls its future, and parks until a waker or a timer calls it.
+//! Runs futures on fibers. Each task is a fiber that polls its future and parks until a waker or timer fires.
 //!
-//! A timer has no waker of its own. When it is polled, it notes its deadline with the fiber, and the fiber parks until the earliest one.
+//! Timers do not use wakers. Polling a timer registers its deadline with the fiber, which parks until the earliest
+//! deadline.
 //!
 //! **Invariant:** a waker never switches fibers, since its caller may hold a lock that the world does not know.
 

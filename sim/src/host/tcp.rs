@@ -1,18 +1,18 @@
-//! TCP between the machines of a world: two byte pipes for each connection.
+//! Simulated TCP, with a pair of byte pipes per connection.
 //!
-//! Bytes arrive in order, late and in pieces, and a reader that does not read stops the writer. The faults are those of
-//! [`Faults::segment`](crate::fault::Faults::segment), and cuts that a workload orders:
+//! Data arrives in order but may be delayed and fragmented, and a stalled reader applies backpressure to the writer.
+//! Faults come from [`Faults::segment`](crate::fault::Faults::segment) and from partitions requested by the workload:
 //!
 //! | event | the peer sees |
 //! |---|---|
-//! | a socket is closed, or its process dies | the bytes that were sent, then the end; a reset if it writes on |
+//! | a socket is closed, or its process dies | the data already sent, then EOF; a reset if it keeps writing |
 //! | a power loss | silence; a reset once the machine is back and gets a segment |
-//! | a cut | nothing until the cut ends, and then all bytes |
+//! | a partition | nothing until it heals, then all data |
 //! | a lost segment | a reset, at both ends |
 //!
-//! The world owns the state of all sockets, and a handle is a number. So a crash closes sockets that the process has leaked, too.
+//! The world owns all socket state and handles are just IDs, so a crash also closes any sockets the process leaked.
 //!
-//! **Limit:** a one-way cut does not hold acknowledgements, so the other direction goes on.
+//! **Limit:** a one-way partition does not block acknowledgements, so traffic continues in the other direction.
 
 use super::machine::OUTSIDE;
 use super::{now_ns, process, sleep_until, world};
@@ -25,18 +25,18 @@ use std::io;
 use std::net::SocketAddr;
 use std::task::{Context, Poll, Waker};
 
-/// The most bytes on their way in one direction.
+/// Maximum bytes in flight per direction.
 const WINDOW_BYTES: usize = 64 << 10;
-/// The shortest time of a segment on its way.
+/// Minimum segment latency.
 const LATENCY_NS_MIN: u64 = 30_000;
-/// The pause before a connection is asked for again, and the most attempts.
+/// The connect retry interval, and the maximum number of attempts.
 const RETRY_NS: u64 = 1_000_000_000;
 const ATTEMPTS_MAX: u32 = 120;
 /// One read in this many returns only a part of a segment.
 const SPLIT_ONE_IN: u64 = 8;
 /// One write in this many takes only a part of its bytes.
 const SHORT_ONE_IN: u64 = 32;
-/// The first port that the system chooses by itself.
+/// The first ephemeral port.
 const FIRST_FREE_PORT: u16 = 32_768;
 /// The address of clients in the plan of faults.
 const CLIENTS: u8 = 100;
@@ -109,7 +109,7 @@ pub(crate) struct Tcp {
     transfers: u64,
     /// The end of the cut from one node to another, for the cuts of a workload.
     pub(crate) cuts: BTreeMap<(u8, u8), u64>,
-    /// The most bytes that one write takes, if a workload limits them.
+    /// Maximum bytes accepted per write, if the workload sets a limit.
     pub(crate) segment_bytes_max: Option<u32>,
 }
 
@@ -187,7 +187,8 @@ impl World {
         }
     }
 
-    /// Switches a machine on. It knows none of its earlier connections, and tells their peers so unless its address has changed.
+    /// Switches a machine on. It knows none of its earlier connections, and tells their peers so unless its address has
+    /// changed.
     pub(crate) fn boot(&self, node: u8) {
         self.machines.borrow_mut().get(node).is_on = true;
         let ip = self.machines.borrow().address(node);
@@ -200,7 +201,7 @@ impl World {
     }
 }
 
-/// A socket that listens.
+/// A listening socket.
 #[derive(Debug)]
 pub struct Listener {
     number: usize,
@@ -436,7 +437,7 @@ impl Stream {
     }
 }
 
-/// Returns the time until the answer to a request for a connection arrives; `None` if one of them is lost.
+/// Returns the handshake's round-trip time, or `None` if either segment is lost.
 fn round_trip_ns(address: SocketAddr) -> Option<u64> {
     let world = world();
     let from = process(&world).node;

@@ -1,23 +1,26 @@
 //! Checks the state after a crash, before the next start can repair it.
 //!
-//! The check of a test runs when the program is done. By then the program may have repaired the damage of a crash, with the help of state
-//! in the test that a real crash would destroy. So after a successful run each of its crashes is judged again, on a copy of the disk at
-//! that time.
+//! A test's check normally runs after the program finishes. By then the program may have repaired an inconsistency
+//! using test state that a real crash would have destroyed. Each crash in a successful run is therefore checked again,
+//! on a snapshot of the disk taken at that crash.
 //!
-//! A state between two writes may be legal. It counts as broken only if all of this holds:
+//! An intermediate state may be legal, so it is reported only if all of the following hold:
 //! 1. the check fails on it although nothing was promised, so that an interrupted operation does not matter;
-//! 2. the same check passes on an empty disk and on the final one, so it does not depend on the end of the program or on promises;
-//! 3. the check still fails after the program has started there once more, with no work left: it does not recover by itself.
+//! 2. the same check passes on an empty disk and on the final one, so it does not depend on the end of the program or
+//!    on promises;
+//! 3. the check still fails after the program has started there once more, with no work left: it does not recover by
+//!    itself.
 
 use super::{Part, part};
 use crate::disk::DiskState;
 use crate::{Exit, Harness};
 use std::rc::Rc;
 
-/// The number of crashes of a run that are judged.
+/// Maximum number of crashes checked per run.
 const CRASHES_MAX: usize = 8;
 
-/// The disks after the crashes of a run, each with the number of the crashed process and the length of the trace until then.
+/// The disks after the crashes of a run, each with the number of the crashed process and the length of the trace until
+/// then.
 #[derive(Default)]
 pub(super) struct Crashes(Vec<(u64, DiskState, usize)>);
 

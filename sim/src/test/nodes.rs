@@ -1,4 +1,4 @@
-//! [`NodesTest`]: the test of a program that runs on several nodes. The documentation of [`Test::nodes`] describes a run.
+//! [`NodesTest`]: tests for multi-node applications. See [`Test::nodes`] for the phases of a run.
 
 use super::Test;
 use crate::net::{Message, SimNet};
@@ -12,23 +12,27 @@ use std::time::Duration;
 
 /// The simulated time after which the faults end.
 const FAULT_TIME: Duration = Duration::from_secs(30);
-/// The simulated time that the nodes have then, by default.
+/// Default simulated time allowed for the nodes to finish after faults stop.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The interval of the checks whether all nodes are done.
+/// Interval at which nodes are polled for completion.
 const LOOK: Duration = Duration::from_millis(50);
 /// The longest times until a node starts again, in milliseconds. A seed chooses one.
 const AWAY_MS_MAX: [u64; 3] = [20, 500, 4000];
 
 impl Test {
-    /// Runs the program on `count` nodes. Each has its own disk, clock and crashes, and sends messages by [`SimNode::net`].
+    /// Runs the program on `count` nodes. Each has its own disk, clock and crashes, and sends messages by
+    /// [`SimNode::net`].
     ///
     /// # The course of a run
-    /// 1. Each node runs the program as a process. If a fault kills it, or if it returns an error, it starts again within four seconds.
-    /// 2. A node is done while it waits in [`SimNode::done`] or [`SimNode::serve`], and once its program has returned `Ok`.
+    /// 1. Each node runs the program as a process. If a fault kills it, or if it returns an error, it starts again
+    ///    within four seconds.
+    /// 2. A node is done while it waits in [`SimNode::done`] or [`SimNode::serve`], and once its program has returned
+    ///    `Ok`.
     /// 3. The faults end when all nodes are done, or after 30 simulated seconds. Then all must be done within a minute.
     /// 4. For half of the seeds the power of all nodes fails once more. Then the check runs, on healthy disks.
     ///
-    /// The faults are those of [`FaultConfig::survivable_by_nodes`]. The rules of [`test`](super::test()) hold for the program.
+    /// Faults come from [`FaultConfig::survivable_by_nodes`]. The program must follow the rules listed under
+    /// [`test`](super::test()).
     ///
     /// # Panics
     /// `count` is not from 1 to 7.
@@ -75,8 +79,9 @@ impl NodesTest {
         self
     }
 
-    /// Runs `program` on every node under each seed until all are done, and then `check`. That gets an environment for each node, the one
-    /// of node 1 first. Both receive the test's own state, which all nodes share and which survives every crash.
+    /// For each seed, runs `program` on every node until all are done, and then calls `check` with each node's
+    /// environment, starting with node 1. Both closures receive the test state, which is shared by all nodes and
+    /// survives crashes.
     ///
     /// # Panics
     /// As [`Test::run`].
@@ -113,7 +118,7 @@ impl NodesTest {
     }
 }
 
-/// One process of a node, as its program sees it.
+/// A program's handle to the node it runs on, valid for one process lifetime.
 #[derive(Clone)]
 pub struct SimNode {
     env: SimEnv,
@@ -121,7 +126,7 @@ pub struct SimNode {
 }
 
 impl SimNode {
-    /// Returns its number, from 1.
+    /// Returns the node number, starting at 1.
     pub fn number(&self) -> u8 {
         self.env.process().node
     }
@@ -141,8 +146,8 @@ impl SimNode {
         SimNet::new(self.number(), self.count())
     }
 
-    /// Runs `async` code on the calling thread, until it completes. It may await calls and watches of `Replicated`, channels and
-    /// [`sleep`](Self::sleep). The timers, sockets and tasks of tokio do not exist in a simulation.
+    /// Runs `async` code on the calling thread, until it completes. It may await calls and watches of `Replicated`,
+    /// channels and [`sleep`](Self::sleep). The timers, sockets and tasks of tokio do not exist in a simulation.
     pub fn block_on<F: Future>(&self, future: F) -> F::Output {
         host::block_on(future)
     }
@@ -222,7 +227,8 @@ impl Progress {
     }
 }
 
-/// Runs `program` on `count` nodes of the world with `seed`, as a test does, until all are done. Call it outside the nodes.
+/// Runs `program` on `count` nodes of the world with `seed`, as a test does, until all are done. Call it outside the
+/// nodes.
 #[cfg(all(feature = "profiles", target_os = "linux"))]
 pub(crate) fn run_until_done(
     env: &SimEnv,

@@ -2,8 +2,8 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | `plan.rs` | the order of seeds; which violations have one cause |
-//! | `worker.rs` | the processes that run them |
+//! | `plan.rs` | seed scheduling and deduplication of violations |
+//! | `worker.rs` | worker processes |
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "drives worlds from the outside")]
 
 mod plan;
@@ -148,7 +148,7 @@ impl Command {
 
         self.wait(&sweep, start, &stopped);
         clear_progress();
-        // Held from here on: a worker that is killed now has not died of its run.
+        // Hold the lock from here on, so that killing a worker is not reported as a failure of its run.
         let plan = sweep.plan.lock().expect("no thread panics with the lock");
         for slot in slots {
             if let Some(child) = slot.lock().expect("no thread panics with the lock").as_mut() {
@@ -162,7 +162,7 @@ impl Command {
         self.report(&plan, &sweep.planted, start.elapsed());
         let is_clean = plan.findings.is_empty();
 
-        // Never given back, or the threads would still report the workers that were killed.
+        // Never unlock, or the threads would report the killed workers.
         std::mem::forget(plan);
         Ok(is_clean)
     }
@@ -207,7 +207,7 @@ impl Command {
             let name = if is_replicated { "replicated" } else { share.profile.name() };
             println!("{name:8} {:>8} seeds, {} violations", share.done, share.violations);
 
-            // The shares of one profile have their coverage in common.
+            // Shares of the same profile have combined coverage.
             if plan.shares[..at].iter().any(|earlier| earlier.profile == share.profile) {
                 continue;
             }

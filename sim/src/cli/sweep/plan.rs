@@ -1,7 +1,8 @@
-//! The remaining work and the results of a sweep: plain data, without processes and clocks.
+//! A sweep's pending work and results, as plain data with no access to processes or clocks.
 //!
-//! **Invariants:** each seed is assigned once, in order. The profiles get equal shares of the time, however long their runs take. Shrinking
-//! takes at most half of the time while there are seeds to run. One case of each signature is shrunk.
+//! **Invariants:** each seed is assigned once, in order. The profiles get equal shares of the time, however long their
+//! runs take. Shrinking takes at most half of the time while there are seeds to run. One case of each signature is
+//! shrunk.
 
 use crate::Violation;
 use crate::case::Case;
@@ -11,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-/// The number of seeds of a finding that are stored, beside their count.
+/// Maximum number of seeds stored per finding. The rest are only counted.
 const SEEDS_KEPT: usize = 8;
 
 /// The seeds of one profile.
@@ -26,7 +27,7 @@ pub(super) struct Share {
     spent: Duration,
 }
 
-/// The operations that runs have made and judged, the marks that they have reached, and the rules that they have applied.
+/// Operations executed and checked, coverage points reached, and rules applied.
 #[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
 pub(super) struct Coverage {
     pub(super) operations: u64,
@@ -72,7 +73,7 @@ pub(super) enum Job {
     Shrink(usize, Trial),
 }
 
-/// See the module.
+/// Assigns seeds and shrink jobs to workers, and collects their results.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) shares: Vec<Share>,

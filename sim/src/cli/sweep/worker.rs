@@ -1,7 +1,7 @@
-//! Worlds in separate processes: a run that never ends, or that ends its whole process, costs the sweep only one seed.
+//! Worker processes, which isolate runs so that a hang or abort costs the sweep only one seed.
 //!
-//! The sweep starts this program again for each core and sends it one run after another: a line of JSON each way. A worker exits when a run
-//! takes too long, and when the sweep has ended.
+//! The sweep spawns a copy of this binary per core and sends it one run at a time. Each request and response is a line
+//! of JSON. A worker exits when a run times out or the sweep ends.
 
 use super::plan::{Coverage, Job, Trial};
 use crate::Violation;
