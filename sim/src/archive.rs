@@ -2,15 +2,17 @@
 //!
 //! Objects survive process crashes and power losses. Operations fail on request.
 //!
-//! It promises exactly what a store of immutable objects promises. An object that a put created exists, whole, until it is deleted, unless
-//! a fault says otherwise. A put never replaces an object. A listing is complete and in order.
+//! It provides exactly the guarantees of an immutable object store. Barring injected faults, an object stays intact
+//! until it is deleted. A put never overwrites an object, and listings are complete and sorted.
 //!
-//! **Each operation** runs through these steps: a switch point; its number ([`At::Remote`]) and delay; delayed operations that land at this
-//! number; perhaps a crash; its effect, with faults; perhaps a crash; another switch point. Puts and deletes count as mutating operations,
-//! like those of the disk, so a crash at each of them is tried. A put reads its source first: a crash before its effect is a crash in the
-//! middle of the upload. With [`Fault::RemoteLate`] the put lands all the same.
+//! **Each operation** passes a switch point, gets its index ([`At::Remote`]) and latency, applies any delayed requests
+//! due at that index, takes effect subject to faults, and passes another switch point. The process may crash just
+//! before or after the effect. Like disk writes, puts and deletes count as mutating operations, so crash enumeration
+//! covers them. A put reads its source first, so a crash before its effect models an interrupted upload. With
+//! [`Fault::RemoteLate`] the put still completes.
 //!
-//! Fibers use it through [`ArchiveStorage`]. The body of a run uses it directly: there nothing fails or counts.
+//! Fibers access it through [`ArchiveStorage`]. The harness accesses it directly, in which case operations neither fail
+//! nor count.
 
 use crate::chooser::Salted;
 use crate::fault::{At, Fault};
@@ -97,7 +99,7 @@ impl ArchiveState {
     }
 }
 
-/// The archive of a simulated world; see the module. All handles are the same archive.
+/// A simulated object store that survives crashes and power loss. All handles in a world refer to the same store.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SimArchive;
 
@@ -207,7 +209,7 @@ impl SimArchive {
         self.with(|state| state.objects.clone())
     }
 
-    /// Returns the objects of puts that landed after their caller had seen them fail.
+    /// Returns the objects whose puts completed after being reported as failed.
     pub fn landed_late(self) -> BTreeSet<String> {
         self.with(|state| state.landed_late.clone())
     }
@@ -217,17 +219,17 @@ impl SimArchive {
         self.with(|state| state.land(u64::MAX));
     }
 
-    /// Stores an object without any client, replacing an existing one.
+    /// Stores an object out of band, replacing any existing one.
     pub fn plant(self, key: &str, bytes: Vec<u8>) {
         self.with(|state| state.objects.insert(key.to_owned(), bytes));
     }
 
-    /// Removes an object without any client.
+    /// Removes an object out of band.
     pub fn lose(self, key: &str) {
         self.with(|state| state.objects.remove(key));
     }
 
-    /// Damages an object without any client.
+    /// Corrupts an object out of band.
     pub fn damage(self, key: &str, salt: u64) {
         self.with(|state| {
             if let Some(bytes) = state.objects.get_mut(key) {

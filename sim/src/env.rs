@@ -1,7 +1,8 @@
-//! [`SimEnv`]: a simulated world as an [`Env`].
+//! [`SimEnv`]: the simulator's implementation of [`Env`].
 //!
-//! [`crate::Harness::run_process`] gives it to the main thread of each incarnation of the process. All state is in the world, so an
-//! environment is only a number. It is `Send` and cheap to clone, as the trait requires, and invalid in another incarnation.
+//! [`crate::Harness::run_process`] passes one to the main thread each time the process starts. All state lives in the
+//! world, so the environment is just an ID. It is `Send` and cheap to clone, as the trait requires, and becomes invalid
+//! when the process restarts.
 
 use crate::chooser::{Stream, roll};
 use crate::disk::SimDisk;
@@ -18,25 +19,25 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A handle of the world for the process under test.
+/// The simulated environment of the process under test.
 #[derive(Clone, Debug)]
 pub struct SimEnv {
     /// The disk of the process; `None` stands for the process that runs at the time of each call.
     disk: Option<SimDisk>,
 }
 
-/// Two readings of clocks may differ by so many microseconds because they are rounded.
+/// Rounding tolerance between two clock readings, in microseconds.
 const ROUNDED_US: u64 = 2;
 
-/// Bounds of the clock by which values expire: the latest time that the database surely saw, and the latest that it may have reached. In
-/// microseconds since 1970.
+/// Bounds on the expiry clock, in microseconds since 1970: the latest time the database has certainly seen, and the
+/// latest it may have reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Shown {
     pub(crate) since: u64,
     pub(crate) ever: u64,
 }
 
-/// Returns the bounds of the clock by which values expire.
+/// Returns the bounds on the expiry clock.
 pub(crate) fn clock_shown() -> Shown {
     world::current().map_or_else(Shown::default, |world| {
         let core = world.core.borrow();
@@ -48,7 +49,7 @@ pub(crate) fn clock_shown() -> Shown {
     })
 }
 
-/// Judges the clock by which values expire. It shows `time`, or 0 if no value ever had a time to live.
+/// Checks an expiry clock reading. `time` is 0 if no value has ever had a TTL.
 ///
 /// # Errors
 /// Since the last reading, the clock has not advanced by the time that has passed.
@@ -71,7 +72,8 @@ pub(crate) fn clock_seen(time: u64) -> Result<(), String> {
     }
 }
 
-/// Records that the database is about to be opened. If it was not `closed`, its clock may continue from an earlier time.
+/// Records that the database is about to be opened. If it was not `closed`, its clock may continue from an earlier
+/// time.
 pub(crate) fn clock_restarts(closed: bool) {
     if let Some(world) = world::current() {
         let mut core = world.core.borrow_mut();
@@ -94,7 +96,7 @@ pub(crate) fn tell(text: impl FnOnce() -> String) {
     }
 }
 
-/// Returns whether a fault damaged data at rest.
+/// Returns whether a fault has corrupted data at rest.
 pub(crate) fn is_damaged() -> bool {
     world::current().is_some_and(|world| !world.disks[0].borrow().damage.is_empty())
 }
@@ -106,7 +108,8 @@ pub(crate) fn has_bad_sectors() -> bool {
 }
 
 impl SimEnv {
-    /// The environment of whichever process calls it. It has no state, like `StdEnv`, so that the server can name it anywhere.
+    /// The environment of whichever process calls it. It has no state, like `StdEnv`, so that the server can name it
+    /// anywhere.
     #[doc(hidden)]
     pub const RUNNING: SimEnv = SimEnv { disk: None };
 
@@ -121,12 +124,13 @@ impl SimEnv {
         }
     }
 
-    /// Returns the number of this start of the process, from 1.
+    /// Returns the process's incarnation number, which starts at 1 and increases with each restart.
     pub fn incarnation(&self) -> u64 {
         self.process().incarnation
     }
 
-    /// Starts a thread of the workload. Unlike [`Env::spawn`] its body may hold an `Rc`: all fibers share one OS thread.
+    /// Starts a thread of the workload. Unlike [`Env::spawn`] its body may hold an `Rc`: all fibers share one OS
+    /// thread.
     pub fn spawn_local(&self, name: impl Into<String>, body: impl FnOnce() + 'static) -> SimJoin {
         let process = self.process();
         match caller() {

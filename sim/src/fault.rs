@@ -1,9 +1,10 @@
 //! Faults: what can fail, when it fails, and how a run is configured.
 //!
-//! A fault is a pure function of (seed, kind, index). The index counts mutating disk operations, all disk operations, restarts or readings
-//! of the wall clock ([`At`]). No fault draws from a shared stream, so the removal of one does not affect the others, and a failing run
-//! shrinks. Every fault that had an effect is recorded in [`crate::Outcome::fired`] as a [`FaultEvent`]. A run driven by
-//! [`FaultPlan::Explicit`] with that list is the same run.
+//! A fault is a pure function of (seed, kind, index). The index counts mutating disk operations, all disk operations,
+//! restarts or readings of the wall clock ([`At`]). No fault draws from a shared stream, so the removal of one does not
+//! affect the others, and a failing run shrinks. Every fault that had an effect is recorded in
+//! [`crate::Outcome::fired`] as a [`FaultEvent`]. A run driven by [`FaultPlan::Explicit`] with that list is the same
+//! run.
 //!
 //! The campaign builds it, usually with [`FaultConfig::swarm`]; the world reads it on its own thread.
 
@@ -40,7 +41,7 @@ impl Rate {
     }
 }
 
-/// The position in a run where a fault strikes. Indices count over the whole run, across restarts, from 0.
+/// The point in a run at which a fault is injected. Indices start at 0 and keep counting across restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum At {
     /// The n-th mutating disk operation: create, write, truncate, sync, rename, link, remove, mkdir, directory sync.
@@ -102,7 +103,8 @@ impl Loss {
 /// One fault with its parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fault {
-    /// The process dies; with `power` the page cache is lost too. At [`At::Io`], or at a message of [`SimNet::send`](crate::SimNet::send).
+    /// The process dies; with `power` the page cache is lost too. At [`At::Io`], or at a message of
+    /// [`SimNet::send`](crate::SimNet::send).
     Crash {
         /// True for a power loss, false for a process crash, which keeps the page cache.
         power: bool,
@@ -164,7 +166,7 @@ pub enum Fault {
         /// Decides the sectors.
         salt: u64,
     },
-    /// A synced sector contains its former content, or zeros. At [`At::Restart`].
+    /// A synced sector reverts to its previous contents or to zeros. At [`At::Restart`].
     LostWrite {
         /// Decides the sector.
         salt: u64,
@@ -192,17 +194,17 @@ pub enum Fault {
     RemoteConflict {
         /// True if the object then exists, with other bytes; false if nothing was stored.
         foreign: bool,
-        /// Decides the other bytes.
+        /// Determines the stored bytes.
         salt: u64,
     },
-    /// A put stores other bytes than it received.
+    /// A put stores corrupted data.
     RemoteDamaged {
-        /// Decides the damage.
+        /// Determines the stored bytes.
         salt: u64,
     },
     /// An object is permanently lost when it is accessed.
     RemoteGone,
-    /// An object is permanently damaged when it is read.
+    /// An object is permanently corrupted when it is read.
     RemoteRot {
         /// Decides which bytes.
         salt: u64,
@@ -352,12 +354,12 @@ impl FaultEvent {
 pub enum FaultPlan {
     /// From the seed, with the rates of [`FaultConfig`].
     Seeded,
-    /// Exactly these events; the rates of [`FaultConfig`] do not apply. They come from [`crate::Outcome::fired`] of another run, or are
-    /// written by hand.
+    /// Exactly these events; the rates of [`FaultConfig`] do not apply. They come from [`crate::Outcome::fired`] of
+    /// another run, or are written by hand.
     Explicit(Vec<FaultEvent>),
 }
 
-/// The rates of fault events and the permanent conditions of a run. `Default` is a calm world without faults.
+/// Fault rates and conditions that last for the whole run. `Default` disables all faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FaultConfig {
@@ -410,11 +412,11 @@ pub struct FaultConfig {
     pub remote_late: Rate,
     /// A put that receives the answer that its object exists.
     pub remote_conflict: Rate,
-    /// A put that stores other bytes.
+    /// A put that stores corrupted data.
     pub remote_damaged: Rate,
     /// An object that is lost, for each access.
     pub remote_gone: Rate,
-    /// An object that is damaged, for each read.
+    /// Object corruption, per read.
     pub remote_rot: Rate,
     /// A stall of the archive, for each operation.
     pub remote_stall: Rate,
@@ -438,7 +440,8 @@ pub struct FaultConfig {
     pub pause: Rate,
     /// The longest pause, in simulated nanoseconds.
     pub pause_ns_max: u64,
-    /// A node whose clock changes its speed and its date, for each simulated second. The date jumps by up to `wall_step_us_max`.
+    /// A node whose clock changes its speed and its date, for each simulated second. The date jumps by up to
+    /// `wall_step_us_max`.
     pub clock: Rate,
     /// Nodes that stay unavailable when the other faults end, for each run.
     pub left: Rate,
@@ -452,8 +455,8 @@ pub struct FaultConfig {
     pub frame_latency_ns_max: u64,
     /// Whether the disk never writes in place, like btrfs and ZFS: on a full disk, overwriting fails too.
     pub copy_on_write: bool,
-    /// Whether a file's length never exceeds its bytes on the disk, as on ext4 with ordered data. Of appended bytes, a crash then leaves a
-    /// prefix.
+    /// Whether a file's length never exceeds its bytes on the disk, as on ext4 with ordered data. Of appended bytes, a
+    /// crash then leaves a prefix.
     pub grows_in_order: bool,
     /// The capacity of the disk in bytes; `None` for no limit. Removing files frees space.
     pub capacity_bytes: Option<u64>,
@@ -463,7 +466,7 @@ pub struct FaultConfig {
     pub wall_drift_ppm: i32,
     /// Whether [`aidb::env::Env::buggify`] sites may fire.
     pub buggify: bool,
-    /// Whether some limits of the program are lowered, as the seed decides, so that little data reaches them: [`aidb::env::Env::limit`].
+    /// Whether the seed may lower internal limits so that small data sets reach them. See [`aidb::env::Env::limit`].
     pub low_limits: bool,
 }
 
@@ -597,7 +600,8 @@ impl Faults {
         fault
     }
 
-    /// Fires the fault of the kind of `drawn` that is listed at `at`, or ordered. Without one, it fires `drawn` if the seed `hits`.
+    /// Fires the fault of the kind of `drawn` that is listed at `at`, or ordered. Without one, it fires `drawn` if the
+    /// seed `hits`.
     fn strike(&mut self, at: At, drawn: Fault, hits: bool) -> Option<Fault> {
         let is_it = |fault: &Fault| discriminant(fault) == discriminant(&drawn);
         let ordered = self.ordered.take_if(|fault| self.faults_on && is_it(fault));
@@ -631,7 +635,8 @@ impl Faults {
         Some(Fault::Crash { power, after, loss })
     }
 
-    /// Fires the power loss that ends half of the service tests, which exposes acknowledged writes that were not synced.
+    /// Fires the power loss that ends half of the service tests, which exposes acknowledged writes that were not
+    /// synced.
     #[cfg(feature = "turmoil")]
     pub(crate) fn final_outage(&mut self) -> Option<Loss> {
         let bits = roll_at(self.sites.crash, u64::MAX);

@@ -23,14 +23,14 @@ pub enum Exit {
         /// True for a power loss, false for a process crash.
         power: bool,
     },
-    /// The run met a violation. It is over, and the body should return.
+    /// A violation ended the run, and the body should return.
     Violated,
 }
 
-/// The body's side of a run: it starts the process, observes its crash, and starts it again.
+/// Controls a run from the test body: starts the process, observes crashes and restarts it.
 ///
-/// The body runs outside every fiber. Its values, such as an `Rc<RefCell<Oracle>>`, survive crashes of the process. Clones of them may be
-/// moved into the process' fibers, and are dropped when the fibers are killed.
+/// The body runs outside every fiber. Its values, such as an `Rc<RefCell<Oracle>>`, survive crashes of the process.
+/// Clones of them may be moved into the process' fibers, and are dropped when the fibers are killed.
 pub struct Harness {
     world: Rc<World>,
     leak_check: bool,
@@ -40,8 +40,8 @@ pub struct Harness {
 impl Harness {
     /// Starts the process with `main` as its main thread and runs it until it ends.
     ///
-    /// Every later call is a restart, before which damage at rest is applied. Returns [`Exit::Violated`] at once if the run has already met
-    /// a violation.
+    /// Each subsequent call is a restart, and applies at-rest corruption first. Returns [`Exit::Violated`] immediately
+    /// if the run already has a violation.
     pub fn run_process(&mut self, main: impl FnOnce(SimEnv) + 'static) -> Exit {
         if self.violated() {
             return Exit::Violated;
@@ -72,7 +72,7 @@ impl Harness {
         self.world.lose_power(0, loss);
     }
 
-    /// Returns the seed's choice of a loss, a pure function of `index`.
+    /// Returns a power-loss outcome, as a pure function of the seed and `index`.
     pub fn loss(&self, index: u64) -> Loss {
         self.world.core.borrow().faults.loss(roll(self.world.seed(), "loss", index))
     }
@@ -97,7 +97,7 @@ impl Harness {
         SimEnv::new(Process { node: 0, incarnation: self.incarnations() })
     }
 
-    /// Returns every file with the content that a process reads and the least content that survives a power loss.
+    /// Returns every file with its visible and durable contents.
     pub fn files(&self) -> Vec<FileContent> {
         self.world.disks[0].borrow().files()
     }
@@ -117,7 +117,7 @@ impl Harness {
         self.world.violate(kind, message.into());
     }
 
-    /// Returns whether the run met a violation.
+    /// Returns whether a violation has occurred.
     pub fn violated(&self) -> bool {
         self.world.violation.borrow().is_some()
     }
@@ -127,7 +127,7 @@ impl Harness {
         self.world.core.borrow().faults.fired.clone()
     }
 
-    /// Returns the bytes that faults at rest have damaged so far.
+    /// Returns the byte ranges corrupted at rest so far.
     pub fn damage(&self) -> Vec<Damage> {
         self.world.disks[0].borrow().damage.clone()
     }

@@ -1,11 +1,11 @@
 //! Deterministic simulation of AiDb: one seed determines every thread switch, crash and disk fault.
 //!
-//! A world is one OS thread. Every thread of the program under test is a stackful fiber. At every operation of its [`Env`](aidb::env::Env)
-//! the scheduler may switch fibers, fail the operation or crash the process. Time is simulated. The same [`WorldConfig`] gives the same
-//! run, event by event: [`Outcome::hash`] proves it.
+//! A world is one OS thread. Every thread of the program under test is a stackful fiber. At every operation of its
+//! [`Env`](aidb::env::Env) the scheduler may switch fibers, fail the operation or crash the process. Time is simulated.
+//! The same [`WorldConfig`] gives the same run, event by event: [`Outcome::hash`] proves it.
 //!
-//! To test a program of your own, start with [`test`](test()): a test takes ten lines, and each failure comes with the command that replays
-//! it and a page that shows it.
+//! To test a program of your own, start with [`test`](test()): a test takes ten lines, and each failure comes with the
+//! command that replays it and a page that shows it.
 //!
 //! | to | see |
 //! |---|---|
@@ -17,14 +17,14 @@
 //! | choose schedule and faults, store them, replay them | [`WorldConfig`], [`Schedule`], [`FaultPlan`], [`FaultConfig`] |
 //! | learn the guarantees of disk and archive | [`SimDisk`], [`SimArchive`] |
 //! | explore every run of a small program | [`Explorer`] |
-//! | simulate the engine from a seed, judged by every checker | [`profile`], [`check`](mod@check) |
+//! | run a seeded engine workload against every checker | [`profile`], [`check`](mod@check) |
 //! | run thousands of seeds, or a crash at every disk operation | [`campaign`] |
 //! | write a scenario by hand, with a fault at each step | [`story`] |
 //! | store, replay and shrink a failure | [`case`](mod@case), [`shrink`](mod@shrink) |
 //!
 //! # Example
-//! A program appends numbers to a file and syncs each. The test crashes it at any point and checks that no acknowledged number is lost. The
-//! oracle belongs to the body, so it survives the process.
+//! A program appends numbers to a file and syncs each. The test crashes it at any point and checks that no acknowledged
+//! number is lost. The oracle belongs to the body, so it survives the process.
 //!
 //! ```
 //! use aidb::env::{Disk, DiskFile, Env, OpenMode, SyncKind, read_file};
@@ -69,11 +69,12 @@
 //! ```
 //!
 //! # Rules for programs in a world
-//! Do not use thread-local storage, locks of another library, or OS threads across an operation: fibers share one OS thread. Destructors
-//! must not wait: a killed fiber unwinds, and each of its operations returns at once, with an error if it can.
+//! Do not use thread-local storage, locks of another library, or OS threads across an operation: fibers share one OS
+//! thread. Destructors must not wait: a killed fiber unwinds, and each of its operations returns at once, with an error
+//! if it can.
 //!
-//! Sources: FoundationDB's simulation (faults per run, `buggify`), TigerBeetle's VOPR (a faulty disk model), Burckhardt et al.,
-//! "A Randomized Scheduler with Probabilistic Guarantees of Finding Bugs" (priorities).
+//! Sources: FoundationDB's simulation (faults per run, `buggify`), TigerBeetle's VOPR (a faulty disk model), Burckhardt
+//! et al., "A Randomized Scheduler with Probabilistic Guarantees of Finding Bugs" (priorities).
 #![cfg_attr(not(feature = "profiles"), allow(dead_code, reason = "the profiles use more of a world than programs see"))]
 #![allow(clippy::disallowed_macros, reason = "thread-locals below the fibers: the current world, the pool of stacks")]
 

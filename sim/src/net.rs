@@ -1,8 +1,9 @@
 //! [`SimNet`]: the network of a simulated world, as seen from one address.
 //!
-//! Frames travel between addresses. Nodes use their numbers, other fibers (clients, and those that start nodes) use higher ones. A frame
-//! waits at its receiver's address until it is due and received, even if no fiber waits there.
-//! [`Faults::frame`](crate::fault::Faults::frame) decides the faults on the way. Fibers use it; a frame sent by a dying fiber is lost.
+//! Nodes use their node numbers as addresses, while clients and supervisors use higher ones. A frame stays queued at
+//! its destination until it is due and received, even if no fiber is waiting.
+//! [`Faults::frame`](crate::fault::Faults::frame) decides which faults it suffers in transit. Frames sent by a dying
+//! fiber are dropped.
 
 use crate::env::tell;
 use crate::scheduler::Reason;
@@ -42,8 +43,8 @@ pub struct Message {
 
 /// One node's end of the simulated network; see [`SimNode::net`](crate::SimNode::net).
 ///
-/// A message to another node may be lost, duplicated or late, and later ones may overtake it. It is never damaged. A message to a node that
-/// is down waits for the next start.
+/// Messages between nodes may be lost, duplicated, delayed or reordered, but are never corrupted. Messages to a node
+/// that is down are queued until it restarts.
 #[derive(Clone, Copy, Debug)]
 pub struct SimNet {
     address: u8,
@@ -58,7 +59,8 @@ impl SimNet {
         SimNet { address }
     }
 
-    /// Sends a message to the node with the number `to`, and returns at once. The sender may crash here, as at a change of its disk.
+    /// Sends a message to the node with the number `to`, and returns at once. The sender may crash here, as at a change
+    /// of its disk.
     ///
     /// # Panics
     /// There is no such node.

@@ -1,9 +1,9 @@
-//! Several nodes in one world. Each is a process with its own fibers and disk, and crashes alone.
+//! Multi-node simulation. Each node is a process with its own fibers and disk, and crashes independently.
 //!
-//! The main thread of [`Harness::run_process`](crate::Harness::run_process) and its threads run outside the nodes. There
-//! [`SimEnv::run_node`] starts the program on a node, by its number from 1 up. The caller learns how the program ended, and may start it
-//! again. Nodes share only time and the network ([`SimNet`](crate::net::SimNet)). A value shared by both sides of a crash must not be a
-//! lock, because a dying fiber wakes no other.
+//! The main thread of [`Harness::run_process`](crate::Harness::run_process) and its threads run outside the nodes.
+//! There [`SimEnv::run_node`] starts the program on a node, by its number from 1 up. The caller learns how the program
+//! ended, and may start it again. Nodes share only time and the network ([`SimNet`](crate::net::SimNet)). A value
+//! shared by both sides of a crash must not be a lock, because a dying fiber wakes no other.
 
 use crate::config::Violation;
 use crate::env::SimEnv;
@@ -117,7 +117,7 @@ impl SimEnv {
         }
     }
 
-    /// Returns the seed's choice of a loss, a pure function of `index`.
+    /// Returns a power-loss outcome, as a pure function of the seed and `index`.
     pub(crate) fn loss(&self, index: u64) -> Loss {
         crate::world::current().map_or(Loss::ALL, |world| world.core.borrow().faults.loss(index))
     }
@@ -132,7 +132,8 @@ impl SimEnv {
 
     /// Ends all faults: crashes, disk errors, network faults and pauses.
     ///
-    /// A minority may stay unavailable until [`end_left`](Self::end_left); returns the nodes that the caller must kill for that.
+    /// A minority may stay unavailable until [`end_left`](Self::end_left); returns the nodes that the caller must kill
+    /// for that.
     pub(crate) fn end_faults(&self, nodes: u8) -> Vec<u8> {
         let Caller::Fiber(world, _) = caller() else { return Vec::new() };
         let mut core = world.core.borrow_mut();

@@ -1,9 +1,11 @@
-//! The state of a world's threads: which can run, what each waits for, the time, and which runs next.
+//! The scheduler: tracks runnable and blocked threads and simulated time, and picks the next thread to run.
 //!
-//! It is plain data without control flow. [`crate::world`] owns it in a `RefCell` and never holds the borrow while fibers switch.
+//! It is plain data without control flow. [`crate::world`] owns it in a `RefCell` and never holds the borrow while
+//! fibers switch.
 //!
-//! **Invariants:** a fiber is in `runnable`, or in `held` while its node is paused, exactly if its state is `Runnable`. At most one fiber
-//! is `Running`. Every timer names its `wait` and is ignored once that wait is over. Time never decreases.
+//! **Invariants:** a fiber is in `runnable`, or in `held` while its node is paused, exactly if its state is `Runnable`.
+//! At most one fiber is `Running`. Every timer names its `wait` and is ignored once that wait is over. Time never
+//! decreases.
 
 use crate::chooser::{Chooser, Stream, roll, roll_at};
 use crate::config::{Schedule, Switch, WorldConfig};
@@ -292,8 +294,8 @@ impl Core {
         Some(to)
     }
 
-    /// Returns the delay of the running fiber `me` at this switch point, alone or with its whole node. A fiber that is about to wait for a
-    /// condition variable is not delayed, because its timer already runs.
+    /// Returns the delay of the running fiber `me` at this switch point, alone or with its whole node. A fiber that is
+    /// about to wait for a condition variable is not delayed, because its timer already runs.
     #[inline]
     pub(crate) fn falls_behind(&mut self, me: u32) -> Option<(u64, Reason)> {
         let Thread { node, queued: None, .. } = self.threads[me as usize] else { return None };
@@ -347,7 +349,8 @@ impl Core {
         }
     }
 
-    /// Returns the fiber to run after the last one blocked or ended, and advances time as needed; `None` if no fiber will ever run.
+    /// Returns the fiber to run after the last one blocked or ended, and advances time as needed; `None` if no fiber
+    /// will ever run.
     pub(crate) fn next(&mut self) -> Option<u32> {
         loop {
             let picked = self.pick();
@@ -521,7 +524,8 @@ impl Core {
         self.faults.clocks[0].shows(self.now_ns) / 1000
     }
 
-    /// Returns the latest time that a clock may show which is set by readings of the wall clock and then counts by itself.
+    /// Returns the latest time that a clock may show which is set by readings of the wall clock and then counts by
+    /// itself.
     pub(crate) fn wall_max_us(&self) -> u64 {
         let drift = self.uptime_us() * u64::try_from(self.faults.config.wall_drift_ppm).unwrap_or(0) / 1_000_000;
         // Times are rounded.

@@ -1,7 +1,7 @@
-//! Shrinks the parts that every failing run has, for any program: faults, conditions and the schedule.
+//! Workload-independent shrinking of faults, conditions and the schedule.
 //!
-//! [`shrink`](crate::shrink) uses it, and also reduces the operations of a case. [`test`](crate::test) uses it for programs without a list
-//! of operations.
+//! [`shrink`](crate::shrink) uses it, and also reduces the operations of a case. [`test`](crate::test) uses it for
+//! programs without a list of operations.
 
 use crate::{At, Fault, FaultConfig, FaultEvent, FaultPlan, Loss, Outcome, Rate, Schedule, Violation, WorldConfig};
 use std::ops::Range;
@@ -106,7 +106,8 @@ impl<T: Trial> Shrinker<T> {
         Err(format!("the case fails with '{}' only sometimes: run `sim check`", violation.kind))
     }
 
-    /// Repeats `round` until it changes nothing or the budget is used up; returns the smallest trial, and the number of runs.
+    /// Repeats `round` until it changes nothing or the budget is used up; returns the smallest trial, and the number of
+    /// runs.
     pub(crate) fn exhaust(mut self, round: impl Fn(&mut Shrinker<T>)) -> (T, u64) {
         loop {
             let before = self.best.clone();
@@ -142,7 +143,8 @@ impl<T: Trial> Shrinker<T> {
         self.keep(&candidate)
     }
 
-    /// Removes parts of a list of the best trial, large ones first; `length` returns its length, `drain` removes a range.
+    /// Removes parts of a list of the best trial, large ones first; `length` returns its length, `drain` removes a
+    /// range.
     pub(crate) fn remove(&mut self, length: fn(&T) -> usize, drain: fn(&mut T, Range<usize>), aimed: bool) {
         parts(length(&self.best), |part| {
             let mut candidate = self.best.clone();

@@ -1,11 +1,12 @@
-//! Locks, condition variables and joins of a simulated world.
+//! Simulated locks, condition variables and join handles.
 //!
-//! A lock's word contains its holder; the scheduler knows the waiters. Unlocking wakes every waiter, and the scheduler decides which one
-//! gets the lock, so that any order is explored. In half of the seeds a waiting writer blocks new readers, as in `parking_lot`, where a
-//! thread that reads twice can deadlock with itself. A condition variable enqueues the waiter before it unlocks.
+//! A lock's word contains its holder; the scheduler knows the waiters. Unlocking wakes every waiter, and the scheduler
+//! decides which one gets the lock, so that any order is explored. In half of the seeds a waiting writer blocks new
+//! readers, as in `parking_lot`, where a thread that reads twice can deadlock with itself. A condition variable
+//! enqueues the waiter before it unlocks.
 //!
-//! Outside a world, and in the body of a run, a lock works as long as it is free. In a dying fiber locking always succeeds. Locks receive
-//! their numbers, for traces and reports, at first use: no address is ever hashed.
+//! Outside a world, and in the body of a run, a lock works as long as it is free. In a dying fiber locking always
+//! succeeds. Locks receive their numbers, for traces and reports, at first use: no address is ever hashed.
 
 use crate::scheduler::{Process, Reason};
 use crate::tasks::{blocking_fiber, refuse_blocking};
@@ -135,7 +136,8 @@ impl Lock {
         if mode != Mode::Read {
             self.word.store(FREE, Relaxed);
         } else if word & WRITER == 0 {
-            // Dying fibers skip unavailable locks, and later release locks that they never took: the word must not underflow.
+            // Dying fibers skip unavailable locks, and later release locks that they never took: the word must not
+            // underflow.
             self.word.store(word.saturating_sub(1), Relaxed);
         }
 
@@ -159,8 +161,8 @@ impl Lock {
 pub struct SimRawMutex(Lock);
 
 #[expect(unsafe_code, reason = "lock_api's contract: at most one holder")]
-// SAFETY: `lock` returns, and `try_lock` returns true, only after a compare-and-exchange from `FREE`. The exception is a dying
-// fiber: all others of its process are dead or dying, and none of them runs again except to be dropped.
+// SAFETY: `lock` returns, and `try_lock` returns true, only after a compare-and-exchange from `FREE`. The exception is
+// a dying fiber: all others of its process are dead or dying, and none of them runs again except to be dropped.
 unsafe impl lock_api::RawMutex for SimRawMutex {
     const INIT: SimRawMutex = SimRawMutex(Lock::new());
     type GuardMarker = lock_api::GuardNoSend;

@@ -1,5 +1,5 @@
-//! [`test`]: the usual test of a program that stores data. It crashes the program at random places under many seeds, and checks that no
-//! promised data is missing. The documentation of [`test`] describes a run.
+//! [`test`]: crash testing for applications that store data. Crashes the application at random points under many seeds
+//! and checks that no acknowledged data is lost. See [`test`] for the phases of a run.
 
 mod coverage;
 mod crashes;
@@ -36,25 +36,28 @@ const SHRINK_RUNS: u64 = 1_000;
 /// The version of the file that a failure writes.
 const FORMAT: u32 = 1;
 
-/// Creates a test of these seeds; [`Test::run`] runs it.
+/// Creates a crash test over these seeds. Call [`Test::run`] to run it.
 ///
 /// # The course of a run
-/// 1. The program runs as a process. If a fault kills it, or if it returns an error, it starts again, as under a supervisor.
+/// 1. The program runs as a process. If a fault kills it, or if it returns an error, it starts again, as under a
+///    supervisor.
 /// 2. When it returns `Ok`, it is done. After 40 starts the faults stop, and from then on an error is a violation.
 /// 3. For half of the seeds the power fails once more. Then the check runs, on a healthy disk.
-/// 4. Each crash is also checked on a copy of its disk, which finds bugs that the next start would hide. There the program first starts
-///    once more, with no work left. Then the check runs with a new `K`, as if nothing had been promised. Checks that fail on an empty disk
-///    are skipped there, like checks of promises: see [`Test::only_at_the_end`].
+/// 4. Each crash is also checked on a copy of its disk, which finds bugs that the next start would hide. There the
+///    program first starts once more, with no work left. Then the check runs with a new `K`, as if nothing had been
+///    promised. Checks that fail on an empty disk are skipped there, like checks of promises: see
+///    [`Test::only_at_the_end`].
 ///
 /// [`Test::nodes`] runs a program on several nodes instead.
 ///
-/// A panic is a violation, except in a command or query of `Replicated`, whose call fails instead. So are a deadlock, a thread that does
-/// not end, and an error of the check.
+/// A panic is a violation, except in a command or query of `Replicated`, whose call fails instead. So are a deadlock, a
+/// thread that does not end, and an error of the check.
 ///
 /// # Rules for the program
 /// - Clocks, threads, locks, files and random numbers come from its `Env`, not from `std`.
 /// - No order depends on a `HashMap` of `std`, whose order differs in each run.
-/// - No thread-local storage, and no lock of another library held across a call of the store: all threads of a world share one OS thread.
+/// - No thread-local storage, and no lock of another library held across a call of the store: all threads of a world
+///   share one OS thread.
 /// - Destructors do not wait.
 ///
 /// # Example
@@ -112,13 +115,15 @@ impl Test {
         self
     }
 
-    /// Enables a bug that the program queries with [`Env::planted`](aidb::env::Env::planted), to verify that the test finds it.
+    /// Enables a bug that the program queries with [`Env::planted`](aidb::env::Env::planted), to verify that the test
+    /// finds it.
     pub fn plant(mut self, bug: impl Into<String>) -> Test {
         self.planted.insert(bug.into());
         self
     }
 
-    /// Limits the runs that shrink a failure. The default is 1,000. With fewer, the report comes sooner and may list needless faults.
+    /// Limits the runs that shrink a failure. The default is 1,000. With fewer, the report comes sooner and may list
+    /// needless faults.
     pub fn shrink_runs(mut self, runs: u64) -> Test {
         self.shrink_runs = runs;
         self
@@ -132,14 +137,15 @@ impl Test {
         self
     }
 
-    /// Runs `program` under each seed until it is done, and then `check`. Both receive the test's own state, which survives every crash:
-    /// record the program's promises there.
+    /// Runs `program` under each seed until it is done, and then `check`. Both receive the test's own state, which
+    /// survives every crash: record the program's promises there.
     ///
     /// If [`REPLAY`] is set, only that run is repeated.
     ///
     /// # Panics
-    /// If a run fails. The run is shrunk first. The message describes the failure, its faults and how to run it again, and names a page
-    /// that shows it. Also panics if the program opens a store on the real disk and never uses the simulated one.
+    /// If a run fails. The run is shrunk first. The message describes the failure, its faults and how to run it again,
+    /// and names a page that shows it. Also panics if the program opens a store on the real disk and never uses the
+    /// simulated one.
     #[track_caller]
     pub fn run<K, E>(
         self,
@@ -323,8 +329,8 @@ fn smaller<'a>(trial: &Tried<'a>, test: &Test) -> Result<(Tried<'a>, u64), Strin
     }))
 }
 
-/// Describes a failure: its cause, its faults and how to run it again. `found` has the number of faults at first, and the number of runs
-/// that reduced them.
+/// Describes a failure: its cause, its faults and how to run it again. `found` has the number of faults at first, and
+/// the number of runs that reduced them.
 fn report(name: &str, trial: &Tried<'_>, found: Option<(usize, u64)>, view: View) -> String {
     let seed = trial.world.seed;
     let mut text = format!("seed {seed}: {}\n", trial.violation.as_ref().map(ToString::to_string).unwrap_or_default());
@@ -376,8 +382,8 @@ fn report(name: &str, trial: &Tried<'_>, found: Option<(usize, u64)>, view: View
     text
 }
 
-/// A failure as it is stored in a file. It contains the events, not only the seed, because a seed leads to another run as soon as the
-/// program draws differently.
+/// A failure as it is stored in a file. It contains the events, not only the seed, because a seed leads to another run
+/// as soon as the program draws differently.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Kept {

@@ -1,7 +1,7 @@
 //! The world: one OS thread, its fibers, its clock, its disk, and the loop that runs them.
 //!
-//! Operations of the environment find the world through a thread-local pointer, because the raw locks of `lock_api` have no field for it.
-//! An operation first asks [`caller`] for the context of its caller:
+//! Environment calls find the world through a thread-local pointer, because `lock_api` raw locks have no field to store
+//! it in. Each call first uses [`caller`] to determine its context:
 //! - in a fiber: it may switch, block, and meet faults;
 //! - in the body of a run (the harness): it neither switches nor meets faults, and must not block;
 //! - in a tokio task: it may read clocks and start threads, and panics if it would block (see [`crate::tasks`]);
@@ -156,7 +156,8 @@ pub(crate) fn current() -> Option<Rc<World>> {
 pub(crate) fn note_panic(message: String) -> bool {
     let Some(world) = current() else { return false };
     if world.killing.get() {
-        // A destructor panics while its thread unwinds. The process aborts, so this is the last chance to report the cause.
+        // A destructor panics while its thread unwinds. The process aborts, so this is the last chance to report the
+        // cause.
         eprintln!("seed {}: a destructor panics while its process is killed", world.seed);
         return false;
     }
@@ -184,8 +185,8 @@ pub(crate) fn note_panic(message: String) -> bool {
     true
 }
 
-/// Runs `work`, whose panic is no violation. The process lives on, so the destructors on the way work as usual. But the fiber is not
-/// preempted in them, since a kill could not unwind it a second time.
+/// Runs `work`, whose panic is no violation. The process lives on, so the destructors on the way work as usual. But the
+/// fiber is not preempted in them, since a kill could not unwind it a second time.
 pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> std::thread::Result<T> {
     let run = || std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
     let Caller::Fiber(world, me) = caller() else { return run() };
@@ -287,7 +288,8 @@ impl World {
         self.pass(me, true);
     }
 
-    /// A place where fiber `me` is often delayed for as long as others take to replace what it reads. It is no switch point of its own.
+    /// A place where fiber `me` is often delayed for as long as others take to replace what it reads. It is no switch
+    /// point of its own.
     pub(crate) fn race_point(&self, me: u32) {
         let behind = {
             let mut core = self.core.borrow_mut();
@@ -402,7 +404,8 @@ impl World {
         fiber
     }
 
-    /// Runs fibers until the main one and all others have ended, the process has crashed, or the run has met a violation.
+    /// Runs fibers until the main one and all others have ended, the process has crashed, or the run has met a
+    /// violation.
     pub(crate) fn run_fibers(&self, main: u32, leak_check: bool) -> Exit {
         let mut deadline = None;
         loop {

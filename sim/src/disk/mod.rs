@@ -1,21 +1,23 @@
-//! [`SimDisk`]: a disk that keeps exactly what was synced, and fails on request.
+//! [`SimDisk`]: a simulated disk with fault injection, on which only synced data is guaranteed to survive.
 //!
-//! The fibers of a process use it through [`Disk`] and [`DiskFile`]. The body of a run uses it too, and there it neither fails nor counts.
-//! It promises exactly what POSIX promises:
+//! Fibers access it through [`Disk`] and [`DiskFile`]. The harness can access it too, in which case operations neither
+//! fail nor count. It provides exactly the POSIX guarantees:
 //! - a file's bytes and length survive a power loss after a successful sync of the file that began after the write;
 //! - a directory entry survives after a successful sync of its directory that began after the change;
-//! - everything else is lost, kept, torn or reordered as the [`Loss`](crate::Loss) of that power loss decides, down to 512-byte sectors. A
-//!   write never damages durable bytes next to it (powersafe overwrite);
+//! - everything else is lost, kept, torn or reordered as the [`Loss`](crate::Loss) of that power loss decides, down to
+//!   512-byte sectors. A write never damages durable bytes next to it (powersafe overwrite);
 //! - a rename keeps the old name or the new one;
-//! - after a failed sync of a file its pages are clean but lost: the process still reads them, no later sync writes them, and a restart may
-//!   or may not find them in the page cache. A directory's changes are partly written, and the rest waits for the next sync;
+//! - after a failed sync of a file its pages are clean but lost: the process still reads them, no later sync writes
+//!   them, and a restart may or may not find them in the page cache. A directory's changes are partly written, and the
+//!   rest waits for the next sync;
 //! - handles follow inodes across rename and remove. A process crash keeps the page cache and releases locks.
 //!
-//! **Each operation** runs through these steps: a switch point; its number and delay; perhaps a crash; its effect, with faults; perhaps a
-//! crash; another switch point. A sync covers the writes before its start, and other fibers run meanwhile.
+//! **Each operation** passes a switch point, gets its index and latency, takes effect subject to faults, and passes
+//! another switch point. The process may crash just before or after the effect. A sync covers only writes issued before
+//! it started, and other fibers keep running while it is in progress.
 //!
-//! Sources: Pillai et al., "All File Systems Are Not Created Equal"; Rebello et al., "Can Applications Recover from fsync
-//! Failures?"; SQLite's "Atomic Commit" on powersafe overwrite; TigerBeetle's `testing/storage.zig`.
+//! Sources: Pillai et al., "All File Systems Are Not Created Equal"; Rebello et al., "Can Applications Recover from
+//! fsync Failures?"; SQLite's "Atomic Commit" on powersafe overwrite; TigerBeetle's `testing/storage.zig`.
 
 mod ailments;
 mod change;
@@ -87,7 +89,8 @@ fn hash_path(path: &Path) -> u64 {
     hash64(path.as_os_str().as_encoded_bytes(), 0)
 }
 
-/// The disk of a simulated world; see the module.
+/// A simulated disk with POSIX durability guarantees. On power loss, unsynced writes and directory changes may be lost,
+/// kept, torn or reordered. A process crash preserves the page cache.
 #[derive(Clone, Debug)]
 pub struct SimDisk {
     pub(crate) process: Process,
@@ -161,7 +164,7 @@ impl World {
         result
     }
 
-    /// Records the error of an operation, if the disk is to blame. The quota of another directory than that of the data excuses nothing.
+    /// Records an exemption if the disk caused the error. Exceeding a quota outside the data directory grants none.
     fn excuse_error(&self, error: &io::Error) {
         let Some(me) = self.running() else { return };
         let node = self.core.borrow().threads[me as usize].node;

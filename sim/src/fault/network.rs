@@ -1,7 +1,7 @@
-//! Faults of the network: frames are lost, duplicated, delayed, or blocked for whole nodes for some seconds.
+//! Network faults: lost, duplicated and delayed frames, and partitions that last several seconds.
 //!
-//! Frames are counted for each pair of sender and receiver, and cuts begin with a simulated second. So a fault keeps its target when others
-//! are removed.
+//! Frames are numbered per sender-receiver pair and partitions start on a whole simulated second, so removing one fault
+//! does not retarget the others.
 
 use super::{At, Fault, FaultConfig, Faults, Rate};
 use crate::chooser::{Salted, roll_at};
@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The longest stall of a disk: longer than an election, and shorter than a client's patience.
+/// Maximum disk stall: longer than an election but shorter than the client timeout.
 const STALL_NS_MAX: u64 = 3_000_000_000;
 
-/// The pairs of nodes that cannot reach each other. Addresses of clients, which are no nodes, reach all of them.
+/// The shape of a network partition. Clients can still reach every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cut {
     /// This node is disconnected in both directions.
@@ -70,8 +70,8 @@ impl fmt::Display for Cut {
 }
 
 impl FaultConfig {
-    /// The faults of [`survivable`](Self::survivable), and a random subset of those of several nodes: lost, duplicated and late messages,
-    /// partitions, slow links, pauses, wrong clocks, and power losses of all nodes at once.
+    /// The faults of [`survivable`](Self::survivable), and a random subset of those of several nodes: lost, duplicated
+    /// and late messages, partitions, slow links, pauses, wrong clocks, and power losses of all nodes at once.
     pub fn survivable_by_nodes(seed: u64) -> FaultConfig {
         let mut random = Salted::new(seed ^ 0x006e_6574_776f_726b);
         let mut faults = FaultConfig::survivable(seed);
@@ -117,8 +117,8 @@ pub(super) struct Links {
 impl Faults {
     /// Counts a frame that is sent at `now_ns`; returns the delay of each copy that arrives: none, one or several.
     ///
-    /// Any fault may affect a frame between `nodes`. Other addresses are connected by streams, which break instead: a frame arrives there
-    /// at most once.
+    /// Any fault may affect a frame between `nodes`. Other addresses are connected by streams, which break instead: a
+    /// frame arrives there at most once.
     pub(crate) fn frame(&mut self, link: (u8, u8), now_ns: u64, nodes: u8) -> Vec<u64> {
         self.send(link, now_ns, nodes, |_| None)
     }
@@ -130,12 +130,14 @@ impl Faults {
         Some((at, self.crash_at(at, self.sites.crash ^ (u64::from(from) << 8 | u64::from(to)) << 40, n)?))
     }
 
-    /// As [`frame`](Self::frame), for a segment of TCP: returns its delay, or `None` if it is lost. A cut holds it until the cut ends.
+    /// As [`frame`](Self::frame), for a segment of TCP: returns its delay, or `None` if it is lost. A cut holds it
+    /// until the cut ends.
     pub(crate) fn segment(&mut self, link: (u8, u8), now_ns: u64, nodes: u8) -> Option<u64> {
         self.send(link, now_ns, nodes, Some).first().copied()
     }
 
-    /// Returns the delays of the copies that arrive. `held` gets the time until a cut in the way ends, and returns the delay of the frame.
+    /// Returns the delays of the copies that arrive. `held` gets the time until a cut in the way ends, and returns the
+    /// delay of the frame.
     fn send(&mut self, (from, to): (u8, u8), now_ns: u64, nodes: u8, held: fn(u64) -> Option<u64>) -> Vec<u64> {
         let second = now_ns / 1_000_000_000;
         let sent = self.links.sent.entry((from, to)).or_default();
@@ -188,8 +190,8 @@ impl Faults {
         }
     }
 
-    /// Ends all faults, but a minority of the nodes may stay unavailable until [`end_left`](Self::end_left). Returns those of them that the
-    /// caller must kill.
+    /// Ends all faults, but a minority of the nodes may stay unavailable until [`end_left`](Self::end_left). Returns
+    /// those of them that the caller must kill.
     pub(crate) fn end(&mut self, nodes: u8) -> Vec<u8> {
         let left_max = u32::from(nodes - 1) / 2;
         let is_one = |fault: &Fault| matches!(fault, Fault::Left { nodes, .. } if nodes.count_ones() <= left_max);

@@ -1,6 +1,7 @@
-//! The machines of a world: each node has an address, a name and a power switch.
+//! Simulated machines. Each node has an IP address, a hostname and a power state.
 //!
-//! Node 2 has the name `db2`. Its address is 127.0.0.12 while all nodes pose as one machine, and otherwise 10.0.0.2, until it moves.
+//! For example, node 2 is named `db2`. Its address is 127.0.0.12 if all nodes appear to share one machine, and
+//! otherwise 10.0.0.2 until it moves.
 
 use super::{process, world};
 use crate::scheduler::NODES_MAX;
@@ -43,7 +44,8 @@ pub(crate) struct Machines {
     all: Vec<Machine>,
     /// The number of nodes that faults may choose from.
     pub(crate) nodes: u8,
-    /// Whether their addresses are not those of the loopback interface. Nodes then encrypt, so that only lengths repeat in a replay.
+    /// Whether their addresses are not those of the loopback interface. Nodes then encrypt, so that only lengths repeat
+    /// in a replay.
     pub(crate) are_apart: bool,
 }
 

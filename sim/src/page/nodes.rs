@@ -1,7 +1,7 @@
-//! A run of whole nodes as one page: a column for each node, and time from top to bottom.
+//! Renders a multi-node run as an HTML page, with a column per node and time running downwards.
 //!
-//! A column has the node's starts and exits, its log, its messages, those of clients, and the operator's commands. Faults of the world
-//! span all columns. The page has no script, and every text of the run is escaped.
+//! Each column shows the node's starts, exits, log and messages, along with client messages and operator commands.
+//! Global faults span all columns. The page contains no scripts, and all text is escaped.
 
 use super::View;
 use crate::{Event, Outcome, TraceEvent};

@@ -1,4 +1,4 @@
-//! The shared parts of the profiles that test a database: evidence, judgement, and reading all entries.
+//! Code shared by the database profiles: history recording, checking and full scans.
 //!
 //! Called by their clients, and by their processes when they open and close the database.
 
@@ -29,9 +29,9 @@ pub(super) trait Database: Subject<Fixed = Keys, History = History> {
 /// The mutable state of a database's runs.
 #[derive(Default)]
 pub(super) struct Kept {
-    /// When a call of this opening first reported that writes are refused.
+    /// When a call first reported that writes are rejected, since the last open.
     pub(super) poisoned: Option<Time>,
-    /// A violation, unless at least this many places at rest were damaged before the last opening.
+    /// A violation, unless at least this many locations were corrupted before the last open.
     needs_damage: Option<(usize, Violation)>,
     /// The engine's number of tables, as last reported.
     tables: u64,
@@ -45,7 +45,7 @@ impl Kept {
         }
     }
 
-    /// Returns the violation, unless enough places were damaged.
+    /// Returns the violation, unless enough locations were corrupted to explain it.
     pub(super) fn survived(&mut self, harness: &Harness) -> Option<Violation> {
         let damages = harness.damage().len();
         self.needs_damage.take().filter(|(needed, _)| damages < *needed).map(|(_, violation)| violation)
@@ -67,15 +67,16 @@ impl<S: Database> Shared<S> {
         Some((id, decode(id, value).map_err(fail).ok()?))
     }
 
-    /// Records an error of another directory, such as a copy. If that one refuses writes, the database itself may still accept them.
+    /// Records an error of another directory, such as a copy. If that one refuses writes, the database itself may still
+    /// accept them.
     pub(super) fn complain_beside(&self, what: impl FnOnce() -> String, error: &Error) {
         let poisoned = self.with(|state| S::kept(&mut state.own).poisoned);
         self.complain(what, error);
         self.with(|state| S::kept(&mut state.own).poisoned = poisoned);
     }
 
-    /// Opens the database and retries transient errors. If an attempt to open it reports refused writes, that does not apply to the next
-    /// attempt.
+    /// Opens the database and retries transient errors. If an attempt to open it reports refused writes, that does not
+    /// apply to the next attempt.
     pub(super) fn open<T>(&self, env: &SimEnv, open: impl FnMut() -> aidb::Result<T>) -> Option<T> {
         self.with(|state| {
             state.trouble = None;
@@ -113,7 +114,8 @@ impl<S: Database> Shared<S> {
         });
     }
 
-    /// Records that a commit failed. A commit counts as refused if it was called after an error that reports refused writes.
+    /// Records that a commit failed. A commit counts as refused if it was called after an error that reports refused
+    /// writes.
     pub(super) fn commit_failed(&self, index: usize, error: &Error) {
         self.with(|state| {
             let at = state.history.tick();
@@ -164,8 +166,8 @@ impl<S: Database> Shared<S> {
         self.with(|state| state.history.views[view].sights.extend(sights));
     }
 
-    /// Has the checkers, and `more` of them, judge the content of a reopened database, and starts a new history from it. Returns false if
-    /// there is a violation.
+    /// Runs the standard checkers and `more` on a reopened database, and makes its contents the baseline for a new
+    /// history. Returns false on a violation.
     pub(super) fn established(
         &self,
         content: Content,
@@ -175,7 +177,7 @@ impl<S: Database> Shared<S> {
         let judged: Result<(), Violation> = self.with(|state| {
             let stop = state.stop.unwrap_or(Stop::Close);
             state.counts.recoveries += 1;
-            // The full read judged expiry by a time that the clock has shown until here.
+            // The full scan evaluated expiry using a clock reading from before this point.
             state.history.tick();
             model::check(&state.history).map_err(model_violation)?;
             more(state, &content)?;
@@ -193,8 +195,8 @@ impl<S: Database> Shared<S> {
         judged.map_err(|violation| self.fail(&violation.kind, violation.message)).is_ok()
     }
 
-    /// Completes the last opening. The recovered database must accept `batch`, which deletes key 0, and give it the highest sequence
-    /// number. Then it is verified, and the reads since the opening are judged.
+    /// Completes the final open. The recovered database must accept `batch`, which deletes key 0, and give it the
+    /// highest sequence number. Then verifies the database and checks all reads since the open.
     pub(super) fn finish(&self, engine: &Engine<SimEnv>, batch: WriteBatch) {
         if let Err(error) = engine.flush() {
             self.complain(|| "flush of the last opening".into(), &error);
@@ -244,7 +246,7 @@ impl<S: Database> Shared<S> {
         Ok(Some(content))
     }
 
-    /// Judges the clock by which the engine's values expire.
+    /// Checks the engine's expiry clock.
     pub(super) fn look_at_clock(&self, engine: &Engine<SimEnv>) {
         if let Err(message) = clock_seen(engine.clock()) {
             self.fail("clock", message);
@@ -303,8 +305,8 @@ pub(super) fn state_hash(history: &History) -> u64 {
         .fold(0, |hash, (key, stamp)| aidb::base::hash::hash64(&stamp.step.to_le_bytes(), hash ^ u64::from(*key)))
 }
 
-/// Judges the content without damage at rest, then with more and more of it. Returns the number of damaged places that explains the
-/// content, and the violation without them.
+/// Checks the contents, first assuming no corruption and then progressively more. Returns how many corrupted locations
+/// are needed to explain them, and the violation that applies otherwise.
 fn judge(history: &History, recovered: Recovered<'_>, stop: Stop) -> Result<Option<(usize, Violation)>, Violation> {
     let mut wrong = None;
     for damages in [0, 1, 2, 4, 8] {

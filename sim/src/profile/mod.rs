@@ -1,8 +1,8 @@
 //! Profiles: the programs that run in the simulated world, and their checkers.
 //!
-//! A profile turns a seed into a [`Case`], which is plain data that determines everything, and a case into a [`Run`]. All other code, such
-//! as swarms, shrinking, enumeration and replay, works on cases alone. Of a [`Workload`] it needs only the steps, the clients, and the ways
-//! to make it smaller.
+//! A profile turns a seed into a [`Case`], which is plain data that determines everything, and a case into a [`Run`].
+//! All other code, such as swarms, shrinking, enumeration and replay, works on cases alone. Of a [`Workload`] it needs
+//! only the steps, the clients, and the ways to make it smaller.
 //!
 //! | file | shared by all profiles |
 //! |---|---|
@@ -10,7 +10,7 @@
 //! | `focus.rs` | the focus of a seed |
 //! | `shared.rs` | state that survives a process: plan, progress, recorded errors; `Subject`, which a profile implements |
 //! | `drive.rs` | the run: starts, crashes, the last opening |
-//! | `database.rs` | for profiles that test a database: evidence, judgement |
+//! | `database.rs` | history recording and checking for database profiles |
 //! | `walk.rs` | walks through iterators |
 
 pub mod aof;
@@ -48,15 +48,17 @@ pub enum Profile {
     /// The LSM engine on its log: crashes, disk faults, concurrent clients.
     #[default]
     Engine,
-    /// The log as a store of records, with its archive: crashes, faults of disk and archive, concurrent clients and readers.
+    /// The log as a store of records, with its archive: crashes, faults of disk and archive, concurrent clients and
+    /// readers.
     Aof,
     /// Concurrent transactions on the engine.
     Txn,
-    /// The part of [`Node`](Profile::Node) with one server.
+    /// The single-server subset of [`Node`](Profile::Node).
     Redis,
-    /// Several nodes that hold the same data: crashes, disk faults, and a network with faults. It also runs the cases of [`replicated`].
+    /// Several nodes that hold the same data: crashes, disk faults, and a network with faults. It also runs the cases
+    /// of [`replicated`].
     Cluster,
-    /// The part of [`Node`](Profile::Node) with a master and its replicas.
+    /// The master-replica subset of [`Node`](Profile::Node).
     Replica,
     /// The whole server with clients and operators: alone, with replicas, or as a cluster.
     Node,
@@ -96,7 +98,7 @@ impl Profile {
         matches!(self, Profile::Redis | Profile::Replica)
     }
 
-    /// Returns whether this program can run the profile. The server is compiled into `sim-node` alone.
+    /// Returns whether this binary can run the profile. Only `sim-node` includes the server.
     pub fn can_run(self) -> bool {
         !self.runs_server() || node::Program::installed().is_some()
     }
@@ -132,7 +134,8 @@ impl Profile {
         }
     }
 
-    /// As [`run`](Self::run); returns also how often each rule with excuses was applied. Only whole servers have such rules.
+    /// Like [`run`](Self::run), but also returns how often each rule with exemptions was applied. Only server profiles
+    /// have such rules.
     pub(crate) fn run_counting(self, case: &Case) -> (Run, RuleCounts) {
         if self.runs_server() { node::run_counting(case) } else { (self.run(case), RuleCounts::new()) }
     }
@@ -150,7 +153,7 @@ impl Profile {
         }
     }
 
-    /// Returns the declared coverage marks.
+    /// Returns the declared coverage points.
     pub fn marks(self) -> Vec<&'static str> {
         match self {
             Profile::Engine => [aidb::aof::MARKS, aidb::lsm::MARKS, engine::LIBRARY_MARKS].concat(),
@@ -163,8 +166,8 @@ impl Profile {
     }
 }
 
-/// Returns the planted bugs of the log that profiles above it find. Engine and store compare the numbers of their own records, and so
-/// notice a gap themselves: runs of the log alone, in `tests/it/aof_scenarios.rs`, find that one.
+/// Returns the planted bugs of the log that profiles above it find. Engine and store compare the numbers of their own
+/// records, and so notice a gap themselves: runs of the log alone, in `tests/it/aof_scenarios.rs`, find that one.
 fn log_bugs() -> Vec<(&'static str, &'static str)> {
     aidb::aof::PLANTED_BUGS.iter().copied().filter(|(bug, _)| *bug != "aof_gap_ignored").collect()
 }
@@ -187,7 +190,7 @@ impl FromStr for Profile {
     }
 }
 
-/// The workload of the process under test. It is plain data, so all of it can shrink.
+/// The workload of the process under test, as plain, shrinkable data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 pub enum Workload {
@@ -268,7 +271,7 @@ impl Workload {
         }
     }
 
-    /// Returns whether only a program with the whole server runs it; see [`Profile::can_run`].
+    /// Returns whether the workload needs a binary that includes the server. See [`Profile::can_run`].
     pub fn needs_server(&self) -> bool {
         match self {
             Workload::Cluster(workload) => workload.needs_server(),
@@ -324,6 +327,6 @@ pub struct Run {
     pub outcome: Outcome,
     /// The counts of the clients' work.
     pub counts: Counts,
-    /// Whether damage legally prevented the last opening.
+    /// Whether corruption legitimately prevented the final open.
     pub unavailable: bool,
 }

@@ -1,7 +1,7 @@
 //! A client: runs its steps against the open engine and records its calls and their results.
 //!
-//! It runs in its own fiber. It checks only what can be judged at once: whole values, known keys, and iterators that must stop after an
-//! error. The checkers judge the rest.
+//! Each client runs on its own fiber. It immediately checks that values are intact, keys are known and iterators stop
+//! after an error, and leaves the rest to the checkers.
 
 use super::async_client::{AsyncStep, HeldSnapshot};
 use super::case::{Level, Op, Scan, Write};
@@ -16,7 +16,7 @@ use aidb::lsm::{Snapshot, Value, WriteOptions};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A client during one opening of the database.
+/// A client of one open database instance.
 pub(super) struct Client {
     pub(super) env: SimEnv,
     pub(super) opened: Opened,

@@ -1,7 +1,7 @@
 //! Builds a workload from a seed: random options, keys, operations and clients (swarm testing).
 //!
-//! Every seed disables some kinds of operations completely and weighs the others at random. A run of only writes and flushes goes deeper
-//! than an even mix of everything.
+//! Every seed disables some kinds of operations completely and weighs the others at random. A run of only writes and
+//! flushes goes deeper than an even mix of everything.
 
 use super::case::{End, EngineOptions, Level, Op, Scan, Step, Walk, Workload, Write};
 use super::mode::StepMode;
@@ -175,7 +175,7 @@ fn delete_ranges(steps: &mut [Step], mix: &Mix, seed: u64) {
     }
 }
 
-/// Draws a range: most are narrow, some cover half of all keys, a few have an open end.
+/// Generates a range. Most are narrow, some cover half of the keys, and a few are open-ended.
 fn range(random: &mut Salted, mix: &Mix) -> Write {
     let low = key(random, mix);
     let len = match random.choose(&WIDTHS) {
@@ -188,8 +188,8 @@ fn range(random: &mut Salted, mix: &Mix) -> Write {
     Write { until: Some(until), ..Write::plain(key, None) }
 }
 
-/// Adds a few ingests and range compactions to half of the workloads, and many of one kind to some. If `stacked`, there are many ingests,
-/// which overlap in as many levels, and flushed tables leave level 0 at once.
+/// Adds a few ingests and range compactions to half of the workloads, and many of one kind to some. If `stacked`, there
+/// are many ingests, which overlap in as many levels, and flushed tables leave level 0 at once.
 pub(super) fn make_ingests(workload: &mut Workload, seed: u64, stacked: bool) {
     let mut random = Salted::new(seed ^ 0x696e_6765_7374);
     if random.below(2) != 0 && !stacked {
@@ -296,7 +296,7 @@ pub(super) fn make_copies(workload: &mut Workload, seed: u64) {
     strew(workload, &mut random, ops);
 }
 
-/// Adds verifications to half of the workloads. They find the files that failed work has left, before the next opening removes them.
+/// Adds verifications to half of the workloads, to catch files left by failed work before the next open removes them.
 pub(super) fn verify_often(workload: &mut Workload, seed: u64) {
     let mut random = Salted::new(seed ^ 0x7665_7269_6679);
     if random.one_in(2) {
@@ -305,7 +305,8 @@ pub(super) fn verify_often(workload: &mut Workload, seed: u64) {
     }
 }
 
-/// Keeps all data in the last segment of the log, one synced commit after another, in half of the workloads. Damage strikes there.
+/// In half of the workloads, keeps all data in the last log segment as consecutive synced commits, so that corruption
+/// hits there.
 pub(super) fn stay_in_log(workload: &mut Workload, seed: u64) {
     let mut random = Salted::new(seed ^ 0x7374_6179);
     if random.below(2) == 0 {
@@ -336,11 +337,11 @@ pub(super) fn hand_over(workload: &mut Workload) {
     }
 }
 
-/// Lets the values of every third key, or of all keys, expire in a third of the workloads. In a sixth of the others a filter removes some
-/// values.
+/// Lets the values of every third key, or of all keys, expire in a third of the workloads. In a sixth of the others a
+/// filter removes some values.
 ///
-/// Returns whether the clock matters. The moment at which values expire or are compacted depends on more than the workload, so two runs
-/// with different options may give different answers.
+/// Returns whether the clock matters. The moment at which values expire or are compacted depends on more than the
+/// workload, so two runs with different options may give different answers.
 pub(super) fn make_fading(workload: &mut Workload, seed: u64) -> bool {
     let mut random = Salted::new(seed ^ 0x6661_6465);
     let expire = random.below(3) == 0;
@@ -397,7 +398,7 @@ fn newer_options(random: &mut Salted) -> EngineOptions {
     }
 }
 
-/// Draws a set of options. Options that were added later use their own stream, from `seed`.
+/// Generates random options. Newer options use a separate stream derived from `seed`.
 pub(in crate::profile) fn options(random: &mut Salted, seed: u64) -> EngineOptions {
     let mut pick = |choices: &[u64]| choices[random.below(choices.len() as u64) as usize];
     let l0_compaction_files = pick(&[1, 2, 4]) as usize;
@@ -508,7 +509,7 @@ fn scan(random: &mut Salted, mix: &Mix) -> Scan {
     }
 }
 
-/// Draws a walk through a range among so many `keys`.
+/// Generates a range iteration, given the number of `keys`.
 pub(in crate::profile) fn walk(random: &mut Salted, keys: u64) -> Walk {
     match random.pick(&WALKS) {
         WalkKind::Forward => Walk::Forward,

@@ -1,7 +1,7 @@
 //! Profile `engine`: the LSM engine on its log, under concurrent clients, crashes and disk faults.
 //!
-//! The process opens the database and has its recovery judged. It serves its clients until they are done, until it is killed, or until a
-//! failed write poisons the engine. At the end the whole database is read, verified and scrubbed.
+//! The process opens the database and checks the recovered state, then serves clients until they finish, it is killed,
+//! or a failed write poisons the engine. Finally, the whole database is read, verified and scrubbed.
 //!
 //! | file | holds |
 //! |---|---|
@@ -12,7 +12,7 @@
 //! | `client.rs` | one client |
 //! | `async_client/` | its steps through `AsyncDb`, with cancellation |
 //! | `copies.rs`, `look.rs` | checkpoints and backups; reading beside the writer |
-//! | `mend.rs` | repairs of damaged checkpoints |
+//! | `mend.rs` | repair of corrupted checkpoints |
 //! | `trials.rs` | expiry under merges, the rate of flushes, and space, in a new database |
 //! | `meta.rs` | one log under many options |
 
@@ -54,9 +54,9 @@ type State = common::State<Subject>;
 struct Own {
     /// The state that every database has.
     kept: Kept,
-    /// Checkpoints and backups that were not judged yet.
+    /// Checkpoints and backups that have not been checked yet.
     copies: Vec<copies::Copy>,
-    /// The repair that is being judged.
+    /// The repair being checked.
     trial: Option<mend::Trial>,
     /// Whether a backup was ever begun.
     backups: bool,
@@ -71,7 +71,7 @@ struct Own {
 enum EngineFocus {
     /// Many ingests that overlap.
     StackedIngests,
-    /// Ingests beside reads through snapshots.
+    /// Ingests concurrent with snapshot reads.
     WatchedIngests,
     /// The process crashes often, and the machine does not lose power.
     ProcessCrashes,

@@ -9,7 +9,8 @@ use crate::check::value::{KeyId, KeyShape};
 use crate::chooser::Salted;
 use aidb::PrefixFilter;
 
-/// Enables prefix filters in a third of the workloads, with narrow scans and with flushes that give them tables to skip.
+/// Enables prefix filters in a third of the workloads, with narrow scans and with flushes that give them tables to
+/// skip.
 pub(super) fn add_scans(workload: &mut Workload, seed: u64) {
     let mut random = Salted::new(seed ^ 0x7072_6566_6978);
     if !random.one_in(3) {
@@ -36,7 +37,8 @@ pub(super) fn add_scans(workload: &mut Workload, seed: u64) {
     strew_as(StepMode::PrefixFiltered, workload, &mut random, ops);
 }
 
-/// Returns the filter for the given `opening`, so that a database accumulates tables with different rules and with none.
+/// Returns the filter for the given `opening`, so that a database accumulates tables with different rules and with
+/// none.
 pub(super) fn filter(workload: &Workload, opening: u64) -> Option<PrefixFilter> {
     if !StepMode::PrefixFiltered.occurs_in(workload) {
         return None;

@@ -1,6 +1,6 @@
-//! The process under test: opens the database, has its recovery judged, serves its clients, and closes.
+//! The process under test: opens the database, checks recovery, serves clients and closes.
 //!
-//! `serve_once` is one opening by a process, `finish` is the last one, without faults. Both run in fibers.
+//! `serve_once` handles one open of the database, and `finish` handles the final, fault-free one. Both run on fibers.
 
 use super::case::Workload;
 use super::client::Client;
@@ -135,7 +135,8 @@ fn open(env: &SimEnv, shared: &Shared) -> Option<Opened> {
     shared.open(env, || Opened::open(env, &shared.plan().workload, opening))
 }
 
-/// Reads every entry, has the oracle judge them, and starts a new history from them. Returns false if they could not be read.
+/// Reads everything, checks it against the oracle, and makes it the baseline for a new history. Returns false if
+/// reading fails.
 fn establish(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
     let Some(content) = shared.read_all(env, |backward| read_keyspaces(shared, opened, backward)) else { return false };
     copies::judge(env, shared);

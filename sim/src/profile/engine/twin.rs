@@ -1,7 +1,8 @@
 //! The engine under test and, in some cases, a second keyspace that receives every write too.
 //!
-//! **Invariant:** the two have the same content at every moment, so a step may read either one. If a recovery restores data in only one of
-//! them, it restored half a batch. Their memtables differ in size, so they are flushed at different times.
+//! **Invariant:** the two have the same content at every moment, so a step may read either one. If a recovery restores
+//! data in only one of them, it restored half a batch. Their memtables differ in size, so they are flushed at different
+//! times.
 
 use super::async_client::AsyncHandles;
 use super::case::{EngineOptions, Workload};
