@@ -8,7 +8,7 @@ use axum::body::Body;
 use hyper::header::{CONTENT_TYPE, HOST};
 use hyper::{Request, Response, Uri};
 use hyper_util::rt::TokioIo;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::{fmt, io};
 use turmoil::net::TcpStream;
 
@@ -73,6 +73,9 @@ pub async fn post(url: impl AsRef<str>, json: impl ToString) -> io::Result<Respo
 ///
 /// # Errors
 /// The URL is invalid, the connection fails, or the response body is not UTF-8. An error status is not an error.
+///
+/// # Panics
+/// Panics if the test has no host with the name in the URL.
 pub async fn send(mut request: Request<String>) -> io::Result<Response<String>> {
     let url = request.uri().clone();
     let (Some("http"), Some(authority)) = (url.scheme_str(), url.authority()) else {
@@ -81,7 +84,11 @@ pub async fn send(mut request: Request<String>) -> io::Result<Response<String>> 
     request.headers_mut().entry(HOST).or_insert(authority.as_str().parse().map_err(invalid)?);
     *request.uri_mut() = url.path_and_query().cloned().map(Uri::from).unwrap_or_default();
 
-    let stream = TcpStream::connect((authority.host(), authority.port_u16().unwrap_or(80))).await?;
+    let host = if authority.host() == "localhost" { "127.0.0.1" } else { authority.host() };
+    if host.parse::<IpAddr>().is_err() {
+        crate::services::check_name(host);
+    }
+    let stream = TcpStream::connect((host, authority.port_u16().unwrap_or(80))).await?;
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
     // The task ends when the sender and its request are dropped, and passes its errors to the request.

@@ -74,6 +74,6 @@ pub(crate) fn blocking_fiber() -> Option<(Rc<World>, u32)> {
 pub(crate) fn refuse_blocking() -> ! {
     panic!(
         "a tokio task made a blocking call to a store or its Env, which the simulator cannot suspend. Use the async \
-         API (`open_async_in`), or move the call into `AsyncDb::run`. Detected"
+         API (`open_async_in`, `append_durable`), or move the call into `AsyncDb::run` or `Aof::run`. Detected"
     )
 }

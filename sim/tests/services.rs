@@ -366,6 +366,35 @@ fn a_broken_host_is_explained() {
 }
 
 #[test]
+fn a_crash_loop_fails_even_if_no_client_notices() {
+    assert_fails(&["host looping last failed with: bad config"], || {
+        calm().services(|sim| {
+            sim.set_timeout(2 * SECOND);
+            sim.host("counter", counter);
+            sim.host("looping", |_| async {
+                sleep(SECOND / 5).await;
+                Err("bad config".into())
+            });
+            sim.client("idle", async move {
+                sleep(SECOND).await;
+                sim.settle().await;
+                Ok(())
+            });
+        });
+    });
+}
+
+#[test]
+fn a_mistyped_host_fails_even_if_errors_are_tolerated() {
+    assert_fails(&["no host or client is named \"typo\""], || {
+        with_counter(calm(), |_| async {
+            let _ = aidb_sim::http::get("http://typo/").await;
+            Ok(())
+        });
+    });
+}
+
+#[test]
 fn misuse_of_the_handle_is_explained() {
     assert_fails(&["needs a client"], || calm().services(|sim| sim.host("api", counter)));
     assert_fails(&["not from the setup closure"], || calm().services(|sim| sim.fail_next_sync("api")));

@@ -25,6 +25,8 @@ use tokio::runtime::Handle;
 const FAULT_TIME_NS: u64 = 30_000_000_000;
 /// A host whose storage never goes idle counts as up after this long, not counting disk stalls.
 const STARTUP_MAX: Duration = Duration::from_secs(3);
+/// A host that keeps failing within this time of its start is in a crash loop, which keeps `settle` from returning.
+const CRASH_LOOP_MAX: Duration = Duration::from_secs(5);
 /// The steps that delayed messages get to take effect before `settle` returns.
 const SETTLE_STEPS: u32 = 10;
 /// The longest time that the supervisor takes to react, in milliseconds. Each seed uses one of these.
@@ -171,6 +173,7 @@ impl Driver {
             let host = state.node(node);
             host.status = Status::Starting { deadline_ns: state::after(STARTUP_MAX) };
             host.starts += 1;
+            host.stable_at_ns = state::after((2 * host.failed_after).min(CRASH_LOOP_MAX));
             state::log(node, || if host.starts == 1 { "starts" } else { "restarts" }.to_owned());
         });
     }
@@ -261,7 +264,8 @@ impl Driver {
                 Phase::Settling
             }
             Phase::Settling => {
-                self.settle_steps = if self.hosts_are_up() { self.settle_steps + 1 } else { 0 };
+                let is_stable = self.hosts_are_up() && all_nodes(|node| node.stable_at_ns <= self.now_ns());
+                self.settle_steps = if is_stable { self.settle_steps + 1 } else { 0 };
                 if self.settle_steps < SETTLE_STEPS { Phase::Settling } else { Phase::Settled }
             }
             phase => phase,
@@ -320,10 +324,12 @@ async fn run_host(node: u8, main: Rc<dyn Fn(SimEnv) -> Main>) -> turmoil::Result
     #[cfg(tokio_unstable)]
     tokio::spawn(detect_blocking_pool());
 
+    let started = tokio::time::Instant::now();
     let error = main(SimEnv::new(process(node))).await.err().map(|error| describe_error(&*error));
     state::log(node, || error.as_ref().map_or("exits".to_owned(), |error| format!("exits with an error: {error}")));
     with_state(|state| {
         state.node(node).exit = Some(error.is_none());
+        state.node(node).failed_after = started.elapsed();
         state.node(node).last_error = error;
     });
     // Turmoil drops the other tasks of a host only if this one is still running.

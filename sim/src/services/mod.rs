@@ -9,6 +9,8 @@ mod logs;
 mod network;
 mod state;
 
+#[cfg(feature = "axum")]
+pub(crate) use state::check_name;
 pub(crate) use state::describe_panic;
 
 use crate::{FaultConfig, Loss, SimEnv, Test, host, page, roll};

@@ -71,6 +71,10 @@ pub(super) struct Node {
     /// Set when the main future of a host completes: true if it succeeded.
     pub(super) exit: Option<bool>,
     pub(super) last_error: Option<String>,
+    /// How long the host had been running when it last returned an error.
+    pub(super) failed_after: Duration,
+    /// When the host has outlived that failure, and so is not in a crash loop.
+    pub(super) stable_at_ns: u64,
     /// When the supervisor will restart this host because of a disk error.
     pub(super) restart_at_ns: Option<u64>,
 }
@@ -132,7 +136,7 @@ impl State {
         self.nodes.iter().map(|node| node.name.clone()).collect()
     }
 
-    /// Looks up the target of a fault.
+    /// Looks up the target of a fault or request.
     pub(super) fn find(&self, name: &str) -> u8 {
         assert!(self.phase != Phase::Setup, "inject faults from a client or host, not from the setup closure");
         let index = self.nodes.iter().position(|node| node.name == name);
@@ -179,6 +183,12 @@ pub(super) fn after(duration: Duration) -> u64 {
 /// Adds a line to the column of `node` in the timeline.
 pub(super) fn log(node: u8, text: impl FnOnce() -> String) {
     crate::env::tell(|| format!("node {node}: {}", text()));
+}
+
+/// Panics if no node has this name. Clients tolerate failed requests, so an error would hide the typo.
+#[cfg(feature = "axum")]
+pub(crate) fn check_name(name: &str) {
+    with_state(|state| state.find(name));
 }
 
 /// Adds the node's name to the panic message of a task, and a remedy if the cause is a real socket.
