@@ -8,8 +8,10 @@ use aidb::{DB, Durability, MapDef, Postcard, PrefixFilter, Result};
 use std::hint::black_box;
 
 const ENTRIES: u64 = 200_000;
-const CALLS_PER_ROUND: u64 = 5000;
-const ROUNDS: usize = 60;
+/// Rounds are short, so that some of them run without being preempted.
+const CALLS_PER_ROUND: u64 = 250;
+const OPERATIONS_PER_SIDE: u64 = 400_000;
+const ROUNDS_MIN: u64 = 30;
 
 #[derive(serde::Serialize, serde::Deserialize)]
 struct User {
@@ -28,7 +30,8 @@ fn compare(
     mut baseline: impl FnMut() -> Result<()>,
 ) -> Result<()> {
     let mut fastest = [f64::MAX; 2];
-    for round in 0..2 * ROUNDS {
+    let rounds = (OPERATIONS_PER_SIDE / operations).max(ROUNDS_MIN) as usize;
+    for round in 0..2 * rounds {
         let start = StdEnv.now();
         if round % 2 == 0 {
             measured()?
