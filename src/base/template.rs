@@ -18,7 +18,7 @@ impl Template {
     /// Panics if the number of values differs from the number of placeholders.
     pub fn fill(self, values: &[&dyn Display]) -> String {
         assert_eq!(values.len(), self.0.matches(HOLE).count(), "the values of {self:?}");
-        let mut text = String::new();
+        let mut text = String::with_capacity(2 * self.0.len());
         for (at, piece) in self.0.split(HOLE).enumerate() {
             text.push_str(piece);
             if let Some(value) = values.get(at) {
