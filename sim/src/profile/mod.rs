@@ -136,6 +136,7 @@ impl Profile {
 
     /// Like [`run`](Self::run), but also returns how often each rule with exemptions was applied. Only server profiles
     /// have such rules.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the sweep command reports these counts"))]
     pub(crate) fn run_counting(self, case: &Case) -> (Run, RuleCounts) {
         if self.runs_server() { node::run_counting(case) } else { (self.run(case), RuleCounts::new()) }
     }
