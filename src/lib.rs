@@ -88,13 +88,13 @@ pub mod cluster;
 #[doc(hidden)]
 pub mod command;
 pub mod env;
-mod former_paths;
 #[doc(hidden)]
 pub mod log;
 pub mod lsm;
 #[cfg(feature = "replicated")]
 #[doc(hidden)]
 pub mod membership;
+mod path_aliases;
 #[cfg(feature = "command")]
 pub mod persistence;
 mod precompiled;

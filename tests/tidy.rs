@@ -136,7 +136,7 @@ fn server_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
 /// A module of the commands uses only those in the `rows` above its own. Aliases for released programs may name any.
 fn command_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
     let path = source.path.trim_start_matches("src/command/");
-    if path == "mod.rs" || path.contains("test") || path.ends_with("former_names.rs") {
+    if path == "mod.rs" || path.contains("test") || path.ends_with("aliases.rs") {
         return Vec::new();
     }
     // The root passes these names on. All its others need every layer.

@@ -15,12 +15,12 @@
 //!
 //! Rules R1 to R11, cited in these files, are defined in the `log` module.
 
+mod aliases;
 pub mod archive;
 #[cfg(test)]
 mod crypt_tests;
 #[doc(hidden)]
 pub mod cursor;
-mod former_names;
 #[doc(hidden)]
 pub mod manifest;
 #[doc(hidden)]
@@ -50,4 +50,4 @@ pub use crate::log::{
 };
 
 #[doc(hidden)]
-pub use former_names::*;
+pub use aliases::*;

@@ -31,13 +31,13 @@
 //! Nodes join and leave online, as described in [`raft`](crate::raft). The cluster [`metadata`] records which nodes
 //! host each group.
 
+mod aliases;
 mod apply;
 mod bootstrap;
 pub mod bus;
 pub mod cut;
 mod features;
 pub mod format;
-mod former_names;
 mod frozen;
 mod generations;
 pub(crate) mod lossy;
@@ -54,11 +54,11 @@ pub(crate) mod take_back;
 mod tests;
 mod walk;
 
+#[doc(hidden)]
+pub use aliases::{Founding, moment, roster};
 pub use bootstrap::Bootstrap;
 #[cfg(feature = "replicated")]
 pub(crate) use features::FeatureKeys;
-#[doc(hidden)]
-pub use former_names::{Founding, moment, roster};
 pub use lossy::{has_tables_of_node, repair_tables_of_node};
 pub use node::Node;
 #[cfg(feature = "replicated")]

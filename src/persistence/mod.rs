@@ -33,4 +33,4 @@ pub use rdb::{DatabaseData, load_rdb, save_rdb};
 
 /// Aliases kept for compatibility with the first release.
 #[doc(hidden)]
-pub use {crate::former_paths::psync, append_only as aof};
+pub use {crate::path_aliases::psync, append_only as aof};

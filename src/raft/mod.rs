@@ -59,12 +59,12 @@
 //! has contacted all the others. After that, it must join as a new node. A node restored from a stale copy of its
 //! directory must not participate, and the transport rejects it using [`Node::identity`].
 
+mod aliases;
 mod bootstrap;
 mod convert;
 mod core;
 mod entries;
 pub mod format;
-mod former_names;
 mod group;
 mod log;
 pub mod machine;

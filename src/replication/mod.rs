@@ -13,19 +13,19 @@
 //! **Offsets** count the bytes of a stream, as in Redis: data *at* offset 90 contains the commands of the first 90
 //! bytes, and a replica with it asks for byte 91 next.
 
+mod aliases;
 pub mod annotation;
 mod backlog;
 pub mod disk;
-mod former_names;
 pub mod framing;
 pub mod position;
 pub mod psync;
 pub mod stream;
 
+#[doc(hidden)]
+pub use aliases::{Remark, RemarkedPlace, place, remark};
 pub use annotation::{AnnotatedPosition, Annotation};
 pub use disk::DiskBacklog;
-#[doc(hidden)]
-pub use former_names::{Remark, RemarkedPlace, place, remark};
 pub use framing::StreamCommand;
 pub use position::{FormerId, History, ReplicationId, StreamPosition};
 pub use stream::{CutOff, Reader, Stream, StreamReport, Turn};

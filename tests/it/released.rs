@@ -38,7 +38,7 @@ mod commands {
     use aidb::replication::{Remark, RemarkedPlace, Stream, place::POSITION_KEY, remark::HOST_BYTES_MAX};
 
     #[test]
-    fn annotations_keep_their_former_names() {
+    fn annotations_keep_their_aliases() {
         let _ = |log: &CommandLog<aidb::env::StdEnv>, stream: &Stream<aidb::env::StdEnv>| {
             log.defer_remarks(|_| ());
             stream.on_news(|| ());
@@ -72,7 +72,7 @@ mod nodes {
     use aidb::raft::{GroupId, Life, Members, StoppedGroup, Wish, found};
 
     #[test]
-    fn clusters_keep_their_former_names() {
+    fn clusters_keep_their_aliases() {
         let _ = |node: &Node<StdEnv>, raft: &aidb::raft::Node<StdEnv>, roster: &Roster, id: MomentId| {
             node.wish(roster.own_group(), aidb::raft::members::Wish::default());
             raft.wish(GroupId::at(raft.lanes()), Wish::default());
@@ -96,7 +96,7 @@ mod nodes {
     }
 
     #[test]
-    fn messages_keep_their_former_names_and_numbers() {
+    fn messages_keep_their_aliases_and_numbers() {
         let numbers = [
             (MessageKind::Append, 3),
             (MessageKind::Appended, 4),

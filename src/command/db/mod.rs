@@ -59,11 +59,11 @@
 //! **Limits:** user keys up to [`USER_KEY_BYTES_MAX`](crate::command::model::format::USER_KEY_BYTES_MAX); one batch
 //! writes at most 2 GiB.
 
+mod aliases;
 mod batch;
 mod facade;
 pub(super) mod features;
 pub mod format;
-mod former_names;
 mod locks;
 mod replication;
 mod upkeep;
@@ -76,6 +76,8 @@ pub use self::replication::propagator::ReplicaCopy;
 pub use self::replication::snapshot::{DatabaseSnapshot, VisitKeyOf};
 pub use super::model::failure::EmptyReply;
 pub(super) use super::model::failure::damaged;
+#[doc(hidden)]
+pub use aliases::find_command;
 pub use batch::changes::{Called, Change, Class, Message, Notice};
 pub use batch::commit::{Commit, CommitFailure};
 pub use batch::ctx::Ctx;
@@ -88,8 +90,6 @@ pub(in crate::command) use batch::payload::RecordPayload;
 pub use batch::record_access::Object;
 pub use batch::rights::Rights;
 pub use batch::{Batch, Executed};
-#[doc(hidden)]
-pub use former_names::find_command;
 pub use locks::blocked::{BlockOptions, BlockedClient, ReplyCallback, Request};
 pub use locks::locking::{KeyLocks, Ticket};
 pub(in crate::command) use locks::waiters::WaitingLine;

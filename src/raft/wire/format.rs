@@ -44,7 +44,7 @@ use ::bytes::Bytes;
 
 /// Names of the first release.
 #[doc(hidden)]
-pub use crate::former_paths::frames::*;
+pub use crate::path_aliases::frames::*;
 
 /// The kinds of messages, with the numbers of the `raft` crate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

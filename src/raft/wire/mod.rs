@@ -4,4 +4,4 @@ pub mod format;
 
 /// Names of the first release.
 #[doc(hidden)]
-pub use crate::former_paths::request;
+pub use crate::path_aliases::request;
