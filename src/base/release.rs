@@ -28,7 +28,7 @@ pub enum Release {
 
 impl Release {
     /// The release of this library.
-    pub const CURRENT: Release = Release::V0_2_0;
+    pub const CURRENT: Release = Release::V0_3_0;
     const ALL: [Release; 4] = [Release::V0_1_0, Release::V0_1_1, Release::V0_2_0, Release::V0_3_0];
 
     /// Returns this release's cluster protocol version.
@@ -37,7 +37,8 @@ impl Release {
         match self {
             Release::V0_1_0 => 6,
             Release::V0_1_1 => 7,
-            Release::V0_2_0 | Release::V0_3_0 => 8,
+            Release::V0_2_0 => 8,
+            Release::V0_3_0 => 9,
         }
     }
 
@@ -47,7 +48,8 @@ impl Release {
         match protocol {
             ..=6 => Release::V0_1_0,
             7 => Release::V0_1_1,
-            8.. => Release::V0_2_0,
+            8 => Release::V0_2_0,
+            9.. => Release::V0_3_0,
         }
     }
 

@@ -20,7 +20,7 @@
 //!
 //! | size | field |
 //! |---|---|
-//! | 4 | protocol version, 1 if absent: 2 adds PUBLISHED, 3 STATUS and client connections, 4 ASK and TOLD, 5 requests, 6 gossip and leases, 7 expiring replicated map keys, JSON and Bloom filters, 8 the 0.2.0 features. With `compatible-with`, a node sends that release's version |
+//! | 4 | protocol version, 1 if absent: 2 adds PUBLISHED, 3 STATUS and client connections, 4 ASK and TOLD, 5 requests, 6 gossip and leases, 7 expiring replicated map keys, JSON and Bloom filters, 8 the 0.2.0 features, 9 those of 0.3.0. With `compatible-with`, a node sends that release's version |
 //! | 4 | the [`Purpose`] of the connection: 0 Raft, 1 a request, 2 a client's connection |
 //! | 8 | cluster ID, or 0 if the node has no cluster metadata yet |
 //! | 8 | the sender's last [`Start`] |

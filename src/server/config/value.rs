@@ -186,7 +186,7 @@ impl SettingValue for Option<Release> {
         if text.is_empty() {
             return Ok(None);
         }
-        text.parse().map(Some).map_err(|_| "argument must be 0.1.0, 0.1.1 or 0.2.0".into())
+        text.parse().map(Some).map_err(|_| "argument must be 0.1.0, 0.1.1, 0.2.0 or 0.3.0".into())
     }
 
     fn show(&self) -> String {

@@ -55,7 +55,7 @@ const IN_MEMORY_WITH_LOG: &[&str] = &["engine memory", "appendonly yes", "save "
 const IN_MEMORY_WITH_BOTH: &[&str] = &["engine memory", "appendonly yes", "save 1 5", "aof-use-rdb-preamble no"];
 const IN_MEMORY_WITH_SNAPSHOTS: &[&str] = &["engine memory", "save 1 1"];
 const ON_DISK: &[&str] = &[];
-const COMPATIBLE_FLAGS: [&str; 3] = ["compatible-with 0.1.1", "compatible-with 0.1.1", "compatible-with 0.1.0"];
+const COMPATIBLE_FLAGS: [&str; 3] = ["compatible-with 0.2.0", "compatible-with 0.1.1", "compatible-with 0.1.0"];
 const EVICTION_POLICIES: [&str; 7] =
     ["allkeys-lru", "allkeys-lfu", "allkeys-random", "volatile-lru", "volatile-random", "volatile-ttl", "noeviction"];
 

@@ -22,9 +22,8 @@ use aidb::command::db::DatabaseSnapshot;
 use aidb::command::format::{Header, Kind};
 use aidb::lsm::GateEvent;
 
-/// The versions of the protocol with which a cluster begins its upgrade. Half of the seeds have that of the last
-/// release.
-const OLD_VERSIONS: [u32; 4] = [5, Release::V0_1_0.protocol(), Release::V0_1_1.protocol(), Release::V0_1_1.protocol()];
+/// The protocol versions from which a cluster starts its upgrade.
+const OLD_VERSIONS: [u32; 4] = [5, Release::V0_1_0.protocol(), Release::V0_1_1.protocol(), Release::V0_2_0.protocol()];
 /// The release to which an operator goes back, unless the settings name one. It lacks most features.
 const FORMER: Release = Release::V0_1_0;
 /// The limit by which a node learns the version to pose with.
