@@ -7,7 +7,7 @@
 //!    uploading them.
 //! 5. Check that the target lists every piece, and create the manifest.
 //!
-//! Pieces [left over](super::remains) from an earlier attempt are not uploaded again. If a backup to a directory fails,
+//! Pieces [left over](super::leftovers) from an earlier attempt are not uploaded again. If a backup to a directory fails,
 //! the leftovers are deleted to free disk space.
 
 use super::Repository;

@@ -25,7 +25,7 @@
 //! |---|---|
 //! | `format` | object names and the manifest format |
 //! | `create` | adds a backup |
-//! | `remains` | the pieces of unfinished backups |
+//! | `leftovers` | the pieces of unfinished backups |
 //! | `scrub` | detects corrupt pieces |
 //! | `catalog` | lists backups and their health, and selects one |
 //! | `retention`, `purge` | the retention policy; deleting expired backups |
@@ -36,7 +36,7 @@ mod create;
 pub mod format;
 mod purge;
 mod read;
-mod remains;
+mod leftovers;
 pub mod restore;
 mod retention;
 mod scrub;

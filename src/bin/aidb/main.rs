@@ -18,7 +18,7 @@ mod operate;
 mod output;
 mod rdb;
 mod repository;
-mod rights;
+mod permissions;
 mod server_keys;
 mod signals;
 

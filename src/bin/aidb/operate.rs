@@ -19,7 +19,7 @@ fn open(dir: &Path, keys: &KeyFile) -> Result<DB, String> {
     let options = Options { create_if_missing: false, cold, ..keys.options()? };
     // Otherwise the engine would create and lock an empty directory.
     crate::directory::expect_database(dir)?;
-    rights::restrict_for(dir, keys);
+    permissions::restrict_for(dir, keys);
     DB::open(dir, options).map_err(|error| error.to_string())
 }
 
@@ -150,7 +150,7 @@ pub(crate) fn repair(dir: &Path, dry_run: bool, keys: &KeyFile) -> Result<(), St
 
     let node = crate::rdb::node_in(dir);
     let dir = node.as_deref().unwrap_or(dir);
-    rights::restrict_for(dir, keys);
+    permissions::restrict_for(dir, keys);
     let options = RepairOptions { dry_run, options: keys.options()? };
     #[cfg(target_os = "linux")]
     if aidb::cluster::has_tables_of_node(&aidb::env::StdEnv, dir) {
@@ -245,7 +245,7 @@ pub(crate) fn restore(
     if compatible_with.is_some() {
         return Err(format!("{} has no backups of a server: leave out --compatible-with", backups.display()));
     }
-    let report = rights::fill_for_its_owner(target, keys, || {
+    let report = permissions::fill_for_its_owner(target, keys, || {
         backup::restore_in(&StdEnv, backups, number, target, keys.ring()?.as_ref()).map_err(|error| error.to_string())
     })?;
     say(&format!("{}: {report}", target.display()))

@@ -213,7 +213,7 @@ fn import_log(options: &Import) -> Result<(), String> {
 
 /// Loads a file of Redis into the server's data, completely or not at all.
 pub(crate) fn import(options: &Import) -> Result<(), String> {
-    crate::rights::restrict();
+    crate::permissions::restrict();
     let Import { file, data, replace, .. } = options;
     if file.is_dir() {
         return import_log(options);
@@ -253,7 +253,7 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
 
 /// Writes the data of the server to an RDB file.
 pub(crate) fn export(options: &Export) -> Result<(), String> {
-    crate::rights::restrict();
+    crate::permissions::restrict();
     let Export { file, data, with, .. } = options;
     let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     if !dir.is_dir() {

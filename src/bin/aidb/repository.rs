@@ -24,7 +24,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Opens the backups of a server; `None` if `location` has none.
 pub(crate) fn find(location: &Path, keys: &KeyFile) -> Result<Option<Repository<StdEnv>>, String> {
     let Some(location) = location.to_str().filter(|location| is_repository(&StdEnv, location)) else { return Ok(None) };
-    crate::rights::restrict();
+    crate::permissions::restrict();
     // The operator sees why a command waits for its bucket.
     let warnings = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(std::io::stderr);
     let _ = warnings.with_target(false).with_ansi(false).try_init();

@@ -1,7 +1,7 @@
 //! Checks the invariants of a stored list against every element. For tests and tools.
 
 use super::format::{ElementPosition, LIMITS, ListLimits, Payload, parse_count};
-use super::open_ends::OpenEnds;
+use super::cached_ends::OpenEnds;
 use super::span::End;
 use super::weight::{WEIGHT_EMPTY, entry_bytes};
 use crate::base::Result;

@@ -9,7 +9,7 @@
 //! lookup 2 reads. A range takes one read and one scan.
 
 use super::format::{ElementPosition, LIMITS, ListLimits, Payload};
-use super::open_ends::{ITEMS_MAX, OpenEnds};
+use super::cached_ends::{ITEMS_MAX, OpenEnds};
 use super::span::{End, Span};
 use super::weight::Weight;
 use crate::base::coding::varint_len;

@@ -4,10 +4,10 @@
 //! |---|---|
 //! | `ends` | commands that push, pop and move |
 //! | `blocking` | blocking commands |
-//! | `inside` | commands on elements by index or value |
+//! | `elements` | commands on elements by index or value |
 //! | `handle` | the list at a key; packed lists |
 //! | `span`, `counts` | split lists: positions, uneven stretches |
-//! | `open_ends` | caches the head and tail elements |
+//! | `cached_ends` | caches the head and tail elements |
 //! | `weight` | the reply of `OBJECT ENCODING` |
 //! | `transfer` | lists in dumps and files |
 //! | [`format`](mod@format) | the format |
@@ -23,8 +23,8 @@ mod counts;
 mod ends;
 pub mod format;
 mod handle;
-mod inside;
-mod open_ends;
+mod elements;
+mod cached_ends;
 mod span;
 #[cfg(test)]
 mod tests;
@@ -44,7 +44,7 @@ use crate::persistence::value;
 pub(super) const TYPE: ValueType = ValueType {
     kind: Kind::List,
     file_form: FileForm::Pieces(value::Kind::List),
-    commands: &[blocking::COMMANDS, ends::COMMANDS, inside::COMMANDS],
+    commands: &[blocking::COMMANDS, ends::COMMANDS, elements::COMMANDS],
     upkeep: Upkeep {
         // Even a short split list is deleted as a range, since the tombstones of a long queue may lie before it.
         delete_elements: |ctx, id, size| {

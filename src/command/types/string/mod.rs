@@ -4,9 +4,9 @@
 //! |---|---|
 //! | `whole` | set and get strings, also several at once |
 //! | `compare` | conditions on the value of a string; digests |
-//! | `part` | lengths, ranges, appending |
+//! | `substring` | lengths, ranges, appending |
 //! | `number` | strings that are numbers |
-//! | `bounded` | `INCREX`: a number with bounds and an expiry |
+//! | `increx` | `INCREX`: a number with bounds and an expiry |
 //! | `body` | access to parts of a string |
 //! | `pieces` | long strings, stored in chunks |
 //! | `transfer` | strings in dumps and files |
@@ -18,12 +18,12 @@
 //! Source: `t_string.c` of Redis 7.0, for the order of checks and the error texts.
 
 mod body;
-mod bounded;
+mod increx;
 mod compare;
 pub mod format;
 mod lcs;
 mod number;
-mod part;
+mod substring;
 mod pieces;
 #[cfg(test)]
 mod tests;
@@ -46,9 +46,9 @@ pub(super) const TYPE: ValueType = ValueType {
     file_form: FileForm::Pieces(value::Kind::String),
     commands: &[
         whole::COMMANDS,
-        part::COMMANDS,
+        substring::COMMANDS,
         number::COMMANDS,
-        bounded::COMMANDS,
+        increx::COMMANDS,
         compare::COMMANDS,
         lcs::COMMANDS,
         super::bit::COMMANDS,

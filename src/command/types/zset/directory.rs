@@ -9,7 +9,7 @@
 //! group is empty. **Tripped by** `cmd_directory_outlives_undo`. **Checked by** `sorted_sets_match_a_model`.
 
 use super::format::{FIRST, LAST, Page};
-use super::open::{OpenPage, PageEntry};
+use super::cached_page::{OpenPage, PageEntry};
 use crate::command::db::Companion;
 
 /// Maximum fences per group. Larger groups are split.

@@ -6,7 +6,7 @@
 //! | `handle` | `Zset`, which every command uses |
 //! | `packed`, `pages`, `ranked` | small sets in their record; large ones on disk, and in memory |
 //! | `members` | the scores of a large set, by member |
-//! | `directory`, `open` | the fences in memory, and the cached pages |
+//! | `directory`, `cached_page` | the fences in memory, and the cached pages |
 //! | `span`, `bounds` | ranges of a set, and their syntax |
 //! | `add`, `read`, `range`, `remove`, `pick`, `combine` | the commands, a family each |
 //! | `blocking` | blocking commands |
@@ -24,7 +24,7 @@ pub mod format;
 mod handle;
 mod long;
 mod members;
-mod open;
+mod cached_page;
 mod packed;
 mod pages;
 mod pick;

@@ -26,7 +26,7 @@ use super::format::{self, FIRST, Keys, LAST, Page};
 use super::handle::{ScoredMember, Visit};
 use super::long::is_in_run;
 use super::members;
-use super::open::{OpenPage, PageEntry};
+use super::cached_page::{OpenPage, PageEntry};
 use super::span::Span;
 use crate::command::db::damaged;
 use crate::command::{Ctx, Failure, Outcome};
