@@ -69,7 +69,7 @@ impl<E: Env> Repository<E> {
     }
 
     /// Reads the manifests of `numbers`, which were listed before the `inventory`.
-    pub(super) fn judge(&self, numbers: Vec<u64>, inventory: &Inventory) -> Result<Vec<ListedBackup>> {
+    pub(super) fn check_backups(&self, numbers: Vec<u64>, inventory: &Inventory) -> Result<Vec<ListedBackup>> {
         let is_whole = |manifest: &BackupManifest| manifest.pieces().all(|piece| inventory.resolve(piece).is_some());
         let read = |number| match self.manifest(Some(number)) {
             Err(error) if !is_lost(&error) => Err(error),
@@ -83,7 +83,7 @@ impl<E: Env> Repository<E> {
     /// # Errors
     /// Any storage error.
     pub fn catalog(&self) -> Result<Vec<ListedBackup>> {
-        let mut all = self.judge(self.numbers()?, &self.inventory()?)?;
+        let mut all = self.check_backups(self.numbers()?, &self.inventory()?)?;
         all.retain(|backup| !backup.manifest.as_ref().is_err_and(|error| *error.kind() == ErrorKind::NotFound));
         Ok(all)
     }
@@ -95,7 +95,7 @@ impl<E: Env> Repository<E> {
     pub fn choose(&self) -> Result<Choice> {
         let all = self.catalog()?;
         Ok(self.newest_unless(&all, |newest| {
-            if !is_one_line(&all, newest) {
+            if !is_single_lineage(&all, newest) {
                 return Some(SEVERAL_ORIGINS);
             }
             (newest.keys == 0 && manifests(&all).any(|other| other.keys > 0)).then_some("its newest backup has no keys")
@@ -114,13 +114,13 @@ impl<E: Env> Repository<E> {
             all.retain(|backup| !backup.manifest.as_ref().is_ok_and(|manifest| !origins.contains(&manifest.origin)));
         }
         Ok(self
-            .newest_unless(&all, |newest| (origins.len() > 1 && !is_one_line(&all, newest)).then_some(SEVERAL_ORIGINS)))
+            .newest_unless(&all, |newest| (origins.len() > 1 && !is_single_lineage(&all, newest)).then_some(SEVERAL_ORIGINS)))
     }
 
-    fn newest_unless(&self, all: &[ListedBackup], doubt: impl Fn(&BackupManifest) -> Option<&'static str>) -> Choice {
+    fn newest_unless(&self, all: &[ListedBackup], ambiguity: impl Fn(&BackupManifest) -> Option<&'static str>) -> Choice {
         let Some(newest) = all.last() else { return Choice::Nothing };
         let why = match &newest.manifest {
-            Ok(manifest) if newest.is_sound => doubt(manifest),
+            Ok(manifest) if newest.is_sound => ambiguity(manifest),
             _ => Some("its newest backup is damaged"),
         };
         let mut seen = BTreeSet::new();
@@ -158,7 +158,7 @@ impl Choice {
 const SEVERAL_ORIGINS: &str = "it has the backups of several servers or clusters";
 
 /// Returns whether each origin was restored from the one before, and took its place.
-fn is_one_line(backups: &[ListedBackup], newest: &BackupManifest) -> bool {
+fn is_single_lineage(backups: &[ListedBackup], newest: &BackupManifest) -> bool {
     let mut turns: Vec<u64> = manifests(backups).map(|backup| backup.origin).collect();
     turns.dedup();
     let origins: BTreeSet<&u64> = turns.iter().collect();

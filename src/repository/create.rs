@@ -130,8 +130,8 @@ impl<E: Env> Repository<E> {
             written: RefCell::default(),
         });
         let written = upload.begin(source.engine).and_then(|()| upload.write(source, context.settings));
-        let checked = written.and_then(|created| upload.check_arrival(&created.manifest).map(|()| created));
-        if checked.is_err() && !self.is_remote() && upload.check_wanted().is_ok() {
+        let checked = written.and_then(|created| upload.check_uploaded(&created.manifest).map(|()| created));
+        if checked.is_err() && !self.is_remote() && upload.check_cancelled().is_ok() {
             upload.discard();
         }
 
@@ -140,26 +140,26 @@ impl<E: Env> Repository<E> {
         let outcome = self.storage.put_new(&manifest_key(number), &created.manifest.encode().as_slice())?;
         // A request may have been repeated.
         if outcome == PutOutcome::Exists && self.intact_manifest(number)?.as_ref() != Some(&created.manifest) {
-            return Err(upload.overtaken());
+            return Err(upload.superseded());
         }
 
         upload.check_claim()?;
         let used: BTreeSet<PieceId> = created.manifest.pieces().map(|piece| piece.id).collect();
-        self.sweep(number, upload.remains().map(|(id, _)| id).filter(|id| !used.contains(id)));
+        self.sweep(number, upload.leftovers().map(|(id, _)| id).filter(|id| !used.contains(id)));
         Ok(created)
     }
 }
 
 impl<E: Env> Upload<E> {
     /// Lists the pieces of unfinished backups, with their lengths.
-    fn remains(&self) -> impl Iterator<Item = (PieceId, u64)> {
+    fn leftovers(&self) -> impl Iterator<Item = (PieceId, u64)> {
         self.inventory.pieces.iter().filter(|(id, _)| id.backup > self.newest).map(|(id, bytes)| (*id, *bytes))
     }
 
     /// Writes the claim, first deleting leftovers if too many have accumulated to be useful.
     fn begin(&self, engine: Option<&Engine<E>>) -> Result<()> {
-        let attempts: BTreeSet<u64> = self.remains().map(|(id, _)| id.backup).collect();
-        let bytes: u64 = self.remains().map(|(_, bytes)| bytes).sum();
+        let attempts: BTreeSet<u64> = self.leftovers().map(|(id, _)| id.backup).collect();
+        let bytes: u64 = self.leftovers().map(|(_, bytes)| bytes).sum();
         if attempts.len() > 2 && engine.is_none_or(|engine| bytes / 2 > engine.statistics().total_size) {
             self.discard();
         }
@@ -171,11 +171,11 @@ impl<E: Env> Upload<E> {
 
     /// Checks that the attempt is still the latest one, and that the target has kept its pieces. A share may be
     /// unmounted at any time.
-    fn check_arrival(&self, manifest: &BackupManifest) -> Result<()> {
+    fn check_uploaded(&self, manifest: &BackupManifest) -> Result<()> {
         let pieces = self.repository.pieces()?;
         // A purge may have removed the fence of a very slow writer.
-        if self.repository.is_overtaken(self.claim)? {
-            return Err(self.overtaken());
+        if self.repository.is_superseded(self.claim)? {
+            return Err(self.superseded());
         }
 
         planted!(self.repository.env, "repository_put_error_ignored" => return Ok(()));
@@ -204,7 +204,7 @@ impl<E: Env> Upload<E> {
         Error::not_found(format_args!("{} has lost {key} during this backup", self.repository.location))
     }
 
-    fn overtaken(&self) -> Error {
+    fn superseded(&self) -> Error {
         Error::conflict(format_args!("another process has begun a backup in {}", self.repository.location))
     }
 
@@ -218,7 +218,7 @@ impl<E: Env> Upload<E> {
             Some(manifest) => manifest,
             None => BackupManifest { number: self.newest, ..BackupManifest::default() },
         };
-        let failed = self.repository.scrub(&self.inventory, &newest, now_ms, &|| self.check_wanted())?;
+        let failed = self.repository.scrub(&self.inventory, &newest, now_ms, &|| self.check_cancelled())?;
         let placed =
             newest.files.iter().flat_map(|(name, pieces)| (0..).map(|at| (name.clone(), at)).zip(pieces.clone()));
         Ok((placed.filter(|(_, piece)| !failed.contains(&piece.id)).collect(), failed.len()))
@@ -321,7 +321,7 @@ impl<E: Env> Upload<E> {
         let mut pieces = Vec::new();
         let mut verify = Some(file.verify);
         for offset in (0..file.bytes).step_by(self.piece_bytes) {
-            self.check_wanted()?;
+            self.check_cancelled()?;
             buffer.resize((file.bytes - offset).min(self.piece_bytes as u64) as usize, 0);
             opened.read_exact_at(buffer, offset).map_err(failed)?;
             if let Some(piece) = shared.get(&(name.clone(), pieces.len())).filter(|piece| piece.holds(buffer)) {
@@ -339,12 +339,12 @@ impl<E: Env> Upload<E> {
         seal(&self.repository.env, self.repository.keys.as_ref(), content)
     }
 
-    fn check_wanted(&self) -> Result<()> {
+    fn check_cancelled(&self) -> Result<()> {
         if (self.is_cancelled)() { Err(Error::closed()) } else { Ok(()) }
     }
 
     fn put(&self, content: &[u8]) -> Result<StoredPiece> {
-        self.check_wanted()?;
+        self.check_cancelled()?;
         let storage = &self.repository.storage;
         let piece = self.claim.piece(self.written.borrow().len(), content);
         let is_resumed = |id: &&PieceId| id.claim().is_some_and(|claim| self.resumed.borrow().contains(&claim));
@@ -360,7 +360,7 @@ impl<E: Env> Upload<E> {
     }
 
     fn discard(&self) {
-        let pieces: Vec<PieceId> = self.remains().map(|(id, _)| id).chain(self.written.take()).collect();
+        let pieces: Vec<PieceId> = self.leftovers().map(|(id, _)| id).chain(self.written.take()).collect();
         // Ignore the result: the next backup deletes the rest, or warns of it.
         let _ = self.repository.discard(self.claim, &pieces);
     }

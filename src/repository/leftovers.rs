@@ -3,8 +3,8 @@
 //! **Invariant:** no backup uses a piece that another process deletes. An attempt writes its own claim and then reuses
 //! only pieces whose claims still exist. A process that cleans up leftovers deletes their claims first, and stops if it
 //! then sees another attempt's claim or manifest, so at least one of the two notices the other. **Checked by**
-//! `an_overtaken_backup_fails_and_the_next_one_removes_its_remains` and
-//! `an_attempt_uses_earlier_pieces_only_if_they_are_sound_and_claimed`.
+//! `a_superseded_backup_fails_and_the_next_one_removes_its_leftovers` and
+//! `an_attempt_reuses_only_intact_claimed_pieces`.
 
 use super::format::{CLAIMS, Claim, PieceId, manifest_key};
 use super::{Repository, complete};
@@ -50,7 +50,7 @@ impl<E: Env> Repository<E> {
         for claim in &claims {
             self.storage.delete(&claim.key())?;
         }
-        if self.claims()?.iter().any(|other| other.backup >= own.backup) || self.is_overtaken(own)? {
+        if self.claims()?.iter().any(|other| other.backup >= own.backup) || self.is_superseded(own)? {
             return Ok(());
         }
         for id in pieces {
@@ -60,7 +60,7 @@ impl<E: Env> Repository<E> {
     }
 
     /// Returns whether another process has used or fenced off the number of an attempt, or a later one.
-    pub(super) fn is_overtaken(&self, own: Claim) -> Result<bool> {
+    pub(super) fn is_superseded(&self, own: Claim) -> Result<bool> {
         Ok(self.manifests()?.range(own.backup..).next().is_some())
     }
 

@@ -12,7 +12,7 @@ use crate::planted;
 use std::collections::BTreeSet;
 
 /// Number of consecutive failed deletes after which the remaining objects of that kind are skipped.
-const REFUSALS_MAX: usize = 4;
+const FAILED_DELETES_MAX: usize = 4;
 
 impl<E: Env> Repository<E> {
     /// As [`retain`](Self::retain), for the newest `keep` backups.
@@ -34,7 +34,7 @@ impl<E: Env> Repository<E> {
     pub fn retain(&self, retention: &Retention, origin: Option<u64>) -> Result<usize> {
         let manifests = self.manifests()?;
         let inventory = self.inventory()?;
-        let all = self.judge(complete(&manifests), &inventory)?;
+        let all = self.check_backups(complete(&manifests), &inventory)?;
         let Some(newest) = all.last().map(|backup| backup.number) else { return Ok(0) };
         let intact = all.iter().rev().filter_map(|backup| Some((backup.manifest.as_ref().ok()?, backup.is_sound)));
         let own: Vec<_> = intact.filter(|(backup, _)| origin.is_none_or(|origin| origin == backup.origin)).collect();
@@ -102,7 +102,7 @@ impl Deletes<'_> {
                 }
             }
 
-            if refusals == REFUSALS_MAX {
+            if refusals == FAILED_DELETES_MAX {
                 break;
             }
         }

@@ -37,9 +37,9 @@ pub const USERS_FILE: &str = "users.acl";
 /// The default name of the RDB file.
 pub const DUMP_FILE: &str = "dump.rdb";
 const WORK_DIR: &str = "restore.tmp";
-const MARK_TEXT: &str = "A restore into this directory has not finished.\n";
+const MARKER_TEXT: &str = "A restore into this directory has not finished.\n";
 /// Files that a restore creates before its marker.
-const TRACES: [&str; 2] = ["LOCK", "INCOMPLETE.tmp"];
+const PRE_MARKER_FILES: [&str; 2] = ["LOCK", "INCOMPLETE.tmp"];
 
 /// The contents of a restored directory. A name that comes from a backup must be [free](is_free_name).
 pub struct RestorePlan<'p> {
@@ -63,7 +63,7 @@ pub fn restore_mark<E: Env>(env: &E) -> (&'static str, Vec<u8>) {
 pub fn is_free_name(name: &str) -> bool {
     let is_taken = ["", ".", "..", ORIGIN_FILE, RESTORE_FILE, SETTINGS_FILE, WORK_DIR]
         .iter()
-        .chain(&TRACES)
+        .chain(&PRE_MARKER_FILES)
         .any(|own| name == *own);
     !is_taken && !is_of_engine(name.as_ref()) && !name.contains(['/', '\\']) && !name.contains(char::is_control)
 }
@@ -73,7 +73,7 @@ pub fn is_free_name(name: &str) -> bool {
 /// # Errors
 /// Any I/O error.
 pub fn has_engine<D: Disk>(disk: &D, dir: &Path) -> io::Result<bool> {
-    Ok(split_remains(disk, dir)?.1.iter().any(|entry| is_of_engine(&entry.name)))
+    Ok(split_leftovers(disk, dir)?.1.iter().any(|entry| is_of_engine(&entry.name)))
 }
 
 impl<E: Env> OpenBackup<E> {
@@ -105,17 +105,17 @@ impl<E: Env> OpenBackup<E> {
         disk.create_dir_all(dir).map_err(failed)?;
 
         // Check before locking, to avoid creating a lock file in an unrelated directory.
-        plan.remains(disk)?;
+        plan.leftovers(disk)?;
         let _lock = lock(disk, dir)?;
-        let remains = plan.remains(disk)?;
-        for entry in remains.iter().filter(|entry| entry.name != INCOMPLETE) {
+        let leftovers = plan.leftovers(disk)?;
+        for entry in leftovers.iter().filter(|entry| entry.name != INCOMPLETE) {
             remove(disk, dir, entry).map_err(failed)?;
         }
         disk.sync_dir(dir).map_err(failed)?;
         let names = plan.files.iter().map(|(name, _)| *name).chain(plan.dump);
         let work = dir.join(WORK_DIR);
         let mark = dir.join(INCOMPLETE);
-        let text = names.fold(MARK_TEXT.to_owned(), |text, name| text + name + "\n");
+        let text = names.fold(MARKER_TEXT.to_owned(), |text, name| text + name + "\n");
         write_file_atomic(disk, &mark, text.as_bytes()).map_err(failed)?;
         let built = self.build(plan, compatible_with, &work, progress);
         let moved = built.and_then(|expired| move_all(disk, &work.join("data"), dir).map(|()| expired).map_err(failed));
@@ -183,10 +183,10 @@ impl<E: Env> OpenBackup<E> {
 
 impl RestorePlan<'_> {
     /// Lists leftovers from an earlier restore. Fails if anything else is in the way.
-    fn remains<D: Disk>(&self, disk: &D) -> Result<Vec<DirEntry>> {
-        let (remains, others) = split_remains(disk, self.dir).map_err(|error| Error::io("list", self.dir, error))?;
+    fn leftovers<D: Disk>(&self, disk: &D) -> Result<Vec<DirEntry>> {
+        let (leftovers, others) = split_leftovers(disk, self.dir).map_err(|error| Error::io("list", self.dir, error))?;
         let Some(entry) = others.iter().find(|entry| !self.allows_others || is_of_engine(&entry.name)) else {
-            return Ok(remains);
+            return Ok(leftovers);
         };
         let dir = self.dir.display();
         let name = entry.name.display();
@@ -195,11 +195,11 @@ impl RestorePlan<'_> {
 }
 
 /// Returns the entries of `dir` that an interrupted restore has left, and the others.
-fn split_remains<D: Disk>(disk: &D, dir: &Path) -> io::Result<(Vec<DirEntry>, Vec<DirEntry>)> {
+fn split_leftovers<D: Disk>(disk: &D, dir: &Path) -> io::Result<(Vec<DirEntry>, Vec<DirEntry>)> {
     let mut entries = or_default(disk.list(dir))?;
-    entries.retain(|entry| !entry.belongs_to_volume() && TRACES.iter().all(|name| entry.name != *name));
+    entries.retain(|entry| !entry.belongs_to_volume() && PRE_MARKER_FILES.iter().all(|name| entry.name != *name));
     let mark = String::from_utf8(or_default(read_file(disk, &dir.join(INCOMPLETE)))?).unwrap_or_default();
-    let names = match mark.strip_prefix(MARK_TEXT) {
+    let names = match mark.strip_prefix(MARKER_TEXT) {
         None => return Ok(entries.into_iter().partition(|entry| entry.name == WORK_DIR)),
         // Release 0.1.0 lists none.
         Some("") => vec![WORK_DIR, USERS_FILE, DUMP_FILE],
@@ -255,6 +255,6 @@ mod tests {
     #[test]
     fn marker_text_is_frozen() {
         assert_eq!(UNUSED_LINE, "# No server has started here yet.\n");
-        assert_eq!(MARK_TEXT, "A restore into this directory has not finished.\n");
+        assert_eq!(MARKER_TEXT, "A restore into this directory has not finished.\n");
     }
 }

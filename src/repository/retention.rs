@@ -5,8 +5,8 @@
 //! - Only periods that contain a backup count, so neither long downtime nor a clock jump erases the history.
 //! - An empty backup never displaces one with keys, and a corrupt backup never displaces an intact one.
 //!
-//! **Checked by** `the_newest_backups_stay_beside_the_periods`, `a_jump_of_the_clock_costs_one_period` and
-//! `empty_and_damaged_backups_replace_no_better_one`.
+//! **Checked by** `newest_backups_are_kept_on_top_of_periods`, `a_clock_jump_costs_one_period` and
+//! `empty_or_corrupt_backups_never_displace_good_ones`.
 
 use super::format::BackupManifest;
 use std::collections::BTreeSet;
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_backups_stay_beside_the_periods() {
+    fn newest_backups_are_kept_on_top_of_periods() {
         let rule = Retention::CountAndPeriods(Periods { count: 3, length_ms: 10, offset_ms: 0 });
         let backups = [0, 10, 20, 21, 22, 30].map(|time| (time, 1, true));
         assert_eq!(kept(&rule, backups), [10, 21, 22, 30]);
@@ -113,12 +113,12 @@ mod tests {
     }
 
     #[test]
-    fn a_jump_of_the_clock_costs_one_period() {
+    fn a_clock_jump_costs_one_period() {
         assert_eq!(by_periods(&[(4, 10)], [10, 20, 30, 99_000, 40]), [20, 30, 99_000, 40]);
     }
 
     #[test]
-    fn empty_and_damaged_backups_replace_no_better_one() {
+    fn empty_or_corrupt_backups_never_displace_good_ones() {
         for (keys, is_sound) in [(0, true), (1, false)] {
             let backups = (1..=9).map(|time| if time <= 3 { (time, 1, true) } else { (time, keys, is_sound) });
             assert_eq!(kept(&Retention::Count(2), backups), [2, 3, 8, 9]);

@@ -1,7 +1,7 @@
 //! Scrubs a subset of the existing pieces during each backup, and marks the corrupt ones.
 //!
 //! The schedule is stateless. A piece's name assigns it a time in a six-day cycle, and the first backup after that time
-//! checks it. Each backup also checks about [`TURN_BYTES`] in rotation, so a small repository is fully scrubbed every
+//! checks it. Each backup also checks about [`ROTATION_BYTES`] in rotation, so a small repository is fully scrubbed every
 //! time. Corruption tends to cluster, so after one failure the backup checks every piece that it might share.
 
 use super::Repository;
@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// With daily backups, a week then covers all pieces.
 const CYCLE_MS: u64 = 6 * 86_400_000;
-const TURN_BYTES: u64 = 64 << 20;
+const ROTATION_BYTES: u64 = 64 << 20;
 
 type Pieces = BTreeMap<PieceId, Fingerprint>;
 
@@ -26,7 +26,7 @@ impl<E: Env> Repository<E> {
         inventory: &Inventory,
         newest: &BackupManifest,
         now_ms: u64,
-        go_on: &dyn Fn() -> Result<()>,
+        check_cancelled: &dyn Fn() -> Result<()>,
     ) -> Result<BTreeSet<PieceId>> {
         let (usable, lost): (Vec<&StoredPiece>, Vec<_>) = newest.pieces().partition(|piece| inventory.is_usable(piece));
         let mut failed: BTreeSet<PieceId> = lost.iter().map(|piece| piece.id).collect();
@@ -36,12 +36,12 @@ impl<E: Env> Repository<E> {
             |id: &PieceId| id.backup < newest.number && !current.contains_key(id) && !inventory.damaged.contains(id);
         let older = inventory.pieces.iter().filter(|(id, _)| id.claim().is_some() && is_older(id));
         let (due, rest) = split_due(current.clone(), newest, now_ms);
-        failed.extend(self.check_all(due, true, go_on)?);
+        failed.extend(self.check_all(due, true, check_cancelled)?);
         let older = older.map(|(id, bytes)| (*id, (id.hash, *bytes))).collect();
-        failed.extend(self.check_all(split_due(older, newest, now_ms).0, false, go_on)?);
+        failed.extend(self.check_all(split_due(older, newest, now_ms).0, false, check_cancelled)?);
 
         if let Some(first) = failed.first().copied() {
-            failed.extend(self.check_all(rest, true, go_on)?);
+            failed.extend(self.check_all(rest, true, check_cancelled)?);
             let count = failed.len();
             let first = self.path(&first.key());
             tracing::warn!(
@@ -54,10 +54,10 @@ impl<E: Env> Repository<E> {
     }
 
     /// Returns the corrupt `pieces`. If `are_shared` is set, inaccessible ones are included.
-    fn check_all(&self, pieces: Pieces, are_shared: bool, go_on: &dyn Fn() -> Result<()>) -> Result<Vec<PieceId>> {
+    fn check_all(&self, pieces: Pieces, are_shared: bool, check_cancelled: &dyn Fn() -> Result<()>) -> Result<Vec<PieceId>> {
         let mut failed = Vec::new();
         for (id, fingerprint @ (_, bytes)) in pieces {
-            go_on()?;
+            check_cancelled()?;
             let read = || self.storage.read(&id.key(), 0..bytes.min(PIECE_BYTES_MAX));
             let is_failure =
                 |error: &Error| matches!(LogError::of(error), Some(LogError::RemoteStorage { retryable: true, .. }));
@@ -84,7 +84,7 @@ impl<E: Env> Repository<E> {
 
 /// Returns the `pieces` that are due between the `last` backup and `now_ms`, and the others.
 fn split_due(pieces: Pieces, last: &BackupManifest, now_ms: u64) -> (Pieces, Pieces) {
-    let turns = pieces.values().map(|(_, bytes)| bytes).sum::<u64>().div_ceil(TURN_BYTES).max(1);
+    let turns = pieces.values().map(|(_, bytes)| bytes).sum::<u64>().div_ceil(ROTATION_BYTES).max(1);
     pieces.into_iter().partition(|(_, (hash, _))| {
         let cycle = |ms: u64| ms.saturating_add(hash % CYCLE_MS) / CYCLE_MS;
         cycle(last.created_ms) != cycle(now_ms) || hash % turns == last.number % turns

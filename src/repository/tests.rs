@@ -126,7 +126,7 @@ fn shared_pieces_outlive_their_first_backup_and_damage_is_named() {
 }
 
 #[test]
-fn a_damaged_manifest_keeps_its_pieces_and_stops_no_purge() {
+fn a_corrupt_manifest_keeps_its_pieces_without_blocking_purges() {
     let dir = tempfile::tempdir().unwrap();
     let served = Served::open(dir.path(), false, None);
     for number in 1..=3 {
@@ -161,7 +161,7 @@ fn an_encrypted_backup_shows_nothing_and_needs_its_key() {
 }
 
 #[test]
-fn an_overtaken_backup_fails_and_the_next_one_removes_its_remains() {
+fn a_superseded_backup_fails_and_the_next_one_removes_its_leftovers() {
     for step in 0..4 {
         let dir = tempfile::tempdir().unwrap();
         let [slow, fast] = [true, false].map(|is_on_disk| Served::open(dir.path(), is_on_disk, None));
@@ -258,7 +258,7 @@ fn a_manifest_names_no_file_outside_its_directory() {
 }
 
 #[test]
-fn a_rotten_piece_is_sent_again_and_mends_the_earlier_backups() {
+fn reuploading_a_corrupt_piece_repairs_earlier_backups() {
     let dir = tempfile::tempdir().unwrap();
     let served = Served::with_table(dir.path());
     flip_a_bit(&served.repository.path(&served.back_up("get k").unwrap().files[0].1[0].id.key()));
@@ -272,7 +272,7 @@ fn a_rotten_piece_is_sent_again_and_mends_the_earlier_backups() {
 }
 
 #[test]
-fn a_rotten_backup_is_listed_as_such_until_a_check_passes() {
+fn a_backup_is_listed_as_corrupt_until_it_verifies() {
     let dir = tempfile::tempdir().unwrap();
     let served = Served::open(dir.path(), false, None);
     let [_, second, _] = [1, 2, 3].map(|value| served.back_up(&format!("set k {value}")).unwrap());
@@ -288,7 +288,7 @@ fn a_rotten_backup_is_listed_as_such_until_a_check_passes() {
 }
 
 #[test]
-fn an_attempt_uses_earlier_pieces_only_if_they_are_sound_and_claimed() {
+fn an_attempt_reuses_only_intact_claimed_pieces() {
     for (rots, is_claimed) in [(false, true), (true, true), (false, false)] {
         let dir = tempfile::tempdir().unwrap();
         let served = Served::with_table(dir.path());
@@ -341,7 +341,7 @@ fn a_backup_fails_if_its_share_is_unmounted_meanwhile() {
 }
 
 #[test]
-fn a_restore_takes_the_newest_backup_only_if_no_other_may_be_meant() {
+fn restore_picks_the_newest_backup_only_if_unambiguous() {
     const OTHER: u64 = 1 << 40;
     // Each backup has its origin and its keys. Then come the choices with and without an operator.
     for (backups, expected) in [

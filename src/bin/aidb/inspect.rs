@@ -83,7 +83,7 @@ pub(crate) struct Scan {
 }
 
 /// Opens the database in `dir` read-only.
-fn look(dir: &Path, keyspace: Option<&str>, keys: &KeyFile) -> Result<ReadOnly, String> {
+fn open_view(dir: &Path, keyspace: Option<&str>, keys: &KeyFile) -> Result<ReadOnly, String> {
     crate::directory::expect_database(dir)?;
     let view = DB::open_read_only(dir, keys.options()?).map_err(|error| error.to_string())?;
     match keyspace {
@@ -94,7 +94,7 @@ fn look(dir: &Path, keyspace: Option<&str>, keys: &KeyFile) -> Result<ReadOnly, 
 
 /// Prints the value of a key, and fails if it has none.
 pub(crate) fn get(options: &Get) -> Result<(), String> {
-    let view = look(&options.dir, options.keyspace.as_deref(), &options.key_file)?;
+    let view = open_view(&options.dir, options.keyspace.as_deref(), &options.key_file)?;
     let key = unescape(&options.key)?;
     let of_server = ServerKeys::open(&view, &options.server)?.map_or(Ok(None), |server| server.get(&key))?;
     let value = match of_server {
@@ -110,7 +110,7 @@ pub(crate) fn get(options: &Get) -> Result<(), String> {
 
 /// Prints keys and values.
 pub(crate) fn scan(options: &Scan) -> Result<(), String> {
-    let view = look(&options.dir, options.keyspace.as_deref(), &options.key_file)?;
+    let view = open_view(&options.dir, options.keyspace.as_deref(), &options.key_file)?;
     let key = |key: &Option<String>| key.as_deref().map(unescape).transpose();
     let from = key(&options.from)?;
     let to = key(&options.to)?;
@@ -157,7 +157,7 @@ pub(crate) fn scan(options: &Scan) -> Result<(), String> {
 
 /// Prints the tables of the database in `dir`, level by level.
 pub(crate) fn levels(dir: &Path, keys: &KeyFile) -> Result<(), String> {
-    let view = look(dir, None, keys)?;
+    let view = open_view(dir, None, keys)?;
     let mut out = Output::new();
     for name in std::iter::once(None).chain(view.keyspaces().into_iter().map(Some)) {
         let tables = match &name {
@@ -201,7 +201,7 @@ pub(crate) fn levels(dir: &Path, keys: &KeyFile) -> Result<(), String> {
 
 /// Prints the statistics of the database in `dir`, as a table or as Prometheus text.
 pub(crate) fn stats(dir: &Path, prometheus: bool, keys: &KeyFile) -> Result<(), String> {
-    let statistics = look(dir, None, keys)?.statistics();
+    let statistics = open_view(dir, None, keys)?.statistics();
     let mut out = Output::new();
     out.line(&if prometheus { statistics.to_prometheus() } else { statistics.to_string() })?;
     out.flush()
@@ -209,7 +209,7 @@ pub(crate) fn stats(dir: &Path, prometheus: bool, keys: &KeyFile) -> Result<(), 
 
 /// Checks the database in `dir` and fails if it finds an error.
 pub(crate) fn verify(dir: &Path, keys: &KeyFile) -> Result<(), String> {
-    let report = look(dir, None, keys)?.verify();
+    let report = open_view(dir, None, keys)?.verify();
     let mut out = Output::new();
     out.line(&report.to_string())?;
     out.flush()?;

@@ -1,6 +1,6 @@
 //! The encryption key file option, shared by all commands that open a database or log.
 
-use crate::output::tell;
+use crate::output::print_stderr;
 use aidb::{KeyRing, Options};
 use std::path::{Path, PathBuf};
 
@@ -20,9 +20,9 @@ impl KeyFile {
     }
 
     /// Warns that the keys do not protect the RDB file at `path`, if there are keys.
-    pub(crate) fn warn_of_plain(&self, path: &Path) {
+    pub(crate) fn warn_unencrypted(&self, path: &Path) {
         if self.key_file.is_some() {
-            tell(format_args!("aidb: warning: {} is not encrypted, since RDB files never are", path.display()));
+            print_stderr(format_args!("aidb: warning: {} is not encrypted, since RDB files never are", path.display()));
         }
     }
 

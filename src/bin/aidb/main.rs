@@ -192,7 +192,7 @@ fn main() -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            output::tell(format_args!("aidb: {error}"));
+            output::print_stderr(format_args!("aidb: {error}"));
             ExitCode::FAILURE
         }
     }

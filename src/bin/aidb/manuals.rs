@@ -31,7 +31,7 @@ fn server() -> Command {
     let flag = |name: &'static str, help: &'static str| Arg::new(name).long(name).value_name("VALUE").help(help);
     let setting = |of: &Parameter| match of.kind {
         SettingKind::Flag => flag(of.name, of.help).value_parser(["yes", "no"]),
-        SettingKind::Word(words) => flag(of.name, of.help).value_parser(words.to_vec()),
+        SettingKind::Word(error_text) => flag(of.name, of.help).value_parser(error_text.to_vec()),
         _ => flag(of.name, of.help),
     };
     Command::new("aikv")

@@ -2,7 +2,7 @@
 
 use crate::aof::time;
 use crate::keys::KeyFile;
-use crate::output::{Output, say, unescape};
+use crate::output::{Output, print_line, unescape};
 use crate::repository;
 use crate::rights;
 use aidb::env::StdEnv;
@@ -49,7 +49,7 @@ pub(crate) struct Compact {
 
 /// Compacts the range in `options`.
 pub(crate) fn compact(options: &Compact) -> Result<(), String> {
-    let words = |error: aidb::Error| error.to_string();
+    let error_text = |error: aidb::Error| error.to_string();
     let key = |key: &Option<String>| key.as_deref().map(unescape).transpose();
     let from = key(&options.from)?.map_or(Bound::Unbounded, Bound::Included);
     let to = key(&options.to)?.map_or(Bound::Unbounded, Bound::Excluded);
@@ -65,20 +65,20 @@ pub(crate) fn compact(options: &Compact) -> Result<(), String> {
             db.keyspace(name, KeyspaceOptions::default()).and_then(|keyspace| keyspace.compact_range((from, to)))
         }
     }
-    .map_err(words)?;
+    .map_err(error_text)?;
 
     let bytes = |of: &aidb::Statistics| of.levels.iter().map(|level| level.bytes).sum::<u64>();
     let after = db.statistics();
     let files = after.levels.iter().map(|level| level.files).sum::<u64>();
-    say(&format!("{} bytes of tables became {} bytes in {files} tables", bytes(&before), bytes(&after)))?;
-    db.close().map_err(words)
+    print_line(&format!("{} bytes of tables became {} bytes in {files} tables", bytes(&before), bytes(&after)))?;
+    db.close().map_err(error_text)
 }
 
 /// Creates a checkpoint of the database in `dir` at `target`.
 pub(crate) fn checkpoint(dir: &Path, target: &Path, keys: &KeyFile) -> Result<(), String> {
     let db = open(dir, keys)?;
     let report = db.checkpoint(target).map_err(|error| error.to_string())?;
-    say(&format!("{}: {report}", target.display()))?;
+    print_line(&format!("{}: {report}", target.display()))?;
     db.close().map_err(|error| error.to_string())
 }
 
@@ -158,7 +158,7 @@ pub(crate) fn repair(dir: &Path, dry_run: bool, keys: &KeyFile) -> Result<(), St
     }
 
     let report = aidb::repair(dir, options).map_err(|error| error.to_string())?;
-    say(&report.to_string())?;
+    print_line(&report.to_string())?;
     if !dry_run {
         crate::rdb::recount(dir, keys, report.loses_entries())?;
     }
@@ -173,7 +173,7 @@ pub(crate) fn repair(dir: &Path, dry_run: bool, keys: &KeyFile) -> Result<(), St
 fn repair_node(dir: &Path, options: RepairOptions) -> Result<(), String> {
     let report = aidb::cluster::repair_tables_of_node(&aidb::env::StdEnv, dir, options);
     let report = report.map_err(|error| error.to_string())?;
-    say(&report.to_string())?;
+    print_line(&report.to_string())?;
     if !report.loses_entries() {
         return Ok(());
     }
@@ -200,7 +200,7 @@ pub(crate) fn backup(command: &Backup) -> Result<(), String> {
         }
         Backup::Create { dir, backups, keys } => {
             let db = open(dir, keys)?;
-            say(&db.backup(backups).map_err(|error| error.to_string())?.to_string())?;
+            print_line(&db.backup(backups).map_err(|error| error.to_string())?.to_string())?;
             db.close().map_err(|error| error.to_string())
         }
         Backup::List { backups } => {
@@ -218,7 +218,7 @@ pub(crate) fn backup(command: &Backup) -> Result<(), String> {
             if report.backups == 0 && report.problems.is_empty() {
                 return Err(format!("there are no backups in {}: is its volume mounted?", backups.display()));
             }
-            say(&report.to_string())?;
+            print_line(&report.to_string())?;
             match report.problems.iter().find(|problem| *problem.kind() == ErrorKind::Key) {
                 Some(missing) => Err(missing.to_string()),
                 None if report.is_sound() => Ok(()),
@@ -226,7 +226,7 @@ pub(crate) fn backup(command: &Backup) -> Result<(), String> {
             }
         }
         Backup::Purge { backups, keep } => {
-            say(&backup::purge(backups, *keep).map_err(|error| error.to_string())?.to_string())
+            print_line(&backup::purge(backups, *keep).map_err(|error| error.to_string())?.to_string())
         }
     }
 }
@@ -245,8 +245,8 @@ pub(crate) fn restore(
     if compatible_with.is_some() {
         return Err(format!("{} has no backups of a server: leave out --compatible-with", backups.display()));
     }
-    let report = permissions::fill_for_its_owner(target, keys, || {
+    let report = permissions::create_with_permissions(target, keys, || {
         backup::restore_in(&StdEnv, backups, number, target, keys.ring()?.as_ref()).map_err(|error| error.to_string())
     })?;
-    say(&format!("{}: {report}", target.display()))
+    print_line(&format!("{}: {report}", target.display()))
 }

@@ -57,14 +57,14 @@ impl Output {
 }
 
 /// Prints one line.
-pub(crate) fn say(line: &str) -> Result<(), String> {
+pub(crate) fn print_line(line: &str) -> Result<(), String> {
     let mut out = Output::new();
     out.line(line)?;
     out.flush()
 }
 
 /// Prints `line` on standard error, and ignores a closed one.
-pub(crate) fn tell(line: std::fmt::Arguments<'_>) {
+pub(crate) fn print_stderr(line: std::fmt::Arguments<'_>) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_byte_is_escaped_and_back() {
+    fn escaping_round_trips_every_byte() {
         let all: Vec<u8> = (0..=255).collect();
         assert_eq!(unescape(&escape(&all)).unwrap(), all);
         assert_eq!(unescape("käse").unwrap(), "käse".as_bytes());

@@ -20,14 +20,14 @@ pub(crate) fn restrict() -> Mode {
 /// As [`restrict`], if `dir` has the data of a server.
 pub(crate) fn restrict_for(dir: &Path, keys: &KeyFile) {
     let inherited = restrict();
-    if !inherited.contains(Mode::RWXO) && !is_of_server(dir, keys) {
+    if !inherited.contains(Mode::RWXO) && !is_server_dir(dir, keys) {
         rustix::process::umask(inherited);
     }
 }
 
 /// Runs `fill`, which creates a database in `dir`. The files stay private until it is known whether they belong to a
 /// server.
-pub(crate) fn fill_for_its_owner<T>(
+pub(crate) fn create_with_permissions<T>(
     dir: &Path,
     keys: &KeyFile,
     fill: impl FnOnce() -> Result<T, String>,
@@ -40,8 +40,8 @@ pub(crate) fn fill_for_its_owner<T>(
 
     let inherited = restrict();
     let filled = fill()?;
-    if !inherited.contains(Mode::RWXO) && !is_of_server(dir, keys) {
-        open_entries(dir, inherited).map_err(failed)?;
+    if !inherited.contains(Mode::RWXO) && !is_server_dir(dir, keys) {
+        relax_recursively(dir, inherited).map_err(failed)?;
         if is_new {
             open(dir, inherited).map_err(failed)?;
         }
@@ -50,7 +50,7 @@ pub(crate) fn fill_for_its_owner<T>(
 }
 
 /// Gives everything under `dir` the permissions that it would have had with `mask`.
-fn open_entries(dir: &Path, mask: Mode) -> io::Result<()> {
+fn relax_recursively(dir: &Path, mask: Mode) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         // It belongs to the volume.
@@ -58,7 +58,7 @@ fn open_entries(dir: &Path, mask: Mode) -> io::Result<()> {
             continue;
         }
         if entry.file_type()?.is_dir() {
-            open_entries(&entry.path(), mask)?;
+            relax_recursively(&entry.path(), mask)?;
         }
         open(&entry.path(), mask)?;
     }
@@ -70,7 +70,7 @@ fn open(path: &Path, mask: Mode) -> io::Result<()> {
     Ok(rustix::fs::chmod(path, usual - mask)?)
 }
 
-fn is_of_server(dir: &Path, keys: &KeyFile) -> bool {
+fn is_server_dir(dir: &Path, keys: &KeyFile) -> bool {
     if dir.join("raft").is_dir() {
         // A replicated map has its node in the directory `node`.
         return !fs::canonicalize(dir).is_ok_and(|dir| dir.ends_with("node"));

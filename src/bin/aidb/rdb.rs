@@ -1,9 +1,9 @@
 //! `aidb import` and `aidb export`: convert between a server's data directory and Redis files.
 
 use crate::keys::KeyFile;
-use crate::output::say;
+use crate::output::print_line;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
-use crate::output::tell;
+use crate::output::print_stderr;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 use aidb::cluster;
 use aidb::command::db::DatabaseSnapshot;
@@ -139,14 +139,14 @@ impl Import {
 /// Prints how the imported data of modules differs from the source.
 fn report_modules(settings: &ModuleSettings) -> Result<(), String> {
     for LeftOut { name, keys, commands } in settings.left_out() {
-        say(&format!("left out: {keys} keys and {commands} commands of the type {name}"))?;
+        print_line(&format!("left out: {keys} keys and {commands} commands of the type {name}"))?;
     }
     if settings.index_commands() > 0 {
-        say(&format!("left out: {} commands that define search indexes", settings.index_commands()))?;
+        print_line(&format!("left out: {} commands that define search indexes", settings.index_commands()))?;
     }
 
     if settings.guessed_filters() > 0 {
-        say(&format!(
+        print_line(&format!(
             "the log lacks the parameters of {} Bloom filters: they follow --bf-error-rate, --bf-initial-size and --bf-expansion-factor",
             settings.guessed_filters()
         ))?;
@@ -204,9 +204,9 @@ fn import_log(options: &Import) -> Result<(), String> {
     let settings = databases.module_settings();
     let failed = replayer.failed_commands();
     let left_out = settings.index_commands() + settings.left_out().map(|counts| counts.commands).sum::<u64>();
-    say(&format!("{}: {} commands imported{torn}", data.data_dir.display(), loaded.commands - failed - left_out))?;
+    print_line(&format!("{}: {} commands imported{torn}", data.data_dir.display(), loaded.commands - failed - left_out))?;
     if failed > 0 {
-        say(&format!("left out: {failed} commands that do not fit the data"))?;
+        print_line(&format!("left out: {failed} commands that do not fit the data"))?;
     }
     report_modules(settings)
 }
@@ -247,7 +247,7 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
     note_restore(&data.data_dir)?;
     databases.sync().and_then(|()| store.engine().close()).map_err(|error| error.to_string())?;
     let expired = if loaded.expired > 0 { format!(", {} had expired", loaded.expired) } else { String::new() };
-    say(&format!("{}: {} keys imported{expired}", data.data_dir.display(), loaded.keys))?;
+    print_line(&format!("{}: {} keys imported{expired}", data.data_dir.display(), loaded.keys))?;
     report_modules(databases.module_settings())
 }
 
@@ -275,9 +275,9 @@ pub(crate) fn export(options: &Export) -> Result<(), String> {
     let (store, databases) = data.open(false, None)?;
     let snapshot = databases.freeze(StdEnv.wall().millis()).map_err(|error| error.to_string())?;
     let saved = save(file, vec![snapshot])?;
-    data.keys.warn_of_plain(file);
+    data.keys.warn_unencrypted(file);
     store.engine().close().map_err(|error| error.to_string())?;
-    say(&format!("{}: {} keys exported, {} bytes", file.display(), saved.keys, saved.bytes))
+    print_line(&format!("{}: {} keys exported, {} bytes", file.display(), saved.keys, saved.bytes))
 }
 
 /// Writes the data of stopped cluster nodes to an RDB file. The first one is in `dir`.
@@ -292,7 +292,7 @@ fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
     let dirs = std::iter::once(dir).chain(with.iter().map(PathBuf::as_path));
     let nodes = dirs.map(open).collect::<Result<Vec<_>, _>>()?;
     if nodes.iter().all(cluster::Stopped::lacks_past) {
-        tell(format_args!("aidb: this node was new, and had not got all data of the others yet"));
+        print_stderr(format_args!("aidb: this node was new, and had not got all data of the others yet"));
     }
 
     let latest = cluster::Stopped::latest(&nodes, StdEnv.wall().millis()).map_err(|error| error.to_string())?;
@@ -301,7 +301,7 @@ fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
     let missing = missing.map(|slots| format!("{}-{}", slots.start, slots.end - 1)).collect::<Vec<_>>().join(" ");
     match (missing.is_empty(), partial) {
         (true, _) => {}
-        (false, true) => tell(format_args!("aidb: the file lacks the slots {missing}")),
+        (false, true) => print_stderr(format_args!("aidb: the file lacks the slots {missing}")),
         (false, false) => {
             return Err(format!(
                 "other nodes have the slots {missing}: add their directories with --with DIR, or export the rest with --partial"
@@ -310,7 +310,7 @@ fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
     }
 
     let saved = save(file, latest.moments)?;
-    data.keys.warn_of_plain(file);
+    data.keys.warn_unencrypted(file);
     let of = if nodes.len() == 1 { "a node".to_owned() } else { format!("{} nodes", nodes.len()) };
     for node in nodes {
         node.close().map_err(|error| error.to_string())?;
@@ -318,8 +318,8 @@ fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
     let last = latest.last.iter().map(|last| last.map_or("-".to_owned(), |last| last.index.to_string()));
     let file = file.display();
     let last = last.collect::<Vec<_>>().join(" ");
-    say(&format!("{file}: exported {} keys of {of} of a cluster, {} bytes", saved.keys, saved.bytes))?;
-    say(&format!("its groups of slots go up to these entries: {last}"))
+    print_line(&format!("{file}: exported {} keys of {of} of a cluster, {} bytes", saved.keys, saved.bytes))?;
+    print_line(&format!("its groups of slots go up to these entries: {last}"))
 }
 
 /// Corrects the counts of keys after a repair, if `dir` has the data of a server. `has_lost` says whether entries are
@@ -339,7 +339,7 @@ pub(crate) fn recount(dir: &Path, keys: &KeyFile, has_lost: bool) -> Result<(), 
     };
     let count = recount().map_err(|error| format!("cannot count the keys: {error}; run the repair again"))?;
     let replicas = if has_lost { "; its next link to a master or replica begins with a full copy" } else { "" };
-    say(&format!("the server has {count} keys{replicas}"))
+    print_line(&format!("the server has {count} keys{replicas}"))
 }
 
 /// Writes databases whose keys are in these snapshots to a file.

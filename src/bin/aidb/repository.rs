@@ -2,7 +2,7 @@
 
 use crate::aof::time;
 use crate::keys::KeyFile;
-use crate::output::{say, tell};
+use crate::output::{print_line, print_stderr};
 use crate::rdb::bar;
 use crate::signals;
 use aidb::env::{Disk, Env, StdDisk, StdEnv};
@@ -28,10 +28,10 @@ pub(crate) fn find(location: &Path, keys: &KeyFile) -> Result<Option<Repository<
     // The operator sees why a command waits for its bucket.
     let warnings = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(std::io::stderr);
     let _ = warnings.with_target(false).with_ansi(false).try_init();
-    Repository::connect(StdEnv, location, keys.ring()?, || false).map(Some).map_err(words)
+    Repository::connect(StdEnv, location, keys.ring()?, || false).map(Some).map_err(error_text)
 }
 
-fn words(error: Error) -> String {
+fn error_text(error: Error) -> String {
     let advice = if *error.kind() == ErrorKind::Key { "; --key-file names the file with the keys" } else { "" };
     format!("{error}{advice}")
 }
@@ -42,22 +42,22 @@ fn time_of(manifest: &BackupManifest) -> String {
 
 pub(crate) fn list(repository: &Repository<StdEnv>) -> Result<(), String> {
     let mut outcome = Ok(());
-    for ListedBackup { number, manifest, is_sound } in repository.catalog().map_err(words)? {
+    for ListedBackup { number, manifest, is_sound } in repository.catalog().map_err(error_text)? {
         match manifest {
-            Ok(manifest) if is_sound => say(&format!("{}  {manifest}", time_of(&manifest)))?,
+            Ok(manifest) if is_sound => print_line(&format!("{}  {manifest}", time_of(&manifest)))?,
             Ok(manifest) => {
-                say(&format!("{}  {manifest}, DAMAGED", time_of(&manifest)))?;
+                print_line(&format!("{}  {manifest}, DAMAGED", time_of(&manifest)))?;
                 outcome =
                     Err(format!("backup {number} is damaged: `aidb backup verify --number {number}` names the piece"));
             }
-            Err(error) => outcome = Err(words(error)),
+            Err(error) => outcome = Err(error_text(error)),
         }
     }
     outcome
 }
 
 pub(crate) fn purge(repository: &Repository<StdEnv>, keep: usize) -> Result<(), String> {
-    say(&format!("removed {} backups", repository.purge(keep, None).map_err(words)?))
+    print_line(&format!("removed {} backups", repository.purge(keep, None).map_err(error_text)?))
 }
 
 /// Creates a private directory in `TMPDIR`. Without that variable, the working directory stands in for a `/tmp` that
@@ -75,16 +75,16 @@ fn create_scratch() -> Result<PathBuf, String> {
 }
 
 pub(crate) fn verify(repository: &Repository<StdEnv>, number: Option<u64>) -> Result<(), String> {
-    let backup = repository.backup(number).map_err(words)?;
+    let backup = repository.backup(number).map_err(error_text)?;
     let scratch = create_scratch()?;
     signals::exit_on_signal(Some(scratch.clone()))?;
     let verified = with_progress("read", |progress| backup.verify(&scratch, progress));
     let _ = std::fs::remove_dir_all(&scratch);
     let keys = verified.map_err(|error| match error.kind() {
         ErrorKind::NoSpace => format!("{error}; TMPDIR needs space for {} bytes", backup.manifest.bytes()),
-        _ => words(error),
+        _ => error_text(error),
     })?;
-    say(&format!("{}; {keys} keys read: sound", backup.manifest))
+    print_line(&format!("{}; {keys} keys read: sound", backup.manifest))
 }
 
 /// Restores a backup as the directory of a single server.
@@ -97,8 +97,8 @@ pub(crate) fn restore(
 ) -> Result<(), String> {
     signals::exit_on_signal(None)?;
     let choose = || repository.choose()?.number("Choose one with --number N; `aidb backup list` shows all.");
-    let number = if number.is_some() { number } else { choose().map_err(words)? };
-    let backup = repository.backup(number).map_err(words)?;
+    let number = if number.is_some() { number } else { choose().map_err(error_text)? };
+    let backup = repository.backup(number).map_err(error_text)?;
     let manifest = &backup.manifest;
     let mut settings = settings_of(&backup.manifest);
     let users = settings.remove("aclfile").unwrap_or(USERS_FILE.to_owned());
@@ -116,18 +116,18 @@ pub(crate) fn restore(
         allows_others: false,
     };
     let expired =
-        with_progress("restored", |progress| backup.restore_for(compatible_with, &plan, progress)).map_err(words)?;
-    say(&format!("{}: restored {manifest}, of {}", dir.display(), time_of(manifest)))?;
+        with_progress("restored", |progress| backup.restore_for(compatible_with, &plan, progress)).map_err(error_text)?;
+    print_line(&format!("{}: restored {manifest}, of {}", dir.display(), time_of(manifest)))?;
     if expired > 0 {
-        tell(format_args!("aidb: {expired} keys have expired since the backup"));
+        print_stderr(format_args!("aidb: {expired} keys have expired since the backup"));
     }
 
     if let Some(name) = plan.dump {
-        keys.warn_of_plain(&dir.join(name));
+        keys.warn_unencrypted(&dir.join(name));
     }
     let is_open = |line: &str| line.starts_with("user default on ") && line.split(' ').any(|rule| rule == "nopass");
     if String::from_utf8_lossy(&backup.users).lines().any(is_open) {
-        tell(format_args!("aidb: {users} lets the user default in without a password, whatever requirepass says"));
+        print_stderr(format_args!("aidb: {users} lets the user default in without a password, whatever requirepass says"));
     }
 
     settings.retain(|name, _| name != "engine" || manifest.is_of_memory());
@@ -137,7 +137,7 @@ pub(crate) fn restore(
         settings.insert("aclfile".to_owned(), users);
     }
     let flags: String = settings.iter().map(|(name, value)| format!(" --{name} {}", quoted(value))).collect();
-    say(&format!("serve it with: aikv --dir {}{flags}", quoted(&dir.to_string_lossy())))
+    print_line(&format!("serve it with: aikv --dir {}{flags}", quoted(&dir.to_string_lossy())))
 }
 
 /// Returns the settings by which the restored directory holds its data.
@@ -173,7 +173,7 @@ fn with_progress<R>(verb: &str, work: impl FnOnce(&mut dyn FnMut(u64, u64)) -> R
         bar.set_position(percent);
         if bar.is_hidden() && percent != shown.1 && StdEnv.now().since(shown.0) >= PROGRESS_INTERVAL {
             shown = (StdEnv.now(), percent);
-            tell(format_args!("aidb: {percent}% {verb}"));
+            print_stderr(format_args!("aidb: {percent}% {verb}"));
         }
     });
     bar.finish_and_clear();

@@ -28,7 +28,7 @@ pub(crate) struct ServerKeys {
     db: usize,
 }
 
-fn words(failure: Failure) -> String {
+fn error_text(failure: Failure) -> String {
     failure.into_error().to_string()
 }
 
@@ -49,7 +49,7 @@ impl ServerKeys {
     /// Returns a string or a document as it is, and the parts of another value on a line each.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, String> {
         let mut reply = Encoder::new(Protocol::Resp2);
-        let read = self.snapshot.look(self.db, key, &mut |ctx, key| {
+        let read = self.snapshot.open_view(self.db, key, &mut |ctx, key| {
             let request: &[&[u8]] = match ctx.header(key)?.map(|header| header.kind) {
                 None => return Ok(()),
                 Some(Kind::String) => &[b"get", key],
@@ -65,7 +65,7 @@ impl ServerKeys {
             ctx.command = spec.name;
             run(ctx, request, &mut reply)
         });
-        read.map_err(words)?;
+        read.map_err(error_text)?;
         if reply.is_empty() {
             return Ok(None);
         }
@@ -97,7 +97,7 @@ impl ServerKeys {
             }
             Ok(())
         });
-        visited.map_err(words)?;
+        visited.map_err(error_text)?;
         Ok(if reverse { keys.into_iter().rev().collect() } else { keys.into_iter().collect() })
     }
 

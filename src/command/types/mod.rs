@@ -30,7 +30,7 @@ pub mod zset;
 use super::db::{Object, Upkeep};
 use super::model::format::Kind;
 use super::{Command, Ctx, Failure, Outcome};
-use transfer::{FileForm, Importer, Module, Receiver};
+use transfer::{FileFormat, Importer, Module, Receiver};
 
 /// The registry of types.
 #[rustfmt::skip]
@@ -48,7 +48,7 @@ pub(super) const ALL: &[ValueType] = &[
 /// Everything that the other layers need of a type.
 pub(super) struct ValueType {
     kind: Kind,
-    file_form: FileForm,
+    file_form: FileFormat,
     pub(super) commands: &'static [&'static [Command]],
     pub(super) upkeep: Upkeep,
     /// Returns the encoding that Redis would choose.
@@ -61,7 +61,7 @@ pub(super) struct ValueType {
 
 impl ValueType {
     pub(super) fn module(&self) -> Option<&Module> {
-        if let FileForm::Module(module) = &self.file_form { Some(module) } else { None }
+        if let FileFormat::Module(module) = &self.file_form { Some(module) } else { None }
     }
 }
 

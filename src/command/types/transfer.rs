@@ -15,7 +15,7 @@ const PARTS_MAX: usize = if cfg!(test) { 100 } else { 4096 };
 pub(super) const GATHERED_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 1 << 20 };
 
 /// The form of a type in files and payloads.
-pub(in crate::command) enum FileForm {
+pub(in crate::command) enum FileFormat {
     Pieces(Kind),
     Module(Module),
 }
@@ -97,7 +97,7 @@ impl ValueBuilder {
     pub(in crate::command) fn new(kind: Kind, expiry: Option<u64>) -> ValueBuilder {
         let of_kind = super::ALL
             .iter()
-            .find(|known| matches!(known.file_form, FileForm::Pieces(of) if of == kind))
+            .find(|known| matches!(known.file_form, FileFormat::Pieces(of) if of == kind))
             .expect("every kind has a type");
         ValueBuilder { importer: (of_kind.importer)(), expiry, has_begun: false }
     }

@@ -4,8 +4,8 @@
 //! made durable.
 
 use super::Output;
-use super::location::{Archived, StoreLocation, words};
-use crate::output::tell;
+use super::location::{Archived, StoreLocation, error_text};
+use crate::output::print_stderr;
 use aidb::aof::{Aof, AofConfig, FlushStrategy, Ticket};
 use aidb::env::StdEnv;
 use clap::{Args, ValueEnum};
@@ -106,18 +106,18 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
         config = config.archive(archive);
     }
 
-    let config = config.build().map_err(words)?;
-    let (aof, _) = Aof::open(StdEnv, &options.location.dir, config).map_err(words)?;
+    let config = config.build().map_err(error_text)?;
+    let (aof, _) = Aof::open(StdEnv, &options.location.dir, config).map_err(error_text)?;
     let mut output = Output::new();
     let appended = copy(&aof, options, &mut std::io::stdin().lock(), &mut output);
 
     // Keep the records that were read before a failure.
-    let closed = aof.close().map_err(words);
+    let closed = aof.close().map_err(error_text);
     let records = appended?;
     closed?;
     output.flush()?;
     if !options.print_ids {
-        tell(format_args!("{records} records appended; the next id is {}", aof.next_id()));
+        print_stderr(format_args!("{records} records appended; the next id is {}", aof.next_id()));
     }
     Ok(())
 }
@@ -140,9 +140,9 @@ fn put(aof: &Aof, options: &Options, batch: &mut Vec<Vec<u8>>, output: &mut Outp
     if batch.is_empty() {
         return Ok(0);
     }
-    let ticket: Ticket = aof.append_batch(batch).map_err(words)?;
+    let ticket: Ticket = aof.append_batch(batch).map_err(error_text)?;
     if options.wait {
-        ticket.wait().map_err(words)?;
+        ticket.wait().map_err(error_text)?;
     }
 
     if options.print_ids {
@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strategies_are_read() {
+    fn parses_flush_strategies() {
         let read = |text: &str| text.parse::<Strategy>().map(|strategy| strategy.0);
         assert_eq!(read("sync"), Ok(FlushStrategy::Sync));
         assert_eq!(read("async"), Ok(FlushStrategy::Async));
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn input_is_taken_apart() {
+    fn splits_input_into_records() {
         let all = |mut input: &[u8], format| {
             let mut records = Vec::new();
             while let Some(record) = next(&mut input, format)? {

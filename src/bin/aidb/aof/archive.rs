@@ -3,7 +3,7 @@
 //! Opens the log for writing, since it moves segments; no other process may have it open.
 
 use super::Output;
-use super::location::{StoreLocation, with_log, words};
+use super::location::{StoreLocation, with_log, error_text};
 use aidb::aof::archive::location;
 use aidb::aof::{Aof, AofConfig, ArchiveConfig, SegmentStatus};
 use aidb::env::{Env, StdEnv};
@@ -20,7 +20,7 @@ Examples:
   aidb aof archive /data/log --to s3://bucket/logs --seal --level 9";
 
 /// The interval of state checks.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Options of `aidb aof archive`.
 #[derive(Args, Clone, Debug)]
@@ -50,7 +50,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
         true => location::connect(StdEnv, &options.to, || false),
         false => location::open(StdEnv, &options.to),
     }
-    .map_err(words)?;
+    .map_err(error_text)?;
     let archive =
         ArchiveConfig { prefix: options.prefix.clone(), local_segments: options.keep, ..ArchiveConfig::new(storage) };
     let config = AofConfig {
@@ -59,9 +59,9 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
         encryption: options.location.keys.ring()?,
         ..AofConfig::default()
     };
-    let (aof, _) = Aof::open(StdEnv, with_log(&options.location.dir)?, config).map_err(words)?;
+    let (aof, _) = Aof::open(StdEnv, with_log(&options.location.dir)?, config).map_err(error_text)?;
     let done = archive_all(&aof, options);
-    let closed = aof.close().map_err(words);
+    let closed = aof.close().map_err(error_text);
     done?;
     closed?;
     let mut output = Output::new();
@@ -73,7 +73,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
 /// Waits until the sealed segments are archived, and only as many of them are local as `--keep` says.
 fn archive_all(aof: &Aof, options: &Options) -> Result<(), String> {
     if options.seal {
-        aof.seal().map_err(words)?;
+        aof.seal().map_err(error_text)?;
     }
     let is_done = || {
         let segments = aof.segments();
@@ -84,9 +84,9 @@ fn archive_all(aof: &Aof, options: &Options) -> Result<(), String> {
 
     while !is_done() {
         if let Some(error) = aof.background_errors().into_iter().last() {
-            return Err(words(error));
+            return Err(error_text(error));
         }
-        StdEnv.sleep(LOOK_EVERY);
+        StdEnv.sleep(POLL_INTERVAL);
     }
     Ok(())
 }

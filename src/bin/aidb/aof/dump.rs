@@ -2,7 +2,7 @@
 
 use super::Output;
 use super::image::Image;
-use super::location::{Keys, words};
+use super::location::{Keys, error_text};
 use super::show::{hex, time};
 use aidb::aof::record::format::Records;
 use aidb::log::FrameKind;
@@ -27,7 +27,7 @@ pub(crate) struct Options {
     keys: Keys,
     /// Shows the records too.
     #[arg(long, value_enum)]
-    records: Option<Shown>,
+    records: Option<PayloadFormat>,
     /// Maximum number of frames to print.
     #[arg(long)]
     limit: Option<usize>,
@@ -35,13 +35,13 @@ pub(crate) struct Options {
 
 impl Options {
     /// Prints the operations in a database's WAL, continuing past corruption.
-    pub(crate) fn of_database(file: PathBuf, keys_file: Option<PathBuf>, limit: Option<usize>) -> Options {
-        Options { file, keys: Keys { keys_file }, records: Some(Shown::Operations), limit }
+    pub(crate) fn for_wal(file: PathBuf, keys_file: Option<PathBuf>, limit: Option<usize>) -> Options {
+        Options { file, keys: Keys { keys_file }, records: Some(PayloadFormat::Operations), limit }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Shown {
+enum PayloadFormat {
     /// As text, with bytes outside printable ASCII escaped.
     Text,
     /// As hexadecimal digits.
@@ -60,7 +60,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
 
     // Headers can be printed without the key, and so can the frames if payloads are not requested.
     let key = match options.records {
-        Some(_) => segment_key(keys.as_ref(), &header, &options.file).map_err(words)?,
+        Some(_) => segment_key(keys.as_ref(), &header, &options.file).map_err(error_text)?,
         None => None,
     };
     let mut output = Output::new();
@@ -96,7 +96,7 @@ struct Dump<'a> {
     image: &'a Image,
     header: SegmentHeader,
     key: Option<SegmentKey>,
-    shown: Option<Shown>,
+    shown: Option<PayloadFormat>,
     limit: usize,
 }
 
@@ -141,10 +141,10 @@ impl Dump<'_> {
                 }
                 Err(fault) => {
                     output.line(&format!("# offset {offset}: what follows {fault}"))?;
-                    if self.shown != Some(Shown::Operations) {
-                        return self.behind(offset, true);
+                    if self.shown != Some(PayloadFormat::Operations) {
+                        return self.find_frame_after(offset, true);
                     }
-                    let Some(next) = self.behind(offset, false)? else { break };
+                    let Some(next) = self.find_frame_after(offset, false)? else { break };
                     damaged = damaged.or(Some(next));
                     output.line(&format!("# offset {next}: a good frame"))?;
                     offset = next;
@@ -187,13 +187,13 @@ impl Dump<'_> {
 
         let payload = stored.get(..frame.len as usize).unwrap_or_default();
         let show = |record: &[u8]| match self.shown {
-            Some(Shown::Hex) => hex(record),
+            Some(PayloadFormat::Hex) => hex(record),
             _ => record.escape_ascii().to_string(),
         };
         if frame.kind != FrameKind::Data {
             return output.line(&format!("\t{}", show(payload)));
         }
-        if self.shown == Some(Shown::Operations) {
+        if self.shown == Some(PayloadFormat::Operations) {
             return operations(output, payload);
         }
 
@@ -207,9 +207,9 @@ impl Dump<'_> {
         Ok(())
     }
 
-    /// Searches for a valid frame after the end. With `vouches`, only a frame counts which states that the log was
+    /// Searches for a valid frame after the end. With `must_prove_durable`, only a frame counts which states that the log was
     /// durable beyond it.
-    fn behind(&self, end: u64, vouches: bool) -> Result<Option<u64>, String> {
+    fn find_frame_after(&self, end: u64, must_prove_durable: bool) -> Result<Option<u64>, String> {
         const STEP: usize = 1 << 16;
         let mut start = end + ALIGN;
         loop {
@@ -219,7 +219,7 @@ impl Dump<'_> {
                 let offset = start + at as u64;
                 let frame = FrameHeader::decode(&window[at..], &self.header.location(self.lsn(offset)));
                 let durable = |frame: FrameHeader| frame.durable(self.lsn(offset));
-                let is_meant = |frame| !vouches || durable(frame).is_some_and(|durable| durable > self.lsn(end));
+                let is_meant = |frame| !must_prove_durable || durable(frame).is_some_and(|durable| durable > self.lsn(end));
                 if frame.is_ok_and(is_meant) {
                     return Ok(Some(offset));
                 }

@@ -1,6 +1,6 @@
 //! The bytes of a segment, from a segment file or from its archived object.
 
-use super::location::words;
+use super::location::error_text;
 use aidb::aof::archive::object::ObjectReader;
 use aidb::aof::archive::{ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
 use aidb::log::KeyRing;
@@ -31,10 +31,10 @@ impl Image {
         let (bytes, file) = opened.map_err(|error| format!("{}: {error}", path.display()))?;
         let file = LocalFile { file, path: path.to_path_buf(), bytes };
         let mut magic = [0; OBJECT_MAGIC.len()];
-        let read = file.read_at(&mut magic, MAGIC_AT).map_err(words)?;
+        let read = file.read_at(&mut magic, MAGIC_AT).map_err(error_text)?;
         let source: Box<dyn ReadAt> = if magic[..read] == *OBJECT_MAGIC {
             let key = path.to_string_lossy();
-            Box::new(ObjectReader::open(Arc::new(OneObject(file)), &key, bytes, keys).map_err(words)?)
+            Box::new(ObjectReader::open(Arc::new(OneObject(file)), &key, bytes, keys).map_err(error_text)?)
         } else {
             Box::new(file)
         };
@@ -56,7 +56,7 @@ impl Image {
 
         let mut fresh = std::mem::take(window);
         fresh.resize(len.max(WINDOW_BYTES), 0);
-        let read = self.source.read_at(&mut fresh, offset).map_err(words)?;
+        let read = self.source.read_at(&mut fresh, offset).map_err(error_text)?;
         fresh.truncate(read);
         *start = offset;
         *window = fresh;

@@ -4,7 +4,7 @@
 //! takes no lock, so it can run alongside the writer. It does not contact the archive.
 
 use super::Output;
-use super::location::{with_log, words};
+use super::location::{with_log, error_text};
 use super::show::{hex, time};
 use aidb::aof::manifest::ManifestView;
 use aidb::aof::{SegmentEntry, SegmentStatus};
@@ -99,7 +99,7 @@ fn read_one(path: &Path, name: String) -> Result<Option<Segment>, String> {
 /// Returns the archived segments below number `first`, oldest first. Local segments must be listed before, so that one
 /// which leaves the disk meanwhile appears in one of the lists.
 fn archived(dir: &Path, first: u64) -> Result<Vec<SegmentEntry>, String> {
-    let manifest = ManifestView::open(StdEnv, dir).map_err(words)?;
+    let manifest = ManifestView::open(StdEnv, dir).map_err(error_text)?;
     let is_archived = |entry: &&SegmentEntry| {
         entry.number < first && matches!(entry.status, SegmentStatus::Archived | SegmentStatus::LocalDeleted)
     };

@@ -38,7 +38,7 @@ pub(super) struct StoreLocation {
 }
 
 /// Returns the text of the crate's error.
-pub(super) fn words(error: aidb::Error) -> String {
+pub(super) fn error_text(error: aidb::Error) -> String {
     error.to_string()
 }
 
@@ -73,7 +73,7 @@ impl Archived {
 
     fn config(&self, open: fn(&str) -> aidb::Result<Arc<dyn ArchiveStorage>>) -> Result<Option<ArchiveConfig>, String> {
         let Some(target) = &self.archive else { return Ok(None) };
-        let archive = ArchiveConfig::new(open(target).map_err(words)?);
+        let archive = ArchiveConfig::new(open(target).map_err(error_text)?);
         Ok(Some(ArchiveConfig { prefix: self.prefix.clone(), ..archive }))
     }
 }

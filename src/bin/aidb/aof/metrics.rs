@@ -4,7 +4,7 @@
 
 use super::Output;
 use super::list::read_all;
-use super::location::{StoreLocation, with_log, words};
+use super::location::{StoreLocation, with_log, error_text};
 use aidb::aof::{Aof, AofConfig, CursorStart};
 use aidb::env::StdEnv;
 use clap::Args;
@@ -27,9 +27,9 @@ pub(crate) struct Options {
 pub(super) fn run(options: &Options) -> Result<(), String> {
     let dir = with_log(&options.location.dir)?;
     let config = AofConfig { encryption: options.location.keys.ring()?, ..AofConfig::default() };
-    let reader = Aof::open_read_only(StdEnv, dir, config).map_err(words)?;
+    let reader = Aof::open_read_only(StdEnv, dir, config).map_err(error_text)?;
     let segments = read_all(dir)?;
-    let last = reader.cursor(CursorStart::TailMinus(1)).map_err(words)?.last().transpose().map_err(words)?;
+    let last = reader.cursor(CursorStart::TailMinus(1)).map_err(error_text)?.last().transpose().map_err(error_text)?;
     let first_id = segments.first().map_or(1, |segment| segment.header.base_id);
     let next_id = last.as_ref().map_or(first_id, |record| record.id + 1);
     let bytes: u64 = segments.iter().map(|segment| segment.file_bytes).sum();

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_dates() {
+    fn formats_timestamps() {
         assert_eq!(time(0), "1970-01-01T00:00:00.000000Z");
         assert_eq!(time(951_782_400_000_000 - 1), "2000-02-28T23:59:59.999999Z");
         assert_eq!(time(951_782_400_000_000), "2000-02-29T00:00:00.000000Z");
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_digits() {
+    fn formats_hex() {
         assert_eq!(hex(&[0, 0xab, 7]), "00ab07");
     }
 }

@@ -4,7 +4,7 @@
 //! detected at the next record.
 
 use super::Output;
-use super::location::{Archived, StoreLocation, existing, words};
+use super::location::{Archived, StoreLocation, existing, error_text};
 use super::show::{Format, hex, time};
 use aidb::aof::{Aof, AofConfig, CursorStart, RecordRef, Until};
 use aidb::env::StdEnv;
@@ -76,8 +76,8 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     let encryption = options.location.keys.ring()?;
     let archive = options.archived.for_reading()?;
     let config = AofConfig { encryption, archive, ..AofConfig::default() };
-    let reader = Aof::open_read_only(StdEnv, existing(&options.location.dir)?, config).map_err(words)?;
-    let mut cursor = reader.cursor(options.from()).map_err(words)?.follow(options.follow);
+    let reader = Aof::open_read_only(StdEnv, existing(&options.location.dir)?, config).map_err(error_text)?;
+    let mut cursor = reader.cursor(options.from()).map_err(error_text)?.follow(options.follow);
     if options.written {
         cursor = cursor.visibility(Visibility::Written);
     }
@@ -91,7 +91,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     let mut output = Output::new();
     while output.is_open() {
         if let Some(record) = cursor.next_within(Duration::ZERO) {
-            print(&record.map_err(words)?, options.format, &mut output)?;
+            print(&record.map_err(error_text)?, options.format, &mut output)?;
             continue;
         }
 
@@ -102,7 +102,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
         }
 
         match cursor.next_ref() {
-            Some(record) => print(&record.map_err(words)?, options.format, &mut output)?,
+            Some(record) => print(&record.map_err(error_text)?, options.format, &mut output)?,
             None => break,
         }
     }

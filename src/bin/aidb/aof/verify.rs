@@ -4,7 +4,7 @@
 //! cover the bytes as stored.
 
 use super::Output;
-use super::location::{Archived, StoreLocation, with_log, words};
+use super::location::{Archived, StoreLocation, with_log, error_text};
 use aidb::aof::{Aof, AofConfig};
 use aidb::env::StdEnv;
 use clap::Args;
@@ -33,7 +33,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     let encryption = options.location.keys.ring()?;
     let archive = options.archived.for_reading()?;
     let config = AofConfig { encryption, archive, ..AofConfig::default() };
-    let report = Aof::verify_read_only(StdEnv, dir, &config).map_err(words)?;
+    let report = Aof::verify_read_only(StdEnv, dir, &config).map_err(error_text)?;
     let mut output = Output::new();
     for fault in &report.faults {
         output.line(&format!("{}: offset {}: {}", fault.file.display(), fault.offset, fault.what))?;

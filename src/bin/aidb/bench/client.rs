@@ -95,14 +95,14 @@ impl<'a> Target<'a> {
         Ok(meter.finish())
     }
 
-    /// Checks at most `entries_max` entries of a scan that must begin at `expected`, as long as `goes_on` returns true.
+    /// Checks at most `entries_max` entries of a scan that must begin at `expected`, as long as `should_continue` returns true.
     /// Returns their number.
     fn walk(
         &self,
         reader: &mut dyn Reader,
         (scan, mut expected): (Scan<'_>, Option<u64>),
         entries_max: u64,
-        mut goes_on: impl FnMut() -> bool,
+        mut should_continue: impl FnMut() -> bool,
     ) -> Result<u64, String> {
         let mut seen = 0;
         let mut wants_more = entries_max > 0;
@@ -116,7 +116,7 @@ impl<'a> Target<'a> {
                 self.check(found, self.ledger.get(found), Some(value))
             });
             seen += 1;
-            wants_more = wants_more && checked.is_ok() && goes_on() && seen < entries_max;
+            wants_more = wants_more && checked.is_ok() && should_continue() && seen < entries_max;
             wants_more
         })?;
         if wants_more { check_position(None, expected) } else { checked }.map(|()| seen)

@@ -6,7 +6,7 @@
 //! byte, which detects stale, lost, resurrected and swapped values.
 //!
 //! **Invariant:** one workload writes one generation, so threads that write the same key agree on its value.
-//! **Checked by** `values_tell_key_and_generation`.
+//! **Checked by** `values_encode_key_and_generation`.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn values_tell_key_and_generation() {
+    fn values_encode_key_and_generation() {
         for value_bytes in [1, 2, 100, 5000] {
             let values = Values::new(value_bytes, 1);
             let mut value = Vec::new();

@@ -79,7 +79,7 @@ impl BenchDir {
 
     /// Deletes the database, if there is one.
     pub(super) fn clear(&self) -> Result<(), String> {
-        self.forget()?;
+        self.delete_state()?;
         match fs::remove_dir_all(self.database()) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 Err(format!("cannot remove {}: {error}", self.database().display()))
@@ -88,8 +88,8 @@ impl BenchDir {
         }
     }
 
-    /// Deletes the record of the loaded data: the database's content is unknown until [`remember`](Self::remember).
-    pub(super) fn forget(&self) -> Result<(), String> {
+    /// Deletes the record of the loaded data: the database's content is unknown until [`save_state`](Self::save_state).
+    pub(super) fn delete_state(&self) -> Result<(), String> {
         match fs::remove_file(self.dir.join(STATE)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(format!("cannot remove {STATE}: {error}")),
             _ => Ok(()),
@@ -97,7 +97,7 @@ impl BenchDir {
     }
 
     /// Records the content of the database.
-    pub(super) fn remember(&self, options: &Options, ledger: &Ledger) -> Result<(), String> {
+    pub(super) fn save_state(&self, options: &Options, ledger: &Ledger) -> Result<(), String> {
         if self.temporary {
             return Ok(());
         }
@@ -108,7 +108,7 @@ impl BenchDir {
     }
 
     /// Returns the content of the database as the last run recorded it, or `None` if it must be filled first.
-    pub(super) fn recall(&self, options: &Options) -> Result<Option<Ledger>, String> {
+    pub(super) fn load_state(&self, options: &Options) -> Result<Option<Ledger>, String> {
         let bytes = match fs::read(self.dir.join(STATE)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             other => other.map_err(|error| format!("cannot read {STATE}: {error}"))?,

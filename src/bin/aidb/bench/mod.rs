@@ -110,7 +110,7 @@ impl<'a> Bench<'a> {
             return Ok(loaded);
         } else {
             let missing = "there is nothing to work on: run a fill before it, such as fillrandom";
-            self.dir.recall(self.options)?.ok_or(missing)?
+            self.dir.load_state(self.options)?.ok_or(missing)?
         };
         let db = DB::open(self.dir.database(), self.options.engine()).map_err(|error| error.to_string())?;
         Ok((db, ledger))
@@ -123,7 +123,7 @@ impl<'a> Bench<'a> {
             false => 0,
         };
         if workload.writes() {
-            self.dir.forget()?;
+            self.dir.delete_state()?;
             ledger.last = generation;
         }
 
@@ -142,7 +142,7 @@ impl<'a> Bench<'a> {
                 settle(&db, self.options).map_err(|error| error.to_string())?;
             }
             row.write_amplification = write_amplification(&before, &db.statistics());
-            self.dir.remember(self.options, &ledger)?;
+            self.dir.save_state(self.options, &ledger)?;
         }
 
         let live_bytes = ledger.present() * u64::from(self.options.key_bytes + self.options.value_bytes);
@@ -161,11 +161,11 @@ impl<'a> Bench<'a> {
         let (outcomes, beside) = std::thread::scope(|scope| {
             let parts = shares(operations, self.options.threads).enumerate();
             let threads: Vec<_> = parts
-                .map(|(thread, range)| scope.spawn(move || stopping(job, job.work(workload, thread as u32, range))))
+                .map(|(thread, range)| scope.spawn(move || stop_on_error(job, job.work(workload, thread as u32, range))))
                 .collect();
             let mut beside = None;
             if workload == Workload::ReadWhileWriting {
-                beside = Some(scope.spawn(|| stopping(job, job.write_beside())));
+                beside = Some(scope.spawn(|| stop_on_error(job, job.write_concurrently())));
             }
             while !bar.is_hidden() && threads.iter().any(|thread| !thread.is_finished()) {
                 bar.set_position(job.progress.done());
@@ -199,7 +199,7 @@ impl<'a> Bench<'a> {
 }
 
 /// Returns `outcome`; a failure also stops the other threads.
-fn stopping(job: &Job<'_>, outcome: Result<Outcome, String>) -> Result<Outcome, String> {
+fn stop_on_error(job: &Job<'_>, outcome: Result<Outcome, String>) -> Result<Outcome, String> {
     if outcome.is_err() {
         job.progress.stop();
     }

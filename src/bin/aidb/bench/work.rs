@@ -56,7 +56,7 @@ impl Job<'_> {
     }
 
     /// Overwrites random keys until the workload ends.
-    pub(super) fn write_beside(&self) -> Result<Outcome, String> {
+    pub(super) fn write_concurrently(&self) -> Result<Outcome, String> {
         // Its operations do not count as the workload's progress, but it stops with the others.
         let numbers =
             Random::new(!self.options.seed).all_below(self.options.num).take_while(|_| !self.progress.stopped());

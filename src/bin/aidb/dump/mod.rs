@@ -64,7 +64,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         kind(file)?.ok_or_else(|| format!("{name} is no file of a database: neither its bytes nor its name say so"))?;
     let limit = options.limit.unwrap_or(usize::MAX);
     if kind == Kind::Segment {
-        return segment::run(&segment::Options::of_database(
+        return segment::run(&segment::Options::for_wal(
             file.clone(),
             options.keys.key_file.clone(),
             options.limit,
@@ -105,15 +105,15 @@ fn number(file: &Path) -> Result<u64, String> {
 }
 
 fn kind(path: &Path) -> Result<Option<Kind>, String> {
-    let words = |error: std::io::Error| format!("{}: {error}", path.display());
-    let file = File::open(path).map_err(words)?;
-    let len = file.metadata().map_err(words)?.len();
+    let error_text = |error: std::io::Error| format!("{}: {error}", path.display());
+    let file = File::open(path).map_err(error_text)?;
+    let len = file.metadata().map_err(error_text)?.len();
     let mut first = [0; 11];
     let mut last = [0; 8];
     let tail = len.saturating_sub(last.len() as u64);
     if len >= first.len() as u64 {
-        file.read_exact_at(&mut first, 0).map_err(words)?;
-        file.read_exact_at(&mut last, tail).map_err(words)?;
+        file.read_exact_at(&mut first, 0).map_err(error_text)?;
+        file.read_exact_at(&mut last, tail).map_err(error_text)?;
     }
 
     let by_bytes = match &first {

@@ -14,7 +14,7 @@ pub mod format;
 mod transfer;
 
 use super::ValueType;
-use super::transfer::{FileForm, Module};
+use super::transfer::{FileFormat, Module};
 use crate::command::db::Upkeep;
 use crate::command::db::features::Feature;
 use crate::command::model::format::Kind;
@@ -23,7 +23,7 @@ const FEATURE: Feature = Feature::new("bloom", 7);
 
 pub(super) const TYPE: ValueType = ValueType {
     kind: Kind::Bloom,
-    file_form: FileForm::Module(Module {
+    file_form: FileFormat::Module(Module {
         name: "bf",
         release: 20_800,
         id: transfer::ID,

@@ -110,7 +110,7 @@ impl Area {
         let (low, high) = self.bounds();
         let mut steps = self.steps();
         let mut middle = Cell::of(self.middle, steps);
-        let corners = |east, north| middle.beside(east, north).corners();
+        let corners = |east, north| middle.offset_by(east, north).corners();
         let is_covered = corners(0, 1).1.latitude >= high.latitude
             && corners(0, -1).0.latitude <= low.latitude
             && corners(1, 0).1.longitude >= high.longitude
@@ -131,7 +131,7 @@ impl Area {
 
         let mut cells = Vec::with_capacity(9);
         for (east, north) in [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)] {
-            let cell = middle.beside(east, north);
+            let cell = middle.offset_by(east, north);
             // On a map of four cells, the same neighbour lies on both sides.
             if reaches(east, north) && !cells.contains(&cell) {
                 cells.push(cell);
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn distances_are_those_of_redis() {
+    fn distances_match_redis() {
         let palermo = GeoPoint { longitude: 13.361389, latitude: 38.115556 };
         let catania = GeoPoint { longitude: 15.087269, latitude: 37.502669 };
         assert!((distance(palermo, catania) - 166_274.15).abs() < 1.0);

@@ -58,7 +58,7 @@ impl Cell {
 
     /// Returns the cell at a distance in columns to the east and rows to the north. It wraps around at the edges of the
     /// map.
-    pub(super) fn beside(self, east: i32, north: i32) -> Cell {
+    pub(super) fn offset_by(self, east: i32, north: i32) -> Cell {
         let last = (1u32 << self.steps) - 1;
         let moved = |index: u32, by: i32| if by == 0 { index } else { index.wrapping_add_signed(by) & last };
         Cell { column: moved(self.column, east), row: moved(self.row, north), ..self }
@@ -97,10 +97,10 @@ pub(super) fn point_of(score: f64) -> GeoPoint {
 
 /// Formats a point as a standard geohash: five bits for each letter, latitudes up to the poles. The last letter has no
 /// bits.
-pub(super) fn letters(point: GeoPoint) -> String {
-    const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
+pub(super) fn to_base32(point: GeoPoint) -> String {
+    const BASE32_ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
     let bits = Cell::around(point, STEPS_MAX, 90.0).bits();
-    let letter = |number: u32| char::from(LETTERS[(bits >> (2 * STEPS_MAX - 5 * (number + 1)) & 31) as usize]);
+    let letter = |number: u32| char::from(BASE32_ALPHABET[(bits >> (2 * STEPS_MAX - 5 * (number + 1)) & 31) as usize]);
     (0..10).map(letter).chain(['0']).collect()
 }
 
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn a_known_point_has_its_known_score_and_letters() {
         assert_eq!(score(PALERMO), 3_479_099_956_230_698.0);
-        assert_eq!(letters(point_of(score(PALERMO))), "sqc8b49rny0");
+        assert_eq!(to_base32(point_of(score(PALERMO))), "sqc8b49rny0");
     }
 
     proptest! {
@@ -129,7 +129,7 @@ mod tests {
             prop_assert!((first..end).contains(&score(there)));
             let back = point_of(score(there));
             prop_assert!((back.longitude - longitude).abs() < 1e-5 && (back.latitude - latitude).abs() < 1e-5);
-            prop_assert_eq!(cell.beside(1, -1).beside(-1, 1), cell);
+            prop_assert_eq!(cell.offset_by(1, -1).offset_by(-1, 1), cell);
         }
     }
 }

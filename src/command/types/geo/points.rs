@@ -55,7 +55,7 @@ pub(super) fn geopos(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
 }
 
 pub(super) fn geohash(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    each(ctx, args, out, Encoder::null, |point, out| out.bulk(grid::letters(point).as_bytes()))
+    each(ctx, args, out, Encoder::null, |point, out| out.bulk(grid::to_base32(point).as_bytes()))
 }
 
 pub(super) fn geodist(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {

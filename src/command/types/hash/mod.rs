@@ -23,7 +23,7 @@ pub(in crate::command) use transfer::log_fields;
 
 use super::ValueType;
 use super::member_table;
-use super::transfer::{FileForm, Parts};
+use super::transfer::{FileFormat, Parts};
 use crate::command::Command;
 use crate::command::db::Upkeep;
 use crate::command::model::expiry::When;
@@ -33,7 +33,7 @@ use crate::persistence::value;
 
 pub(super) const TYPE: ValueType = ValueType {
     kind: Kind::Hash,
-    file_form: FileForm::Pieces(value::Kind::Hash),
+    file_form: FileFormat::Pieces(value::Kind::Hash),
     commands: &[COMMANDS],
     upkeep: Upkeep { remove_due_fields: data::remove_due_fields, check: member_table::check, ..super::packed::UPKEEP },
     encoding: |object| data::encoding(object.header()),

@@ -6,15 +6,15 @@ use super::data::Hash;
 use crate::command::Outcome;
 use crate::command::db::Ctx;
 use crate::command::model::arguments::draw_count;
-use crate::command::types::member_table::{Chances, check_reply};
+use crate::command::types::member_table::{PickRng, check_reply};
 use crate::resp::{Encoder, Protocol};
 use std::ops::ControlFlow;
 
 pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (Some(count), valued) = draw_count(&args[2..], b"withvalues")? else {
-        let mut chances = Chances::new(ctx);
+        let mut rng = PickRng::new(ctx);
         match Hash::open(ctx, args[1])? {
-            Some(hash) => hash.draw(ctx, &mut chances, &mut |field, _| out.bulk(field))?,
+            Some(hash) => hash.pick_random(ctx, &mut rng, &mut |field, _| out.bulk(field))?,
             None => out.null(),
         }
         return Ok(());
@@ -43,11 +43,11 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
     let len = hash.len()?;
     let told = if count < 0 { count.unsigned_abs() } else { len.min(count as u64) };
     ctx.will_collect(told);
-    let mut chances = Chances::new(ctx);
+    let mut rng = PickRng::new(ctx);
     out.array(told as usize * if valued && !pairs { 2 } else { 1 });
     if count < 0 {
         let start = out.len();
-        return hash.draw_any(ctx, &mut chances, told, valued, &mut |field, value| {
+        return hash.pick_with_repeats(ctx, &mut rng, told, valued, &mut |field, value| {
             answer(field, value, out);
             check_reply(out.len() - start)
         });
@@ -59,5 +59,5 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
             ControlFlow::Continue(())
         });
     }
-    hash.draw_distinct(ctx, &mut chances, told, &mut |field, cell| answer(field, cell.value, out))
+    hash.pick_distinct(ctx, &mut rng, told, &mut |field, cell| answer(field, cell.value, out))
 }

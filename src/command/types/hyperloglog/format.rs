@@ -39,7 +39,7 @@ pub const SPARSE_BYTES_MAX: usize = 3000;
 pub const SPARSE_VALUE_MAX: u8 = 32;
 
 pub(super) const MAGIC: &[u8; 4] = b"HYLL";
-pub(super) const FORM_AT: usize = 4;
+pub(super) const ENCODING_AT: usize = 4;
 pub(super) const COUNT_AT: usize = 8;
 pub(super) const DENSE: u8 = 0;
 pub(super) const SPARSE: u8 = 1;
@@ -124,7 +124,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn runs_come_back(value in 0u8..=32, len in 1usize..=REGISTERS) {
+        fn runs_round_trip(value in 0u8..=32, len in 1usize..=REGISTERS) {
             let len = if value == 0 { len } else { 1 + len % VALUES_MAX };
             let mut bytes = Vec::new();
             RegisterRun::encode(&mut bytes, value, len);

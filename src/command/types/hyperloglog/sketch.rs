@@ -5,7 +5,7 @@
 //! truncated, which each access checks. **Checked by** `fuzz/targets/hyperloglog.rs`.
 
 use super::format::{
-    COUNT_AT, DENSE, DENSE_BYTES, FORM_AT, HEADER_BYTES, MAGIC, REGISTERS, RegisterRun, SPARSE, SPARSE_BYTES_MAX,
+    COUNT_AT, DENSE, DENSE_BYTES, ENCODING_AT, HEADER_BYTES, MAGIC, REGISTERS, RegisterRun, SPARSE, SPARSE_BYTES_MAX,
     SPARSE_VALUE_MAX, register, set_register,
 };
 use super::{CORRUPTED, estimate};
@@ -29,7 +29,7 @@ impl Default for Sketch {
     fn default() -> Sketch {
         let mut bytes = MAGIC.to_vec();
         bytes.resize(HEADER_BYTES, 0);
-        bytes[FORM_AT] = SPARSE;
+        bytes[ENCODING_AT] = SPARSE;
         RegisterRun::encode(&mut bytes, 0, REGISTERS);
         Sketch { bytes }
     }
@@ -40,7 +40,7 @@ impl Sketch {
     pub(super) fn parse(bytes: Vec<u8>) -> Option<Sketch> {
         let is_one = bytes.len() >= HEADER_BYTES
             && bytes.starts_with(MAGIC)
-            && (bytes[FORM_AT] == SPARSE || bytes[FORM_AT] == DENSE && bytes.len() == DENSE_BYTES);
+            && (bytes[ENCODING_AT] == SPARSE || bytes[ENCODING_AT] == DENSE && bytes.len() == DENSE_BYTES);
         is_one.then_some(Sketch { bytes })
     }
 
@@ -49,7 +49,7 @@ impl Sketch {
     }
 
     pub(super) fn is_dense(&self) -> bool {
-        self.bytes[FORM_AT] == DENSE
+        self.bytes[ENCODING_AT] == DENSE
     }
 
     /// Returns the cached estimate, unless it is out of date.
@@ -128,7 +128,7 @@ impl Sketch {
             return Ok(false);
         }
         let mut dense = self.bytes[..HEADER_BYTES].to_vec();
-        dense[FORM_AT] = DENSE;
+        dense[ENCODING_AT] = DENSE;
         dense.resize(DENSE_BYTES, 0);
         self.visit(&mut |number, value| set_register(&mut dense[HEADER_BYTES..], number, value))?;
         self.bytes = dense;

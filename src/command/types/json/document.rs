@@ -38,7 +38,7 @@ impl JsonNode {
 
 /// Whether a traversal should continue.
 pub(super) type Visited = Result<ControlFlow<()>, Failure>;
-pub(super) const GO_ON: Visited = Ok(ControlFlow::Continue(()));
+pub(super) const CONTINUE: Visited = Ok(ControlFlow::Continue(()));
 
 /// The place at which a pass ends before the closing bracket.
 #[derive(Clone, Copy)]
@@ -370,14 +370,14 @@ impl<'d, 'c> Document<'d, 'c> {
             }
             next = self.sibling(child, 1)?;
         }
-        GO_ON
+        CONTINUE
     }
 
     /// Visits a value and its descendants in text order, arrays and objects only. The nodes do not include member
     /// names.
     pub(super) fn visit_containers(&self, node: JsonNode, each: &mut dyn FnMut(JsonNode) -> Visited) -> Visited {
         if !token::is_container(self.first_byte(node)?) {
-            return GO_ON;
+            return CONTINUE;
         }
         let mut at = node.at;
         let mut depth = node.depth;
@@ -397,7 +397,7 @@ impl<'d, 'c> Document<'d, 'c> {
                     depth -= 1;
                 }
                 if depth == node.depth {
-                    return GO_ON;
+                    return CONTINUE;
                 }
                 at = at.plus(1);
             }

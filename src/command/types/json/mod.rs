@@ -38,7 +38,7 @@ mod transfer;
 mod write;
 
 use super::ValueType;
-use super::transfer::{FileForm, Module};
+use super::transfer::{FileFormat, Module};
 use crate::command::db::features::Feature;
 use crate::command::model::data_errors;
 use crate::command::model::format::Kind;
@@ -48,7 +48,7 @@ const FEATURE: Feature = Feature::new("json", 7);
 
 pub(super) const TYPE: ValueType = ValueType {
     kind: Kind::Json,
-    file_form: FileForm::Module(Module {
+    file_form: FileFormat::Module(Module {
         name: "ReJSON",
         release: 20_800,
         id: transfer::ID,

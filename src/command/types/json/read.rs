@@ -1,6 +1,6 @@
 //! Commands that read documents. With a legacy path, they reply for the first match only.
 
-use super::document::{Document, GO_ON, JsonNode};
+use super::document::{Document, CONTINUE, JsonNode};
 use super::path::Path;
 use super::stored::StoredText;
 use super::text::{self, Spacing};
@@ -261,7 +261,7 @@ fn objkeys(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         out.array(document.len(object)?);
         let visited = document.visit_children(object, &mut |member| {
             out.bulk(&token::unquote(document.name(member)?));
-            GO_ON
+            CONTINUE
         });
         visited.map(drop)
     })

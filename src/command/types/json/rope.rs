@@ -8,7 +8,7 @@
 //! - A [`splice`](Rope::splice) keeps all positions up to its start valid, so commands modify their targets in reverse
 //!   order.
 //!
-//! **Checked by** `changes_have_their_effect_in_each_form` and
+//! **Checked by** `edits_apply_in_every_encoding` and
 //! `a_value_that_matches_twice_is_changed_twice_although_its_leaf_is_divided`.
 //!
 //! **Work limit.** The rope counts its command's steps and fails at the limit. A step is one visited value or

@@ -3,7 +3,7 @@
 //! The search is depth-first, so it buffers only the matches, and an existence test stops at the first one. Recursion
 //! is bounded by the document depth and filter nesting. Every step counts against the work limit.
 
-use super::document::{Document, GO_ON, JsonNode, Visited};
+use super::document::{Document, CONTINUE, JsonNode, Visited};
 use super::path::{Comparison, Operand, ParsedPath, Path, PathSegment, Selector, Test};
 use super::pattern::{COMPILE_STEPS, Pattern};
 use super::rope::STEP_BYTES;
@@ -60,7 +60,7 @@ impl Search<'_, '_> {
             self.document.spend(MATCH_STEPS)?;
             self.document.ctx().collected().add(size_of::<JsonNode>())?;
             matches.push(node);
-            GO_ON
+            CONTINUE
         })?;
         Ok(matches)
     }
@@ -74,7 +74,7 @@ impl Search<'_, '_> {
                     return Ok(ControlFlow::Break(()));
                 }
             }
-            GO_ON
+            CONTINUE
         };
         if segment.descends { self.document.visit_containers(node, &mut select_in) } else { select_in(node) }
     }
@@ -84,15 +84,15 @@ impl Search<'_, '_> {
         let document = self.document;
         document.spend(1)?;
         match selector {
-            Selector::Name(name) => document.member(parent, name)?.map_or(GO_ON, found),
+            Selector::Name(name) => document.member(parent, name)?.map_or(CONTINUE, found),
             Selector::Wildcard => document.visit_children(parent, found),
             Selector::Filter(test) => document
-                .visit_children(parent, &mut |child| if self.holds(test, child)? { found(child) } else { GO_ON }),
-            _ if document.first_byte(parent)? != b'[' => GO_ON,
+                .visit_children(parent, &mut |child| if self.holds(test, child)? { found(child) } else { CONTINUE }),
+            _ if document.first_byte(parent)? != b'[' => CONTINUE,
             Selector::Index(index) => {
                 let index = if *index < 0 { index + document.len(parent)? as i64 } else { *index };
-                let Ok(index) = usize::try_from(index) else { return GO_ON };
-                document.item(parent, index)?.map_or(GO_ON, found)
+                let Ok(index) = usize::try_from(index) else { return CONTINUE };
+                document.item(parent, index)?.map_or(CONTINUE, found)
             }
             Selector::Slice { start, end, step } => self.slice(parent, *start, *end, *step, found),
         }
@@ -105,7 +105,7 @@ impl Search<'_, '_> {
         let (start, end) = (start.map(from_start), end.map(from_start));
         let stride = step.abs();
         match step.cmp(&0) {
-            Ordering::Equal => GO_ON,
+            Ordering::Equal => CONTINUE,
             Ordering::Greater => {
                 let low = start.unwrap_or(0).clamp(0, len);
                 let high = end.unwrap_or(len).clamp(0, len);
@@ -115,7 +115,7 @@ impl Search<'_, '_> {
                 let last = start.unwrap_or(len).clamp(-1, len - 1);
                 let below = end.unwrap_or(-1).clamp(-1, len - 1);
                 if last <= below {
-                    return GO_ON;
+                    return CONTINUE;
                 }
 
                 // The text can only be read forward.
@@ -123,14 +123,14 @@ impl Search<'_, '_> {
                 let first = last - (last - below - 1) / stride * stride;
                 let _ = self.visit_items(array, first, last + 1, stride, &mut |item| {
                     items.push(item);
-                    GO_ON
+                    CONTINUE
                 })?;
                 for item in items.into_iter().rev() {
                     if found(item)?.is_break() {
                         return Ok(ControlFlow::Break(()));
                     }
                 }
-                GO_ON
+                CONTINUE
             }
         }
     }
@@ -151,7 +151,7 @@ impl Search<'_, '_> {
             previous = next;
             index += stride;
         }
-        GO_ON
+        CONTINUE
     }
 
     /// Returns whether a test holds for the `current` value.
@@ -175,7 +175,7 @@ impl Search<'_, '_> {
             }),
             Test::Matches(left, pattern) => self.any_value(left, current, &mut |left| self.matches(left, pattern)),
             Test::MatchesValue(left, right) => self.any_node(right, current, &mut |right| {
-                let Some(pattern) = self.pattern_at(right)? else { return GO_ON };
+                let Some(pattern) = self.pattern_at(right)? else { return CONTINUE };
                 self.any_value(left, current, &mut |left| self.matches(left, &pattern)).map(break_if)
             }),
         }

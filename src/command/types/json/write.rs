@@ -1,6 +1,6 @@
 //! The commands that create documents, and replace or remove their values.
 
-use super::document::{Document, GO_ON, JsonNode};
+use super::document::{Document, CONTINUE, JsonNode};
 use super::format::{LEAF_BYTES, MemberName};
 use super::path::{ParsedPath, Path, Selector};
 use super::rope::STEP_BYTES;
@@ -181,7 +181,7 @@ fn find_members(
         if let Some(place) = places.get(document.name(member)?) {
             members[*place] = Some(member);
         }
-        GO_ON
+        CONTINUE
     })?;
     Ok(members)
 }

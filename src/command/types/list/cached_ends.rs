@@ -1,4 +1,4 @@
-//! [`OpenEnds`]: caches the head and tail of a split on-disk list, which speeds up repeated reads such as timeline
+//! [`CachedEnds`]: caches the head and tail of a split on-disk list, which speeds up repeated reads such as timeline
 //! queries.
 //!
 //! A range that starts at either end is cached when read, so later reads need no store scan. Pushes and pops update the
@@ -20,24 +20,24 @@ const ITEM_BYTES: usize = size_of::<Box<[u8]>>();
 
 /// The cached head and tail elements of a list.
 #[derive(Debug, Default)]
-pub(in crate::command) struct OpenEnds([OpenEnd; 2]);
+pub(in crate::command) struct CachedEnds([CachedEnd; 2]);
 
 /// The outermost elements of one end, the outermost first.
 #[derive(Debug, Default)]
-pub(super) struct OpenEnd {
+pub(super) struct CachedEnd {
     items: VecDeque<Box<[u8]>>,
     bytes: usize,
 }
 
-impl Companion for OpenEnds {
+impl Companion for CachedEnds {
     fn bytes(&self) -> usize {
-        size_of::<OpenEnds>() + self.0.iter().map(|end| end.bytes).sum::<usize>()
+        size_of::<CachedEnds>() + self.0.iter().map(|end| end.bytes).sum::<usize>()
     }
 }
 
-impl OpenEnds {
+impl CachedEnds {
     /// Takes the cached elements of list `id`. The caller must return them with [`keep`](Self::keep).
-    pub(super) fn take(ctx: &mut Ctx<'_>, id: u64) -> Option<Box<OpenEnds>> {
+    pub(super) fn take(ctx: &mut Ctx<'_>, id: u64) -> Option<Box<CachedEnds>> {
         ctx.take_companion(id)
     }
 
@@ -47,9 +47,9 @@ impl OpenEnds {
     }
 
     /// Updates the cached elements of list `id`, if any.
-    pub(super) fn change(ctx: &mut Ctx<'_>, id: u64, change: impl FnOnce(&mut OpenEnds)) {
+    pub(super) fn change(ctx: &mut Ctx<'_>, id: u64, change: impl FnOnce(&mut CachedEnds)) {
         if !ctx.is_in_place()
-            && let Some(mut ends) = OpenEnds::take(ctx, id)
+            && let Some(mut ends) = CachedEnds::take(ctx, id)
         {
             change(&mut ends);
             ends.keep(ctx, id);
@@ -59,14 +59,14 @@ impl OpenEnds {
     /// Invalidates the cached elements of list `id` before a change that the cache does not track.
     pub(super) fn forget(ctx: &mut Ctx<'_>, id: u64) {
         planted!(ctx, "cmd_list_end_stale" => return);
-        drop(OpenEnds::take(ctx, id));
+        drop(CachedEnds::take(ctx, id));
     }
 
-    pub(super) fn end(&self, end: End) -> &OpenEnd {
+    pub(super) fn end(&self, end: End) -> &CachedEnd {
         &self.0[usize::from(end == End::Right)]
     }
 
-    pub(super) fn end_mut(&mut self, end: End) -> &mut OpenEnd {
+    pub(super) fn end_mut(&mut self, end: End) -> &mut CachedEnd {
         &mut self.0[usize::from(end == End::Right)]
     }
 
@@ -77,7 +77,7 @@ impl OpenEnds {
     }
 }
 
-impl OpenEnd {
+impl CachedEnd {
     /// Lists the elements, the outermost first.
     pub(super) fn items(&self) -> impl DoubleEndedIterator<Item = &[u8]> + ExactSizeIterator {
         self.items.iter().map(|item| &item[..])
@@ -85,7 +85,7 @@ impl OpenEnd {
 
     /// Replaces the elements. `items` has the innermost first.
     pub(super) fn fill(&mut self, items: Vec<Box<[u8]>>) {
-        *self = OpenEnd::default();
+        *self = CachedEnd::default();
         for item in items {
             self.push(item);
         }

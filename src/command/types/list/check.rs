@@ -1,7 +1,7 @@
 //! Checks the invariants of a stored list against every element. For tests and tools.
 
 use super::format::{ElementPosition, LIMITS, ListLimits, Payload, parse_count};
-use super::cached_ends::OpenEnds;
+use super::cached_ends::CachedEnds;
 use super::span::End;
 use super::weight::{WEIGHT_EMPTY, entry_bytes};
 use crate::base::Result;
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// Reports the broken invariants of a value, and of its companion.
 pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
     value.check_count(report)?;
-    if let Some(ends) = value.companion::<OpenEnds>()
+    if let Some(ends) = value.companion::<CachedEnds>()
         && value.header.split.is_some()
     {
         check_ends(value, ends, report)?;
@@ -22,7 +22,7 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
 }
 
 /// Compares the elements in memory with the stored ones.
-fn check_ends(value: &StoredValue<'_>, ends: &OpenEnds, report: &mut Report<'_>) -> Result<()> {
+fn check_ends(value: &StoredValue<'_>, ends: &CachedEnds, report: &mut Report<'_>) -> Result<()> {
     let mut items = Vec::new();
     value.visit_elements(|raw, item| items.extend(ElementPosition::parse(raw).map(|_| item.to_vec())))?;
     for end in [End::Left, End::Right] {

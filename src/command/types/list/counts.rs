@@ -124,7 +124,7 @@ impl Span {
     /// Finds the location of the element that follows `before` others from a position on.
     fn nth(&self, ctx: &Ctx<'_>, position: u64, before: u64) -> Result<ElementPosition, Failure> {
         let low = self.key(ctx, ElementPosition::at(position));
-        let high = self.key_behind(ctx, ElementPosition::last(self.last));
+        let high = self.key_after(ctx, ElementPosition::last(self.last));
         let mut left = before;
         let mut found = None;
         self.walk_keys(ctx, &low, &high, End::Left, &mut |location, _| {
@@ -181,7 +181,7 @@ impl Span {
     fn spread(&mut self, ctx: &mut Ctx<'_>, stretch: u64) -> Outcome {
         let (low, high) = self.positions(stretch);
         let from = self.key(ctx, ElementPosition::at(low));
-        let to = self.key_behind(ctx, ElementPosition::last(high));
+        let to = self.key_after(ctx, ElementPosition::last(high));
         let mut locations = Vec::new();
         let mut items = Vec::new();
         self.walk_keys(ctx, &from, &to, End::Left, &mut |location, item| {

@@ -9,7 +9,7 @@
 //! lookup 2 reads. A range takes one read and one scan.
 
 use super::format::{ElementPosition, LIMITS, ListLimits, Payload};
-use super::cached_ends::{ITEMS_MAX, OpenEnds};
+use super::cached_ends::{ITEMS_MAX, CachedEnds};
 use super::span::{End, Span};
 use super::weight::Weight;
 use crate::base::coding::varint_len;
@@ -26,12 +26,12 @@ pub(super) type OnItem<'a> = &'a mut dyn FnMut(&[u8]) -> ControlFlow<()>;
 pub(in crate::command) struct List<'k> {
     key: &'k [u8],
     expiry: Option<u64>,
-    form: Form,
+    repr: Repr,
     weight: Weight,
     limits: ListLimits,
 }
 
-enum Form {
+enum Repr {
     /// The number of elements, and their items.
     Packed(u64, PackedItems),
     Split(Span),
@@ -52,27 +52,27 @@ impl<'k> List<'k> {
     }
 
     pub(super) fn new_with(key: &'k [u8], limits: ListLimits) -> List<'k> {
-        List { key, expiry: None, form: Form::Packed(0, PackedItems::default()), weight: Weight::EMPTY, limits }
+        List { key, expiry: None, repr: Repr::Packed(0, PackedItems::default()), weight: Weight::EMPTY, limits }
     }
 
     pub(super) fn open_with(ctx: &mut Ctx<'_>, key: &'k [u8], limits: ListLimits) -> Result<Option<List<'k>>, Failure> {
         let Some((header, opened)) = packed::open(ctx, key, Kind::List)? else { return Ok(None) };
-        let (form, weight) = match opened {
-            Opened::Packed(packed) => (Form::Packed(packed.len(0)?, packed), Weight::EMPTY),
+        let (repr, weight) = match opened {
+            Opened::Packed(packed) => (Repr::Packed(packed.len(0)?, packed), Weight::EMPTY),
             Opened::Split(payload) => {
                 let payload = Payload::decode(&payload).ok_or_else(|| damaged("an unknown kind of list"))?;
                 let split = header.split.expect("the record is split");
-                (Form::Split(Span::open(split, &payload, limits)), Weight::stored(payload.weight))
+                (Repr::Split(Span::open(split, &payload, limits)), Weight::stored(payload.weight))
             }
         };
-        Ok(Some(List { key, expiry: header.expiry, form, weight, limits }))
+        Ok(Some(List { key, expiry: header.expiry, repr, weight, limits }))
     }
 
     /// Returns the number of elements.
     pub(in crate::command) fn len(&self) -> u64 {
-        match &self.form {
-            Form::Packed(len, _) => *len,
-            Form::Split(span) => span.len,
+        match &self.repr {
+            Repr::Packed(len, _) => *len,
+            Repr::Split(span) => span.len,
         }
     }
 
@@ -83,8 +83,8 @@ impl<'k> List<'k> {
     pub(in crate::command) fn store(mut self, ctx: &mut Ctx<'_>) -> Outcome {
         if self.len() == 0 {
             // A split list has deleted its elements already.
-            match &self.form {
-                Form::Packed(_, packed) if packed.is_detached() => {
+            match &self.repr {
+                Repr::Packed(_, packed) if packed.is_detached() => {
                     ctx.remove(self.key)?;
                 }
                 _ => ctx.remove_record(self.key)?,
@@ -93,13 +93,13 @@ impl<'k> List<'k> {
             return Ok(());
         }
 
-        if matches!(&self.form, Form::Split(span) if span.is_worn()) {
+        if matches!(&self.repr, Repr::Split(span) if span.is_fragmented()) {
             self.rewrite(ctx)?;
         }
         let header = Header { expiry: self.expiry, ..Header::new(Kind::List) };
-        match self.form {
-            Form::Packed(_, packed) => packed.save(ctx, self.key, header),
-            Form::Split(span) => {
+        match self.repr {
+            Repr::Packed(_, packed) => packed.save(ctx, self.key, header),
+            Repr::Split(span) => {
                 let encoding = if self.weight.is_counted() { Encoding::ByValue } else { Encoding::Raw };
                 let Span { first, last, uneven, .. } = span;
                 let payload = Payload { first, last, uneven, weight: self.weight.to_store() };
@@ -117,9 +117,9 @@ impl<'k> List<'k> {
     /// # Errors
     /// The store fails.
     pub(super) fn walk(&self, ctx: &Ctx<'_>, index: u64, from: End, each: OnItem<'_>) -> Outcome {
-        match &self.form {
-            Form::Split(span) => span.walk(ctx, index, from, &mut |_, item| each(item)),
-            Form::Packed(_, packed) => {
+        match &self.repr {
+            Repr::Split(span) => span.walk(ctx, index, from, &mut |_, item| each(item)),
+            Repr::Packed(_, packed) => {
                 let mut items = packed::items(packed.bytes()).collect::<Result<Vec<_>, _>>()?;
                 if from == End::Right {
                     items.truncate(index as usize + 1);
@@ -151,7 +151,7 @@ impl<'k> List<'k> {
         each: &mut dyn FnMut(&[u8]),
     ) -> Outcome {
         if count == 1
-            && let Form::Split(span) = &self.form
+            && let Repr::Split(span) = &self.repr
         {
             each(&span.get(ctx, index)?.1);
             return Ok(());
@@ -181,11 +181,11 @@ impl<'k> List<'k> {
     ) -> Outcome {
         let behind = self.len() - index - count;
         let (end, outside) = if index <= behind { (End::Left, index) } else { (End::Right, behind) };
-        let id = match &self.form {
-            Form::Split(span) if outside + count <= ITEMS_MAX as u64 && !ctx.is_in_place() => span.id,
+        let id = match &self.repr {
+            Repr::Split(span) if outside + count <= ITEMS_MAX as u64 && !ctx.is_in_place() => span.id,
             _ => return self.range(ctx, index, count, End::Left, each),
         };
-        let mut ends = OpenEnds::take(ctx, id).unwrap_or_default();
+        let mut ends = CachedEnds::take(ctx, id).unwrap_or_default();
         let (from, to) = (outside as usize, (outside + count) as usize);
 
         if ends.end(end).items().len() >= to {
@@ -228,7 +228,7 @@ impl<'k> List<'k> {
     /// The store fails.
     pub(in crate::command) fn push(&mut self, ctx: &mut Ctx<'_>, end: End, items: &[&[u8]]) -> Outcome {
         let bytes: usize = items.iter().map(|item| varint_len(item.len() as u64) + item.len()).sum();
-        if let Form::Packed(len, packed) = &mut self.form {
+        if let Repr::Packed(len, packed) = &mut self.repr {
             let old_bytes = packed.bytes().len();
             if *len + items.len() as u64 <= self.limits.items && old_bytes + bytes <= self.limits.bytes {
                 let mut added = Vec::with_capacity(bytes);
@@ -244,9 +244,9 @@ impl<'k> List<'k> {
             self.split(ctx)?;
         }
 
-        let Form::Split(span) = &mut self.form else { unreachable!("it was split above") };
+        let Repr::Split(span) = &mut self.repr else { unreachable!("it was split above") };
         self.weight.add(items.iter().copied());
-        OpenEnds::change(ctx, span.id, |ends| {
+        CachedEnds::change(ctx, span.id, |ends| {
             for item in items {
                 ends.end_mut(end).push((*item).into());
             }
@@ -269,7 +269,7 @@ impl<'k> List<'k> {
             each(item);
         };
 
-        if let Form::Split(span) = &mut self.form
+        if let Repr::Split(span) = &mut self.repr
             && ctx.is_in_place()
             && count == 1
             && span.uneven == 0
@@ -280,8 +280,8 @@ impl<'k> List<'k> {
         }
 
         let mut is_known = false;
-        if let Form::Split(span) = &self.form {
-            OpenEnds::change(ctx, span.id, |ends| {
+        if let Repr::Split(span) = &self.repr {
+            CachedEnds::change(ctx, span.id, |ends| {
                 let known = ends.end(end).items();
                 is_known = known.len() as u64 >= count;
                 if is_known {
@@ -305,7 +305,7 @@ impl<'k> List<'k> {
     /// The store fails.
     pub(super) fn keep(&mut self, ctx: &mut Ctx<'_>, from: u64, to: u64) -> Outcome {
         let behind = self.len() - to;
-        if self.weight.is_counted() && matches!(self.form, Form::Split(_)) {
+        if self.weight.is_counted() && matches!(self.repr, Repr::Split(_)) {
             let mut weight = self.weight;
             self.range(ctx, 0, from, End::Left, &mut |item| weight.remove(item, 1))?;
             if behind > 0 {
@@ -319,9 +319,9 @@ impl<'k> List<'k> {
 
     /// Removes elements from an end. The caller has already subtracted their weight.
     fn cut(&mut self, ctx: &mut Ctx<'_>, end: End, count: u64) -> Outcome {
-        match &mut self.form {
-            Form::Packed(..) if count == 0 => Ok(()),
-            Form::Packed(len, packed) => {
+        match &mut self.repr {
+            Repr::Packed(..) if count == 0 => Ok(()),
+            Repr::Packed(len, packed) => {
                 let removed = match end {
                     End::Left => 0..offset(packed, count)?,
                     End::Right => offset(packed, *len - count)?..packed.bytes().len(),
@@ -330,8 +330,8 @@ impl<'k> List<'k> {
                 packed.splice(removed, &[], *len);
                 Ok(())
             }
-            Form::Split(span) => {
-                OpenEnds::change(ctx, span.id, |ends| ends.cut(end, count, span.len - count));
+            Repr::Split(span) => {
+                CachedEnds::change(ctx, span.id, |ends| ends.cut(end, count, span.len - count));
                 if count < span.len { span.cut(ctx, end, count) } else { span.clear(ctx) }
             }
         }
@@ -342,13 +342,13 @@ impl<'k> List<'k> {
     /// # Errors
     /// The store fails.
     pub(super) fn set(&mut self, ctx: &mut Ctx<'_>, index: u64, item: &[u8]) -> Outcome {
-        match &mut self.form {
-            Form::Packed(_, packed) => {
+        match &mut self.repr {
+            Repr::Packed(_, packed) => {
                 packed.replace(offset(packed, index)?..offset(packed, index + 1)?, &item_of(item));
                 self.split_if_large(ctx)
             }
-            Form::Split(span) => {
-                OpenEnds::forget(ctx, span.id);
+            Repr::Split(span) => {
+                CachedEnds::forget(ctx, span.id);
                 let location = if self.weight.is_counted() {
                     let (location, old) = span.get(ctx, index)?;
                     self.weight.add([item].into_iter());
@@ -370,21 +370,21 @@ impl<'k> List<'k> {
     /// The store fails.
     pub(super) fn insert(&mut self, ctx: &mut Ctx<'_>, pivot: u64, side: End, item: &[u8]) -> Outcome {
         let index = pivot + u64::from(side == End::Right);
-        if let Form::Split(span) = &self.form {
-            OpenEnds::forget(ctx, span.id);
+        if let Repr::Split(span) = &self.repr {
+            CachedEnds::forget(ctx, span.id);
         }
 
-        match &mut self.form {
-            Form::Packed(len, packed) => {
+        match &mut self.repr {
+            Repr::Packed(len, packed) => {
                 let at = offset(packed, index)?;
                 *len += 1;
                 packed.splice(at..at, &item_of(item), *len);
                 return self.split_if_large(ctx);
             }
-            Form::Split(span) if index == 0 => span.push(ctx, End::Left, item)?,
-            Form::Split(span) if index == span.len => span.push(ctx, End::Right, item)?,
+            Repr::Split(span) if index == 0 => span.push(ctx, End::Left, item)?,
+            Repr::Split(span) if index == span.len => span.push(ctx, End::Right, item)?,
             // The pivot is the neighbour on the other side.
-            Form::Split(span) => span.insert(ctx, index, side.other(), item.to_vec())?,
+            Repr::Split(span) => span.insert(ctx, index, side.other(), item.to_vec())?,
         }
         self.weight.add([item].into_iter());
         Ok(())
@@ -407,9 +407,9 @@ impl<'k> List<'k> {
             if found.len() as u64 == count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
 
-        match &self.form {
-            Form::Split(span) => span.walk(ctx, start, from, each)?,
-            Form::Packed(..) => self.walk(ctx, start, from, &mut |other| each(ElementPosition::at(0), other))?,
+        match &self.repr {
+            Repr::Split(span) => span.walk(ctx, start, from, each)?,
+            Repr::Packed(..) => self.walk(ctx, start, from, &mut |other| each(ElementPosition::at(0), other))?,
         }
 
         if from == End::Right {
@@ -428,12 +428,12 @@ impl<'k> List<'k> {
         let rest = &found[left..];
         let right = (1..).zip(rest.iter().rev()).take_while(|(number, (index, _))| len - number == *index).count();
         let middle = &rest[..rest.len() - right];
-        match &mut self.form {
-            Form::Split(span) => {
-                OpenEnds::forget(ctx, span.id);
+        match &mut self.repr {
+            Repr::Split(span) => {
+                CachedEnds::forget(ctx, span.id);
                 span.punch(ctx, &middle.iter().map(|(_, location)| *location).collect::<Vec<_>>())?;
             }
-            Form::Packed(len, packed) => {
+            Repr::Packed(len, packed) => {
                 for (index, _) in middle.iter().rev() {
                     *len -= 1;
                     packed.splice(offset(packed, *index)?..offset(packed, index + 1)?, &[], *len);
@@ -448,8 +448,8 @@ impl<'k> List<'k> {
     // forms --------------------------------------------------------------------------------------------------------
 
     fn split_if_large(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
-        match &self.form {
-            Form::Packed(len, packed) if *len > self.limits.items || packed.bytes().len() > self.limits.bytes => {
+        match &self.repr {
+            Repr::Packed(len, packed) if *len > self.limits.items || packed.bytes().len() > self.limits.bytes => {
                 self.split(ctx)
             }
             _ => Ok(()),
@@ -458,7 +458,7 @@ impl<'k> List<'k> {
 
     /// Converts a packed list to the split form.
     fn split(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
-        let Form::Packed(_, packed) = &self.form else { return Ok(()) };
+        let Repr::Packed(_, packed) = &self.repr else { return Ok(()) };
         let mut span = Span::empty(ctx.new_id(self.key)?, self.limits);
         self.weight = Weight::EMPTY;
         for item in packed::items(packed.bytes()) {
@@ -466,7 +466,7 @@ impl<'k> List<'k> {
             self.weight.add([item].into_iter());
             span.push(ctx, End::Right, item)?;
         }
-        self.form = Form::Split(span);
+        self.repr = Repr::Split(span);
         Ok(())
     }
 

@@ -35,7 +35,7 @@ pub(in crate::command) use handle::List;
 pub(in crate::command) use span::End;
 
 use super::ValueType;
-use super::transfer::{FileForm, Parts};
+use super::transfer::{FileFormat, Parts};
 use crate::command::Failure;
 use crate::command::db::Upkeep;
 use crate::command::model::format::{Encoding, Kind};
@@ -43,7 +43,7 @@ use crate::persistence::value;
 
 pub(super) const TYPE: ValueType = ValueType {
     kind: Kind::List,
-    file_form: FileForm::Pieces(value::Kind::List),
+    file_form: FileFormat::Pieces(value::Kind::List),
     commands: &[blocking::COMMANDS, ends::COMMANDS, elements::COMMANDS],
     upkeep: Upkeep {
         // Even a short split list is deleted as a range, since the tombstones of a long queue may lie before it.

@@ -66,14 +66,14 @@ impl Span {
     }
 
     /// Returns the first store key after a location.
-    pub(super) fn key_behind(&self, ctx: &Ctx<'_>, location: ElementPosition) -> Vec<u8> {
+    pub(super) fn key_after(&self, ctx: &Ctx<'_>, location: ElementPosition) -> Vec<u8> {
         let mut raw = self.key(ctx, location);
         raw.push(0);
         raw
     }
 
     /// Returns whether the list should be rewritten: many positions are empty, or many elements share a position.
-    pub(super) fn is_worn(&self) -> bool {
+    pub(super) fn is_fragmented(&self) -> bool {
         const FILLED_MIN: u64 = 4;
         let positions = self.last - self.first + 1;
         positions / FILLED_MIN > self.len || self.len / FILLED_MIN > positions
@@ -128,7 +128,7 @@ impl Span {
         let location = self.locate(ctx, index)?.location;
         let (low, high) = match from {
             End::Left => (self.key(ctx, location), self.key(ctx, ElementPosition::at(self.last + 1))),
-            End::Right => (self.key(ctx, ElementPosition::at(self.first)), self.key_behind(ctx, location)),
+            End::Right => (self.key(ctx, ElementPosition::at(self.first)), self.key_after(ctx, location)),
         };
         self.walk_keys(ctx, &low, &high, from, each)
     }
@@ -170,8 +170,8 @@ impl Span {
             }
             End::Right => {
                 let next = self.locate(ctx, self.len - count - 1)?;
-                let low = self.key_behind(ctx, next.location);
-                let high = self.key_behind(ctx, ElementPosition::last(self.last));
+                let low = self.key_after(ctx, next.location);
+                let high = self.key_after(ctx, ElementPosition::last(self.last));
                 let even = next.stored.is_none() && next.passed == self.uneven;
                 self.delete(ctx, &low, &high, even.then_some(next.location.position + 1), count)?;
                 let stretch = next.location.position / self.limits.stretch;
@@ -190,7 +190,7 @@ impl Span {
     /// Removes all elements. The next push continues after them.
     pub(super) fn clear(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
         let low = self.key(ctx, ElementPosition::at(self.first));
-        let high = self.key_behind(ctx, ElementPosition::last(self.last));
+        let high = self.key_after(ctx, ElementPosition::last(self.last));
         let is_even = self.uneven == 0;
         self.delete(ctx, &low, &high, is_even.then_some(self.first), self.len)?;
         let stretches = (self.first / self.limits.stretch, self.last / self.limits.stretch + 1);

@@ -231,7 +231,7 @@ fn commands_cost_what_they_return_or_change() {
 
 /// Lists are rewritten after losing most of their middle, or growing mostly at one place.
 #[test]
-fn worn_lists_are_written_anew() {
+fn fragmented_lists_are_rewritten() {
     let mut client = Counted::new();
     client.words(&format!("RPUSH q first{} middle{} last", " x".repeat(500), " x".repeat(500)));
     assert_eq!(client.words("LREM q 600 x").0, ":600\r\n");

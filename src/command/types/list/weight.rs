@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn elements_weigh_what_redis_needs() {
+    fn element_sizes_match_redis() {
         for (item, bytes) in
             [("7", 2), ("-1", 3), ("5000", 4), ("70000", 5), ("hello", 7), ("", 2), ("99999999999", 10)]
         {

@@ -166,7 +166,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn elements_come_back(member in prop_oneof![prop::collection::vec(any::<u8>(), 0..9), prop::collection::vec(any::<u8>(), 1020..1030)], value: Vec<u8>, expiry: Option<u64>) {
+        fn elements_round_trip(member in prop_oneof![prop::collection::vec(any::<u8>(), 0..9), prop::collection::vec(any::<u8>(), 1020..1030)], value: Vec<u8>, expiry: Option<u64>) {
             let mut sort_key = Vec::new();
             put_sort_key(&mut sort_key, &member);
             let cell = Cell { value: &value, expiry };

@@ -28,7 +28,7 @@ mod scan;
 mod walk;
 
 pub(in crate::command) use check::check;
-pub(in crate::command) use random::{Chances, check_reply};
+pub(in crate::command) use random::{PickRng, check_reply};
 pub(in crate::command) use sample::Sample;
 pub(in crate::command) use scan::{Options as ScanOptions, scan};
 pub(in crate::command) use walk::{Found, Ordered};
@@ -42,11 +42,11 @@ use crate::command::{Failure, Outcome};
 use std::ops::{ControlFlow, Range};
 
 /// A table is rewritten when the removed members outnumber the remaining ones by this factor, plus a constant.
-const WORN_FACTOR: u64 = 4;
-const WORN_BEYOND: u64 = 1024;
+const REWRITE_FACTOR: u64 = 4;
+const REWRITE_SLACK: u64 = 1024;
 /// Larger tables are left to the store's compactions.
-const ANEW_MEMBERS_MAX: u64 = 4096;
-const ANEW_BYTES_MAX: usize = 4 << 20;
+const REWRITE_MEMBERS_MAX: u64 = 4096;
+const REWRITE_BYTES_MAX: usize = 4 << 20;
 /// Up to this many expiry entries are deleted one by one; more are deleted as a range.
 const SINGLE_DELETES_MAX: u64 = 64;
 
@@ -242,10 +242,10 @@ impl<'k> Table<'k> {
         }
 
         if let Some((_, size)) = self.header.split
-            && size <= ANEW_MEMBERS_MAX
-            && u64::from(self.removed) > WORN_FACTOR * size + ctx.internal_limit("cmd.hashed_worn", WORN_BEYOND)
+            && size <= REWRITE_MEMBERS_MAX
+            && u64::from(self.removed) > REWRITE_FACTOR * size + ctx.internal_limit("cmd.hashed_worn", REWRITE_SLACK)
         {
-            self.write_anew(ctx)?;
+            self.rewrite(ctx)?;
         }
 
         if self.header.split.is_none() {
@@ -267,7 +267,7 @@ impl<'k> Table<'k> {
 
     /// Returns the number of items after each packed member.
     fn cell_items(&self) -> usize {
-        packed::further_items(&self.header)
+        packed::extra_items_per_member(&self.header)
     }
 
     /// Finds a member of a packed table.
@@ -478,7 +478,7 @@ impl<'k> Table<'k> {
 
     /// Rewrites a tombstone-heavy table, either packed or under a new id. Tables with very large values are left alone
     /// for now.
-    fn write_anew(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
+    fn rewrite(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
         let kind = self.header.kind;
         let timed = self.header.fields.is_some();
         let mut payload = Vec::new();
@@ -486,10 +486,10 @@ impl<'k> Table<'k> {
         self.walk(ctx, 0, &mut |_, member, cell| {
             format::put_packed(&mut payload, kind, timed, member, cell);
             len += 1;
-            if payload.len() > ANEW_BYTES_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if payload.len() > REWRITE_BYTES_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
         self.removed = 0;
-        if payload.len() > ANEW_BYTES_MAX {
+        if payload.len() > REWRITE_BYTES_MAX {
             // The counter restarts under the same id, so a stale sample could later appear valid.
             let sample = self.header.split.and_then(|(id, _)| ctx.take_companion::<Sample>(id));
             drop(sample);

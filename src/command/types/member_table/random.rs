@@ -19,19 +19,19 @@ pub(super) const HASHES: u64 = 1 << 32;
 pub(super) const WINDOW_MEMBERS: u64 = 8;
 const NUMBERS: u64 = 16;
 /// Half of all attempts are rejected. This many rejections indicate skewed hashes, and the table is scanned instead.
-pub(super) const DRAWS_MAX: usize = 200;
+pub(super) const PICK_ATTEMPTS_MAX: usize = 200;
 /// One random pick costs as much as scanning this many members.
-const DRAW_STEPS: u64 = 64;
+const PICK_STEPS: u64 = 64;
 /// The longest reply that may repeat members.
 const REPLY_BYTES_MAX: usize = 1 << 30;
 
 /// A random number generator.
-pub(in crate::command) struct Chances(u64);
+pub(in crate::command) struct PickRng(u64);
 
-impl Chances {
+impl PickRng {
     /// Creates one, with a random number of the command as its seed.
-    pub(in crate::command) fn new(ctx: &mut Ctx<'_>) -> Chances {
-        Chances(ctx.random())
+    pub(in crate::command) fn new(ctx: &mut Ctx<'_>) -> PickRng {
+        PickRng(ctx.random())
     }
 
     /// Returns a random number below `end`, which must not be 0.
@@ -62,17 +62,17 @@ impl Table<'_> {
     ///
     /// # Errors
     /// The store fails.
-    pub(in crate::command) fn draw(&self, ctx: &Ctx<'_>, chances: &mut Chances, take: &mut Take<'_>) -> Outcome {
+    pub(in crate::command) fn pick_random(&self, ctx: &Ctx<'_>, rng: &mut PickRng, take: &mut Take<'_>) -> Outcome {
         let len = self.len()?;
         let Some((id, _)) = self.header.split else {
-            let entry = self.entries().nth(chances.below(len) as usize).expect("it was counted")?;
+            let entry = self.entries().nth(rng.below(len) as usize).expect("it was counted")?;
             take(entry.member, entry.cell);
             return Ok(());
         };
 
-        for _ in 0..DRAWS_MAX {
-            let (low, high) = window(ctx, id, len, WINDOW_MEMBERS, chances);
-            let mut number = chances.below(NUMBERS);
+        for _ in 0..PICK_ATTEMPTS_MAX {
+            let (low, high) = window(ctx, id, len, WINDOW_MEMBERS, rng);
+            let mut number = rng.below(NUMBERS);
             let mut walk = ctx.elements(&low, &high, false)?;
             while let Some((raw, stored)) = walk.next()? {
                 if number == 0 {
@@ -83,7 +83,7 @@ impl Table<'_> {
                 number -= 1;
             }
         }
-        self.take_nth(ctx, chances.below(len), take)
+        self.take_nth(ctx, rng.below(len), take)
     }
 
     pub(super) fn take_nth(&self, ctx: &Ctx<'_>, mut number: u64, take: &mut Take<'_>) -> Outcome {
@@ -102,17 +102,17 @@ impl Table<'_> {
 
     /// Returns whether `count` random picks are cheaper than a full scan.
     pub(super) fn is_large_for(&self, count: u64) -> Result<bool, Failure> {
-        Ok(self.header.split.is_some() && self.len()? > count.saturating_mul(DRAW_STEPS))
+        Ok(self.header.split.is_some() && self.len()? > count.saturating_mul(PICK_STEPS))
     }
 
     /// Visits `count` different random members. The table must have more.
     ///
     /// # Errors
     /// The store fails.
-    pub(in crate::command) fn draw_distinct(
+    pub(in crate::command) fn pick_distinct(
         &self,
         ctx: &Ctx<'_>,
-        chances: &mut Chances,
+        rng: &mut PickRng,
         count: u64,
         take: &mut Take<'_>,
     ) -> Outcome {
@@ -121,7 +121,7 @@ impl Table<'_> {
         if self.is_large_for(count)? {
             let mut seen = BTreeSet::new();
             while (seen.len() as u64) < count {
-                self.draw(ctx, chances, &mut |member, cell| {
+                self.pick_random(ctx, rng, &mut |member, cell| {
                     if seen.insert(member.to_vec()) {
                         take(member, cell);
                     }
@@ -134,7 +134,7 @@ impl Table<'_> {
             if wanted == 0 {
                 return ControlFlow::Break(());
             }
-            if chances.below(left.max(1)) < wanted {
+            if rng.below(left.max(1)) < wanted {
                 take(member, cell);
                 wanted -= 1;
             }
@@ -148,10 +148,10 @@ impl Table<'_> {
     ///
     /// # Errors
     /// The store or `take` fails.
-    pub(in crate::command) fn draw_any(
+    pub(in crate::command) fn pick_with_repeats(
         &self,
         ctx: &Ctx<'_>,
-        chances: &mut Chances,
+        rng: &mut PickRng,
         count: u64,
         valued: bool,
         take: &mut dyn FnMut(&[u8], &[u8]) -> Outcome,
@@ -159,7 +159,7 @@ impl Table<'_> {
         if self.header.split.is_some() && self.len()? > count {
             for _ in 0..count {
                 let mut taken = Ok(());
-                self.draw(ctx, chances, &mut |member, cell| taken = take(member, cell.value))?;
+                self.pick_random(ctx, rng, &mut |member, cell| taken = take(member, cell.value))?;
                 taken?;
             }
             return Ok(());
@@ -172,7 +172,7 @@ impl Table<'_> {
             ControlFlow::Continue(())
         })?;
         for _ in 0..count {
-            let at = chances.below(all.len() as u64 / 2) as usize * 2;
+            let at = rng.below(all.len() as u64 / 2) as usize * 2;
             take(all.get(at), all.get(at + 1))?;
         }
         Ok(())
@@ -181,7 +181,7 @@ impl Table<'_> {
 
 /// Returns the range of the store keys in a random window of hashes, which holds `members` of the `len` members on
 /// average.
-pub(super) fn window(ctx: &Ctx<'_>, id: u64, len: u64, members: u64, chances: &mut Chances) -> (Vec<u8>, Vec<u8>) {
+pub(super) fn window(ctx: &Ctx<'_>, id: u64, len: u64, members: u64, rng: &mut PickRng) -> (Vec<u8>, Vec<u8>) {
     // Windows may extend beyond both edges, so that each hash is in the same number of windows.
     let window = (HASHES * members / len).clamp(1, HASHES);
     let edge = |hash: u64| {
@@ -192,6 +192,6 @@ pub(super) fn window(ctx: &Ctx<'_>, id: u64, len: u64, members: u64, chances: &m
         }
         raw
     };
-    let end = 1 + chances.below(HASHES + window - 1);
+    let end = 1 + rng.below(HASHES + window - 1);
     (edge(end.saturating_sub(window)), edge(end.min(HASHES)))
 }

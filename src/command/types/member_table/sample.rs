@@ -11,7 +11,7 @@
 //! removal increments that counter, so commands that remove members need not know about samples. New members become
 //! eligible with the next range. **Tripped by** `cmd_sample_stale`.
 
-use super::random::{Chances, DRAWS_MAX, WINDOW_MEMBERS, window};
+use super::random::{PickRng, PICK_ATTEMPTS_MAX, WINDOW_MEMBERS, window};
 use super::{Found, Table, element};
 use crate::command::db::{Companion, Ctx};
 use crate::command::types::member_table::format::SORT_KEY_AT;
@@ -49,31 +49,31 @@ impl Sample {
         left.iter().map(|at| self.members.get(*at as usize))
     }
 
-    fn is_used_up(&self) -> bool {
+    fn is_exhausted(&self) -> bool {
         self.left.len() * 2 <= self.members.len()
     }
 
     /// Takes a random member, of which there must be one.
-    fn take(&mut self, chances: &mut Chances) -> &[u8] {
-        let at = self.left.swap_remove(chances.below(self.left.len() as u64) as usize);
+    fn take(&mut self, rng: &mut PickRng) -> &[u8] {
+        let at = self.left.swap_remove(rng.below(self.left.len() as u64) as usize);
         self.members.get(at as usize)
     }
 }
 
 impl Table<'_> {
-    /// Visits a random member, which must exist. Cheaper than [`draw`](Self::draw) for repeated picks.
+    /// Visits a random member, which must exist. Cheaper than [`pick_random`](Self::pick_random) for repeated picks.
     ///
     /// # Errors
     /// The store fails.
-    pub(in crate::command) fn draw_again(
+    pub(in crate::command) fn pick_cached(
         &self,
         ctx: &mut Ctx<'_>,
-        chances: &mut Chances,
+        rng: &mut PickRng,
         take: &mut dyn FnMut(&[u8]),
     ) -> Outcome {
-        let Some((id, _)) = self.header.split else { return self.draw(ctx, chances, &mut |member, _| take(member)) };
-        let mut sample = self.sample(ctx, id, chances)?;
-        take(sample.take(chances));
+        let Some((id, _)) = self.header.split else { return self.pick_random(ctx, rng, &mut |member, _| take(member)) };
+        let mut sample = self.sample(ctx, id, rng)?;
+        take(sample.take(rng));
         self.keep(ctx, id, sample);
         Ok(())
     }
@@ -82,13 +82,13 @@ impl Table<'_> {
     ///
     /// # Errors
     /// The store fails.
-    pub(in crate::command) fn pop(&mut self, ctx: &mut Ctx<'_>, chances: &mut Chances, popped: &mut Found) -> Outcome {
+    pub(in crate::command) fn pop(&mut self, ctx: &mut Ctx<'_>, rng: &mut PickRng, popped: &mut Found) -> Outcome {
         let Some((id, _)) = self.header.split else {
-            self.draw(ctx, chances, &mut |member, _| popped.push(member))?;
+            self.pick_random(ctx, rng, &mut |member, _| popped.push(member))?;
             return self.remove_known(ctx, popped.get(popped.len() - 1));
         };
-        let mut sample = self.sample(ctx, id, chances)?;
-        popped.push(sample.take(chances));
+        let mut sample = self.sample(ctx, id, rng)?;
+        popped.push(sample.take(rng));
         self.remove_known(ctx, popped.get(popped.len() - 1))?;
         self.keep(ctx, id, sample);
         Ok(())
@@ -98,19 +98,19 @@ impl Table<'_> {
     ///
     /// # Errors
     /// The store fails.
-    pub(in crate::command) fn draw_several(
+    pub(in crate::command) fn pick_several(
         &self,
         ctx: &mut Ctx<'_>,
-        chances: &mut Chances,
+        rng: &mut PickRng,
         count: u64,
         take: &mut dyn FnMut(&[u8]),
     ) -> Outcome {
         if !self.is_large_for(count)? {
-            return self.draw_distinct(ctx, chances, count, &mut |member, _| take(member));
+            return self.pick_distinct(ctx, rng, count, &mut |member, _| take(member));
         }
         let mut seen = BTreeSet::new();
         while (seen.len() as u64) < count {
-            self.draw_again(ctx, chances, &mut |member| {
+            self.pick_cached(ctx, rng, &mut |member| {
                 if seen.insert(member.to_vec()) {
                     take(member);
                 }
@@ -126,18 +126,18 @@ impl Table<'_> {
     pub(in crate::command) fn pop_several(
         &mut self,
         ctx: &mut Ctx<'_>,
-        chances: &mut Chances,
+        rng: &mut PickRng,
         count: u64,
         popped: &mut Found,
     ) -> Outcome {
         if self.is_large_for(count)? {
             for _ in 0..count {
-                self.pop(ctx, chances, popped)?;
+                self.pop(ctx, rng, popped)?;
             }
             return Ok(());
         }
 
-        self.draw_distinct(ctx, chances, count, &mut |member, _| popped.push(member))?;
+        self.pick_distinct(ctx, rng, count, &mut |member, _| popped.push(member))?;
         for member in popped.iter() {
             self.remove_known(ctx, member)?;
         }
@@ -145,7 +145,7 @@ impl Table<'_> {
     }
 
     /// Returns a sample with at least one member.
-    fn sample(&self, ctx: &mut Ctx<'_>, id: u64, chances: &mut Chances) -> Result<Box<Sample>, Failure> {
+    fn sample(&self, ctx: &mut Ctx<'_>, id: u64, rng: &mut PickRng) -> Result<Box<Sample>, Failure> {
         let is_valid = |sample: &Sample, ctx: &Ctx<'_>| {
             planted!(ctx, "cmd_sample_stale" => return true);
             // A saturated counter cannot detect removals.
@@ -155,8 +155,8 @@ impl Table<'_> {
             Some(sample) if is_valid(&sample, ctx) => sample,
             _ => Box::default(),
         };
-        if sample.is_used_up() {
-            self.read_sample(ctx, id, chances, &mut sample)?;
+        if sample.is_exhausted() {
+            self.read_sample(ctx, id, rng, &mut sample)?;
         }
         Ok(sample)
     }
@@ -169,7 +169,7 @@ impl Table<'_> {
     }
 
     /// Reads the members of another hash range.
-    fn read_sample(&self, ctx: &Ctx<'_>, id: u64, chances: &mut Chances, sample: &mut Sample) -> Outcome {
+    fn read_sample(&self, ctx: &Ctx<'_>, id: u64, rng: &mut PickRng, sample: &mut Sample) -> Outcome {
         let len = self.len()?;
         sample.width = match sample.width {
             0 => WINDOW_MEMBERS,
@@ -177,15 +177,15 @@ impl Table<'_> {
             width => width,
         };
 
-        for _ in 0..DRAWS_MAX {
-            let (low, high) = window(ctx, id, len, sample.width, chances);
+        for _ in 0..PICK_ATTEMPTS_MAX {
+            let (low, high) = window(ctx, id, len, sample.width, rng);
             sample.members.clear();
             let mut walk = ctx.elements(&low, &high, false)?;
             while let Some((raw, stored)) = walk.next()? {
                 sample.members.push(element(self.header.kind, &raw[SORT_KEY_AT..], stored)?.0);
             }
             // A range never has more members than the table, and almost never more than twice the average.
-            if chances.below(len.min(2 * sample.width)) < sample.members.len() as u64 {
+            if rng.below(len.min(2 * sample.width)) < sample.members.len() as u64 {
                 sample.left = (0..sample.members.len() as u32).collect();
                 return Ok(());
             }
@@ -193,7 +193,7 @@ impl Table<'_> {
 
         // The hashes are not evenly distributed.
         sample.members.clear();
-        self.take_nth(ctx, chances.below(len), &mut |member, _| sample.members.push(member))?;
+        self.take_nth(ctx, rng.below(len), &mut |member, _| sample.members.push(member))?;
         sample.left = vec![0];
         Ok(())
     }

@@ -16,7 +16,7 @@
 use super::detached::{self, Detached};
 use super::format::{self, DETACHED_SIZE};
 use super::patches::Patch;
-use super::{ITEMS_MAX, further_items, items, search};
+use super::{ITEMS_MAX, extra_items_per_member, items, search};
 use crate::base::Result;
 use crate::base::hash::hash64;
 use crate::command::db::features::Feature;
@@ -128,7 +128,7 @@ pub(in crate::command::types) fn stored_len(
         (Some((_, size)), _) => size,
         (None, payload) => match format::parse_count(payload) {
             (Some(len), _) => len,
-            (None, _) => super::count(payload, further_items(header))?,
+            (None, _) => super::count(payload, extra_items_per_member(header))?,
         },
     };
     Ok((len, header.fields))
@@ -274,12 +274,12 @@ impl PackedItems {
             return self.put_whole(ctx, key, header);
         }
         let Origin::Detached(detached) = &self.origin else { return self.detach(ctx, key, header) };
-        detached.save(ctx, (key, header), &self.changes, &self.bytes, self.len(further_items(&header))?)
+        detached.save(ctx, (key, header), &self.changes, &self.bytes, self.len(extra_items_per_member(&header))?)
     }
 
     fn put_whole(self, ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Outcome {
         // Each item has at least one byte.
-        let further = further_items(&header);
+        let further = extra_items_per_member(&header);
         let may_be_many = self.bytes.len() > ITEMS_MAX * (1 + further);
         if !may_be_many || self.len(further)? <= ITEMS_MAX as u64 || !Feature::EDITED_COLLECTIONS.is_usable(ctx) {
             return ctx.put_changed_record(key, header, &[], self.bytes);
@@ -293,7 +293,7 @@ impl PackedItems {
     /// Moves the items out of their record.
     fn detach(&self, ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Outcome {
         self.mark(ctx)?;
-        Detached::create(ctx, key, header, &self.bytes, self.len(further_items(&header))?)
+        Detached::create(ctx, key, header, &self.bytes, self.len(extra_items_per_member(&header))?)
     }
 
     fn mark(&self, ctx: &mut Ctx<'_>) -> Outcome {
@@ -331,7 +331,7 @@ pub(in crate::command::types) fn checked_items(
         Some(_) => return Ok(None),
     };
 
-    if len.is_some() && len != super::count(&items, further_items(value.header)).ok() {
+    if len.is_some() && len != super::count(&items, extra_items_per_member(value.header)).ok() {
         report(format!("the record counts {len:?} members, and has others"));
     }
     Ok(Some(items))

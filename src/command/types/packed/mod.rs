@@ -48,7 +48,7 @@ pub(super) const UPKEEP: Upkeep = Upkeep {
 
 /// Returns the number of items after each member: a value or a score, and an expiry.
 #[inline]
-pub(super) fn further_items(header: &Header) -> usize {
+pub(super) fn extra_items_per_member(header: &Header) -> usize {
     usize::from(matches!(header.kind, Kind::Hash | Kind::Zset)) + usize::from(header.fields.is_some())
 }
 
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn items_come_back_and_damage_is_an_error() {
+    fn items_round_trip_and_corruption_is_an_error() {
         let mut payload = Vec::new();
         for item in &[&b"a"[..], b"", b"long"] {
             put(&mut payload, item);

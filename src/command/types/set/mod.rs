@@ -16,7 +16,7 @@ mod transfer;
 
 use super::ValueType;
 use super::member_table;
-use super::transfer::{FileForm, Parts};
+use super::transfer::{FileFormat, Parts};
 use crate::command::Command;
 use crate::command::db::Upkeep;
 use crate::command::model::format::Kind;
@@ -26,7 +26,7 @@ pub(super) use combine::SetOperation;
 
 pub(super) const TYPE: ValueType = ValueType {
     kind: Kind::Set,
-    file_form: FileForm::Pieces(value::Kind::Set),
+    file_form: FileFormat::Pieces(value::Kind::Set),
     commands: &[COMMANDS],
     upkeep: Upkeep { check: member_table::check, ..super::packed::UPKEEP },
     encoding: |object| data::encoding(object.header()),

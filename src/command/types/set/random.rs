@@ -8,7 +8,7 @@ use crate::command::db::{Class, Ctx};
 use crate::command::model::arguments::pop_count;
 use crate::command::model::number::negatable;
 use crate::command::model::propagation::words;
-use crate::command::types::member_table::{Chances, Found, check_reply};
+use crate::command::types::member_table::{PickRng, Found, check_reply};
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 use std::ops::ControlFlow;
@@ -27,9 +27,9 @@ pub(super) fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
 
     ctx.will_collect(count.unwrap_or(1));
     let mut popped = Found::default();
-    let mut chances = Chances::new(ctx);
+    let mut rng = PickRng::new(ctx);
     match count {
-        None => set.pop(ctx, &mut chances, &mut popped)?,
+        None => set.pop(ctx, &mut rng, &mut popped)?,
         Some(0) => {
             out.set(0);
             return Ok(());
@@ -41,7 +41,7 @@ pub(super) fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
             return ctx.delete(key).map(drop);
         }
         Some(count) => {
-            set.pop_several(ctx, &mut chances, count, &mut popped)?;
+            set.pop_several(ctx, &mut rng, count, &mut popped)?;
             out.set(popped.len());
         }
     }
@@ -75,9 +75,9 @@ pub(super) fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) 
         }
     };
 
-    let mut chances = Chances::new(ctx);
+    let mut rng = PickRng::new(ctx);
     let Some(count) = count else {
-        return set.draw_again(ctx, &mut chances, &mut |member| out.bulk(member));
+        return set.pick_cached(ctx, &mut rng, &mut |member| out.bulk(member));
     };
     let told = count.unsigned_abs();
     ctx.will_collect(told);
@@ -85,7 +85,7 @@ pub(super) fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) 
     if count < 0 {
         out.array(told as usize);
         let start = out.len();
-        return set.draw_any(ctx, &mut chances, told, false, &mut |member, _| {
+        return set.pick_with_repeats(ctx, &mut rng, told, false, &mut |member, _| {
             out.bulk(member);
             check_reply(out.len() - start)
         });
@@ -99,5 +99,5 @@ pub(super) fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) 
             ControlFlow::Continue(())
         });
     }
-    set.draw_several(ctx, &mut chances, told, &mut |member| out.bulk(member))
+    set.pick_several(ctx, &mut rng, told, &mut |member| out.bulk(member))
 }

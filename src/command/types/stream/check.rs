@@ -33,12 +33,12 @@ struct Seen {
     names: Names,
     ends: Option<(Id, Id)>,
     groups: BTreeMap<u64, Group>,
-    inside: BTreeMap<u64, Inside>,
+    inside: BTreeMap<u64, GroupContents>,
 }
 
 /// The elements of one group.
 #[derive(Default)]
-struct Inside {
+struct GroupContents {
     consumers: BTreeMap<Vec<u8>, Consumer>,
     pending: BTreeMap<(u32, Id), Pending>,
     owned: BTreeSet<(u32, u64, Id)>,
@@ -97,7 +97,7 @@ impl Seen {
     }
 }
 
-impl Inside {
+impl GroupContents {
     fn check(&self, group: &Group, report: &mut Report<'_>) {
         let counts = (self.consumers.len() as u64, self.pending.len() as u64);
         if counts != (group.consumers, group.pending) {

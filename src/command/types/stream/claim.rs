@@ -85,7 +85,7 @@ impl Claim<'_> {
             None => return Ok(Claimed::No),
         };
         let new = Pending { time: self.time, count: self.count.unwrap_or(count), consumer: self.consumer.to_vec() };
-        group.hand(ctx, id, old.as_ref(), &new)?;
+        group.assign(ctx, id, old.as_ref(), &new)?;
         let now_ms = self.now_ms(ctx);
         if let Some(consumer) = group.consumer(ctx, self.consumer)? {
             consumer.active = Some(now_ms);
@@ -138,7 +138,7 @@ fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
     group.head.last = group.head.last.max(last);
     let now_ms = claim.now_ms(ctx);
-    group.see_consumer(ctx, args[1], claim.consumer, now_ms)?;
+    group.touch_consumer(ctx, args[1], claim.consumer, now_ms)?;
     let start = out.len();
     let mut told = 0;
     for id in ids {
@@ -169,7 +169,7 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
     let (stream, mut group) = open(ctx, args[1], args[2], "")?;
     let claim = Claim { consumer: args[3], min_idle, time: ctx.now_ms, count: None, force: false, just_ids };
-    group.see_consumer(ctx, args[1], claim.consumer, claim.time)?;
+    group.touch_consumer(ctx, args[1], claim.consumer, claim.time)?;
     out.array(3);
     let start = out.len();
     let mut told = 0;

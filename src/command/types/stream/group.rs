@@ -1,7 +1,7 @@
 //! [`Group`]: a consumer group of a stream, with its consumers and pending entries.
 //!
 //! A command opens it with its stream, changes it, and saves it with [`Group::store`]. Every change of a pending entry
-//! uses [`hand`](Group::hand) or [`release`](Group::release), which update the counts and the list of each consumer.
+//! uses [`assign`](Group::assign) or [`release`](Group::release), which update the counts and the list of each consumer.
 //!
 //! **Rounds.** In a queue workload, every acknowledgment leaves a tombstone in front of the pending entries. When
 //! tombstones far outnumber pending entries, `store` rewrites the latter under the next round and range-deletes the old
@@ -11,7 +11,7 @@
 use super::format::{self, Consumer, Keys, Pending, behind, parse_owned, parse_pending};
 use super::handle::Stream;
 use super::id::Id;
-use super::logged::Done;
+use super::logged::GroupChanges;
 use crate::command::db::features::Feature;
 use crate::command::db::{Class, Ctx, damaged};
 use crate::command::{Failure, Outcome};
@@ -35,7 +35,7 @@ pub(super) struct Group<'g> {
     /// Consumers that the command has used.
     consumers: BTreeMap<Vec<u8>, Consumer>,
     /// The changes of pending entries, if there is a command log.
-    done: Done,
+    done: GroupChanges,
 }
 
 impl<'g> Group<'g> {
@@ -62,7 +62,7 @@ impl<'g> Group<'g> {
     fn with(stream: &Stream<'_>, name: &'g [u8], head: format::Group) -> Group<'g> {
         let keys = stream.keys.clone();
         let consumers = BTreeMap::new();
-        Group { name, head, keys, consumers, done: Done::new(&head) }
+        Group { name, head, keys, consumers, done: GroupChanges::new(&head) }
     }
 
     /// Logs the changes of the group since it was opened, instead of the command.
@@ -145,7 +145,7 @@ impl<'g> Group<'g> {
     ///
     /// # Errors
     /// The store fails.
-    pub(super) fn see_consumer(&mut self, ctx: &mut Ctx<'_>, key: &[u8], name: &[u8], now_ms: u64) -> Outcome {
+    pub(super) fn touch_consumer(&mut self, ctx: &mut Ctx<'_>, key: &[u8], name: &[u8], now_ms: u64) -> Outcome {
         match self.consumer(ctx, name)? {
             Some(consumer) => consumer.seen = now_ms,
             None => {
@@ -226,7 +226,7 @@ impl<'g> Group<'g> {
     ///
     /// # Errors
     /// The store fails.
-    pub(super) fn hand(&mut self, ctx: &mut Ctx<'_>, id: Id, old: Option<&Pending>, new: &Pending) -> Outcome {
+    pub(super) fn assign(&mut self, ctx: &mut Ctx<'_>, id: Id, old: Option<&Pending>, new: &Pending) -> Outcome {
         if old.is_none_or(|old| old.owner() != new.owner()) {
             match old {
                 Some(old) => self.disown(ctx, id, old)?,
@@ -246,7 +246,7 @@ impl<'g> Group<'g> {
 
         ctx.put_element(&self.keys.pending(&self.head, id), new.encode());
         if ctx.is_logged() {
-            self.done.handed(id, new);
+            self.done.assigned(id, new);
         }
         Ok(())
     }

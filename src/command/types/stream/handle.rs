@@ -24,14 +24,14 @@ pub(super) type OnEntry<'a> = &'a mut dyn FnMut(Id, &[u8]) -> ControlFlow<()>;
 
 /// The first entry that a trim keeps: the one after `number` others, or an earlier one from `id` on.
 #[derive(Clone, Copy)]
-pub(super) struct Stays {
+pub(super) struct TrimBoundary {
     pub(super) number: u64,
     pub(super) id: Option<Id>,
 }
 
-impl Stays {
-    pub(super) fn after(number: u64) -> Stays {
-        Stays { number, id: None }
+impl TrimBoundary {
+    pub(super) fn after(number: u64) -> TrimBoundary {
+        TrimBoundary { number, id: None }
     }
 
     pub(super) fn includes(self, number: u64, id: Id) -> bool {
@@ -196,7 +196,7 @@ impl<'k> Stream<'k> {
     ///
     /// # Errors
     /// The store fails.
-    pub(super) fn trim(&mut self, ctx: &mut Ctx<'_>, stays: Stays) -> Result<u64, Failure> {
+    pub(super) fn trim(&mut self, ctx: &mut Ctx<'_>, stays: TrimBoundary) -> Result<u64, Failure> {
         let cut = self.cut(ctx, stays)?;
         if cut.count == 0 {
             return Ok(0);
@@ -226,13 +226,13 @@ impl<'k> Stream<'k> {
     ///
     /// # Errors
     /// The store fails.
-    pub(super) fn count_leaving(&self, ctx: &Ctx<'_>, stays: Stays) -> Result<u64, Failure> {
+    pub(super) fn count_trimmed(&self, ctx: &Ctx<'_>, stays: TrimBoundary) -> Result<u64, Failure> {
         Ok(self.cut(ctx, stays)?.count)
     }
 
     /// Finds the first entry that stays. On disk it searches from the front, and after some entries from both ends at
     /// once.
-    fn cut(&self, ctx: &Ctx<'_>, stays: Stays) -> Result<Cut, Failure> {
+    fn cut(&self, ctx: &Ctx<'_>, stays: TrimBoundary) -> Result<Cut, Failure> {
         if self.len == 0 || stays.includes(0, self.head.first) {
             return Ok(Cut { count: 0, first: Some(self.head.first), singles: None });
         }

@@ -15,18 +15,18 @@ use crate::command::Ctx;
 use std::collections::BTreeMap;
 
 /// The changes of a group since it was opened.
-pub(super) struct Done {
+pub(super) struct GroupChanges {
     before: Group,
     /// Changed entries in the order of the changes, each with its new state; `None` if it is no longer pending.
     entries: Vec<(Id, Option<Pending>)>,
 }
 
-impl Done {
-    pub(super) fn new(before: &Group) -> Done {
-        Done { before: *before, entries: Vec::new() }
+impl GroupChanges {
+    pub(super) fn new(before: &Group) -> GroupChanges {
+        GroupChanges { before: *before, entries: Vec::new() }
     }
 
-    pub(super) fn handed(&mut self, id: Id, pending: &Pending) {
+    pub(super) fn assigned(&mut self, id: Id, pending: &Pending) {
         self.entries.push((id, Some(pending.clone())));
     }
 

@@ -41,7 +41,7 @@ mod tests;
 mod transfer;
 mod trim;
 
-use super::transfer::FileForm;
+use super::transfer::FileFormat;
 use super::{SizeQuery, ValueType};
 use crate::command::db::Upkeep;
 use crate::command::model::format::Kind;
@@ -50,7 +50,7 @@ use crate::persistence::value;
 
 pub(super) const TYPE: ValueType = ValueType {
     kind: Kind::Stream,
-    file_form: FileForm::Pieces(value::Kind::Stream),
+    file_form: FileFormat::Pieces(value::Kind::Stream),
     commands: &[
         entries::COMMANDS,
         read::COMMANDS,

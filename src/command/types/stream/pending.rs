@@ -48,7 +48,7 @@ fn xack(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 /// A request for `XNACK`.
-struct Returned {
+struct XnackArgs {
     ids: Vec<Id>,
     /// The new number of deliveries, from the old one.
     deliveries: fn(u64) -> u64,
@@ -58,8 +58,8 @@ struct Returned {
     force: bool,
 }
 
-impl Returned {
-    fn parse(mode: &[u8], mut rest: Arguments<'_, '_>) -> Result<Returned, Failure> {
+impl XnackArgs {
+    fn parse(mode: &[u8], mut rest: Arguments<'_, '_>) -> Result<XnackArgs, Failure> {
         let deliveries: fn(u64) -> u64 = match mode.to_ascii_lowercase().as_slice() {
             b"silent" => |count| count.saturating_sub(1),
             b"fail" => |count| count,
@@ -85,19 +85,19 @@ impl Returned {
             }
         }
         let ids = Id::parse_all(ids.ok_or(Failure::Text("ERR syntax error, expected IDS keyword"))?)?;
-        Ok(Returned { ids, deliveries, count, force })
+        Ok(XnackArgs { ids, deliveries, count, force })
     }
 }
 
 fn xnack(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (stream, mut group) = open(ctx, args[1], args[2], "")?;
-    let request = Returned::parse(args[3], Arguments(&args[4..]))?;
+    let request = XnackArgs::parse(args[3], Arguments(&args[4..]))?;
     let mut returned = 0;
     for id in request.ids {
         let old = group.pending(ctx, id)?;
         if old.is_some() || request.force && stream.get(ctx, id)?.is_some() {
             let count = request.count.unwrap_or((request.deliveries)(old.as_ref().map_or(0, |old| old.count)));
-            group.hand(ctx, id, old.as_ref(), &Pending::unowned(count))?;
+            group.assign(ctx, id, old.as_ref(), &Pending::unowned(count))?;
             returned += 1;
         }
     }
@@ -112,15 +112,15 @@ fn xnack(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 /// The requested range of pending entries.
-struct Asked<'a> {
+struct XpendingArgs<'a> {
     min_idle: u64,
     range: (Id, Id),
     count: u64,
     consumer: Option<&'a [u8]>,
 }
 
-impl<'a> Asked<'a> {
-    fn parse(args: &[&'a [u8]]) -> Result<Asked<'a>, Failure> {
+impl<'a> XpendingArgs<'a> {
+    fn parse(args: &[&'a [u8]]) -> Result<XpendingArgs<'a>, Failure> {
         let (min_idle, rest) = match args {
             [name, millis, rest @ ..] if name.eq_ignore_ascii_case(b"idle") => {
                 (u64::try_from(integer(millis)?).unwrap_or(0), rest)
@@ -134,7 +134,7 @@ impl<'a> Asked<'a> {
             _ => return Err(Failure::SYNTAX),
         };
         let count = u64::try_from(integer(count)?).unwrap_or(0);
-        Ok(Asked { min_idle, range: (Id::parse_start(start)?, Id::parse_end(end)?), count, consumer })
+        Ok(XpendingArgs { min_idle, range: (Id::parse_start(start)?, Id::parse_end(end)?), count, consumer })
     }
 }
 
@@ -147,13 +147,13 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         return Err(Failure::SYNTAX);
     }
 
-    let asked = Asked::parse(&args[3..])?;
+    let query = XpendingArgs::parse(&args[3..])?;
     let (_, mut group) = open(ctx, args[1], args[2], "")?;
     let start = out.len();
     let now_ms = ctx.now_ms;
     let mut told = 0;
     let mut answer = |id: Id, pending: &Pending| {
-        if pending.is_idle_for(asked.min_idle, now_ms) {
+        if pending.is_idle_for(query.min_idle, now_ms) {
             out.array(4);
             id.reply(out);
             out.bulk(&pending.consumer);
@@ -161,17 +161,17 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             out.integer(pending.count as i64);
             told += 1;
         }
-        if told == asked.count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        if told == query.count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
 
-    match asked.consumer {
-        _ if asked.count == 0 => {}
-        None => group.walk(ctx, asked.range, &mut |id, pending| answer(id, &pending))?,
+    match query.consumer {
+        _ if query.count == 0 => {}
+        None => group.walk(ctx, query.range, &mut |id, pending| answer(id, &pending))?,
         Some(name) => {
             if let Some(consumer) = group.consumer(ctx, name)?.copied() {
                 let mut failed = None;
-                group.walk_owned(ctx, &consumer, asked.range.0, &mut |id| {
-                    if id > asked.range.1 {
+                group.walk_owned(ctx, &consumer, query.range.0, &mut |id| {
+                    if id > query.range.1 {
                         return ControlFlow::Break(());
                     }
                     match group.pending(ctx, id) {

@@ -27,15 +27,15 @@ use std::ops::ControlFlow;
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("xread", xread, "[COUNT count] [BLOCK milliseconds] (STREAMS (key)+ (id)+)", Keys::Found(keys), READONLY | BLOCKING)
         .docs(STREAM, "5.0.0", "O(entries returned)", "Returns the stream entries after an ID. Can block for new ones.")
-        .key_specs(&[behind_streams(1)]),
+        .key_specs(&[keys_after_streams(1)]),
     Command::new("xreadgroup", xreadgroup, "(GROUP group consumer) [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time:integer] [NOACK] (STREAMS (key)+ (id)+)",
         Keys::Found(keys), WRITE | BLOCKING)
         .docs(STREAM, "5.0.0", "O(entries returned)",
             "Delivers new or pending entries to a consumer of a group. Can block.")
-        .key_specs(&[behind_streams(4)]),
+        .key_specs(&[keys_after_streams(4)]),
 ];
 
-const fn behind_streams(from: isize) -> KeySpec {
+const fn keys_after_streams(from: isize) -> KeySpec {
     let find = Find::Range { last: -1, step: 1, limit: 2 };
     KeySpec { uses: "RO access", begin: Begin::Keyword("STREAMS", from), find }
 }
@@ -65,7 +65,7 @@ fn keys(args: &[&[u8]], found: OnKey<'_>) {
 
 /// The parsed request.
 #[derive(Default)]
-struct Asked<'a> {
+struct ReadArgs<'a> {
     group: Option<(&'a [u8], &'a [u8])>,
     count: Option<u64>,
     timeout_ms: Option<u64>,
@@ -78,15 +78,15 @@ struct Asked<'a> {
     ids: &'a [&'a [u8]],
 }
 
-impl<'a> Asked<'a> {
-    fn parse(args: &'a [&'a [u8]], of_group: bool) -> Result<Asked<'a>, Failure> {
-        let mut asked = Asked::default();
+impl<'a> ReadArgs<'a> {
+    fn parse(args: &'a [&'a [u8]], of_group: bool) -> Result<ReadArgs<'a>, Failure> {
+        let mut request = ReadArgs::default();
         let mut rest = Arguments(&args[1..]);
         let streams = loop {
             let word = rest.value()?;
             match (word.to_ascii_lowercase().as_slice(), rest.0.len()) {
-                (b"block", _) => asked.timeout_ms = Some(timeout(rest.value()?)?),
-                (b"count", _) => asked.count = u64::try_from(integer(rest.value()?)?).ok().filter(|count| *count > 0),
+                (b"block", _) => request.timeout_ms = Some(timeout(rest.value()?)?),
+                (b"count", _) => request.count = u64::try_from(integer(rest.value()?)?).ok().filter(|count| *count > 0),
                 (b"streams", 1..) => break rest.0,
                 (b"group", 2..) | (b"noack", _) | (b"claim", 1..) if !of_group => {
                     let name = String::from_utf8_lossy(word).to_uppercase();
@@ -94,9 +94,9 @@ impl<'a> Asked<'a> {
                         "ERR The {name} option is only supported by XREADGROUP. You called XREAD instead."
                     )));
                 }
-                (b"group", _) => asked.group = Some((rest.value()?, rest.value()?)),
-                (b"claim", _) => asked.min_idle = Some(min_idle(rest.value()?)?),
-                (b"noack", _) => asked.no_ack = true,
+                (b"group", _) => request.group = Some((rest.value()?, rest.value()?)),
+                (b"claim", _) => request.min_idle = Some(min_idle(rest.value()?)?),
+                (b"noack", _) => request.no_ack = true,
                 _ => return Err(Failure::SYNTAX),
             }
         };
@@ -108,12 +108,12 @@ impl<'a> Asked<'a> {
             )));
         }
 
-        if of_group && asked.group.is_none() {
+        if of_group && request.group.is_none() {
             return Err(Failure::Text("ERR Missing GROUP option for XREADGROUP"));
         }
-        (asked.keys, asked.ids) = streams.split_at(streams.len() / 2);
-        asked.ids_at = args.len() - asked.ids.len();
-        Ok(asked)
+        (request.keys, request.ids) = streams.split_at(streams.len() / 2);
+        request.ids_at = args.len() - request.ids.len();
+        Ok(request)
     }
 
     /// Replies that there is no data, or blocks the client with these options.
@@ -178,15 +178,15 @@ impl<'o> Replies<'o> {
 }
 
 fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let asked = Asked::parse(args, false)?;
-    let mut streams = Vec::with_capacity(asked.keys.len());
+    let request = ReadArgs::parse(args, false)?;
+    let mut streams = Vec::with_capacity(request.keys.len());
     let mut block_options = BlockOptions::default();
-    for (number, (key, id)) in asked.keys.iter().zip(asked.ids).enumerate() {
+    for (number, (key, id)) in request.keys.iter().zip(request.ids).enumerate() {
         let stream = Stream::open(ctx, key)?;
         let last = stream.as_ref().map_or(Id::MIN, |stream| stream.head.last);
         let behind = match *id {
             b"$" => {
-                block_options.args.push((asked.ids_at + number, last.to_string().into_bytes()));
+                block_options.args.push((request.ids_at + number, last.to_string().into_bytes()));
                 last
             }
             b"+" => match &stream {
@@ -205,9 +205,9 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
     let mut replies = Replies::new(out);
     for (stream, from) in &streams {
-        replies.add(stream.key, |out| Ok(reply_range(ctx, stream, (*from, Id::MAX), false, asked.count, out)? > 0))?;
+        replies.add(stream.key, |out| Ok(reply_range(ctx, stream, (*from, Id::MAX), false, request.count, out)? > 0))?;
     }
-    if replies.finish() { Ok(()) } else { asked.nothing(ctx, block_options, out) }
+    if replies.finish() { Ok(()) } else { request.nothing(ctx, block_options, out) }
 }
 
 /// The shortest pause before a blocked client looks for idle entries again.
@@ -242,10 +242,10 @@ impl From {
 }
 
 fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let asked = Asked::parse(args, true)?;
-    let (group, consumer) = asked.group.unwrap_or_default();
-    let mut wanted = Vec::with_capacity(asked.keys.len());
-    for (key, id) in asked.keys.iter().zip(asked.ids) {
+    let request = ReadArgs::parse(args, true)?;
+    let (group, consumer) = request.group.unwrap_or_default();
+    let mut wanted = Vec::with_capacity(request.keys.len());
+    for (key, id) in request.keys.iter().zip(request.ids) {
         open(ctx, key, group, WHERE)?;
         wanted.push((*key, From::parse(id)?));
     }
@@ -254,8 +254,8 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     for (key, from) in &wanted {
         // Open the stream again for each key, since a request may name a key twice.
         let (stream, mut group) = open(ctx, key, group, WHERE)?;
-        group.see_consumer(ctx, key, consumer, ctx.now_ms)?;
-        let mut reader = GroupReader { stream, group, name: consumer, asked: &asked };
+        group.touch_consumer(ctx, key, consumer, ctx.now_ms)?;
+        let mut reader = GroupReader { stream, group, name: consumer, request: &request };
         replies.add(key, |out| match from {
             From::New => reader.deliver(ctx, out),
             From::Own(behind) => reader.reply_own(ctx, *behind, out),
@@ -269,19 +269,19 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         return Ok(());
     }
 
-    if let Some(min_idle) = asked.min_idle
-        && asked.timeout_ms.is_some()
+    if let Some(min_idle) = request.min_idle
+        && request.timeout_ms.is_some()
         && !ctx.is_served()
     {
-        let millis = until_idle(ctx, asked.keys, group, min_idle)?;
+        let millis = until_idle(ctx, request.keys, group, min_idle)?;
         ctx.retry_after(millis.max(RETRY_MS_MIN));
     }
 
     // A consumer that claims idle entries may find some where another one finds none.
-    if asked.min_idle.is_none() {
+    if request.min_idle.is_none() {
         ctx.wait_in_line(WaitingLine::Group(hash64(group, 0)));
     }
-    asked.nothing(ctx, block_options, out)
+    request.nothing(ctx, block_options, out)
 }
 
 /// Returns the milliseconds until an entry of these streams may have been pending for `min_idle` in the group `name`.
@@ -306,22 +306,22 @@ struct GroupReader<'r> {
     stream: Stream<'r>,
     group: Group<'r>,
     name: &'r [u8],
-    asked: &'r Asked<'r>,
+    request: &'r ReadArgs<'r>,
 }
 
 impl GroupReader<'_> {
     /// Delivers new entries to the consumer. Returns false if there are none.
     fn deliver(&mut self, ctx: &mut Ctx<'_>, out: &mut Encoder) -> Result<bool, Failure> {
         let start = out.len();
-        let count = self.asked.count.unwrap_or(u64::MAX);
-        let claimed = self.asked.min_idle.map_or(Ok(0), |min_idle| self.claim_idle(ctx, min_idle, count, out))?;
+        let count = self.request.count.unwrap_or(u64::MAX);
+        let claimed = self.request.min_idle.map_or(Ok(0), |min_idle| self.claim_idle(ctx, min_idle, count, out))?;
         let mut ids = Vec::new();
         let mut outcome = Ok(());
         if let Some(from) = self.group.head.last.next()
             && claimed < count
         {
             self.stream.walk(ctx, (from, Id::MAX), false, &mut |id, value| {
-                outcome = match self.asked.min_idle {
+                outcome = match self.request.min_idle {
                     Some(_) => reply_claimed(out, id, value, 0, 0),
                     None => reply_entry(out, id, value),
                 };
@@ -337,14 +337,14 @@ impl GroupReader<'_> {
         for &id in &ids {
             self.group.head.read = read_up_to(&self.stream, &self.group, id);
             self.group.head.last = id;
-            if !self.asked.no_ack {
+            if !self.request.no_ack {
                 let old = self.group.pending(ctx, id)?;
                 let new = Pending { time: now_ms, count: 1, consumer: self.name.to_vec() };
-                self.group.hand(ctx, id, old.as_ref(), &new)?;
+                self.group.assign(ctx, id, old.as_ref(), &new)?;
             }
         }
 
-        if (claimed > 0 || !ids.is_empty() && !self.asked.no_ack)
+        if (claimed > 0 || !ids.is_empty() && !self.request.no_ack)
             && let Some(consumer) = self.group.consumer(ctx, self.name)?
         {
             consumer.active = Some(now_ms);
@@ -368,7 +368,7 @@ impl GroupReader<'_> {
             let (Some(entry), Some(old)) = (self.stream.get(ctx, id)?, self.group.pending(ctx, id)?) else { continue };
             reply_claimed(out, id, &entry, now_ms.saturating_sub(delivered_ms), old.count)?;
             let new = Pending { time: now_ms, count: old.next_count(), consumer: self.name.to_vec() };
-            self.group.hand(ctx, id, Some(&old), &new)?;
+            self.group.assign(ctx, id, Some(&old), &new)?;
             claimed += 1;
             if claimed == count {
                 break;
@@ -381,7 +381,7 @@ impl GroupReader<'_> {
     fn reply_own(&mut self, ctx: &mut Ctx<'_>, behind: Id, out: &mut Encoder) -> Result<bool, Failure> {
         let start = self.group.consumer(ctx, self.name)?.copied().zip(behind.next());
         let ids = start
-            .map_or(Ok(Vec::new()), |(consumer, from)| self.group.owned(ctx, &consumer, from, self.asked.count))?;
+            .map_or(Ok(Vec::new()), |(consumer, from)| self.group.owned(ctx, &consumer, from, self.request.count))?;
         out.array(ids.len());
         for id in ids {
             let Some(entry) = self.stream.get(ctx, id)? else {
@@ -393,7 +393,7 @@ impl GroupReader<'_> {
             reply_entry(out, id, &entry)?;
             if let Some(old) = self.group.pending(ctx, id)? {
                 let new = Pending { time: ctx.now_ms, count: old.next_count(), consumer: old.consumer.clone() };
-                self.group.hand(ctx, id, Some(&old), &new)?;
+                self.group.assign(ctx, id, Some(&old), &new)?;
             }
         }
         Ok(true)

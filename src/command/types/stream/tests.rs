@@ -167,9 +167,9 @@ impl Model {
 
 /// Records an exported stream as text and as pieces.
 #[derive(Default)]
-struct Told(Vec<String>, Parts);
+struct Exported(Vec<String>, Parts);
 
-impl Receiver for Told {
+impl Receiver for Exported {
     fn begin(&mut self, shape: Shape) {
         self.0.push(format!("{shape:?}"));
     }
@@ -183,8 +183,8 @@ impl Receiver for Told {
 
 /// Exports a stream, imports its pieces into another one, and compares both.
 fn rebuild(ctx: &mut Ctx<'_>, args: &[&[u8]], _: &mut Encoder) -> Outcome {
-    let mut told = Told::default();
-    let mut again = Told::default();
+    let mut told = Exported::default();
+    let mut again = Exported::default();
     export(ctx, args[1], &mut told)?;
     told.1.put(ctx, args[2])?;
     export(ctx, args[2], &mut again)?;
@@ -251,7 +251,7 @@ fn an_approximate_trim_costs_what_it_may_remove() {
 
 /// The clock is at 1.
 #[test]
-fn ids_go_on_when_the_clock_is_behind_them() {
+fn ids_increase_when_the_clock_goes_backwards() {
     let mut client = Counted::new();
     let mut add = |id: &str| client.words(&format!("XADD s {id} f v")).0;
     assert_eq!(
@@ -281,7 +281,7 @@ fn rounds_end_when_most_was_acknowledged() {
 }
 
 #[test]
-fn pieces_that_do_not_go_together_are_refused() {
+fn inconsistent_imports_are_rejected() {
     const ID: StreamId = StreamId { ms: 5, seq: 0 };
     const GROUP: Piece<'_> = Piece::Group { name: b"g", last: ID, read: None };
     const CONSUMER: Piece<'_> = Piece::Consumer { name: b"c", seen_ms: 1, active_ms: None };

@@ -190,7 +190,7 @@ impl Parts {
                     Some(consumer) => Pending { time: (*time).min(i64::MAX as u64), count: *count, consumer },
                     None => Pending::unowned(*count),
                 };
-                group.hand(ctx, *id, None, &pending)
+                group.assign(ctx, *id, None, &pending)
             }
             _ => Err(GROUPLESS),
         }

@@ -6,7 +6,7 @@
 //! Node boundaries differ between servers, so trims are always logged as exact trims, using only options that Redis 7.4
 //! supports.
 
-use super::handle::{Stays, Stream};
+use super::handle::{TrimBoundary, Stream};
 use super::id::Id;
 use super::nodes;
 use super::references::{Groups, References, log_removed};
@@ -28,17 +28,17 @@ enum Keep {
 }
 
 impl Keep {
-    fn stays(self, len: u64) -> Stays {
+    fn stays(self, len: u64) -> TrimBoundary {
         match self {
-            Keep::Length(length) => Stays::after(len.saturating_sub(length)),
-            Keep::From(first) => Stays { number: len, id: Some(first) },
+            Keep::Length(length) => TrimBoundary::after(len.saturating_sub(length)),
+            Keep::From(first) => TrimBoundary { number: len, id: Some(first) },
         }
     }
 }
 
 /// The entries that a trim with `DELREF` or `ACKED` removes.
 #[derive(Default)]
-struct Leaving {
+struct Removals {
     /// The number of those at the start of the stream.
     front: u64,
     /// Those after an entry that stays.
@@ -142,16 +142,16 @@ impl Trim {
         let front = if self.references.is_some_and(|references| references != References::Keep) {
             let names = Groups::names(ctx, stream)?;
             let mut groups = Groups::open(ctx, stream, &names)?;
-            let leaving = self.find_leaving(ctx, stream, keep, &groups)?;
+            let leaving = self.find_removals(ctx, stream, keep, &groups)?;
             for id in &leaving.pending {
                 groups.acknowledge(ctx, None, *id)?;
             }
             groups.store(ctx, stream.key)?;
             later = leaving.later;
-            stream.trim(ctx, Stays::after(leaving.front))?
+            stream.trim(ctx, TrimBoundary::after(leaving.front))?
         } else if self.approximate {
             let leaving = self.whole_nodes(ctx, stream, keep, added)?;
-            stream.trim(ctx, Stays::after(leaving))?
+            stream.trim(ctx, TrimBoundary::after(leaving))?
         } else {
             stream.trim(ctx, keep.stays(len))?
         };
@@ -186,7 +186,7 @@ impl Trim {
             Keep::Length(length) => len.saturating_sub(length),
             // Stop counting at the limit, since the entries beyond it stay in any case.
             Keep::From(first) => {
-                stream.count_leaving(ctx, Stays { number: limit.saturating_add(1), id: Some(first) })?
+                stream.count_trimmed(ctx, TrimBoundary { number: limit.saturating_add(1), id: Some(first) })?
             }
         };
 
@@ -203,16 +203,16 @@ impl Trim {
     }
 
     /// Finds the entries to remove one by one, since each may be pending. As in Redis, `~` only limits their number.
-    fn find_leaving(
+    fn find_removals(
         &self,
         ctx: &Ctx<'_>,
         stream: &Stream<'_>,
         keep: Keep,
         groups: &Groups<'_>,
-    ) -> Result<Leaving, Failure> {
+    ) -> Result<Removals, Failure> {
         let respects = self.references == Some(References::Respect);
         let limit = self.removed_max(ctx);
-        let mut leaving = Leaving::default();
+        let mut leaving = Removals::default();
         let mut has_skipped = false;
         let mut failure = None;
         stream.walk(ctx, (Id::MIN, Id::MAX), false, &mut |id, _| {

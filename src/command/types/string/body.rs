@@ -4,7 +4,7 @@
 //! validates its arguments first, and calls [`save`](Body::save) after its changes.
 //!
 //! **Invariant:** a string is split into chunks before it outgrows its record. **Checked by**
-//! `commands_on_long_strings_cost_what_they_tell_or_change` and `strings_agree_with_a_vector`.
+//! `long_string_commands_cost_what_they_return_or_change` and `strings_agree_with_a_vector`.
 
 use super::format::WHOLE_BYTES_MAX;
 use super::pieces::{OnPart, Pieces, Text};
@@ -18,10 +18,10 @@ pub(in crate::command) struct Body<'k> {
     key: &'k [u8],
     /// The header of the key; `None` if there is no such key.
     stored: Option<Header>,
-    form: Form,
+    repr: Repr,
 }
 
-enum Form {
+enum Repr {
     Whole(Vec<u8>),
     Pieces(Pieces),
 }
@@ -33,11 +33,11 @@ impl<'k> Body<'k> {
     /// The key has another type, or the store fails.
     pub(in crate::command) fn open(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Body<'k>>, Failure> {
         let Some(object) = ctx.get(key)? else { return Ok(None) };
-        let form = match Text::of(&object)? {
-            Text::Whole(bytes) => Form::Whole(bytes.to_vec()),
-            Text::Pieces(pieces) => Form::Pieces(pieces),
+        let repr = match Text::of(&object)? {
+            Text::Whole(bytes) => Repr::Whole(bytes.to_vec()),
+            Text::Pieces(pieces) => Repr::Pieces(pieces),
         };
-        Ok(Some(Body { key, stored: Some(*object.header()), form }))
+        Ok(Some(Body { key, stored: Some(*object.header()), repr }))
     }
 
     /// Opens the string of a key, or an empty one if there is no such key.
@@ -45,7 +45,7 @@ impl<'k> Body<'k> {
     /// # Errors
     /// Same as [`open`](Self::open).
     pub(in crate::command) fn open_or_new(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Body<'k>, Failure> {
-        Ok(Body::open(ctx, key)?.unwrap_or(Body { key, stored: None, form: Form::Whole(Vec::new()) }))
+        Ok(Body::open(ctx, key)?.unwrap_or(Body { key, stored: None, repr: Repr::Whole(Vec::new()) }))
     }
 
     /// Returns whether the key exists.
@@ -60,9 +60,9 @@ impl<'k> Body<'k> {
 
     /// Returns the number of bytes.
     pub(in crate::command) fn len(&self) -> u64 {
-        match &self.form {
-            Form::Whole(bytes) => bytes.len() as u64,
-            Form::Pieces(pieces) => pieces.len(),
+        match &self.repr {
+            Repr::Whole(bytes) => bytes.len() as u64,
+            Repr::Pieces(pieces) => pieces.len(),
         }
     }
 
@@ -72,14 +72,14 @@ impl<'k> Body<'k> {
     /// The store fails.
     pub(in crate::command) fn visit(&self, ctx: &Ctx<'_>, from: u64, to: u64, each: OnPart<'_>) -> Outcome {
         let to = to.min(self.len());
-        match &self.form {
-            Form::Whole(bytes) => {
+        match &self.repr {
+            Repr::Whole(bytes) => {
                 if from < to {
                     let _ = each(&bytes[from as usize..to as usize]);
                 }
                 Ok(())
             }
-            Form::Pieces(pieces) => pieces.visit(ctx, from, to, each),
+            Repr::Pieces(pieces) => pieces.visit(ctx, from, to, each),
         }
     }
 
@@ -102,17 +102,17 @@ impl<'k> Body<'k> {
     /// # Errors
     /// The store fails.
     pub(in crate::command) fn reach(&mut self, ctx: &mut Ctx<'_>, len: u64) -> Outcome {
-        if let Form::Whole(bytes) = &mut self.form {
+        if let Repr::Whole(bytes) = &mut self.repr {
             if len.max(bytes.len() as u64) <= WHOLE_BYTES_MAX as u64 {
                 bytes.resize(bytes.len().max(len as usize), 0);
                 return Ok(());
             }
             let mut pieces = Pieces::new(ctx, self.key)?;
             pieces.write(ctx, 0, bytes)?;
-            self.form = Form::Pieces(pieces);
+            self.repr = Repr::Pieces(pieces);
         }
 
-        if let Form::Pieces(pieces) = &mut self.form {
+        if let Repr::Pieces(pieces) = &mut self.repr {
             pieces.reach(ctx, len)?;
         }
         Ok(())
@@ -125,12 +125,12 @@ impl<'k> Body<'k> {
     /// The store fails.
     pub(in crate::command) fn write(&mut self, ctx: &mut Ctx<'_>, at: u64, part: &[u8]) -> Outcome {
         let end = at + part.len() as u64;
-        if matches!(self.form, Form::Whole(_)) {
+        if matches!(self.repr, Repr::Whole(_)) {
             self.reach(ctx, end)?;
         }
-        match &mut self.form {
-            Form::Whole(bytes) => bytes[at as usize..end as usize].copy_from_slice(part),
-            Form::Pieces(pieces) => pieces.write(ctx, at, part)?,
+        match &mut self.repr {
+            Repr::Whole(bytes) => bytes[at as usize..end as usize].copy_from_slice(part),
+            Repr::Pieces(pieces) => pieces.write(ctx, at, part)?,
         }
         Ok(())
     }
@@ -141,9 +141,9 @@ impl<'k> Body<'k> {
     /// The store fails, or the key is too long.
     pub(in crate::command) fn save(&self, ctx: &mut Ctx<'_>) -> Outcome {
         let header = Header::string(Encoding::Raw, self.expiry());
-        match &self.form {
-            Form::Whole(bytes) => ctx.put(self.key, header, &[bytes]),
-            Form::Pieces(pieces) => pieces.store(ctx, self.key, header),
+        match &self.repr {
+            Repr::Whole(bytes) => ctx.put(self.key, header, &[bytes]),
+            Repr::Pieces(pieces) => pieces.store(ctx, self.key, header),
         }
     }
 

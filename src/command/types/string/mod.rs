@@ -35,7 +35,7 @@ pub(in crate::command) use pieces::{Text, UPKEEP};
 pub(in crate::command) use whole::counted_pairs;
 
 use super::ValueType;
-use super::transfer::FileForm;
+use super::transfer::FileFormat;
 use crate::command::db::Object;
 use crate::command::model::format::{Encoding, Kind};
 use crate::command::model::number::parse_integer;
@@ -43,7 +43,7 @@ use crate::persistence::value;
 
 pub(super) const TYPE: ValueType = ValueType {
     kind: Kind::String,
-    file_form: FileForm::Pieces(value::Kind::String),
+    file_form: FileFormat::Pieces(value::Kind::String),
     commands: &[
         whole::COMMANDS,
         substring::COMMANDS,

@@ -20,7 +20,7 @@ pub(in crate::command) type OnPart<'a> = &'a mut dyn FnMut(&[u8]) -> ControlFlow
 /// Up to this many pieces are deleted one by one; more are deleted as a range.
 const SINGLE_DELETES_MAX: u64 = 64;
 /// Strings up to this length never leave their record.
-const APART_BYTES_MIN: usize = 1024;
+const DETACH_BYTES_MIN: usize = 1024;
 
 /// The bytes of a string.
 #[derive(Clone, Copy, Debug)]
@@ -288,7 +288,7 @@ fn put(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]]) -> Outcom
 fn put_apart(ctx: &mut Ctx<'_>, key: &[u8], header: Header, bytes: Vec<u8>) -> Outcome {
     let is_opaque = header.kind == Kind::String
         && header.encoding != Encoding::Raw
-        && bytes.len() > APART_BYTES_MIN
+        && bytes.len() > DETACH_BYTES_MIN
         && LongDouble::parse(&bytes).is_none();
     if !is_opaque || !Feature::EDITED_COLLECTIONS.is_usable(ctx) {
         return put(ctx, key, header, &[&bytes]);

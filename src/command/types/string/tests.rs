@@ -106,7 +106,7 @@ proptest! {
 }
 
 #[test]
-fn commands_on_long_strings_cost_what_they_tell_or_change() {
+fn long_string_commands_cost_what_they_return_or_change() {
     let mut client = Counted::new();
     client.run(&[b"SET", b"long", &vec![b'x'; 1 << 20]]);
     for (request, bytes_max) in [
@@ -159,7 +159,7 @@ fn long_strings_in_one_piece_are_read_and_put_in_pieces_by_the_next_write() {
 }
 
 #[test]
-fn long_strings_are_no_numbers() {
+fn long_strings_are_not_numbers() {
     let mut client = Counted::new();
     client.run(&[b"SET", b"k", &vec![b'1'; 20_000]]);
     for (request, error) in

@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_are_read_generously() {
+    fn bounds_are_parsed_leniently() {
         for (text, value) in
             [("", (0.0, false)), ("(", (0.0, true)), ("( 2", (2.0, true)), ("1e400", (f64::INFINITY, false))]
         {

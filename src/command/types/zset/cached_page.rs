@@ -1,4 +1,4 @@
-//! [`OpenPage`]: a cached page, which speeds up repeated pops from one end of a set, as in a priority queue.
+//! [`CachedPage`]: a cached page, which speeds up repeated pops from one end of a set, as in a priority queue.
 //!
 //! It belongs to the [`Directory`](super::directory::Directory), and changes with the page. When the page is split,
 //! copied or merged, its cached entries are returned and dropped.
@@ -17,7 +17,7 @@ const BYTES_MAX: usize = 64 << 10;
 
 /// A page's cached entries, in sort order.
 #[derive(Debug)]
-pub(super) struct OpenPage {
+pub(super) struct CachedPage {
     number: u32,
     /// `None` if they exceed the limit.
     entries: Option<VecDeque<PageEntry>>,
@@ -28,10 +28,10 @@ fn bytes_of((sort_key, value): &PageEntry) -> usize {
     sort_key.len() + value.len() + ENTRY_BYTES
 }
 
-impl OpenPage {
+impl CachedPage {
     /// Caches the entries read from a page.
-    pub(super) fn new(number: u32, entries: Vec<PageEntry>) -> OpenPage {
-        let mut page = OpenPage { number, bytes: entries.iter().map(bytes_of).sum(), entries: Some(entries.into()) };
+    pub(super) fn new(number: u32, entries: Vec<PageEntry>) -> CachedPage {
+        let mut page = CachedPage { number, bytes: entries.iter().map(bytes_of).sum(), entries: Some(entries.into()) };
         page.bound();
         page
     }

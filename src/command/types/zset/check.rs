@@ -2,7 +2,7 @@
 
 use super::directory::Directory;
 use super::format::{self, LAST, Page, Part, RANKED_PAGE};
-use super::pages::{LIVE_MAX, WORN};
+use super::pages::{LIVE_MAX, TOMBSTONE_SLACK};
 use crate::base::Result;
 use crate::command::db::{Report, StoredValue};
 use crate::command::model::format::Encoding;
@@ -39,8 +39,8 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
             report(format!("{page:?} is not what is kept of it in memory"));
         }
 
-        let is_worn = page.dead > LIVE_MAX + WORN;
-        if here.len() != page.live as usize || page.live > LIVE_MAX || is_worn || page.number >= next_page {
+        let is_fragmented = page.dead > LIVE_MAX + TOMBSTONE_SLACK;
+        if here.len() != page.live as usize || page.live > LIVE_MAX || is_fragmented || page.number >= next_page {
             report(format!("{page:?} up to {end:?} holds {} entries", here.len()));
         }
         if page.live == 0 && end != LAST {

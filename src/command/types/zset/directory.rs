@@ -9,7 +9,7 @@
 //! group is empty. **Tripped by** `cmd_directory_outlives_undo`. **Checked by** `sorted_sets_match_a_model`.
 
 use super::format::{FIRST, LAST, Page};
-use super::cached_page::{OpenPage, PageEntry};
+use super::cached_page::{CachedPage, PageEntry};
 use crate::command::db::Companion;
 
 /// Maximum fences per group. Larger groups are split.
@@ -42,12 +42,12 @@ pub(in crate::command) struct Directory {
     groups: Vec<Group>,
     bytes: usize,
     /// Cached pages at the low and the high end, from which commands pop entries.
-    open: [Option<OpenPage>; 2],
+    open: [Option<CachedPage>; 2],
 }
 
 impl Companion for Directory {
     fn bytes(&self) -> usize {
-        self.bytes + self.open().map(OpenPage::bytes).sum::<usize>()
+        self.bytes + self.open().map(CachedPage::bytes).sum::<usize>()
     }
 }
 
@@ -74,24 +74,24 @@ impl Directory {
     }
 
     /// Lists the cached pages.
-    pub(super) fn open(&self) -> impl Iterator<Item = &OpenPage> {
+    pub(super) fn open(&self) -> impl Iterator<Item = &CachedPage> {
         self.open.iter().flatten()
     }
 
     /// Lists the cached copies of a page. They must change with it.
-    pub(super) fn kept_of(&mut self, number: u32) -> impl Iterator<Item = &mut OpenPage> {
+    pub(super) fn kept_of(&mut self, number: u32) -> impl Iterator<Item = &mut CachedPage> {
         self.open.iter_mut().flatten().filter(move |page| page.number() == number)
     }
 
     /// Caches the entries of the page at one end.
-    pub(super) fn keep_open(&mut self, from_end: bool, page: OpenPage) -> &OpenPage {
+    pub(super) fn keep_open(&mut self, from_end: bool, page: CachedPage) -> &CachedPage {
         self.open[usize::from(from_end)].insert(page)
     }
 
     /// Drops the cached entries of a page, and returns them if there were any.
     pub(super) fn close(&mut self, number: u32) -> Option<Vec<PageEntry>> {
         let closed = self.open.iter_mut().filter_map(|open| open.take_if(|page| page.number() == number));
-        closed.filter_map(OpenPage::into_entries).last()
+        closed.filter_map(CachedPage::into_entries).last()
     }
 
     /// Returns the outermost page with entries, seen from one end; the last page if all are empty.

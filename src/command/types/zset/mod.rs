@@ -40,7 +40,7 @@ pub(in crate::command) use bounds::parse_score;
 pub(in crate::command) use handle::{ScoredMember, Zset};
 pub(in crate::command) use range::store;
 
-use super::transfer::{FileForm, Parts};
+use super::transfer::{FileFormat, Parts};
 use super::{SizeQuery, ValueType};
 use crate::command::db::Upkeep;
 use crate::command::model::format::{Encoding, Kind};
@@ -48,7 +48,7 @@ use crate::persistence::value;
 
 pub(super) const TYPE: ValueType = ValueType {
     kind: Kind::Zset,
-    file_form: FileForm::Pieces(value::Kind::Zset),
+    file_form: FileFormat::Pieces(value::Kind::Zset),
     commands: &[
         add::COMMANDS,
         blocking::COMMANDS,

@@ -10,7 +10,7 @@
 //!
 //! - Inserting into a page with [`LIVE_MAX`] entries moves its upper half to a new page. An entry at either edge starts
 //!   a new page instead, so that increasing scores leave full pages.
-//! - When a page's deleted entries outnumber its live ones by more than [`WORN`], it is copied to a new page. A scan
+//! - When a page's deleted entries outnumber its live ones by more than [`TOMBSTONE_SLACK`], it is copied to a new page. A scan
 //!   therefore skips at most `LIVE_MAX + WORN` tombstones, even at the head of a queue.
 //! - A nearly empty page is merged into the next one if there is room, so the page count shrinks with the set.
 //! - A page is deleted as one range, whatever its content.
@@ -26,7 +26,7 @@ use super::format::{self, FIRST, Keys, LAST, Page};
 use super::handle::{ScoredMember, Visit};
 use super::long::is_in_run;
 use super::members;
-use super::cached_page::{OpenPage, PageEntry};
+use super::cached_page::{CachedPage, PageEntry};
 use super::span::Span;
 use crate::command::db::damaged;
 use crate::command::{Ctx, Failure, Outcome};
@@ -39,13 +39,13 @@ pub(super) const LIVE_MAX: u32 = if cfg!(test) { 8 } else { 256 };
 /// Pages with fewer entries are never split, even if the limit is lower.
 const SPLIT_MIN: u64 = 4;
 /// How far a page's deleted entries may outnumber its live ones.
-pub(super) const WORN: u32 = if cfg!(test) { 4 } else { 128 };
+pub(super) const TOMBSTONE_SLACK: u32 = if cfg!(test) { 4 } else { 128 };
 /// A page with at most this many entries is merged with the next one, if both together fill at most half a page.
 const SPARSE: u32 = LIVE_MAX / 8;
 /// The number of entries in each page when a whole set is written.
 const FILLED: usize = LIVE_MAX as usize * 3 / 4;
 
-const USED_UP: Failure = Failure::Text("ERR the sorted set has changed too often; write it anew with ZRANGESTORE");
+const NEEDS_REWRITE: Failure = Failure::Text("ERR the sorted set has changed too often; write it anew with ZRANGESTORE");
 
 /// A command's handle to a paged, on-disk sorted set.
 #[derive(Debug)]
@@ -244,7 +244,7 @@ impl Pages {
             let entries = match kept.map(|open| open.outermost(count, from_end)) {
                 Some(entries) => entries,
                 None => {
-                    let open = OpenPage::new(page.number, self.read(ctx, at, page)?);
+                    let open = CachedPage::new(page.number, self.read(ctx, at, page)?);
                     self.directory().keep_open(from_end, open).outermost(count, from_end)
                 }
             };
@@ -308,7 +308,7 @@ impl Pages {
 
     fn new_page(&mut self) -> Result<u32, Failure> {
         let number = self.next_page;
-        self.next_page = number.checked_add(1).ok_or(USED_UP)?;
+        self.next_page = number.checked_add(1).ok_or(NEEDS_REWRITE)?;
         Ok(number)
     }
 
@@ -416,7 +416,7 @@ impl Pages {
         if live <= SPARSE && self.join(ctx, at, page)? {
             return Ok(());
         }
-        if page.dead <= live + ctx.internal_limit("cmd.page_worn", WORN.into()) as u32 {
+        if page.dead <= live + ctx.internal_limit("cmd.page_worn", TOMBSTONE_SLACK.into()) as u32 {
             self.set(ctx, at, page);
             return Ok(());
         }

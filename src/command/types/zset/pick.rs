@@ -14,7 +14,7 @@ use crate::command::model::format::Kind;
 use crate::command::model::glob;
 use crate::command::model::number::parse_cursor;
 use crate::command::registry::{Keys, READONLY, SORTED_SET};
-use crate::command::types::member_table::{Chances, ScanOptions, check_reply};
+use crate::command::types::member_table::{PickRng, ScanOptions, check_reply};
 use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::resp::{Encoder, Protocol};
 use std::collections::BTreeSet;
@@ -36,7 +36,7 @@ const PICK_STEPS: u64 = 64;
 fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (count, with_scores) = draw_count(&args[2..], b"withscores")?;
     ctx.will_collect(count.map_or(1, i64::unsigned_abs));
-    let mut chances = Chances::new(ctx);
+    let mut rng = PickRng::new(ctx);
 
     let mut zset = match Zset::open(ctx, args[1])? {
         Some(zset) if count != Some(0) => zset,
@@ -52,14 +52,14 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
 
     let len = zset.len();
     let Some(count) = count else {
-        return zset.walk(Span::ranks(chances.below(len), 1, false), &mut |_, name| out.bulk(name));
+        return zset.walk(Span::ranks(rng.below(len), 1, false), &mut |_, name| out.bulk(name));
     };
     let told = count.unsigned_abs();
     if count < 0 {
         out.array(entries_len(told as usize, with_scores, out.protocol));
         let start = out.len();
         for _ in 0..told {
-            let span = Span::ranks(chances.below(len), 1, false);
+            let span = Span::ranks(rng.below(len), 1, false);
             zset.walk(span, &mut |score, name| reply_entry(score, name, with_scores, out))?;
             check_reply(out.len() - start)?;
         }
@@ -71,7 +71,7 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
         return zset.walk(Span::ALL, &mut |score, name| reply_entry(score, name, with_scores, out));
     }
 
-    let ranks = distinct(&mut chances, told, len);
+    let ranks = distinct(&mut rng, told, len);
     if told > len / PICK_STEPS {
         let mut rank = 0;
         let mut wanted = ranks.iter().copied().peekable();
@@ -92,10 +92,10 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
 /// Picks `count` distinct numbers below `end`, uniformly over all combinations.
 ///
 /// Source: Bentley and Floyd, "A sample of brilliance", 1987.
-fn distinct(chances: &mut Chances, count: u64, end: u64) -> BTreeSet<u64> {
+fn distinct(rng: &mut PickRng, count: u64, end: u64) -> BTreeSet<u64> {
     let mut drawn = BTreeSet::new();
     for last in end - count..end {
-        let number = chances.below(last + 1);
+        let number = rng.below(last + 1);
         if !drawn.insert(number) {
             drawn.insert(last);
         }

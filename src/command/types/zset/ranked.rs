@@ -13,7 +13,7 @@ use crate::command::{Ctx, Failure, Outcome};
 use crate::planted;
 
 /// The members whose lookups begin together.
-const TOGETHER: usize = 32;
+const PREFETCH_BATCH: usize = 32;
 /// Fewer entries are deleted one by one.
 const RANGE_MIN: usize = 8;
 
@@ -94,7 +94,7 @@ impl Ranked {
             }
         }
 
-        for entries in entries.chunks(TOGETHER) {
+        for entries in entries.chunks(PREFETCH_BATCH) {
             let members: Vec<_> = entries.iter().map(|(_, name)| self.keys.member(name)).collect();
             ctx.warm_elements(&members);
             for member in &members {

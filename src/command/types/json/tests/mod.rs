@@ -229,7 +229,7 @@ proptest! {
     }
 
     #[test]
-    fn changes_have_their_effect_in_each_form(mut root in document(), requests in prop::collection::vec(change(), 6)) {
+    fn edits_apply_in_every_encoding(mut root in document(), requests in prop::collection::vec(change(), 6)) {
         let [in_leaves, as_string] = [8, 7].map(Server::new);
         for server in [&in_leaves, &as_string] {
             server.ask(&["JSON.SET", "k", "$", &root.to_string()]);
@@ -263,7 +263,7 @@ proptest! {
     }
 
     #[test]
-    fn the_parser_takes_what_serde_json_takes(text in r#"(\[|\]|\{"a":|\}|,|,"a":| |-|0|1|\.5|[eE]-?1|"|\\n|\\u00e9|\\ud800|\t|true|null){1,7}"#) {
+    fn parser_accepts_what_serde_json_accepts(text in r#"(\[|\]|\{"a":|\}|,|,"a":| |-|0|1|\.5|[eE]-?1|"|\\n|\\u00e9|\\ud800|\t|true|null){1,7}"#) {
         let ours = text::compact(text.as_bytes()).ok().map(|compact| String::from_utf8(compact.text).unwrap());
         prop_assert_eq!(ours.is_some(), text.parse::<Value>().is_ok(), "{}", text);
     }
@@ -385,7 +385,7 @@ fn a_queue_in_a_document_keeps_its_size() {
 }
 
 #[test]
-fn a_document_changes_its_form_with_its_size_and_with_the_cluster() {
+fn encoding_depends_on_document_size_and_cluster_version() {
     let server = Server::new(7);
     let change = |request: &str| {
         assert!(!server.ask_bytes(&split(request)).starts_with('-'), "{request}");
