@@ -10,7 +10,7 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::env::Env;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One backup of a listing.
+/// An entry in the backup catalog.
 #[derive(Debug)]
 pub struct ListedBackup {
     /// Its number.
@@ -34,9 +34,9 @@ pub enum Choice {
 
 /// A point-in-time listing of the stored pieces.
 pub(super) struct Inventory {
-    /// The length of each.
+    /// The length of each piece.
     pub(super) pieces: BTreeMap<PieceId, u64>,
-    /// Those that have failed a check.
+    /// Pieces that failed verification.
     pub(super) damaged: BTreeSet<PieceId>,
     usable: BTreeMap<Fingerprint, Vec<PieceId>>,
 }
@@ -113,11 +113,16 @@ impl<E: Env> Repository<E> {
         if !origins.is_empty() {
             all.retain(|backup| !backup.manifest.as_ref().is_ok_and(|manifest| !origins.contains(&manifest.origin)));
         }
-        Ok(self
-            .newest_unless(&all, |newest| (origins.len() > 1 && !is_single_lineage(&all, newest)).then_some(SEVERAL_ORIGINS)))
+        Ok(self.newest_unless(&all, |newest| {
+            (origins.len() > 1 && !is_single_lineage(&all, newest)).then_some(SEVERAL_ORIGINS)
+        }))
     }
 
-    fn newest_unless(&self, all: &[ListedBackup], ambiguity: impl Fn(&BackupManifest) -> Option<&'static str>) -> Choice {
+    fn newest_unless(
+        &self,
+        all: &[ListedBackup],
+        ambiguity: impl Fn(&BackupManifest) -> Option<&'static str>,
+    ) -> Choice {
         let Some(newest) = all.last() else { return Choice::Nothing };
         let why = match &newest.manifest {
             Ok(manifest) if newest.is_sound => ambiguity(manifest),
@@ -133,7 +138,7 @@ impl<E: Env> Repository<E> {
 
         match why {
             Some(why) if !candidates.is_empty() => {
-                Choice::Unclear(format!("{}: {why}. The newest sound ones are:{candidates}", self.location))
+                Choice::Unclear(format!("{}: {why}. The newest intact backups are:{candidates}", self.location))
             }
             // With no candidate, let the restore itself report the corruption.
             _ => Choice::Backup(newest.number),

@@ -7,8 +7,8 @@
 //!    uploading them.
 //! 5. Check that the target lists every piece, and create the manifest.
 //!
-//! Pieces [left over](super::leftovers) from an earlier attempt are not uploaded again. If a backup to a directory fails,
-//! the leftovers are deleted to free disk space.
+//! Pieces [left over](super::leftovers) from an earlier attempt are not uploaded again. If a backup to a directory
+//! fails, the leftovers are deleted to free disk space.
 
 use super::Repository;
 use super::catalog::Inventory;
@@ -38,7 +38,7 @@ pub struct BackupSource<'s, E: Env> {
     pub now_ms: u64,
     /// The keys and libraries of this process.
     pub snapshots: Vec<DatabaseSnapshot>,
-    /// The engine below them, if there is one.
+    /// The engine that stores them, if there is one.
     pub engine: Option<&'s Engine<E>>,
     /// The keys of other processes.
     pub remote: Vec<Box<dyn RemoteKeys + Send>>,
@@ -71,7 +71,7 @@ struct Upload<E: Env> {
     guard: ExportGuard,
     piece_bytes: usize,
     claim: Claim,
-    /// The pieces at its start.
+    /// The pieces that existed when the attempt started.
     inventory: Inventory,
     /// The number of the newest backup at its start; 0 for none.
     newest: u64,
@@ -188,14 +188,14 @@ impl<E: Env> Upload<E> {
         }
     }
 
-    /// Checks that the manifest has gone to the same place as the claim. Only a later backup removes that.
+    /// Checks that the manifest reached the same volume as the claim, which only a later backup removes.
     fn check_claim(&self) -> Result<()> {
         let repository = &self.repository;
         let number = self.claim.backup;
         if repository.storage.head(&self.claim.key())?.is_some() || repository.numbers()?.last() > Some(&number) {
             return Ok(());
         }
-        // Otherwise the wrong place would pass for the target. Ignore the result: the other error says more.
+        // Best-effort cleanup, so that the wrong directory is not mistaken for the target later.
         let _ = repository.storage.delete(&manifest_key(number));
         Err(self.lost(self.claim.key()))
     }
@@ -246,7 +246,7 @@ impl<E: Env> Upload<E> {
         };
 
         let (in_engine, others): (Vec<_>, Vec<_>) = snapshots.into_iter().partition(|of| of.slice().is_some());
-        assert!(engine.is_some() || in_engine.is_empty(), "a snapshot of an engine comes with that engine");
+        assert!(engine.is_some() || in_engine.is_empty(), "an engine snapshot requires its engine");
         if !others.is_empty() || !remote.is_empty() {
             manifest.dump = self.write_dump(&others, &mut remote)?;
         }
@@ -258,7 +258,7 @@ impl<E: Env> Upload<E> {
             // The snapshots have kept their versions in these tables.
             drop(in_engine);
             if manifest.slices.iter().any(|slice| slice.seq > files.seq()) {
-                return Err(Error::conflict("the tables end before the snapshot: try again"));
+                return Err(Error::conflict("the flushed tables do not cover the snapshot yet: try again"));
             }
             planted!(self.repository.env, "repository_ignores_cut" => for slice in &mut manifest.slices {
                 slice.seq = files.seq();

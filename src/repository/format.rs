@@ -254,14 +254,14 @@ impl BackupManifest {
         let fields = checked.and_then(|(front, _)| front.strip_prefix(MAGIC)).ok_or("backup manifest checksum")?;
         let mut from = Decoder::new(fields);
         let Some(version @ (VERSION | VERSION_WITH_SETTINGS)) = from.u32() else {
-            return Err("a later version has written this backup");
+            return Err("this backup was written by a later version");
         };
         let manifest = match take_fields(&mut from, version) {
             Some(manifest) if from.is_empty() => manifest,
             _ => return Err("malformed backup manifest"),
         };
         if manifest.number != number {
-            return Err("backup manifest of another number");
+            return Err("backup manifest number does not match its name");
         }
         Ok(manifest)
     }

@@ -68,7 +68,7 @@ impl<E: Env> Repository<E> {
     pub(super) fn sweep(&self, number: u64, unused: impl Iterator<Item = PieceId>) {
         for id in unused {
             if let Err(error) = self.storage.delete(&id.key()) {
-                tracing::warn!("the remains of an unfinished backup stay in {}: {error}", self.location);
+                tracing::warn!(location = %self.location, %error, "failed to delete leftovers from an unfinished backup");
                 break;
             }
         }

@@ -34,9 +34,9 @@
 mod catalog;
 mod create;
 pub mod format;
+mod leftovers;
 mod purge;
 mod read;
-mod leftovers;
 pub mod restore;
 mod retention;
 mod scrub;
@@ -59,11 +59,11 @@ use std::sync::Arc;
 
 /// The planted bugs that the simulator finds by running the whole server: the name and the effect of each.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
-    ("repository_failed_delete_ignored", "a purge deletes the pieces of a backup whose manifest has stayed"),
+    ("repository_failed_delete_ignored", "a purge deletes the pieces of a backup whose manifest could not be deleted"),
     ("repository_ignores_cut", "a backup has each group as of the flush, not as of the cut"),
     ("repository_purges_shared", "a purge deletes pieces that a later backup shares"),
     ("repository_put_error_ignored", "a backup lacks a piece that its full target has refused"),
-    ("repository_shares_unread", "a new backup shares a piece that has rotted"),
+    ("repository_shares_unread", "a new backup shares a corrupt piece"),
 ];
 
 /// The marker file for a restore in progress. The engine also refuses to open a directory that contains it.
@@ -109,7 +109,7 @@ impl<E: Env> Repository<E> {
         Ok(Repository { storage, env, location: location.to_owned(), keys })
     }
 
-    /// Makes the listed backups durable. A process may have ended before it had synced the name of the last one.
+    /// Makes the listed backups durable. A process may have crashed before syncing the last one's directory entry.
     #[doc(hidden)]
     pub fn sync_manifests(&self) -> Result<()> {
         if self.is_remote() {

@@ -60,8 +60,9 @@ impl<E: Env> Repository<E> {
                     .extend(manifest.pieces().flat_map(|piece| [Some(piece.id), inventory.resolve(piece)]).flatten()),
                 Err(error) => {
                     tracing::warn!(
-                        "backup {} cannot be restored, and stays until `aidb backup purge`: {error}",
-                        backup.number
+                        backup = backup.number,
+                        %error,
+                        "backup cannot be restored; keeping it until `aidb backup purge`"
                     );
                     needed.extend(inventory.pieces.keys().filter(|id| id.backup <= backup.number));
                 }
@@ -86,7 +87,7 @@ struct Deletes<'s> {
 }
 
 impl Deletes<'_> {
-    /// Returns those of the `objects` that are gone.
+    /// Tries to delete each of the `objects`, and returns those that were deleted.
     fn each<T: Copy + Ord>(&mut self, objects: impl Iterator<Item = T>, key: impl Fn(T) -> String) -> BTreeSet<T> {
         let mut gone = BTreeSet::new();
         let mut refusals = 0;

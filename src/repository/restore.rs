@@ -184,13 +184,14 @@ impl<E: Env> OpenBackup<E> {
 impl RestorePlan<'_> {
     /// Lists leftovers from an earlier restore. Fails if anything else is in the way.
     fn leftovers<D: Disk>(&self, disk: &D) -> Result<Vec<DirEntry>> {
-        let (leftovers, others) = split_leftovers(disk, self.dir).map_err(|error| Error::io("list", self.dir, error))?;
+        let (leftovers, others) =
+            split_leftovers(disk, self.dir).map_err(|error| Error::io("list", self.dir, error))?;
         let Some(entry) = others.iter().find(|entry| !self.allows_others || is_of_engine(&entry.name)) else {
             return Ok(leftovers);
         };
         let dir = self.dir.display();
         let name = entry.name.display();
-        Err(Error::invalid_argument(format_args!("{dir} is not empty: it holds {name}; name a new directory")))
+        Err(Error::invalid_argument(format_args!("{dir} is not empty: it holds {name}; choose a new directory")))
     }
 }
 

@@ -78,7 +78,7 @@ impl Retention {
 mod tests {
     use super::*;
 
-    /// Purges after each backup. Each has its time, its keys and its soundness. Returns the times of those that stay.
+    /// Purges after each backup. Backups are `(time, keys, is_intact)`. Returns the times of those retained.
     fn kept(retention: &Retention, backups: impl IntoIterator<Item = (u64, u64, bool)>) -> Vec<u64> {
         let mut all = Vec::new();
         for (number, (created_ms, keys, is_sound)) in (1..).zip(backups) {

@@ -1,8 +1,8 @@
 //! Scrubs a subset of the existing pieces during each backup, and marks the corrupt ones.
 //!
 //! The schedule is stateless. A piece's name assigns it a time in a six-day cycle, and the first backup after that time
-//! checks it. Each backup also checks about [`ROTATION_BYTES`] in rotation, so a small repository is fully scrubbed every
-//! time. Corruption tends to cluster, so after one failure the backup checks every piece that it might share.
+//! checks it. Each backup also checks about [`ROTATION_BYTES`] in rotation, so a small repository is fully scrubbed
+//! every time. Corruption tends to cluster, so after one failure the backup checks every piece that it might share.
 
 use super::Repository;
 use super::catalog::Inventory;
@@ -45,16 +45,22 @@ impl<E: Env> Repository<E> {
             let count = failed.len();
             let first = self.path(&first.key());
             tracing::warn!(
-                "{count} pieces of earlier backups are damaged or cannot be read, such as {}. This backup needs none of them. Check \
-                 the target, and see `aidb backup list`",
-                first.display()
+                count,
+                first = %first.display(),
+                "pieces of earlier backups are damaged or unreadable; this backup does not depend on them, but check \
+                 the target and run `aidb backup list`"
             );
         }
         Ok(failed)
     }
 
     /// Returns the corrupt `pieces`. If `are_shared` is set, inaccessible ones are included.
-    fn check_all(&self, pieces: Pieces, are_shared: bool, check_cancelled: &dyn Fn() -> Result<()>) -> Result<Vec<PieceId>> {
+    fn check_all(
+        &self,
+        pieces: Pieces,
+        are_shared: bool,
+        check_cancelled: &dyn Fn() -> Result<()>,
+    ) -> Result<Vec<PieceId>> {
         let mut failed = Vec::new();
         for (id, fingerprint @ (_, bytes)) in pieces {
             check_cancelled()?;
@@ -63,7 +69,7 @@ impl<E: Env> Repository<E> {
                 |error: &Error| matches!(LogError::of(error), Some(LogError::RemoteStorage { retryable: true, .. }));
             match if self.is_remote() { read() } else { insist(read) } {
                 Ok(content) if StoredPiece::of(id, &content).fingerprint() == fingerprint => {}
-                // It is deleted or forbidden, as in the cold storage of a bucket.
+                // The piece was deleted or is inaccessible, for example in a cold storage class.
                 Err(error) if !is_failure(&error) => failed.extend(are_shared.then_some(id)),
                 // Each further piece would wait for minutes too.
                 Err(error) if self.is_remote() => return Err(error),

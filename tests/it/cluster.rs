@@ -632,7 +632,7 @@ fn one_node_is_enough_to_get_all_data_out() {
         let (done, told) = run(&["export".as_ref(), &file, "--data-dir".as_ref(), &dir]);
         assert!(done && told.contains(&format!("exported {KEYS} keys")), "{told}");
         let (done, told) = run(&["import".as_ref(), &file, "--data-dir".as_ref(), &dir]);
-        assert!(!done && told.contains("a node of a cluster"), "{told}");
+        assert!(!done && told.contains("a cluster node"), "{told}");
         let whole = cluster.dir.path().join(format!("single{at}"));
         let (done, told) = run(&["import".as_ref(), &file, "--data-dir".as_ref(), &whole]);
         assert!(done && told.contains(&format!("{KEYS} keys imported")), "{told}");

@@ -56,9 +56,9 @@ fn get_and_scan_show_the_keys_of_a_server() {
 #[test]
 fn a_directory_of_another_kind_is_named() {
     for (files, kind) in [
-        ("cluster/CURRENT", "a node of a cluster"),
+        ("cluster/CURRENT", "a cluster node"),
         ("node/CURRENT", "a replicated map"),
-        ("dump.rdb", "a server in memory"),
+        ("dump.rdb", "an in-memory server"),
         ("manifest 00000000000000000001.log", "a record log"),
         ("000001.sst", "aidb repair"),
     ] {
@@ -291,7 +291,7 @@ fn every_file_is_dumped_and_damage_passed_over() {
     assert!(dump(&find("BACKUP-")).is_err());
     std::fs::write(scratch.path().join("other"), "text").expect("written");
     assert!(
-        aidb(&["dump", &text(&scratch.path().join("other"))]).expect_err("not ours").contains("no file of a database")
+        aidb(&["dump", &text(&scratch.path().join("other"))]).expect_err("not ours").contains("not a database file")
     );
 }
 

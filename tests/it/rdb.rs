@@ -199,7 +199,10 @@ fn an_import_fails_unless_it_may_leave_out_what_it_cannot_apply() {
     assert!(code == Some(1) && said.contains("'lpush' does not fit the data"), "{said}");
     let (code, said) = import(&["--leave-out-types", "TSDB-TYPE", "--skip-failed"]);
     assert!(code == Some(0) && said.contains("1 commands imported"), "{said}");
-    assert!(said.contains("1 commands of the type TSDB-TYPE") && said.contains("1 commands that do not fit"), "{said}");
+    assert!(
+        said.contains("1 commands of the type TSDB-TYPE") && said.contains("1 commands that failed during replay"),
+        "{said}"
+    );
 }
 
 #[test]

@@ -14,7 +14,7 @@ pub(crate) fn expect_database(dir: &Path) -> Result<(), String> {
     let at = dir.display();
     if dir.is_file() {
         return Err(format!(
-            "{at} is a file, and a database is a directory; `aidb dump {at}` decodes one of its files"
+            "{at} is a file, but a database is a directory; `aidb dump {at}` decodes one of its files"
         ));
     }
 
@@ -23,12 +23,12 @@ pub(crate) fn expect_database(dir: &Path) -> Result<(), String> {
     let has_any = |wanted: &str| paths.iter().any(|path| path.extension().is_some_and(|extension| extension == wanted));
     Err(if has("cluster/CURRENT") {
         format!(
-            "{at} belongs to a node of a cluster: `aidb verify {at}/cluster` checks its tables, and `aidb export` writes its keys to a file"
+            "{at} belongs to a cluster node: `aidb verify {at}/cluster` checks its tables, and `aidb export` writes its keys to a file"
         )
     } else if has("node/CURRENT") {
-        format!("{at} belongs to a node of a replicated map: `aidb verify {at}/node` checks its tables")
+        format!("{at} belongs to a replicated map node: `aidb verify {at}/node` checks its tables")
     } else if has_any("rdb") || has("appendonlydir") || has_any("aof") {
-        format!("{at} has the RDB or AOF files of a server in memory: `aidb import` makes a database of them")
+        format!("{at} has the RDB or AOF files of an in-memory server: `aidb import` converts them to a database")
     } else if dir.to_str().is_some_and(|dir| is_repository(&StdEnv, dir))
         || aidb::backup::list(dir).is_ok_and(|list| !list.backups.is_empty())
     {
@@ -38,6 +38,6 @@ pub(crate) fn expect_database(dir: &Path) -> Result<(), String> {
     } else if paths.is_empty() {
         format!("{at} has no database: it is empty")
     } else {
-        format!("{at} has no file CURRENT: it is not a database, or one that `aidb repair {at}` may mend")
+        format!("{at} has no CURRENT file: either it is not a database, or it needs `aidb repair {at}`")
     })
 }

@@ -9,25 +9,25 @@ use std::path::{Path, PathBuf};
 
 pub(crate) const STATS_HELP: &str = "Examples:
   aidb stats /srv/db
-  aidb stats /srv/db --prometheus          for the text collector of the node exporter";
+  aidb stats /srv/db --prometheus          for node_exporter's textfile collector";
 
 pub(crate) const LEVELS_HELP: &str = "Examples:
   aidb levels /srv/db
-  aidb levels /var/lib/aikv --key-file keys     the encrypted data of a server";
+  aidb levels /var/lib/aikv --key-file keys     a server's encrypted data";
 
 pub(crate) const VERIFY_HELP: &str = "Examples:
   aidb verify /srv/db
-  aidb verify /var/lib/aikv/cluster        the tables of a node";
+  aidb verify /var/lib/aikv/cluster        a cluster node's tables";
 
 pub(crate) const GET_HELP: &str = "Examples:
   aidb get /srv/db user:7                  print the raw value
-  aidb get /var/lib/aikv queue --db 2      a key of a server; a collection has a line for each part
+  aidb get /var/lib/aikv queue --db 2      a server key; collections print one element per line
   aidb get /srv/db --keyspace events '\\x00\\x07'
                                            a binary key in a keyspace";
 
 pub(crate) const SCAN_HELP: &str =
     "Each line is a key, a tab and a value, both escaped as `\\x00`. Keys in arguments take the same escapes.
-For the keys of a server, a value that is no string is shown as its type.
+In a server's data directory, values other than strings are shown as their type.
 
 Examples:
   aidb scan /srv/db                        every key

@@ -4,17 +4,17 @@ use crate::output::print_stderr;
 use aidb::{KeyRing, Options};
 use std::path::{Path, PathBuf};
 
-/// The option of commands on a database.
+/// The key file option, for commands that open a database.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct KeyFile {
-    /// File of encryption keys: a number and 64 hexadecimal digits per line. The last key encrypts new files.
-    /// A last line of only 0 leaves new files unencrypted.
+    /// Encryption key file, with a key ID and 64 hexadecimal digits per line. The last key encrypts new files.
+    /// If the last line is just 0, new files are not encrypted.
     #[arg(long, value_name = "FILE")]
     pub(crate) key_file: Option<PathBuf>,
 }
 
 impl KeyFile {
-    /// Reads the keys, if a file is named. No error contains any part of them.
+    /// Reads the key file, if one was given. Errors never include key material.
     pub(crate) fn ring(&self) -> Result<Option<KeyRing>, String> {
         self.key_file.as_deref().map(read).transpose()
     }

@@ -16,9 +16,9 @@ mod keys;
 mod manuals;
 mod operate;
 mod output;
+mod permissions;
 mod rdb;
 mod repository;
-mod permissions;
 mod server_keys;
 mod signals;
 
@@ -49,39 +49,39 @@ enum Command {
     /// Adds, lists, verifies and purges backups.
     #[command(subcommand, after_help = operate::BACKUP_HELP)]
     Backup(operate::Backup),
-    /// Measures the engine with db_bench's workloads and checks every answer.
+    /// Measures the engine with db_bench's workloads and verifies every result.
     #[command(after_help = bench::HELP)]
     Bench(Box<bench::Options>),
     /// Creates a point-in-time copy of a database that shares its tables through hard links.
     ///
-    /// Opens the database, which recovers it if it was not closed; no other process may have it open.
+    /// Requires exclusive access, and runs recovery if the database was not closed cleanly.
     #[command(after_help = operate::CHECKPOINT_HELP)]
     Checkpoint {
         /// The database's directory.
         dir: PathBuf,
-        /// The new directory; must not exist or be empty.
+        /// The new directory; must be empty if it exists.
         target: PathBuf,
         #[command(flatten)]
         keys: KeyFile,
     },
     /// Compacts a database or a key range, and reclaims the space of deleted data.
     ///
-    /// Opens the database, which recovers it if it was not closed; no other process may have it open.
+    /// Requires exclusive access, and runs recovery if the database was not closed cleanly.
     #[command(after_help = operate::COMPACT_HELP)]
     Compact(operate::Compact),
     /// Decodes one file: a table, a log segment, a MANIFEST, CURRENT, or a backup's manifest or log.
     ///
-    /// Changes nothing. Exits with 1 on damage, which is printed with its offset.
+    /// Read-only. Exits with 1 on corruption, which is printed with its offset.
     #[command(after_help = dump::HELP)]
     Dump(dump::Options),
     /// Exports a server's data to an RDB file for Redis or Valkey.
     ///
-    /// Opens the data, which recovers it if it was not closed; the server must not be running.
+    /// The server must be stopped. Runs recovery if it did not shut down cleanly.
     #[command(after_help = rdb::EXPORT_HELP)]
     Export(rdb::Export),
     /// Prints the value of a key.
     ///
-    /// Changes nothing; another process may have the database open. Exits with 1 if there is no such key.
+    /// Read-only; another process may have the database open. Exits with 1 if there is no such key.
     #[command(after_help = inspect::GET_HELP)]
     Get(inspect::Get),
     /// Imports an RDB file or an AOF directory into a server's data, atomically.
@@ -91,7 +91,7 @@ enum Command {
     Import(rdb::Import),
     /// Prints the levels of a database, with each table.
     ///
-    /// Changes nothing; another process may have it open.
+    /// Read-only; another process may have the database open.
     #[command(after_help = inspect::LEVELS_HELP)]
     Levels {
         /// The database's directory.
@@ -103,10 +103,10 @@ enum Command {
     #[cfg(feature = "manuals")]
     #[command(hide = true)]
     Manuals { dir: PathBuf },
-    /// Salvages the readable data of a damaged database, and reports the losses.
+    /// Salvages the readable data of a corrupt database, and reports the losses.
     ///
     /// Deletes nothing: replaced files move to the subdirectory `lost`. No other process may have the database open.
-    /// An undamaged database is not changed. Exits with 1 if entries are lost.
+    /// An intact database is not changed. Exits with 1 if entries are lost.
     #[command(after_help = operate::REPAIR_HELP)]
     Repair {
         /// The database's directory.
@@ -120,14 +120,14 @@ enum Command {
     /// Restores a backup into a new directory, for a database or a server.
     #[command(after_help = operate::RESTORE_HELP)]
     Restore {
-        /// The backup directory, or the backup-target of a server.
+        /// The backup directory, or a server's backup-target.
         backups: PathBuf,
-        /// The new directory; must not exist, or hold nothing but the remains of an interrupted restore.
+        /// The new directory; if it exists, it may contain only leftovers from an interrupted restore.
         target: PathBuf,
-        /// Which backup, else the newest. Needed if the newest one of a server may be the wrong one.
+        /// The backup to restore [default: the newest]. Required if the choice of server backup is ambiguous.
         #[arg(long)]
         number: Option<u64>,
-        /// Of a server: writes only what this earlier release reads, as the setting compatible-with does.
+        /// For server backups: writes formats that this earlier release can read, like the compatible-with setting.
         #[arg(long, value_name = "RELEASE")]
         compatible_with: Option<aidb::Release>,
         #[command(flatten)]
@@ -135,12 +135,12 @@ enum Command {
     },
     /// Prints keys and values in order.
     ///
-    /// Changes nothing; another process may have the database open.
+    /// Read-only; another process may have the database open.
     #[command(after_help = inspect::SCAN_HELP)]
     Scan(inspect::Scan),
     /// Prints the statistics of a database.
     ///
-    /// Changes nothing; another process may have it open.
+    /// Read-only; another process may have the database open.
     #[command(after_help = inspect::STATS_HELP)]
     Stats {
         /// The database's directory.
@@ -153,7 +153,7 @@ enum Command {
     },
     /// Checks a database's tables and log for checksum errors, key order and consistency.
     ///
-    /// Changes nothing; another process may have it open. Exits with 1 on damage.
+    /// Read-only; another process may have the database open. Exits with 1 on corruption.
     #[command(after_help = inspect::VERIFY_HELP)]
     Verify {
         /// The database's directory.

@@ -6,9 +6,9 @@ use clap_complete::Shell;
 use std::io;
 use std::path::Path;
 
-const SERVER_ABOUT: &str = "aikv answers Redis clients, with its data on disk or in memory, alone or as a node of a cluster.
+const SERVER_ABOUT: &str = "aikv is a Redis-compatible server that stores data on disk or in memory, standalone or as a cluster node.
 
-Each flag is also a setting of the file, and a variable: AIKV_HTTP_PORT for --http-port. Flags override variables, which override the file. \
+Each flag can also be set in the configuration file or as an environment variable: AIKV_HTTP_PORT for --http-port. Flags override variables, which override the file. \
 The service reads /etc/aikv/aikv.toml and /etc/default/aikv. The manual is in /usr/share/doc/aikv, and aidb(1) restores backups.";
 
 /// Fills `man` and `completions` in `dir`.
@@ -40,6 +40,6 @@ fn server() -> Command {
         .long_about(SERVER_ABOUT)
         .arg(flag("config", "settings in TOML, or a redis.conf"))
         .arg(flag("include", "an additional redis.conf"))
-        .arg(flag("user", "the name of a user, and the rules of ACL SETUSER"))
+        .arg(flag("user", "a user name followed by ACL SETUSER rules"))
         .args(PARAMETERS.iter().filter(|of| !of.help.is_empty()).map(|of| setting(of).hide_possible_values(true)))
 }

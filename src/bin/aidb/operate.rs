@@ -3,8 +3,8 @@
 use crate::aof::time;
 use crate::keys::KeyFile;
 use crate::output::{Output, print_line, unescape};
+use crate::permissions;
 use crate::repository;
-use crate::rights;
 use aidb::env::StdEnv;
 use aidb::{ColdStorage, DB, ErrorKind, KeyspaceOptions, Options, RepairOptions, backup};
 use std::ops::Bound;
@@ -26,7 +26,7 @@ fn open(dir: &Path, keys: &KeyFile) -> Result<DB, String> {
 pub(crate) const COMPACT_HELP: &str = "Examples:
   aidb compact /srv/db                     everything, all keyspaces
   aidb compact /srv/db --from user: --to 'user;'
-  aidb compact /srv/db --key-file keys     everything is encrypted with the last key in the file
+  aidb compact /srv/db --key-file keys     re-encrypt everything with the last key in the file
   aidb compact /srv/db --keyspace events --to '\\x00\\x07'";
 
 /// The range to compact.
@@ -99,7 +99,7 @@ pub(crate) const RESTORE_HELP: &str = "Examples:
 pub(crate) enum Backup {
     /// Adds a backup of a database.
     ///
-    /// Opens the database, which recovers it if it was not closed; no other process may have it open.
+    /// Requires exclusive access, and runs recovery if the database was not closed cleanly.
     Create {
         /// The database's directory.
         dir: PathBuf,
@@ -108,28 +108,28 @@ pub(crate) enum Backup {
         #[command(flatten)]
         keys: KeyFile,
     },
-    /// Lists the backups, oldest first. Exits with 1 if one is known to be damaged.
+    /// Lists the backups, oldest first. Exits with 1 if one is known to be corrupt.
     List {
-        /// The backup directory, or the backup-target of a server.
+        /// The backup directory, or a server's backup-target.
         backups: PathBuf,
     },
-    /// Reads every byte of every backup of a database, or every key of one backup of a server. Exits with 1 on damage.
+    /// Verifies every byte of all database backups, or every key of one server backup. Exits with 1 on corruption.
     ///
-    /// The backup of a server is copied to TMPDIR meanwhile. A damaged piece is marked, so that the next backup sends it again.
+    /// A server backup is staged in TMPDIR. Corrupt pieces are marked so that the next backup uploads them again.
     Verify {
-        /// Which backup of a server, else the newest.
+        /// The server backup to verify [default: the newest].
         #[arg(long)]
         number: Option<u64>,
-        /// The backup directory, or the backup-target of a server.
+        /// The backup directory, or a server's backup-target.
         backups: PathBuf,
         #[command(flatten)]
         keys: KeyFile,
     },
-    /// Removes all but the newest backups, and what an interrupted one left.
+    /// Removes all but the newest backups, along with leftovers from interrupted ones.
     ///
-    /// Among the backups of a server, empty and damaged ones replace no better one.
+    /// An empty or corrupt server backup never displaces a good one.
     Purge {
-        /// The backup directory, or the backup-target of a server.
+        /// The backup directory, or a server's backup-target.
         backups: PathBuf,
         /// How many backups to keep, at least 1.
         #[arg(long)]
@@ -138,7 +138,7 @@ pub(crate) enum Backup {
 }
 
 pub(crate) const REPAIR_HELP: &str = "Examples:
-  aidb repair /srv/db --dry-run            what is damaged, and what would be lost
+  aidb repair /srv/db --dry-run            report corruption and what a repair would lose
   aidb repair /srv/db";
 
 /// Repairs the database in `dir`; fails if entries are lost.
@@ -178,7 +178,7 @@ fn repair_node(dir: &Path, options: RepairOptions) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "entries of {} are lost, so this node takes a copy from the others. If none has one, recover the cluster at this node",
+        "entries of {} are lost, so this node will resync from its peers. If no peer has the data, recover the cluster from this node",
         dir.display()
     ))
 }
@@ -188,7 +188,7 @@ pub(crate) fn backup(command: &Backup) -> Result<(), String> {
     let of_server = |backups| repository::find(backups, &KeyFile::default());
     match command {
         Backup::Create { backups, .. } if of_server(backups)?.is_some() => {
-            Err(format!("{} is for the backups of a server: send that the command BACKUP", backups.display()))
+            Err(format!("{} holds server backups: to add one, send BACKUP to the server", backups.display()))
         }
         Backup::List { backups } if let Some(found) = of_server(backups)? => repository::list(&found),
         Backup::Purge { backups, keep } if let Some(found) = of_server(backups)? => repository::purge(&found, *keep),
@@ -196,7 +196,7 @@ pub(crate) fn backup(command: &Backup) -> Result<(), String> {
             repository::verify(&found, *number)
         }
         Backup::Verify { backups, number: Some(_), .. } => {
-            Err(format!("{} has no backups of a server: leave out --number", backups.display()))
+            Err(format!("{} has no server backups: omit --number", backups.display()))
         }
         Backup::Create { dir, backups, keys } => {
             let db = open(dir, keys)?;
@@ -243,7 +243,7 @@ pub(crate) fn restore(
         return repository::restore(&found, number, compatible_with, target, keys);
     }
     if compatible_with.is_some() {
-        return Err(format!("{} has no backups of a server: leave out --compatible-with", backups.display()));
+        return Err(format!("{} has no server backups: omit --compatible-with", backups.display()));
     }
     let report = permissions::create_with_permissions(target, keys, || {
         backup::restore_in(&StdEnv, backups, number, target, keys.ring()?.as_ref()).map_err(|error| error.to_string())

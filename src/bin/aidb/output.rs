@@ -1,6 +1,6 @@
 //! Command output and byte escaping.
 //!
-//! [`Output`] treats a closed pipe as a normal end. [`escape`] and [`unescape`] are inverse to each other, so that a
+//! [`Output`] treats a closed pipe as a normal end. [`escape`] and [`unescape`] are inverses, so that a
 //! printed key can be passed to a command.
 
 use std::io::{self, BufWriter, ErrorKind, StdoutLock, Write};
@@ -82,14 +82,14 @@ pub(crate) fn unescape(text: &str) -> Result<Vec<u8>, String> {
             (b'\\', [b'x', high, low, tail @ ..]) => {
                 let digits = [*high, *low];
                 let digits = str::from_utf8(&digits).ok().and_then(|digits| u8::from_str_radix(digits, 16).ok());
-                let byte = digits.ok_or_else(|| format!("{text:?}: \\x is followed by two hexadecimal digits"))?;
+                let byte = digits.ok_or_else(|| format!("{text:?}: \\x must be followed by two hexadecimal digits"))?;
                 (tail, bytes.push(byte))
             }
             (b'\\', [b'n', tail @ ..]) => (tail, bytes.push(b'\n')),
             (b'\\', [b'r', tail @ ..]) => (tail, bytes.push(b'\r')),
             (b'\\', [b't', tail @ ..]) => (tail, bytes.push(b'\t')),
             (b'\\', [other @ (b'\\' | b'\'' | b'"'), tail @ ..]) => (tail, bytes.push(*other)),
-            (b'\\', _) => return Err(format!("{text:?}: a backslash is written \\\\")),
+            (b'\\', _) => return Err(format!("{text:?}: a backslash must be written as \\\\")),
             (byte, tail) => (tail, bytes.push(*byte)),
         };
     }

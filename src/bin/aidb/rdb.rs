@@ -33,7 +33,7 @@ pub(crate) const EXPORT_HELP: &str = "Examples:
   aidb export dump.rdb --data-dir n1       from a cluster node, including unacknowledged writes
   aidb export dump.rdb --data-dir n1 --with n4 --with n5     from several nodes: the latest copy of each slot";
 
-/// Which data.
+/// Options that locate a server's data.
 #[derive(clap::Args)]
 pub(crate) struct Data {
     /// The data directory of a stopped server.
@@ -72,10 +72,10 @@ impl Data {
     ) -> Result<(Arc<EngineStore>, Databases<StdEnv>), String> {
         let dir = self.data_dir.display();
         if node_in(&self.data_dir).is_some() {
-            return Err(format!("{dir} has the data of a node of a cluster: choose another --data-dir"));
+            return Err(format!("{dir} belongs to a cluster node: choose another --data-dir"));
         }
         if !create && !self.data_dir.join("CURRENT").is_file() {
-            return Err(format!("{dir} has no data of the server: --data-dir names its directory"));
+            return Err(format!("{dir} has no server data: set --data-dir to the server's data directory"));
         }
 
         let options = Options { create_if_missing: create, compatible_with, ..self.keys.options()? };
@@ -83,7 +83,7 @@ impl Data {
         let store = Arc::new(EngineStore::new(engine));
         // Unlike `Databases::open`, this writes no format marker, so an export does not prevent a downgrade.
         let databases = Databases::open_part(store.clone(), self.databases as usize, Arc::default(), 0..SLOTS);
-        Ok((store, databases.map_err(|error| format!("{dir} holds other data than the server's: {error}"))?))
+        Ok((store, databases.map_err(|error| format!("{dir} is not a server data directory: {error}"))?))
     }
 }
 
@@ -95,22 +95,22 @@ pub(crate) struct Import {
     /// Replaces all existing keys with those of the RDB file. Without it, existing keys are an error.
     #[arg(long)]
     replace: bool,
-    /// Skips the keys and commands of these types, which the server lacks. TYPE at the source gives their names.
+    /// Skips keys and commands of these unsupported types, named as TYPE reports them on the source server.
     #[arg(long, value_name = "TYPES")]
     leave_out_types: Option<ForeignTypes>,
-    /// Skips commands of an AOF that do not fit the data, as Redis does. Without it, such a command is an error.
+    /// Skips AOF commands that fail during replay, as Redis does. Without it, such a command is an error.
     #[arg(long)]
     skip_failed: bool,
-    /// The source's setting of this name, for Bloom filters that commands of an AOF create.
+    /// The source server's value for this setting, used for Bloom filters that AOF commands create.
     #[arg(long, value_name = "RATE", default_value_t = BloomDefaults::USUAL.error_rate, value_parser = error_rate)]
     bf_error_rate: f64,
-    /// The source's setting of this name.
+    /// The source server's value for this setting.
     #[arg(long, value_name = "ITEMS", default_value_t = BloomDefaults::USUAL.capacity, value_parser = clap::value_parser!(u64).range(1..=1 << 30))]
     bf_initial_size: u64,
-    /// The source's setting of this name.
+    /// The source server's value for this setting.
     #[arg(long, value_name = "FACTOR", default_value_t = BloomDefaults::USUAL.expansion, value_parser = clap::value_parser!(u32).range(0..=1 << 15))]
     bf_expansion_factor: u32,
-    /// Writes only what this earlier release reads, as the server's setting `compatible-with` does.
+    /// Writes formats that this earlier release can read, like the server's `compatible-with` setting.
     #[arg(long, value_name = "RELEASE")]
     compatible_with: Option<Release>,
     #[command(flatten)]
@@ -118,7 +118,7 @@ pub(crate) struct Import {
 }
 
 fn error_rate(text: &str) -> Result<f64, &'static str> {
-    text.parse().ok().filter(|rate| *rate > 0.0 && *rate < 1.0).ok_or("expected is a number above 0 and below 1")
+    text.parse().ok().filter(|rate| *rate > 0.0 && *rate < 1.0).ok_or("expected a number above 0 and below 1")
 }
 
 impl Import {
@@ -162,20 +162,20 @@ pub(crate) struct Export {
     /// The directory of another stopped node of the same cluster; may be repeated.
     #[arg(long, value_name = "DIR")]
     with: Vec<PathBuf>,
-    /// Skips the slots of which the given nodes have no copy.
+    /// Skips slots that have no replica on the given nodes.
     #[arg(long)]
     partial: bool,
     #[command(flatten)]
     data: Data,
 }
 
-/// Loads an append-only directory of Redis into an empty data directory, completely or not at all.
+/// Atomically imports a Redis AOF directory into an empty data directory.
 fn import_log(options: &Import) -> Result<(), String> {
     let data = &options.data;
     let dir = StdEnv.disk().absolute(&options.file);
     let entries = StdEnv.disk().list(&dir).map_err(|error| format!("cannot list {}: {error}", dir.display()))?;
     let names = entries.iter().filter_map(|entry| entry.name.to_str()?.strip_suffix(".manifest"));
-    let file_name = names.max().ok_or_else(|| format!("{} has no manifest of an append-only file", dir.display()))?;
+    let file_name = names.max().ok_or_else(|| format!("{} has no AOF manifest", dir.display()))?;
     let dir_name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let data_dir = dir.parent().unwrap_or(&dir).to_path_buf();
     let paths = LogPaths { data_dir, dir_name, file_name: file_name.to_owned() };
@@ -194,7 +194,7 @@ fn import_log(options: &Import) -> Result<(), String> {
     let loaded = Files::find(&StdEnv, &paths).and_then(|files| files.load(&StdEnv, &paths, true, &mut replayer));
     let loaded = loaded.map_err(|error| match replayer.command(&[b"FLUSHALL"]) {
         Ok(()) => error.to_string(),
-        Err(why) => format!("{error}; what was imported is still there: {why}"),
+        Err(why) => format!("{error}; failed to roll back the partial import: {why}"),
     })?;
     note_restore(&data.data_dir)?;
     databases.sync().and_then(|()| store.engine().close()).map_err(|error| error.to_string())?;
@@ -204,14 +204,18 @@ fn import_log(options: &Import) -> Result<(), String> {
     let settings = databases.module_settings();
     let failed = replayer.failed_commands();
     let left_out = settings.index_commands() + settings.left_out().map(|counts| counts.commands).sum::<u64>();
-    print_line(&format!("{}: {} commands imported{torn}", data.data_dir.display(), loaded.commands - failed - left_out))?;
+    print_line(&format!(
+        "{}: {} commands imported{torn}",
+        data.data_dir.display(),
+        loaded.commands - failed - left_out
+    ))?;
     if failed > 0 {
-        print_line(&format!("left out: {failed} commands that do not fit the data"))?;
+        print_line(&format!("left out: {failed} commands that failed during replay"))?;
     }
     report_modules(settings)
 }
 
-/// Loads a file of Redis into the server's data, completely or not at all.
+/// Atomically imports an RDB file or AOF directory into the server's data.
 pub(crate) fn import(options: &Import) -> Result<(), String> {
     crate::permissions::restrict();
     let Import { file, data, replace, .. } = options;
@@ -226,7 +230,7 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
     let keys: u64 = (0..databases.count()).map(|db| databases.size(db).0).sum();
     if keys > 0 && !replace {
         let dir = data.data_dir.display();
-        return Err(format!("{dir} has {keys} keys: --replace deletes them, another --data-dir keeps them"));
+        return Err(format!("{dir} has {keys} keys: pass --replace to delete them, or choose another --data-dir"));
     }
 
     let bar = bar("{bytes}/{total_bytes} {bytes_per_sec} eta {eta}", 0);
@@ -267,7 +271,7 @@ pub(crate) fn export(options: &Export) -> Result<(), String> {
 
     if !with.is_empty() || options.partial {
         return Err(format!(
-            "--with and --partial are for nodes of a cluster, and {} is none",
+            "--with and --partial apply only to cluster nodes, and {} is not one",
             data.data_dir.display()
         ));
     }
@@ -286,13 +290,13 @@ fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
     let Export { file, with, partial, data } = options;
     let open = |dir: &Path| {
         let node = cluster::find_node(&StdEnv, dir);
-        let node = node.ok_or_else(|| format!("{} has no data of a node of a cluster", dir.display()))?;
+        let node = node.ok_or_else(|| format!("{} is not a cluster node's data directory", dir.display()))?;
         cluster::Stopped::open(&StdEnv, &node, data.keys.options()?).map_err(|error| error.to_string())
     };
     let dirs = std::iter::once(dir).chain(with.iter().map(PathBuf::as_path));
     let nodes = dirs.map(open).collect::<Result<Vec<_>, _>>()?;
     if nodes.iter().all(cluster::Stopped::lacks_past) {
-        print_stderr(format_args!("aidb: this node was new, and had not got all data of the others yet"));
+        print_stderr(format_args!("aidb: this node was new and had not finished its initial sync"));
     }
 
     let latest = cluster::Stopped::latest(&nodes, StdEnv.wall().millis()).map_err(|error| error.to_string())?;
@@ -311,22 +315,22 @@ fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
 
     let saved = save(file, latest.moments)?;
     data.keys.warn_unencrypted(file);
-    let of = if nodes.len() == 1 { "a node".to_owned() } else { format!("{} nodes", nodes.len()) };
+    let of = if nodes.len() == 1 { "a cluster node".to_owned() } else { format!("{} cluster nodes", nodes.len()) };
     for node in nodes {
         node.close().map_err(|error| error.to_string())?;
     }
     let last = latest.last.iter().map(|last| last.map_or("-".to_owned(), |last| last.index.to_string()));
     let file = file.display();
     let last = last.collect::<Vec<_>>().join(" ");
-    print_line(&format!("{file}: exported {} keys of {of} of a cluster, {} bytes", saved.keys, saved.bytes))?;
-    print_line(&format!("its groups of slots go up to these entries: {last}"))
+    print_line(&format!("{file}: exported {} keys from {of}, {} bytes", saved.keys, saved.bytes))?;
+    print_line(&format!("last log index of each slot group: {last}"))
 }
 
 /// Corrects the counts of keys after a repair, if `dir` has the data of a server. `has_lost` says whether entries are
 /// lost.
 pub(crate) fn recount(dir: &Path, keys: &KeyFile, has_lost: bool) -> Result<(), String> {
     let options = Options { create_if_missing: false, ..keys.options()? };
-    // The database of another program may need options that this one lacks.
+    // An application's database may need options that the CLI cannot supply.
     let layout = DB::open_read_only(dir, options.clone()).and_then(|db| db.get(LAYOUT_KEY));
     if !layout.is_ok_and(|layout| layout.is_some()) {
         return Ok(());
@@ -338,7 +342,7 @@ pub(crate) fn recount(dir: &Path, keys: &KeyFile, has_lost: bool) -> Result<(), 
         store.engine().close().map(|()| count)
     };
     let count = recount().map_err(|error| format!("cannot count the keys: {error}; run the repair again"))?;
-    let replicas = if has_lost { "; its next link to a master or replica begins with a full copy" } else { "" };
+    let replicas = if has_lost { "; its next connection to a master or replica will start a full resync" } else { "" };
     print_line(&format!("the server has {count} keys{replicas}"))
 }
 
@@ -355,7 +359,7 @@ fn save(file: &Path, snapshots: Vec<DatabaseSnapshot>) -> Result<Saved, String> 
     Ok(saved)
 }
 
-/// A progress bar on standard error, hidden if that is no terminal.
+/// A progress bar on standard error, hidden if that is not a terminal.
 pub(crate) fn bar(figures: &str, len: u64) -> ProgressBar {
     if !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();

@@ -18,21 +18,21 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The least time between two lines of progress.
+/// Minimum interval between progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Opens the backups of a server; `None` if `location` has none.
 pub(crate) fn find(location: &Path, keys: &KeyFile) -> Result<Option<Repository<StdEnv>>, String> {
     let Some(location) = location.to_str().filter(|location| is_repository(&StdEnv, location)) else { return Ok(None) };
     crate::permissions::restrict();
-    // The operator sees why a command waits for its bucket.
+    // Enable logging so that the operator can see why a command is waiting for the bucket.
     let warnings = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(std::io::stderr);
     let _ = warnings.with_target(false).with_ansi(false).try_init();
     Repository::connect(StdEnv, location, keys.ring()?, || false).map(Some).map_err(error_text)
 }
 
 fn error_text(error: Error) -> String {
-    let advice = if *error.kind() == ErrorKind::Key { "; --key-file names the file with the keys" } else { "" };
+    let advice = if *error.kind() == ErrorKind::Key { "; pass the encryption keys with --key-file" } else { "" };
     format!("{error}{advice}")
 }
 
@@ -115,9 +115,9 @@ pub(crate) fn restore(
         ],
         allows_others: false,
     };
-    let expired =
-        with_progress("restored", |progress| backup.restore_for(compatible_with, &plan, progress)).map_err(error_text)?;
-    print_line(&format!("{}: restored {manifest}, of {}", dir.display(), time_of(manifest)))?;
+    let expired = with_progress("restored", |progress| backup.restore_for(compatible_with, &plan, progress))
+        .map_err(error_text)?;
+    print_line(&format!("{}: restored {manifest}, taken at {}", dir.display(), time_of(manifest)))?;
     if expired > 0 {
         print_stderr(format_args!("aidb: {expired} keys have expired since the backup"));
     }
@@ -127,7 +127,9 @@ pub(crate) fn restore(
     }
     let is_open = |line: &str| line.starts_with("user default on ") && line.split(' ').any(|rule| rule == "nopass");
     if String::from_utf8_lossy(&backup.users).lines().any(is_open) {
-        print_stderr(format_args!("aidb: {users} lets the user default in without a password, whatever requirepass says"));
+        print_stderr(format_args!(
+            "aidb: {users} lets the default user log in without a password, regardless of requirepass"
+        ));
     }
 
     settings.retain(|name, _| name != "engine" || manifest.is_of_memory());
@@ -140,13 +142,13 @@ pub(crate) fn restore(
     print_line(&format!("serve it with: aikv --dir {}{flags}", quoted(&dir.to_string_lossy())))
 }
 
-/// Returns the settings by which the restored directory holds its data.
+/// Returns the storage settings for the restored directory.
 fn settings_of(manifest: &BackupManifest) -> BTreeMap<String, String> {
     let mut settings = manifest.settings.clone();
     settings.retain(|name, value| RECORDED_SETTINGS.contains(&&**name) && is_free_name(value));
     let mut set = |name: &str, value: &str| settings.insert(name.to_owned(), value.to_owned());
     let recorded_engine = set("engine", if manifest.is_of_memory() { "memory" } else { "aidb" });
-    // Release 0.1.0 has recorded no settings. A log loses the least.
+    // Release 0.1.0 did not record settings, so enable the AOF as the safest choice.
     if manifest.is_of_memory() && recorded_engine.is_none() {
         set("appendonly", "yes");
     }
@@ -156,7 +158,7 @@ fn settings_of(manifest: &BackupManifest) -> BTreeMap<String, String> {
     settings
 }
 
-/// Returns a value for a shell. The server joins the words of a flag, so single blanks need no quotes.
+/// Quotes a value for the shell. The server joins a flag's words, so single spaces need no quotes.
 fn quoted(value: &str) -> String {
     let is_plain = |word: &str| {
         !word.is_empty() && word.chars().all(|letter| letter.is_alphanumeric() || "/._-+:,=@".contains(letter))
@@ -164,7 +166,7 @@ fn quoted(value: &str) -> String {
     if value.split(' ').all(is_plain) { value.to_owned() } else { format!("'{}'", value.replace('\'', r"'\''")) }
 }
 
-/// Shows a bar on a terminal, and otherwise lines for a log.
+/// Runs `work` with a progress bar on a terminal, or with periodic progress lines otherwise.
 fn with_progress<R>(verb: &str, work: impl FnOnce(&mut dyn FnMut(u64, u64)) -> R) -> R {
     let bar = bar("{percent}%", 100);
     let mut shown = (StdEnv.now(), 0);

@@ -14,10 +14,10 @@ use std::sync::Arc;
 /// The options for the data of a server.
 #[derive(clap::Args)]
 pub(crate) struct ServerView {
-    /// Of a server: the number of its database.
+    /// For server data: the database number.
     #[arg(long, default_value_t = 0)]
     db: usize,
-    /// Of a server: reads its internal records instead of its keys.
+    /// For server data: reads internal records instead of Redis keys.
     #[arg(long, conflicts_with = "db")]
     raw: bool,
 }
@@ -33,7 +33,7 @@ fn error_text(failure: Failure) -> String {
 }
 
 impl ServerKeys {
-    /// Returns `None` if `view` has the data of another program, or the user asks for the records.
+    /// Returns `None` if `view` is not a server's database, or if `--raw` is set.
     pub(crate) fn open(view: &ReadOnly, &ServerView { db, raw }: &ServerView) -> Result<Option<ServerKeys>, String> {
         if raw || !view.contains_key(LAYOUT_KEY).is_ok_and(|has| has) {
             return Ok(None);
@@ -42,11 +42,11 @@ impl ServerKeys {
         let snapshot = snapshot.map_err(|error| format!("{error}; --raw reads the records"))?;
         match snapshot.sizes().count() {
             count if db < count => Ok(Some(ServerKeys { snapshot, db })),
-            count => Err(format!("there is no database {db}: the server has {count}, from 0 on")),
+            count => Err(format!("there is no database {db}: the server has {count}, numbered from 0")),
         }
     }
 
-    /// Returns a string or a document as it is, and the parts of another value on a line each.
+    /// Returns a string or a document verbatim, and other types with one element per line.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, String> {
         let mut reply = Encoder::new(Protocol::Resp2);
         let read = self.snapshot.open_view(self.db, key, &mut |ctx, key| {

@@ -12,7 +12,7 @@ use tikv_jemallocator::Jemalloc;
 #[global_allocator]
 static JEMALLOC: Jemalloc = Jemalloc;
 
-/// The options of jemalloc, as a C string: all its memory may get huge pages. Redis avoids them because it forks, which
+/// jemalloc's options, as a C string. They allow huge pages for all memory. Redis avoids them because it forks, which
 /// `aikv` never does.
 ///
 /// By default there are four arenas for each core of the machine, however small the container is. Each keeps partly
@@ -22,7 +22,7 @@ static JEMALLOC: Jemalloc = Jemalloc;
 #[unsafe(export_name = "_rjem_malloc_conf")]
 static OPTIONS: &[u8; 21] = b"thp:always,narenas:8\0";
 
-/// Describes jemalloc to the server, and forbids huge pages until the server allows them.
+/// Registers jemalloc with the server, and disables huge pages until the server enables them.
 pub(crate) fn register() {
     allocator::set_allocator(Allocator { name: "jemalloc", figures: || figures().ok() });
     allocator::set_thrift_switch(shorten_decay);
@@ -35,7 +35,7 @@ pub(crate) fn register() {
     }
 }
 
-/// Shortens the time for which free pages are kept, in later arenas and in each present one.
+/// Shortens the time for which free pages are kept, in both existing and future arenas.
 fn shorten_decay() {
     const DECAY_MS: isize = 1000;
     let present = (0..arenas::narenas::read().unwrap_or(0)).map(|arena| format!("arena.{arena}.dirty_decay_ms\0"));

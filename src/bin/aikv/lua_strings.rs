@@ -74,7 +74,7 @@ unsafe fn find(shared: *mut Shared, hash: u32, is_wanted: impl Fn(*mut Text) -> 
 
 #[unsafe(no_mangle)]
 unsafe extern "C-unwind" fn __wrap_luaS_newlstr(thread: *mut Thread, bytes: *const u8, len: usize) -> *mut Text {
-    // SAFETY: Lua passes its running thread and `len` bytes. Without memory it jumps over this frame, which has nothing
+    // SAFETY: Lua passes its running thread and `len` bytes. On OOM it longjmps over this frame, which has nothing
     // to drop.
     unsafe {
         if len < LONG_BYTES {

@@ -31,10 +31,10 @@ fn main() -> ExitCode {
     if shown != arguments
         && let Err(error) = title::show_only(&shown)
     {
-        let advice = "put them into a file of settings";
+        let advice = "move them to a configuration file";
         let _ = writeln!(
             std::io::stderr(),
-            "aikv: the list of processes shows the passwords of the flags ({error}): {advice}"
+            "aikv: cannot hide command-line passwords from the process list ({error}): {advice}"
         );
     }
 

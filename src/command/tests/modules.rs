@@ -116,13 +116,13 @@ fn documents_and_paths_beyond_the_limits_are_refused() {
         JSON.ARRAPPEND k $..* [] => -ERR recursion limit
         JSON.GET k $..*..*..*..* => -ERR this JSON path may take too long
         JSON.GET k ${filters} => -ERR the filters
-        JSON.GET k INDENT {long} => -ERR a JSON document or reply has at most
+        JSON.GET k INDENT {long} => -ERR a JSON document or reply may have at most
         JSON.GET k => {deep}
         JSON.SET k $ [{zeros}] => +OK
         JSON.GET k $[?$[*]>$[*]] => -ERR this JSON path may take too long
         JSON.GET k $[?$[?@>0]] => []
         JSON.GET k $[?@=~"(a?){{9999}}"] => -ERR invalid JSON path
-        JSON.SET k $[*] "{long}" => -ERR a JSON document or reply has at most
+        JSON.SET k $[*] "{long}" => -ERR a JSON document or reply may have at most
         JSON.SET k $ [1,] => -ERR invalid JSON"#
     ));
 }

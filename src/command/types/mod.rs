@@ -45,7 +45,7 @@ pub(super) const ALL: &[ValueType] = &[
     bloom::TYPE,
 ];
 
-/// Everything that the other layers need of a type.
+/// The interface that a data type provides to the other layers.
 pub(super) struct ValueType {
     kind: Kind,
     file_form: FileFormat,

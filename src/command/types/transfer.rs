@@ -14,15 +14,15 @@ use crate::persistence::value::{Kind, Piece, Shape};
 const PARTS_MAX: usize = if cfg!(test) { 100 } else { 4096 };
 pub(super) const GATHERED_BYTES_MAX: usize = if cfg!(test) { 4 << 10 } else { 1 << 20 };
 
-/// The form of a type in files and payloads.
+/// How a type is serialized in RDB files and `DUMP` payloads.
 pub(in crate::command) enum FileFormat {
     Pieces(Kind),
     Module(Module),
 }
 
-/// The module that has a type in Redis.
+/// The Redis module that provides a type.
 pub(in crate::command) struct Module {
-    /// The name and the release by which clients know it.
+    /// The name and version reported to clients.
     pub(in crate::command) name: &'static str,
     pub(in crate::command) release: u32,
     pub(in crate::command) id: ModuleId,
@@ -102,7 +102,7 @@ impl ValueBuilder {
         ValueBuilder { importer: (of_kind.importer)(), expiry, has_begun: false }
     }
 
-    /// Returns `None` if no type reads this form.
+    /// Returns `None` if no type reads this format.
     pub(in crate::command) fn of_module(id: ModuleId, expiry: Option<u64>) -> Option<ValueBuilder> {
         let importer = super::ALL.iter().find_map(|known| {
             let module = known.module()?;
@@ -204,7 +204,7 @@ impl Importer for Parts {
             Piece::Item(item) => self.push(item, &[], 0.0, None),
             Piece::Scored(score, member) => self.push(member, &[], score, None),
             Piece::Field { name, value, expiry } => self.push(name, value, 0.0, expiry),
-            other => unreachable!("{other:?} is no piece of a collection"),
+            other => unreachable!("{other:?} is not part of a collection"),
         }
         self.parts.len() >= PARTS_MAX || self.bytes.len() >= GATHERED_BYTES_MAX
     }

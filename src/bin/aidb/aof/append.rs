@@ -16,7 +16,7 @@ use std::str::FromStr;
 pub(super) const HELP: &str = "\
 Strategies: sync, async, batched:RECORDS, periodic:MS, batched:RECORDS,periodic:MS.
 
-Everything is durable when the command has ended without an error. If it is killed, a prefix of the input is kept.
+All records are durable once the command exits successfully. If it is killed, a prefix of the input is kept.
 
 Examples:
   seq 1000 | aidb aof append /data/log --print-ids
@@ -30,7 +30,7 @@ const RECORD_BYTES_MAX: u64 = 1 << 30;
 pub(crate) struct Options {
     #[command(flatten)]
     location: StoreLocation,
-    /// When to sync records that are not waited for.
+    /// When to sync records if --wait is not set.
     #[arg(long, default_value = "batched:1000,periodic:100")]
     strategy: Strategy,
     /// How the input is split into records.
@@ -42,12 +42,12 @@ pub(crate) struct Options {
     /// Waits for each batch to be durable before the next is read.
     #[arg(long)]
     wait: bool,
-    /// Prints the id of each record once it is appended, with --wait once it is durable.
+    /// Prints the id of each record once it is appended or, with --wait, once it is durable.
     #[arg(long)]
     print_ids: bool,
     #[command(flatten)]
     archived: Archived,
-    /// Size of a segment file in bytes [default: the log's].
+    /// Size of a segment file in bytes [default: chosen by the log].
     #[arg(long)]
     segment_bytes: Option<u64>,
 }
@@ -56,7 +56,7 @@ pub(crate) struct Options {
 enum Input {
     /// One record per line, without the newline.
     Lines,
-    /// A record follows its length, 4 bytes little-endian.
+    /// Each record is prefixed with its length, as a 4-byte little-endian integer.
     Prefixed,
 }
 
@@ -80,7 +80,11 @@ impl FromStr for Strategy {
             match part.split_once(':') {
                 Some(("batched", value)) => records = Some(number(value)?),
                 Some(("periodic", value)) => ms = Some(number(value)?),
-                _ => return Err("sync, async, batched:RECORDS, periodic:MS, or both of these with a comma".into()),
+                _ => {
+                    return Err(
+                        "expected sync, async, batched:RECORDS, periodic:MS, or batched:RECORDS,periodic:MS".into()
+                    );
+                }
             }
         }
 
@@ -88,7 +92,7 @@ impl FromStr for Strategy {
             (Some(records), Some(ms)) => FlushStrategy::BatchedOrPeriodic { records, ms },
             (Some(records), None) => FlushStrategy::Batched(records),
             (None, Some(ms)) => FlushStrategy::Periodic(ms),
-            (None, None) => unreachable!("a part set one of them"),
+            (None, None) => unreachable!("every part sets `records` or `ms`"),
         }))
     }
 }
@@ -168,7 +172,7 @@ fn next(input: &mut impl BufRead, format: Input) -> Result<Option<Vec<u8>>, Stri
         if record.last() == Some(&b'\n') {
             record.pop();
         } else if read as u64 > RECORD_BYTES_MAX {
-            return Err(format!("standard input: a line of more than {RECORD_BYTES_MAX} bytes"));
+            return Err(format!("standard input: line is longer than {RECORD_BYTES_MAX} bytes"));
         }
         return Ok((read > 0).then_some(record));
     }
@@ -178,17 +182,17 @@ fn next(input: &mut impl BufRead, format: Input) -> Result<Option<Vec<u8>>, Stri
     let bytes = match length[..] {
         [] => return Ok(None),
         [a, b, c, d] => [d, c, b, a].into_iter().fold(0, |sum, byte| sum << 8 | u64::from(byte)),
-        _ => return Err(format!("standard input ends within a length, of which it has {} of 4 bytes", length.len())),
+        _ => return Err(format!("standard input ends within a length prefix, after {} of 4 bytes", length.len())),
     };
     if bytes > RECORD_BYTES_MAX {
-        return Err(format!("standard input: a length of {bytes}, at most {RECORD_BYTES_MAX}"));
+        return Err(format!("standard input: record length {bytes} exceeds the limit of {RECORD_BYTES_MAX} bytes"));
     }
 
     // The buffer grows with the received bytes: the length alone allocates nothing.
     input.take(bytes).read_to_end(&mut record).map_err(failed)?;
     match record.len() as u64 == bytes {
         true => Ok(Some(record)),
-        false => Err(format!("standard input ends within a record, of which it has {} of {bytes} bytes", record.len())),
+        false => Err(format!("standard input ends within a record, after {} of {bytes} bytes", record.len())),
     }
 }
 

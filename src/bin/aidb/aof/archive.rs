@@ -3,7 +3,7 @@
 //! Opens the log for writing, since it moves segments; no other process may have it open.
 
 use super::Output;
-use super::location::{StoreLocation, with_log, error_text};
+use super::location::{StoreLocation, error_text, with_log};
 use aidb::aof::archive::location;
 use aidb::aof::{Aof, AofConfig, ArchiveConfig, SegmentStatus};
 use aidb::env::{Env, StdEnv};
@@ -12,14 +12,14 @@ use std::time::Duration;
 
 /// Shown below the list of options.
 pub(super) const HELP: &str = "\
-A target is a directory, or s3://BUCKET/PREFIX in builds with feature s3; credentials come from the environment (AWS_ACCESS_KEY_ID,
-AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL). Give the same target and prefix every time.
+A target is a directory, or s3://BUCKET/PREFIX in builds with the s3 feature; credentials come from the environment (AWS_ACCESS_KEY_ID,
+AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL). Use the same target and prefix every time.
 
 Examples:
   aidb aof archive /data/log --to /mnt/archive
   aidb aof archive /data/log --to s3://bucket/logs --seal --level 9";
 
-/// The interval of state checks.
+/// How often to poll the archiver's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Options of `aidb aof archive`.
@@ -30,7 +30,7 @@ pub(crate) struct Options {
     /// The archive: a directory or s3://BUCKET/PREFIX.
     #[arg(long, value_name = "TARGET")]
     to: String,
-    /// The prefix of all keys in the target.
+    /// Prefix for object keys in the target.
     #[arg(long, default_value = "aidb")]
     prefix: String,
     /// Seals the active segment first, so that it is archived too.
@@ -39,7 +39,7 @@ pub(crate) struct Options {
     /// Number of recent archived segments to keep on the local disk.
     #[arg(long, default_value_t = 1)]
     keep: usize,
-    /// Level of zstd, 1 to 22 [default: not compressed].
+    /// zstd compression level, 1 to 22 [default: not compressed].
     #[arg(long)]
     level: Option<i32>,
 }
@@ -70,7 +70,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     output.flush()
 }
 
-/// Waits until the sealed segments are archived, and only as many of them are local as `--keep` says.
+/// Waits until the sealed segments are archived, and at most `--keep` of them remain on the local disk.
 fn archive_all(aof: &Aof, options: &Options) -> Result<(), String> {
     if options.seal {
         aof.seal().map_err(error_text)?;

@@ -21,7 +21,7 @@ That is normal in an active segment or after a crash. Exits with 1 if a valid fr
 /// Options of `aidb aof dump`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Options {
-    /// A segment file, or the object of an archived segment.
+    /// A segment file, or an archived segment object.
     file: PathBuf,
     #[command(flatten)]
     keys: Keys,
@@ -46,7 +46,7 @@ enum PayloadFormat {
     Text,
     /// As hexadecimal digits.
     Hex,
-    /// As the operations of a database's log: sequence number, keyspace, kind, key, value.
+    /// As database WAL operations: sequence number, keyspace, kind, key, value.
     Operations,
 }
 
@@ -71,7 +71,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     output.flush()?;
     match damaged {
         None => Ok(()),
-        Some(offset) => Err(format!("{name} is damaged: a good frame follows at offset {offset}")),
+        Some(offset) => Err(format!("{name} is damaged: a valid frame follows at offset {offset}")),
     }
 }
 
@@ -146,7 +146,7 @@ impl Dump<'_> {
                     }
                     let Some(next) = self.find_frame_after(offset, false)? else { break };
                     damaged = damaged.or(Some(next));
-                    output.line(&format!("# offset {next}: a good frame"))?;
+                    output.line(&format!("# offset {next}: a valid frame"))?;
                     offset = next;
                 }
             }
@@ -207,8 +207,8 @@ impl Dump<'_> {
         Ok(())
     }
 
-    /// Searches for a valid frame after the end. With `must_prove_durable`, only a frame counts which states that the log was
-    /// durable beyond it.
+    /// Searches for a valid frame after the end. With `must_prove_durable`, a frame counts only if it shows that the
+    /// log was durable beyond it.
     fn find_frame_after(&self, end: u64, must_prove_durable: bool) -> Result<Option<u64>, String> {
         const STEP: usize = 1 << 16;
         let mut start = end + ALIGN;
@@ -219,7 +219,8 @@ impl Dump<'_> {
                 let offset = start + at as u64;
                 let frame = FrameHeader::decode(&window[at..], &self.header.location(self.lsn(offset)));
                 let durable = |frame: FrameHeader| frame.durable(self.lsn(offset));
-                let is_meant = |frame| !must_prove_durable || durable(frame).is_some_and(|durable| durable > self.lsn(end));
+                let is_meant =
+                    |frame| !must_prove_durable || durable(frame).is_some_and(|durable| durable > self.lsn(end));
                 if frame.is_ok_and(is_meant) {
                     return Ok(Some(offset));
                 }
@@ -234,7 +235,7 @@ impl Dump<'_> {
     }
 }
 
-/// Prints the operations in `payload`, which has records of a database's log.
+/// Prints the operations in `payload`, which holds database WAL records.
 pub(crate) fn operations(output: &mut Output, payload: &[u8]) -> Result<(), String> {
     for record in LogRecords::new(payload) {
         let (_, record) = match record {

@@ -43,7 +43,7 @@ impl Image {
 
     /// Returns up to `len` bytes at `offset`; fewer only at the end.
     pub(super) fn read(&self, offset: u64, len: usize) -> Result<Vec<u8>, String> {
-        // The existing bytes limit the requested length.
+        // Clamp the length to the end of the segment.
         let len = len.min(usize::try_from(self.bytes().saturating_sub(offset)).unwrap_or(usize::MAX));
         let (start, window) = &mut *self.window.borrow_mut();
         let inside = |start: u64, window: &[u8]| {

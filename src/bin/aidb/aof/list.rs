@@ -4,7 +4,7 @@
 //! takes no lock, so it can run alongside the writer. It does not contact the archive.
 
 use super::Output;
-use super::location::{with_log, error_text};
+use super::location::{error_text, with_log};
 use super::show::{hex, time};
 use aidb::aof::manifest::ManifestView;
 use aidb::aof::{SegmentEntry, SegmentStatus};
@@ -75,7 +75,7 @@ pub(super) fn read_all(dir: &Path) -> Result<Vec<Segment>, String> {
     }
 
     segments.sort_by_key(|segment| segment.header.segment_no);
-    // Names below the newest segment's first number remain from an interrupted removal.
+    // Files numbered below the first live segment are left over from an interrupted removal.
     let first = segments.last().map_or(0, |segment| segment.header.first_no);
     segments.retain(|segment| segment.header.segment_no >= first);
     Ok(segments)

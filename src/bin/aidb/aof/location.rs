@@ -9,21 +9,21 @@ use clap::Args;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The option of commands that read payloads.
+/// The key file option, for commands that read payloads.
 #[derive(Args, Clone, Debug, Default)]
 pub(super) struct Keys {
-    /// File of the encryption keys: on each line a number and 64 hexadecimal digits; the last one is for new segments.
+    /// Encryption key file, with a key ID and 64 hexadecimal digits per line. The last key encrypts new segments.
     #[arg(long = "keys", visible_alias = "key-file", value_name = "FILE")]
     pub(super) keys_file: Option<PathBuf>,
 }
 
-/// The options of commands that know of an archive.
+/// Options for commands that can use an archive.
 #[derive(Args, Clone, Debug)]
 pub(super) struct Archived {
-    /// The archive of a log that has one, a directory or s3://BUCKET/PREFIX.
+    /// The log's archive, if it has one: a directory or s3://BUCKET/PREFIX.
     #[arg(long, value_name = "TARGET")]
     archive: Option<String>,
-    /// The prefix of all keys in the archive.
+    /// Prefix for object keys in the archive.
     #[arg(long, default_value = "aidb")]
     prefix: String,
 }
@@ -37,7 +37,7 @@ pub(super) struct StoreLocation {
     pub keys: Keys,
 }
 
-/// Returns the text of the crate's error.
+/// Formats an engine error for printing.
 pub(super) fn error_text(error: aidb::Error) -> String {
     error.to_string()
 }
@@ -50,7 +50,7 @@ pub(super) fn existing(dir: &Path) -> Result<&Path, String> {
     }
 }
 
-/// Returns `dir` if it has files of a log. The mount point of a missing volume has none.
+/// Returns `dir` if it contains log files. The mount point of a missing volume has none.
 pub(super) fn with_log(dir: &Path) -> Result<&Path, String> {
     let entries = StdDisk.list(existing(dir)?).map_err(|error| format!("{}: {error}", dir.display()))?;
     let is_segment = |name: &str| name.strip_suffix(".log").is_some_and(|number| number.parse::<u64>().is_ok());
@@ -66,7 +66,7 @@ impl Archived {
         self.config(|target| location::open(StdEnv, target))
     }
 
-    /// The same for a command that reads. It creates no directory, and waits out the outages of a bucket.
+    /// The same for a command that reads. It creates no directory, and retries during a bucket outage.
     pub(super) fn for_reading(&self) -> Result<Option<ArchiveConfig>, String> {
         self.config(|target| location::connect(StdEnv, target, || false))
     }
@@ -79,7 +79,7 @@ impl Archived {
 }
 
 impl Keys {
-    /// Reads the keys, if a file is named. No error contains any part of them.
+    /// Reads the key file, if one was given. Errors never include key material.
     pub(super) fn ring(&self) -> Result<Option<KeyRing>, String> {
         self.keys_file.as_deref().map(read).transpose()
     }

@@ -4,7 +4,7 @@
 
 use super::Output;
 use super::list::read_all;
-use super::location::{StoreLocation, with_log, error_text};
+use super::location::{StoreLocation, error_text, with_log};
 use aidb::aof::{Aof, AofConfig, CursorStart};
 use aidb::env::StdEnv;
 use clap::Args;
@@ -38,9 +38,9 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
         output.line(&format!("# HELP aidb_aof_{name} {help}\n# TYPE aidb_aof_{name} gauge\naidb_aof_{name} {value}"))
     };
     gauge("local_segments", "Local segments.", &segments.len())?;
-    gauge("local_file_bytes", "Bytes of their files, room for more included.", &bytes)?;
-    gauge("local_first_id", "Id of the first record in them.", &first_id)?;
-    gauge("durable_id", "Id after the last record that the log says is durable.", &next_id)?;
+    gauge("local_file_bytes", "Size of the local segment files, including preallocated space.", &bytes)?;
+    gauge("local_first_id", "ID of the first record in the local segments.", &first_id)?;
+    gauge("durable_id", "ID after the last record that is marked durable.", &next_id)?;
     gauge("local_records", "Durable records in local segments.", &next_id.saturating_sub(first_id))?;
     if let Some(record) = last {
         let seconds = format!("{}.{:06}", record.ts / 1_000_000, record.ts % 1_000_000);

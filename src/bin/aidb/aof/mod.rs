@@ -53,7 +53,7 @@ pub(crate) enum Command {
     /// Prints records from the end or from a position, and can follow new ones.
     #[command(after_help = tail::HELP)]
     Tail(tail::Options),
-    /// Checks every byte of a log and reports damage.
+    /// Checks every byte of a log and reports corruption.
     #[command(after_help = verify::HELP)]
     Verify(verify::Options),
     /// Prints the metrics of a log in Prometheus text format.

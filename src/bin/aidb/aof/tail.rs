@@ -4,7 +4,7 @@
 //! detected at the next record.
 
 use super::Output;
-use super::location::{Archived, StoreLocation, existing, error_text};
+use super::location::{Archived, StoreLocation, error_text, existing};
 use super::show::{Format, hex, time};
 use aidb::aof::{Aof, AofConfig, CursorStart, RecordRef, Until};
 use aidb::env::StdEnv;
@@ -15,7 +15,7 @@ use std::time::Duration;
 /// Shown below the list of options.
 pub(super) const HELP: &str = "\
 By default a record is printed once the log marks it as durable: at the next append, or after an idle second.
-Segments that exist only in the archive need --archive. Damage in the newest segment looks like the end of the log;
+Segments that exist only in the archive need --archive. Corruption in the newest segment looks like the end of the log;
 check it with `aidb aof verify`.
 
 Examples:

@@ -4,19 +4,19 @@
 //! cover the bytes as stored.
 
 use super::Output;
-use super::location::{Archived, StoreLocation, with_log, error_text};
+use super::location::{Archived, StoreLocation, error_text, with_log};
 use aidb::aof::{Aof, AofConfig};
 use aidb::env::StdEnv;
 use clap::Args;
 
 /// Shown below the list of options.
 pub(super) const HELP: &str = "\
-Prints one line per fault: file, offset and failed check. The offset is that of the changed byte if one byte explains the damage,
-otherwise the start of the damaged frame or header. Exits with 1 if there is a fault. A torn tail is no fault, since it was never
-acknowledged as durable. Another process may append meanwhile.
+Prints one line per fault: file, offset and failed check. The offset is exact if a single byte explains the corruption, and is
+otherwise the start of the corrupt frame or header. Exits with 1 if there is a fault. A torn tail is not a fault, since it was never
+acknowledged as durable. Another process may append during the check.
 
 With --archive, archived objects are checked in full; encrypted ones need their keys. The manifest lists these objects, so none
-is checked if the manifest is damaged.";
+is checked if the manifest is corrupt.";
 
 /// Options of `aidb aof verify`.
 #[derive(Args, Clone, Debug)]

@@ -95,8 +95,8 @@ impl<'a> Target<'a> {
         Ok(meter.finish())
     }
 
-    /// Checks at most `entries_max` entries of a scan that must begin at `expected`, as long as `should_continue` returns true.
-    /// Returns their number.
+    /// Checks at most `entries_max` entries of a scan that must begin at `expected`, as long as `should_continue`
+    /// returns true. Returns their number.
     fn walk(
         &self,
         reader: &mut dyn Reader,
@@ -108,7 +108,8 @@ impl<'a> Target<'a> {
         let mut wants_more = entries_max > 0;
         let mut checked = Ok(());
         reader.scan(scan, &mut |key, value| {
-            let found = number_of(key, self.key_bytes).ok_or_else(|| "wrong answer: a key never written".to_string());
+            let found = number_of(key, self.key_bytes)
+                .ok_or_else(|| "wrong answer: found a key that was never written".to_string());
             checked = found.and_then(|found| {
                 check_position(Some(found), expected)?;
                 expected =
@@ -131,7 +132,7 @@ impl<'a> Target<'a> {
         let found = match value {
             None => 0,
             Some(value) => self.values.generation_of(number, value).ok_or_else(|| {
-                format!("wrong answer: key {number} has a value of {} bytes that is not its own", value.len())
+                format!("wrong answer: key {number} has an unexpected value of {} bytes", value.len())
             })?,
         };
 
@@ -142,9 +143,9 @@ impl<'a> Target<'a> {
         }
 
         Err(match (found, before) {
-            (0, _) => format!("wrong answer: key {number} was written but is not there"),
-            (_, 0) => format!("wrong answer: key {number} was deleted or never written, but is there"),
-            _ => format!("wrong answer: key {number} has the value of fill {found} instead of {before}"),
+            (0, _) => format!("wrong answer: key {number} was written but is missing"),
+            (_, 0) => format!("wrong answer: key {number} was deleted or never written, but exists"),
+            _ => format!("wrong answer: key {number} has a value from generation {found} instead of {before}"),
         })
     }
 }
@@ -181,7 +182,7 @@ impl Client<'_> {
     /// Looks for an absent key directly after that of `number`.
     pub(super) fn get_missing(&mut self, number: u64) -> Result<u64, String> {
         match self.reader.open()?.get(self.key.set_missing(number), &mut |_| {})? {
-            Some(()) => Err(format!("wrong answer: key {number} with a dot was never written, but is there")),
+            Some(()) => Err(format!("wrong answer: key {number} with a dot was never written, but exists")),
             None => Ok(0),
         }
     }
@@ -202,7 +203,7 @@ fn check_position(found: Option<u64>, expected: Option<u64>) -> Result<(), Strin
     Err(format!("wrong answer: the cursor is at {} and should be at {}", name(found), name(expected)))
 }
 
-/// Splits `operations` into one contiguous range a thread.
+/// Splits `operations` into one contiguous range per thread.
 pub(super) fn shares(operations: u64, threads: u32) -> impl Iterator<Item = Range<u64>> {
     let at = move |thread: u32| (u128::from(operations) * u128::from(thread) / u128::from(threads)) as u64;
     (0..threads).map(move |thread| at(thread)..at(thread + 1))

@@ -140,13 +140,13 @@ impl Batch {
         self.entries.extend_from_slice(value);
     }
 
-    /// Lists keys and values. There must be some.
+    /// Iterates over the keys and values. The batch must not be empty.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.entries.chunks_exact(self.key_bytes + self.value_bytes).map(|entry| entry.split_at(self.key_bytes))
     }
 }
 
-/// The expected state of each key: absent, or of a generation.
+/// The expected state of each key: absent, or the generation that last wrote it.
 pub(super) struct Ledger {
     generations: Vec<AtomicU8>,
     /// The generation of the last workload that wrote.

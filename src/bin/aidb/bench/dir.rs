@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! <dir>/LOCK               held while a run works here
-//! <dir>/aidb-bench.state   one line of JSON (State), then one byte a key: the ledger. Absent while a workload writes
+//! <dir>/aidb-bench.state   one line of JSON (State), then one byte per key: the ledger. Absent while a workload writes
 //! <dir>/aidb-bench.marker  says that the directory is ours
 //! <dir>/db/                the database; deleted by each fill
 //! ```
@@ -56,7 +56,7 @@ impl BenchDir {
         StdEnv.disk().create_dir_all(&dir).map_err(fail)?;
         let names = StdEnv.disk().list(&dir).map_err(fail)?;
         if !names.iter().all(|entry| entry.belongs_to_volume()) && !dir.join(MARKER).is_file() {
-            return Err(format!("{} is not empty and not a benchmark's directory: name another one", dir.display()));
+            return Err(format!("{} is not empty and not a benchmark directory: choose another --dir", dir.display()));
         }
 
         fs::write(dir.join(MARKER), "made by aidb bench; its next run may delete what is in here\n").map_err(fail)?;
@@ -125,7 +125,7 @@ impl BenchDir {
             let State { num, key_bytes, value_bytes, seed, .. } = state;
             return Err(format!(
                 "{} was loaded with --num {num} --key-bytes {key_bytes} --value-bytes {value_bytes} --seed {seed}: \
-                 give the same, or begin with a fill",
+                 use the same options, or begin with a fill",
                 self.dir.display()
             ));
         }

@@ -1,4 +1,4 @@
-//! `aidb bench`: measures the engine with db_bench's workloads and checks every answer.
+//! `aidb bench`: measures the engine with db_bench's workloads and verifies every result.
 //!
 //! [`run`] runs the workloads in order. Each starts its threads ([`work`]), times them ([`meter`]) and becomes one
 //! [`report::Row`]. The calling thread waits and draws a progress bar. After a workload that writes, it waits for
@@ -45,7 +45,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     let dir = BenchDir::take(options)?;
     let json_on_stdout = options.json.as_deref() == Some(Path::new("-"));
     let print = |line: &str| {
-        // A closed pipe is no failure: the reader has enough output.
+        // A closed pipe is not a failure: the reader has enough output.
         let _ =
             if json_on_stdout { writeln!(std::io::stderr(), "{line}") } else { writeln!(std::io::stdout(), "{line}") };
     };
@@ -109,7 +109,7 @@ impl<'a> Bench<'a> {
         } else if let Some(loaded) = loaded {
             return Ok(loaded);
         } else {
-            let missing = "there is nothing to work on: run a fill before it, such as fillrandom";
+            let missing = "no data is loaded: run a fill first, such as fillrandom";
             self.dir.load_state(self.options)?.ok_or(missing)?
         };
         let db = DB::open(self.dir.database(), self.options.engine()).map_err(|error| error.to_string())?;
@@ -119,7 +119,10 @@ impl<'a> Bench<'a> {
     fn run(&mut self, workload: Workload) -> Result<Row, String> {
         let (db, mut ledger) = self.prepare(workload)?;
         let generation = match workload.writes() {
-            true => ledger.last.checked_add(1).ok_or("255 workloads have written here: begin with a fill")?,
+            true => ledger
+                .last
+                .checked_add(1)
+                .ok_or("this database has reached the limit of 255 write workloads: begin with a fill")?,
             false => 0,
         };
         if workload.writes() {
@@ -161,7 +164,9 @@ impl<'a> Bench<'a> {
         let (outcomes, beside) = std::thread::scope(|scope| {
             let parts = shares(operations, self.options.threads).enumerate();
             let threads: Vec<_> = parts
-                .map(|(thread, range)| scope.spawn(move || stop_on_error(job, job.work(workload, thread as u32, range))))
+                .map(|(thread, range)| {
+                    scope.spawn(move || stop_on_error(job, job.work(workload, thread as u32, range)))
+                })
                 .collect();
             let mut beside = None;
             if workload == Workload::ReadWhileWriting {
@@ -207,7 +212,7 @@ fn stop_on_error(job: &Job<'_>, outcome: Result<Outcome, String>) -> Result<Outc
 }
 
 fn joined(thread: ScopedJoinHandle<'_, Result<Outcome, String>>) -> Result<Outcome, String> {
-    thread.join().unwrap_or_else(|_| Err("a thread of the workload panicked".into()))
+    thread.join().unwrap_or_else(|_| Err("a workload thread panicked".into()))
 }
 
 /// Flushes and waits until no compaction is due, or for [`SETTLE_TIME_MAX`].
@@ -238,7 +243,7 @@ fn write_amplification(before: &Statistics, after: &Statistics) -> Option<f64> {
     (user > 0).then(|| written(after).saturating_sub(written(before)) as f64 / user as f64)
 }
 
-/// A progress bar on standard error, hidden if that is no terminal.
+/// A progress bar on standard error, hidden if that is not a terminal.
 fn bar(name: &str, operations: u64, hidden: bool) -> ProgressBar {
     if hidden || !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();

@@ -9,22 +9,22 @@ use std::path::PathBuf;
 pub(crate) const HELP: &str = "\
 Workloads (in the given order; each fill starts from an empty database):
   fillseq           writes keys in order
-  fillrandom        writes keys drawn at random, some more than once
+  fillrandom        writes random keys, some more than once
   fillbatch         writes keys in order, in batches of --batch
   fillsync          writes random keys, each synced to the disk; a thousandth of --num, at least 1000
-  overwrite         writes random keys of the loaded database again
+  overwrite         overwrites random keys in the loaded database
   deleterandom      deletes random keys
   readrandom        reads random keys
-  readmissing       reads keys that are not there
+  readmissing       reads keys that do not exist
   seekrandom        seeks random keys and reads --seek-nexts entries from there
   readseq           scans forwards
   readreverse       scans backwards
   readwhilewriting  reads random keys while one more thread overwrites
-  txn               reads and overwrites two random keys in an optimistic transaction, again if it conflicts
-  txnlocked         the same in a pessimistic one, again if it deadlocks
+  txn               reads and overwrites two random keys in an optimistic transaction, retrying on conflict
+  txnlocked         the same in a pessimistic transaction, retrying on deadlock
 
-A fill writes --num keys altogether, however many threads share the work; other workloads do --reads operations.
-Values are half compressible. Every answer is checked; a wrong one ends the run with an error.
+A fill writes --num keys in total, however many threads share the work; other workloads do --reads operations.
+Values are half compressible. Every result is verified; a wrong one ends the run with an error.
 
 Examples:
   aidb bench
@@ -43,7 +43,7 @@ pub(crate) struct Options {
     /// Number of keys.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..=4_000_000_000))]
     pub num: u64,
-    /// Operations of each workload that is not a fill [default: --num].
+    /// Number of operations per workload, except for fills [default: --num].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     pub reads: Option<u64>,
     /// Value size in bytes.
@@ -70,22 +70,22 @@ pub(crate) struct Options {
     /// Seed of the random number generator.
     #[arg(long, default_value_t = 42)]
     pub seed: u64,
-    /// Block cache size in bytes [default: the engine's].
+    /// Block cache size in bytes [default: chosen by the engine].
     #[arg(long)]
     pub cache_bytes: Option<usize>,
-    /// Memtable size in bytes [default: the engine's].
+    /// Memtable size in bytes [default: chosen by the engine].
     #[arg(long)]
     pub memtable_bytes: Option<usize>,
-    /// Memtable data structure [default: the engine's].
+    /// Memtable data structure [default: chosen by the engine].
     #[arg(long, value_enum)]
     pub memtable: Option<Memtable>,
-    /// Compression of table blocks [default: the engine's].
+    /// Compression of table blocks [default: chosen by the engine].
     #[arg(long, value_enum)]
     pub compression: Option<BlockCompression>,
-    /// Bloom filter bits per key; 0 for none [default: the engine's].
+    /// Bloom filter bits per key; 0 for none [default: chosen by the engine].
     #[arg(long)]
     pub filter_bits: Option<u8>,
-    /// Stores values of at least this many bytes in separate files [default: off].
+    /// Stores values of at least this many bytes in blob files [default: off].
     #[arg(long, value_name = "BYTES")]
     pub separate_from: Option<usize>,
     /// Writes the results as JSON to FILE, or to standard output instead of the table.
@@ -157,12 +157,12 @@ impl Options {
         if asked.is_empty() { Workload::DEFAULT.to_vec() } else { asked }
     }
 
-    /// Returns the error in the combination of options, if there is one.
+    /// Rejects invalid combinations of options.
     pub(crate) fn check(&self) -> Result<(), String> {
         let digits = (self.num - 1).max(1).ilog10() + 1;
         if self.key_bytes < digits {
             let last = self.num - 1;
-            return Err(format!("--key-bytes {} cannot hold key number {last}: at least {digits}", self.key_bytes));
+            return Err(format!("--key-bytes {} cannot hold key number {last}: use at least {digits}", self.key_bytes));
         }
         if u64::from(self.batch) * u64::from(self.key_bytes + self.value_bytes) > 1 << 30 {
             return Err(format!("--batch {} of --value-bytes {} is over 1 GiB", self.batch, self.value_bytes));
@@ -171,7 +171,7 @@ impl Options {
         if let Some(file) = self.json.as_deref().and_then(|file| file.to_str())
             && Workload::from_str(file, true).is_ok()
         {
-            return Err(format!("--json took the workload {file} for a file: put workloads before --json"));
+            return Err(format!("--json would treat the workload {file} as a file name: put workloads before --json"));
         }
         self.engine().validate().map_err(|error| error.to_string())
     }

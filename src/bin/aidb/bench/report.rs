@@ -30,7 +30,7 @@ pub(super) struct Row {
     /// In readwhilewriting, the rate of the writing thread.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub writer_ops_per_second: Option<f64>,
-    /// In the workloads of transactions, the number of retries.
+    /// Number of retries, for transactional workloads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retries: Option<u64>,
 }
@@ -101,7 +101,7 @@ pub(super) fn json(options: &Options, dir: &Path, rows: &[Row]) -> Result<String
     serde_json::to_string_pretty(&report).map_err(|error| error.to_string())
 }
 
-/// The table's head.
+/// Returns the table header.
 pub(super) fn head() -> String {
     format!(
         "{:<17} {:>10} {:>11} {:>8} {:>9} {:>9} {:>9} {:>10} {:>9} {:>6} {:>6}",
@@ -137,14 +137,14 @@ pub(super) fn line(row: &Row) -> String {
         amplification(row.space_amplification),
     );
     if row.operations_per_sample > 1 {
-        line += &format!("  (latency of {} entries)", row.operations_per_sample);
+        line += &format!("  (latency per {} entries)", row.operations_per_sample);
     }
 
     if let Some(retries) = row.retries {
-        line += &format!("  ({retries} run again)");
+        line += &format!("  ({retries} retries)");
     }
     if let Some(writes) = row.writer_ops_per_second {
-        line += &format!("  (beside {writes:.0} writes/s)");
+        line += &format!("  (with {writes:.0} concurrent writes/s)");
     }
     line
 }

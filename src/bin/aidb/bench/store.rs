@@ -38,7 +38,7 @@ pub(super) trait Reader {
     fn scan(&mut self, scan: Scan<'_>, take: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), String>;
 }
 
-/// This engine, and the options of its writes.
+/// An AiDb database and its write options.
 pub(super) struct Aidb(pub DB, pub WriteOptions);
 
 pub(super) fn text(error: aidb::Error) -> String {

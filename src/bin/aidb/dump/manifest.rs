@@ -102,22 +102,22 @@ fn print_tree(out: &mut Output, tree: &TreeEdit) -> Result<(), String> {
         out.line(&format!("keyspace {keyspace}: created as {}", escape(name.as_bytes())))?;
     }
     if let Some(seq) = tree.flushed {
-        out.line(&format!("keyspace {keyspace}: tables hold all up to {seq}"))?;
+        out.line(&format!("keyspace {keyspace}: flushed up to {seq}"))?;
     }
 
     for (level, number) in &tree.removed {
-        out.line(&format!("keyspace {keyspace}: level {level} without table {number:06}"))?;
+        out.line(&format!("keyspace {keyspace}: level {level} removes table {number:06}"))?;
     }
     for file in &tree.values {
         let number = file.file_no;
         let bytes = file.file_bytes;
         let records = file.records;
-        out.line(&format!("keyspace {keyspace}: file of values {number:06}: {bytes} bytes, {records} values"))?;
+        out.line(&format!("keyspace {keyspace}: blob file {number:06}: {bytes} bytes, {records} values"))?;
     }
 
     for (level, info) in &tree.added {
         out.line(&format!(
-            "keyspace {keyspace}: level {level} with table {:06}: {} bytes, {} entries, {} tombstones, {}..={}, {}..={}",
+            "keyspace {keyspace}: level {level} adds table {:06}: {} bytes, {} entries, {} tombstones, {}..={}, {}..={}",
             info.file_no,
             info.file_bytes,
             info.entries,
@@ -147,7 +147,7 @@ fn print_tree(out: &mut Output, tree: &TreeEdit) -> Result<(), String> {
     }
 
     if let Some(name) = &tree.merge_operator {
-        out.line(&format!("keyspace {keyspace}: merges are made for operator {name:?}"))?;
+        out.line(&format!("keyspace {keyspace}: merge operator {name:?}"))?;
     }
     if tree.dropped {
         out.line(&format!("keyspace {keyspace}: dropped"))?;
@@ -186,7 +186,7 @@ pub(super) fn backup(out: &mut Output, file: &Path, keys: Option<&KeyRing>, limi
         out.line(&format!("table {:06}: {} bytes, checksum {:016x}", table.file_no, table.bytes, table.crc))?;
     }
     for file in manifest.values.iter().take(limit) {
-        out.line(&format!("file of values {:06}: {} bytes, checksum {:016x}", file.file_no, file.bytes, file.crc))?;
+        out.line(&format!("blob file {:06}: {} bytes, checksum {:016x}", file.file_no, file.bytes, file.crc))?;
     }
 
     out.line(&format!("# MANIFEST-{:06} of a restore", manifest.manifest_no))?;
@@ -222,7 +222,7 @@ pub(super) fn backup_log(out: &mut Output, file: &Path, keys: Option<&KeyRing>, 
         });
 
         let Some((len, payload)) = record else {
-            out.line(&format!("# offset {at}: a record that is damaged, and nothing tells where the next one begins"))?;
+            out.line(&format!("# offset {at}: damaged record; cannot locate the next one"))?;
             return Ok(false);
         };
         out.line(&format!("# offset {at}: record of {} bytes", payload.len()))?;

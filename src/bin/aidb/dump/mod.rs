@@ -22,18 +22,18 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 pub(crate) const HELP: &str = "\
-Lines that begin with # give file offsets and report damage. Keys and values are escaped as `\\x00`.
+Lines that begin with # give file offsets and report corruption. Keys and values are escaped as `\\x00`.
 
 Examples:
   aidb dump /srv/db/000012.sst             footer, properties, index, blocks, entries
   aidb dump /srv/db/000013.val             large values, by key
-  aidb dump /srv/db/MANIFEST-000007        the changes of the set of tables
+  aidb dump /srv/db/MANIFEST-000007        version edits: tables added and removed
   aidb dump /srv/db/wal/*01.log --limit 10 commits";
 
 /// Which file to print.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// A file of a database's directory, of its log or of a backup directory.
+    /// A file from a database, WAL or backup directory.
     file: PathBuf,
     /// Maximum number of entries, records or edits to print.
     #[arg(long)]
@@ -60,15 +60,12 @@ enum Kind {
 pub(crate) fn run(options: &Options) -> Result<(), String> {
     let file = &options.file;
     let name = file.display();
-    let kind =
-        kind(file)?.ok_or_else(|| format!("{name} is no file of a database: neither its bytes nor its name say so"))?;
+    let kind = kind(file)?.ok_or_else(|| {
+        format!("{name} is not a database file: neither its contents nor its name match a known type")
+    })?;
     let limit = options.limit.unwrap_or(usize::MAX);
     if kind == Kind::Segment {
-        return segment::run(&segment::Options::for_wal(
-            file.clone(),
-            options.keys.key_file.clone(),
-            options.limit,
-        ));
+        return segment::run(&segment::Options::for_wal(file.clone(), options.keys.key_file.clone(), options.limit));
     }
 
     let mut out = Output::new();
@@ -84,7 +81,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         Kind::BackupLog => manifest::backup_log(&mut out, file, keys, limit),
         Kind::Reserve => {
             let bytes = read(file)?.len();
-            out.line(&format!("# {bytes} bytes of zeros, which a full disk gets back for the way out")).map(|()| true)
+            out.line(&format!("# {bytes} bytes of zeros, reserved for recovering from a full disk")).map(|()| true)
         }
         Kind::Segment => Ok(true),
     }?;
@@ -101,7 +98,9 @@ fn number(file: &Path) -> Result<u64, String> {
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let digits: String =
         name.trim_start_matches(|c: char| !c.is_ascii_digit()).chars().take_while(char::is_ascii_digit).collect();
-    digits.parse().map_err(|_| format!("{}: its checksums cover the number that should be in its name", file.display()))
+    digits
+        .parse()
+        .map_err(|_| format!("{}: the name lacks the file number, which is needed to verify checksums", file.display()))
 }
 
 fn kind(path: &Path) -> Result<Option<Kind>, String> {

@@ -74,7 +74,7 @@ fn describe(out: &mut Output, table: &Salvage<StdEnv>) -> Result<(), String> {
             out.line(&format!("# encrypted with key {}", info.key_id))?;
         }
         out.line(&format!("# data: {} blocks, {} bytes", footer.blocks, footer.data_bytes))?;
-        out.line(&format!("# filter: {}, {} bits a key", part(footer.filter), footer.filter_bits_per_key))?;
+        out.line(&format!("# filter: {}, {} bits per key", part(footer.filter), footer.filter_bits_per_key))?;
         out.line(&format!("# index: {}", part(footer.index)))?;
         out.line(&format!("# range tombstones: {}", part(footer.range_tombstones)))?;
         out.line(&format!("# properties: {}", part(footer.properties)))?;

@@ -23,7 +23,7 @@ pub(super) fn print(
         }
     };
     let info = file.info();
-    out.line(&format!("# file of values {number}, {} bytes, {} values", info.file_bytes, info.records))?;
+    out.line(&format!("# blob file {number}, {} bytes, {} values", info.file_bytes, info.records))?;
     out.line("# offset\tbytes\tkey\tvalue")?;
     let mut left = limit;
     let mut failed = None;

@@ -7,7 +7,7 @@ use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 use std::ops::ControlFlow;
 
-/// Combines the bytes of the result with as many of a string.
+/// Combines result bytes in place with an equally long slice of a source string.
 type Combine = fn(&mut [u8], &[u8]);
 
 /// Makes a [`Combine`] of a function of two bytes. The compiler vectorises each such loop.
@@ -72,7 +72,7 @@ impl BitOperation {
         Err(Failure::Message(format!("ERR BITOP {} must be called with {wanted}.", String::from_utf8_lossy(&name))))
     }
 
-    /// Computes the result into `found`, which has zeros.
+    /// Computes the result into `found`, which must be zeroed.
     fn run(self, ctx: &Ctx<'_>, found: &mut [u8], first: &Body<'_>, later: &[Body<'_>]) -> Outcome {
         let copied: Combine = bytewise!(|_, b| b);
         match self {

@@ -11,7 +11,7 @@ use crate::command::types::string::Body;
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 
-/// The handling of a number that does not fit.
+/// The overflow policy.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Overflow {
     /// Drop its upper bits.

@@ -140,7 +140,7 @@ pub(super) fn bitcount(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> 
     };
 
     let mut count = 0;
-    // If both bounds lie before the beginning, and the first is behind the last, the range is empty.
+    // If both bounds lie before the beginning, and the start is after the end, the range is empty.
     let is_backward = bounds.start < 0 && bounds.end.is_some_and(|end| end < bounds.start);
     if let Some(body) = Body::open(ctx, args[1])?
         && !is_backward

@@ -15,7 +15,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("bf.add", add, "key item", Keys::FIRST, WRITE | DENYOOM)
         .docs(BLOOM, "8.0.0", "O(probes)", "Adds an item to a Bloom filter, and returns whether it is new.").key_flags(&["RW access insert"]),
     Command::new("bf.card", card, "key", Keys::FIRST, READONLY | FAST)
-        .docs(BLOOM, "8.0.0", "O(1)", "Counts the items that a Bloom filter has taken as new."),
+        .docs(BLOOM, "8.0.0", "O(1)", "Counts the items that were added to a Bloom filter as new."),
     Command::new("bf.debug", debug, "key", Keys::FIRST, READONLY)
         .docs(BLOOM, "8.0.0", "O(layers)", "Describes the layers of a Bloom filter."),
     Command::new("bf.exists", exists, "key item", Keys::FIRST, READONLY | FAST)
@@ -41,7 +41,7 @@ const ERROR_RATE_MAX: f64 = 0.25;
 const CAPACITY_MAX: i64 = 1 << 30;
 const EXPANSION_MAX: i64 = 1 << 15;
 
-/// The parameters of a new filter, as far as its command names them.
+/// The parameters of a new filter, where the command specifies them.
 #[derive(Default)]
 struct Parameters {
     error_rate: Option<f64>,

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
 
-/// A smaller filter is not worth measuring the free space.
+/// Smaller filters skip the free space check.
 const MEASURED_BYTES_MIN: u64 = 1 << 20;
 /// Larger layers miss the CPU cache, so an add prefetches its chunks together.
 const WARMED_BYTES_MIN: u64 = 512 << 10;
@@ -74,11 +74,11 @@ impl BloomFilter {
     pub(super) fn open(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<BloomFilter>, Failure> {
         let Some((header, payload)) = ctx.collection(key, Kind::Bloom)? else { return Ok(None) };
         let (chain, (id, _)) =
-            Chain::decode(&payload).zip(header.split).ok_or_else(|| damaged("an unknown kind of Bloom filter"))?;
+            Chain::decode(&payload).zip(header.split).ok_or_else(|| damaged("malformed Bloom filter record"))?;
         Ok(Some(BloomFilter { chain, id, expiry: header.expiry, changed: BTreeMap::new() }))
     }
 
-    /// Begins a filter without set bits, for a key that does not exist.
+    /// Creates an empty filter for a key that does not exist.
     pub(super) fn new(ctx: &mut Ctx<'_>, key: &[u8], chain: Chain) -> Result<BloomFilter, Failure> {
         check_space(ctx, chain.bytes())?;
         super::FEATURE.mark(ctx)?;
@@ -116,7 +116,7 @@ impl BloomFilter {
         Ok(false)
     }
 
-    /// Makes sure that the last layer takes another item. The filter is unchanged if that fails.
+    /// Ensures that the last layer has room for another item. The filter is unchanged if that fails.
     pub(super) fn grow(&mut self, ctx: &Ctx<'_>) -> Outcome {
         let Some(full) = self.chain.layers.last().filter(|last| last.items >= last.capacity) else { return Ok(()) };
         if self.chain.options == FIXED {
@@ -161,7 +161,7 @@ impl BloomFilter {
                     if has_bit(&stored, at, mask) {
                         continue;
                     }
-                    // This copy moves on to the batch, which keeps no other.
+                    // The batch takes ownership of this copy.
                     ctx.collected().add_changed(CHANGED_PIECE_BYTES + stored.len())?;
                     unchanged.insert(stored.into_vec())
                 }
@@ -182,10 +182,7 @@ impl BloomFilter {
         let raw = piece_key(ctx.element_prefix(self.id), number);
         let mut piece = [0; PIECE_BYTES as usize];
         let old: Value = ctx.element(&raw)?.unwrap_or_default();
-        piece
-            .get_mut(..old.len())
-            .ok_or_else(|| damaged("a piece of a Bloom filter is too long"))?
-            .copy_from_slice(&old);
+        piece.get_mut(..old.len()).ok_or_else(|| damaged("Bloom filter chunk is too long"))?.copy_from_slice(&old);
         change(&mut piece);
         let new = piece.iter().rposition(|byte| *byte != 0).map(|last| &piece[..=last]);
         if new.unwrap_or_default() != &old[..] {
@@ -209,7 +206,7 @@ impl BloomFilter {
         let mut walk =
             ctx.elements(&piece_key(prefix, at / PIECE_BYTES), &piece_key(prefix, end.div_ceil(PIECE_BYTES)), false)?;
         while let Some((raw, piece)) = walk.next()? {
-            let start = piece_start(raw).ok_or_else(|| damaged("an unknown piece of a Bloom filter"))?;
+            let start = piece_start(raw).ok_or_else(|| damaged("malformed Bloom filter chunk"))?;
             let wanted = piece.iter().skip(at.saturating_sub(start) as usize);
             for (to, from) in chunk[start.saturating_sub(at) as usize..].iter_mut().zip(wanted) {
                 *to = *from;
@@ -240,7 +237,7 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
     value.visit_elements(|raw, piece| {
         let len = piece.len() as u64;
         if !(1..=PIECE_BYTES).contains(&len) || piece_start(raw).is_none_or(|start| Some(start + len) > bytes) {
-            report(format!("a piece of no layer: {raw:?}"));
+            report(format!("chunk outside all layers: {raw:?}"));
         }
     })
 }

@@ -12,7 +12,7 @@ use crate::persistence::rdb::module::Field::{self, Double, Integer};
 use crate::persistence::rdb::module::ModuleId;
 
 pub(super) const ID: ModuleId = ModuleId::new(b"MBbloom--", 4);
-const MALFORMED: Failure = Failure::Text("ERR the fields of a Bloom filter do not fit together");
+const MALFORMED: Failure = Failure::Text("ERR inconsistent Bloom filter fields");
 
 pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
     let Some(filter) = BloomFilter::open(ctx, key)? else { return Ok(()) };

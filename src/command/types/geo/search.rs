@@ -96,7 +96,7 @@ impl<'a> Query<'a> {
         Ok(())
     }
 
-    /// Parses the arguments before the options. Returns their number.
+    /// Parses the arguments before the options. Returns the count.
     fn begin(&mut self, zset: Option<&Zset<'_, '_>>, kind: GeoCommand, args: &[&'a [u8]]) -> Result<usize, Failure> {
         match kind {
             GeoCommand::Point { .. } => {

@@ -30,10 +30,10 @@ impl<'k> DerefMut for Hash<'k> {
 }
 
 impl<'k> Hash<'k> {
-    /// Opens the hash of a key; `None` if there is no such key.
+    /// Opens the hash at a key; `None` if there is no such key.
     ///
     /// # Errors
-    /// The key has another type, or the store fails.
+    /// `WRONGTYPE`, or any storage error.
     pub(super) fn open(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Hash<'k>>, Failure> {
         Ok(open_table(ctx, key, false)?.map(Hash))
     }
@@ -43,7 +43,7 @@ impl<'k> Hash<'k> {
         Ok(read_table(ctx, key)?.map(Hash))
     }
 
-    /// Opens the hash of a key, or an empty one if there is no such key.
+    /// Opens the hash at a key, or an empty one if there is no such key.
     ///
     /// # Errors
     /// Same as [`open`](Self::open).
@@ -59,7 +59,7 @@ impl<'k> Hash<'k> {
     /// Calls `decide` with the cell of a field, and applies the change that it returns.
     ///
     /// # Errors
-    /// The store or `decide` fails.
+    /// Any error from the store or from `decide`.
     #[inline]
     pub(super) fn update<'v>(
         &mut self,
@@ -88,7 +88,7 @@ impl<'k> Hash<'k> {
     /// Sets a field, and removes its expiry. Returns whether it is new.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     #[inline]
     pub(super) fn set(&mut self, ctx: &mut Ctx<'_>, field: &[u8], value: &[u8]) -> Result<bool, Failure> {
         let mut new = false;
@@ -102,7 +102,7 @@ impl<'k> Hash<'k> {
     /// Writes the record; an empty hash is removed.
     ///
     /// # Errors
-    /// The store fails, or the key is too long.
+    /// Fails if the key is too long, or on a storage error.
     pub(super) fn save(self, ctx: &mut Ctx<'_>) -> Outcome {
         self.0.save(ctx)
     }
@@ -111,7 +111,7 @@ impl<'k> Hash<'k> {
 /// Returns the value of a field; `None` if the hash has no such field, or there is no hash.
 ///
 /// # Errors
-/// The key has another type, or the store fails.
+/// `WRONGTYPE`, or any storage error.
 pub(in crate::command) fn value_of(ctx: &mut Ctx<'_>, key: &[u8], field: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
     Hash::read(ctx, key)?.map_or(Ok(None), |hash| hash.find(ctx, field, |cell| cell.value.to_vec()))
 }
@@ -137,7 +137,7 @@ fn open_table<'k>(ctx: &mut Ctx<'_>, key: &'k [u8], may_hide: bool) -> Result<Op
     Table::open(ctx, key, Kind::Hash)
 }
 
-/// Removes up to `limit` expired fields. Returns their number.
+/// Removes up to `limit` expired fields. Returns the count.
 fn remove_due(ctx: &mut Ctx<'_>, key: &[u8], mut table: Table<'_>, limit: usize) -> Result<usize, Failure> {
     let removed = table.remove_due(ctx, limit)?;
     ctx.count_expired_fields(removed);
@@ -146,10 +146,10 @@ fn remove_due(ctx: &mut Ctx<'_>, key: &[u8], mut table: Table<'_>, limit: usize)
     Ok(removed)
 }
 
-/// Removes up to `limit` expired fields if the key is a hash that has some. Returns their number.
+/// Removes up to `limit` expired fields if the key is a hash that has some. Returns the count.
 ///
 /// # Errors
-/// The store fails.
+/// Any storage error.
 pub(in crate::command) fn remove_due_fields(ctx: &mut Ctx<'_>, key: &[u8], limit: usize) -> Result<usize, Failure> {
     Table::open(ctx, key, Kind::Hash)?.map_or(Ok(0), |table| remove_due(ctx, key, table, limit))
 }

@@ -33,7 +33,7 @@ pub(super) fn fields<'a, 'b>(
     let [word, count, fields @ ..] = args else {
         return Err(Failure::Text("ERR The `numfields` parameter must match the number of arguments"));
     };
-    // Valkey takes any word here, and passes it on.
+    // Valkey accepts any word here and replicates it unchanged.
     if !word.eq_ignore_ascii_case(b"fields") && !ctx.is_replayed() {
         return Err(Failure::Text("ERR Mandatory argument FIELDS is missing or not at the right position"));
     }
@@ -107,8 +107,8 @@ pub(super) fn expire(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut En
     save_expiry(ctx, hash, key, Some(at), &changed)
 }
 
-/// Saves a hash whose `changed` fields have got the expiry `at`, or were removed for it. Records the event, and logs
-/// the effect.
+/// Saves a hash whose `changed` fields were given the expiry `at`, or removed because it has passed. Records the event,
+/// and logs the effect.
 pub(super) fn save_expiry(
     ctx: &mut Ctx<'_>,
     hash: Option<Hash<'_>>,

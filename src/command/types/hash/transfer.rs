@@ -9,7 +9,7 @@ use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::value::{Kind, Piece, Shape};
 use std::ops::ControlFlow;
 
-/// Exports the hash of a key, or nothing if all its fields have expired.
+/// Exports the hash at a key, or nothing if all its fields have expired.
 pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
     let Some(hash) = Hash::open(ctx, key)? else { return Ok(()) };
     to.begin(Shape { kind: Kind::Hash, len: hash.len()?, first_expiry: hash.header().fields });
@@ -21,7 +21,7 @@ pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Ou
     Ok(exported?)
 }
 
-/// Logs the commands that create the hash of a key, instead of the running command.
+/// Logs the commands that create the hash at a key, instead of the running command.
 pub(in crate::command) fn log_fields(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
     let Some(hash) = Hash::open(ctx, key)? else { return Ok(()) };
     let mut fields = Vec::new();
@@ -38,7 +38,7 @@ pub(in crate::command) fn log_fields(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
     Ok(())
 }
 
-/// Adds fields to the hash of a key, which must not have them yet. Expired ones are skipped.
+/// Adds fields to the hash at a key, which must not have them yet. Expired ones are skipped.
 pub(super) fn import(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
     let mut hash = Hash::open_or_new(ctx, key)?;
     hash.expect_members(parts.len())?;

@@ -42,7 +42,7 @@ impl<'r, 'a> Request<'r, 'a> {
         let mut request = Request { items: &[], expiry: None, key_exists: None, fields_exist: None };
         let plain = if sets { "KEEPTTL" } else { "PERSIST" };
         let only_one = |is_repeated: bool, names: &str| match is_repeated {
-            // Valkey takes the last of repeated options, and passes all of them on.
+            // Valkey applies the last of any repeated options, but replicates all of them.
             true if !ctx.is_replayed() => {
                 Err(Failure::Message(format!("ERR Only one of {names} arguments can be specified")))
             }

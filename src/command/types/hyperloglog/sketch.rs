@@ -122,7 +122,7 @@ impl Sketch {
         if (end, read) == (REGISTERS, self.bytes.len()) { Ok(()) } else { Err(CORRUPTED) }
     }
 
-    /// Converts the value to the dense form. Returns whether it was sparse.
+    /// Converts the value to the dense encoding. Returns whether it was sparse.
     pub(super) fn make_dense(&mut self) -> Result<bool, Failure> {
         if self.is_dense() {
             return Ok(false);

@@ -28,7 +28,7 @@ pub(super) fn to_json(cbor: &[u8]) -> Result<Vec<u8>, Failure> {
     let header = converter.header()?;
     converter.value(header, 0)?;
     if !converter.rest.is_empty() {
-        return Err(malformed("bytes after its end"));
+        return Err(malformed("trailing bytes"));
     }
     Ok(converter.out)
 }
@@ -50,13 +50,13 @@ struct Converter<'c> {
 impl<'c> Converter<'c> {
     fn header(&mut self) -> Result<Header, Failure> {
         let mut decoder = Decoder::from(self.rest);
-        let header = decoder.pull().map_err(|_| malformed("an item that is invalid or cut off"))?;
+        let header = decoder.pull().map_err(|_| malformed("an invalid or truncated item"))?;
         self.rest = &self.rest[decoder.offset()..];
         Ok(header)
     }
 
     fn take(&mut self, len: usize) -> Result<&'c [u8], Failure> {
-        self.rest.split_off(..len).ok_or_else(|| malformed("a string that is cut off"))
+        self.rest.split_off(..len).ok_or_else(|| malformed("a truncated string"))
     }
 
     /// Reads the bytes of a string. One without a length comes in parts of its own kind.
@@ -76,7 +76,7 @@ impl<'c> Converter<'c> {
         }
     }
 
-    /// Converts the item that begins with `header`, and lies in `depth` arrays and maps.
+    /// Converts the item that begins with `header`, nested inside `depth` arrays and maps.
     fn value(&mut self, header: Header, depth: usize) -> Outcome {
         match header {
             Header::Positive(number) => token::put(&mut self.out, &number),
@@ -86,13 +86,15 @@ impl<'c> Converter<'c> {
             Header::Simple(simple::TRUE) => self.out.extend_from_slice(b"true"),
             Header::Simple(simple::NULL) => self.out.extend_from_slice(b"null"),
             Header::Text(_) => {
-                let text = String::from_utf8(self.string(header)?).map_err(|_| malformed("text that is no UTF-8"))?;
+                let text = String::from_utf8(self.string(header)?).map_err(|_| malformed("invalid UTF-8"))?;
                 token::put(&mut self.out, &text);
             }
             Header::Array(len) => self.container(*b"[]", len, depth + 1)?,
             Header::Map(len) => self.container(*b"{}", len, depth + 1)?,
             Header::Tag(tag) => self.typed_array(tag)?,
-            Header::Simple(_) | Header::Bytes(_) | Header::Break => return Err(malformed("an item that JSON lacks")),
+            Header::Simple(_) | Header::Bytes(_) | Header::Break => {
+                return Err(malformed("an item with no JSON equivalent"));
+            }
         }
         text::check_size(self.out.len(), 0)
     }
@@ -113,7 +115,7 @@ impl<'c> Converter<'c> {
 
             if open == b'{' {
                 if !matches!(header, Header::Text(_)) {
-                    return Err(malformed("a name that is no text"));
+                    return Err(malformed("a non-string key"));
                 }
                 self.value(header, depth)?;
                 self.out.push(b':');

@@ -97,7 +97,7 @@ impl Pass<'_> {
         true
     }
 
-    /// Passes a text. If the scan ends early, it returns the offset and the reason.
+    /// Scans a span of text. If the scan ends early, returns the offset and the reason.
     fn scan(&mut self, text: &[u8]) -> Option<(usize, ScanEnd)> {
         let mut at = 0;
         while at < text.len() {
@@ -148,7 +148,7 @@ impl<'d, 'c> Document<'d, 'c> {
         self.rope.ctx
     }
 
-    /// Counts work, and fails at the limit.
+    /// Charges work to the command's step budget, and fails once that is exhausted.
     pub(super) fn spend(&self, steps: usize) -> Outcome {
         self.rope.spend(steps)
     }
@@ -207,7 +207,7 @@ impl<'d, 'c> Document<'d, 'c> {
         Ok(&rest[..len])
     }
 
-    /// Returns the first byte of a value, which tells its type.
+    /// Returns the first byte of a value, which identifies its type.
     pub(super) fn first_byte(&self, node: JsonNode) -> Result<u8, Failure> {
         Ok(self.rope.rest(node.at)?[0])
     }
@@ -289,7 +289,7 @@ impl<'d, 'c> Document<'d, 'c> {
         Ok(self.search(container, || self.extent(container))?.0)
     }
 
-    /// Returns the node of the entry at a normal position.
+    /// Returns the node of the entry at a normalized position.
     #[inline]
     fn entry(&self, entry: TextPosition, depth: u32, is_member: bool) -> Result<JsonNode, Failure> {
         let at = if is_member { self.rope.normal(entry.plus(self.token(entry)?.len()))? } else { entry };
@@ -316,7 +316,7 @@ impl<'d, 'c> Document<'d, 'c> {
         }
         let is_member = node.entry != node.at;
 
-        // The neighbour of a scalar mostly lies in the same leaf, and needs no pass.
+        // The neighbour of a scalar is usually in the same leaf, and needs no pass.
         let rest = self.rope.rest(node.at)?;
         if count == 1 && !token::is_container(rest[0]) {
             let comma = token::end(rest, 0);
@@ -405,7 +405,7 @@ impl<'d, 'c> Document<'d, 'c> {
         }
     }
 
-    /// Returns the nodes that lie within no other one, each once, from the last to the first.
+    /// Returns the nodes that are not nested in another, deduplicated and in reverse order.
     pub(super) fn outermost(&self, mut nodes: Vec<JsonNode>) -> Result<Vec<JsonNode>, Failure> {
         if nodes.len() < 2 {
             return Ok(nodes);

@@ -44,9 +44,9 @@ use bytes::Bytes;
 
 /// Maximum size of a new multi-token leaf. Tests use a small value so that short documents have many leaves and pages.
 pub(super) const LEAF_BYTES: usize = if cfg!(test) { 32 } else { 8 << 10 };
-/// The leaves of a new page. It is divided when it has more than twice as many.
+/// Number of leaves in a new page. A page is split once it has more than twice as many.
 pub(super) const PAGE_LEAVES: usize = if cfg!(test) { 3 } else { 32 };
-/// Begins the payload of a document in leaves.
+/// First payload byte of a document that is stored in leaves.
 pub(super) const IN_LEAVES: u8 = 0xff;
 const FILTER_BYTES_PER_NAME: usize = 2;
 const PROBES: u32 = 8;

@@ -97,12 +97,12 @@ impl ParsedPath {
 impl<'a> Path<'a> {
     pub(super) fn new(ctx: &Ctx<'_>, text: &'a [u8]) -> Result<Path<'a>, Failure> {
         if text.len() > BYTES_MAX && !ctx.is_replayed() {
-            return Err(Failure::Message(format!("ERR a JSON path has at most {BYTES_MAX} bytes")));
+            return Err(Failure::Message(format!("ERR a JSON path may have at most {BYTES_MAX} bytes")));
         }
         std::str::from_utf8(text).map(Path).map_err(|_| Failure::Text("ERR a JSON path is UTF-8 text"))
     }
 
-    /// Takes a path that may be left out.
+    /// Takes an optional path argument, which defaults to the root.
     pub(super) fn or_root(ctx: &Ctx<'_>, rest: &[&'a [u8]]) -> Result<Path<'a>, Failure> {
         match rest {
             [] => Ok(Path(".")),
@@ -215,7 +215,7 @@ struct Parser<'a> {
     /// The regular expressions so far.
     patterns: usize,
     absolute: Vec<Vec<PathSegment>>,
-    /// A form in the path that release 0.1.1 cannot parse.
+    /// Syntax in the path that release 0.1.1 cannot parse.
     later_form: Option<&'static str>,
     /// Whether a string has an escape that release 0.2.0 cannot parse.
     has_json_escape: bool,

@@ -9,7 +9,7 @@ use std::sync::{Arc, LazyLock};
 
 /// Maximum regular expressions per path.
 pub(super) const PATTERNS_MAX: usize = 16;
-/// The steps that compiling is charged with.
+/// Steps charged for compiling a pattern.
 pub(super) const COMPILE_STEPS: usize = 100_000;
 /// Compiling a pattern takes time in proportion to its memory.
 const PATTERN_BYTES_MAX: usize = 2 << 20;

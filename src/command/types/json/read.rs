@@ -1,6 +1,6 @@
 //! Commands that read documents. With a legacy path, they reply for the first match only.
 
-use super::document::{Document, CONTINUE, JsonNode};
+use super::document::{CONTINUE, Document, JsonNode};
 use super::path::Path;
 use super::stored::StoredText;
 use super::text::{self, Spacing};

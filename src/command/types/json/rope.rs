@@ -23,9 +23,9 @@ use crate::lsm::Value;
 use std::cell::{Cell, OnceCell};
 use std::ops::Range;
 
-/// A leaf that a change makes longer is divided.
+/// A leaf that grows beyond this size is split.
 const LEAF_BYTES_MAX: usize = LEAF_BYTES + LEAF_BYTES / 2;
-/// A leaf that a change makes shorter joins a neighbour.
+/// A leaf that shrinks below this size is merged with a neighbour.
 const LEAF_BYTES_MIN: usize = LEAF_BYTES / 4;
 /// A document that has used more element numbers is rewritten, long before they run out.
 const NUMBERS_MAX: u32 = 1 << 30;
@@ -184,7 +184,7 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(Rope { ctx, parts, pages, bytes: whole.bytes, removed: Vec::new(), steps_left: steps.into() })
     }
 
-    /// Counts work, and fails at the limit.
+    /// Charges work to the command's step budget, and fails once that is exhausted.
     #[inline]
     pub(super) fn spend(&self, steps: usize) -> Outcome {
         let Some(left) = self.steps_left.get().checked_sub(steps) else { return Err(TOO_LONG) };
@@ -192,7 +192,7 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(())
     }
 
-    /// Returns the steps until the limit.
+    /// Returns the remaining step budget.
     pub(super) fn steps_left(&self) -> usize {
         self.steps_left.get()
     }
@@ -245,14 +245,14 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(if at.leaf as usize >= leaves.len() { at.next_page() } else { at })
     }
 
-    /// Returns the text from a normal position to the end of its leaf. It is not empty.
+    /// Returns the text from a normalized position to the end of its leaf. It is not empty.
     #[inline]
     pub(super) fn rest(&self, at: TextPosition) -> Result<&[u8], Failure> {
         let leaf = self.leaves(at.page)?.get(at.leaf as usize).ok_or_else(malformed)?;
         self.text(leaf)?.get(at.offset as usize..).filter(|rest| !rest.is_empty()).ok_or_else(malformed)
     }
 
-    /// Returns the position of the byte before a normal position, which is not the first.
+    /// Returns the position of the byte before a normalized position, which is not the first.
     pub(super) fn before(&self, at: TextPosition) -> Result<TextPosition, Failure> {
         if at.offset > 0 {
             return Ok(TextPosition { offset: at.offset - 1, ..at });
@@ -263,8 +263,8 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(TextPosition { page, leaf, offset: leaves[leaf as usize].len() as u32 - 1 })
     }
 
-    /// Moves past whole pages and leaves, as long as `skips` accepts their links. Returns a normal position. `name` is
-    /// the goal of a search.
+    /// Moves past whole pages and leaves, as long as `skips` accepts their links. Returns a normalized position. `name`
+    /// is the goal of a search.
     #[inline]
     pub(super) fn skip(
         &self,
@@ -348,7 +348,7 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(self.pages[page as usize].change())
     }
 
-    /// Returns the text of the leaf at a normal position, for a change.
+    /// Returns the text of the leaf at a normalized position, for a change.
     fn change_leaf(&mut self, at: TextPosition) -> Result<&mut Vec<u8>, Failure> {
         self.rest(at)?;
         Ok(self.change_page(at.page)?[at.leaf as usize].change_text())
@@ -379,7 +379,7 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(())
     }
 
-    /// Replaces the scalar of `len` bytes at a normal position by another scalar. That saves summarizing its leaf
+    /// Replaces the scalar of `len` bytes at a normalized position by another scalar. That saves summarizing its leaf
     /// again.
     pub(super) fn replace_scalar(&mut self, at: TextPosition, len: usize, new: &[u8]) -> Outcome {
         let leaf = &mut self.change_page(at.page)?[at.leaf as usize];
@@ -424,7 +424,7 @@ impl<'r, 'c> Rope<'r, 'c> {
         self.removed.extend(empty.filter_map(|page| page.number));
     }
 
-    /// Divides a long leaf, and its page if that gets too long. The text before `at` stays in its place.
+    /// Splits a long leaf, and its page if that gets too long. The text before `at` stays in its place.
     fn divide(&mut self, at: TextPosition) -> Outcome {
         let text = self.change_leaf(at)?;
         let tail = text.split_off(at.offset as usize);

@@ -3,7 +3,7 @@
 //! The search is depth-first, so it buffers only the matches, and an existence test stops at the first one. Recursion
 //! is bounded by the document depth and filter nesting. Every step counts against the work limit.
 
-use super::document::{Document, CONTINUE, JsonNode, Visited};
+use super::document::{CONTINUE, Document, JsonNode, Visited};
 use super::path::{Comparison, Operand, ParsedPath, Path, PathSegment, Selector, Test};
 use super::pattern::{COMPILE_STEPS, Pattern};
 use super::rope::STEP_BYTES;

@@ -13,7 +13,7 @@
 //! it would exhaust the command's memory budget. **Checked by** `many_searches_in_one_value_scan_it_a_few_times` and
 //! `a_descent_finds_its_members_after_the_ends_of_values_are_listed`.
 
-use super::document::{Document, CONTINUE, JsonNode};
+use super::document::{CONTINUE, Document, JsonNode};
 use super::format::MemberName;
 use super::rope::{STEP_BYTES, TextPosition};
 use super::token;

@@ -15,7 +15,7 @@ use crate::planted;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// A longer text is stored in leaves.
+/// Maximum size of an inline document. Larger ones are stored in leaves.
 pub(super) const RECORD_BYTES_MAX: usize = 2 * LEAF_BYTES;
 /// Up to this many leaves are read one by one, and more by a walk.
 const SINGLE_READS_MAX: usize = 4;
@@ -34,7 +34,7 @@ pub(super) const UPKEEP: Upkeep = Upkeep {
 };
 
 pub(super) fn malformed() -> Failure {
-    damaged("the parts of a JSON document do not fit together").into()
+    damaged("inconsistent JSON document structure").into()
 }
 
 /// The elements of a document in leaves.
@@ -115,7 +115,7 @@ impl Parts {
     }
 }
 
-/// A document as its record has it.
+/// A document as stored in its record.
 pub(super) enum StoredText {
     Whole(Vec<u8>),
     /// With the links to its pages.
@@ -270,13 +270,13 @@ fn check_leaves(links: &[u8], mut elements: BTreeMap<u32, Bytes>) -> Result<(), 
     let pages = Link::decode_all(&Bytes::copy_from_slice(links)).ok_or("a record with malformed links")?;
     let mut text = Vec::new();
     for page in &pages {
-        let encoded = elements.remove(&page.number).ok_or("a link to no page")?;
+        let encoded = elements.remove(&page.number).ok_or("a link to a missing page")?;
         let leaves = Link::decode_all(&encoded).ok_or("a malformed page")?;
         if Link::to_page(page.number, &leaves) != *page || leaves.len() > 2 * PAGE_LEAVES {
             return Err("a page that is too long, or differs from its link");
         }
         for leaf in leaves {
-            let part = elements.remove(&leaf.number).ok_or("a link to no leaf")?;
+            let part = elements.remove(&leaf.number).ok_or("a link to a missing leaf")?;
             if Link::to_leaf(leaf.number, &part) != leaf {
                 return Err("a leaf that differs from its link");
             }
@@ -290,5 +290,9 @@ fn check_leaves(links: &[u8], mut elements: BTreeMap<u32, Bytes>) -> Result<(), 
     if Link::to_leaf(0, &text).summary != Summary::of_all(&pages) {
         return Err("a leaf that ends within a token");
     }
-    if text::compact(&text).is_ok_and(|compact| compact.text == text) { Ok(()) } else { Err("no compact JSON") }
+    if text::compact(&text).is_ok_and(|compact| compact.text == text) {
+        Ok(())
+    } else {
+        Err("document is not compact JSON")
+    }
 }

@@ -43,7 +43,7 @@ pub(super) fn check_size(bytes: usize, values: usize) -> Outcome {
         return Ok(());
     }
     Err(Failure::Message(format!(
-        "ERR a JSON document or reply has at most {BYTES_MAX} bytes and {VALUES_MAX} values: use several keys, or a narrower path"
+        "ERR a JSON document or reply may have at most {BYTES_MAX} bytes and {VALUES_MAX} values: use several keys, or a narrower path"
     )))
 }
 
@@ -52,7 +52,7 @@ pub(super) fn check_depth(depth: usize) -> Outcome {
     if depth <= DEPTH_MAX {
         return Ok(());
     }
-    Err(Failure::Message(format!("ERR recursion limit exceeded: a JSON document has at most {DEPTH_MAX} levels")))
+    Err(Failure::Message(format!("ERR recursion limit exceeded: a JSON document may have at most {DEPTH_MAX} levels")))
 }
 
 /// Checks a text, and makes it compact. A repeated name keeps its first place and its last value.
@@ -132,7 +132,7 @@ impl Parser<'_> {
         is_next
     }
 
-    /// Copies a value that lies in `depth` arrays and objects.
+    /// Copies a value nested inside `depth` arrays and objects.
     fn value(&mut self, depth: usize) -> Outcome {
         match self.peek() {
             Some(b'[') => self.container(*b"[]", depth + 1),
@@ -195,7 +195,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    /// Ends the object whose members begin with number `first`. It is written again if it has a name twice.
+    /// Ends the object whose members begin with number `first`. It is rewritten if it has duplicate names.
     fn close_members(&mut self, first: usize) {
         let text = &mut self.out.text;
         let members = &mut self.members[first..];

@@ -130,7 +130,7 @@ pub(super) fn unquote(token: &[u8]) -> Cow<'_, [u8]> {
 
 /// Appends the token of a string or a number.
 pub(super) fn put(out: &mut Vec<u8>, scalar: &(impl serde::Serialize + ?Sized)) {
-    serde_json::to_writer(out, scalar).expect("a vector takes any scalar");
+    serde_json::to_writer(out, scalar).expect("serializing a scalar to a vector cannot fail");
 }
 
 /// The value of a number.

@@ -19,7 +19,7 @@ pub(super) const OTHER_VERSIONS: &[(ModuleId, NewImporter)] = &[
     (ModuleId::new(NAME, 2), || StringImporter::of(Content::TextAndIndex)),
     (ModuleId::new(NAME, 4), || StringImporter::of(Content::Cbor)),
 ];
-const MALFORMED: Failure = Failure::Text("ERR the fields of a JSON document do not fit its version");
+const MALFORMED: Failure = Failure::Text("ERR the fields of a JSON document do not match its encoding version");
 
 pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
     let Some(text) = stored::load(ctx, key)? else { return Ok(()) };
@@ -58,7 +58,7 @@ enum Content {
     Cbor,
 }
 
-/// Imports a document that lies in one string.
+/// Imports a document that is serialized as one string.
 struct StringImporter {
     content: Content,
     bytes: Vec<u8>,
@@ -111,7 +111,7 @@ mod node {
     pub(super) const MEMBER: u64 = 0x80;
 }
 
-/// Imports version 0. It only prints the nodes; the check of that text finds those in a wrong place.
+/// Imports version 0. Nodes are converted to text unchecked, because validating that text detects misplaced ones.
 #[derive(Default)]
 struct TreeImporter {
     json: Vec<u8>,

@@ -1,6 +1,6 @@
 //! The commands that create documents, and replace or remove their values.
 
-use super::document::{Document, CONTINUE, JsonNode};
+use super::document::{CONTINUE, Document, JsonNode};
 use super::format::{LEAF_BYTES, MemberName};
 use super::path::{ParsedPath, Path, Selector};
 use super::rope::STEP_BYTES;

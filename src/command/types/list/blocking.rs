@@ -39,7 +39,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 fn pop(ctx: &mut Ctx<'_>, end: End, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let [keys @ .., timeout] = &args[1..] else { unreachable!("the row wants two arguments") };
+    let [keys @ .., timeout] = &args[1..] else { unreachable!("the command's arity guarantees two arguments") };
     let timeout_ms = timeout_ms(timeout)?;
     for key in keys {
         if let Some(list) = List::open(ctx, key)? {

@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 /// Maximum elements and bytes cached per end.
 pub(super) const ITEMS_MAX: usize = 1024;
 const BYTES_MAX: usize = 64 << 10;
-/// The memory of an element, except for its bytes.
+/// Memory overhead per element.
 const ITEM_BYTES: usize = size_of::<Box<[u8]>>();
 
 /// The cached head and tail elements of a list.

@@ -1,7 +1,7 @@
 //! Checks the invariants of a stored list against every element. For tests and tools.
 
-use super::format::{ElementPosition, LIMITS, ListLimits, Payload, parse_count};
 use super::cached_ends::CachedEnds;
+use super::format::{ElementPosition, LIMITS, ListLimits, Payload, parse_count};
 use super::span::End;
 use super::weight::{WEIGHT_EMPTY, entry_bytes};
 use crate::base::Result;
@@ -10,7 +10,7 @@ use crate::command::model::format::Encoding;
 use crate::command::types::packed;
 use std::collections::BTreeMap;
 
-/// Reports the broken invariants of a value, and of its companion.
+/// Reports invariant violations in a value and in its cached companion.
 pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
     value.check_count(report)?;
     if let Some(ends) = value.companion::<CachedEnds>()
@@ -34,7 +34,7 @@ fn check_ends(value: &StoredValue<'_>, ends: &CachedEnds, report: &mut Report<'_
             End::Right => kept.zip(items.iter().rev()).all(is_equal),
         };
         if !agrees {
-            report(format!("memory has other elements at the {end:?} end of a list than {items:?}"));
+            report(format!("cached elements at the list's {end:?} end differ from {items:?}"));
         }
     }
     Ok(())
@@ -52,7 +52,7 @@ pub(super) fn check_with(limits: ListLimits, value: &StoredValue<'_>, report: &m
     }
 
     let Some(span) = Payload::decode(payload) else {
-        report(format!("a split list keeps {payload:?}"));
+        report(format!("invalid split list payload {payload:?}"));
         return Ok(());
     };
     if (span.weight == 0) != (header.encoding == Encoding::Raw) {
@@ -70,7 +70,7 @@ pub(super) fn check_with(limits: ListLimits, value: &StoredValue<'_>, report: &m
         (_, Some((stretch, count))) => {
             counts.insert(stretch, count);
         }
-        _ => report(format!("an unknown element of a list: {raw:?}")),
+        _ => report(format!("malformed list element: {raw:?}")),
     })?;
 
     if span.weight != 0 && span.weight != weight {
@@ -79,7 +79,7 @@ pub(super) fn check_with(limits: ListLimits, value: &StoredValue<'_>, report: &m
     let ends =
         (locations.first().map(|location| location.position), locations.last().map(|location| location.position));
     if ends != (Some(span.first), Some(span.last)) || counts.len() != span.uneven as usize {
-        report(format!("elements from and to {ends:?}, {} counts, recorded {span:?}", counts.len()));
+        report(format!("first and last elements {ends:?}, {} counts, recorded {span:?}", counts.len()));
         return Ok(());
     }
     check_stretches(limits, &span, &locations, counts, report);

@@ -43,7 +43,7 @@ impl Span {
     /// Reads the stored count of a stretch.
     pub(super) fn count(&self, ctx: &Ctx<'_>, stretch: u64) -> Result<Option<u64>, Failure> {
         let Some(value) = ctx.element(&self.count_key(ctx, stretch))? else { return Ok(None) };
-        Ok(Some(decode_count(&value).ok_or_else(|| damaged("an unknown count in a list"))?))
+        Ok(Some(decode_count(&value).ok_or_else(|| damaged("malformed list stretch count"))?))
     }
 
     pub(super) fn put_count(&self, ctx: &mut Ctx<'_>, stretch: u64, count: u64) {
@@ -83,7 +83,8 @@ impl Span {
             while passed < self.uneven
                 && let Some((raw, value)) = walk.next()?
             {
-                let (stretch, count) = parse_count(raw, value).ok_or_else(|| damaged("an unknown count in a list"))?;
+                let (stretch, count) =
+                    parse_count(raw, value).ok_or_else(|| damaged("malformed list stretch count"))?;
                 let start = (stretch * self.limits.stretch).max(self.first);
                 let even = start.saturating_sub(position);
                 if left < even {
@@ -135,7 +136,7 @@ impl Span {
             left -= 1;
             ControlFlow::Continue(())
         })?;
-        Ok(found.ok_or_else(|| damaged("a list has fewer elements than it counts"))?)
+        Ok(found.ok_or_else(|| damaged("a list has fewer elements than its recorded length"))?)
     }
 
     /// Changes the number of elements of a stretch, and stores its count.

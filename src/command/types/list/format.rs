@@ -39,7 +39,7 @@ const COUNTS: u8 = 2;
 /// The first position of a new list. It lies in the middle, so that both ends can grow without limit.
 pub(super) const POSITION_START: u64 = 1 << 63;
 
-/// Sizes that decide the form of a list. Tests lower them to cover all forms.
+/// Thresholds that select a list's encoding. Tests lower them to cover every encoding.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ListLimits {
     /// Elements and bytes of packed lists.
@@ -53,7 +53,7 @@ pub(crate) struct ListLimits {
     pub(super) singles: u64,
 }
 
-/// The sizes in use.
+/// The production limits.
 pub(crate) const LIMITS: ListLimits =
     ListLimits { items: packed::ITEMS_MAX as u64, bytes: packed::BYTES_MAX, stretch: 256, fraction: 16, singles: 256 };
 
@@ -110,7 +110,7 @@ pub fn parse_count(raw: &[u8], value: &[u8]) -> Option<(u64, u64)> {
 /// Returns the bytes of a count.
 pub fn encode_count(count: u64) -> Vec<u8> {
     let mut value = Vec::with_capacity(4);
-    put_u32(&mut value, u32::try_from(count).expect("a list is written anew long before"));
+    put_u32(&mut value, u32::try_from(count).expect("a list is rewritten long before this overflows"));
     value
 }
 

@@ -8,8 +8,8 @@
 //! **Store operations** on a split list: a push takes 1 read and 2 writes, a pop 2 reads and 2 writes, and an element
 //! lookup 2 reads. A range takes one read and one scan.
 
+use super::cached_ends::{CachedEnds, ITEMS_MAX};
 use super::format::{ElementPosition, LIMITS, ListLimits, Payload};
-use super::cached_ends::{ITEMS_MAX, CachedEnds};
 use super::span::{End, Span};
 use super::weight::Weight;
 use crate::base::coding::varint_len;
@@ -41,7 +41,7 @@ impl<'k> List<'k> {
     /// Opens the list at `key`, if there is one.
     ///
     /// # Errors
-    /// The key has another type, or the store fails.
+    /// `WRONGTYPE`, or any storage error.
     pub(in crate::command) fn open(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<List<'k>>, Failure> {
         List::open_with(ctx, key, LIMITS)
     }
@@ -60,7 +60,7 @@ impl<'k> List<'k> {
         let (repr, weight) = match opened {
             Opened::Packed(packed) => (Repr::Packed(packed.len(0)?, packed), Weight::EMPTY),
             Opened::Split(payload) => {
-                let payload = Payload::decode(&payload).ok_or_else(|| damaged("an unknown kind of list"))?;
+                let payload = Payload::decode(&payload).ok_or_else(|| damaged("malformed list record"))?;
                 let split = header.split.expect("the record is split");
                 (Repr::Split(Span::open(split, &payload, limits)), Weight::stored(payload.weight))
             }
@@ -79,7 +79,7 @@ impl<'k> List<'k> {
     /// Saves the list, or removes its key if it is empty.
     ///
     /// # Errors
-    /// The store fails, or the key is too long.
+    /// Fails if the key is too long, or on a storage error.
     pub(in crate::command) fn store(mut self, ctx: &mut Ctx<'_>) -> Outcome {
         if self.len() == 0 {
             // A split list has deleted its elements already.
@@ -109,13 +109,12 @@ impl<'k> List<'k> {
         }
     }
 
-    // ---
-    // reading ------------------------------------------------------------------------------------------------------
+    // --- reading ---
 
     /// Visits elements starting at an existing index until `each` breaks, in reverse if `from` is the right end.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn walk(&self, ctx: &Ctx<'_>, index: u64, from: End, each: OnItem<'_>) -> Outcome {
         match &self.repr {
             Repr::Split(span) => span.walk(ctx, index, from, &mut |_, item| each(item)),
@@ -141,7 +140,7 @@ impl<'k> List<'k> {
     /// Visits `count` elements from an index on, which must all exist.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn range(
         &self,
         ctx: &Ctx<'_>,
@@ -165,13 +164,13 @@ impl<'k> List<'k> {
                 if left == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })?;
         }
-        if left == 0 { Ok(()) } else { Err(damaged("a list has fewer elements than it counts").into()) }
+        if left == 0 { Ok(()) } else { Err(damaged("a list has fewer elements than its recorded length").into()) }
     }
 
     /// Like [`range`](Self::range) from the left, but caches an on-disk list's end elements for repeated reads.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn range_again(
         &self,
         ctx: &mut Ctx<'_>,
@@ -219,13 +218,12 @@ impl<'k> List<'k> {
         Ok(())
     }
 
-    // ---
-    // changing -----------------------------------------------------------------------------------------------------
+    // --- changing ---
 
     /// Adds elements at an end, one after the other.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn push(&mut self, ctx: &mut Ctx<'_>, end: End, items: &[&[u8]]) -> Outcome {
         let bytes: usize = items.iter().map(|item| varint_len(item.len() as u64) + item.len()).sum();
         if let Repr::Packed(len, packed) = &mut self.repr {
@@ -260,7 +258,7 @@ impl<'k> List<'k> {
     /// Visits `count` elements from an end, and removes them.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn pop(&mut self, ctx: &mut Ctx<'_>, end: End, count: u64, each: &mut dyn FnMut(&[u8])) -> Outcome {
         let index = if end == End::Left { 0 } else { self.len() - 1 };
         let mut weight = self.weight;
@@ -302,7 +300,7 @@ impl<'k> List<'k> {
     /// Removes all elements except those in a range of existing indexes.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn keep(&mut self, ctx: &mut Ctx<'_>, from: u64, to: u64) -> Outcome {
         let behind = self.len() - to;
         if self.weight.is_counted() && matches!(self.repr, Repr::Split(_)) {
@@ -340,7 +338,7 @@ impl<'k> List<'k> {
     /// Replaces the element at `index`.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn set(&mut self, ctx: &mut Ctx<'_>, index: u64, item: &[u8]) -> Outcome {
         match &mut self.repr {
             Repr::Packed(_, packed) => {
@@ -367,7 +365,7 @@ impl<'k> List<'k> {
     /// Inserts an element beside the one at `pivot`: before it, or after it if `side` is the right.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn insert(&mut self, ctx: &mut Ctx<'_>, pivot: u64, side: End, item: &[u8]) -> Outcome {
         let index = pivot + u64::from(side == End::Right);
         if let Repr::Split(span) = &self.repr {
@@ -390,10 +388,10 @@ impl<'k> List<'k> {
         Ok(())
     }
 
-    /// Removes the first `count` elements equal to `item`, counted from an end. Returns their number.
+    /// Removes the first `count` elements equal to `item`, counted from an end. Returns the count.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn remove(&mut self, ctx: &mut Ctx<'_>, item: &[u8], from: End, count: u64) -> Result<u64, Failure> {
         let last = self.len() - 1;
         let start = if from == End::Left { 0 } else { last };
@@ -444,8 +442,7 @@ impl<'k> List<'k> {
         self.cut(ctx, End::Left, left as u64)
     }
 
-    // ---
-    // forms --------------------------------------------------------------------------------------------------------
+    // --- encodings ---
 
     fn split_if_large(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
         match &self.repr {
@@ -456,7 +453,7 @@ impl<'k> List<'k> {
         }
     }
 
-    /// Converts a packed list to the split form.
+    /// Converts a packed list to the split encoding.
     fn split(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
         let Repr::Packed(_, packed) = &self.repr else { return Ok(()) };
         let mut span = Span::empty(ctx.new_id(self.key)?, self.limits);
@@ -484,7 +481,7 @@ impl<'k> List<'k> {
 fn offset(packed: &PackedItems, index: u64) -> Result<usize, Failure> {
     let mut items = packed::items(packed.bytes());
     for _ in 0..index {
-        items.next().ok_or_else(|| damaged("a packed list is cut short"))??;
+        items.next().ok_or_else(|| damaged("a packed list is truncated"))??;
     }
     Ok(items.position())
 }

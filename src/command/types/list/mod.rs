@@ -18,13 +18,13 @@
 //! Source: `t_list.c` of Redis 7.0, for the order of checks and the error texts.
 
 mod blocking;
+mod cached_ends;
 mod check;
 mod counts;
+mod elements;
 mod ends;
 pub mod format;
 mod handle;
-mod elements;
-mod cached_ends;
 mod span;
 #[cfg(test)]
 mod tests;

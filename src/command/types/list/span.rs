@@ -137,7 +137,7 @@ impl Span {
     pub(super) fn walk_keys(&self, ctx: &Ctx<'_>, low: &[u8], high: &[u8], from: End, each: OnElement<'_>) -> Outcome {
         let mut walk = ctx.elements(low, high, from == End::Right)?;
         while let Some((raw, item)) = walk.next()? {
-            let location = ElementPosition::parse(raw).ok_or_else(|| damaged("an unknown element in a list"))?;
+            let location = ElementPosition::parse(raw).ok_or_else(|| damaged("malformed list element"))?;
             if each(location, item).is_break() {
                 break;
             }

@@ -7,7 +7,7 @@ use crate::command::{Ctx, Outcome};
 use crate::persistence::value::{Kind, Piece, Shape};
 use std::ops::ControlFlow;
 
-/// Exports the list of a key.
+/// Exports the list at a key.
 pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
     let Some(list) = List::open(ctx, key)? else { return Ok(()) };
     to.begin(Shape { kind: Kind::List, len: list.len(), first_expiry: None });
@@ -19,7 +19,7 @@ pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Ou
     Ok(exported?)
 }
 
-/// Appends elements to the list of a key.
+/// Appends elements to the list at a key.
 pub(super) fn import(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
     let mut list = List::open(ctx, key)?.unwrap_or_else(|| List::new(key));
     list.push(ctx, End::Right, &parts.items().collect::<Vec<_>>())?;

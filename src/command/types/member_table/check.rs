@@ -9,7 +9,7 @@ use crate::command::model::number::parse_integer;
 use crate::command::types::packed::{self, PackedItems};
 use std::collections::BTreeSet;
 
-/// Reports the broken invariants of a value, and of its companion.
+/// Reports invariant violations in a value and in its cached companion.
 pub(in crate::command) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
     let StoredValue { header, payload, .. } = *value;
     let sample = value.companion::<Sample>();
@@ -22,14 +22,14 @@ pub(in crate::command) fn check(value: &StoredValue<'_>, report: &mut Report<'_>
     let kept =
         sample.zip(format::decode_removed(payload)).into_iter().flat_map(|(sample, removed)| sample.members(removed));
     for member in kept.filter(|member| !seen.has(member)) {
-        report(format!("{member:?} is in memory, and not in {header:?}"));
+        report(format!("{member:?} is cached but missing from {header:?}"));
     }
 
     if seen.times.first().map(|(time, _)| *time) != header.fields {
         report(format!("next field expiry is {:?} in {header:?}", seen.times.first()));
     }
     if header.kind == Kind::Set && header.encoding == Encoding::ByValue && !seen.integers {
-        report(format!("text among the integers of {header:?}"));
+        report(format!("non-integer member in intset {header:?}"));
     }
     Ok(())
 }
@@ -71,7 +71,7 @@ impl Seen {
         }
 
         if len != self.members.len() || len == 0 || !packed::may_hold(header.encoding, bytes, len) {
-            report(format!("{len} packed members, {} of them different, of {header:?}", self.members.len()));
+            report(format!("{len} packed members, {} of them distinct, in {header:?}", self.members.len()));
         }
     }
 
@@ -93,7 +93,7 @@ impl Seen {
                     None => report(format!("unknown element {raw:?}")),
                 }
                 if !self.members.contains(sort_key) {
-                    report(format!("member at a sort key that is not its own: {raw:?}"));
+                    report(format!("member stored under the wrong sort key: {raw:?}"));
                 }
             } else {
                 match format::parse_time(rest) {
@@ -106,7 +106,7 @@ impl Seen {
         })?;
 
         if listed != self.times {
-            report(format!("times listed: {listed:?}, times of fields: {:?}", self.times));
+            report(format!("expiry index: {listed:?}, field expiry times: {:?}", self.times));
         }
         Ok(())
     }

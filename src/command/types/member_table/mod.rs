@@ -50,7 +50,7 @@ const REWRITE_BYTES_MAX: usize = 4 << 20;
 /// Up to this many expiry entries are deleted one by one; more are deleted as a range.
 const SINGLE_DELETES_MAX: u64 = 64;
 
-/// The change of a member.
+/// A change to apply to a member.
 pub(in crate::command) enum MemberChange<'v> {
     /// Nothing.
     Keep,
@@ -85,7 +85,7 @@ pub(in crate::command) struct Table<'k> {
     header: Header,
     /// The members, unless the table is split.
     packed: PackedItems,
-    /// Memory for the items of one member.
+    /// Scratch buffer for the items of one member.
     scratch: Vec<u8>,
     /// Elements removed since the table was last written whole.
     removed: u32,
@@ -109,14 +109,14 @@ impl<'k> Table<'k> {
     /// Opens the table of a key; `None` if there is no such key.
     ///
     /// # Errors
-    /// The key has another type, or the store fails.
+    /// `WRONGTYPE`, or any storage error.
     pub(in crate::command) fn open(ctx: &mut Ctx<'_>, key: &'k [u8], kind: Kind) -> Result<Option<Table<'k>>, Failure> {
         Ok(match packed::open(ctx, key, kind)? {
             None => None,
             Some((header, Opened::Packed(packed))) => Some(Table::with(key, header, packed)),
             Some((header, Opened::Split(payload))) => {
                 let removed =
-                    format::decode_removed(&payload).ok_or_else(|| damaged("unknown payload of a hash or set"))?;
+                    format::decode_removed(&payload).ok_or_else(|| damaged("malformed hash or set payload"))?;
                 Some(Table { removed, ..Table::with(key, header, PackedItems::default()) })
             }
         })
@@ -170,7 +170,7 @@ impl<'k> Table<'k> {
     /// returns.
     ///
     /// # Errors
-    /// The store or `decide` fails.
+    /// Any error from the store or from `decide`.
     #[inline]
     pub(in crate::command) fn update<'v>(
         &mut self,
@@ -187,7 +187,7 @@ impl<'k> Table<'k> {
     /// Adds a member to a set. The set must not have it, which is not checked.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn add_unknown(&mut self, ctx: &mut Ctx<'_>, member: &[u8]) -> Outcome {
         let cell = Cell::default();
         let Some((id, _)) = self.header.split else {
@@ -204,7 +204,7 @@ impl<'k> Table<'k> {
     /// Removes a member. Returns whether it existed.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn remove_member(&mut self, ctx: &mut Ctx<'_>, member: &[u8]) -> Result<bool, Failure> {
         let mut found = false;
         self.update(ctx, member, |old| {
@@ -217,7 +217,7 @@ impl<'k> Table<'k> {
     /// Removes a member without an expiry. The table must have it, which is not checked.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn remove_known(&mut self, ctx: &mut Ctx<'_>, member: &[u8]) -> Outcome {
         let Some((id, _)) = self.header.split else { return self.update(ctx, member, |_| Ok(MemberChange::Remove)) };
         let mut raw = ctx.element_key(id);
@@ -231,7 +231,7 @@ impl<'k> Table<'k> {
     /// recorded for notifications.
     ///
     /// # Errors
-    /// The store fails, or the key is too long.
+    /// Fails if the key is too long, or on a storage error.
     pub(in crate::command) fn save(mut self, ctx: &mut Ctx<'_>) -> Outcome {
         if !self.changed {
             return Ok(());
@@ -254,8 +254,7 @@ impl<'k> Table<'k> {
         ctx.put_record(self.key, self.header, &[&format::encode_removed(self.removed)])
     }
 
-    // ---
-    // packed -------------------------------------------------------------------------------------------------------
+    // --- packed ---
 
     fn entries(&self) -> Entries<'_> {
         Entries {
@@ -361,7 +360,7 @@ impl<'k> Table<'k> {
         Ok(())
     }
 
-    /// Removes the expired fields of a packed table. Returns their number.
+    /// Removes the expired fields of a packed table. Returns the count.
     fn remove_due_packed(&mut self, ctx: &mut Ctx<'_>) -> Result<usize, Failure> {
         let mut due = self.entries().collect::<Result<Vec<_>, _>>()?;
         due.retain(|entry| entry.cell.expiry.is_some_and(|expiry| expiry <= ctx.now_ms));
@@ -378,8 +377,7 @@ impl<'k> Table<'k> {
         Ok(ranges.len())
     }
 
-    // ---
-    // split --------------------------------------------------------------------------------------------------------
+    // --- split ---
 
     /// Converts the packed members into elements under a new id.
     fn split(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
@@ -440,7 +438,7 @@ impl<'k> Table<'k> {
 
     fn resize(&mut self, change: i64) {
         let (id, size) = self.header.split.expect("only split tables keep their size");
-        let size = size.checked_add_signed(change).expect("a member that was there was counted");
+        let size = size.checked_add_signed(change).expect("the length includes every existing member");
         self.header.split = Some((id, size));
         self.removed = self.removed.saturating_add(u32::from(change < 0));
         self.changed = true;
@@ -501,8 +499,7 @@ impl<'k> Table<'k> {
         self.split_if_large(ctx)
     }
 
-    // ---
-    // times --------------------------------------------------------------------------------------------------------
+    // --- times ---
 
     /// Hides the expired fields of a split table from [`find`](Self::find), [`walk`](Self::walk) and scans. The table
     /// must not change.
@@ -529,10 +526,10 @@ impl<'k> Table<'k> {
         Ok(size)
     }
 
-    /// Removes up to `limit` expired fields. Returns their number.
+    /// Removes up to `limit` expired fields. Returns the count.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn remove_due(&mut self, ctx: &mut Ctx<'_>, limit: usize) -> Result<usize, Failure> {
         let now_ms = ctx.now_ms;
         let Some(next) = self.header.fields.filter(|&next| next <= now_ms) else { return Ok(0) };
@@ -591,7 +588,7 @@ fn time_key(ctx: &Ctx<'_>, id: u64, expiry: u64, sort_key: &[u8]) -> Vec<u8> {
 
 /// Reads expiry and position from a store key of the expiry index.
 fn time_of(raw: &[u8]) -> Result<(u64, &[u8]), Failure> {
-    Ok(format::parse_time(&raw[SORT_KEY_AT - 1..]).ok_or_else(|| damaged("unknown time of a field"))?)
+    Ok(format::parse_time(&raw[SORT_KEY_AT - 1..]).ok_or_else(|| damaged("malformed field expiry time"))?)
 }
 
 /// Finds the first expiry of a field from `from` on.
@@ -605,7 +602,7 @@ fn next_time(ctx: &Ctx<'_>, id: u64, from: u64) -> Result<Option<u64>, Failure> 
 /// Reads the element at `sort_key`.
 #[inline]
 fn element<'a>(kind: Kind, sort_key: &'a [u8], stored: &'a [u8]) -> Result<(&'a [u8], Cell<'a>), Failure> {
-    Ok(decode_element(kind, sort_key, stored).ok_or_else(|| damaged("unknown element of a hash or set"))?)
+    Ok(decode_element(kind, sort_key, stored).ok_or_else(|| damaged("malformed hash or set element"))?)
 }
 
 /// A member of a packed table.
@@ -625,13 +622,13 @@ struct Entries<'a> {
 
 impl<'a> Entries<'a> {
     fn item(&mut self) -> Result<&'a [u8], Failure> {
-        self.items.next().ok_or_else(|| damaged("a packed field is cut short"))?
+        self.items.next().ok_or_else(|| damaged("a packed field is truncated"))?
     }
 
     fn rest(&mut self, start: usize, member: &'a [u8]) -> Result<PackedMember<'a>, Failure> {
         let value = if self.kind == Kind::Hash { self.item()? } else { &[] };
         let expiry = if self.timed {
-            format::decode_packed_time(self.item()?).ok_or_else(|| damaged("unknown time of a packed field"))?
+            format::decode_packed_time(self.item()?).ok_or_else(|| damaged("malformed packed field expiry time"))?
         } else {
             None
         };

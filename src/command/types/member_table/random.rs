@@ -15,7 +15,7 @@ use std::ops::ControlFlow;
 
 /// The number of possible hashes.
 pub(super) const HASHES: u64 = 1 << 32;
-/// The members of a window, on average.
+/// Average number of members per hash window.
 pub(super) const WINDOW_MEMBERS: u64 = 8;
 const NUMBERS: u64 = 16;
 /// Half of all attempts are rejected. This many rejections indicate skewed hashes, and the table is scanned instead.
@@ -29,7 +29,7 @@ const REPLY_BYTES_MAX: usize = 1 << 30;
 pub(in crate::command) struct PickRng(u64);
 
 impl PickRng {
-    /// Creates one, with a random number of the command as its seed.
+    /// Creates a generator seeded from the command's random source.
     pub(in crate::command) fn new(ctx: &mut Ctx<'_>) -> PickRng {
         PickRng(ctx.random())
     }
@@ -61,7 +61,7 @@ impl Table<'_> {
     /// Visits a random member of a table, which must not be empty.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn pick_random(&self, ctx: &Ctx<'_>, rng: &mut PickRng, take: &mut Take<'_>) -> Outcome {
         let len = self.len()?;
         let Some((id, _)) = self.header.split else {
@@ -97,7 +97,7 @@ impl Table<'_> {
             taken = true;
             ControlFlow::Break(())
         })?;
-        if taken { Ok(()) } else { Err(damaged("a hash or set has fewer members than it says").into()) }
+        if taken { Ok(()) } else { Err(damaged("a hash or set has fewer members than its recorded length").into()) }
     }
 
     /// Returns whether `count` random picks are cheaper than a full scan.
@@ -108,7 +108,7 @@ impl Table<'_> {
     /// Visits `count` different random members. The table must have more.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn pick_distinct(
         &self,
         ctx: &Ctx<'_>,
@@ -147,7 +147,7 @@ impl Table<'_> {
     /// first, with the values if `valued`.
     ///
     /// # Errors
-    /// The store or `take` fails.
+    /// Any error from the store or from `take`.
     pub(in crate::command) fn pick_with_repeats(
         &self,
         ctx: &Ctx<'_>,

@@ -11,7 +11,7 @@
 //! removal increments that counter, so commands that remove members need not know about samples. New members become
 //! eligible with the next range. **Tripped by** `cmd_sample_stale`.
 
-use super::random::{PickRng, PICK_ATTEMPTS_MAX, WINDOW_MEMBERS, window};
+use super::random::{PICK_ATTEMPTS_MAX, PickRng, WINDOW_MEMBERS, window};
 use super::{Found, Table, element};
 use crate::command::db::{Companion, Ctx};
 use crate::command::types::member_table::format::SORT_KEY_AT;
@@ -64,7 +64,7 @@ impl Table<'_> {
     /// Visits a random member, which must exist. Cheaper than [`pick_random`](Self::pick_random) for repeated picks.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn pick_cached(
         &self,
         ctx: &mut Ctx<'_>,
@@ -81,7 +81,7 @@ impl Table<'_> {
     /// Removes a random member, which must exist and have no expiry, and adds it to `popped`.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn pop(&mut self, ctx: &mut Ctx<'_>, rng: &mut PickRng, popped: &mut Found) -> Outcome {
         let Some((id, _)) = self.header.split else {
             self.pick_random(ctx, rng, &mut |member, _| popped.push(member))?;
@@ -97,7 +97,7 @@ impl Table<'_> {
     /// Visits `count` different random members. The table must have more.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn pick_several(
         &self,
         ctx: &mut Ctx<'_>,
@@ -122,7 +122,7 @@ impl Table<'_> {
     /// Removes `count` random members, and adds them to `popped`. The table must have more, and none with an expiry.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn pop_several(
         &mut self,
         ctx: &mut Ctx<'_>,

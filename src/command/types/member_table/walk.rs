@@ -21,7 +21,7 @@ impl Table<'_> {
     /// packed tables in insertion order, and packed integers in numeric order.
     ///
     /// # Errors
-    /// The store fails. Earlier members were visited.
+    /// Any storage error. Earlier members were visited.
     pub(in crate::command) fn walk(&self, ctx: &Ctx<'_>, from: u32, visit: &mut Visit<'_>) -> Outcome {
         self.walk_below(ctx, from, None, &mut |hash, member, cell| match self.shows(&cell) {
             true => visit(hash, member, cell),
@@ -89,7 +89,7 @@ impl Table<'_> {
     /// Lists the members of each table in the order of a [`walk`](Self::walk); `None` unless all tables are packed.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn members_in_order(
         ctx: &Ctx<'_>,
         tables: &[&Table<'_>],
@@ -200,7 +200,7 @@ impl<'t> Ordered<'t> {
     /// sets.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn all(ctx: &'t Ctx<'_>, sets: &[&'t Table<'_>]) -> Result<Vec<Ordered<'t>>, Failure> {
         let mut walks = Vec::new();
         let mut packed = Vec::new();
@@ -250,7 +250,7 @@ impl<'t> Ordered<'t> {
     /// Moves to the next member.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn next(&mut self) -> Outcome {
         self.sort_key.clear();
         self.long.clear();
@@ -276,7 +276,7 @@ impl<'t> Ordered<'t> {
     /// exists.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn seek(&mut self, sort_key: &[u8]) -> Result<bool, Failure> {
         let mut steps = 0;
         while !self.sort_key.is_empty() && self.sort_key[..] < *sort_key {

@@ -41,19 +41,19 @@ pub(super) struct Detached {
 }
 
 pub(super) fn decode(payload: &[u8]) -> Result<DetachedPayload<'_>, Failure> {
-    Ok(DetachedPayload::decode(payload).ok_or_else(|| damaged("unknown record of a small collection"))?)
+    Ok(DetachedPayload::decode(payload).ok_or_else(|| damaged("malformed packed collection record"))?)
 }
 
 fn read_part(ctx: &Ctx<'_>, id: u64, part: DetachedPart) -> Result<Value, Failure> {
     let value = ctx.element(&part.key(ctx.element_prefix(id)))?;
-    Ok(value.ok_or_else(|| damaged("a small collection lacks its items"))?)
+    Ok(value.ok_or_else(|| damaged("packed collection items are missing"))?)
 }
 
 /// Returns `front`, followed by the result of `patches` on the `earlier` bytes.
 fn patched(front: &[u8], earlier: &[u8], patches: &[u8]) -> Result<Vec<u8>> {
     let mut later = Vec::with_capacity(front.len() + earlier.len() + patches.len() + SPARE_BYTES);
     later.extend_from_slice(front);
-    put_patched(&mut later, earlier, patches).ok_or_else(|| damaged("unknown patch of a small collection"))?;
+    put_patched(&mut later, earlier, patches).ok_or_else(|| damaged("malformed packed collection patch"))?;
     Ok(later)
 }
 

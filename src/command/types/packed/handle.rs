@@ -33,7 +33,7 @@ const SMALL_CHANGE_BYTES: usize = 160;
 const FILTERED_SEARCHES_MIN: usize = 16;
 const FILTER_WORDS: usize = 256;
 
-/// The place of the items before the command.
+/// Where the items were stored before this command.
 #[derive(Default)]
 enum Origin {
     /// Writing them whole costs little or nothing: they are short, in memory, new, or already written by this batch.
@@ -74,7 +74,7 @@ pub(in crate::command::types) enum Opened {
 /// is detached.
 ///
 /// # Errors
-/// The key has another type, or the store fails.
+/// `WRONGTYPE`, or any storage error.
 #[inline]
 pub(in crate::command::types) fn open(
     ctx: &mut Ctx<'_>,
@@ -110,7 +110,7 @@ pub(in crate::command::types) fn open(
 /// ones still count.
 ///
 /// # Errors
-/// The key has another type, or the store fails.
+/// `WRONGTYPE`, or any storage error.
 #[inline]
 pub(in crate::command::types) fn stored_len(
     ctx: &mut Ctx<'_>,
@@ -268,7 +268,7 @@ impl PackedItems {
     /// Writes the record of `key`. There must be a member.
     ///
     /// # Errors
-    /// The store fails, or the key is too long.
+    /// Fails if the key is too long, or on a storage error.
     pub(in crate::command::types) fn save(self, ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Outcome {
         if !self.is_patched(ctx) {
             return self.put_whole(ctx, key, header);
@@ -310,8 +310,8 @@ pub(super) fn put_apart(ctx: &mut Ctx<'_>, key: &[u8], header: Header, payload: 
     PackedItems::in_record(payload.into()).detach(ctx, key, header)
 }
 
-/// Checks the form of a committed value, and returns its items; `None` if it has an element for each member, or cannot
-/// be read.
+/// Checks the encoding of a committed value, and returns its items; `None` if it has an element for each member, or
+/// cannot be read.
 pub(in crate::command::types) fn checked_items(
     value: &StoredValue<'_>,
     report: &mut Report<'_>,
@@ -323,7 +323,7 @@ pub(in crate::command::types) fn checked_items(
         }
         Some((id, DETACHED_SIZE)) => {
             let Some((len, items)) = detached::checked(value, id)? else {
-                report(format!("the elements do not fit the record {:?}", value.payload));
+                report(format!("the elements do not match the record {:?}", value.payload));
                 return Ok(None);
             };
             (Some(len), items)
@@ -332,7 +332,7 @@ pub(in crate::command::types) fn checked_items(
     };
 
     if len.is_some() && len != super::count(&items, extra_items_per_member(value.header)).ok() {
-        report(format!("the record counts {len:?} members, and has others"));
+        report(format!("the recorded length {len:?} does not match the members"));
     }
     Ok(Some(items))
 }

@@ -106,7 +106,7 @@ fn take_item<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
 
 #[cold]
 fn cut_short() -> Failure {
-    damaged("a packed collection is cut short").into()
+    damaged("a packed collection is truncated").into()
 }
 
 /// Appends an item.

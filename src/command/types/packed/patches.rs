@@ -13,8 +13,8 @@ pub(super) struct Patch {
 }
 
 impl Patch {
-    /// Returns the patch that replaces the bytes `old` at an offset by `new`. It leaves out the ends that both have in
-    /// common.
+    /// Returns the patch that replaces the bytes `old` at an offset by `new`. Their common prefix and suffix are
+    /// omitted.
     pub(super) fn between(at: usize, old: &[u8], new: &[u8]) -> Patch {
         let front = old.iter().zip(new).take_while(|(old, new)| old == new).count();
         let old = &old[front..];

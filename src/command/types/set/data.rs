@@ -27,10 +27,10 @@ impl<'k> DerefMut for Set<'k> {
 }
 
 impl<'k> Set<'k> {
-    /// Opens the set of a key; `None` if there is no such key.
+    /// Opens the set at a key; `None` if there is no such key.
     ///
     /// # Errors
-    /// The key has another type, or the store fails.
+    /// `WRONGTYPE`, or any storage error.
     pub(super) fn open(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Set<'k>>, Failure> {
         Ok(open_table(ctx, key)?.map(Set))
     }
@@ -43,7 +43,7 @@ impl<'k> Set<'k> {
     /// Returns whether `member` is in the set.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn contains(&self, ctx: &Ctx<'_>, member: &[u8]) -> Result<bool, Failure> {
         Ok(self.find(ctx, member, |_| ())?.is_some())
     }
@@ -51,7 +51,7 @@ impl<'k> Set<'k> {
     /// Adds a member. Returns whether it is new.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     #[inline]
     pub(super) fn add(&mut self, ctx: &mut Ctx<'_>, member: &[u8]) -> Result<bool, Failure> {
         let mut new = false;
@@ -68,7 +68,7 @@ impl<'k> Set<'k> {
     /// Adds a member that is not in the set.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn add_unknown(&mut self, ctx: &mut Ctx<'_>, member: &[u8]) -> Outcome {
         self.0.add_unknown(ctx, member)?;
         self.grown(ctx, member)
@@ -77,7 +77,7 @@ impl<'k> Set<'k> {
     /// Writes the record; an empty set is removed.
     ///
     /// # Errors
-    /// The store fails, or the key is too long.
+    /// Fails if the key is too long, or on a storage error.
     pub(super) fn save(self, ctx: &mut Ctx<'_>) -> Outcome {
         self.0.save(ctx)
     }

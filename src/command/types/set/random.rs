@@ -8,7 +8,7 @@ use crate::command::db::{Class, Ctx};
 use crate::command::model::arguments::pop_count;
 use crate::command::model::number::negatable;
 use crate::command::model::propagation::words;
-use crate::command::types::member_table::{PickRng, Found, check_reply};
+use crate::command::types::member_table::{Found, PickRng, check_reply};
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 use std::ops::ControlFlow;

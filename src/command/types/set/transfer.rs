@@ -6,7 +6,7 @@ use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::value::{Kind, Piece, Shape};
 use std::ops::ControlFlow;
 
-/// Exports the set of a key.
+/// Exports the set at a key.
 pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
     let Some(set) = Set::open(ctx, key)? else { return Ok(()) };
     to.begin(Shape { kind: Kind::Set, len: set.len()?, first_expiry: None });
@@ -18,7 +18,7 @@ pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Ou
     Ok(exported?)
 }
 
-/// Adds members to the set of a key, which must not have them yet.
+/// Adds members to the set at a key, which must not have them yet.
 pub(super) fn import(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
     let mut set = Set::open(ctx, key)?.unwrap_or_else(|| Set::new(key));
     set.expect_members(parts.len())?;

@@ -8,18 +8,18 @@ use crate::base::Result;
 use crate::command::db::{Report, StoredValue};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Reports the broken invariants of a value.
+/// Reports invariant violations in a value.
 pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
     let StoredValue { header, payload, .. } = *value;
     value.check_count(report)?;
     let (Some(_), Some((head, names))) = (header.split, Names::split_off(payload.to_vec())) else {
-        report(format!("a stream that is {header:?} keeps {payload:?}"));
+        report(format!("stream {header:?} has invalid payload {payload:?}"));
         return Ok(());
     };
     let mut seen = Seen { names, ..Seen::default() };
     value.visit_elements(|raw, stored| {
         if !seen.element(raw, stored) {
-            report(format!("an unknown element of a stream: {raw:?}"));
+            report(format!("malformed stream element: {raw:?}"));
         }
     })?;
     seen.entries(&head, report);
@@ -74,7 +74,7 @@ impl Seen {
     fn entries(&self, head: &Payload, report: &mut Report<'_>) {
         let first = self.ends.map_or(Id::MIN, |(first, _)| first);
         if head.first != first || self.ends.is_some_and(|(_, last)| last > head.last) {
-            report(format!("entries from and to {:?}, recorded {head:?}", self.ends));
+            report(format!("first and last entries {:?}, recorded {head:?}", self.ends));
         }
     }
 
@@ -84,7 +84,7 @@ impl Seen {
         }
         for (number, inside) in &self.inside {
             let Some(group) = self.groups.get(number) else {
-                report(format!("something lies in group {number}, which is not there"));
+                report(format!("found elements of nonexistent group {number}"));
                 continue;
             };
             inside.check(group, report);
@@ -92,7 +92,7 @@ impl Seen {
 
         let empty = |group: &&Group| !self.inside.contains_key(&group.number);
         for group in self.groups.values().filter(empty).filter(|group| (group.consumers, group.pending) != (0, 0)) {
-            report(format!("nothing lies in {group:?}"));
+            report(format!("found no elements for {group:?}"));
         }
     }
 }
@@ -120,7 +120,7 @@ impl GroupContents {
         }
 
         if owned != self.owned {
-            report(format!("consumers have {:?}, pending are {owned:?}", self.owned));
+            report(format!("consumers own {:?}, but the pending entries are {owned:?}", self.owned));
         }
         for (name, consumer) in &self.consumers {
             let count = counts.get(&consumer.number).copied().unwrap_or_default();

@@ -108,7 +108,7 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     }
 
     let mut stream = match Stream::open(ctx, key)? {
-        // Redis passes a repeated request on without an id, and has added no entry for it.
+        // Redis replicates a duplicate request without an id, because it added no entry.
         Some(stream) if !is_idempotent || matches!(new_id, NewId::Given(_)) => stream,
         None if creates => Stream::new(ctx, key)?,
         _ => {
@@ -157,14 +157,14 @@ pub(super) fn reply_entry(out: &mut Encoder, id: Id, value: &[u8]) -> Outcome {
 
 /// Replies with the two parts of an entry, without an array around them.
 pub(super) fn reply_id_and_fields(out: &mut Encoder, id: Id, value: &[u8]) -> Outcome {
-    let (count, fields) = decode_entry(value).ok_or_else(|| damaged("an unknown kind of entry"))?;
+    let (count, fields) = decode_entry(value).ok_or_else(|| damaged("malformed stream entry"))?;
     id.reply(out);
     out.array(count * 2);
     let told = fields.take(count * 2).map(|field| out.bulk(field)).count();
-    if told == count * 2 { Ok(()) } else { Err(damaged("an entry is cut short").into()) }
+    if told == count * 2 { Ok(()) } else { Err(damaged("an entry is truncated").into()) }
 }
 
-/// Replies with an array of at most `count` entries of a range. Returns their number.
+/// Replies with an array of at most `count` entries of a range. Returns the count.
 pub(super) fn reply_range(
     ctx: &Ctx<'_>,
     stream: &Stream<'_>,

@@ -388,7 +388,7 @@ pub fn decode_entry(value: &[u8]) -> Option<(usize, Fields<'_>)> {
 pub(super) struct Names(pub(super) Vec<u8>);
 
 impl Names {
-    /// Divides the payload of a record; `None` if it is malformed.
+    /// Splits the payload of a record; `None` if it is malformed.
     pub(super) fn split_off(mut payload: Vec<u8>) -> Option<(Payload, Names)> {
         let head = Payload::decode(payload.get(..PAYLOAD_BYTES)?)?;
         payload.drain(..PAYLOAD_BYTES);

@@ -1,7 +1,8 @@
 //! [`Group`]: a consumer group of a stream, with its consumers and pending entries.
 //!
 //! A command opens it with its stream, changes it, and saves it with [`Group::store`]. Every change of a pending entry
-//! uses [`assign`](Group::assign) or [`release`](Group::release), which update the counts and the list of each consumer.
+//! uses [`assign`](Group::assign) or [`release`](Group::release), which update the counts and the list of each
+//! consumer.
 //!
 //! **Rounds.** In a queue workload, every acknowledgment leaves a tombstone in front of the pending entries. When
 //! tombstones far outnumber pending entries, `store` rewrites the latter under the next round and range-deletes the old
@@ -42,12 +43,11 @@ impl<'g> Group<'g> {
     /// Opens a group, if there is one of this name.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn open(ctx: &Ctx<'_>, stream: &Stream<'_>, name: &'g [u8]) -> Result<Option<Group<'g>>, Failure> {
         let raw = stream.keys.group(name);
         let Some(value) = ctx.element(&raw)? else { return Ok(None) };
-        let (_, head) =
-            format::Group::parse(&raw, &value).ok_or_else(|| damaged("an unknown kind of consumer group"))?;
+        let (_, head) = format::Group::parse(&raw, &value).ok_or_else(|| damaged("malformed consumer group"))?;
         Ok(Some(Group::with(stream, name, head)))
     }
 
@@ -84,7 +84,7 @@ impl<'g> Group<'g> {
     /// Saves the group and its changed consumers.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn store(mut self, ctx: &mut Ctx<'_>) -> Outcome {
         let removed = u64::from(self.head.removed);
         let pending = self.head.pending;
@@ -124,18 +124,17 @@ impl<'g> Group<'g> {
         Ok(())
     }
 
-    // ---
-    // consumers ----------------------------------------------------------------------------------------------------
+    // --- consumers ---
 
     /// Returns a consumer to read or change, if there is one with this name.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn consumer(&mut self, ctx: &Ctx<'_>, name: &[u8]) -> Result<Option<&mut Consumer>, Failure> {
         if !self.consumers.contains_key(name) {
             let raw = self.keys.consumer(self.head.number, name);
             let Some(value) = ctx.element(&raw)? else { return Ok(None) };
-            let (_, consumer) = Consumer::parse(&raw, &value).ok_or_else(|| damaged("an unknown kind of consumer"))?;
+            let (_, consumer) = Consumer::parse(&raw, &value).ok_or_else(|| damaged("malformed consumer"))?;
             self.consumers.insert(name.to_vec(), consumer);
         }
         Ok(self.consumers.get_mut(name))
@@ -144,7 +143,7 @@ impl<'g> Group<'g> {
     /// Records that a consumer was active at `now_ms`, and creates it if necessary.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn touch_consumer(&mut self, ctx: &mut Ctx<'_>, key: &[u8], name: &[u8], now_ms: u64) -> Outcome {
         match self.consumer(ctx, name)? {
             Some(consumer) => consumer.seen = now_ms,
@@ -167,7 +166,7 @@ impl<'g> Group<'g> {
     /// Removes a consumer with its pending entries. Returns their number, or `None` if there is no such consumer.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn remove_consumer(&mut self, ctx: &mut Ctx<'_>, name: &[u8]) -> Result<Option<u64>, Failure> {
         let Some(&mut consumer) = self.consumer(ctx, name)? else { return Ok(None) };
         if consumer.pending == self.head.pending {
@@ -195,25 +194,24 @@ impl<'g> Group<'g> {
     /// Visits name and state of every consumer, in the order of their names.
     ///
     /// # Errors
-    /// The store fails, or `each` does.
+    /// Any error from the store or from `each`.
     pub(super) fn walk_consumers(&self, ctx: &Ctx<'_>, each: EachConsumer<'_>) -> Outcome {
         let (low, high) = self.keys.consumers(self.head.number);
         let mut walk = ctx.elements(&low, &high, false)?;
         for _ in 0..self.head.consumers {
             let Some((raw, value)) = walk.next()? else { break };
-            let (name, consumer) = Consumer::parse(raw, value).ok_or_else(|| damaged("an unknown kind of consumer"))?;
+            let (name, consumer) = Consumer::parse(raw, value).ok_or_else(|| damaged("malformed consumer"))?;
             each(name, &consumer)?;
         }
         Ok(())
     }
 
-    // --- pending
-    // entries ----------------------------------------------------------------------------------------------
+    // --- pending entries ---
 
     /// Returns the state of a pending entry; `None` if it is not pending.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn pending(&self, ctx: &Ctx<'_>, id: Id) -> Result<Option<Pending>, Failure> {
         if self.head.pending == 0 || id > self.head.top {
             return Ok(None);
@@ -225,7 +223,7 @@ impl<'g> Group<'g> {
     /// Sets the state of a pending entry to `new`, whose owner must exist if it has one; `old` is its previous state.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn assign(&mut self, ctx: &mut Ctx<'_>, id: Id, old: Option<&Pending>, new: &Pending) -> Outcome {
         if old.is_none_or(|old| old.owner() != new.owner()) {
             match old {
@@ -254,7 +252,7 @@ impl<'g> Group<'g> {
     /// Removes an entry from the pending ones; `old` is its state.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn release(&mut self, ctx: &mut Ctx<'_>, id: Id, old: &Pending) -> Outcome {
         self.disown(ctx, id, old)?;
         ctx.delete_element(&self.keys.pending(&self.head, id));
@@ -283,7 +281,7 @@ impl<'g> Group<'g> {
     /// Visits the pending entries in an inclusive range until `each` breaks.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn walk(
         &self,
         ctx: &Ctx<'_>,
@@ -311,7 +309,7 @@ impl<'g> Group<'g> {
     /// Returns the last pending entry.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn last_pending(&self, ctx: &Ctx<'_>) -> Result<Option<Id>, Failure> {
         if self.head.pending == 0 {
             return Ok(None);
@@ -326,7 +324,7 @@ impl<'g> Group<'g> {
     /// Visits a consumer's pending ids, starting at `from`, until `each` breaks.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn walk_owned(
         &self,
         ctx: &Ctx<'_>,
@@ -386,7 +384,7 @@ pub(super) fn open<'k>(
 /// Visits every group of a stream, in the order of their names.
 ///
 /// # Errors
-/// The store fails, or `each` does.
+/// Any error from the store or from `each`.
 pub(super) fn walk_groups(ctx: &Ctx<'_>, stream: &Stream<'_>, each: &mut dyn FnMut(&Group<'_>) -> Outcome) -> Outcome {
     if stream.head.groups == 0 {
         return Ok(());
@@ -396,7 +394,7 @@ pub(super) fn walk_groups(ctx: &Ctx<'_>, stream: &Stream<'_>, each: &mut dyn FnM
     for _ in 0..stream.head.groups {
         let Some((raw, value)) = walk.next()? else { break };
         let parsed = format::Group::parse(raw, value);
-        let (name, head) = parsed.ok_or_else(|| damaged("an unknown kind of consumer group"))?;
+        let (name, head) = parsed.ok_or_else(|| damaged("malformed consumer group"))?;
         each(&Group::with(stream, name, head))?;
     }
     Ok(())
@@ -405,7 +403,7 @@ pub(super) fn walk_groups(ctx: &Ctx<'_>, stream: &Stream<'_>, each: &mut dyn FnM
 /// Estimates the bytes of the groups of the stream at `key`, with their consumers and pending entries.
 ///
 /// # Errors
-/// The store fails.
+/// Any storage error.
 pub(in crate::command) fn group_bytes(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<u64, Failure> {
     /// The usual size of an element. A pending entry has two: one for its group, and one for its consumer.
     const ELEMENT_BYTES: u64 = 60;
@@ -419,7 +417,7 @@ pub(in crate::command) fn group_bytes(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<u
 }
 
 fn unknown() -> Failure {
-    damaged("an unknown kind of pending entry").into()
+    damaged("malformed pending entry").into()
 }
 
 fn ownerless() -> Failure {

@@ -66,11 +66,11 @@ impl<'k> Stream<'k> {
     /// Opens the stream at `key`, if there is one.
     ///
     /// # Errors
-    /// The key has another type, or the store fails.
+    /// `WRONGTYPE`, or any storage error.
     pub(super) fn open(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Stream<'k>>, Failure> {
         let Some((header, payload)) = ctx.collection(key, Kind::Stream)? else { return Ok(None) };
         let head = Names::split_off(payload).zip(header.split);
-        let ((head, names), (id, len)) = head.ok_or_else(|| damaged("an unknown kind of stream"))?;
+        let ((head, names), (id, len)) = head.ok_or_else(|| damaged("malformed stream record"))?;
         let keys = Keys::new(ctx.element_key(id));
         Ok(Some(Stream { key, expiry: header.expiry, id, len, head, keys, names }))
     }
@@ -78,7 +78,7 @@ impl<'k> Stream<'k> {
     /// Creates an empty stream for a new key.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn new(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Stream<'k>, Failure> {
         let id = ctx.new_id(key)?;
         let keys = Keys::new(ctx.element_key(id));
@@ -88,19 +88,18 @@ impl<'k> Stream<'k> {
     /// Saves the stream, even if it is empty.
     ///
     /// # Errors
-    /// The store fails, or the key is too long.
+    /// Fails if the key is too long, or on a storage error.
     pub(super) fn store(&self, ctx: &mut Ctx<'_>) -> Outcome {
         let header = Header { expiry: self.expiry, split: Some((self.id, self.len)), ..Header::new(Kind::Stream) };
         ctx.put_record(self.key, header, &[&self.head.encode(), &self.names.0])
     }
 
-    // ---
-    // reading ------------------------------------------------------------------------------------------------------
+    // --- reading ---
 
     /// Visits the entries between `from` and `to` inclusive, in either direction, until `each` breaks.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn walk(&self, ctx: &Ctx<'_>, (from, to): (Id, Id), backward: bool, each: OnEntry<'_>) -> Outcome {
         let (from, to) = (from.max(self.head.first), to.min(self.head.last));
         if self.len == 0 || from > to {
@@ -112,7 +111,7 @@ impl<'k> Stream<'k> {
         let end = if backward { self.head.first } else { self.head.last };
         let mut buffer = Vec::new();
         while let Some((raw, value)) = walk.next()? {
-            let id = parse_entry(raw).ok_or_else(|| damaged("an unknown element of a stream"))?;
+            let id = parse_entry(raw).ok_or_else(|| damaged("malformed stream element"))?;
             if each(id, self.names.restore(value, &mut buffer).unwrap_or(value)).is_break() || id == end {
                 break;
             }
@@ -133,7 +132,7 @@ impl<'k> Stream<'k> {
     /// Returns the last entry.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn last(&self, ctx: &Ctx<'_>) -> Result<Option<Id>, Failure> {
         self.outermost(ctx, true)
     }
@@ -141,18 +140,17 @@ impl<'k> Stream<'k> {
     /// Returns the value of an entry.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn get(&self, ctx: &Ctx<'_>, id: Id) -> Result<Option<Value>, Failure> {
         let stored = if self.len == 0 || id < self.head.first { None } else { ctx.element(&self.keys.entry(id))? };
         Ok(stored.map(|value| self.names.restore(&value, &mut Vec::new()).map_or(value, Value::from)))
     }
 
-    // ---
-    // changing -----------------------------------------------------------------------------------------------------
+    // --- changing ---
 
     /// Appends an entry; `fields` are names and values in turn.
     pub(super) fn add(&mut self, ctx: &mut Ctx<'_>, id: Id, fields: &[&[u8]]) {
-        assert!(id > self.head.last, "{id} is to follow {}", self.head.last);
+        assert!(id > self.head.last, "{id} must be greater than {}", self.head.last);
         self.add_value(ctx, id, encode_entry(fields));
         self.head.added += 1;
         self.head.last = id;
@@ -172,7 +170,7 @@ impl<'k> Stream<'k> {
     /// Removes entries by id. Returns how many existed.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn delete(&mut self, ctx: &mut Ctx<'_>, ids: &[Id]) -> Result<u64, Failure> {
         let before = self.len;
         let mut first_gone = false;
@@ -192,10 +190,10 @@ impl<'k> Stream<'k> {
         Ok(before - self.len)
     }
 
-    /// Removes the first entries, up to the one that stays. Returns their number.
+    /// Removes the first entries, up to the one that stays. Returns the count.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn trim(&mut self, ctx: &mut Ctx<'_>, stays: TrimBoundary) -> Result<u64, Failure> {
         let cut = self.cut(ctx, stays)?;
         if cut.count == 0 {
@@ -225,7 +223,7 @@ impl<'k> Stream<'k> {
     /// Counts the entries before the first one that stays.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn count_trimmed(&self, ctx: &Ctx<'_>, stays: TrimBoundary) -> Result<u64, Failure> {
         Ok(self.cut(ctx, stays)?.count)
     }
@@ -238,7 +236,7 @@ impl<'k> Stream<'k> {
         }
         let low = self.keys.entry(self.head.first);
         let high = behind(self.keys.entry(self.head.last));
-        let id_of = |raw: &[u8]| parse_entry(raw).ok_or_else(|| damaged("an unknown element of a stream"));
+        let id_of = |raw: &[u8]| parse_entry(raw).ok_or_else(|| damaged("malformed stream element"));
         if ctx.is_in_place() {
             let before = stays.id.and_then(|id| ctx.count_elements(&low, &self.keys.entry(id)));
             let count = before.unwrap_or(self.len).min(stays.number);
@@ -278,8 +276,7 @@ impl<'k> Stream<'k> {
         Ok(Cut { count: self.len, first: None, singles: Some(singles) })
     }
 
-    // ---
-    // counting -----------------------------------------------------------------------------------------------------
+    // --- counting ---
 
     /// Returns whether a client may have deleted an entry at or after `id`.
     pub(super) fn has_holes_from(&self, id: Id) -> bool {
@@ -332,5 +329,5 @@ impl<'k> Stream<'k> {
 }
 
 fn shorter() -> Failure {
-    damaged("a stream has fewer entries than it counts").into()
+    damaged("a stream has fewer entries than its recorded length").into()
 }

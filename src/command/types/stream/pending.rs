@@ -47,7 +47,7 @@ fn xack(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// A request for `XNACK`.
+/// The arguments of `XNACK`.
 struct XnackArgs {
     ids: Vec<Id>,
     /// The new number of deliveries, from the old one.

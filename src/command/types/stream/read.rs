@@ -205,7 +205,8 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
     let mut replies = Replies::new(out);
     for (stream, from) in &streams {
-        replies.add(stream.key, |out| Ok(reply_range(ctx, stream, (*from, Id::MAX), false, request.count, out)? > 0))?;
+        replies
+            .add(stream.key, |out| Ok(reply_range(ctx, stream, (*from, Id::MAX), false, request.count, out)? > 0))?;
     }
     if replies.finish() { Ok(()) } else { request.nothing(ctx, block_options, out) }
 }
@@ -353,7 +354,7 @@ impl GroupReader<'_> {
     }
 
     /// Gives the consumer up to `count` entries that have been pending for `min_idle` milliseconds, and replies with
-    /// each. Returns their number.
+    /// each. Returns the count.
     fn claim_idle(&mut self, ctx: &mut Ctx<'_>, min_idle: u64, count: u64, out: &mut Encoder) -> Result<u64, Failure> {
         let now_ms = ctx.now_ms;
         let mut idle = Vec::new();

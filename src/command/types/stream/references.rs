@@ -32,7 +32,7 @@ const NOT_FOUND: i64 = -1;
 const REMOVED: i64 = 1;
 const STILL_REFERRED_TO: i64 = 2;
 
-/// The treatment of the groups that refer to a removed entry.
+/// How to handle consumer group references to a removed entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum References {
     /// `KEEPREF`: the entry stays pending.
@@ -57,7 +57,7 @@ impl<'n> Groups<'n> {
     /// Lists the names of all groups.
     ///
     /// # Errors
-    /// The store fails. The same holds for the methods below.
+    /// Any storage error. The same holds for the methods below.
     pub(super) fn names(ctx: &Ctx<'_>, stream: &Stream<'_>) -> Result<Vec<Vec<u8>>, Failure> {
         let mut names = Vec::new();
         walk_groups(ctx, stream, &mut |group| {

@@ -32,14 +32,14 @@ fn each_step(walk: impl FnOnce(&mut dyn FnMut(Outcome) -> ControlFlow<()>) -> Ou
     exported
 }
 
-/// Exports the stream of a key with its groups.
+/// Exports the stream at a key with its groups.
 pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
     let Some(stream) = Stream::open(ctx, key)? else { return Ok(()) };
     to.begin(Shape { kind: Kind::Stream, len: stream.len, first_expiry: None });
     each_step(|step| {
         stream.walk(ctx, (Id::MIN, Id::MAX), false, &mut |id, value| {
             let Some((_, parts)) = decode_entry(value) else {
-                return step(Err(damaged("an unknown kind of entry").into()));
+                return step(Err(damaged("malformed stream entry").into()));
             };
             let fields: Vec<&[u8]> = parts.collect();
             step(to.piece(Piece::Entry(id.into(), &fields)).map_err(Failure::from))
@@ -113,7 +113,7 @@ impl Importer for Parts {
                 Part::Consumer { name: name.to_vec(), seen: seen_ms, active: active_ms }
             }
             Piece::Pending { id, delivered_ms, count } => Part::Pending { id: id.into(), time: delivered_ms, count },
-            other => unreachable!("{other:?} is no piece of a stream"),
+            other => unreachable!("{other:?} is not part of a stream"),
         };
         self.bytes += size_of::<Part>() + if let Part::Entry(_, value) = &part { value.len() } else { 0 };
         self.parts.push(part);

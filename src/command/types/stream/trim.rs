@@ -6,7 +6,7 @@
 //! Node boundaries differ between servers, so trims are always logged as exact trims, using only options that Redis 7.4
 //! supports.
 
-use super::handle::{TrimBoundary, Stream};
+use super::handle::{Stream, TrimBoundary};
 use super::id::Id;
 use super::nodes;
 use super::references::{Groups, References, log_removed};
@@ -60,7 +60,7 @@ impl Trim {
     /// Parses one option. Returns the remaining arguments, or `None` if the word is not such an option.
     ///
     /// # Errors
-    /// The value is not a number or an id, or both ways of trimming were given.
+    /// The value is not a number or an id, or both trimming strategies were given.
     pub(super) fn option<'r, 'a>(&mut self, args: &'r [&'a [u8]]) -> Result<Option<&'r [&'a [u8]]>, Failure> {
         let [name, rest @ ..] = args else { return Ok(None) };
         if self.references.is_none()
@@ -99,7 +99,7 @@ impl Trim {
         Ok(Some(&rest[1..]))
     }
 
-    /// Checks the combination of options. `must` means that a way of trimming is required.
+    /// Checks the combination of options. `must` means that a trimming strategy is required.
     ///
     /// # Errors
     /// The combination is invalid.
@@ -128,7 +128,7 @@ impl Trim {
     /// number of removed entries.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn run(
         &self,
         ctx: &mut Ctx<'_>,

@@ -27,10 +27,10 @@ enum Repr {
 }
 
 impl<'k> Body<'k> {
-    /// Opens the string of a key; `None` if there is no such key.
+    /// Opens the string at a key; `None` if there is no such key.
     ///
     /// # Errors
-    /// The key has another type, or the store fails.
+    /// `WRONGTYPE`, or any storage error.
     pub(in crate::command) fn open(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Body<'k>>, Failure> {
         let Some(object) = ctx.get(key)? else { return Ok(None) };
         let repr = match Text::of(&object)? {
@@ -40,7 +40,7 @@ impl<'k> Body<'k> {
         Ok(Some(Body { key, stored: Some(*object.header()), repr }))
     }
 
-    /// Opens the string of a key, or an empty one if there is no such key.
+    /// Opens the string at a key, or an empty one if there is no such key.
     ///
     /// # Errors
     /// Same as [`open`](Self::open).
@@ -69,7 +69,7 @@ impl<'k> Body<'k> {
     /// Visits the existing bytes in `from..to`, chunk by chunk, until `each` breaks.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn visit(&self, ctx: &Ctx<'_>, from: u64, to: u64, each: OnPart<'_>) -> Outcome {
         let to = to.min(self.len());
         match &self.repr {
@@ -86,7 +86,7 @@ impl<'k> Body<'k> {
     /// Reads the bytes at a position. Bytes beyond the end are zeros.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn read(&self, ctx: &Ctx<'_>, at: u64, into: &mut [u8]) -> Outcome {
         into.fill(0);
         let mut filled = 0;
@@ -100,7 +100,7 @@ impl<'k> Body<'k> {
     /// Extends the string to at least `len` bytes, filled with zeros.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn reach(&mut self, ctx: &mut Ctx<'_>, len: u64) -> Outcome {
         if let Repr::Whole(bytes) = &mut self.repr {
             if len.max(bytes.len() as u64) <= WHOLE_BYTES_MAX as u64 {
@@ -118,11 +118,11 @@ impl<'k> Body<'k> {
         Ok(())
     }
 
-    /// Writes bytes at a position, which may lie beyond the end. The caller must [`save`](Self::save), since the form
-    /// may change.
+    /// Writes bytes at a position, which may lie beyond the end. The caller must [`save`](Self::save), since the
+    /// encoding may change.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn write(&mut self, ctx: &mut Ctx<'_>, at: u64, part: &[u8]) -> Outcome {
         let end = at + part.len() as u64;
         if matches!(self.repr, Repr::Whole(_)) {
@@ -138,7 +138,7 @@ impl<'k> Body<'k> {
     /// Saves the string in its key, which keeps its expiry.
     ///
     /// # Errors
-    /// The store fails, or the key is too long.
+    /// Fails if the key is too long, or on a storage error.
     pub(in crate::command) fn save(&self, ctx: &mut Ctx<'_>) -> Outcome {
         let header = Header::string(Encoding::Raw, self.expiry());
         match &self.repr {

@@ -26,7 +26,7 @@ pub(super) const COMMANDS: &[Command] = &[
             "Adds to a key's number, with optional bounds and expiry.").key_flags(&["RW access update"]),
 ];
 
-/// The arithmetic of integers, or of numbers with a fraction.
+/// Integer or floating-point arithmetic.
 trait Number: Copy {
     /// Error message suffix for an argument that does not parse as this type.
     const INVALID: &str;
@@ -135,7 +135,7 @@ struct Options<'a> {
     high: Option<&'a [u8]>,
     expiry: Option<(When, &'a [u8])>,
     persists: bool,
-    /// `ENX`: a key that expires already keeps its time.
+    /// `ENX`: keep the key's expiry if it already has one.
     only_first_expiry: bool,
 }
 

@@ -18,13 +18,13 @@
 //! Source: `t_string.c` of Redis 7.0, for the order of checks and the error texts.
 
 mod body;
-mod increx;
 mod compare;
 pub mod format;
+mod increx;
 mod lcs;
 mod number;
-mod substring;
 mod pieces;
+mod substring;
 #[cfg(test)]
 mod tests;
 mod transfer;

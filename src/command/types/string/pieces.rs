@@ -48,7 +48,7 @@ impl<'o> Text<'o> {
             _ if object.header().kind != kind => Err(Failure::WRONG_TYPE),
             None => Ok(Text::Whole(object.payload())),
             Some((id, len)) => {
-                let width = parse_width(object.payload()).ok_or_else(|| damaged("an unknown kind of string"))?;
+                let width = parse_width(object.payload()).ok_or_else(|| damaged("malformed string record"))?;
                 Ok(Text::Pieces(Pieces { id, len, width }))
             }
         }
@@ -78,7 +78,7 @@ impl<'o> Text<'o> {
 pub(in crate::command) struct Pieces {
     id: u64,
     len: u64,
-    /// The numbers that each piece covers.
+    /// How many chunk numbers each piece spans.
     width: u8,
 }
 
@@ -109,7 +109,10 @@ impl Pieces {
     /// Returns the number of the piece with a byte, and the offset in it.
     fn split(&self, at: u64) -> (u32, usize) {
         let offset = at % self.piece_bytes() as u64;
-        (u32::try_from((at - offset) / PIECE_BYTES as u64).expect("strings are shorter than that"), offset as usize)
+        (
+            u32::try_from((at - offset) / PIECE_BYTES as u64).expect("bounded by the maximum string length"),
+            offset as usize,
+        )
     }
 
     /// Returns the number after those of the last piece.
@@ -146,7 +149,7 @@ impl Pieces {
     /// Visits the bytes in `from..to`, which must exist, chunk by chunk until `each` breaks.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn visit(&self, ctx: &Ctx<'_>, from: u64, to: u64, each: OnPart<'_>) -> Outcome {
         if from >= to {
             return Ok(());
@@ -173,7 +176,7 @@ impl Pieces {
         } else {
             let mut walk = ctx.elements(&self.key(ctx, first), &self.key(ctx, last + 1), false)?;
             while let Some((raw, piece)) = walk.next()? {
-                let number = parse_number(raw).ok_or_else(|| damaged("an unknown piece of a string"))?;
+                let number = parse_number(raw).ok_or_else(|| damaged("malformed string chunk"))?;
                 if visit_piece(number, piece).is_break() {
                     return Ok(());
                 }
@@ -189,7 +192,7 @@ impl Pieces {
         self.write_pieces(ctx, at, bytes)
     }
 
-    /// Divides wide pieces.
+    /// Splits wide chunks into regular ones.
     fn narrow(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
         if self.width == 1 {
             return Ok(());
@@ -330,7 +333,7 @@ pub(in crate::command) const UPKEEP: Upkeep = Upkeep {
         let len = value.header.split.map_or(0, |(_, len)| len);
         value.visit_elements(|raw, piece| {
             if !parse_width(value.payload).is_some_and(|width| is_piece(raw, piece, len, width)) {
-                report(format!("a piece of no string of {len} bytes: {raw:?}"));
+                report(format!("invalid chunk for a string of {len} bytes: {raw:?}"));
             }
         })
     },
@@ -341,7 +344,7 @@ impl Ctx<'_> {
     /// Sets a key to a string, given in parts.
     ///
     /// # Errors
-    /// The store fails, or the key is too long.
+    /// Fails if the key is too long, or on a storage error.
     #[inline]
     pub fn put_string(&mut self, key: &[u8], encoding: Encoding, expiry: Option<u64>, parts: &[&[u8]]) -> Outcome {
         put(self, key, Header::string(encoding, expiry), parts)

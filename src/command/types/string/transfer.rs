@@ -6,7 +6,7 @@ use crate::command::types::transfer::{Importer, Receiver};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::value::{Kind, Piece, Shape};
 
-/// Exports the string of a key.
+/// Exports the string at a key.
 pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
     let Some(object) = ctx.get(key)? else { return Ok(()) };
     let text = Text::of(&object)?;
@@ -27,7 +27,7 @@ pub(super) struct TextImporter(Vec<u8>);
 
 impl Importer for TextImporter {
     fn gather(&mut self, piece: Piece<'_>) -> bool {
-        let Piece::Text(text) = piece else { unreachable!("{piece:?} is no piece of a string") };
+        let Piece::Text(text) = piece else { unreachable!("{piece:?} is not part of a string") };
         self.0.extend_from_slice(text);
         false
     }

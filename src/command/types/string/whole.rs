@@ -69,7 +69,7 @@ fn set_uses(args: &[&[u8]]) -> &'static str {
 /// Keys with their values, and the options after them.
 type PairsAndOptions<'r, 'a> = (&'r [[&'a [u8]; 2]], &'r [&'a [u8]]);
 
-/// Divides a request for `MSETEX` into its pairs and its options.
+/// Splits an `MSETEX` request into its pairs and its options.
 ///
 /// # Errors
 /// The number of keys is invalid.

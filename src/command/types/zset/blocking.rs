@@ -29,7 +29,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 fn first(ctx: &mut Ctx<'_>, args: &[&[u8]], from_end: bool, out: &mut Encoder) -> Outcome {
-    let [keys @ .., timeout] = &args[1..] else { unreachable!("the row wants two arguments") };
+    let [keys @ .., timeout] = &args[1..] else { unreachable!("the command's arity guarantees two arguments") };
     let timeout_ms = timeout_ms(timeout)?;
     for key in keys {
         if let Some(popped) = pop(ctx, key, from_end, 1)? {

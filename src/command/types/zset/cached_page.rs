@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 /// An entry without its page number: sort key and value.
 pub(super) type PageEntry = (Vec<u8>, Vec<u8>);
 
-/// The memory of an entry, except for its bytes.
+/// Memory overhead per entry.
 const ENTRY_BYTES: usize = 2 * size_of::<Vec<u8>>();
 /// A larger page is not cached. Only its number is kept, so that it is not read for this again.
 const BYTES_MAX: usize = 64 << 10;

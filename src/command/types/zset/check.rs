@@ -9,7 +9,7 @@ use crate::command::model::format::Encoding;
 use crate::command::types::packed;
 use std::collections::BTreeMap;
 
-/// Reports the broken invariants of a value, and of its companion.
+/// Reports invariant violations in a value and in its cached companion.
 pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
     let StoredValue { header, payload, .. } = *value;
     let idle = value.companion::<Directory>();
@@ -27,7 +27,7 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
     let Some(next_page) = format::parse_split_payload(payload) else {
         let expected = members.into_iter().map(|(sort_key, name)| ((RANKED_PAGE, sort_key), name));
         if !payload.is_empty() || !fences.is_empty() || !expected.eq(entries) {
-            report("the entries of a set without pages are not those of its members".to_owned());
+            report("the entries of an unpaged sorted set do not match its members".to_owned());
         }
         return Ok(());
     };
@@ -36,7 +36,7 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
     for (end, page) in &fences {
         let here: Vec<_> = entries.range((page.number, from.clone())..(page.number, end.clone())).collect();
         if idle.is_some_and(|idle| !agrees(idle, page.number, here.iter().map(|((_, sort_key), _)| sort_key))) {
-            report(format!("{page:?} is not what is kept of it in memory"));
+            report(format!("{page:?} differs from its cached copy"));
         }
 
         let is_fragmented = page.dead > LIVE_MAX + TOMBSTONE_SLACK;
@@ -49,7 +49,7 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
 
         for ((_, sort_key), name) in &here {
             if members.remove(sort_key).as_ref() != Some(name) {
-                report(format!("an entry of no member: {name:?}"));
+                report(format!("entry without a member: {name:?}"));
             }
         }
 
@@ -104,7 +104,7 @@ fn read(set: &StoredValue<'_>, report: &mut Report<'_>) -> Result<Stored> {
 fn check_directory(idle: &Directory, size: u64, fences: &[(Vec<u8>, Page)], report: &mut Report<'_>) {
     let is_stored = |number| fences.iter().any(|(_, page)| page.number == number);
     if idle.live() != size || !idle.open().all(|open| is_stored(open.number())) {
-        report("memory has other pages, or counts other entries".to_owned());
+        report("cached pages or entry counts differ from the store".to_owned());
     }
     if !idle.fences().eq(fences.iter().map(|(end, page)| (&end[..], *page))) {
         report("the directory differs from the stored fences".to_owned());
@@ -128,6 +128,6 @@ fn check_packed(encoding: Encoding, payload: &[u8], report: &mut Report<'_>) {
     names.dedup();
     let fits = !pairs.is_empty() && packed::may_hold(encoding, payload.len(), pairs.len());
     if !odd.is_empty() || sort_keys.len() != pairs.len() || !in_order || names.len() != pairs.len() || !fits {
-        report(format!("a packed sorted set is none: {payload:?}"));
+        report(format!("malformed packed sorted set: {payload:?}"));
     }
 }

@@ -8,13 +8,13 @@
 //! **Invariants:** the ends ascend; there is always a last page, whose end is [`LAST`]; the sums match the fences; no
 //! group is empty. **Tripped by** `cmd_directory_outlives_undo`. **Checked by** `sorted_sets_match_a_model`.
 
-use super::format::{FIRST, LAST, Page};
 use super::cached_page::{CachedPage, PageEntry};
+use super::format::{FIRST, LAST, Page};
 use crate::command::db::Companion;
 
 /// Maximum fences per group. Larger groups are split.
 const GROUP_MAX: usize = if cfg!(test) { 4 } else { 256 };
-/// The memory of a fence, except for its end.
+/// Memory overhead per fence, excluding its end key.
 const FENCE_BYTES: usize = 48;
 
 #[derive(Debug)]

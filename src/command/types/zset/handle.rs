@@ -57,7 +57,7 @@ impl<'a, 'c> Zset<'a, 'c> {
     /// Opens the set at `key`; `None` if there is none.
     ///
     /// # Errors
-    /// The key has another type, or the store fails.
+    /// `WRONGTYPE`, or any storage error.
     pub(in crate::command) fn open(ctx: &'a mut Ctx<'c>, key: &'a [u8]) -> Result<Option<Zset<'a, 'c>>, Failure> {
         match packed::open(ctx, key, Kind::Zset)? {
             Some((header, opened)) => Zset::read(ctx, key, header, opened).map(Some),
@@ -86,7 +86,8 @@ impl<'a, 'c> Zset<'a, 'c> {
             Opened::Packed(items) => Body::Packed(Packed::new(items)?),
             Opened::Split(payload) if payload.is_empty() => Body::Ranked(Ranked::new(ctx, id), size),
             Opened::Split(payload) => {
-                let next_page = format::parse_split_payload(&payload).ok_or_else(|| damaged("unknown sorted set"))?;
+                let next_page =
+                    format::parse_split_payload(&payload).ok_or_else(|| damaged("malformed sorted set record"))?;
                 Body::Pages(Pages::new(ctx, id, next_page), size)
             }
         };
@@ -96,7 +97,7 @@ impl<'a, 'c> Zset<'a, 'c> {
     /// Replaces the value at `key` with a set of these entries, which must be in order and not empty.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(super) fn store(ctx: &'a mut Ctx<'c>, key: &'a [u8], entries: &[(f64, &[u8])], event: &'static str) -> Outcome {
         let mut zset = Zset::new(ctx, key);
         zset.fill(entries)?;
@@ -118,7 +119,7 @@ impl<'a, 'c> Zset<'a, 'c> {
     /// Returns the score of a member.
     ///
     /// # Errors
-    /// The store fails. The same holds for the methods below.
+    /// Any storage error. The same holds for the methods below.
     pub(in crate::command) fn score(&self, name: &[u8]) -> Result<Option<f64>, Failure> {
         match &self.body {
             Body::Packed(packed) => packed.score(name),
@@ -150,7 +151,7 @@ impl<'a, 'c> Zset<'a, 'c> {
     /// Visits the entries with scores in `from..to`, in order, until `visit` breaks.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn visit_scores(&mut self, from: f64, to: f64, visit: &mut Visit<'_>) -> Outcome {
         let (low, high) = (format::from_score(from), format::from_score(to));
         self.visit(Span { low: &low, high: &high, ..Span::ALL }, visit)
@@ -160,7 +161,7 @@ impl<'a, 'c> Zset<'a, 'c> {
     /// iteration starts.
     ///
     /// # Errors
-    /// The store fails.
+    /// Any storage error.
     pub(in crate::command) fn visit_ranks(
         &mut self,
         start: u64,
@@ -242,7 +243,7 @@ impl<'a, 'c> Zset<'a, 'c> {
         Ok(())
     }
 
-    /// Records that Redis would now store the set in its large form.
+    /// Records that Redis would now store the set in its large encoding.
     fn grow(&mut self, len: u64, member_bytes: usize) {
         if member_bytes as u64 > self.ctx.limit(Limit::ZsetBytes) || len > self.ctx.limit(Limit::ZsetMembers) {
             self.header.encoding = Encoding::Raw;
@@ -256,7 +257,7 @@ impl<'a, 'c> Zset<'a, 'c> {
         packed::fits(self.ctx, encoding, bytes, || len)
     }
 
-    /// Replaces the content with these entries, which are in order, and chooses the form.
+    /// Replaces the content with these entries, which are in order, and chooses the encoding.
     pub(super) fn fill(&mut self, entries: &[(f64, &[u8])]) -> Outcome {
         let lengths = || entries.iter().map(|(_, name)| name.len());
         let bytes = lengths().map(|len| varint_len(len as u64) + len + 9).sum();

@@ -8,7 +8,7 @@ use crate::command::{Ctx, Failure};
 /// Returns the score of a member.
 pub(super) fn score(ctx: &Ctx<'_>, keys: &Keys, name: &[u8]) -> Result<Option<f64>, Failure> {
     let Some(value) = ctx.element(&keys.member(name))? else { return Ok(None) };
-    Ok(Some(format::member_score(&value).ok_or_else(|| damaged("a score is none"))?))
+    Ok(Some(format::member_score(&value).ok_or_else(|| damaged("malformed score"))?))
 }
 
 /// Sets the score of a member.
@@ -23,7 +23,8 @@ pub(super) fn scan(ctx: &Ctx<'_>, keys: &Keys, from: u32, count: i64, visit: &mu
     let end = ctx.horizon(&low, &high, count)?.and_then(|key| format::member_hash(&key)?.checked_add(1));
     let mut walk = ctx.elements(&low, &end.map_or(high, |end| keys.members_from(end, 0)), false)?;
     while let Some((key, value)) = walk.next()? {
-        let (hash, name, score) = format::parse_member(key, value).ok_or_else(|| damaged("unknown member"))?;
+        let (hash, name, score) =
+            format::parse_member(key, value).ok_or_else(|| damaged("malformed sorted set member"))?;
         if visit(Some(hash), score, name).is_break() {
             return Ok(hash);
         }

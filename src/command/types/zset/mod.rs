@@ -17,6 +17,7 @@
 mod add;
 mod blocking;
 mod bounds;
+mod cached_page;
 mod check;
 mod combine;
 mod directory;
@@ -24,7 +25,6 @@ pub mod format;
 mod handle;
 mod long;
 mod members;
-mod cached_page;
 mod packed;
 mod pages;
 mod pick;

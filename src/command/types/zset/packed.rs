@@ -18,7 +18,7 @@ const SCORE_ITEMS: usize = 1;
 pub(super) struct Packed {
     items: PackedItems,
     len: usize,
-    /// Memory for the items of one pair.
+    /// Scratch buffer for the items of one pair.
     scratch: Vec<u8>,
 }
 
@@ -38,7 +38,7 @@ fn pairs(payload: &[u8], at: usize) -> impl Iterator<Item = Result<Pair<'_>, Fai
         let score = items.next().unwrap_or(Ok(&[]));
         let at = from..items.position();
         let pair = name.and_then(|name| {
-            let score = format::member_score(score?).ok_or_else(|| damaged("a score is none"))?;
+            let score = format::member_score(score?).ok_or_else(|| damaged("malformed score"))?;
             Ok(Pair { name, score, at })
         });
         Some(pair)

@@ -10,7 +10,8 @@
 //!
 //! - Inserting into a page with [`LIVE_MAX`] entries moves its upper half to a new page. An entry at either edge starts
 //!   a new page instead, so that increasing scores leave full pages.
-//! - When a page's deleted entries outnumber its live ones by more than [`TOMBSTONE_SLACK`], it is copied to a new page. A scan
+//! - When a page's deleted entries outnumber its live ones by more than [`TOMBSTONE_SLACK`], it is copied to a new
+//! page. A scan
 //!   therefore skips at most `LIVE_MAX + WORN` tombstones, even at the head of a queue.
 //! - A nearly empty page is merged into the next one if there is room, so the page count shrinks with the set.
 //! - A page is deleted as one range, whatever its content.
@@ -21,12 +22,12 @@
 //! **Limits:** a set can allocate 2^32 pages over its lifetime, at about a hundred changes per page. After that it must
 //! be rewritten.
 
+use super::cached_page::{CachedPage, PageEntry};
 use super::directory::{At, Directory};
 use super::format::{self, FIRST, Keys, LAST, Page};
 use super::handle::{ScoredMember, Visit};
 use super::long::is_in_run;
 use super::members;
-use super::cached_page::{CachedPage, PageEntry};
 use super::span::Span;
 use crate::command::db::damaged;
 use crate::command::{Ctx, Failure, Outcome};
@@ -45,7 +46,7 @@ const SPARSE: u32 = LIVE_MAX / 8;
 /// The number of entries in each page when a whole set is written.
 const FILLED: usize = LIVE_MAX as usize * 3 / 4;
 
-const NEEDS_REWRITE: Failure = Failure::Text("ERR the sorted set has changed too often; write it anew with ZRANGESTORE");
+const NEEDS_REWRITE: Failure = Failure::Text("ERR the sorted set has changed too often; rewrite it with ZRANGESTORE");
 
 /// A command's handle to a paged, on-disk sorted set.
 #[derive(Debug)]
@@ -69,7 +70,7 @@ impl Pages {
     pub(super) fn write(ctx: &mut Ctx<'_>, id: u64, entries: &[(f64, &[u8])]) -> Pages {
         let mut sorted = Vec::new();
         let entries = if entries.iter().any(|(_, name)| is_in_run(name)) {
-            // Long members with the same beginning have another order in the store.
+            // Long members with a common prefix are ordered differently in the store.
             sorted.extend_from_slice(entries);
             sorted.sort_by_cached_key(|(score, name)| format::sort_key(*score, name));
             &sorted[..]
@@ -127,14 +128,13 @@ impl Pages {
         let mut fences = Vec::new();
         let mut walk = ctx.elements(&self.keys.fence(FIRST), &self.keys.fences_end(), false)?;
         while let Some((key, value)) = walk.next()? {
-            let (end, page) = format::parse_fence(key, value).ok_or_else(|| damaged("unknown fence"))?;
+            let (end, page) = format::parse_fence(key, value).ok_or_else(|| damaged("malformed sorted set fence"))?;
             fences.push((end.to_vec(), page));
         }
         Ok(Directory::new(fences).ok_or_else(|| damaged("a sorted set has no last page"))?)
     }
 
-    // ---
-    // reading ------------------------------------------------------------------------------------------------------
+    // --- reading ---
 
     /// Counts the entries before a sort key.
     pub(super) fn count_before(&mut self, ctx: &mut Ctx<'_>, sort_key: &[u8]) -> Result<u64, Failure> {
@@ -204,7 +204,8 @@ impl Pages {
                     skip -= 1;
                     continue;
                 }
-                let (_, score, name) = format::parse_entry(key, value).ok_or_else(|| damaged("unknown entry"))?;
+                let (_, score, name) =
+                    format::parse_entry(key, value).ok_or_else(|| damaged("malformed sorted set entry"))?;
                 if visit(score, name).is_break() {
                     return Ok(());
                 }
@@ -261,8 +262,7 @@ impl Pages {
         Ok(found)
     }
 
-    // ---
-    // writing ------------------------------------------------------------------------------------------------------
+    // --- writing ---
 
     /// Adds an entry for a new member.
     pub(super) fn insert(&mut self, ctx: &mut Ctx<'_>, score: f64, name: &[u8]) -> Outcome {
@@ -331,7 +331,7 @@ impl Pages {
         }
 
         if found.len() != page.live as usize {
-            return Err(damaged("a fence counts what its page has not").into());
+            return Err(damaged("a fence's entry count does not match its page").into());
         }
         Ok(found)
     }
@@ -363,7 +363,7 @@ impl Pages {
         Ok(self.directory().find(sort_key))
     }
 
-    /// Writes entries to another page. Returns their number.
+    /// Writes entries to another page. Returns the count.
     fn move_to(&mut self, ctx: &mut Ctx<'_>, page: u32, entries: &[PageEntry]) -> u32 {
         self.directory().close(page);
         for (sort_key, value) in entries {
@@ -376,7 +376,7 @@ impl Pages {
     pub(super) fn remove(&mut self, ctx: &mut Ctx<'_>, entries: &[(f64, Vec<u8>)]) -> Outcome {
         self.load(ctx)?;
         let mut sort_keys: Vec<Vec<u8>> = entries.iter().map(|(score, name)| format::sort_key(*score, name)).collect();
-        // Long members with the same beginning have another order in the store.
+        // Long members with a common prefix are ordered differently in the store.
         sort_keys.sort_unstable();
         let mut rest = &sort_keys[..];
         while let Some(first) = rest.first() {
@@ -397,7 +397,8 @@ impl Pages {
     /// Removes entries of one page.
     fn remove_from(&mut self, ctx: &mut Ctx<'_>, at: At, page: Page, sort_keys: &[Vec<u8>]) -> Outcome {
         let gone = sort_keys.len() as u32;
-        let live = page.live.checked_sub(gone).ok_or_else(|| damaged("a fence counts what its page has not"))?;
+        let live =
+            page.live.checked_sub(gone).ok_or_else(|| damaged("a fence's entry count does not match its page"))?;
         if live == 0 {
             self.vacate(ctx, page.number, FIRST);
             return self.empty(ctx, at);

@@ -12,9 +12,9 @@ use crate::command::db::damaged;
 use crate::command::{Ctx, Failure, Outcome};
 use crate::planted;
 
-/// The members whose lookups begin together.
+/// Number of members to prefetch at a time.
 const PREFETCH_BATCH: usize = 32;
-/// Fewer entries are deleted one by one.
+/// Minimum number of entries for a range delete.
 const RANGE_MIN: usize = 8;
 
 /// A command's handle to a large in-memory sorted set, which gets ranks from the store.
@@ -47,7 +47,8 @@ impl Ranked {
         let mut walk = ctx.elements(&from, &to, span.backward)?;
         for _ in 0..span.limit {
             let Some((key, value)) = walk.next()? else { break };
-            let (_, score, name) = format::parse_entry(key, value).ok_or_else(|| damaged("unknown entry"))?;
+            let (_, score, name) =
+                format::parse_entry(key, value).ok_or_else(|| damaged("malformed sorted set entry"))?;
             if visit(score, name).is_break() {
                 break;
             }

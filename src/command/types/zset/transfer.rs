@@ -6,7 +6,7 @@ use crate::command::types::transfer::{Parts, Receiver};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::value::{Kind, Piece, Shape};
 
-/// Exports the sorted set of a key, in order.
+/// Exports the sorted set at a key, in order.
 pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
     let Some(mut zset) = Zset::open(ctx, key)? else { return Ok(()) };
     to.begin(Shape { kind: Kind::Zset, len: zset.len(), first_expiry: None });
@@ -19,7 +19,7 @@ pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Ou
     Ok(exported?)
 }
 
-/// Adds members to the sorted set of a key, which must not have them yet.
+/// Adds members to the sorted set at a key, which must not have them yet.
 pub(super) fn import(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
     let mut zset = Zset::open_or_new(ctx, key)?;
     if zset.len() > 0 {

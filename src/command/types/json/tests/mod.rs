@@ -26,7 +26,7 @@ struct Server {
 }
 
 impl Server {
-    /// Opens databases whose cluster has this `version`. From 8 on, long documents lie in leaves.
+    /// Opens databases whose cluster has this `version`. From 8 on, long documents are split into leaves.
     fn new(version: u32) -> Server {
         let common = Arc::<Common>::default();
         common.set_cluster_version(version);
@@ -413,7 +413,7 @@ fn encoding_depends_on_document_size_and_cluster_version() {
 
 #[test]
 fn the_check_finds_a_leaf_that_differs_from_its_link() {
-    for (text, wrong) in [(Some(&b"[1,2]"[..]), "differs from its link"), (None, "a link to no leaf")] {
+    for (text, wrong) in [(Some(&b"[1,2]"[..]), "differs from its link"), (None, "a link to a missing leaf")] {
         let server = Server::new(8);
         server.ask(&["JSON.SET", "k", "$", &long_document(20)]);
         let mut writes = WriteBatch::new();
@@ -423,7 +423,7 @@ fn the_check_finds_a_leaf_that_differs_from_its_link() {
         }
         server.databases.store().write(&mut writes).unwrap();
         assert!(server.databases.check().unwrap().concat().contains(wrong));
-        assert!(server.ask(&["JSON.GET", "k", "$.last"]).contains("do not fit together"));
+        assert!(server.ask(&["JSON.GET", "k", "$.last"]).contains("inconsistent JSON document"));
     }
 }
 
