@@ -134,8 +134,8 @@ impl Backups {
             && disk.absolute(self.target.as_ref()).starts_with(disk.absolute(&config.data_dir))
         {
             tracing::warn!(
-                "backup-target {} is within dir: the loss of that directory takes the backups too",
-                self.target
+                backup_target = %self.target,
+                "backup-target is within dir: losing that directory also loses the backups"
             );
         }
 
@@ -169,7 +169,7 @@ impl Backups {
 
     fn begin(&self, is_anew: bool) -> Result<SharedOutcome, ReplyError> {
         if self.target.is_empty() {
-            return Err("ERR backups need a place: start the server with --backup-target".into());
+            return Err("ERR no backup target is configured: start the server with --backup-target".into());
         }
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.status.is_running, true) {
@@ -193,7 +193,7 @@ impl Backups {
         outcome
             .get()
             .cloned()
-            .unwrap_or(Err("the server stops before the backup has ended".into()))
+            .unwrap_or(Err("the server shut down before the backup finished".into()))
             .map_err(ReplyError::because)
     }
 
@@ -205,7 +205,7 @@ impl Backups {
         let is_late = self.schedule().is_some_and(|schedule| schedule.is_late(last_ms, self.now_ms()));
         if is_late && !status.is_late {
             let seconds = self.now_ms().saturating_sub(last_ms) / 1000;
-            tracing::warn!("a backup is late: {} has none of the last {seconds} seconds", self.target);
+            tracing::warn!(backup_target = %self.target, %seconds, "a backup is late: the target has no recent backup");
         }
         self.state.lock().status.is_late = is_late;
     }
@@ -252,14 +252,20 @@ impl Backups {
         let newest = match repository.as_ref().map_err(Clone::clone).and_then(|repository| repository.manifest(None)) {
             Ok(newest) => Some(Arc::new(newest)),
             Err(error) if *error.kind() == ErrorKind::NotFound => None,
-            Err(error) if is_first => return tracing::warn!("cannot read the backups in {}: {error}", self.target),
+            Err(error) if is_first => {
+                return tracing::warn!(
+                    backup_target = %self.target,
+                    %error,
+                    "cannot read the backups"
+                );
+            }
             Err(_) => return,
         };
         let is_foreign = newest.as_ref().is_some_and(|newest| self.is_foreign(newest));
         if is_first && self.has_lost_keys_of(newest.as_deref()) {
             tracing::warn!(
-                "this server has no keys, and the newest backup in {} has some: see `aidb restore` and backup-restore-if-empty",
-                self.target
+                backup_target = %self.target,
+                "this server has no keys, but the newest backup does: see `aidb restore` and backup-restore-if-empty"
             );
         }
 
@@ -319,10 +325,10 @@ impl Backups {
     }
 
     fn loss_of(&self, last: LastBackup) -> ServerError {
-        let advice = if self.cluster.is_some() { "is the same one at all nodes" } else { "is the right one" };
+        let advice = if self.cluster.is_some() { "is the same on all nodes" } else { "is the right one" };
         failure!(
-            "the target lacks backup {}, the last one that went there. Check that it is mounted and {advice}; if its backups are gone \
-             for good, send BACKUP ANEW",
+            "the target lacks backup {}, the last one written to it. Check that it is mounted and {advice}; if \
+             its backups are permanently lost, send BACKUP ANEW",
             last.number
         )
     }
@@ -368,7 +374,7 @@ impl Backups {
         let CreatedBackup { manifest, damaged_pieces } =
             repository.create_with(self.source(&repository)?, context, is_stopping)?;
         HostEnv.reached("server.backed_up");
-        tracing::info!("{} has {manifest}", self.target);
+        tracing::info!(backup_target = %self.target, %manifest, "backup complete");
         let manifest = Arc::new(manifest);
         let mut state = self.state.lock();
         state.status.newest = Some(manifest.clone());
@@ -379,7 +385,11 @@ impl Backups {
         if let Some(Err(error)) =
             retention(&self.settings.get()).map(|rule| repository.retain(&rule, Some(manifest.origin)))
         {
-            tracing::warn!("old backups stay in {}: {error}; set backup-keep 0 if it forbids deletes", self.target);
+            tracing::warn!(
+                backup_target = %self.target,
+                %error,
+                "cannot delete old backups; set backup-keep 0 if the target forbids deletes"
+            );
             self.state.lock().status.purge_failures += 1;
         }
         remembered.map_err(|why| failure!("it is complete, but cannot be recorded as the last one: {why}"))

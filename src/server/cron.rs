@@ -179,7 +179,7 @@ fn bound_buffers(server: &Server, bytes_max: u64) {
         if sum <= bytes_max {
             return;
         }
-        tracing::warn!("client {} closed: its buffers take {bytes} bytes; see maxmemory-clients", client.id);
+        tracing::warn!(client = %client.id, %bytes, "client closed: its buffers are too large; see maxmemory-clients");
         client.kill();
         sum -= bytes;
     }

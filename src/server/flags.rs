@@ -128,7 +128,7 @@ pub fn parse_with_variables<E: Env>(
     config.read_defaults(variables)?;
     config.validate()?;
     if is_streamed && crate::server::os::daemon::starts_in_background(&config) {
-        return Err("daemonize: the process in the background cannot read a pipe again; write the settings to a file"
+        return Err("daemonize: the background process cannot read settings from a pipe; write the settings to a file"
             .to_owned());
     }
     Ok(Invocation::Run(Box::new(config)))
@@ -192,7 +192,8 @@ fn refusal(name: &str) -> String {
     names.extend(DIRECTIVES.iter().chain(&["help", "version"]));
     match nearest(name, &names) {
         _ if name == "loadmodule" => {
-            "--loadmodule: modules of Redis cannot be loaded here, and JSON and Bloom filters are built in; take the flag out".to_owned()
+            "--loadmodule: Redis modules are not supported (JSON and Bloom filters are built in); remove the flag"
+                .to_owned()
         }
         Some(near) => format!("unknown flag --{name}; did you mean --{near}? See --help"),
         None => format!("unknown flag --{name}: {}", unknown(name)),
@@ -251,7 +252,7 @@ fn help() -> String {
     text += "  --user NAME RULES           a user, with the rules of ACL SETUSER\n";
     text += "  --rename-command OLD NEW    renames a command, or disables it with \"\"\n";
     text += "  -h, --help, --version       prints the common flags, all flags, or the version\n";
-    text += "\nEach setting is also a variable: AIKV_HTTP_PORT for --http-port. It overrides the file.\n";
+    text += "\nEach setting has an environment variable that overrides the file: AIKV_HTTP_PORT for --http-port.\n";
     let explained = PARAMETERS.iter().filter(|parameter| !parameter.help.is_empty());
     for section in ["server", "storage", "cluster", "compat"] {
         let _ = writeln!(text, "\n[{section}] in the file, or as flags:");

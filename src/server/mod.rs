@@ -128,8 +128,8 @@ pub use self::{NodeList as Members, PeerIdentities as Known};
 /// case to be found in time are listed in `corpus/sim/node`.
 #[doc(hidden)]
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
-    ("acl_exec_free", "EXEC runs a command whose right was revoked after it was queued"),
-    ("acl_old_rights", "a session keeps the rights that its user had at the login"),
+    ("acl_exec_free", "EXEC runs a command whose permission was revoked after it was queued"),
+    ("acl_old_rights", "a session keeps the permissions that its user had at login"),
     ("acl_reader_writes", "a user with %R~ may run a command that reads and writes"),
     ("acl_script_free", "a script may call commands that its user may not"),
     ("cluster_acknowledged_before_leases", "a node behind a broken link runs a function that has been replaced"),
@@ -138,19 +138,19 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cluster_event_before_commit", "subscribers get the event of a write that is not committed"),
     ("cluster_forget_trusts_leader", "a dead node is removed although its group has just lost its majority"),
     ("cluster_handover_unpinned", "a transfer of the leadership loses the reply to a committed command"),
-    ("cluster_messages_await_other_group", "the messages of a transaction without keys never leave"),
+    ("cluster_messages_await_other_group", "messages published by a keyless transaction are never sent"),
     ("cluster_messages_by_session", "each session sends its own messages after the commit, in any order"),
     ("cluster_newcomer_refused", "a node that was away refuses the nodes that have joined meanwhile"),
     ("cluster_open_outcome_refused", "a change of the metadata that may still commit is reported as refused"),
     ("cluster_own_clock", "keys expire by the leader's own clock"),
-    ("cluster_passed_on_late", "a client that was passed on is served by a node that has lost the lead"),
+    ("cluster_passed_on_late", "a forwarded client is served by a deposed leader"),
     ("cluster_read_unconfirmed", "a leader answers a read without confirming that it still leads"),
     ("cluster_serves_without_lease", "a node acts on users or functions that have been replaced"),
     ("cluster_short_write_dropped", "a node that forwards a connection drops bytes after a short write"),
-    ("cluster_start_never_renewed", "a copy of a running node is put back unnoticed, and undoes acknowledged writes"),
+    ("cluster_start_never_renewed", "a node restored from a stale copy goes undetected and loses acknowledged writes"),
     ("gate_follower_unmarked", "a follower applies data of a later release, and does not mark its directory"),
-    ("gate_ignores_old_nodes", "a cluster uses a form that one of its nodes cannot read"),
-    ("gate_mark_not_written", "a directory has data of a later release, and no mark"),
+    ("gate_ignores_old_nodes", "a cluster uses an encoding that one of its nodes cannot read"),
+    ("gate_mark_not_written", "a directory has data from a later release but no format marker"),
     ("gate_old_node_admitted", "a node of an earlier release gets data that it would misread"),
     ("gate_version_of_newest_node", "the version of a cluster follows its newest node"),
     ("link_message_repeated", "a link delivers a published message twice"),
@@ -161,29 +161,29 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("server_failover_to_lagging", "FAILOVER TO does not wait until its target has all writes"),
     ("server_killed_client_goes_on", "a client writes after the reply to the CLIENT KILL that has ended it"),
     ("server_restores_over_files", "backup-restore-if-empty restores over the files of a server in memory"),
-    ("health_hanging_leader_stays", "a leader whose reads hang goes on leading"),
+    ("health_hanging_leader_stays", "a leader whose reads hang does not step down"),
     ("server_clock_before_locks", "a command sees a time from before it had its locks"),
     ("server_expiry_untracked", "a client that tracks a key is not told of its expiry"),
     ("server_failover_taken_back", "a failover times out after the replica has become the master"),
     ("server_promotion_unsynced", "a power loss after a failover makes the new master follow the old one again"),
-    ("health_ready_without_copies", "a node is ready before it has its copies, and the next one is taken away"),
+    ("health_ready_without_copies", "a node reports ready before it has its replicas, so the next one is stopped"),
     ("health_all_lag_unready", "no node is ready for reads when a write stall makes each fall behind"),
     ("health_stall_unnoticed", "a node whose disk hangs stays ready"),
     ("cluster_spares_vote", "nodes without copies vote in the meta group, so their loss costs its majority"),
     ("cluster_stall_in_round", "a node waits for a write stall on the thread that sends its heartbeats"),
     ("repair_keeps_last_entries", "a node without tables never passes on the entries that only its log has"),
-    ("repair_skips_unreadable_range", "a snapshot from several damaged replicas ends at the damage of the leader"),
-    ("repair_trusts_first_error", "a node sets its files aside after one read that has failed"),
+    ("repair_skips_unreadable_range", "a snapshot from several corrupt replicas stops at the leader's corruption"),
+    ("repair_trusts_first_error", "a node quarantines its files after a single failed read"),
     (
         "replica_follows_restored_master",
         "a replica gives up its data for the older backup that its master has restored",
     ),
     ("repair_drops_table_early", "a damaged table is deleted before a copy has replaced it"),
-    ("repair_unfit_leader_stays", "a leader with a damaged or slow disk goes on leading"),
+    ("repair_unfit_leader_stays", "a leader with a corrupt or slow disk does not step down"),
     ("server_everysec_unbounded", "under everysec, writes are acknowledged however long the disk hangs"),
     ("server_forgets_backup_target", "a backup goes to the mount point of a share that is not mounted"),
     ("server_pause_undrained", "a write commits after the reply to CLIENT PAUSE, or after a failover has begun"),
-    ("server_replica_reloads", "a replica goes on with the stream of its master on other data"),
+    ("server_replica_reloads", "a replica resumes its master's stream on a different dataset"),
     ("server_served_read_untracked", "a served client is not told of later changes in the same pipeline"),
     ("server_settings_unlocked", "two changes of settings at the same time undo each other"),
     ("server_stream_unsynced", "under appendfsync always, replicas get nothing until a client writes"),
@@ -547,7 +547,7 @@ impl Server {
         if next.max_memory().bytes != before.max_memory().bytes
             && let Err(error) = self.backend.resize(next)
         {
-            tracing::warn!("the caches keep their sizes: {error}");
+            tracing::warn!(%error, "cannot resize the caches");
         }
     }
 
@@ -626,7 +626,7 @@ fn first_users(config: &mut Config) -> Result<UserSet, ServerError> {
     let mut users = auth::file::at_start(&COMMANDS, config)?;
     config.sources.password_history = password_history::read(config);
     if config.sources.password_history.apply(&mut users) {
-        tracing::info!("requirepass has changed: it replaces the former password in the rules of the user default");
+        tracing::info!("requirepass has changed: replacing the default user's previous password");
     }
     Ok(users)
 }
@@ -654,7 +654,7 @@ async fn end_orderly(server: Arc<Server>) {
     };
 
     if timeout(Duration::from_secs(DRAIN_SECONDS_MAX), drained).await.is_err() {
-        tracing::warn!("{} clients did not take their replies in time", server.clients.len());
+        tracing::warn!(clients = server.clients.len(), "timed out waiting for clients to read their replies");
         let ended = async {
             while !server.clients.is_empty() {
                 // An endless script would keep its session forever, and another one may follow it.
@@ -679,8 +679,8 @@ async fn end_orderly(server: Arc<Server>) {
     match closed.await {
         Ok(Ok(())) if server.idle.get().is_some() => {}
         Ok(Ok(())) => tracing::info!("data synced and closed"),
-        Ok(Err(error)) => tracing::error!("cannot close the data: {error}"),
-        Err(error) => tracing::error!("closing the data failed: {error}"),
+        Ok(Err(error)) => tracing::error!(%error, "cannot close the data"),
+        Err(error) => tracing::error!(%error, "closing the data failed"),
     }
 
     if let Some(cluster) = &server.cluster {

@@ -59,7 +59,7 @@ async fn await_disk(config: &Config) -> Result<(), ServerError> {
     if !is_disk_out(config).await {
         return Ok(());
     }
-    tracing::error!("the disk of {} fails all reads: this server waits until it answers", config.data_dir.display());
+    tracing::error!(dir = %config.data_dir.display(), "the disk fails all reads: waiting for it to recover");
     let loading = Arc::new(Loading::begin(&HostEnv, false));
     loading.awaits_disk.store(true, Ordering::Relaxed);
     let probes = Probes::answer(config, &loading)?;
@@ -73,7 +73,7 @@ async fn await_disk(config: &Config) -> Result<(), ServerError> {
         pause = (pause * 2).min(DISK_PAUSE_MAX);
     }
 
-    tracing::info!("the disk answers again");
+    tracing::info!("the disk has recovered");
     probes.close().await;
     Ok(())
 }
@@ -99,7 +99,7 @@ async fn open_unless_stopped(config: &Config, signals: &mut Signals) -> Result<O
         biased;
         prepared = prepare_dir(config) => prepared?,
         _ = signals.received() => {
-            tracing::info!("told to stop before the data was complete: the next start begins anew");
+            tracing::info!("shutdown requested before the data was complete: the next start will retry");
             return Ok(None);
         }
     };
@@ -110,7 +110,7 @@ async fn open_unless_stopped(config: &Config, signals: &mut Signals) -> Result<O
     tokio::select! {
         biased;
         opened = &mut opened => return opened?.map(Some),
-        _ = signals.received() => tracing::info!("told to stop while starting"),
+        _ = signals.received() => tracing::info!("shutdown requested while starting"),
     }
     stopping.set();
 
@@ -132,7 +132,7 @@ async fn serve(config: Config) -> Result<(), ServerError> {
         let (state, mut introductions) = Idle::new();
         let _ = server.idle.set(state);
         let server = server.loaded()?;
-        print_addresses(&server, "none yet: this server waits for CLUSTER MEET, as from `redis-cli --cluster create`");
+        print_addresses(&server, "none yet: waiting for CLUSTER MEET, for example from `redis-cli --cluster create`");
         service = Some(Service::begin(&config));
         tokio::select! {
             biased;
@@ -161,7 +161,9 @@ async fn serve(config: Config) -> Result<(), ServerError> {
                 // Clients are served from the end of the load on, and then the stop has to send their replies.
                 if !is_replaced() && server.loading.abandon() {
                     // Other nodes may have refused this one already.
-                    return outcome().inspect(|()| tracing::info!("told to stop while loading: the files stay as they are"));
+                    return outcome().inspect(|()| tracing::info!(
+                        "shutdown requested while loading: the files are unchanged"
+                    ));
                 }
                 server.stop();
                 loaded.await??;
@@ -185,9 +187,7 @@ async fn serve(config: Config) -> Result<(), ServerError> {
         }
 
         HostEnv.reached("server.directory_replaced");
-        tracing::info!(
-            "this node starts again, to repair its directory or to join its cluster in place of the one before"
-        );
+        tracing::info!("restarting this node to repair its data directory or rejoin its cluster as a new node");
         server.stopped().await;
     }
 }
@@ -200,7 +200,7 @@ fn describe_data(config: &Config) -> String {
             format!("in memory, its log in {}", dir.display())
         }
         EngineKind::Memory if config.save_points.is_empty() => {
-            "in memory only: it is gone when the server ends".to_owned()
+            "in memory only: it is lost when the server stops".to_owned()
         }
         EngineKind::Memory => format!("in memory, saved to {}", config.dump_path().display()),
         EngineKind::Aidb => {
@@ -249,7 +249,7 @@ async fn obey(signals: &mut Signals, server: &Arc<Server>) {
     loop {
         let setting = signals.received().await;
         let ending = server.clone();
-        tracing::info!("told to stop");
+        tracing::info!("shutdown requested");
         if let Ok(Ok(())) = unblock("shutdown", move || task::end_as(&ending, setting)).await {
             return;
         }

@@ -22,9 +22,11 @@ pub(crate) fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, &'static str> {
                 [] => break rest,
                 [byte, ..] if byte.is_ascii_whitespace() || *byte == 0 => break rest[1..].trim_ascii_start(),
                 [quote @ (b'"' | b'\''), tail @ ..] => {
-                    let behind = quoted(*quote, tail, &mut word).ok_or("a quote has no end")?;
+                    let behind = quoted(*quote, tail, &mut word).ok_or("unterminated quote")?;
                     match behind.first() {
-                        Some(byte) if !byte.is_ascii_whitespace() => return Err("a word goes on behind its quote"),
+                        Some(byte) if !byte.is_ascii_whitespace() => {
+                            return Err("a closing quote must be followed by a space");
+                        }
                         _ => rest = behind,
                     }
                 }
@@ -105,7 +107,7 @@ mod tests {
         assert_eq!(words(r#"a "" 'it\'s' "two words" "\x41\n\"\q""#), ["a", "", "it's", "two words", "A\n\"q"]);
         assert_eq!(words(""), [""; 0]);
         assert_eq!(split(br#"requirepass "x"#), Err("a quote has no end"));
-        assert_eq!(split(br#"requirepass "x"y"#), Err("a word goes on behind its quote"));
+        assert_eq!(split(br#"requirepass "x"y"#), Err("a closing quote must be followed by a space"));
     }
 
     #[test]

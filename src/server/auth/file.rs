@@ -37,7 +37,7 @@ pub(crate) fn format(users: &UserSet, name: &str) -> Result<Vec<u8>, ServerError
     let text = format_lines(users);
     let Some((index, found)) = plain::first_odd_end(&text) else { return Ok(text) };
     let user = users.keys().nth(index).map(|user| String::from_utf8_lossy(user)).unwrap_or_default();
-    Err(failure!("{name} cannot hold {found} in this place: take it out of the user {user:?}"))
+    Err(failure!("cannot write {found} to {name}: remove it from user {user:?}"))
 }
 
 /// Returns the path of the ACL file, which lies in `dir` unless its name is absolute.
@@ -47,9 +47,8 @@ pub(crate) fn path_of(config: &Config) -> Option<PathBuf> {
 
 fn read(commands: &'static CommandTable, path: &Path, config: &Config) -> Result<UserSet, ServerError> {
     let name = path.display().to_string();
-    let text = source::read_regular(&HostEnv, path).map_err(|error| {
-        failure!("cannot read the aclfile {name}: {error}; it may be empty, but it has to be there")
-    })?;
+    let text = source::read_regular(&HostEnv, path)
+        .map_err(|error| failure!("cannot read the aclfile {name}: {error}; the file must exist, but may be empty"))?;
     parse(commands, &text, &name, config)
 }
 
@@ -61,7 +60,7 @@ pub(crate) fn at_start(commands: &'static CommandTable, config: &Config) -> Resu
     match path_of(config) {
         None => Ok(with_default(config.sources.users.clone(), config.requirepass.reveal())),
         Some(_) if !config.sources.users.is_empty() => {
-            Err("aclfile: there are users in the settings too; move them into that file".into())
+            Err("aclfile: users are also defined in the settings; move them into that file".into())
         }
         Some(path) => read(commands, &path, config),
     }
@@ -87,7 +86,7 @@ pub(crate) fn save(config: &Config, users: &UserSet) -> Result<(), ReplyError> {
     }
     let text = format(&users, &path.display().to_string()).map_err(ReplyError::because)?;
     replace_file(&HostEnv, &path, &text).map_err(|error| {
-        tracing::error!("cannot write the aclfile {}: {error}", path.display());
+        tracing::error!(path = %path.display(), %error, "cannot write the aclfile");
         "ERR There was an error trying to save the ACLs. Please check the server logs for more information".into()
     })
 }

@@ -89,7 +89,7 @@ fn a_refused_rule_is_named() {
     }
 
     for rule in ["db=0,1", "resetdbs", "(db=0)"] {
-        assert!(described(rule).contains(&format!("'{rule}': Rights for single databases")), "{rule}");
+        assert!(described(rule).contains(&format!("'{rule}': Per-database permissions")), "{rule}");
     }
     assert_eq!(described("+get (+set ~a"), "ERR Unmatched parenthesis in acl selector starting at '(+set'.");
 }

@@ -80,7 +80,7 @@ impl Users {
 
     /// Returns the user `default`.
     pub(crate) fn default_user(&self) -> Arc<User> {
-        self.get(DEFAULT).expect("the user default is never deleted")
+        self.get(DEFAULT).expect("the default user is never deleted")
     }
 
     /// Changes the users, or none of them if `change` fails.
@@ -148,14 +148,14 @@ impl Users {
     }
 
     /// As [`replace`](Self::replace), but the clients of a user whose rules or passwords differ lose their connections.
-    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "there are no clusters"))]
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "this build has no cluster support"))]
     pub(crate) fn replace_and_log_out(&self, users: UserSet) {
         self.replace_keeping(users, |known, user| known.describe() == user.describe());
     }
 
     /// Replaces all users. A user keeps the identity of its namesake if `is_same` says so.
     fn replace_keeping(&self, users: UserSet, is_same: impl Fn(&User, &User) -> bool) {
-        assert!(users.contains_key(DEFAULT), "there is always a user default");
+        assert!(users.contains_key(DEFAULT), "the default user always exists");
         let Ok(()) = self.change::<_, Infallible>(|current| {
             let next = users.into_iter().map(|(name, user)| {
                 let same = current.get(&name).filter(|known| is_same(known, &user));

@@ -44,7 +44,7 @@ impl LastBackup {
         let mut words = text.trim_end_matches('\n').splitn(3, ' ');
         let mut next = |radix| u64::from_str_radix(words.next()?, radix).ok();
         let (number, origin) =
-            next(10).zip(next(16)).ok_or_else(|| failure!("{} is damaged: delete it", path.display()))?;
+            next(10).zip(next(16)).ok_or_else(|| failure!("{} is corrupt: delete it", path.display()))?;
         Ok((words.next() == Some(&target_of(config))).then_some(LastBackup { number, origin }))
     }
 

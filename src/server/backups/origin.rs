@@ -40,7 +40,7 @@ impl Origin {
             Some([number, begun_ms @ ..]) => {
                 Ok(Origin { dir: dir.to_owned(), number: *number, begun_ms: begun_ms.to_vec() })
             }
-            _ => Err(failure!("{} has no hexadecimal numbers: delete it", path.display())),
+            _ => Err(failure!("{} is corrupt (expected hexadecimal numbers): delete it", path.display())),
         }
     }
 
@@ -63,7 +63,9 @@ impl Origin {
                 let number = last.number;
                 let dir = self.dir.display();
                 tracing::warn!(
-                    "a copy of {dir} has written backup {number}: this server leaves the backups up to it alone"
+                    %dir,
+                    backup = %number,
+                    "a copy of the data directory wrote a backup; this server will not prune it or earlier backups"
                 );
                 vec![HostEnv.rand_u64(), now_ms]
             }

@@ -87,7 +87,7 @@ fn restore_if_empty(
         return Ok(());
     }
     let Some(backup) = choose(config)? else { return Ok(()) };
-    tracing::info!("{} has no data: restoring {}", dir.display(), backup.manifest);
+    tracing::info!(dir = %dir.display(), backup = %backup.manifest, "the data directory is empty: restoring a backup");
     restore_users(commands, config, &backup.users)?;
     let files = vec![
         (ORIGIN_FILE, Origin::after(&backup.manifest)),
@@ -120,12 +120,12 @@ fn choose(config: &Config) -> Result<Option<OpenBackup<HostEnv>>, ServerError> {
 
     let advice = format!("Restore one with `aidb restore {target} {dir} --number N`, and start the server again");
     let Some(number) = repository.choose_unattended()?.number(&advice)? else {
-        tracing::warn!("{target} has no backup to restore: this server starts empty");
+        tracing::warn!(backup_target = %target, "the target has no backup to restore: starting empty");
         return Ok(None);
     };
     let backup = repository.backup(Some(number))?;
     if backup.manifest.keys == 0 {
-        tracing::warn!("the newest backup has no keys: `aidb backup list {target}` shows the earlier ones");
+        tracing::warn!(backup_target = %target, "the newest backup has no keys: `aidb backup list` shows earlier ones");
     }
     Ok(Some(backup))
 }

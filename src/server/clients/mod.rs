@@ -229,7 +229,7 @@ impl Client {
     }
 
     /// Records how the client has reached this server. Only the first call has an effect.
-    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only nodes ask for it"))]
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only used in cluster mode"))]
     #[cfg(target_os = "linux")]
     pub(super) fn set_route(&self, route: Route) {
         let _ = self.route.set(route);
@@ -402,7 +402,7 @@ impl Client {
     pub(super) fn give_up(&self) {
         let id = self.id;
         self.outbox_limit.overflows.fetch_add(1, Ordering::Relaxed);
-        tracing::warn!("client {id} closed: it does not take its output as it comes; see client-output-buffer-limit");
+        tracing::warn!(client = %id, "client closed: it reads its replies too slowly; see client-output-buffer-limit");
         self.kill();
     }
 

@@ -105,7 +105,7 @@ impl Pause {
         self.is_on() && self.whom_at(env.now()) != Whom::Nobody
     }
 
-    /// Returns true if a request has to wait. `writes` tells whether it changes data.
+    /// Returns true if a request has to wait. `writes` is true if it changes data.
     pub(crate) fn holds(&self, env: &HostEnv, writes: impl FnOnce() -> bool) -> bool {
         match self.whom_at(env.now()) {
             Whom::Nobody => false,

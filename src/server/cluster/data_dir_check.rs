@@ -62,7 +62,7 @@ pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
     }
 
     if is_node(&config.data_dir) {
-        return Err(failure!("{dir} is a part of the directory of a node of a cluster: --dir names the one above it"));
+        return Err(failure!("{dir} is inside a cluster node's data directory: set --dir to its parent"));
     }
     if config.is_in_cluster() {
         let keys = has_keys(config).then(|| config.data_dir.clone());
@@ -70,12 +70,12 @@ pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
         return match keys.clone().or(files) {
             Some(data) if !has_node && config.value(setting::CLUSTER_LOAD).is_empty() => {
                 let data = data.display();
-                Err(failure!("{data} has the data of a single server: --cluster-load {data} takes it into a cluster"))
+                Err(failure!(
+                    "{data} contains standalone server data: use --cluster-load {data} to load it into a cluster"
+                ))
             }
             _ if keys.is_some() => {
-                tracing::warn!(
-                    "{dir} has the data of a single server too, which a node does not show: see `aidb export`"
-                );
+                tracing::warn!(%dir, "ignoring standalone server data in the data directory: see `aidb export`");
                 Ok(())
             }
             _ => Ok(()),
@@ -88,15 +88,13 @@ pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
     };
     match (has_node, has_own) {
         (true, false) => Err(failure!(
-            "{dir} has the data of a node of a cluster: start it with its --cluster-nodes, or choose another --dir; `aidb export dump.rdb \
-             --data-dir {dir}` copies the data to a file"
+            "{dir} contains cluster node data: start it with its --cluster-nodes, or choose another --dir; `aidb \
+             export dump.rdb --data-dir {dir}` copies the data to a file"
         )),
         (true, true) => {
             let node = NodeDir::within(&config.data_dir);
 
-            tracing::warn!(
-                "{node} has the data of a node of a cluster, which this server does not show: see `aidb export`"
-            );
+            tracing::warn!(dir = %node, "ignoring cluster node data in the data directory: see `aidb export`");
             Ok(())
         }
         _ => Ok(()),
@@ -137,20 +135,20 @@ mod tests {
         serve(dir.path(), false);
         assert_eq!(check(true), Ok(()), "nothing is lost with an empty server");
         serve(dir.path(), true);
-        assert!(check(true).unwrap_err().to_string().contains("the data of a single server"));
+        assert!(check(true).unwrap_err().to_string().contains("standalone server data"));
         assert_eq!(check(false), Ok(()));
 
         let node = tempfile::tempdir().unwrap();
         serve(&NodeDir::within(node.path()).0, true);
         let refused = super::check(&config(node.path(), false)).unwrap_err().to_string();
-        assert!(refused.contains("a node of a cluster") && refused.contains("--cluster-nodes"), "{refused}");
+        assert!(refused.contains("cluster node data") && refused.contains("--cluster-nodes"), "{refused}");
         assert_eq!(super::check(&config(node.path(), true)), Ok(()));
         HostEnv.disk().create_dir_all(&NodeDir::within(node.path()).0.join(LOG_DIR)).unwrap();
         crate::env::write_file_atomic(HostEnv.disk(), &NodeDir::within(node.path()).0.join(LOG_DIR).join("1"), b"log")
             .unwrap();
         for is_node in [false, true] {
             let refused = super::check(&config(&NodeDir::within(node.path()).0, is_node)).unwrap_err().to_string();
-            assert!(refused.contains("the one above it"), "{refused}");
+            assert!(refused.contains("its parent"), "{refused}");
         }
 
         // Released versions allowed both in one directory.

@@ -93,14 +93,14 @@ impl Idle {
         left.0.close();
         while let Some(address) = left.0.recv().await {
             if let Err(why) = node.invite(&address) {
-                tracing::error!("CLUSTER MEET: {}", why.reason());
+                tracing::error!(error = %why.reason(), "CLUSTER MEET failed");
             }
         }
     }
 
     /// Begins to join the cluster of the server at `address`.
     pub(crate) fn meet(&self, address: ListedNode) -> Result<(), ReplyError> {
-        self.meet.try_send(address).map_err(|_| "ERR this server has too many others to meet: try again".into())
+        self.meet.try_send(address).map_err(|_| "ERR too many pending CLUSTER MEET requests: try again".into())
     }
 
     /// Returns the state of the complete cluster, and until then that of this server alone. The client has connected to

@@ -123,14 +123,16 @@ pub(super) fn groups_in(dir: &NodeDir, config: &Config) -> Result<usize, ServerE
     }
     let groups = if dir.has(NodeFile::Groups) { 1 } else { many_groups() };
     if groups != set && config.given(setting::CLUSTER_GROUPS).is_some() {
-        return Err(failure!("cluster-groups: {dir} has a cluster with {groups}, which cannot change: leave it out"));
+        return Err(failure!(
+            "cluster-groups: the cluster in {dir} was created with {groups}, which cannot change: remove the setting"
+        ));
     }
     Ok(groups)
 }
 
 /// Returns the initial nodes of the cluster that this node bootstraps or has bootstrapped.
 fn founders_in(dir: &NodeDir, config: &Config) -> Result<NodeList, ServerError> {
-    let lacks_list = || format!("{} has the data of one of the first nodes: start it with its --cluster-nodes", dir);
+    let lacks_list = || format!("{} belongs to an initial cluster member: start it with its --cluster-nodes", dir);
     let listed = config.find_own()?.map_or_else(|| join::founder(dir), |members| Ok(Some(members)))?;
     let mut members = listed.ok_or_else(lacks_list)?;
     members.groups = groups_in(dir, config)?;
@@ -160,7 +162,7 @@ fn bind_link_port(members: &NodeList, config: &Config) -> Result<Sockets, Server
         Some(ip) if members.are_on_one_machine() => Sockets::bind(&[ip.to_string()], port),
         _ => Sockets::bind(&config.bind, port),
     };
-    bound.map_err(|why| failure!("{why}, where other nodes connect to this one: see --cluster-port"))
+    bound.map_err(|why| failure!("{why} (cluster bus): see --cluster-port"))
 }
 
 /// Binds the port where the node answers for itself.
@@ -169,7 +171,7 @@ fn bind_node_port(config: &Config) -> Result<Sockets, ServerError> {
         0 => config.port.checked_add(NODE_PORT_OFFSET),
         port => Some(port),
     };
-    let port = port.ok_or("cluster-sentinel-port: the port + 20000 is above 65535; set another one")?;
+    let port = port.ok_or("cluster-sentinel-port: the default (port + 20000) exceeds 65535; set it explicitly")?;
     Sockets::bind(&config.bind, port).map_err(|why| failure!("{why}: see --cluster-sentinel-port"))
 }
 
@@ -210,7 +212,8 @@ impl Cluster {
 
         if guard.is_open() && !members.are_on_one_machine() {
             return Err(failure!(
-                "cluster-secret-file: the first line of {secret_file} is a secret if there are other machines"
+                "cluster-secret-file: the first line of {secret_file} must contain a secret if the cluster spans \
+                 machines"
             ));
         }
 
@@ -233,7 +236,7 @@ impl Cluster {
 
         let membership = opened.map_err(|error| match error.kind() {
             ErrorKind::Locked => failure!("{dir} is in use by another process: each node needs a --dir of its own"),
-            _ => failure!("cannot open the data of this node in {dir}: {error}"),
+            _ => failure!("cannot open this node's data in {dir}: {error}"),
         })?;
         let node_port = node_listener.as_ref().and_then(|bound| bound.local_addr().ok()).map_or(0, |at| at.port());
         Ok(Some(Arc::new(Cluster {
@@ -416,7 +419,7 @@ impl Cluster {
             match disagreement.changed(self.disagreement()) {
                 Some("") => tracing::info!("the settings of the connected nodes agree"),
                 Some(settings) => {
-                    tracing::warn!("settings differ from this node's: {settings}; give all nodes the same")
+                    tracing::warn!(%settings, "settings differ between nodes; use the same values on all of them")
                 }
                 None => {}
             }
@@ -521,13 +524,13 @@ impl Replicated for Cluster {
         }
 
         // A leader may lose writes that nobody has confirmed.
-        let lead = self.lead(0).ok_or("ERR this node does not lead: it has nothing to save")?;
+        let lead = self.lead(0).ok_or("ERR this node is not a leader, so it has nothing to save")?;
         Ok(Box::new(move |freeze| {
             let view = freeze()?;
             self.confirm_blocking(vec![(0, lead)])
                 .is_empty()
                 .then_some(view)
-                .ok_or_else(|| Error::conflict("this node leads no more"))
+                .ok_or_else(|| Error::conflict("this node is no longer the leader"))
         }))
     }
 }

@@ -27,7 +27,7 @@ impl Cluster {
         let leader = |group| self.leader(group).and_then(|leader| members.index(leader));
         Report {
             nodes: members.all().map(|node| self.peer(&members, node)).collect(),
-            own: members.index(self.number).expect("this node stays on its own list"),
+            own: members.index(self.number).expect("a node is always in its own member list"),
             leaders: (0..self.groups()).map(leader).collect(),
             term: (0..self.groups()).map(|group| self.node.term(group)).max().unwrap_or_default(),
             entries,

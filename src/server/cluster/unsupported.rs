@@ -47,7 +47,7 @@ impl BootstrapListener {
 impl Cluster {
     pub(crate) fn open(parts: Parts) -> Result<Option<Arc<Cluster>>, ServerError> {
         match parts.settings.get().is_in_cluster() {
-            true => Err("cluster-nodes: this build has no clusters, which need Linux".into()),
+            true => Err("cluster-nodes: this build has no cluster support, which requires Linux".into()),
             false => Ok(None),
         }
     }

@@ -17,7 +17,7 @@ use crate::server::script::Scripts;
 pub(crate) const SENTINEL_MASTER: &str = "mymaster";
 
 /// The parts of the server that a node works with.
-#[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "there are no clusters"))]
+#[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "this build has no cluster support"))]
 pub(crate) struct Parts {
     pub(crate) settings: Arc<Settings>,
     pub(crate) users: Arc<Users>,
@@ -30,7 +30,7 @@ pub(crate) struct Parts {
 
 /// Whether a node knows that its users, functions and common settings are the latest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "there are no clusters"))]
+#[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "this build has no cluster support"))]
 pub(crate) enum LeaseState {
     Held,
     /// It does not, and clients wait until it does.

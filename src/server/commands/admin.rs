@@ -69,7 +69,7 @@ fn shutdown(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 
     if state.client.route().is_passed_on {
         return state.refuse(
-            "ERR SHUTDOWN would end another node than the one you have connected to: see cluster-sentinel-port",
+            "ERR SHUTDOWN would stop a different node from the one you connected to: see cluster-sentinel-port",
         );
     }
 

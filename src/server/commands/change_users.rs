@@ -55,7 +55,9 @@ pub(super) fn change_users(
     cluster.share_users(settings, |shared| {
         let users = match shared {
             Some(lines) if !mark.is_empty() && lines.starts_with(&mark) => return Ok(lines.to_vec()),
-            Some(lines) => parse_shared(&COMMANDS, lines).map_err(|why| format!("ERR {why}; ask a newer aikv"))?,
+            Some(lines) => {
+                parse_shared(&COMMANDS, lines).map_err(|why| format!("ERR {why}; send the command to a newer aikv"))?
+            }
             None => UserSet::clone(&server.users.all()),
         };
         let copy = Users::new(&COMMANDS, users);

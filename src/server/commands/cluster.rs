@@ -115,7 +115,7 @@ fn no_effect(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 }
 
 fn keeps_leaders(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    refuse(server, state, "ERR leaders change by themselves: SHUTDOWN hands over what a node leads")
+    refuse(server, state, "ERR failover is automatic: SHUTDOWN transfers a node's leadership")
 }
 
 /// Makes a change that may wait for other nodes, and replies.
@@ -124,7 +124,7 @@ fn change(server: &Server, state: &mut SessionState, change: impl FnOnce() -> Re
         return Flow::Continue;
     }
     if state.messages.is_some() {
-        return state.refuse("ERR changes of the cluster are not for transactions and scripts");
+        return state.refuse("ERR cluster membership changes are not allowed in transactions or scripts");
     }
     match change() {
         Ok(()) => state.ok(),
@@ -159,7 +159,9 @@ fn forget(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 fn reset(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     change(server, state, || match cluster_of(server).is_none_or(|cluster| cluster.is_leaving()) {
         true => Ok(()),
-        false => Err("ERR this node has copies of slots: CLUSTER FORGET MYSELF moves them away, and ends it".into()),
+        false => {
+            Err("ERR this node still holds replicas: CLUSTER FORGET MYSELF moves them away and stops the node".into())
+        }
     })
 }
 
@@ -177,7 +179,8 @@ fn keeps_slots(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     refuse(
         server,
         state,
-        "ERR slots stay in their groups, which the nodes share evenly: see CLUSTER INFO; CLUSTER FORGET empties a node",
+        "ERR slots stay in their groups, which are balanced automatically: see CLUSTER INFO; CLUSTER FORGET \
+         drains a node",
     )
 }
 
@@ -231,13 +234,13 @@ pub(crate) fn add_figures(server: &Server, report: &Report, list: &mut FigureLis
     list.field("aidb_cluster_status", health.status);
     list.gauge("aidb_cluster_nodes_connected", connected, "Nodes that this one reaches, itself included.");
     let ready = report.nodes.iter().filter(|node| node.connected && node.health.as_ref().is_none_or(|(health, _)| health.state.is_ready()));
-    list.gauge("aidb_cluster_nodes_ready", ready.count(), "Connected nodes that have all their copies and keep them current.");
+    list.gauge("aidb_cluster_nodes_ready", ready.count(), "Connected nodes whose replicas are all up to date.");
     let behind = report.nodes.get(report.own).and_then(|own| own.health.as_ref()).map_or(0, |(_, behind)| *behind);
     list.gauge("aidb_cluster_entries_behind", behind, "Entries that the leaders have applied and this node has not.");
     list.gauge("aidb_cluster_groups",  report.leaders.len(), "Groups of hash slots.");
-    list.gauge("aidb_cluster_copies", health.copies, "Copies that each group should have.");
-    list.gauge("aidb_cluster_copies_missing", health.copies_missing, "Copies of groups that are not available.");
-    list.gauge("aidb_cluster_groups_here", health.groups_here, "Groups with a copy at this node.");
+    list.gauge("aidb_cluster_copies", health.copies, "Replication factor of each group.");
+    list.gauge("aidb_cluster_copies_missing", health.copies_missing, "Group replicas that are unavailable.");
+    list.gauge("aidb_cluster_groups_here", health.groups_here, "Groups with a replica on this node.");
     list.gauge("aidb_cluster_groups_led_here", led(report.own), "Groups that this node leads.");
     list.gauge("aidb_cluster_groups_without_leader", report.leaders.iter().filter(|leader| leader.is_none()).count(),
         "Groups without a leader.");
@@ -400,7 +403,7 @@ fn keys_in_slot(server: &Server, state: &mut SessionState, args: &[&[u8]], lists
         return state.refuse(DISABLED);
     }
     if state.messages.is_some() {
-        return state.refuse("ERR CLUSTER tells no keys within transactions and scripts");
+        return state.refuse("ERR CLUSTER cannot count or list keys in transactions or scripts");
     }
 
     let slot = integer(args[2]).and_then(|slot| u16::try_from(slot).ok()).filter(|slot| *slot < SLOTS);

@@ -115,7 +115,7 @@ fn change(server: &Server, changes: &[(&str, &str)]) -> Result<(), ReplyError> {
     let password = named(&|name| name == setting::REQUIREPASS.name()).map(|_| next.requirepass.reveal());
     let has_shared_password = share(server, &common, password).map_err(|error| {
         if let Some(Err(why)) = of_network.map(|_| server.endpoints.change(&next, &before)) {
-            tracing::error!("the server cannot listen where it did before: {why}");
+            tracing::error!(error = %why, "cannot listen on the previous addresses again");
         }
         match error {
             ReplyError::UnknownOutcome => error,

@@ -90,11 +90,10 @@ fn debug(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
             | b"set-disable-deny-scripts",
             _,
         ) => state.ok(),
-        (b"htstats" | b"htstats-key" | b"listpack" | b"quicklist" | b"ziplist", _) => {
-            state.refuse("ERR nothing lies here as in Redis' memory: DEBUG OBJECT key tells how a value is kept")
-        }
+        (b"htstats" | b"htstats-key" | b"listpack" | b"quicklist" | b"ziplist", _) => state
+            .refuse("ERR this server does not use Redis' memory layout: DEBUG OBJECT key shows how a value is stored"),
         (b"loadaof", _) => {
-            state.refuse("ERR a log is loaded at the start alone: restart the server, or use DEBUG RELOAD")
+            state.refuse("ERR the append-only file is only loaded at startup: restart the server, or use DEBUG RELOAD")
         }
         (b"help", []) => {
             help_lines(&mut state.out, "debug", LINES.iter().copied());

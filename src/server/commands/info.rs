@@ -114,7 +114,7 @@ fn server_section(server: &Server, list: &mut FigureList) {
     list.field("os", format!("{} {}", std::env::consts::OS, std::env::consts::ARCH));
     list.field("arch_bits", usize::BITS);
     list.field("multiplexing_api", "tokio");
-    list.gauge("process_id", std::process::id(), "The number of the server's process.");
+    list.gauge("process_id", std::process::id(), "The server's process ID.");
     list.field("process_supervised", "no");
     list.field("run_id", &server.run_id);
     list.field("tcp_port", server.port());
@@ -132,9 +132,9 @@ fn server_section(server: &Server, list: &mut FigureList) {
 
 #[rustfmt::skip]
 fn clients_section(server: &Server, list: &mut FigureList) {
-    list.gauge("connected_clients", server.clients.len(), "Open connections of clients.");
+    list.gauge("connected_clients", server.clients.len(), "Open client connections.");
     list.gauge("cluster_connections", 0, "Always 0; see aidb_cluster_nodes_connected.");
-    list.gauge("maxclients", server.config().maxclients, "The most clients at a time.").named(&["max_clients", "config_maxclients"]);
+    list.gauge("maxclients", server.config().maxclients, "Maximum number of connected clients.").named(&["max_clients", "config_maxclients"]);
     let clients = server.clients.all();
     let notes = |look: fn(&ClientInfo) -> usize| clients.iter().map(move |client| client.notes(|notes| look(notes)));
     list.gauge("client_recent_max_input_buffer", notes(|notes| notes.input_bytes).max().unwrap_or(0),
@@ -241,10 +241,10 @@ fn stats_section(server: &Server, list: &mut FigureList) {
     list.field("instantaneous_input_kbps", Decimal(stats.input_bytes_per_second.get() as f64 / 1024.0, 2));
     list.field("instantaneous_output_kbps", Decimal(stats.output_bytes_per_second.get() as f64 / 1024.0, 2));
     list.counter("rejected_connections", stats.rejected.get(), "Connections that were refused.");
-    list.gauge("sync_full", server.replication.replicas.full.get(), "Full copies for replicas.").named(&["replica_resyncs_full"]);
-    list.gauge("sync_partial_ok", server.replication.replicas.partial.get(), "Replicas that have continued from the backlog.")
+    list.gauge("sync_full", server.replication.replicas.full.get(), "Full resyncs served to replicas.").named(&["replica_resyncs_full"]);
+    list.gauge("sync_partial_ok", server.replication.replicas.partial.get(), "Partial resyncs accepted.")
         .named(&["replica_partial_resync_accepted"]);
-    list.gauge("sync_partial_err", server.replication.replicas.refused.get(), "Replicas that could not continue from the backlog.")
+    list.gauge("sync_partial_err", server.replication.replicas.refused.get(), "Partial resyncs denied.")
         .named(&["replica_partial_resync_denied"]);
     list.counter("expired_subkeys", server.backend.stats().expired_fields.load(Ordering::Relaxed), "Fields of hashes that have expired.");
     list.counter("expired_keys", server.backend.stats().expired_keys.load(Ordering::Relaxed), "Keys that have expired.");
@@ -327,10 +327,8 @@ for (name, release) in crate::command::modules() { list.field("module", format!(
 
 fn cpu_section(server: &Server, list: &mut FigureList) {
     let (user, system) = cpu_seconds(server).unwrap_or((0.0, 0.0));
-    list.counter("used_cpu_sys", Decimal(system, 6), "Processor seconds in the kernel.")
-        .named(&["cpu_sys_seconds_total"]);
-    list.counter("used_cpu_user", Decimal(user, 6), "Processor seconds outside the kernel.")
-        .named(&["cpu_user_seconds_total"]);
+    list.counter("used_cpu_sys", Decimal(system, 6), "System CPU time in seconds.").named(&["cpu_sys_seconds_total"]);
+    list.counter("used_cpu_user", Decimal(user, 6), "User CPU time in seconds.").named(&["cpu_user_seconds_total"]);
     list.counter("used_cpu_sys_children", Decimal(0.0, 6), "Always 0, since the server has no child processes.")
         .named(&["cpu_sys_children_seconds_total"]);
     list.counter("used_cpu_user_children", Decimal(0.0, 6), "Always 0, since the server has no child processes.")

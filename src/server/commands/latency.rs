@@ -86,12 +86,11 @@ fn doctor(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     let threshold = server.latency.threshold();
     let events = server.latency.events();
     let mut text = match threshold {
-        0 => {
-            "Nothing is watched: CONFIG SET latency-monitor-threshold 100 notes what takes 100 milliseconds and more.\n"
-                .to_owned()
-        }
-        _ if events.is_empty() => format!("Nothing has taken {threshold} milliseconds since the last reset.\n"),
-        _ => format!("Since the last reset these have taken {threshold} milliseconds and more:\n"),
+        0 => "Latency monitoring is disabled. CONFIG SET latency-monitor-threshold 100 records events of 100 \
+             milliseconds or more.\n"
+            .to_owned(),
+        _ if events.is_empty() => format!("No event has reached {threshold} milliseconds since the last reset.\n"),
+        _ => format!("Events of {threshold} milliseconds or more since the last reset:\n"),
     };
 
     for (name, event) in &events {
@@ -99,24 +98,22 @@ fn doctor(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
         let mean = event.samples.iter().map(|sample| sample.millis).sum::<u64>() / count.max(1) as u64;
         text += &format!("- {name}: in {count} seconds, {mean} ms on average, {} ms at worst. ", event.millis_max);
         text += match *name {
-            "expire-cycle" => "Many keys expire at once: give them times that differ a little.\n",
+            "expire-cycle" => "Many keys expire at once: add jitter to their TTLs.\n",
             "fsync" => {
-                "The device takes long to make writes durable: see whether another program writes there too. With appendfsync \
-                 everysec no client waits for it.\n"
+                "Disk syncs are slow: check whether another process writes to the same device. With appendfsync \
+                 everysec, clients do not wait for each sync.\n"
             }
             "write-stall" => {
-                "Writes waited until the storage had merged its files: the device is slower than the writes. A larger \
-                 memtable-bytes helps with short bursts.\n"
+                "Writes stalled on compaction because the disk cannot keep up. A larger memtable-bytes helps \
+                 with short bursts.\n"
             }
-            "fast-command" => {
-                "Such commands are fast by themselves: look whether the machine is short of processor time.\n"
-            }
-            _ => "SLOWLOG GET shows which commands: one of them may touch many elements.\n",
+            "fast-command" => "These commands are normally fast: check whether the machine is short of CPU.\n",
+            _ => "SLOWLOG GET lists the slow commands: look for ones that touch many elements.\n",
         };
     }
 
     if let Some(copy) = server.saves.copy_under_way() {
-        text += &format!("{copy} is being written now, which takes time of processor and device from clients.\n");
+        text += &format!("{copy} is being written, which competes with clients for CPU and disk.\n");
     }
     state.out.verbatim("txt", text.as_bytes());
     Flow::Continue

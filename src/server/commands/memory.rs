@@ -51,20 +51,19 @@ fn doctor(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     let mut text = String::new();
     if peak > used.total() + used.total() / 2 && peak > 64 << 20 {
         text +=
-            "- Much more memory was in use at the peak than is now. That is no problem, unless it was a surprise.\n";
+            "- Memory usage was much higher at the peak than it is now. This is harmless if the peak was expected.\n";
     }
     if used.buffers > used.total() / 4 && used.buffers > 64 << 20 {
-        text += "- Clients have much of it for input and output: CLIENT LIST names them in `tot-mem`.\n";
+        text += "- Client buffers use much of the memory: see `tot-mem` in CLIENT LIST.\n";
     }
 
     if let Some(copy) = server.saves.copy_under_way() {
-        text += &format!(
-            "- {copy} is being written: until its end, values that change meanwhile are kept as they were too.\n"
-        );
+        text +=
+            &format!("- {copy} is being written: old versions of modified values stay in memory until it finishes.\n");
     }
 
     if text.is_empty() {
-        text += "Nothing is wrong with the use of memory.\n";
+        text += "No memory problems detected.\n";
     }
     state.out.verbatim("txt", text.as_bytes());
     Flow::Continue

@@ -28,9 +28,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 /// Returns the reason why this server cannot serve a replica now, which has the data at `known` already.
 fn refusal(server: &Server, known: Option<(ReplicationId, u64)>) -> Option<&'static str> {
     if server.cluster.is_some() {
-        return Some(
-            "ERR the nodes of a cluster copy each other; other servers cannot copy one. BGSAVE on any node saves all slots",
-        );
+        return Some("ERR a cluster node cannot have external replicas. BGSAVE on any node saves all slots");
     }
     let is_down = server.replication.replica.role().is_some_and(|(_, link, _)| link != LinkState::Up);
     // After a power loss this server may have less than its replica, until its own master has sent that again.

@@ -146,7 +146,7 @@ fn change(server: &Server, state: &mut SessionState, change: &Edit<'_>) -> Resul
 }
 
 fn load_library(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    let (code, options) = args[2..].split_last().expect("the row asks for it");
+    let (code, options) = args[2..].split_last().expect("the command's arity was checked");
     if let Some(unknown) = options.iter().find(|option| !option.eq_ignore_ascii_case(b"replace")) {
         return state.refuse([b"ERR Unknown option given: ", *unknown].concat());
     }

@@ -251,7 +251,11 @@ impl SessionState {
     /// Takes back the reply to a request whose outcome is unknown. Returns true if it has, and the session has to end.
     pub(crate) fn withdraw_unknown(&mut self) -> bool {
         if self.has_unknown_outcome {
-            tracing::warn!("client {} closed without a reply: {}", self.client.id, ReplyError::UnknownOutcome.reason());
+            tracing::warn!(
+                client = %self.client.id,
+                reason = %ReplyError::UnknownOutcome.reason(),
+                "client closed without a reply"
+            );
             self.out.truncate(self.reply_at);
         }
         self.has_unknown_outcome

@@ -117,7 +117,7 @@ fn save_and_stop(server: &Server, force: bool) -> Result<(), ReplyError> {
     if !force && let Err(why) = &saved {
         server.pause.end(PauseCause::Shutdown);
         let why = why.reason();
-        tracing::error!("the server goes on, as its data was to be saved: {why}");
+        tracing::error!(error = %why, "shutdown aborted: cannot save the data");
         return Err("ERR Errors trying to SHUTDOWN. Check logs.".into());
     }
     server.backend.databases().refuse_writes(saved.is_ok() && server.config().engine == EngineKind::Memory);

@@ -112,7 +112,7 @@ fn count_copies(server: &Server, state: &mut SessionState, wanted: Wanted) -> Fl
     let may_wait = state.messages.is_none();
     let copies = match &server.cluster {
         Some(_) if may_wait => return Flow::Copy(wanted),
-        #[cfg_attr(not(target_os = "linux"), expect(unreachable_code, reason = "there are no clusters"))]
+        #[cfg_attr(not(target_os = "linux"), expect(unreachable_code, reason = "this build has no cluster support"))]
         Some(cluster) => cluster.copies(&cluster.written()),
         None => wanted.replicas(server),
     };

@@ -39,7 +39,9 @@ impl Config {
         if let Some(dir) = dir_of_file.filter(|dir| *dir != self.data_dir) {
             let used = self.data_dir.display();
             let dir = dir.display();
-            self.sources.warnings.push(format!("dir is {used} by a variable, and not {dir} as the file says"));
+            self.sources.warnings.push(format!(
+                "an environment variable sets dir to {used}, overriding {dir} from the configuration file"
+            ));
         }
         Ok(())
     }
@@ -87,7 +89,7 @@ impl Config {
                 continue;
             }
             if !self.get(password).is_empty() {
-                return Err(failure!("{} and {file} are both set: leave one out", password.name));
+                return Err(failure!("{} and {file} are both set: remove one", password.name));
             }
 
             let line = only_line(env, Path::new(&path)).map_err(|why| failure!("{file} {path}: {why}"))?;
@@ -117,7 +119,10 @@ impl Config {
         if self.sources.external.0.get(parameter.name).is_none_or(|value| *value == self.get(parameter)) {
             return Ok(());
         }
-        Err(failure!("{} comes from a variable or its own file: change it there, and restart", parameter.name))
+        Err(failure!(
+            "{} is set by an environment variable or a password file: change it there and restart",
+            parameter.name
+        ))
     }
 
     /// Returns the settings with the values of the `file` in place of external ones.
@@ -143,10 +148,10 @@ fn parameter_of(prefix: &str, name: &str, value: &str) -> Result<&'static Parame
     let Some(parameter) = Parameter::find(if name == "data-dir" { "dir" } else { &name }) else {
         let names: Vec<&str> = PARAMETERS.iter().map(|parameter| parameter.name).collect();
         let near = nearest(&name, &names).map(|near| near.to_ascii_uppercase().replace('-', "_"));
-        return Err(near.map_or("it names no setting".to_owned(), |near| format!("did you mean {prefix}{near}?")));
+        return Err(near.map_or("it matches no setting".to_owned(), |near| format!("did you mean {prefix}{near}?")));
     };
     if name.ends_with("port") && value.contains("://") {
-        return Err("it is the address of a service, as Kubernetes sets it".to_owned());
+        return Err("it is a service address set by Kubernetes".to_owned());
     }
     if value.is_empty() && parameter.name != setting::SAVE.name() {
         return Err("it is empty".to_owned());
@@ -159,6 +164,6 @@ fn only_line<E: Env>(env: &E, path: &Path) -> Result<String, ServerError> {
     let text = String::from_utf8(bytes).map_err(|_| "this is not UTF-8 text")?;
     match text.lines().filter(|line| !line.trim().is_empty()).collect::<Vec<_>>()[..] {
         [line] => Ok(line.to_owned()),
-        _ => Err("expected is one line, with the password".into()),
+        _ => Err("expected one line containing the password".into()),
     }
 }

@@ -349,16 +349,19 @@ impl Config {
 
     /// Returns log messages about settings that have another effect than in Redis.
     pub(super) fn warnings(&self) -> Vec<String> {
-        let replaced = self.sources.replaced.iter().map(|(name, number)| {
-            format!("{name}: {number} is used, the nearest to what is set that this server can do")
-        });
+        let replaced = self
+            .sources
+            .replaced
+            .iter()
+            .map(|(name, number)| format!("{name}: {number} is used, which is the nearest supported value"));
         let empty = self.sources.origin.as_ref().filter(|origin| origin.was_empty);
-        let empty = empty.map(|origin| format!("{}: there are no settings in it", origin.path.display()));
+        let empty = empty.map(|origin| format!("{}: the file contains no settings", origin.path.display()));
         let silent = Some(self.events.silent().show()).filter(|letters| !letters.is_empty());
-        let silent = silent.map(|letters| format!("notify-keyspace-events: the classes {letters} have no events here"));
+        let silent = silent
+            .map(|letters| format!("notify-keyspace-events: this server emits no events for the classes {letters}"));
         let periods = self.sources.periods_without_unit.iter().filter_map(|name| {
             let period = self.get(Parameter::find(name)?);
-            Some(format!("{name}: a number without a unit counts seconds, here {period}; write 24h or 1d for a day"))
+            Some(format!("{name}: a number without a unit means seconds, here {period}; write 24h or 1d for a day"))
         });
         replaced.chain(empty).chain(silent).chain(periods).chain(self.sources.warnings.clone()).collect()
     }
@@ -446,8 +449,9 @@ impl Config {
     pub(crate) fn warn_of_plain(&self, path: &Path) {
         if self.engine == EngineKind::Aidb && !self.key_file.as_os_str().is_empty() {
             tracing::warn!(
-                "{} is not encrypted: key-file protects no RDB or append-only file; BACKUP makes an encrypted copy",
-                path.display()
+                path = %path.display(),
+                "the file is not encrypted: key-file does not cover RDB or append-only files; use BACKUP for an \
+                 encrypted copy"
             );
         }
     }
@@ -481,52 +485,54 @@ impl Config {
         let target = self.value(setting::BACKUP_TARGET);
         location::check(&target).map_err(|error| format!("backup-target: {error}"))?;
         if target.is_empty() && Schedule::of(self).is_some() {
-            return Err("backup-every: backups need a place; start the server with --backup-target".to_owned());
+            return Err(
+                "backup-every: no backup target is configured; start the server with --backup-target".to_owned()
+            );
         }
         if target.is_empty() && self.value(setting::BACKUP_RESTORE_IF_EMPTY) {
-            return Err("backup-restore-if-empty: name the place of the backups with --backup-target".to_owned());
+            return Err("backup-restore-if-empty: requires --backup-target".to_owned());
         }
 
         let in_cluster = self.is_in_cluster();
         if self.value(setting::CLUSTER_NODES).is_empty() && !self.value(setting::CLUSTER_LOAD).is_empty() {
-            return Err("cluster-load: a cluster begins with that data; --cluster-nodes lists its nodes".to_owned());
+            return Err("cluster-load: requires --cluster-nodes, the members of the new cluster".to_owned());
         }
         if self.value(setting::CLUSTER_RECOVER) && self.value(setting::CLUSTER_NODES).is_empty() {
-            return Err("cluster-recover: a new cluster begins here; --cluster-nodes lists its nodes".to_owned());
+            return Err("cluster-recover: requires --cluster-nodes, the members of the new cluster".to_owned());
         }
 
         if !self.value(setting::CLUSTER_RECOVER) && !self.value(setting::CLUSTER_RECOVER_WITH).is_empty() {
-            return Err(
-                "cluster-recover-with: only a recovery reads those directories; add --cluster-recover".to_owned()
-            );
+            return Err("cluster-recover-with: requires --cluster-recover".to_owned());
         }
 
         if in_cluster && self.engine == EngineKind::Memory {
             return Err(
-                "a cluster has its data on disk: leave out --engine memory, or add --engine aidb to a redis.conf"
+                "a cluster stores its data on disk: remove --engine memory, or add --engine aidb when using a \
+                 redis.conf"
                     .to_owned(),
             );
         }
 
         if in_cluster && self.value(setting::REPLICAOF).is_some() {
             return Err(
-                "replicaof: leave it out; the command REPLICAOF makes a running cluster follow a server".to_owned()
+                "replicaof: not supported as a setting in cluster mode; send REPLICAOF to the running cluster instead"
+                    .to_owned(),
             );
         }
 
         if in_cluster && self.value(setting::BIND_SOURCE_ADDR).is_some() {
-            return Err("bind-source-addr: the system chooses the address from which a node of a cluster connects; \
-                        leave it out, and set the route there"
-                .to_owned());
+            return Err(
+                "bind-source-addr: not supported in cluster mode; remove it and set the source address in the \
+                 routing table"
+                    .to_owned(),
+            );
         }
 
         let MaxMemory { bytes, policy, .. } = self.max_memory();
         if self.engine == EngineKind::Aidb && bytes > 0 && policy.by != By::Nothing {
-            return Err(
-                "maxmemory-policy: data on disk needs no memory, so that no key has to go when that is used up; \
-                        with a maxmemory only noeviction is accepted, or choose --engine memory"
-                    .to_owned(),
-            );
+            return Err("maxmemory-policy: keys on disk are never evicted, so only noeviction is accepted with \
+                 maxmemory; for eviction, choose --engine memory"
+                .to_owned());
         }
         Ok(())
     }
@@ -559,7 +565,7 @@ impl Config {
                 && next.get(parameter) != self.get(parameter)
                 && self.is_in_cluster()
             {
-                return refuse("a node of a cluster listens where cluster-nodes says");
+                return refuse("a cluster node's address is fixed by cluster-nodes");
             }
         }
         next.validate().map_err(|why| (changes[0].0.to_owned(), Some(why)))?;

@@ -59,7 +59,7 @@ impl SettingValue for OutputLimits {
     fn parse(text: &str) -> Result<OutputLimits, ServerError> {
         Ok(OutputLimits::default()
             .and(text)
-            .ok_or("expected are groups of: normal, replica or pubsub, two sizes, and seconds")?)
+            .ok_or("expected groups of: class (normal, replica or pubsub), hard limit, soft limit, seconds")?)
     }
 
     fn show(&self) -> String {

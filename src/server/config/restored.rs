@@ -71,7 +71,12 @@ impl Config {
             lines().filter(|(parameter, _)| takes_all || ["appendfsync", "databases"].contains(&parameter.name))
         {
             if !self.has(parameter) {
-                tracing::info!("{} is {value}, as {} says", parameter.name, path.display());
+                tracing::info!(
+                    setting = %parameter.name,
+                    %value,
+                    path = %path.display(),
+                    "using a setting from the restored backup"
+                );
                 self.set(parameter.name, value)?;
             }
         }

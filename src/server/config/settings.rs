@@ -80,7 +80,7 @@ impl Settings {
 
     /// Records a setting that a command has changed, for `CONFIG GET` and `CONFIG REWRITE`.
     pub(crate) fn set<T: SettingValue>(&self, setting: Setting<T>, value: &T) {
-        self.update(|config| config.store(setting.name(), &value.show()).expect("a value parses as it is shown"));
+        self.update(|config| config.store(setting.name(), &value.show()).expect("a formatted value parses back"));
     }
 
     fn copy(&self, config: &Config) {

@@ -27,37 +27,37 @@ pub(crate) fn unmet(config: &Config, users: &UserSet) -> Vec<Unmet> {
         (
             "save",
             is_on_disk && !config.save_points.is_empty(),
-            "data on disk goes to the RDB file only by SAVE and BGSAVE; send one of them before a job copies that file",
+            "the aidb engine writes the RDB file only on SAVE and BGSAVE; send one of them before copying that file",
         ),
         (
             "key-file",
             !is_on_disk && !config.key_file.as_os_str().is_empty(),
-            "the files and backups of data in memory are not encrypted; --engine aidb encrypts its data",
+            "the memory engine's files and backups are not encrypted; --engine aidb encrypts its data",
         ),
         (
             "tls-auth-clients-user",
             !names_users && user_field != "OFF",
-            "the fields of a certificate that name a user are CN and URI",
+            "only the certificate fields CN and URI can name a user",
         ),
         (
             "tls-auth-clients-user",
             names_users && config.value(setting::TLS_AUTH_CLIENTS) == ClientAuth::No,
-            "clients show no certificate under tls-auth-clients no",
+            "clients present no certificate with tls-auth-clients no",
         ),
         (
             "repl-backlog-disk-size",
             config.given(setting::REPL_BACKLOG_DISK_SIZE).is_some_and(|bytes| bytes != 0) && !config.logs_writes(),
-            "data in memory has a backlog on disk only with appendonly yes",
+            "the memory engine keeps an on-disk backlog only with appendonly yes",
         ),
         (
             "repl-diskless-load",
             is_node && config.flushes_before_load(),
-            "a cluster keeps its old data until the copy is complete",
+            "a cluster keeps its old data until the full resync is complete",
         ),
         (
             "min-replicas-to-write",
             is_node && config.value(setting::MIN_REPLICAS_TO_WRITE) > 0,
-            "in a cluster each write waits for a majority of its copies",
+            "in a cluster each write waits for a majority of its replicas",
         ),
         (
             "cluster-require-full-coverage",
@@ -67,12 +67,12 @@ pub(crate) fn unmet(config: &Config, users: &UserSet) -> Vec<Unmet> {
         (
             "supervised",
             config.value(setting::SUPERVISED) == Supervisor::Upstart,
-            "only systemd is told when the server is ready",
+            "only systemd readiness notification is supported",
         ),
         (
             "requirepass",
             !password.is_empty() && !users[DEFAULT].requires(password),
-            "the rules of the user default decide who may log in",
+            "the default user's ACL rules take precedence",
         ),
     ];
     let rules = rules.into_iter().chain(restore_rules(config));
@@ -92,25 +92,25 @@ fn restore_rules(config: &Config) -> [(&'static str, bool, &'static str); 2] {
     ]
 }
 
-/// Tells what this server does instead of a setting of Redis; `None` if that is what the changed setting asks for.
+/// Describes what this server does instead of a Redis setting; `None` if that is what the changed setting asks for.
 fn instead(config: &Config, name: &str) -> Option<&'static str> {
     Some(match name {
         "cluster-require-full-coverage" | "sanitize-dump-payload" => return None,
         "tls-cluster" if !config.value(setting::CLUSTER_SECRET_FILE).is_empty() => return None,
         "tls-cluster" => "cluster-secret-file encrypts the links between nodes",
         "tls-key-file-pass" | "tls-client-key-file-pass" => {
-            "a key file with a password is refused; remove that with openssl pkey"
+            "password-protected key files are not supported; decrypt the key with openssl pkey"
         }
-        "tls-dh-params-file" => "keys are exchanged on elliptic curves only",
-        "propagation-error-behavior" => "after such an error a replica makes a full copy",
-        "replica-read-only" => "a replica takes no writes",
+        "tls-dh-params-file" => "only elliptic-curve key exchange is supported",
+        "propagation-error-behavior" => "a replica handles such errors with a full resync",
+        "replica-read-only" => "replicas are always read-only",
         "replica-ignore-maxmemory" => "a replica removes only the keys that its master removes",
-        "cluster-allow-reads-when-down" => "a read needs a majority of the copies",
-        "cluster-replica-no-failover" => "each node with a copy may become its leader",
+        "cluster-allow-reads-when-down" => "a read needs a majority of the replicas",
+        "cluster-replica-no-failover" => "any replica may become its group's leader",
         "hide-user-data-from-log" => "errors in the log may name keys",
-        "io-threads" => "the setting threads chooses the number of threads",
-        "oom-score-adj" | "oom-score-adj-values" => "set OOMScoreAdjust in the unit of systemd, or use choom",
-        _ if name.ends_with("-cpulist") => "set CPUAffinity in the unit of systemd, or use taskset",
+        "io-threads" => "use the threads setting instead",
+        "oom-score-adj" | "oom-score-adj-values" => "set OOMScoreAdjust in the systemd unit, or use choom",
+        _ if name.ends_with("-cpulist") => "set CPUAffinity in the systemd unit, or use taskset",
         _ => "it is only stored, for tools that read it",
     })
 }

@@ -96,7 +96,7 @@ macro_rules! words {
             fn parse(text: &str) -> Result<$type, ServerError> {
                 match text {
                     $($word => Ok($type::$variant),)*
-                    _ => Err("argument is no known word".into()),
+                    _ => Err("argument is not a recognized value".into()),
                 }
             }
 
@@ -202,7 +202,7 @@ impl SettingValue for Option<Master> {
         match text.split_ascii_whitespace().collect::<Vec<_>>()[..] {
             _ if text.is_empty() || text.eq_ignore_ascii_case("no one") => Ok(None),
             [host, port] if let Ok(port) = port.parse() => Ok(Some((host.to_owned(), port))),
-            _ => Err("expected are the host and the port of a master: \"10.0.0.1 6379\"".into()),
+            _ => Err("expected the master's host and port, such as \"10.0.0.1 6379\"".into()),
         }
     }
 

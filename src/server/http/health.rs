@@ -19,10 +19,10 @@ pub(super) fn describe(state: HealthState) -> &'static str {
     match state {
         HealthState::Healthy => "all is well",
         HealthState::Slow => "the disk is slow",
-        HealthState::CatchingUp => "the data is catching up with that of other servers",
+        HealthState::CatchingUp => "the data is catching up with other servers",
         HealthState::Full => "the disk refuses writes",
         HealthState::Stalled => "the disk is stalled",
-        _ => "data on the disk is damaged; the log names the file and the way out",
+        _ => "data on the disk is corrupt; see the log for the file and the remedy",
     }
 }
 
@@ -36,19 +36,19 @@ pub(super) fn is_alive(server: &Server) -> Verdict {
 pub(super) fn serves_clients(server: &Server) -> Verdict {
     unless(server.stopping.is_set(), STOPPING)?;
     unless(!server.loading.is_over(), "the data is being loaded")?;
-    unless(server.idle.get().is_some(), "this server waits for CLUSTER MEET")?;
-    unless(server.replication.replica.hides_data(), "this replica waits for its master")?;
+    unless(server.idle.get().is_some(), "this server is waiting for CLUSTER MEET")?;
+    unless(server.replication.replica.hides_data(), "this replica is waiting for its master")?;
     let state = server.health().state;
     unless(state == HealthState::Stalled, describe(state))?;
     if let Some(cluster) = &server.cluster {
         unless(!cluster.leaderless().is_empty(), "some slots have no leader")?;
-        unless(cluster.lease_state() != LeaseState::Held, "this node waits for a majority")?;
+        unless(cluster.lease_state() != LeaseState::Held, "this node is waiting for a majority")?;
     } else {
         has_data(server)?;
     }
 
     unless(server.clients.len() >= server.config().maxclients, "maxclients is reached")?;
-    unless(server.scripts.busy().is_some(), "a script runs for too long")?;
+    unless(server.scripts.busy().is_some(), "a script has been running for too long")?;
     unless(server.pause.holds(&server.env, || false), "clients are paused")
 }
 
@@ -67,7 +67,7 @@ fn has_data(server: &Server) -> Verdict {
 /// Checks that the cluster would serve without this node.
 pub(super) fn may_stop(server: &Server) -> Verdict {
     let is_needed = server.cluster.as_ref().is_some_and(|cluster| !cluster.may_stop());
-    unless(is_needed, "some group has no majority of ready nodes without this one")
+    unless(is_needed, "stopping this node would leave a group with no majority of ready nodes")
 }
 
 /// Checks that it could also write, unless this is a replica.

@@ -54,7 +54,11 @@ fn borrowed<'l>(labels: &'l [(&'l str, String)]) -> Vec<(&'l str, &'l str)> {
 
 fn show_instance(text: &mut Exposition, server: &Server, fields: &FigureList) {
     text.gauge("up", "1 while the server runs.", 1.0);
-    text.gauge("start_time_seconds", "Time of the start, in seconds since 1970.", server.loading.began_seconds as f64);
+    text.gauge(
+        "start_time_seconds",
+        "Start time, in seconds since the Unix epoch.",
+        server.loading.began_seconds as f64,
+    );
     let labels =
         ["role", "redis_version", "redis_build_id", "redis_mode", "os", "maxmemory_policy", "tcp_port", "run_id"];
     text.head("instance_info", "Always 1; the labels have the role and the version of the server.", GAUGE);
@@ -107,7 +111,7 @@ fn show_commands(text: &mut Exposition, server: &Server) {
         text.series(&format!("{name}_sum"), &[("cmd", command)], calls.time.as_micros());
         text.series(&format!("{name}_count"), &[("cmd", command)], calls.histogram.calls());
     };
-    text.head("commands_latencies_usec", "Calls by their microseconds.", "histogram");
+    text.head("commands_latencies_usec", "Command latency histogram, in microseconds.", "histogram");
     for (command, calls) in timed() {
         let steps = calls.histogram.steps().into_iter().map(|(end, count)| (end.to_string(), count));
         for (end, count) in steps.chain([("+Inf".to_owned(), calls.histogram.calls())]) {
@@ -116,7 +120,7 @@ fn show_commands(text: &mut Exposition, server: &Server) {
         totals(text, "commands_latencies_usec", command, calls);
     }
 
-    text.head("latency_percentiles_usec", "Microseconds of calls at a percentile.", "summary");
+    text.head("latency_percentiles_usec", "Command latency percentiles, in microseconds.", "summary");
     for (command, calls) in timed() {
         for percent in [50.0, 99.0, 99.9] {
             let labels = [("cmd", &**command), ("quantile", &percent.to_string())];

@@ -132,7 +132,7 @@ async fn respond(server: Arc<Server>, request: Request<Incoming>, peer: SocketAd
     if server.is_protected() && !peer.ip().to_canonical().is_loopback() {
         return line(
             StatusCode::FORBIDDEN,
-            "protected mode refuses other machines: set a password, or protected-mode no",
+            "protected mode refuses remote clients: set a password, or protected-mode no",
         );
     }
 
@@ -140,7 +140,7 @@ async fn respond(server: Arc<Server>, request: Request<Incoming>, peer: SocketAd
         return line(StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are served");
     }
     if !request.body().is_end_stream() {
-        return line(StatusCode::PAYLOAD_TOO_LARGE, "a request has no body");
+        return line(StatusCode::PAYLOAD_TOO_LARGE, "requests must not have a body");
     }
 
     let checked = |check: health::Verdict| check.map(|()| (TEXT, "ok\n".to_owned()));

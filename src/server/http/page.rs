@@ -31,7 +31,7 @@ pub(super) fn html(server: &Server, fields: &FigureList, report: Option<&Report>
         false => format!("<section class=bad><h2>Needs attention</h2><ul>{}</ul></section>", each("li", &problems)),
     };
     let role = match (report, &*fields.text("role")) {
-        (Some(_), _) => "node of a cluster".to_owned(),
+        (Some(_), _) => "cluster node".to_owned(),
         (_, "slave") => format!("replica of {}:{}", fields.text("master_host"), fields.text("master_port")),
         _ => "server".to_owned(),
     };
@@ -58,7 +58,7 @@ pub(super) fn html(server: &Server, fields: &FigureList, report: Option<&Report>
     )
 }
 
-/// Returns the name of the machine where the system tells it, and otherwise the server's first address.
+/// Returns the host name if it is available, and otherwise the server's first address.
 fn machine(server: &Server) -> String {
     let mut name = [0; 256];
     let file = server.env.disk().open("/proc/sys/kernel/hostname".as_ref(), OpenMode::Read);
@@ -75,7 +75,7 @@ fn address(node: &Peer) -> String {
 /// Returns the rest of a sentence about a node that needs attention.
 fn trouble(node: &Peer) -> Option<String> {
     match &node.health {
-        _ if !node.connected && node.is_behind_broken_link => Some("is reached only by others".to_owned()),
+        _ if !node.connected && node.is_behind_broken_link => Some("is reachable only from other nodes".to_owned()),
         _ if !node.connected => Some("does not answer".to_owned()),
         Some((health, _)) if health.is_failing => Some(format!("is {}, and its disk is failing", health.state)),
         Some((health, _)) if health.state != HealthState::Healthy => Some(format!("is {}", health.state)),
@@ -92,7 +92,7 @@ fn problems(server: &Server, fields: &FigureList, report: Option<&Report>) -> Ve
     let rules = [
         (
             ignores_password,
-            "a password of the settings has no effect, since stored users win; see ACL LOAD and ACL SETUSER",
+            "a configured password has no effect because stored users take precedence; see ACL LOAD and ACL SETUSER",
         ),
         (fields.number("aidb_disk_free_bytes").is_some_and(|free| free < free_min), "the disk is nearly full"),
         (
@@ -102,12 +102,12 @@ fn problems(server: &Server, fields: &FigureList, report: Option<&Report>) -> Ve
         (fields.text("rdb_last_bgsave_status") == "err", "the last snapshot has failed; the log has the reason"),
         (fields.text("aidb_backup_last_status") == "err", "the last backup has failed; the log has the reason"),
         (number("aidb_backup_late") > 0.0, "a backup is late"),
-        (number("aidb_backup_last_damaged_pieces") > 0.0, "the last backup has found damage in earlier ones"),
+        (number("aidb_backup_last_damaged_pieces") > 0.0, "the last backup found corruption in earlier ones"),
         (fields.text("master_link_status") == "down", "the link to the master is down"),
         (server.replication.guard.refuses_restored(), MASTER_IS_RESTORED),
-        (number("aidb_disk_failing") > 0.0, "this disk damages data again and again: replace it"),
-        (number("aidb_cluster_copies_missing") > 0.0, "copies are missing"),
-        (number("aidb_cluster_settings_differing") > 0.0, "the settings of the nodes differ"),
+        (number("aidb_disk_failing") > 0.0, "this disk repeatedly corrupts data: replace it"),
+        (number("aidb_cluster_copies_missing") > 0.0, "replicas are missing"),
+        (number("aidb_cluster_settings_differing") > 0.0, "settings differ between nodes"),
         (number("aidb_cluster_clock_correction_ms").abs() >= 1000.0, "this node's clock differs from the others"),
     ];
     let found = rules.into_iter().filter_map(|(is_so, text)| is_so.then_some(text));
@@ -186,7 +186,7 @@ fn cards(server: &Server, fields: &FigureList) -> String {
     let data = [
         ("keys", Some(count(keys as f64))),
         ("of which led here", divided.map(|_| count(served as f64))),
-        ("copies of each", plain("aidb_cluster_copies")),
+        ("replication factor", plain("aidb_cluster_copies")),
         ("expired", plain("expired_keys")),
         ("evicted", plain("evicted_keys")),
         ("memory in use", bytes("used_memory")),

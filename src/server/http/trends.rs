@@ -16,7 +16,7 @@ const SAMPLES_MAX: usize = 300;
 /// A title, and the words for a value.
 type Plot = (&'static str, fn(f64) -> String);
 const PLOTS: [Plot; 3] =
-    [("Commands a second", count), ("Latency of execution, p99", latency), ("Latency of a sync, mean", latency)];
+    [("Commands a second", count), ("Command latency, p99", latency), ("Sync latency, mean", latency)];
 
 /// A sliding window of per-second samples.
 #[derive(Default)]

@@ -178,7 +178,7 @@ impl FigureList {
     pub(crate) fn lines(&self) -> String {
         let mut text = String::new();
         for figure in self.iter() {
-            write!(text, "{}:{}\r\n", figure.name, figure.value).expect("a string takes any text");
+            write!(text, "{}:{}\r\n", figure.name, figure.value).expect("writing to a String cannot fail");
         }
         text
     }

@@ -182,8 +182,7 @@ fn set_mark(listener: &TcpListener, mark: u32) -> Result<(), ServerError> {
         return Ok(());
     }
     let marked = Host::set_mark(listener, mark);
-    marked
-        .map_err(|error| failure!("socket-mark-id {mark}: {error}; this takes Linux and the capability CAP_NET_ADMIN"))
+    marked.map_err(|error| failure!("socket-mark-id {mark}: {error}; this requires Linux and CAP_NET_ADMIN"))
 }
 
 /// The endpoints of a running server.
@@ -263,13 +262,13 @@ impl Endpoints {
             return Ok(());
         }
         if before.value(setting::TLS_PORT) != 0 && wanted.iter().any(|wanted| wanted.address.port() == 0) {
-            // Port 0 would now stand for any free port, which nobody has asked for.
+            // Port 0 would now mean any free port, which the operator did not ask for.
             return Err("clients would have no port: set port as well".into());
         }
 
         let mut open = self.0.lock();
         let Some((Some(server), serving)) = open.as_mut().map(|open| (open.server.upgrade(), &mut open.serving)) else {
-            return Err("the program around this server has given it its addresses".into());
+            return Err("the listening sockets were provided by the host application".into());
         };
         let missing: Vec<Endpoint> =
             wanted.iter().filter(|wanted| !serving.iter().any(|known| known.serves(wanted))).copied().collect();
@@ -304,8 +303,8 @@ impl Endpoints {
         drop(open);
 
         if result.is_ok() {
-            // The system may have chosen a port, which nobody else can tell the operator.
-            tracing::warn!("this server now listens on {}", self.names().join(" and "));
+            // Log the addresses, because the OS may have chosen the port.
+            tracing::warn!(addresses = %self.names().join(" and "), "this server now listens on new addresses");
         }
         result
     }

@@ -52,7 +52,7 @@ pub(crate) fn welcome(server: &Arc<Server>, listener: &TcpListener, stream: TcpS
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
             Err(error) => {
                 server.stats.rejected.add(1);
-                tracing::warn!("refused a TLS connection from {peer}: {}", reason(&error));
+                tracing::warn!(%peer, error = %reason(&error), "refused a TLS connection");
             }
         }
     });

@@ -60,7 +60,7 @@ pub(crate) fn bind(config: &Config) -> Result<Option<Local>, ServerError> {
     let local = Local { listener, path, is_own: true };
     let group = config.value(setting::UNIXSOCKETGROUP);
     if !group.is_empty() {
-        let refused = |error| format!("cannot give {name} to the group {group}: {error}; see unixsocketgroup");
+        let refused = |error| format!("cannot change the group of {name} to {group}: {error}; see unixsocketgroup");
         rustix::fs::chown(&local.path, None, Some(group_id(&group)?)).map_err(refused)?;
     }
 
@@ -81,7 +81,7 @@ fn group_id(group: &str) -> Result<Gid, ServerError> {
     // A line has name, password, number and members.
     let listed = groups.lines().find_map(|line| line.strip_prefix(group)?.strip_prefix(':')?.split(':').nth(1));
     let id = listed.unwrap_or(group).parse().ok().filter(|id| *id != u32::MAX);
-    id.map(Gid::from_raw).ok_or_else(|| failure!("unixsocketgroup: {GROUPS} has no group {group}; give its number"))
+    id.map(Gid::from_raw).ok_or_else(|| failure!("unixsocketgroup: {GROUPS} has no group {group}; use its numeric ID"))
 }
 
 /// Removes a socket that a killed server has left behind.
@@ -89,7 +89,7 @@ fn make_way(path: &Path) -> Result<(), ServerError> {
     let Ok(found) = rustix::fs::stat(path) else { return Ok(()) };
     let name = path.display();
     if FileType::from_raw_mode(found.st_mode) != FileType::Socket {
-        return Err(failure!("cannot listen on {name}: there is a file of another kind; see unixsocket"));
+        return Err(failure!("cannot listen on {name}: the file exists and is not a socket; see unixsocket"));
     }
     if UnixStream::connect(path).is_ok() {
         return Err(failure!(

@@ -161,7 +161,7 @@ fn is_in_background() -> bool {
 /// # Errors
 /// The process cannot be started.
 pub fn start_in_background(arguments: &[String]) -> Result<bool, String> {
-    let failed = |error: std::io::Error| format!("cannot go to the background: {error}; see daemonize");
+    let failed = |error: std::io::Error| format!("cannot start in the background: {error}; see daemonize");
     let mut command = Command::new(std::env::current_exe().map_err(failed)?);
     command.args(arguments).env(MARK, "yes").stdin(Stdio::null()).stdout(Stdio::piped());
     let mut server = command.spawn().map_err(failed)?;
@@ -188,7 +188,7 @@ impl Service {
         let pid_file = path.filter(|path| {
             let written = write_file_atomic(HostEnv.disk(), path, format!("{}\n", std::process::id()).as_bytes());
             let written = written.map(|()| umask::exempt(path, 0o666));
-            written.inspect_err(|error| tracing::warn!("cannot write the pidfile {name}: {error}")).is_ok()
+            written.inspect_err(|error| tracing::warn!(path = %name, %error, "cannot write the pidfile")).is_ok()
         });
         let service = Service { pid_file, supervisor: supervisor(config) };
         service.send("READY=1\nSTATUS=Ready to accept connections\n");
@@ -206,7 +206,7 @@ impl Service {
     fn send(&self, text: &str) {
         let Some(name) = &self.supervisor else { return };
         if let Err(error) = send(name, text) {
-            tracing::warn!("cannot tell the supervisor at {}: {error}", name.display());
+            tracing::warn!(socket = %name.display(), %error, "cannot notify the supervisor");
         }
     }
 }

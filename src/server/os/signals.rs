@@ -22,7 +22,7 @@ impl Signals {
             match self.0.recv().await {
                 Some(Signal::Terminate) | None => return setting::SHUTDOWN_ON_SIGTERM,
                 Some(Signal::Interrupt) => return setting::SHUTDOWN_ON_SIGINT,
-                Some(Signal::Hangup) => tracing::info!("SIGHUP ignored: settings change by CONFIG SET or a new start"),
+                Some(Signal::Hangup) => tracing::info!("SIGHUP ignored: use CONFIG SET or restart to change settings"),
             }
         }
     }

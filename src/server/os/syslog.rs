@@ -47,7 +47,7 @@ impl Syslog {
             &config.value(setting::SYSLOG_IDENT),
             &config.value(setting::SYSLOG_FACILITY),
         );
-        syslog.map(Some).map_err(|error| failure!("cannot write to the system's log: {error}; see syslog-enabled"))
+        syslog.map(Some).map_err(|error| failure!("cannot write to syslog: {error}; see syslog-enabled"))
     }
 
     fn to(daemon: &Path, ident: &str, facility: &str) -> io::Result<Syslog> {

@@ -3,7 +3,7 @@
 //! ```text
 //! waiting for sync    writers are suspended; a replica has to acknowledge everything written
 //! in progress         this server follows the replica, and asks it to become the master (PSYNC .. FAILOVER)
-//! over                the link is up: writers go on, and are sent away
+//! over                the link is up: writers resume and are rejected
 //! ```
 //!
 //! The housekeeping task drives these steps. `TIMEOUT` and `ABORT` roll them back.
@@ -103,7 +103,7 @@ impl Replication {
         drop(step);
         // Ignore the result: without the question the replicas acknowledge within a second.
         let _ = databases.propagate(&["REPLCONF", "GETACK", "*"]);
-        tracing::info!("failover: waiting for a replica that has all data");
+        tracing::info!("failover: waiting for a replica to catch up");
         Ok(())
     }
 
@@ -116,10 +116,10 @@ impl Replication {
         if matches!(step, Step::InProgress(_) | Step::Accepted(_))
             && let Err(error) = self.follow(None)
         {
-            tracing::error!("this server stays a replica: {error}");
+            tracing::error!(%error, "cannot become a master again: this server stays a replica");
         }
         self.pause.end(PauseCause::Failover);
-        tracing::warn!("no failover: {why}");
+        tracing::warn!(reason = %why, "failover aborted");
         true
     }
 
@@ -152,7 +152,7 @@ impl Replication {
                 if let Some(target) = target {
                     self.env.observe(&target);
                     self.env.reached("server.failed_over");
-                    tracing::info!("failover: {}:{} becomes the master", target.0, target.1);
+                    tracing::info!(host = %target.0, port = %target.1, "failover: promoting the replica");
                     // A replica that has been asked becomes a master, even if this server has given up. So it gets the
                     // time to answer.
                     let until = plan.until.map(|until| until.max(self.env.now().after(HANDOVER_TIME_MIN)));
@@ -162,13 +162,13 @@ impl Replication {
                         self.abort_failover(&error.reason());
                     }
                 } else if is_late(&plan) {
-                    self.abort_failover("no replica has got all data in time");
+                    self.abort_failover("no replica caught up in time");
                 }
             }
             Step::InProgress(_) | Step::Accepted(_) if is_up() => end(),
             Step::Accepted(plan) if is_late(&plan) => end(),
             Step::InProgress(plan) if is_late(&plan) && !plan.forces => {
-                self.abort_failover("the replica has not become the master in time");
+                self.abort_failover("the replica was not promoted in time");
             }
             Step::InProgress(_) | Step::Accepted(_) => {}
         }

@@ -42,7 +42,7 @@ impl Body {
             return Err(b"ERR Invalid script shebang".to_vec());
         };
         let words = split(&text[..end]).map_err(|_| b"ERR Invalid engine in script shebang")?;
-        let (engine, options) = words.split_first().expect("the line begins with two characters");
+        let (engine, options) = words.split_first().expect("the line starts with #!");
         if engine != b"#!lua" {
             return Err([b"ERR Unexpected engine in script shebang: ", &engine[..]].concat());
         }

@@ -146,7 +146,7 @@ impl HostSlot {
                 Some(CallError::Reply(text)) => Err(mlua::Error::external(ErrorReply(text))),
                 Some(CallError::Ended) => Err(raise(lua, &control)),
                 Some(CallError::Panic(panic)) => resume_unwind(panic),
-                None => Err(mlua::Error::runtime("no script runs")),
+                None => Err(mlua::Error::runtime("no script is running")),
             };
             let upvalues = (LightUserData(Arc::as_ptr(self).cast_mut().cast()), lua.create_function(fail)?);
 
@@ -159,7 +159,7 @@ impl HostSlot {
         host.raw_set("watch", lua.create_function(watch)?)
     }
 
-    /// Sets the hook of the slot's state. After so many `instructions` it passes the time to the host, and to `check`.
+    /// Sets the hook of the slot's state. At intervals of `instructions`, it passes the time to the host and `check`.
     pub(super) fn set_hook(
         self: &Arc<Self>,
         lua: &Lua,

@@ -164,7 +164,7 @@ impl Scripts {
                 None => Err(b"written by a newer version".to_vec()),
             };
             if let Err(why) = added {
-                let why = format!("library of functions {name} is not loaded: {}", String::from_utf8_lossy(&why));
+                let why = format!("function library {name} is not loaded: {}", String::from_utf8_lossy(&why));
                 tracing::error!("{why}");
                 libraries.failure = Some(why);
             }
@@ -244,7 +244,7 @@ fn parse(text: &[u8]) -> Result<(Vec<u8>, Vec<u8>), Vec<u8>> {
     }
     let end = text.iter().position(|&byte| byte == b'\n').ok_or(b"ERR Invalid library metadata")?;
     let words = split(&text[..end]).map_err(|_| b"ERR Invalid library metadata")?;
-    let (engine, options) = words.split_first().expect("the line begins with two characters");
+    let (engine, options) = words.split_first().expect("the line starts with #!");
     let engine = &engine[2..];
     let mut name = None;
 

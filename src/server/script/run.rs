@@ -395,7 +395,7 @@ impl Calls<'_, '_, '_, '_> {
         args: &[&[u8]],
         out: &mut Encoder,
     ) -> Result<(), Vec<u8>> {
-        let ends = || format!("ERR {} is not at hand while the server ends", command.name).into_bytes();
+        let ends = || format!("ERR {} is not available during shutdown", command.name).into_bytes();
         let client = self.scripts.client.clone();
         let db = self.ctx.db();
         let mut call = GuestCall { handler, args, client, db, messages: Some(Vec::new()), out };

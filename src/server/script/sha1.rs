@@ -9,7 +9,7 @@ pub(super) fn hex(text: &[u8]) -> String {
     let digest = Sha1::digest(text);
     let mut digits = String::with_capacity(2 * digest.len());
     for byte in digest {
-        write!(digits, "{byte:02x}").expect("a string takes any text");
+        write!(digits, "{byte:02x}").expect("writing to a String cannot fail");
     }
     digits
 }

@@ -166,7 +166,7 @@ fn writes(server: &Server, state: &SessionState, request: &Request, args: &[&[u8
 fn refuse(state: &mut SessionState, args: &[&[u8]], text: Vec<u8>) -> Flow {
     // A malicious web page may make a browser send requests here. Close the connection before it sends more.
     if [&b"post"[..], b"host:"].iter().any(|word| args[0].eq_ignore_ascii_case(word)) {
-        tracing::warn!("client {} speaks HTTP: connection closed", state.client.id);
+        tracing::warn!(client = %state.client.id, "client speaks HTTP: connection closed");
         state.out.truncate(0);
         return Flow::Close;
     }

@@ -50,8 +50,7 @@ const ONE_DATABASE: [&str; 2] = ["swapdb", "move"];
 const AGAIN: &str = "TRYAGAIN This node has just lost some slots: ask again";
 
 /// The reply to a request for data at the port of a node itself.
-const AT_NODE: &str =
-    "ERR this port is for the node itself: its other port serves data, and so does that of every other node";
+const AT_NODE: &str = "ERR this port is for node administration: send data commands to the client port of any node";
 
 /// The commands that need no lease, and the containers whose subcommands need none.
 const WITHOUT_LEASE: [&str; 24] = [
@@ -84,7 +83,7 @@ const WITHOUT_LEASE: [&str; 24] = [
 const WITH_LEASE: [&str; 3] = ["cluster|countkeysinslot", "cluster|forget", "cluster|getkeysinslot"];
 /// The commands that wait for a lease, and go by the last known users without one.
 const LOGINS: [&str; 2] = ["auth", "hello"];
-const NO_LEASE: &str = "no majority confirms the users and functions of this node: see CLUSTER INFO";
+const NO_LEASE: &str = "no majority has confirmed this node's users and functions: see CLUSTER INFO";
 
 /// Why a request cannot be executed now.
 #[derive(Debug, PartialEq, Eq)]
@@ -177,7 +176,9 @@ fn scope_of_session(
                 // Libraries of functions belong to all nodes.
                 if command.has(WHOLE) || !is_data && command.has(WRITE) {
                     let name = command.name.replace('|', " ").to_uppercase();
-                    return refuse(format!("ERR in a cluster {name} is not for transactions: it concerns all slots"));
+                    return refuse(format!(
+                        "ERR in a cluster {name} is not allowed in transactions because it affects all slots"
+                    ));
                 }
                 scope = scope_of(command, &args, scope)?;
                 has_data |= is_data;
@@ -219,9 +220,10 @@ fn refuse_while_idle(server: &Server, name: &str) -> Result<(), RouteError> {
         Some(idle) if idle.serves(name) => Ok(()),
         // The client connects again, and reaches the node.
         Some(idle) if idle.node().is_some() => Err(RouteError::Ended),
-        Some(_) => {
-            refuse("CLUSTERDOWN this server is in no cluster yet: see `redis-cli --cluster create` and CLUSTER MEET")
-        }
+        Some(_) => refuse(
+            "CLUSTERDOWN this server has not joined a cluster yet: see `redis-cli --cluster create` and \
+                 CLUSTER MEET",
+        ),
         None => Ok(()),
     }
 }

@@ -238,7 +238,7 @@ impl Session {
             if let Some(error) = self.broken.take() {
                 self.state.out.error(format!("ERR {error}"));
                 self.executor.count_errors(&self.server, &mut self.state, false);
-                tracing::debug!("client {}: {error}", self.state.client.id);
+                tracing::debug!(client = %self.state.client.id, %error, "connection error");
                 self.ending = true;
                 return;
             }
@@ -303,15 +303,13 @@ impl Session {
                 self.ending = true;
             }
             Flow::Copy(wanted) => self.hold = BlockedOn::Copies(wanted.begin(&self.server)),
-            Flow::Lease => {
-                self.server.cluster.as_ref().expect("only nodes of a cluster have leases").wait_for_lease().await
-            }
+            Flow::Lease => self.server.cluster.as_ref().expect("only cluster nodes have leases").wait_for_lease().await,
             Flow::Stalled => {
                 self.server.cluster.as_ref().expect("a single server waits in its engine").admit_writes().await;
                 self.state.has_awaited_disks = true;
             }
             Flow::Elect(group) => {
-                let cluster = self.server.cluster.as_ref().expect("only nodes of a cluster wait for a leader");
+                let cluster = self.server.cluster.as_ref().expect("only cluster nodes wait for a leader");
                 if !cluster.wait_for_leaders(&[group]).await {
                     self.state.leaderless = cluster.leaderless();
                 }
@@ -527,7 +525,7 @@ impl Session {
         let held = self.input.len() + self.parser.memory();
         if held as u64 > self.server.settings.query_buffer_bytes_max() {
             let id = self.state.client.id;
-            tracing::warn!("client {id} closed: its unexecuted input exceeds client-query-buffer-limit");
+            tracing::warn!(client = %id, "client closed: its pending input exceeds client-query-buffer-limit");
             self.server.stats.input_overflows.add(1);
             return false;
         }

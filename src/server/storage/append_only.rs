@@ -165,7 +165,7 @@ impl AppendOnlyLog {
         match [&self.paths.dir_name, &self.paths.file_name].into_iter().find(|name| !is_plain(name)) {
             None => Ok(()),
             Some(name) => Err(Error::invalid_argument(format_args!(
-                "{name:?}: appenddirname and appendfilename are names without a path"
+                "{name:?}: appenddirname and appendfilename must be names without a path"
             ))),
         }
     }
@@ -179,11 +179,15 @@ impl AppendOnlyLog {
         if let Some((path, at)) = &files.torn {
             HostEnv.reached("server.append_only_torn");
             let path = path.display();
-            tracing::warn!("{path} ends within a command or a transaction: what begins at offset {at} is cut off");
+            tracing::warn!(
+                %path,
+                offset = %at,
+                "truncating an incomplete command or transaction at the end of the append-only file"
+            );
         }
 
         HostEnv.reached("server.append_only_loaded");
-        tracing::info!("{} commands loaded from {}", files.commands, paths.dir().display());
+        tracing::info!(commands = %files.commands, dir = %paths.dir().display(), "loaded the append-only file");
         let mut work = self.work.lock();
         work.bytes_then = files.bytes;
         work.asked |= needs_rewrite;
@@ -304,7 +308,7 @@ impl AppendOnlyLog {
             work.busy = false;
             work.writing_since = None;
             work.failed = Some(self.env.now());
-            tracing::error!("cannot start a thread for the append-only file: {error}");
+            tracing::error!(%error, "cannot start a thread for the append-only file");
         }
     }
 
@@ -342,7 +346,7 @@ impl AppendOnlyLog {
                     }
                 }
                 Err(error) => {
-                    tracing::error!("cannot write the append-only file anew: {error}");
+                    tracing::error!(%error, "cannot rewrite the append-only file");
                     work.failed = Some(now);
                     work.report.failures += 1;
                 }

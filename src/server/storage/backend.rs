@@ -83,14 +83,14 @@ impl Backend {
         };
         if engine.is_none() && HostEnv.disk().open(&config.data_dir.join("CURRENT"), OpenMode::Read).is_ok() {
             let dir = config.data_dir.display();
-            tracing::warn!("{dir} holds data on disk too, which this server does not use: see --engine aidb");
+            tracing::warn!(%dir, "ignoring the on-disk engine's data in the data directory: see --engine aidb");
         }
 
         let count = stores.len();
         let common = cluster.map_or_else(Arc::<Common>::default, Replicated::common);
         if let Some(release) = config.value(setting::COMPATIBLE_WITH) {
             common.stay_compatible_with(release);
-            tracing::info!("compatible-with {release}: this server writes only what that release reads");
+            tracing::info!(%release, "compatible-with is set: writing only formats that the release can read");
         }
 
         let open = |group: usize| {
@@ -338,7 +338,7 @@ impl Backend {
             return;
         }
         if !self.refuses_writes.swap(true, Ordering::Relaxed) {
-            tracing::error!("the storage refuses writes, reads go on: {error}");
+            tracing::error!(%error, "the storage refuses writes; reads are still served");
         }
         self.server_stats.write_failures.add(1);
     }
@@ -348,7 +348,7 @@ impl Backend {
     pub(crate) fn write_succeeded(&self) {
         if self.refuses_writes.load(Ordering::Relaxed) && self.refuses_writes.swap(false, Ordering::Relaxed) {
             HostEnv.reached("server.writes_again");
-            tracing::warn!("the storage takes writes again");
+            tracing::warn!("the storage accepts writes again");
         }
     }
 
@@ -425,7 +425,7 @@ impl Backend {
         if let Some(engine) = self.engine()
             && let Err(error) = engine.set_scrub_every(config.value(setting::SCRUB_EVERY).time())
         {
-            tracing::warn!("scrub-every has no effect: {error}");
+            tracing::warn!(%error, "scrub-every has no effect");
         }
     }
 

@@ -27,7 +27,7 @@ const ALLOWED_BYTES_PER_THREAD: u64 = 1 << 20;
 /// Companions may take this part of the budget.
 const COMPANION_PART: u64 = 6;
 
-/// Returns the engine's budget in bytes. The process is `allowed` so many, if that is known.
+/// Returns the engine's budget in bytes. `allowed` is the process's memory limit, if known.
 pub(super) fn budget_bytes(config: &Config, allowed: Option<u64>) -> Option<usize> {
     planted!(HostEnv, "server_budget_ignored" => return None);
     let of_setting = Some(config.max_memory().bytes).filter(|bytes| *bytes > 0);
@@ -41,8 +41,8 @@ pub(super) fn budget_bytes(config: &Config, allowed: Option<u64>) -> Option<usiz
 pub(super) fn check_allowed(allowed: Option<u64>) -> Result<(), ServerError> {
     match allowed {
         Some(bytes) if bytes < ALLOWED_BYTES_MIN => Err(failure!(
-            "this process may use {} MiB of memory, and a server with data on disk needs {} MiB at least: raise the limit of its \
-             container or service",
+            "this process is limited to {} MiB of memory, but the aidb engine needs {} MiB at least: raise the \
+             limit of its container or service",
             bytes >> 20,
             ALLOWED_BYTES_MIN >> 20
         )),
@@ -57,7 +57,7 @@ pub(super) fn announce(config: &Config, budget: Option<usize>) {
     }
     if (1..MEMORY_BYTES_MIN as u64).contains(&config.max_memory().bytes) {
         let least = MEMORY_BYTES_MIN >> 20;
-        tracing::warn!("maxmemory counts as {least}mb, which is the least for data on disk");
+        tracing::warn!(minimum_mb = %least, "maxmemory is too low for the aidb engine; using the minimum");
     }
 }
 
@@ -142,7 +142,7 @@ mod tests {
     fn a_container_that_is_too_small_is_refused_with_the_figure() {
         assert!(check_allowed(None).is_ok() && check_allowed(Some(32 << 20)).is_ok());
         let refusal = check_allowed(Some(24 << 20)).unwrap_err().to_string();
-        assert!(refusal.contains("may use 24 MiB") && refusal.contains("32 MiB at least"), "{refusal}");
+        assert!(refusal.contains("limited to 24 MiB") && refusal.contains("32 MiB at least"), "{refusal}");
     }
 
     #[test]

@@ -50,7 +50,7 @@ impl ManualCompaction {
         let shared = self.0.clone();
         let engine = engine.clone();
         Host::spawn_blocking("compact", move || {
-            tracing::info!("COMPACT has begun");
+            tracing::info!("COMPACT started");
             let compacted = engine.compact_in_steps(&mut |left_bytes| {
                 let mut progress = shared.lock();
                 progress.all_bytes = progress.all_bytes.max(left_bytes);
@@ -64,12 +64,12 @@ impl ManualCompaction {
                 Ok(()) if is_stopping() => {}
                 Err(error) if *error.kind() == ErrorKind::Closed => {}
                 Ok(()) => {
-                    tracing::info!("COMPACT has ended");
+                    tracing::info!("COMPACT finished");
                     progress.left_bytes = 0;
                     progress.completed += 1;
                 }
                 Err(error) => {
-                    tracing::warn!("COMPACT has failed, and nothing is lost: {error}");
+                    tracing::warn!(%error, "COMPACT failed; no data was lost");
                     progress.error = Some(error.to_string());
                 }
             }

@@ -62,7 +62,7 @@ impl Loading {
             self.note(done, all);
             if HostEnv.now().since(reported_at) >= REPORT_INTERVAL {
                 reported_at = HostEnv.now();
-                tracing::info!("{}% of the data is loaded", self.percent());
+                tracing::info!(percent = %self.percent(), "loading the data");
             }
         }
     }

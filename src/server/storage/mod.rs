@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `opening`, `backend`, `loading` | opens the engine; holds the databases; answers clients while data loads |
 //! | `run`, `turn`, `leadership` | executes requests as a batch; waits for their locks; keeps the leadership meanwhile |
-//! | `blocking`, `quick_scripts` | lets other sessions go on during long work |
+//! | `blocking`, `quick_scripts` | lets other sessions run during long work |
 //! | `syncer`, `save`, `append_only` | syncs; snapshots; the append-only file |
 //! | `budget`, `maxmemory`, `compact` | memory for data on disk; eviction from memory; `COMPACT` |
 //! | `password_history` | the passwords that outlast a restart |

@@ -98,7 +98,7 @@ fn sound_engine_aside(present: &Engine<HostEnv>, aside: &SetAside<HostEnv>, opti
 fn take_back(present: Engine<HostEnv>, aside: &SetAside<HostEnv>, number: u64) -> Result<()> {
     present.close()?;
     drop(present);
-    tracing::warn!("the files in {} can be read: this server takes them back", aside.path().display());
+    tracing::warn!(path = %aside.path().display(), "the quarantined files are readable again: restoring them");
     aside.bring_back(number)
 }
 
@@ -121,8 +121,9 @@ fn open_replica(
     match open_patiently(&HostEnv, || false, checked) {
         Err(error) if error.damaged_file().is_some() => {
             tracing::error!(
-                "{error}; to repair that, this replica moves its files to {} and copies its master",
-                aside.path().display()
+                %error,
+                quarantine = %aside.path().display(),
+                "quarantining this replica's files to repair it with a full resync"
             );
             aside.move_engine()?;
             HostEnv.reached("server.engine_set_aside");
@@ -138,7 +139,7 @@ pub(super) fn unopened(config: &Config, error: &Error) -> ServerError {
     match error.kind() {
         ErrorKind::Locked => failure!("{dir} is in use by another process: stop it, or choose another --dir"),
         ErrorKind::Key => {
-            failure!("cannot open the data in {dir}: {error}; key-file names the file with the keys")
+            failure!("cannot open the data in {dir}: {error}; set key-file to the encryption key file")
         }
         _ if error.lacks_way_out() => {
             failure!("cannot open the data in {dir}: {error}; {WAY_OUT}")

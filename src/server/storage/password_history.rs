@@ -36,7 +36,11 @@ pub(crate) fn read(config: &Config) -> PasswordHistory {
 
     // Its key may be retired. A password that has no effect then shows as such.
     let warn = |why: &ServerError| {
-        tracing::warn!("cannot read {}: {why}; a change of the password may be missed", path.display())
+        tracing::warn!(
+            path = %path.display(),
+            error = %why,
+            "cannot read the password history; a password change may be missed"
+        )
     };
     let stored = if is_external(config) && is_kept(config) { read().inspect_err(warn).ok() } else { None };
     PasswordHistory::new(&stored.unwrap_or_default(), config.requirepass.reveal())
@@ -57,7 +61,11 @@ pub(crate) fn write(config: &Config) {
     if is_kept(config)
         && let Err(why) = write()
     {
-        tracing::warn!("cannot write {}: {why}; the next start may miss a change of the password", path.display());
+        tracing::warn!(
+            path = %path.display(),
+            error = %why,
+            "cannot write the password history; the next start may miss a password change"
+        );
     }
 }
 

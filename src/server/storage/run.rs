@@ -337,7 +337,7 @@ pub(super) fn data_command(request: &Request) -> (command::CommandFn, &'static S
     match request.command {
         Some(found) => match found.run {
             Dispatch::Data(run) => (run, found),
-            Dispatch::Session(_) => unreachable!("{} is the session's", found.name),
+            Dispatch::Session(_) => unreachable!("{} is a session command", found.name),
         },
         None => unreachable!("a run holds known commands"),
     }

@@ -37,8 +37,8 @@ const RETRY_REFUSED_AFTER: Duration = Duration::from_secs(60);
 const RELOADS_MAX: u32 = 10;
 
 pub(super) const IN_PROGRESS: &str = "ERR Background save already in progress";
-const IN_CLUSTER: &str = "ERR a node of a cluster does not reload its data: the others have it too";
-const AT_REPLICA: &str = "ERR a replica has the data of its master: use REPLICAOF NO ONE first";
+const IN_CLUSTER: &str = "ERR a cluster node cannot reload its data, because it is replicated";
+const AT_REPLICA: &str = "ERR a replica cannot reload its data: use REPLICAOF NO ONE first";
 
 /// A view of all data.
 #[derive(Default)]
@@ -184,13 +184,13 @@ impl Saves {
                 progress.last_seconds = seconds;
                 progress.saved_changes = *changes;
                 progress.saves += 1;
-                tracing::info!("saved {} keys to {}", saved.keys, path.display());
+                tracing::info!(keys = %saved.keys, path = %path.display(), "saved the RDB file");
             }
             // A failure would make the server refuse writes.
-            Err(_) if self.is_cancelled.load(Ordering::Acquire) => tracing::info!("the snapshot is cancelled"),
+            Err(_) if self.is_cancelled.load(Ordering::Acquire) => tracing::info!("snapshot cancelled"),
             Err(error) => {
                 progress.failed = Some(now);
-                tracing::error!("cannot save the data to {}: {error}", path.display());
+                tracing::error!(path = %path.display(), %error, "cannot save the data");
             }
         }
 
@@ -335,7 +335,7 @@ impl Saves {
         let is_stuck = progress.failed.is_some() && self.stops_writes.load(Ordering::Relaxed);
         let may_try = is_due && waited(RETRY_AFTER) || is_stuck && waited(RETRY_REFUSED_AFTER);
         if may_try && progress.began.is_none() {
-            tracing::info!("{changes} changes in {age} seconds: saving");
+            tracing::info!(%changes, seconds = %age, "save point reached: saving");
             // Ignore the result: either another snapshot has just begun, or the next attempt reports the failure.
             let _ = self.save_in_background(false);
         }
@@ -413,7 +413,7 @@ impl Saves {
             }
             return Ok(());
         }
-        Err("ERR clients go on changing the data, which a reload would take back".into())
+        Err("ERR clients keep changing the data, and a reload would lose their writes".into())
     }
 
     /// Sets whether the shutdown writes a snapshot, regardless of save points.
@@ -462,7 +462,7 @@ pub(crate) fn load_at_start(
     let has_log = backend.databases().command_log().is_some();
     if config.engine == EngineKind::Aidb && exists(env, &path) && backend.keyspace().iter().all(|(keys, _)| *keys == 0)
     {
-        tracing::warn!("{} is not loaded into data on disk: `aidb import` does that", path.display());
+        tracing::warn!(path = %path.display(), "the RDB file is not loaded by the aidb engine: use `aidb import`");
     }
     if config.engine != EngineKind::Memory || has_log {
         return Ok(Loaded::default());
@@ -470,10 +470,10 @@ pub(crate) fn load_at_start(
 
     if let Some(log) = backend.appending().left_out() {
         tracing::warn!(
-            "{} is not loaded, since appendonly is no: what was written after {} is missing if it went there; to have it, stop the \
-             server with SHUTDOWN NOSAVE and start it with --appendonly yes",
-            log.display(),
-            path.display()
+            aof = %log.display(),
+            rdb = %path.display(),
+            "the append-only file is not loaded, since appendonly is no, so writes newer than the RDB file may \
+             be missing; to load it, stop the server with SHUTDOWN NOSAVE and start it with --appendonly yes"
         );
     }
 
@@ -484,7 +484,7 @@ pub(crate) fn load_at_start(
     // A process may have died between renaming the file and syncing the directory.
     let dir = path.parent().unwrap_or(&path);
     if let Err(error) = env.disk().sync_dir(dir) {
-        tracing::warn!("cannot sync {}: {error}", dir.display());
+        tracing::warn!(dir = %dir.display(), %error, "cannot sync the directory");
     }
 
     // A replica keeps expired keys until its master removes them.
@@ -494,9 +494,9 @@ pub(crate) fn load_at_start(
     let loaded = dump::load(env, databases, &path, context, progress)
         .and_then(|loaded| backend.scripts.open(databases).map(|()| loaded));
     let loaded = loaded.map_err(|error| {
-        failure!("{error}; the file is as it was: repair or move it, or choose another --dir or --dbfilename")
+        failure!("{error}; the file is unchanged: repair or move it, or choose another --dir or --dbfilename")
     })?;
-    tracing::info!("loaded {} keys from {}", loaded.keys, path.display());
+    tracing::info!(keys = %loaded.keys, path = %path.display(), "loaded the RDB file");
     Ok(loaded)
 }
 

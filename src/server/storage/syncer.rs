@@ -147,7 +147,7 @@ impl Syncer {
                         self.failures.fetch_add(1, Ordering::Relaxed);
                         // Log only the first of consecutive failures.
                         if !has_failed {
-                            tracing::error!("cannot make writes durable: {error}");
+                            tracing::error!(%error, "cannot make writes durable");
                         }
                     }
                 }

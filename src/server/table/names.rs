@@ -33,8 +33,9 @@ impl CommandNames {
                 // The file may be older than that command.
                 if let Some(hidden) = names.get(new.as_bytes()) {
                     tracing::warn!(
-                        "rename-command {old} hides the command {0}: to keep that, rename {0} first",
-                        hidden.name.to_uppercase()
+                        renamed = %old,
+                        hidden = %hidden.name.to_uppercase(),
+                        "rename-command hides another command: to keep it, rename it first"
                     );
                 }
                 names.renamed.insert(new.to_ascii_lowercase().into_bytes(), Some(command));

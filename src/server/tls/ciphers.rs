@@ -101,9 +101,9 @@ pub(super) fn versions(config: &Config) -> Result<Vec<&'static SupportedProtocol
             "tlsv1.2" => versions.push(&TLS12),
             "tlsv1.3" => versions.push(&TLS13),
             _ if OLD_PROTOCOLS.iter().any(|old| old.eq_ignore_ascii_case(word)) => {
-                tracing::warn!("tls-protocols: {word} is not spoken here, since it is broken");
+                tracing::warn!(protocol = %word, "tls-protocols: ignoring an insecure TLS protocol");
             }
-            _ => return Err(failure!("tls-protocols: {word} is no version; choose from TLSv1.2 and TLSv1.3")),
+            _ => return Err(failure!("tls-protocols: unknown version {word}; choose from TLSv1.2 and TLSv1.3")),
         }
     }
 
@@ -152,6 +152,6 @@ mod tests {
         let count = |value| versions(&with("tls-protocols", value)).map(|versions| versions.len());
         assert_eq!([count(""), count("TLSv1.3"), count("TLSv1.1 TLSv1.2")], [Ok(2), Ok(1), Ok(1)]);
         assert!(count("TLSv1 SSLv3").unwrap_err().to_string().contains("leaves no version"));
-        assert!(count("TLSv2").unwrap_err().to_string().contains("is no version"));
+        assert!(count("TLSv2").unwrap_err().to_string().contains("unknown version"));
     }
 }

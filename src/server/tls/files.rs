@@ -156,14 +156,14 @@ fn signing_key(source: &Source) -> Result<Arc<dyn rustls::sign::SigningKey>, Ser
     if bytes.windows(ENCRYPTED.len()).any(|window| window == ENCRYPTED) {
         let path = source.path.display();
         return Err(source.wrong(&format!(
-            "is protected by a password, which this server cannot use; take it off with \
-             `openssl pkey -in {path} -out {path}.plain`, and set {} to the new file",
+            "is protected by a password, which is not supported; decrypt it with `openssl pkey -in {path} -out \
+             {path}.plain`, and set {} to the new file",
             source.setting
         )));
     }
 
     let key = PrivateKeyDer::from_pem_slice(&bytes)
-        .map_err(|_| source.wrong("has no private key; it begins with `-----BEGIN PRIVATE KEY-----`"))?;
+        .map_err(|_| source.wrong("has no private key; expected `-----BEGIN PRIVATE KEY-----`"))?;
     any_supported_type(&key).map_err(|_| {
         source.wrong(
             "has a key of an unsupported kind; use RSA with 2048, 3072 or 4096 bits, or the curve P-256, P-384 or Ed25519",
@@ -177,7 +177,7 @@ fn certificates(source: &Source) -> Result<Vec<CertificateDer<'static>>, ServerE
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
     let found = found.map_err(|error| source.wrong(&format!("is damaged: {error}")))?;
     if found.is_empty() {
-        return Err(source.wrong("has no certificate; it begins with `-----BEGIN CERTIFICATE-----`"));
+        return Err(source.wrong("has no certificate; expected `-----BEGIN CERTIFICATE-----`"));
     }
     Ok(found)
 }

@@ -72,7 +72,7 @@ pub(super) fn config(
         algorithms: provider.signature_verification_algorithms,
     };
     let builder = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions);
-    let builder = builder.map_err(|error| failure!("tls-protocols and the ciphers do not fit: {error}"))?;
+    let builder = builder.map_err(|error| failure!("tls-protocols and the ciphers are incompatible: {error}"))?;
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     let config = match own {
         Some(own) => builder.with_client_cert_resolver(Arc::new(OneCertificate(own.key.clone()))),

@@ -168,7 +168,7 @@ impl Tls {
             Err(why) => Some(why),
         };
         if let Some(why) = failure.as_ref().filter(|why| renewal.failure.as_ref() != Some(why)) {
-            tracing::warn!("TLS: the files read before stay in use: {why}");
+            tracing::warn!(error = %why, "TLS: reload failed; the previous files stay in use");
         }
         renewal.failure = failure;
     }
@@ -187,7 +187,7 @@ impl Tls {
 pub(crate) fn reason(error: &io::Error) -> String {
     let text = error.to_string();
     let known = [
-        ("UnsupportedCertVersion", "its certificate has version 1: make it anew with `openssl x509 -req -extfile`"),
+        ("UnsupportedCertVersion", "its certificate has version 1: reissue it with `openssl x509 -req -extfile`"),
         ("CaUsedAsEndEntity", "its certificate is marked as a CA: if it is trusted, add it to tls-ca-cert-file"),
         (
             "UnsupportedSignatureAlgorithm",
@@ -224,7 +224,7 @@ fn server_config(
     authorities: Option<&Authorities>,
 ) -> Result<Arc<ServerConfig>, ServerError> {
     let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions);
-    let builder = builder.map_err(|error| failure!("tls-protocols and the ciphers do not fit: {error}"))?;
+    let builder = builder.map_err(|error| failure!("tls-protocols and the ciphers are incompatible: {error}"))?;
     let verifier = client_verifier(config, provider, authorities)?;
     let mut server = builder.with_client_cert_verifier(verifier).with_cert_resolver(Arc::new(OneCertificate(own.key)));
     server.ignore_client_order = config.value(setting::TLS_PREFER_SERVER_CIPHERS);
@@ -255,8 +255,8 @@ fn client_verifier(
     let authorities = authorities.ok_or_else(|| {
         let word = checks.word();
         format!(
-            "tls-auth-clients {word} checks the certificates of clients: set tls-ca-cert-file or tls-ca-cert-dir to \
-             those of their CA, or set tls-auth-clients to no"
+            "tls-auth-clients {word} verifies client certificates: set tls-ca-cert-file or tls-ca-cert-dir to \
+             their CA, or set tls-auth-clients to no"
         )
     })?;
     let verifier = WebPkiClientVerifier::builder_with_provider(authorities.roots.clone(), provider.clone());

@@ -64,7 +64,7 @@ impl PasswordHistory {
 
     /// Gives the user `default` the current password in place of retired ones. Returns whether it had any.
     pub(crate) fn replace_retired(&self, users: &mut UserSet) -> bool {
-        let user = users.get_mut(DEFAULT).expect("there is always a user default");
+        let user = users.get_mut(DEFAULT).expect("the default user always exists");
         if !self.has_retired(user) {
             return false;
         }

@@ -54,7 +54,7 @@ impl RuleError {
             RuleError::FirstArgumentOfSubcommand => "Allowing first-arg of a subcommand is not supported",
             RuleError::EndsSelector => "A rule in a selector cannot end with ')'. In a pattern, write '[)]' instead",
             RuleError::OfDatabases => {
-                "Rights for single databases are not supported. Write 'alldbs', and separate the users by patterns of keys"
+                "Per-database permissions are not supported. Use 'alldbs', and separate users by key patterns"
             }
         }
     }
@@ -192,7 +192,9 @@ impl Refusal {
     /// password.
     pub(crate) fn explain(&self) -> String {
         match self {
-            Refusal::Unmatched(word) => format!("{}: this selector has no )", String::from_utf8_lossy(word)),
+            Refusal::Unmatched(word) => {
+                format!("{}: this selector has no closing parenthesis", String::from_utf8_lossy(word))
+            }
             Refusal::Rule(rule, error) => {
                 let shown = match &rule[..] {
                     [sign @ (b'>' | b'<' | b'#' | b'!'), ..] => format!("{}...", char::from(*sign)),

@@ -42,7 +42,7 @@ pub(crate) fn is_name(name: &[u8]) -> bool {
 pub(crate) fn add(users: &mut UserSet, name: &[u8], rules: &[&[u8]], context: RuleContext) -> Result<(), ServerError> {
     let shown = String::from_utf8_lossy(name);
     if name.is_empty() || !is_name(name) {
-        return Err(failure!("user {shown:?}: a name has no blanks"));
+        return Err(failure!("user {shown:?}: names cannot contain spaces"));
     }
     if users.contains_key(name) {
         return Err(failure!("Duplicate user '{shown}' found: put all its rules on one line"));
@@ -60,7 +60,7 @@ pub(crate) fn add(users: &mut UserSet, name: &[u8], rules: &[&[u8]], context: Ru
 pub(crate) fn parse_shared(commands: &'static CommandTable, text: &[u8]) -> Result<UserSet, ServerError> {
     const NAME: &str = "the users of the cluster";
     let users = parse_lines(text, NAME, RuleContext { commands, all_channels: false })?;
-    if users.contains_key(DEFAULT) { Ok(users) } else { Err(failure!("{NAME} lack the user default")) }
+    if users.contains_key(DEFAULT) { Ok(users) } else { Err(failure!("{NAME} lack the default user")) }
 }
 
 pub(crate) fn parse_lines(text: &[u8], name: &str, context: RuleContext) -> Result<UserSet, ServerError> {

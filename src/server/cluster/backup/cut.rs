@@ -170,7 +170,7 @@ impl Cluster {
         let older = members.others().find(|node| self.links.is_up(*node) && !self.links.takes_requests(*node));
         older.map_or(Ok(()), |node| {
             let node = members.node(node);
-            Err(format!("ERR {node} runs an older aikv, which has no backups of a cluster: upgrade all nodes first")
+            Err(format!("ERR {node} runs an older aikv that does not support cluster backups: upgrade all nodes first")
                 .into())
         })
     }
@@ -185,7 +185,7 @@ impl Cluster {
         for _ in 0..ATTEMPTS {
             if !self.wait_for_leaders(&groups).await {
                 let count = self.leaderless().len();
-                return Err(failure!("{count} of {} groups of slots have no leader", groups.len()));
+                return Err(failure!("{count} of {} slot groups have no leader", groups.len()));
             }
 
             let id = draw();
@@ -198,7 +198,7 @@ impl Cluster {
             let mut view = None;
             if let Some(markers) = markers {
                 let held = HostEnv.now().since(began).as_secs_f64() * 1000.0;
-                tracing::info!("all groups of slots have a consistent cut: replies were held for {held:.1} ms");
+                tracing::info!(replies_held_ms = %format!("{held:.1}"), "took a consistent cut of all slot groups");
                 view = Some(self.view(id, markers, options).await);
             }
 
@@ -287,6 +287,6 @@ impl Cluster {
                 view.remote.push(Box::new(self.ask_for_keys(node, id, &groups, options).await?));
             }
         }
-        if missing.is_empty() { Ok(view) } else { Err("a node has left the cluster meanwhile: save again".into()) }
+        if missing.is_empty() { Ok(view) } else { Err("a node left the cluster during the save: save again".into()) }
     }
 }

@@ -57,7 +57,7 @@ impl RemoteKeys for NodeKeys {
         match KeysReply::decode(&bytes_of(reply, &self.address).map_err(Error::timed_out)?) {
             Some(KeysReply::Part(bytes)) => out.extend_from_slice(bytes),
             Some(KeysReply::End(keys)) => return Ok(Some(keys)),
-            _ => return Err(Error::invalid_argument(format_args!("{} sends unknown replies", self.address))),
+            _ => return Err(Error::invalid_argument(format_args!("unexpected reply from {}", self.address))),
         }
         Ok(None)
     }
@@ -78,7 +78,7 @@ impl Cluster {
         let mut requester = connected.map_err(|error| failure!("cannot reach {address} for its keys: {error}"))?;
         let first = bytes_of(requester.ask(RequestKind::Keys, &request).await, &address)?;
         let Some(KeysReply::Summary(keys, expires, expires_fields)) = KeysReply::decode(&first) else {
-            return Err(failure!("{address} sends unknown replies"));
+            return Err(failure!("unexpected reply from {address}"));
         };
         let summary = KeySummary { keys, expires, expires_fields };
         Ok(NodeKeys { address, summary, requester, runtime: Host::current() })

@@ -54,7 +54,7 @@ impl Cluster {
     /// This node may lack the latest one.
     pub(crate) fn shared_setting(&self, name: &str) -> Result<Option<String>, ServerError> {
         if self.lease_state() != LeaseState::Held {
-            return Err("this node waits for a majority: see CLUSTER INFO".into());
+            return Err("this node is waiting for a majority: see CLUSTER INFO".into());
         }
         Ok(self.known_metadata().ok_or(NOT_FORMED)?.settings.get(name).cloned())
     }
@@ -79,7 +79,7 @@ impl Cluster {
 
         // Other nodes send only database 0.
         if self.has_one_group() && !view.remote.is_empty() {
-            return Err("this node has no current copy of the data: ask the leader".into());
+            return Err("this node has no up-to-date replica of the data: ask the leader".into());
         }
         Ok((view, users))
     }

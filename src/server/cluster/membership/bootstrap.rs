@@ -70,7 +70,7 @@ impl Cluster {
         let port = Some(link_port(config)).filter(|port| *port != 0 && config.port != 0);
         let port = port.ok_or("cluster-enabled: nodes need a --port from 1 to 55535, or a --cluster-port")?;
         let listener = Sockets::bind(&config.bind, port);
-        let listener = listener.map_err(|why| failure!("{why}, where other nodes connect: see --cluster-port"))?;
+        let listener = listener.map_err(|why| failure!("{why} (cluster bus): see --cluster-port"))?;
         Ok(Some(BootstrapListener { listener, guard: guard_of(config)? }))
     }
 }
@@ -96,7 +96,7 @@ impl BootstrapListener {
                 Some(joined) = async { Some(joining.as_mut()?.1.as_mut().await) } => match joined {
                     Ok(admission) => return admission.write(&dir),
                     Err(why) => {
-                        tracing::error!("this server stays without a cluster: {why}");
+                        tracing::error!(error = %why, "cannot create or join a cluster");
                         joining = None;
                         Next::Stay
                     }
@@ -106,7 +106,7 @@ impl BootstrapListener {
                     let from = accepted.1.ip();
                     answer_request(&applicant, config, seed.as_ref(), &self.listener, accepted).await.unwrap_or_else(|error| {
                         if let Some(why) = reason(&error) {
-                            tracing::warn!("refused a connection from {from}: {why}");
+                            tracing::warn!(%from, reason = %why, "refused a connection");
                         }
                         Next::Stay
                     })

@@ -112,7 +112,7 @@ pub(crate) fn load(config: &Config, members: &NodeList, progress: Progress<'_>) 
     }
     open(config, Path::new(&name))
         .and_then(|source| found(config, members, &name, source, progress))
-        .map_err(|why| failure!("cluster-load: {why}; nothing was changed there, and there is no cluster yet"))
+        .map_err(|why| failure!("cluster-load: {why}; the source is unchanged, and no cluster was created"))
 }
 
 /// Loads the newest backup of `backup-target`, if all nodes on the list are empty.
@@ -137,12 +137,12 @@ fn restore(
         let Some((silent, _)) = answers.iter().find(|(_, has_data)| has_data.is_none()) else { break };
         if !std::mem::replace(&mut has_warned, true) {
             if repository.choose_unattended().is_ok_and(|choice| choice == Choice::Nothing) {
-                tracing::warn!("{target} has no backup to restore");
+                tracing::warn!(backup_target = %target, "the target has no backup to restore");
                 return Ok(());
             }
             tracing::warn!(
-                "the restore waits for all other nodes, which may have later data: start {}",
-                members.node(*silent)
+                node = %members.node(*silent),
+                "the restore waits for all other nodes, which may have newer data: start the missing node"
             );
         }
         run_blocking(|| HostEnv.sleep(PAUSE));
@@ -150,11 +150,11 @@ fn restore(
 
     let advice = format!("Start this node with --cluster-load {target} --cluster-load-backup N");
     let Some(number) = repository.choose_unattended()?.number(&advice)? else {
-        tracing::warn!("{target} has no backup to restore");
+        tracing::warn!(backup_target = %target, "the target has no backup to restore");
         return Ok(());
     };
     let backup = repository.backup(Some(number))?;
-    tracing::info!("all nodes are empty: restoring {}", backup.manifest);
+    tracing::info!(backup = %backup.manifest, "all nodes are empty: restoring a backup");
     let origin = backup.manifest.origin;
     found(config, members, &target, Found::Backup(Box::new(backup), origin), progress)
 }
@@ -180,8 +180,7 @@ fn found(
     founding.finish(member)?;
     let renamed = HostEnv.disk().rename(&new, &dir).and_then(|()| HostEnv.disk().sync_dir(&config.data_dir));
     renamed.map_err(|error| failure!("cannot rename {} to {}: {error}", new.display(), dir.display()))?;
-    let expired = if loaded.expired > 0 { format!(", {} had expired", loaded.expired) } else { String::new() };
-    tracing::info!("this cluster begins with {} keys from {name}{expired}", loaded.keys);
+    tracing::info!(keys = %loaded.keys, expired = %loaded.expired, source = %name, "loaded the initial cluster data");
     Ok(())
 }
 
@@ -247,17 +246,17 @@ fn open(config: &Config, path: &Path) -> Result<Found, ServerError> {
         let choose = || repository.choose()?.number("Choose one with --cluster-load-backup N");
         let backup = repository.backup(if number.is_some() { number } else { choose()? })?;
         let origin = backup.manifest.related_origin(HostEnv.rand_u64());
-        tracing::info!("cluster-load: reading {}", backup.manifest);
+        tracing::info!(backup = %backup.manifest, "cluster-load: reading a backup");
         return Ok(Found::Backup(Box::new(backup), origin));
     }
 
     if number.is_some() {
-        return Err(failure!("{name} has no backups: leave out cluster-load-backup"));
+        return Err(failure!("{name} has no backups: remove cluster-load-backup"));
     }
     let Ok(entries) = HostEnv.disk().list(path) else {
         return match exists(path) {
             true => Ok(Found::File(path.to_path_buf())),
-            false => Err(failure!("{name}: there is no such file or directory")),
+            false => Err(failure!("{name}: no such file or directory")),
         };
     };
     if exists(&path.join("CURRENT")) {
@@ -266,7 +265,8 @@ fn open(config: &Config, path: &Path) -> Result<Found, ServerError> {
 
     if NodeDir::within(path).has(NodeFile::Engine) {
         return Err(failure!(
-            "{name} has the data of a node of a cluster: `aidb export dump.rdb --data-dir {name}` copies it to a file, which can be loaded"
+            "{name} contains cluster node data: export it with `aidb export dump.rdb --data-dir {name}` and load \
+             that file"
         ));
     }
 
@@ -278,10 +278,10 @@ fn open(config: &Config, path: &Path) -> Result<Found, ServerError> {
         (_, true, false) => open_log(config, &log),
         (_, false, true) => Ok(Found::File(dump)),
         (_, true, true) => {
-            Err(failure!("{} and {} are both there: name the one that counts", log.display(), dump.display()))
+            Err(failure!("both {} and {} exist: specify which one to load", log.display(), dump.display()))
         }
         _ => Err(failure!(
-            "{name} has no data: expected is the directory of a stopped server, an RDB file, or an append-only directory"
+            "{name} has no data: expected a stopped server's data directory, an RDB file, or an append-only directory"
         )),
     }
 }
@@ -307,7 +307,7 @@ fn open_engine(config: &Config, dir: &Path) -> Result<Found, ServerError> {
     let snapshot =
         opened.and_then(|engine| DatabaseSnapshot::of(Arc::new(StoppedEngine(engine)), HostEnv.wall().millis()));
     let snapshot = snapshot.map_err(|error| match error.kind() {
-        ErrorKind::Key => format!("{error}; key-file names the file with the keys"),
+        ErrorKind::Key => format!("{error}; set key-file to the encryption key file"),
         _ => format!("cannot read {name}: {error}"),
     })?;
     Ok(Found::Databases { snapshot, _lock: lock })
@@ -331,7 +331,11 @@ fn open_log(config: &Config, dir: &Path) -> Result<Found, ServerError> {
         let loaded = Files::find(&HostEnv, &paths)?.load(&HostEnv, &paths, true, &mut replayer)?;
         if let Some((path, at)) = loaded.torn {
             let path = path.display();
-            tracing::warn!("{path} ends within a command or a transaction, at offset {at}: that is left out");
+            tracing::warn!(
+                %path,
+                offset = %at,
+                "skipping an incomplete command or transaction at the end of the append-only file"
+            );
         }
         databases.freeze(now_ms)
     })();

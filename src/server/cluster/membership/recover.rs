@@ -26,7 +26,7 @@ impl Cluster {
             return Ok(());
         }
 
-        let mut members = config.find_own()?.ok_or("cluster-recover: --cluster-nodes has to list this node")?;
+        let mut members = config.find_own()?.ok_or("cluster-recover: --cluster-nodes must include this node")?;
         members.groups = groups_in(&dir, config)?;
         config.check_reach(&members)?;
 

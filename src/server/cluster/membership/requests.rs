@@ -33,7 +33,7 @@ impl Cluster {
             Unanswered::Refused(why) => ReplyError::because(why),
             _ if *is_open => ReplyError::UnknownOutcome,
             _ if !self.node.has_begun(self.meta_group()) => ReplyError::because(NOT_UPGRADED),
-            _ => ReplyError::because("a majority of the nodes has to run: see CLUSTER INFO"),
+            _ => ReplyError::because("a majority of the nodes must be running: see CLUSTER INFO"),
         })
     }
 
@@ -56,7 +56,11 @@ impl Cluster {
         let id = match members.all().filter(is_named).collect::<Vec<_>>()[..] {
             [] => name.to_vec(),
             [node] => members.name(node).into_bytes(),
-            _ => return Err(ReplyError::because(format!("several nodes are at {text}: give HOST:PORT, or the ID"))),
+            _ => {
+                return Err(ReplyError::because(format!(
+                    "several nodes match {text}: specify HOST:PORT or the node ID"
+                )));
+            }
         };
         self.ask_meta_leader(RequestKind::Forget, &id, &mut false)
     }
@@ -71,10 +75,10 @@ impl Cluster {
         let links = self.links.clone();
         let to = address.clone();
         let invited = async move { links.requester_at(&to).await?.ask(RequestKind::Invite, own.as_bytes()).await };
-        Err(ReplyError::because(match self.block_on(invited).ok_or("ERR this node has ended")? {
+        Err(ReplyError::because(match self.block_on(invited).ok_or("ERR this node has shut down")? {
             Ok(Outcome::Done(_)) => return Ok(()),
-            Ok(Outcome::Refused(why)) => format!("{address} does not join: {why}"),
-            Ok(Outcome::Elsewhere(_)) => format!("{address} is about to join a cluster already"),
+            Ok(Outcome::Refused(why)) => format!("{address} cannot join: {why}"),
+            Ok(Outcome::Elsewhere(_)) => format!("{address} is already joining a cluster"),
             Err(error) => {
                 let why = reason(&error).unwrap_or(error.to_string());
                 format!("cannot reach {address}: {why}; start it with an empty --dir and --cluster-enabled yes")

@@ -77,7 +77,7 @@ fn own_of(nodes: &[ListedNode], config: &Config, machine: &Machine<'_>) -> Resul
     let named = only(&|node| announced.contains(&node.host));
     let own = match (&named[..], &alike[..]) {
         ([own], _) | (_, [own]) => *own,
-        (_, []) => return Err(failure!("this node is not on the list: no address there has its --port {port}")),
+        (_, []) => return Err(failure!("this node is not on the list: no entry matches --port {port}")),
         _ => {
             let bound: Vec<IpAddr> = bound_ips(config).collect();
             let bound = only(&|node| (machine.addresses_of)(&node.host).iter().any(|ip| bound.contains(ip)));
@@ -87,13 +87,11 @@ fn own_of(nodes: &[ListedNode], config: &Config, machine: &Machine<'_>) -> Resul
                 (_, []) => {
                     let count = alike.len();
                     return Err(failure!(
-                        "none of {count} entries with port {port} is of this machine: see --cluster-announce-ip"
+                        "none of the {count} entries with port {port} is a local address: see --cluster-announce-ip"
                     ));
                 }
                 _ => {
-                    return Err(failure!(
-                        "several addresses have the port {port} of this node: see --cluster-announce-ip"
-                    ));
+                    return Err(failure!("several addresses match this node's port {port}: see --cluster-announce-ip"));
                 }
             }
         }
@@ -211,7 +209,9 @@ impl NodeSettings for Config {
             && let Some(ListedNode { host, .. }) = nodes.open_address()
         {
             let is = if *host == own.host { "can be reached from other machines" } else { "is another machine" };
-            return Err(failure!("cluster-nodes: {host} {is}: nodes need --cluster-secret-file to know each other"));
+            return Err(failure!(
+                "cluster-nodes: {host} {is}: nodes need --cluster-secret-file to authenticate each other"
+            ));
         }
 
         if own.is_loopback() {
@@ -220,14 +220,16 @@ impl NodeSettings for Config {
         let is_local = |entry: &String| bind_ip(entry).is_ok_and(|ip| ip.to_canonical().is_loopback());
         if self.bind.iter().all(is_local) {
             let bind = self.bind.join(" ");
-            return Err(failure!("clients are sent to {own}, and this server listens on {bind} alone: add --bind"));
+            return Err(failure!(
+                "clients are redirected to {own}, but this server listens only on {bind}: add --bind"
+            ));
         }
 
         // Users may have passwords too.
         let has_users = !self.sources.users.is_empty() || !self.value(setting::ACLFILE).is_empty();
         if self.protected_mode && self.requirepass.is_empty() && !has_users {
-            return Err("other machines are refused without a password: set --requirepass, the same on all nodes, or \
-                        --protected-mode no"
+            return Err("remote clients are refused without a password: set --requirepass, the same on all nodes, or \
+                 --protected-mode no"
                 .into());
         }
         Ok(())
@@ -278,7 +280,7 @@ impl Cluster {
                 return;
             }
             if !std::mem::replace(&mut has_told, true) {
-                tracing::warn!("{why}; this server waits for its name");
+                tracing::warn!(reason = %why, "waiting for this server's host name to resolve");
             }
             sleep(START_PAUSE).await;
         }
@@ -343,7 +345,7 @@ mod tests {
             ("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003", "6379", "--port 6379"),
             ("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:60000", "7001", "from 1 to 55535"),
             ("127.0.0.2:7001,127.0.0.3:7001,127.0.0.1:7002", "7001", "several"),
-            ("db2:6379,db3:6379,db4:6379", "6379", "none of 3 entries with port 6379 is of this machine"),
+            ("db2:6379,db3:6379,db4:6379", "6379", "none of the 3 entries with port 6379 is a local address"),
             ("7001,7002,7003", "7001", "is no address"),
             ("10.0.0.300:1,::1:2,db_1:3", "1", "10.0.0.300:1 is no address"),
         ] {
@@ -419,13 +421,13 @@ mod tests {
         let refused = |settings: &[(&str, &str)]| check(settings).unwrap_err().to_string();
         assert_eq!(
             refused(&[list, bind]),
-            "cluster-nodes: db2 is another machine: nodes need --cluster-secret-file to know each other"
+            "cluster-nodes: db2 is another machine: nodes need --cluster-secret-file to authenticate each other"
         );
         assert_eq!(
             refused(&[list, secret]),
-            "clients are sent to db1:6379, and this server listens on 127.0.0.1 alone: add --bind"
+            "clients are redirected to db1:6379, but this server listens only on 127.0.0.1: add --bind"
         );
-        assert!(refused(&[list, secret, bind]).starts_with("other machines are refused without a password"));
+        assert!(refused(&[list, secret, bind]).starts_with("remote clients are refused without a password"));
         assert_eq!(check(&[list, secret, bind, ("requirepass", "secret")]), Ok(()));
         assert_eq!(check(&[list, secret, bind, ("protected-mode", "no")]), Ok(()));
         let ports = "10.0.0.1:6379,10.0.0.1:6380,10.0.0.1:6381";

@@ -83,7 +83,10 @@ impl Cluster {
                 return Ok(true);
             };
             if request.len() >= REQUEST_BYTES_MAX - 1 {
-                return Err(refusal(&format!("a cluster takes changes of {} MiB at most", REQUEST_BYTES_MAX >> 20)));
+                return Err(refusal(&format!(
+                    "cluster metadata changes are limited to {} MiB",
+                    REQUEST_BYTES_MAX >> 20
+                )));
             }
 
             match self.ask_meta_leader(kind, &request, is_open) {
@@ -92,7 +95,7 @@ impl Cluster {
             }
         };
         let decided = (0..ATTEMPTS).map(|_| attempt(&mut is_open)).find(|done| *done != Ok(false));
-        let decided = decided.unwrap_or_else(|| Err(refusal("other nodes make such changes all the time: try again")));
+        let decided = decided.unwrap_or_else(|| Err(refusal("too many concurrent metadata changes: try again")));
 
         // The conflict may have been with an earlier attempt of this very change.
         decided.map(drop).map_err(|why| if is_open { ReplyError::UnknownOutcome } else { why })
@@ -174,7 +177,9 @@ impl Cluster {
             }
             if is_first && config.has(common) {
                 tracing::warn!(
-                    "{name} is {value} in this cluster, whatever this node was started with: see CONFIG SET"
+                    setting = %name,
+                    %value,
+                    "the cluster-wide value overrides this node's setting: see CONFIG SET"
                 );
             }
             // Ignore the result: a later version may know more values.

@@ -50,14 +50,14 @@ impl Cluster {
     pub(crate) fn kept_users(&self, config: &Config) -> Result<Option<UserSet>, ServerError> {
         if config.value(setting::CLUSTER_IGNORE_USERS) {
             tracing::warn!(
-                "cluster-ignore-users: this node lets in the users of its settings, not those of the cluster"
+                "cluster-ignore-users: authenticating with this node's settings instead of the cluster's users"
             );
             return Ok(None);
         }
 
         let path = self.dir.path(NodeFile::Users);
         let refusal = |why: ServerError| {
-            failure!("cannot read {}: {why}; remove it, and this node gets the users from the others", path.display())
+            failure!("cannot read {}: {why}; remove it to fetch the users from the other nodes", path.display())
         };
         let Some(bytes) = self.dir.read_bytes(NodeFile::Users).map_err(|error| refusal(error.into()))? else {
             return Ok(None);
@@ -71,8 +71,8 @@ impl Cluster {
             bytes.and_then(|bytes| decode_users(&bytes)).and_then(|kept| Some((parse(&kept.lines).ok()?, kept)))
         else {
             tracing::error!(
-                "{} is damaged; to repair that, this node takes the users from the metadata",
-                path.display()
+                path = %path.display(),
+                "the users file is corrupt; repairing it from the cluster metadata"
             );
             self.users_revision.store(1, Ordering::Relaxed);
             return parse(b"user default off").map(Some);
@@ -84,7 +84,7 @@ impl Cluster {
             self.write_users(&kept);
         }
 
-        tracing::info!("the users of the cluster count, not requirepass or the users of this node's settings");
+        tracing::info!("the cluster's users override requirepass and the users in this node's settings");
         let mut overridden = UserSet::clone(&self.parts.users.all());
         overridden.retain(|_, own| lacks_password_of(&users, own));
         let _ = self.overridden_users.set(overridden);
@@ -137,7 +137,7 @@ impl Cluster {
                 return Ok(None);
             }
             tracing::info!(
-                "requirepass has changed since the last start: it replaces the former password at all nodes"
+                "requirepass has changed since the last start: replacing the previous password on all nodes"
             );
             Ok(Some(encode_users(&SharedUsers { revision: shared.revision, lines: format_lines(&users) })))
         })
@@ -183,7 +183,12 @@ impl Cluster {
 
         let users = match parse_shared(self.parts.users.commands, &shared.lines) {
             Ok(users) => users,
-            Err(why) => return tracing::error!("this node keeps its users: {why}; start a newer aikv"),
+            Err(why) => {
+                return tracing::error!(
+                    error = %why,
+                    "cannot apply the cluster's users; keeping the current ones until aikv is upgraded"
+                );
+            }
         };
         self.write_users(shared);
         match self.lease_state() {
@@ -200,7 +205,7 @@ impl Cluster {
 
     fn write_users(&self, users: &SharedUsers) {
         if let Err(error) = self.dir.write(NodeFile::Users, seal(&HostEnv, self.keys.as_ref(), encode_users(users))) {
-            tracing::error!("{error}; a restart begins with older users");
+            tracing::error!(%error, "cannot save the users; a restart will begin with stale users");
         }
     }
 
@@ -211,8 +216,8 @@ impl Cluster {
             && !self.links.members().are_on_one_machine()
         {
             tracing::warn!(
-                "protected mode refuses all clients on other machines, since the user `default` needs no password: give it one, or add \
-                 `user default off`, or set --protected-mode no"
+                "protected mode refuses all remote clients because the `default` user has no password: set one, \
+                 add `user default off`, or set --protected-mode no"
             );
         }
     }

@@ -15,16 +15,16 @@ let seconds_since = |seconds: u64| (server.env.wall().0 / 1_000_000).saturating_
     list.field("aidb_health", health.state.to_string());
     list.field("aidb_health_cause", one_field(&health.cause));
     list.gauge("aidb_health_seconds", seconds_since(health.since_ms / 1000), "Seconds since the state of health has changed.");
-    list.gauge("aidb_disk_failing", health.is_failing, "1 if the disk has damaged data again within an hour after a repair.");
+    list.gauge("aidb_disk_failing", health.is_failing, "1 if corruption recurred within an hour of a repair.");
     let repairs = server.cluster.as_ref().map_or_else(|| server.replication.repair.count(), |cluster| cluster.repairs());
-    list.counter("aidb_disk_repairs", repairs, "Repairs from the copies of other servers that have ended.");
+    list.counter("aidb_disk_repairs", repairs, "Completed repairs from other replicas.");
     let repair = server.repair_status();
     list.field("aidb_repair_status", one_field(repair.map_or("", |repair| repair.words)));
     list.gauge("aidb_repair_groups_left", repair.map_or(0, |repair| repair.groups_left), "Groups that still need a copy, for the present repair.");
     list.gauge("aidb_repair_copied_bytes", repair.map_or(0, |repair| repair.copied_bytes), "Bytes that have arrived for the present repair.");
     let Some(engine) = server.backend.engine() else { return };
     let scrub = engine.scrub_status();
-    list.gauge("aidb_disk_damaged_files", engine.damage().len(), "Files of the engine that are known to be damaged.");
+    list.gauge("aidb_disk_damaged_files", engine.damage().len(), "Engine files known to be corrupt.");
     list.gauge("aidb_scrub_in_progress", scrub.is_running, "1 while a scrub reads the files.");
     list.counter("aidb_scrub_bytes", scrub.bytes, "Bytes that scrubs have read.");
     if let Some(ended) = scrub.ended_seconds {
@@ -95,7 +95,7 @@ pub(super) fn backup_section(server: &Server, list: &mut FigureList) {
     list.counter("aidb_backup_attempts", status.attempts, "Backups attempted.");
     list.counter("aidb_backup_failures", status.failures, "Backups that have failed.");
     list.counter("aidb_backup_purge_failures", status.purge_failures, "Attempts to delete old backups that have failed.");
-    list.gauge("aidb_backup_last_damaged_pieces", status.damaged_pieces, "Earlier pieces that the last backup has found damaged.");
+    list.gauge("aidb_backup_last_damaged_pieces", status.damaged_pieces, "Existing chunks that the last backup found corrupt.");
     list.gauge("aidb_backup_last_status", Status(status.error.is_none(), "ok", "err"),
         "0 if the last backup has failed or is lost, else 1.");
     if let Some(error) = status.error {

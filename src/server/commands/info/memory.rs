@@ -29,7 +29,7 @@ let total = system_memory::memory_bytes(&server.env).unwrap_or(0);
     list.field("used_memory_human", human(used.total()));
     list.gauge("used_memory_rss", resident, "Bytes of the process in physical memory.").named(&["memory_used_rss_bytes"]);
     list.field("used_memory_rss_human", human(resident));
-    list.gauge("used_memory_peak", peak, "The most bytes that were in use.").named(&["memory_used_peak_bytes"]);
+    list.gauge("used_memory_peak", peak, "Peak memory usage in bytes.").named(&["memory_used_peak_bytes"]);
     list.field("used_memory_peak_human", human(peak));
     list.field("used_memory_peak_perc", percent(used.total(), peak));
     list.gauge("used_memory_overhead", used.buffers + used.lua, "Bytes of buffers and of Lua.").named(&["memory_used_overhead_bytes"]);

@@ -102,7 +102,7 @@ pub(crate) fn read<E: Env>(env: &E, commands: &'static CommandTable, name: &str)
     let mut lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_start);
     let was_empty = lines.all(|line| line.is_empty() || line.starts_with(b"#"));
     if is_stream && was_empty {
-        return Err(failure!("--config: no settings have come from {name}; check the program that writes them"));
+        return Err(failure!("--config: no settings were read from {name}; check the program that writes them"));
     }
     config.sources.origin = (!is_stream).then(|| Origin { path: env.disk().absolute(path), format, was_empty });
     Ok(config)
@@ -144,17 +144,15 @@ pub(crate) fn rewrite<E: Env>(env: &E, commands: &'static CommandTable, config: 
     let config = &config.without_external(&before).map_err(failed)?;
     let new = origin.format.rewritten(env, commands, &old_text, &name, config).map_err(failed)?;
     if let Some((_, found)) = plain::first_odd_end(&new) {
-        return Err(failed(failure!(
-            "{name} cannot hold {found} in this place: take it out of the settings and users"
-        )));
+        return Err(failed(failure!("cannot write {found} to {name}: remove it from the settings and users")));
     }
 
     let again = origin.format.settings(env, commands, &new, &name).map_err(failed)?;
     if let Some(lost) = PARAMETERS.iter().find(|parameter| again.get(parameter) != config.get(parameter)) {
-        return Err(failed(failure!("{name} has no place for {}: write it there by hand", lost.name)));
+        return Err(failed(failure!("cannot update {name} with {}: edit the file by hand", lost.name)));
     }
     if again.own_users() != config.sources.users {
-        return Err(failed(failure!("{name} has no place for the users: write them there by hand")));
+        return Err(failed(failure!("cannot update {name} with the users: edit the file by hand")));
     }
     if *new != *old_text {
         replace_file(env, path, &[mark, &new].concat()).map_err(|error| failed(failure!("{name}: {error}")))?;
@@ -164,9 +162,7 @@ pub(crate) fn rewrite<E: Env>(env: &E, commands: &'static CommandTable, config: 
         return Ok(());
     }
     let users = unwritten.join(", ");
-    Err(failed(failure!(
-        "{name} is written, without the changes of users that an included file has: change {users} there"
-    )))
+    Err(failed(failure!("{name} was rewritten, except for users defined in an included file: change {users} there")))
 }
 
 /// Returns `config` with only the users that its own file has to hold, and the names of included users that have

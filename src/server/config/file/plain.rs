@@ -59,7 +59,7 @@ pub(crate) fn lines(bytes: &[u8]) -> Result<Cow<'_, [u8]>, ServerError> {
     };
     let text = with_line_feeds(text);
     if let Some((index, found)) = first_odd_end(&text) {
-        return Err(failure!("line {}: there is {found}; save the file as plain text in UTF-8", index + 1));
+        return Err(failure!("line {}: found {found}; save the file as plain text in UTF-8", index + 1));
     }
     Ok(text)
 }
@@ -73,7 +73,7 @@ fn from_utf16(bytes: &[u8], low_and_high: fn([u8; 2]) -> (u8, u8)) -> Result<Vec
         .collect();
     match String::from_utf16(&units) {
         Ok(text) if odd.is_empty() => Ok(text.into_bytes()),
-        _ => Err("this begins as UTF-16 text and is damaged: save it as UTF-8".into()),
+        _ => Err("invalid UTF-16 text: save it as UTF-8".into()),
     }
 }
 
@@ -146,7 +146,8 @@ pub(super) fn lookalike(line: &[u8]) -> Option<String> {
                 if let Some((_, name)) = known {
                     let code = u32::from(character);
                     return Some(format!(
-                        "there is {name} (U+{code:04X}): type a plain one, or put the value in plain quotes if it belongs there"
+                        "found {name} (U+{code:04X}): replace it with ASCII, or put the value in plain quotes if \
+                         it is intended"
                     ));
                 }
             }
@@ -178,7 +179,7 @@ mod tests {
     #[test]
     fn what_may_hide_a_line_is_named() {
         for (saved, expected) in [
-            (&b"a\n# b\0requirepass x"[..], "line 2: there is a NUL byte"),
+            (&b"a\n# b\0requirepass x"[..], "line 2: found a NUL byte"),
             (b"# b\x0brequirepass x", "a vertical tab"),
             ("# b\u{2028}requirepass x".as_bytes(), "a line separator"),
             ("# it's\u{2028}requirepass x".as_bytes(), "a line separator"),
@@ -186,8 +187,8 @@ mod tests {
             ("user = 'on' # b\u{2028}default = 'off'".as_bytes(), "a line separator"),
             ("user a on ~b\u{2028}\u{a0} # +@all".as_bytes(), "a line separator"),
             ("a = \"on ~b\u{85}# +@all\"".as_bytes(), "a next-line character"),
-            (b"p\0o\0r\0t\0", "line 1: there is a NUL byte"),
-            (b"\xff\xfep\0o", "is damaged"),
+            (b"p\0o\0r\0t\0", "line 1: found a NUL byte"),
+            (b"\xff\xfep\0o", "invalid UTF-16"),
             (b"\xff\xfe\0\0p\0\0\0", "UTF-32"),
         ] {
             let why = lines(saved).unwrap_err().to_string();

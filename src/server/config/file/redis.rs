@@ -133,7 +133,11 @@ impl<E: Env> Reader<'_, E> {
     fn apply(&mut self, name: &str, values: &[String]) -> Result<(), ServerError> {
         match name {
             "loadmodule" => {
-                return Err("loadmodule: modules of Redis cannot be loaded here, and JSON and Bloom filters are built in; take the line out".into());
+                return Err(
+                    "loadmodule: Redis modules are not supported (JSON and Bloom filters are built in); remove \
+                     the line"
+                        .into(),
+                );
             }
             "rename-command" => {
                 let [old, new] = values else {
@@ -147,12 +151,12 @@ impl<E: Env> Reader<'_, E> {
 
         let parameter = Parameter::find(name).ok_or_else(|| unknown(name))?;
         let mut value = match values {
-            [] => return Err(failure!("{name}: a value is missing; nothing is written \"\"")),
+            [] => return Err(failure!("{name}: a value is missing; write \"\" for an empty value")),
             [value] => value.clone(),
             values if OF_MANY_WORDS.contains(&parameter.name) => values.join(" "),
             _ => {
                 return Err(failure!(
-                    "{name} takes one value: one with blanks is written in quotes, a comment on a line of its own"
+                    "{name} takes one value: quote a value that contains spaces, and put comments on their own line"
                 ));
             }
         };
@@ -166,7 +170,7 @@ impl<E: Env> Reader<'_, E> {
     fn included(&self, values: &[String], depth: usize) -> Result<Vec<PathBuf>, ServerError> {
         let [pattern] = values else { return Err("include takes the name of one file".into()) };
         if depth == DEPTH_MAX {
-            return Err(failure!("include {pattern}: the files include each other in a circle"));
+            return Err(failure!("include {pattern}: circular include"));
         }
 
         let path = Path::new(pattern);

@@ -138,7 +138,7 @@ fn names_of_redis_8_and_valkey_are_taken() {
         (config.value(setting::MASTERAUTH), config.value(setting::SHUTDOWN_ON_SIGTERM)),
         ("secret".into(), "nosave now".into())
     );
-    assert_eq!(config.warnings(), ["notify-keyspace-events: the classes o have no events here"]);
+    assert_eq!(config.warnings(), ["notify-keyspace-events: this server emits no events for the classes o"]);
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn a_password_counts_however_its_file_was_saved() {
     }
     let warnings = |text: &str| File::new(text).read().unwrap().warnings();
     assert!(
-        warnings("# shop\n\n")[0].ends_with("settings: there are no settings in it") && warnings("port 1").is_empty()
+        warnings("# shop\n\n")[0].ends_with("settings: the file contains no settings") && warnings("port 1").is_empty()
     );
     let latin = File::new(b"[server]\n# \xe4\nport = 1").read().unwrap_err().to_string();
     assert!(latin.ends_with(": line 2 is not UTF-8 text: save the file as UTF-8"), "{latin}");
@@ -205,11 +205,11 @@ fn what_is_wrong_is_named_with_its_line_and_the_way_out() {
         ("port 1\n\nprot 1", ": line 3: there is no setting \"prot\"; did you mean \"port\"?"),
         ("port 1 # here", "port takes one value"),
         ("port", "port: a value is missing"),
-        ("requirepass \"x", "a quote has no end"),
+        ("requirepass \"x", "unterminated quote"),
         ("port 70000", "port: argument must be between 0 and 65535"),
         ("rdma-port 6380", "rdma-port: not supported: there is no RDMA"),
         ("rename-command FLUSHALL", "takes a command and its new name"),
-        ("loadmodule x.so", "take the line out"),
+        ("loadmodule x.so", "remove the line"),
         ("include /no/such/file", "include /no/such/file: "),
     ] {
         assert!(refusal(text).contains(expected), "{text}: {}", refusal(text));
@@ -217,7 +217,7 @@ fn what_is_wrong_is_named_with_its_line_and_the_way_out() {
 
     let file = File::new("");
     fs::write(file.path(), format!("include {}", file.path().display())).unwrap();
-    assert!(file.read().unwrap_err().to_string().contains("in a circle"));
+    assert!(file.read().unwrap_err().to_string().contains("circular include"));
 }
 
 #[test]
@@ -336,6 +336,6 @@ fn a_rewrite_keeps_a_umask_that_equals_the_default() {
 #[test]
 fn a_period_without_a_unit_gets_a_warning() {
     let warnings = |text: &str| File::new(text).read().unwrap().warnings();
-    assert!(warnings("scrub-every 7")[0].starts_with("scrub-every: a number without a unit counts seconds, here 7s"));
+    assert!(warnings("scrub-every 7")[0].starts_with("scrub-every: a number without a unit means seconds, here 7s"));
     assert!(warnings("scrub-every 7\nscrub-every 7d\nbackup-every 0").is_empty());
 }

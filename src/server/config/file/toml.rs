@@ -40,12 +40,13 @@ impl Config {
             let known: Vec<&str> = in_section.map(|parameter| parameter.toml_key()).collect();
             let toml::Value::Table(table) = value else {
                 return Err(failure!(
-                    "{origin}: \"{section}\" stands outside a section; put it under [server] or [storage]"
+                    "{origin}: \"{section}\" is outside a section; put it under [server] or [storage]"
                 ));
             };
             if known.is_empty() {
                 return Err(failure!(
-                    "{origin}: unknown section [{section}]; there are [server], [storage], [cluster], [compat] and [users]"
+                    "{origin}: unknown section [{section}]; expected [server], [storage], [cluster], [compat] or \
+                     [users]"
                 ));
             }
 
@@ -53,7 +54,7 @@ impl Config {
                 let parameter = parameter_of(section, key).ok_or_else(|| {
                     let hint =
                         nearest(key, &known).map(|name| format!("; did you mean \"{name}\"?")).unwrap_or_default();
-                    format!("{origin}: unknown key \"{key}\" in [{section}]{hint} Keys there: {}", known.join(", "))
+                    format!("{origin}: unknown key \"{key}\" in [{section}]{hint} Valid keys: {}", known.join(", "))
                 })?;
                 let value = octal_text(parameter, value, text, [section, key]).or_else(|| toml_text(value));
                 let value = value.ok_or(format!("{origin}: [{section}] {key}: a plain value is expected"))?;
@@ -70,11 +71,11 @@ impl Config {
         let users = match document.get(USERS) {
             None => return Ok(()),
             Some(toml::Value::Table(users)) => users,
-            Some(_) => return Err("is a section, with a line for each user".into()),
+            Some(_) => return Err("must be a section with one line per user".into()),
         };
         for (name, rules) in users {
             let rules = toml_text(rules)
-                .ok_or_else(|| failure!("{name}: rules are a text, such as \"on nopass ~* +@read\""))?;
+                .ok_or_else(|| failure!("{name}: rules must be a string, such as \"on nopass ~* +@read\""))?;
             let rules = words::split(rules.as_bytes()).map_err(|why| failure!("{name}: {why}"))?;
             let rules: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();
             add(&mut self.sources.users, name.as_bytes(), &rules, context)?;

@@ -43,11 +43,11 @@ pub(crate) const OLD_NAMES: &[(&str, &str)] = &[
 /// Explains why this server lacks the feature of a setting, and names the alternative.
 pub(super) fn refusal(name: &str) -> &'static str {
     match name {
-        "gopher-enabled" => "only the protocol of Redis is spoken",
+        "gopher-enabled" => "only the Redis protocol is available",
         "import-mode" => "keys expire while data is imported; `aidb import` reads a whole RDB file",
         "rdma-port" => "there is no RDMA; clients connect by TCP to `port`",
-        "vm-enabled" => "data that exceeds the memory is for --engine aidb",
-        _ => "there is nothing behind it here",
+        "vm-enabled" => "use --engine aidb for datasets larger than memory",
+        _ => "this feature is not implemented",
     }
 }
 

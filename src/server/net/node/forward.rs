@@ -115,8 +115,9 @@ fn local_with_user(client: &Client) -> Option<String> {
     let fits = user.len() <= USER_BYTES_MAX && !user.contains(char::is_control);
     if !fits {
         tracing::warn!(
-            "client {} closed: the name in its certificate is no text of up to {USER_BYTES_MAX} bytes",
-            client.id
+            client = %client.id,
+            max_bytes = USER_BYTES_MAX,
+            "client closed: the name in its certificate is too long or not valid text"
         );
     }
     fits.then(|| format!("{}{BEFORE_USER}{user}", client.local))

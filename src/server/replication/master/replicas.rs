@@ -305,7 +305,7 @@ impl Replication {
         self.backend.databases().set_lacks_replicas(lacks && self.cluster.is_none());
     }
 
-    /// Closes the replicas that have fallen too far behind. They go on from the backlog if it reaches back that far.
+    /// Closes the replicas that have fallen too far behind. They resume from the backlog if it reaches back that far.
     fn close_lagging_replicas(&self, config: &Config) {
         let limit = config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_replicas();
         let bytes_min = config.value(setting::REPL_BACKLOG_SIZE);
@@ -434,10 +434,10 @@ let acked = link.acked.load(Ordering::Relaxed);
         list.field("master_replid2", former.map_or("0".repeat(40), |former| former.id.to_string()));
         list.gauge("master_repl_offset", offset, "Offset of the end of the replication stream.");
         list.gauge("second_repl_offset", former.map_or(-1, |former| former.end as i64 + 1),
-            "Offset up to which the former replication ID holds, or -1.");
+            "Offset up to which the previous replication ID is valid, or -1.");
         list.gauge("repl_backlog_active", report.is_some(), "1 if the server keeps a backlog for replicas.")
             .named(&["repl_backlog_is_active"]);
-        list.gauge("repl_backlog_size", config.value(setting::REPL_BACKLOG_SIZE), "The most bytes of the backlog in memory.")
+        list.gauge("repl_backlog_size", config.value(setting::REPL_BACKLOG_SIZE), "Maximum size of the in-memory backlog in bytes.")
             .named(&["replication_backlog_bytes"]);
         list.gauge("repl_backlog_first_byte_offset", start.map_or(0, |start| start + 1), "Offset of the oldest byte in the backlog.");
         list.gauge("repl_backlog_histlen", start.map_or(0, |start| offset - start), "Bytes in the backlog.")

@@ -1,7 +1,7 @@
 //! Serves a replica: sends a snapshot if necessary, then the replication stream.
 //!
 //! ```text
-//! PSYNC <known id> <next offset>    +CONTINUE [<id>]             the stream goes on
+//! PSYNC <known id> <next offset>    +CONTINUE [<id>]             partial resync
 //! PSYNC ? -1                        +FULLRESYNC <id> <offset>    then a snapshot of exactly this offset, then the stream
 //! SYNC                              a snapshot, then the stream
 //! ```
@@ -83,16 +83,16 @@ pub(crate) async fn serve<IO: AsyncRead + AsyncWrite>(
             Err(why) => why,
         }.to_string(),
     };
-    tracing::info!("replica {} is disconnected: {why}", client.peer);
+    tracing::info!(replica = %client.peer, reason = %why, "replica disconnected");
 }
 
-/// Completes when another session ends this one, or with the reason when its user has lost the right to copy.
+/// Completes when another session ends this one, or with the reason when its user has lost permission to replicate.
 async fn dismissal(client: &Client, principal: &Principal, request: SyncRequest) -> Option<&'static str> {
     let command: &[&[u8]] = if request.is_sync { &[b"sync"] } else { &[b"psync", b"?", b"-1"] };
     while client.called(call::KILL | call::DRAIN) == 0 {
         client.withdraw(call::ACCESS);
         if !principal.may_still(command) {
-            return Some("its user was deleted, or may no longer copy the data");
+            return Some("its user was deleted or lost permission to replicate");
         }
         client.calls(call::KILL | call::DRAIN | call::ACCESS).await;
     }
@@ -178,7 +178,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
                 replicas.partial.add(1);
                 let id = if self.options.knows_ids { format!(" {id}") } else { String::new() };
                 self.send(format!("+CONTINUE{id}\r\n").as_bytes()).await?;
-                tracing::info!("replica {} goes on at offset {}", self.link.name(), reader.offset());
+                tracing::info!(replica = %self.link.name(), offset = %reader.offset(), "partial resync accepted");
                 // Its request has named this offset. A copy, by contrast, counts only once the replica has loaded it
                 // and says so.
                 replicas.note_acked(self.link, reader.offset(), None);
@@ -199,13 +199,13 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
     async fn send(&mut self, mut bytes: &[u8]) -> Result<(), ServerError> {
         let silence_max = self.replication.config().value(setting::REPL_TIMEOUT);
         while !bytes.is_empty() {
-            let written = timeout(silence_max, self.writer.write(bytes)).await.map_err(|_| "it reads nothing")?;
+            let written = timeout(silence_max, self.writer.write(bytes)).await.map_err(|_| "it has stopped reading")?;
             match written? {
                 0 => return Err("it has closed the connection".into()),
                 written => bytes = &bytes[written..],
             }
         }
-        let flushed = timeout(silence_max, self.writer.flush()).await.map_err(|_| "it reads nothing")?;
+        let flushed = timeout(silence_max, self.writer.flush()).await.map_err(|_| "it has stopped reading")?;
         flushed.map_err(ServerError::from)
     }
 
@@ -276,10 +276,12 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         while let Some(piece) = received.recv().await {
             if reader.is_some_and(Reader::is_cut_off) {
                 HostEnv.reached("server.copy_outrun");
-                return Err("the backlog cannot keep the writes during its copy; see repl-backlog-disk-size and client-output-buffer-limit".into());
+                return Err("the backlog overflowed during its full resync; see repl-backlog-disk-size and \
+                     client-output-buffer-limit"
+                    .into());
             }
             if !was_refusing && replication.backend.refuses_writes() {
-                return Err("its copy keeps old data on the disk, which has begun to refuse writes".into());
+                return Err("its full resync pins old data on a disk that has begun to refuse writes".into());
             }
             self.send(&piece).await?;
         }
@@ -291,9 +293,11 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
 
         let seconds = replication.env.now().since(began).as_secs_f64();
         tracing::info!(
-            "replica {} has a copy: {bytes} bytes in {seconds:.1} s, at offset {}",
-            self.link.name(),
-            position.offset
+            replica = %self.link.name(),
+            %bytes,
+            seconds = %format!("{seconds:.1}"),
+            offset = %position.offset,
+            "sent the snapshot for a full resync"
         );
         Ok(())
     }
@@ -321,7 +325,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
             news.as_mut().enable();
             bytes.clear();
             let has_progress = reader.read(&mut bytes, WRITE_BYTES_MAX);
-            if has_progress.map_err(|_| "the stream has changed, or it lags too far behind; it has to ask again")? {
+            if has_progress.map_err(|_| "the stream has changed, or it lags too far behind; it must resync")? {
                 while self.client.called(call::ACCESS) != 0 {
                     // These bytes may postdate a permission change, so let that check run first.
                     Host::yield_now().await;

@@ -64,7 +64,11 @@ impl Replication {
             }
 
             if self.env.now() >= until {
-                tracing::warn!("{lagging} replicas lack the last writes after {seconds} s; see shutdown-timeout");
+                tracing::warn!(
+                    replicas = %lagging,
+                    %seconds,
+                    "shutting down although replicas lack the last writes; see shutdown-timeout"
+                );
                 break;
             }
             self.env.sleep(PAUSE);
@@ -72,7 +76,7 @@ impl Replication {
 
         if pending.swap(NONE, Ordering::AcqRel) == ABORTED {
             self.pause.end(PauseCause::Shutdown);
-            tracing::info!("the shutdown is aborted");
+            tracing::info!("shutdown aborted");
             return Err("ERR Errors trying to SHUTDOWN. Check logs.".into());
         }
 

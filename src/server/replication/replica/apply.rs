@@ -44,7 +44,7 @@ fn execute(replication: &Replication, args: &[&[u8]]) -> Result<(), String> {
     let Some(Dispatch::Session(handler)) = command.map(|command| command.run) else {
         return Err("it is unknown".to_owned());
     };
-    let sessions = replication.backend.scripts.sessions().ok_or("the server ends")?;
+    let sessions = replication.backend.scripts.sessions().ok_or("the server is shutting down")?;
     let mut out = Encoder::new(Protocol::Resp2);
     sessions.call(&mut GuestCall { handler, args, client: Client::guest(), db: 0, messages: None, out: &mut out });
     match out.bytes().strip_prefix(b"-") {
@@ -98,7 +98,7 @@ impl Applier {
         self.confirm(&targets);
         self.note_applied(applier.offset());
 
-        // A stream that has stopped at a command goes on with that command, so the link is up only once it was applied.
+        // A stream that has stopped at a command resumes at that command, so the link is up only once it was applied.
         if !status.has_stopped.swap(false, Ordering::Relaxed) || rest.is_some() {
             status.set_state(LinkState::Up);
         }
@@ -121,9 +121,9 @@ impl Applier {
         self.status.lacks_space.store(true, Ordering::Relaxed);
         self.replication.note_lack_of_space();
         match self.replication.cluster.is_some() || self.replication.flushes_before_copy() {
-            true => "the disk has no space for the data of the master".to_owned(),
-            false => "the disk has no space for the copy beside the old data; `CONFIG SET repl-diskless-load flush-before-load` deletes \
-                      the old data first"
+            true => "the disk has no space for the master's data".to_owned(),
+            false => "the disk has no space for both the old and the new dataset; `CONFIG SET repl-diskless-load \
+                 flush-before-load` deletes the old data first"
                 .to_owned(),
         }
     }
@@ -139,7 +139,7 @@ impl Applier {
         empty.set_stream(target.term, StreamPosition::default(), history);
         replication.replica.is_emptied.store(true, Ordering::Relaxed);
         if empty.finish_if(&|| true)? {
-            tracing::info!("the old data is deleted before the copy; see repl-diskless-load");
+            tracing::info!("deleting the old data before the full resync; see repl-diskless-load");
             replication.publisher.notifier.tracking.flushed();
             replication.backend.scripts.open(target.databases)?;
             replication.drop_damage(damaged)?;
@@ -182,10 +182,15 @@ impl Applier {
                 self.change_libraries(args)
             })?;
         if !targets.is_empty() {
-            replication.drop_damage(damaged).unwrap_or_else(|error| tracing::warn!("the damaged files stay: {error}"));
+            replication.drop_damage(damaged).unwrap_or_else(|error| {
+                tracing::warn!(
+                    %error,
+                    "cannot delete the corrupt files"
+                )
+            });
             self.replaced()?;
             let seconds = replication.env.now().since(began).as_secs_f64();
-            tracing::info!("copied {keys} keys in {seconds:.1} s, at offset {offset}");
+            tracing::info!(%keys, seconds = %format!("{seconds:.1}"), %offset, "full resync complete");
         }
         Ok(rest)
     }
@@ -340,10 +345,10 @@ impl Applier {
         let what =
             format!("the data differs from the master's: '{command}' before offset {offset} has failed: {error}");
         if !replication.begin_repair(self.replication.env.now()) {
-            return failure!("{what}; all of it is copied anew an hour after the last time");
+            return failure!("{what}; a full resync will start an hour after the previous one");
         }
         self.status.wants_copy.store(true, Ordering::Relaxed);
-        failure!("{what}; all of it is copied anew")
+        failure!("{what}; starting a full resync")
     }
 }
 
@@ -365,7 +370,7 @@ impl Others {
             }
             _ => {
                 let name = String::from_utf8_lossy(&words.join(&b' ')).into_owned();
-                return Err(format!("'{name}' is no command of this server, or has another number of arguments"));
+                return Err(format!("'{name}' is an unknown command or has the wrong number of arguments"));
             }
         }
         Ok(())

@@ -158,7 +158,7 @@ impl Replication {
     }
 
     /// Obeys the order among the settings of new metadata, in the groups that this node leads.
-    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "there are no clusters"))]
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "this build has no cluster support"))]
     pub(crate) fn adopt_order(&self, settings: &BTreeMap<String, String>) {
         let (Some(cluster), Some(order)) = (&self.cluster, settings.get(SETTING)) else { return };
         let (number, master) = order.split_once(' ').unwrap_or((order, ""));

@@ -22,8 +22,9 @@ use crate::repository::restore::RESTORE_FILE;
 use crate::server::error::{ServerError, failure};
 use crate::server::replication::Replication;
 
-pub(crate) const MASTER_IS_RESTORED: &str = "the master has restored a backup, and this replica may have later writes. To keep them, send \
-    REPLICAOF NO ONE here, and let the master follow this server. To give them up, send REPLICAOF with that master here";
+pub(crate) const MASTER_IS_RESTORED: &str = "the master has restored a backup, and this replica may have later writes. To keep them, send REPLICAOF NO \
+     ONE here and make the master a replica of this server. To discard them, send REPLICAOF with that master \
+     here";
 
 /// Follows the number in the [`RESTORE_FILE`] of a replica.
 const FOLLOWED: &str = " followed";
@@ -74,7 +75,7 @@ impl Replication {
         Ok(())
     }
 
-    /// Returns the condition that this server tells its replicas.
+    /// Returns the condition that this server reports to its replicas.
     pub(crate) fn own_condition(&self) -> MasterCondition {
         MasterCondition { restore: self.guard.restore.load(Relaxed), is_damaged: !self.damaged_tables().is_empty() }
     }
@@ -119,8 +120,10 @@ impl Replication {
             disk.create_dir_all(&dir).and_then(|()| write_file_atomic(disk, &dir.join(RESTORE_FILE), text.as_bytes()));
         if let Err(error) = written {
             tracing::warn!(
-                "cannot write {RESTORE_FILE} in {}: {error}; a later copy may need REPLICAOF",
-                dir.display()
+                dir = %dir.display(),
+                file = %RESTORE_FILE,
+                %error,
+                "cannot record the master's restore; a later full resync may need REPLICAOF"
             );
         }
     }

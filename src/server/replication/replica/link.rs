@@ -96,7 +96,13 @@ pub(super) async fn keep_link(replication: &Arc<Replication>, status: &Arc<LinkS
         }
 
         if why != before {
-            tracing::warn!("no link to the master {}:{}: {why}; it is tried again in {pause:?}", master.0, master.1);
+            tracing::warn!(
+                host = %master.0,
+                port = %master.1,
+                reason = %why,
+                retry_in = ?pause,
+                "no link to the master"
+            );
         }
         if lacks_space {
             await_space(replication).await;
@@ -193,13 +199,13 @@ impl Link<'_> {
         let mut stream = connected.map_err(|_| "it does not answer")??;
         self.status.set_state(LinkState::Handshake);
         let mut input = Vec::with_capacity(READ_BYTES);
-        let parse = |id: String| ReplicationId::parse(id.as_bytes()).ok_or("it names no stream");
+        let parse = |id: String| ReplicationId::parse(id.as_bytes()).ok_or("it sent no replication ID");
         let (outcome, condition) = self.shake_hands(&mut stream, &mut input, known.as_ref()).await?;
         let copy = match outcome {
             Outcome::Continue { id } => {
-                let known = known.ok_or("it continues a stream that was not asked for")?;
+                let known = known.ok_or("it offered a partial resync that was not requested")?;
                 self.replication.env.reached("server.stream_resumed");
-                tracing::info!("going on with the stream of {host}:{port} at offset {}", known.0.offset);
+                tracing::info!(%host, %port, offset = %known.0.offset, "starting a partial resync from the master");
                 replica::go_on(&mut targets, known, id.map(parse).transpose()?)?;
                 self.status.keep(&targets);
                 None
@@ -211,7 +217,7 @@ impl Link<'_> {
                 // The master must not take the old data for its own.
                 self.status.set_offsets(offset, 0);
                 self.replication.env.reached("server.full_copy");
-                tracing::info!("copying all data of the master {host}:{port}");
+                tracing::info!(%host, %port, "starting a full resync from the master");
                 let history = History { master: Some(self.master.clone()), ..History::new(parse(id)?) };
                 Some(AnnouncedCopy { history, offset, end })
             }
@@ -257,7 +263,7 @@ impl Link<'_> {
         tokio::select! {
             biased;
             ended = &mut end => {
-                ended.map_err(|_| "the thread that applies has died")??;
+                ended.map_err(|_| "the apply thread has died")??;
                 Err(NO_SLOTS.into())
             }
             broken = transfer.run(stream, input) => {
@@ -359,7 +365,7 @@ impl Transfer<'_> {
                         return Err(failure!("it has been silent for {} s", silence.as_secs()));
                     }
                     if status.state() == LinkState::Up && replication.repair.wants_copy.load(Ordering::Relaxed) {
-                        return Err("a table of this replica is damaged, so all data is copied anew".into());
+                        return Err("this replica has a corrupt table and needs a full resync".into());
                     }
                     true
                 }
@@ -374,7 +380,7 @@ impl Transfer<'_> {
 
             if acknowledges {
                 let sent = timeout(self.silence_max, send(&mut writer, &self.acknowledgement())).await;
-                sent.map_err(|_| "it reads nothing")??;
+                sent.map_err(|_| "it has stopped reading")??;
             }
         }
     }

@@ -101,7 +101,7 @@ impl Replication {
 
     /// Takes the next step of a repair. Call it each second; it may block.
     pub(crate) fn tend_repair(&self) {
-        self.drop_replaced().unwrap_or_else(|error| tracing::warn!("the repair tries again: {error}"));
+        self.drop_replaced().unwrap_or_else(|error| tracing::warn!(%error, "the repair failed and will be retried"));
         if let Some(engine) = self.own_engine() {
             engine.set_has_replicas(!self.replicas.positions().is_empty());
         }

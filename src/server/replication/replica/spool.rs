@@ -62,7 +62,7 @@ impl SpoolFile {
     /// Creates a file, unless the disk has too little space beside the `file_bytes` of other ones.
     fn create(path: &Path, file_bytes: u64) -> io::Result<Option<SpoolFile>> {
         let disk = HostEnv.disk();
-        let dir = path.parent().expect("a file is in a directory");
+        let dir = path.parent().expect("a file path has a parent");
         disk.create_dir_all(dir)?;
         let share = disk.free_space(dir)?.saturating_add(file_bytes) / SPACE_PARTS;
         // Larger files for a larger spool keep their number low.
@@ -92,7 +92,11 @@ impl Spool {
         let mut state = self.state.lock();
         let is_written = state.write(bytes).unwrap_or_else(|error| {
             let path = state.path.take().unwrap_or_default();
-            tracing::warn!("the master may have to wait: cannot write to {}: {error}", path.display());
+            tracing::warn!(
+                path = %path.display(),
+                %error,
+                "cannot spool the replication stream to disk; the master may have to wait"
+            );
             false
         });
         if !is_written {

@@ -29,7 +29,7 @@ use crate::server::table::Registered;
 /// Minimum interval between full resyncs of a diverged replica.
 const REPAIR_PAUSE: Duration = Duration::from_secs(3600);
 
-/// A replica is far behind with so many bytes of the stream left to apply.
+/// Number of unapplied stream bytes at which a replica counts as far behind.
 const FAR_BEHIND_BYTES: u64 = 64 << 20;
 const MASTER_DOWN: &[u8] = b"MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
 
@@ -199,10 +199,10 @@ let config = replication.config();
         list.field("role", "slave");
         list.field("master_host", host.clone());
         list.field("master_port", *port);
-        list.gauge("master_link_status", Status(is_up, "up", "down"), "1 while the stream of the master arrives, else 0.")
+        list.gauge("master_link_status", Status(is_up, "up", "down"), "1 while the link to the master is up, else 0.")
             .named(&["master_link_up"]).labelled(&master);
         list.gauge("master_last_io_seconds_ago", heard, "Seconds since the master has sent anything, or -1.").labelled(&master);
-        list.gauge("master_sync_in_progress", is_copying, "1 during a full copy from the master.").labelled(&master);
+        list.gauge("master_sync_in_progress", is_copying, "1 during a full resync from the master.").labelled(&master);
         list.field("slave_read_repl_offset", read(&link.received));
         list.gauge("slave_repl_offset", read(&link.applied), "Offset up to which the stream of the master is applied.").labelled(&master);
 
@@ -249,9 +249,9 @@ impl Replication {
         drop(following);
         let left = link.received.load(Ordering::Relaxed).saturating_sub(link.applied.load(Ordering::Relaxed));
         match phase.state {
-            LinkState::Copying => Some("it copies the data of its master"),
+            LinkState::Copying => Some("a full resync is in progress"),
             LinkState::Up => (left > FAR_BEHIND_BYTES).then_some("it is far behind its master"),
-            _ => (!was_linked && self.is_empty()).then_some("it has never had the data of its master"),
+            _ => (!was_linked && self.is_empty()).then_some("it has never synced with its master"),
         }
     }
 
@@ -263,7 +263,7 @@ impl Replication {
     pub(crate) fn check_link(&self) -> Result<(), &'static str> {
         match self.replica.role() {
             Some((_, state, _)) if state != LinkState::Up => {
-                Err("this replica has no link to its master; REPLICAOF NO ONE lets it go on alone")
+                Err("this replica has no link to its master; REPLICAOF NO ONE promotes it")
             }
             _ => Ok(()),
         }
@@ -347,7 +347,10 @@ impl Replication {
     fn sync_promotion(&self) {
         planted!(self.env, "server_promotion_unsynced" => return);
         if let Err(error) = run_blocking(|| self.backend.sync()) {
-            tracing::warn!("this server may follow its former master again after a power loss: {error}");
+            tracing::warn!(
+                %error,
+                "cannot sync the promotion; after a power loss this server may follow its previous master again"
+            );
         }
     }
 
@@ -396,7 +399,7 @@ impl Replication {
 /// Logs that the master has changed.
 pub(super) fn log_master(master: Option<&Master>) {
     match master {
-        Some((host, port)) => tracing::info!("following the master {host}:{port}"),
-        None => tracing::info!("following no master any more: clients may write"),
+        Some((host, port)) => tracing::info!(%host, %port, "following the master"),
+        None => tracing::info!("promoted to master: accepting writes"),
     }
 }

@@ -65,7 +65,7 @@ pub(super) struct LinkPhase {
     pub(super) was_up: bool,
     /// The length of the snapshot that is being copied, if it is known.
     pub(super) copy_bytes: Option<u64>,
-    /// The reason why the last connection has ended, until the stream goes on.
+    /// Why the last connection ended. Cleared when the stream resumes.
     pub(super) error: String,
 }
 
