@@ -14,7 +14,10 @@ impl<S: Subscriber> Layer<S> for ToTrace {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         aidb_sim::host::log(|| {
             let mut line = event.metadata().level().to_string();
-            event.record(&mut |_: &Field, value: &dyn Debug| _ = write!(line, " {value:?}"));
+            event.record(&mut |field: &Field, value: &dyn Debug| match field.name() {
+                "message" => _ = write!(line, " {value:?}"),
+                name => _ = write!(line, " {name}={value:?}"),
+            });
             line
         });
     }
