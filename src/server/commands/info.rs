@@ -365,7 +365,7 @@ fn aidb_section(server: &Server, list: &mut FigureList) {
     list.field("aidb_engine", config.engine_name());
     list.field("aidb_data_dir", config.data_dir.display().to_string());
     list.field("aidb_appendfsync", config.appendfsync.word());
-    let unmet: Vec<&str> = crate::server::config::unmet::unmet(&server.config(), &server.users.all())
+    let unmet: Vec<&str> = crate::server::config::ineffective::unmet(&server.config(), &server.users.all())
         .into_iter()
         .map(|(name, _)| name)
         .collect();

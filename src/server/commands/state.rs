@@ -18,8 +18,8 @@ use crate::server::error::ReplyError;
 use crate::server::metrics::slowlog::SlowCommand;
 use crate::server::replication::master::replicas::ReplicaOptions;
 use crate::server::replication::master::sender::SyncRequest;
+use crate::server::storage::lock_wait::{LockedOut, Turn};
 use crate::server::storage::quick_scripts::QuickScripts;
-use crate::server::storage::turn::{LockedOut, Turn};
 
 /// The error reply to invalid options.
 pub(crate) const SYNTAX: &str = "ERR syntax error";

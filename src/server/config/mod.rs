@@ -18,13 +18,13 @@
 pub(crate) mod event_classes;
 mod external;
 pub(crate) mod file;
+pub(crate) mod ineffective;
 pub(crate) mod output_limits;
 pub mod parameters;
 mod restored;
 pub(crate) mod schedule;
 pub(crate) mod setting;
 pub(crate) mod settings;
-pub(crate) mod unmet;
 pub(crate) mod value;
 
 use std::collections::BTreeMap;

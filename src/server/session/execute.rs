@@ -32,8 +32,8 @@ use crate::server::commands::{COMMANDS, Flow, SessionState};
 use crate::server::host::{HostEnv, run_blocking};
 use crate::server::metrics::stats::Calls;
 use crate::server::storage::blocking::{LONG, prefetch};
+use crate::server::storage::lock_wait::Turn;
 use crate::server::storage::run::{BlockedRequest, CommandRun, Expense, RunReport};
-use crate::server::storage::turn::Turn;
 use crate::server::table::request::{BATCH_BYTES_MAX, Request, Requests};
 use crate::server::table::{HandlerId, Registered};
 

@@ -3,7 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `opening`, `backend`, `loading` | opens the engine; holds the databases; answers clients while data loads |
-//! | `run`, `turn`, `leadership` | executes requests as a batch; waits for their locks; keeps the leadership meanwhile |
+//! | `run`, `lock_wait`, `leadership` | executes requests as a batch; waits for their locks; keeps the leadership meanwhile |
 //! | `blocking`, `quick_scripts` | lets other sessions run during long work |
 //! | `syncer`, `save`, `append_only` | syncs; snapshots; the append-only file |
 //! | `budget`, `maxmemory`, `compact` | memory for data on disk; eviction from memory; `COMPACT` |
@@ -27,6 +27,7 @@ mod budget;
 mod compact;
 pub(crate) mod leadership;
 pub(crate) mod loading;
+pub(crate) mod lock_wait;
 pub(crate) mod maxmemory;
 pub(crate) mod opening;
 pub(crate) mod password_history;
@@ -34,7 +35,6 @@ pub(crate) mod quick_scripts;
 pub(crate) mod run;
 pub(crate) mod save;
 pub(crate) mod syncer;
-pub(crate) mod turn;
 
 /// Takes the view of a snapshot, and blocks until all data in it is committed. Its argument freezes the data of this
 /// server.

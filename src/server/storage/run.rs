@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::leadership::{LeadPin, LeaderBinding};
-use super::turn::{LockedOut, Turn};
+use super::lock_wait::{LockedOut, Turn};
 use crate::command::db::{self, BlockedClient, Called, EmptyReply, Executed, KeyLocks, Rights};
 use crate::command::registry::{REACHES, Spec, WHOLE, WRITE};
 use crate::command::{self, Batch, Context, Databases, Plan};

@@ -3,8 +3,8 @@
 //! Requests are checked against a bitmap of commands and subcommands. The rules are also kept, so that `ACL LIST` can
 //! show them and a later server version can apply them to its own commands.
 
-use super::absent;
 use super::rules::RuleError;
+use super::unsupported_commands;
 use crate::command::registry::{Categories, Spec, category_names};
 use crate::server::table::{CommandTable, Registered};
 
@@ -58,14 +58,14 @@ impl CommandSet {
                 self.set_all(permit);
                 return Ok(());
             }
-            let category = category_of(category).or(absent::is_category(category).then_some(0));
+            let category = category_of(category).or(unsupported_commands::is_category(category).then_some(0));
             let category = category.ok_or(RuleError::Unknown)?;
             for command in table.all() {
                 self.set_category(command, category, permit);
             }
         } else if let Some(command) = table.find(rule.as_bytes()) {
             self.set(command, permit);
-        } else if !absent::is_command(&rule) {
+        } else if !unsupported_commands::is_command(&rule) {
             self.permit_first_argument(table, &rule, permit)?;
         }
         self.note(&rule, permit);

@@ -4,13 +4,13 @@
 //! password, and `Debug` omits the hashes too. **No checker:** no test measures comparison time.
 //! `the_password_is_not_shown` covers the configuration output.
 
-mod absent;
 pub(crate) mod commands;
 pub(crate) mod history;
 mod pattern;
 pub(crate) mod rules;
 pub(crate) mod selector;
 pub(crate) mod set;
+mod unsupported_commands;
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Cluster-wide users, functions and settings.
 
-mod agreement;
+mod config_drift;
 pub(crate) mod lease;
 pub(crate) mod shared;
 pub(crate) mod users;

@@ -4,10 +4,10 @@
 //! effect are declared in `setting`, and the others in `compat`. The error texts are those of Redis 7.0.
 
 mod compat;
-mod nearest;
+mod suggestions;
 
 pub(crate) use compat::OLD_NAMES;
-pub(crate) use nearest::{nearest, unknown};
+pub(crate) use suggestions::{nearest, unknown};
 
 use super::setting;
 use crate::server::error::{ServerError, failure};
