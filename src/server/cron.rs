@@ -100,7 +100,7 @@ fn run_blocking_checks(server: &Arc<Server>, tick: u64) {
     if tick.is_multiple_of(TICKS_PER_SECOND) {
         server.replication.check_replicas(tick / TICKS_PER_SECOND);
         server.backend.probe_writes();
-        server.replication.tend_repair();
+        server.replication.advance_repair();
 
         let used = server.memory.note_memory_peak();
         allocator::choose_pages(&server.config(), used.data);

@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_of_an_image_give_way_to_all_other_sources() {
+    fn image_defaults_have_the_lowest_precedence() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("redis.conf").display().to_string();
         crate::env::write_file_atomic(StdEnv.disk(), path.as_ref(), b"maxclients 1\n").unwrap();

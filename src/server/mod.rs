@@ -15,7 +15,7 @@
 //! **Invariants:** a session waiting for I/O never blocks another session (`storage::blocking`). A write reaches the
 //! operating system before it is acknowledged, and under `always` it also reaches the disk. [`Server::stop`] lets
 //! sessions send their pending replies, then syncs and closes the storage. **Tripped by** `cmd_reply_before_sync`.
-//! **Checked by** `who_waits_or_goes_on_for_long_holds_up_nobody`, `acknowledged_writes_survive_under_everysec` and
+//! **Checked by** `blocking_or_long_work_does_not_stall_other_tasks`, `acknowledged_writes_survive_under_everysec` and
 //! `sim/src/check/server/promises.rs`.
 //!
 //! **API boundary:** the server reaches tasks, timers and sockets only through `host.rs`.
@@ -77,7 +77,7 @@ use cluster::Cluster;
 use cluster::idle::Idle;
 use cluster::view::Parts;
 use commands::COMMANDS;
-use config::ineffective::{Unmet, unmet};
+use config::ineffective::{IneffectiveSetting, unmet};
 use config::parameters::Parameter;
 use config::settings::Settings;
 use config::{Config, EngineKind, setting};
@@ -458,7 +458,7 @@ impl Server {
         if config.loglevel != Config::default().loglevel {
             daemon::set_log_level(&config.loglevel);
         }
-        self.warn_of_unmet(&config, &[]);
+        self.warn_of_ineffective(&config, &[]);
         self
     }
 
@@ -490,7 +490,7 @@ impl Server {
         self.settings.update(|_| {});
         Host::spawn("housekeeping", cron::run(self.clone()));
         Host::spawn("replica", replication::replica::link::run(self.replication.clone()));
-        Host::spawn("shutdown", end_orderly(self.clone()));
+        Host::spawn("shutdown", shut_down_gracefully(self.clone()));
         Ok(())
     }
 
@@ -536,7 +536,7 @@ impl Server {
         self.adopt(next);
         let mut known = unmet(before, &self.users.all());
         known.retain(|(name, _)| Parameter::find(name).is_some_and(|found| before.get(found) == next.get(found)));
-        self.warn_of_unmet(next, &known);
+        self.warn_of_ineffective(next, &known);
         if next.loglevel != before.loglevel {
             daemon::set_log_level(&next.loglevel);
         }
@@ -552,7 +552,7 @@ impl Server {
     }
 
     /// Warns about settings that are not honored, except those already `known`.
-    fn warn_of_unmet(&self, config: &Config, known: &[Unmet]) {
+    fn warn_of_ineffective(&self, config: &Config, known: &[IneffectiveSetting]) {
         for (name, why) in unmet(config, &self.users.all()).into_iter().filter(|unmet| !known.contains(unmet)) {
             tracing::warn!("{name} has no effect: {why}");
         }
@@ -632,7 +632,7 @@ fn first_users(config: &mut Config) -> Result<UserSet, ServerError> {
 }
 
 /// Waits for [`Server::stop`] and shuts the server down.
-async fn end_orderly(server: Arc<Server>) {
+async fn shut_down_gracefully(server: Arc<Server>) {
     server.stopping.wait().await;
     server.backups.wake();
     if let Some(cluster) = server.cluster.as_ref().filter(|cluster| cluster.has_one_group()) {

@@ -48,7 +48,7 @@ async fn prepare_dir(config: &Config) -> Result<Config, ServerError> {
 }
 
 /// Returns whether the disk of the data fails all reads.
-async fn is_disk_out(config: &Config) -> bool {
+async fn is_disk_unreadable(config: &Config) -> bool {
     let dirs = ["", "wal", "cluster", "cluster/raft"].map(|name| config.data_dir.join(name));
     let is_out = move || dirs.iter().any(|dir| second_look::is_out(&HostEnv, dir));
     config.engine == EngineKind::Aidb && unblock("disk", is_out).await.unwrap_or(false)
@@ -56,7 +56,7 @@ async fn is_disk_out(config: &Config) -> bool {
 
 /// Waits while the disk fails all reads. The ports answer probes meanwhile: the server is alive, and not ready.
 async fn await_disk(config: &Config) -> Result<(), ServerError> {
-    if !is_disk_out(config).await {
+    if !is_disk_unreadable(config).await {
         return Ok(());
     }
     tracing::error!(dir = %config.data_dir.display(), "the disk fails all reads: waiting for it to recover");
@@ -67,7 +67,7 @@ async fn await_disk(config: &Config) -> Result<(), ServerError> {
     let mut pause = DISK_PAUSE_MIN;
     loop {
         sleep(pause).await;
-        if !is_disk_out(config).await {
+        if !is_disk_unreadable(config).await {
             break;
         }
         pause = (pause * 2).min(DISK_PAUSE_MAX);
@@ -87,7 +87,7 @@ async fn open_with_disk(config: &Config, signals: &mut Signals) -> Result<Option
             _ = signals.received() => return Ok(None),
         }
         match open_unless_stopped(config, signals).await {
-            Err(why) if is_disk_out(config).await => tracing::warn!("{why}"),
+            Err(why) if is_disk_unreadable(config).await => tracing::warn!("{why}"),
             opened => return opened,
         }
     }

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_quoted_is_read_back() {
+    fn quoting_round_trips() {
         let all: Vec<u8> = (0..=255).collect();
         let mut line = String::from("word");
         quote(&mut line, &all);

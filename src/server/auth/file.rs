@@ -35,7 +35,7 @@ pub(crate) fn parse(
 /// [`parse`] would refuse the line of a user. The format has no escapes.
 pub(crate) fn format(users: &UserSet, name: &str) -> Result<Vec<u8>, ServerError> {
     let text = format_lines(users);
-    let Some((index, found)) = plain::first_odd_end(&text) else { return Ok(text) };
+    let Some((index, found)) = plain::first_ambiguous_line_end(&text) else { return Ok(text) };
     let user = users.keys().nth(index).map(|user| String::from_utf8_lossy(user)).unwrap_or_default();
     Err(failure!("cannot write {found} to {name}: remove it from user {user:?}"))
 }
@@ -110,7 +110,7 @@ mod tests {
     use crate::server::user::DEFAULT;
 
     #[test]
-    fn a_file_is_taken_whole_or_not_at_all() {
+    fn an_acl_file_loads_atomically() {
         let config = Config::default();
         let users =
             parse(&COMMANDS, b"\n# readers\r\nuser r on >x ~a:* (+get ~b)\r\nuser w off\n", "f", &config).unwrap();

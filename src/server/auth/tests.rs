@@ -155,7 +155,7 @@ fn log_in(server: &std::sync::Arc<crate::server::Server>, admin: &mut Talk, rule
 }
 
 #[tokio::test]
-async fn no_command_begins_with_old_rights() {
+async fn no_command_starts_with_stale_permissions() {
     finds(&["acl_old_rights"], || {
         let server = server();
         let mut admin = Talk::begin(&server);
@@ -167,7 +167,7 @@ async fn no_command_begins_with_old_rights() {
 }
 
 #[tokio::test]
-async fn a_blocked_client_is_not_served_with_old_rights() {
+async fn a_blocked_client_is_not_served_with_stale_permissions() {
     finds(&["acl_waits_on"], || {
         let server = server();
         let mut admin = Talk::begin(&server);
@@ -192,7 +192,7 @@ async fn exec_checks_each_command_again() {
 }
 
 #[tokio::test]
-async fn scripts_have_the_rights_of_their_client() {
+async fn scripts_have_their_clients_permissions() {
     finds(&["acl_script_free"], || {
         let server = server();
         let mut admin = Talk::begin(&server);
@@ -204,7 +204,7 @@ async fn scripts_have_the_rights_of_their_client() {
 }
 
 #[tokio::test]
-async fn sort_reads_other_keys_only_for_who_may_read_all() {
+async fn sort_patterns_require_read_access_to_all_keys() {
     finds(&["acl_sort_free"], || {
         let server = server();
         let mut admin = Talk::begin(&server);

@@ -9,7 +9,7 @@
 //! request, so at least one of them sees the other.
 //!
 //! **Invariants:** identifiers grow and are never reused. A client is registered exactly as long as its session runs:
-//! [`Registration`] removes it when dropped. **Checked by** `the_registry_is_bounded_and_forgets_who_left`.
+//! [`Registration`] removes it when dropped. **Checked by** `the_registry_is_bounded_and_drops_closed_clients`.
 
 pub(crate) mod filter;
 pub(crate) mod monitors;
@@ -522,7 +522,7 @@ pub struct Clients {
 
 impl Clients {
     /// Makes sessions check again whether their clients may wait for keys and listen to channels.
-    pub(crate) fn recheck_rights(&self) {
+    pub(crate) fn recheck_permissions(&self) {
         for client in &self.all() {
             client.call(call::ACCESS);
         }
@@ -610,7 +610,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_registry_is_bounded_and_forgets_who_left() {
+    fn the_registry_is_bounded_and_drops_closed_clients() {
         let clients = Arc::new(Clients::default());
         let join = || clients.register("p".into(), "l".into(), Mono(0), 2);
         let first = join().unwrap();

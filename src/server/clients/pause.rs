@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_later_end_and_the_larger_circle_hold() {
+    async fn overlapping_pauses_use_the_later_deadline_and_wider_scope() {
         let env = HostEnv;
         let pause = Pause::default();
         let in_secs = |secs: u64| Mono(env.now().0 + secs * 1_000_000_000);

@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_bounded_and_each_key_that_goes_is_told() {
+    fn the_table_is_bounded_and_evicted_keys_are_invalidated() {
         let clients = Arc::new(Clients::default());
         let tracking = Tracking::new(clients.clone());
         let reader = clients.register("p".into(), "l".into(), crate::env::Mono(0), 9).unwrap().client.clone();

@@ -411,7 +411,7 @@ impl Cluster {
         while !self.node.has_ended() {
             self.check_end();
             let members = self.links.members();
-            if let Some(status) = status.changed(self.state_in_words(&members, &|node| members.node(node).to_string()))
+            if let Some(status) = status.changed(self.describe_state(&members, &|node| members.node(node).to_string()))
             {
                 tracing::info!("{status}");
             }

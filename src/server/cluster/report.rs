@@ -74,7 +74,7 @@ impl Cluster {
         let traffic = |(messages, bytes)| Traffic { messages, bytes };
         Health {
             // Clients split each line of `CLUSTER INFO` at its only colon.
-            status: self.state_in_words(&members, &|node| members.short_name(node)),
+            status: self.describe_state(&members, &|node| members.short_name(node)),
             copies,
             elections: (0..self.groups()).map(|group| self.node.term(group)).sum(),
             copies_missing: (0..self.groups()).map(|group| copies.saturating_sub(reached(group))).sum(),
@@ -152,7 +152,7 @@ impl Cluster {
     }
 
     /// Describes the change of the nodes that is under way.
-    fn change_in_words(
+    fn describe_change(
         &self,
         metadata: &ClusterMetadata,
         members: &NodeList,
@@ -184,7 +184,7 @@ impl Cluster {
     }
 
     /// Lists unresponsive nodes, each with the time until its replicas are rebuilt if another node can host them.
-    fn missing_in_words(&self, members: &NodeList, name: &dyn Fn(NodeId) -> String) -> Vec<String> {
+    fn describe_missing(&self, members: &NodeList, name: &dyn Fn(NodeId) -> String) -> Vec<String> {
         let metadata = self.metadata();
         let minutes = |node| {
             let metadata = metadata.as_ref()?;
@@ -204,7 +204,7 @@ impl Cluster {
     }
 
     /// Names the connected nodes that are not healthy, each after a semicolon.
-    fn troubles_in_words(&self, members: &NodeList, name: &dyn Fn(NodeId) -> String) -> String {
+    fn describe_unhealthy(&self, members: &NodeList, name: &dyn Fn(NodeId) -> String) -> String {
         let words = |node| {
             let health = self.links.vitals(node)?.health;
             let state = (health.state != HealthState::Healthy).then(|| format!("; {} is {}", name(node), health.state));
@@ -214,14 +214,14 @@ impl Cluster {
     }
 
     /// Describes the state of the cluster in words; `name` formats the address of a node.
-    pub(super) fn state_in_words(&self, members: &NodeList, name: &dyn Fn(NodeId) -> String) -> String {
+    pub(super) fn describe_state(&self, members: &NodeList, name: &dyn Fn(NodeId) -> String) -> String {
         let leaders: Vec<Option<NodeId>> = (0..self.groups()).map(|group| self.leader(group)).collect();
         let led_by = |node: Option<NodeId>| leaders.iter().filter(|leader| **leader == node).count();
-        let absent = self.missing_in_words(members, name);
+        let absent = self.describe_missing(members, name);
         let absent_names = absent.join(" and ");
         let leaderless = led_by(None);
         let missing = if absent.is_empty() { String::new() } else { format!("; missing: {absent_names}") };
-        let missing = missing + &self.troubles_in_words(members, name);
+        let missing = missing + &self.describe_unhealthy(members, name);
         let named = |node| format!("{}{}", name(node), if node == self.number { " (this node)" } else { "" });
 
         match self.metadata().filter(|metadata| self.is_changing(metadata)) {
@@ -246,7 +246,7 @@ impl Cluster {
                     self.voting_nodes().len()
                 )
             }
-            Some(metadata) => self.change_in_words(&metadata, members, name) + &missing,
+            Some(metadata) => self.describe_change(&metadata, members, name) + &missing,
             None if self.has_one_group() => {
                 let leader = members.all().find(|node| led_by(Some(*node)) > 0).map(named).unwrap_or_default();
                 format!("{leader} leads{}", if missing.is_empty() { "; all nodes are there" } else { &missing })

@@ -14,7 +14,7 @@ use crate::server::user::set::{UserSet, format_lines, parse_shared};
 use crate::server::user::{hash, hex};
 
 /// Returns the comment that names a request; nothing for an empty request.
-fn mark_of(request: &[&[u8]]) -> Vec<u8> {
+fn request_comment(request: &[&[u8]]) -> Vec<u8> {
     if request.is_empty() {
         return Vec::new();
     }
@@ -23,7 +23,7 @@ fn mark_of(request: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Returns the lines of users that every node reads back as these users.
-fn faithful_lines(users: &UserSet) -> Result<Vec<u8>, Vec<u8>> {
+fn round_trip_lines(users: &UserSet) -> Result<Vec<u8>, Vec<u8>> {
     let lines = format_lines(users);
     match parse_shared(&COMMANDS, &lines) {
         Ok(read) if format_lines(&read) == lines => Ok(lines),
@@ -49,9 +49,9 @@ pub(super) fn change_users(
     mut change: impl FnMut(&Users) -> Result<(), ReplyError>,
 ) -> Result<(), ReplyError> {
     let Some(cluster) = &server.cluster else {
-        return change(&server.users).map(|()| server.clients.recheck_rights());
+        return change(&server.users).map(|()| server.clients.recheck_permissions());
     };
-    let mark = mark_of(request);
+    let mark = request_comment(request);
     cluster.share_users(settings, |shared| {
         let users = match shared {
             Some(lines) if !mark.is_empty() && lines.starts_with(&mark) => return Ok(lines.to_vec()),
@@ -63,6 +63,6 @@ pub(super) fn change_users(
         let copy = Users::new(&COMMANDS, users);
         copy.configure(server.users.has_all_channels(), 0);
         change(&copy)?;
-        Ok([mark.clone(), faithful_lines(&copy.all())?].concat())
+        Ok([mark.clone(), round_trip_lines(&copy.all())?].concat())
     })
 }

@@ -75,14 +75,14 @@ fn reset(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     tracking::leave(server, state);
     state.db = 0;
     state.replies = Replies::On;
-    speak(state, Protocol::Resp2);
+    switch_protocol(state, Protocol::Resp2);
     state.become_principal(Principal::new(&server.users, state.client.clone()));
     state.out.simple("RESET");
     Flow::Continue
 }
 
 /// Changes the protocol, which other sessions use for their messages too.
-fn speak(state: &mut SessionState, protocol: Protocol) {
+fn switch_protocol(state: &mut SessionState, protocol: Protocol) {
     state.out.protocol = protocol;
     state.client.notes(|notes| notes.protocol = protocol);
     state.gather();
@@ -166,7 +166,7 @@ fn hello(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         return state.refuse(WRONG_PASSWORD);
     }
 
-    if state.is_stranger() {
+    if state.needs_auth() {
         return state.refuse(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> \
              <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",
@@ -179,7 +179,7 @@ fn hello(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         return Flow::Continue;
     }
 
-    speak(state, protocol);
+    switch_protocol(state, protocol);
     greet(server, state);
     Flow::Continue
 }

@@ -261,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn passwords_are_shown_to_nobody() {
+    fn passwords_are_redacted() {
         let shown = |command: &str, line: &str| {
             let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
             String::from_utf8(without_secrets(command, &args).join(&b' ')).unwrap()

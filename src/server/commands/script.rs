@@ -218,7 +218,7 @@ fn restore(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
             libraries.by_name.clear();
         }
         for library in &added {
-            if !replace && libraries.has_namesake(library) {
+            if !replace && libraries.has_name_conflict(library) {
                 return Err([b"ERR Library ", &library.name[..], b" already exists"].concat());
             }
             libraries.add(library, replace)?;

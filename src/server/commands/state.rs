@@ -150,7 +150,7 @@ impl SessionState {
     }
 
     /// Returns true if the client has to log in first.
-    pub(crate) fn is_stranger(&self) -> bool {
+    pub(crate) fn needs_auth(&self) -> bool {
         self.principal.access == Access::Stranger
     }
 
@@ -162,7 +162,7 @@ impl SessionState {
 
     /// Adopts changes of the users. Returns false if the client's user was deleted.
     #[inline]
-    pub(crate) fn renew_rights(&mut self) -> bool {
+    pub(crate) fn refresh_permissions(&mut self) -> bool {
         if self.principal.is_current() {
             return true;
         }

@@ -11,10 +11,10 @@ use crate::server::user::DEFAULT;
 use crate::server::user::set::UserSet;
 
 /// A setting that is not honored, with the reason and remedy.
-pub(crate) type Unmet = (&'static str, &'static str);
+pub(crate) type IneffectiveSetting = (&'static str, &'static str);
 
 /// Lists the settings that are not honored, given these `users`.
-pub(crate) fn unmet(config: &Config, users: &UserSet) -> Vec<Unmet> {
+pub(crate) fn unmet(config: &Config, users: &UserSet) -> Vec<IneffectiveSetting> {
     let is = |name, word: &str| {
         Parameter::find(name).is_some_and(|found| config.has(found) && config.get(found).eq_ignore_ascii_case(word))
     };

@@ -45,7 +45,7 @@ use event_classes::EventClasses;
 use file::Origin;
 use parameters::{Effect, Parameter, SettingKind, unknown};
 use schedule::Schedule;
-use value::{BytesOrPart, DefaultChannels, DisklessLoad, Setting, SettingValue};
+use value::{BytesOrPercent, DefaultChannels, DisklessLoad, Setting, SettingValue};
 
 /// A password, which only [`Secret::reveal`] returns.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -369,8 +369,8 @@ impl Config {
     /// Returns the limit for the buffers of all clients together, in bytes; 0 disables it.
     pub(crate) fn client_bytes_max(&self) -> u64 {
         match self.value(setting::MAXMEMORY_CLIENTS) {
-            BytesOrPart::Bytes(bytes) => bytes,
-            BytesOrPart::Percent(part) => self.value(setting::MAXMEMORY) / 100 * part,
+            BytesOrPercent::Bytes(bytes) => bytes,
+            BytesOrPercent::Percent(part) => self.value(setting::MAXMEMORY) / 100 * part,
         }
     }
 
@@ -584,7 +584,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_that_redis_takes_are_taken() {
+    fn numbers_valid_in_redis_are_accepted() {
         let mut config = Config::default();
         for (name, given, used) in [
             ("hz", "1000", "500"),
@@ -612,7 +612,7 @@ mod tests {
     }
 
     #[test]
-    fn buffers_of_clients_are_bounded_by_bytes_or_by_a_part() {
+    fn client_buffers_are_limited_by_bytes_or_percent() {
         let mut config = Config::default();
         assert_eq!(config.client_bytes_max(), 0);
         for (limit, bytes) in [("1mb", 1 << 20), ("5%", 50), ("0", 0)] {
@@ -635,7 +635,7 @@ mod tests {
     }
 
     #[test]
-    fn one_name_by_three_roads() {
+    fn a_setting_has_the_same_name_in_every_source() {
         let mut config = Config::default();
         config
             .apply_toml(
@@ -650,7 +650,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_key_or_value_is_named_with_the_way_out() {
+    fn errors_name_the_bad_key_or_value_and_the_remedy() {
         let refusal = |text: &str| Config::default().apply_toml(text, "aikv.toml").unwrap_err();
         assert!(refusal("[server]\nprot = 1").contains("unknown key \"prot\" in [server]; did you mean \"port\"?"));
         assert!(refusal("[serve]\nport = 1").contains("unknown section [serve]"));

@@ -15,7 +15,7 @@ use super::parameters::SettingKind::{Flag, Text, Word};
 use super::parameters::{ANY, MAX, Parameter, bytes, number};
 use super::schedule::{Keep, Period, TimeOfDay};
 use super::value::{
-    BytesOrPart, ClientAuth, DefaultChannels, DisklessLoad, EndpointType, ErrorRate, EventReach, FileMode, Groups,
+    BytesOrPercent, ClientAuth, DefaultChannels, DisklessLoad, EndpointType, ErrorRate, EventScope, FileMode, Groups,
     LogFormat, Master, Setting, SettingValue, Supervisor,
 };
 use super::{AppendFsync, Config, DebugCommand, EngineKind, SavePoint, Secret};
@@ -145,7 +145,7 @@ settings! {
         "seconds before an unreachable node's replicas are rebuilt elsewhere, cluster-wide; 0 = never";
     AVAILABILITY_ZONE: String = compat "availability-zone", Text, Live, "",
         "this node's failure domain; replicas are spread across zones";
-    CLUSTER_KEYSPACE_EVENTS: EventReach = cluster "cluster-keyspace-events", Word(EventReach::WORDS), Live, "own",
+    CLUSTER_KEYSPACE_EVENTS: EventScope = cluster "cluster-keyspace-events", Word(EventScope::WORDS), Live, "own",
         "send this node's keyspace notifications to its own clients (own) or to clients on all nodes (all)";
     CLUSTER_IGNORE_USERS: bool = cluster "cluster-ignore-users", Flag, AtStart, "no",
         "authenticate with this node's settings instead of the cluster's users, to reset a lost password";
@@ -255,7 +255,7 @@ settings! {
         "percentiles reported by INFO latencystats";
     CLIENT_OUTPUT_BUFFER_LIMIT: OutputLimits = compat "client-output-buffer-limit", Text, Live, "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60",
         "limits on unsent replies: class (normal, replica, pubsub), hard limit, soft limit, seconds";
-    MAXMEMORY_CLIENTS: BytesOrPart = compat "maxmemory-clients", Text, Live, "0",
+    MAXMEMORY_CLIENTS: BytesOrPercent = compat "maxmemory-clients", Text, Live, "0",
         "limit on all client buffers, such as 100mb or 5% of maxmemory; evicts the largest clients; 0 = no limit";
     TRACKING_TABLE_MAX_KEYS: usize = compat "tracking-table-max-keys", number(0, ANY), Live, "1000000",
         "maximum number of keys that CLIENT TRACKING remembers, 0 = no limit";

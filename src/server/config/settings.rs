@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use super::event_classes::EventClasses;
-use super::value::{EventReach, Setting, SettingValue};
+use super::value::{EventScope, Setting, SettingValue};
 use super::{AppendFsync, Config, setting};
 use crate::env::Env;
 use crate::planted;
@@ -93,7 +93,7 @@ impl Settings {
         self.query_buffer_bytes_max.store(config.query_buffer_bytes_max, Ordering::Relaxed);
         self.reply_bytes_max.store(reply_limit.hard, Ordering::Relaxed);
         self.events.store(config.events.0, Ordering::Relaxed);
-        self.spreads_events.store(config.value(setting::CLUSTER_KEYSPACE_EVENTS) == EventReach::All, Ordering::Relaxed);
+        self.spreads_events.store(config.value(setting::CLUSTER_KEYSPACE_EVENTS) == EventScope::All, Ordering::Relaxed);
     }
 
     /// Returns whether replies to writes wait for a sync.

@@ -124,7 +124,7 @@ words! {
 }
 words! {
     /// The nodes whose clients get the keyspace events of this one.
-    enum EventReach { Own = "own", All = "all" }
+    enum EventScope { Own = "own", All = "all" }
 }
 words! {
     /// The number of groups of slots.
@@ -244,24 +244,24 @@ impl SettingValue for ErrorRate {
 
 /// A size, or a part of `maxmemory`.
 #[derive(Clone, Copy)]
-pub(crate) enum BytesOrPart {
+pub(crate) enum BytesOrPercent {
     Bytes(u64),
     Percent(u64),
 }
 
-impl SettingValue for BytesOrPart {
-    fn parse(text: &str) -> Result<BytesOrPart, ServerError> {
+impl SettingValue for BytesOrPercent {
+    fn parse(text: &str) -> Result<BytesOrPercent, ServerError> {
         let part = text.strip_suffix('%').and_then(|part| part.parse().ok()).filter(|part| *part <= 100);
-        let bytes = bytes_of(text).map(|bytes| BytesOrPart::Bytes(bytes.unsigned_abs()));
+        let bytes = bytes_of(text).map(|bytes| BytesOrPercent::Bytes(bytes.unsigned_abs()));
         Ok(bytes
-            .or(part.map(BytesOrPart::Percent))
+            .or(part.map(BytesOrPercent::Percent))
             .ok_or("argument must be a memory or percent value, such as 100mb or 5%")?)
     }
 
     fn show(&self) -> String {
         match self {
-            BytesOrPart::Bytes(bytes) => bytes.to_string(),
-            BytesOrPart::Percent(part) => format!("{part}%"),
+            BytesOrPercent::Bytes(bytes) => bytes.to_string(),
+            BytesOrPercent::Percent(part) => format!("{part}%"),
         }
     }
 }

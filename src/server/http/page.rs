@@ -73,7 +73,7 @@ fn address(node: &Peer) -> String {
 }
 
 /// Returns the rest of a sentence about a node that needs attention.
-fn trouble(node: &Peer) -> Option<String> {
+fn peer_problem(node: &Peer) -> Option<String> {
     match &node.health {
         _ if !node.connected && node.is_behind_broken_link => Some("is reachable only from other nodes".to_owned()),
         _ if !node.connected => Some("does not answer".to_owned()),
@@ -116,7 +116,7 @@ fn problems(server: &Server, fields: &FigureList, report: Option<&Report>) -> Ve
     let nodes = report
         .iter()
         .flat_map(|report| &report.nodes)
-        .filter_map(|node| Some(format!("{} {}", address(node), trouble(node)?)));
+        .filter_map(|node| Some(format!("{} {}", address(node), peer_problem(node)?)));
     let mut problems: Vec<String> = nodes.collect();
     problems.extend(health::serves_all(server).err().map(str::to_owned));
     problems.extend(server.repair_status().map(repair_in_words));
@@ -140,11 +140,11 @@ fn nodes(report: &Report, now_ms: u64) -> String {
                 let disk = if health.is_failing { ", failing disk" } else { "" };
                 (format!("{} for {since}{disk}", health.state), count(*behind as f64))
             }
-            None => (trouble(node).unwrap_or("connected".to_owned()), String::new()),
+            None => (peer_problem(node).unwrap_or("connected".to_owned()), String::new()),
         };
         let led = report.leaders.iter().filter(|leader| **leader == Some(at)).count();
         let name = address(node) + if at == report.own { " (this node)" } else { "" };
-        (trouble(node).is_some(), [name, state, behind, format!("{led} of {}", report.leaders.len())])
+        (peer_problem(node).is_some(), [name, state, behind, format!("{led} of {}", report.leaders.len())])
     });
     section("Nodes", &table(["address", "state", "lag in entries", "groups led"], rows))
 }

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn steps_add_up_and_have_the_ends_that_redis_tells() {
+    fn buckets_are_cumulative_and_match_redis_bounds() {
         let mut calls = Histogram::default();
         for micros in [0, 1, 3, 30, 40, 1000, 1_000_000_000] {
             calls.count(Duration::from_micros(micros));

@@ -64,7 +64,7 @@ async fn handshake(server: &Server, mut stream: TcpStream) -> io::Result<TlsStre
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     if first[0] != HANDSHAKE {
-        return Err(answer_plainly(stream).await);
+        return Err(reply_in_plaintext(stream).await);
     }
     let _permit = server.tls.handshakes.acquire().await.map_err(io::Error::other)?;
     let config = server.tls.context().server.clone().ok_or_else(|| io::Error::other("tls-port was closed"))?;
@@ -78,7 +78,7 @@ fn certified_user<IO>(server: &Server, stream: &TlsStream<IO>) -> io::Result<Opt
 }
 
 /// Tells a client without TLS about its mistake.
-async fn answer_plainly(mut stream: TcpStream) -> io::Error {
+async fn reply_in_plaintext(mut stream: TcpStream) -> io::Error {
     let _ = stream.write_all(PLAIN).await;
     let _ = stream.shutdown().await;
     io::Error::new(io::ErrorKind::InvalidData, "it does not speak TLS")

@@ -54,7 +54,7 @@ pub(crate) fn bind(config: &Config) -> Result<Option<Local>, ServerError> {
     }
 
     let path = HostEnv.disk().absolute(Path::new(&name));
-    make_way(&path)?;
+    remove_stale_socket(&path)?;
     let failed = |error: std::io::Error| format!("cannot listen on {name}: {error}; see unixsocket");
     let listener = UnixListener::bind(&path).map_err(failed)?;
     let local = Local { listener, path, is_own: true };
@@ -85,7 +85,7 @@ fn group_id(group: &str) -> Result<Gid, ServerError> {
 }
 
 /// Removes a socket that a killed server has left behind.
-fn make_way(path: &Path) -> Result<(), ServerError> {
+fn remove_stale_socket(path: &Path) -> Result<(), ServerError> {
     let Ok(found) = rustix::fs::stat(path) else { return Ok(()) };
     let name = path.display();
     if FileType::from_raw_mode(found.st_mode) != FileType::Socket {

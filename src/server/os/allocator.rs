@@ -59,7 +59,7 @@ pub fn set_thrift_switch(switch: fn()) {
 
 /// Makes the allocator return free pages quickly. In a small container they would displace the page cache, or get the
 /// process killed.
-pub(crate) fn be_thrifty() {
+pub(crate) fn minimize_retention() {
     if let Some(switch) = THRIFT.get() {
         switch();
     }
@@ -74,7 +74,7 @@ pub fn set_thread_thrift_switch(switch: fn()) {
 }
 
 /// Makes the allocator keep little memory for the calling thread, which is one of many in a small container.
-pub(crate) fn be_thrifty_in_thread() {
+pub(crate) fn minimize_thread_retention() {
     if let Some(switch) = THREAD_THRIFT.get() {
         switch();
     }

@@ -18,7 +18,7 @@ use crate::server::clients::pause::{PauseCause, Whom};
 use crate::server::host::{HostEnv, Mutex};
 
 /// Writers wait this long without `TIMEOUT`.
-const PATIENCE: Duration = Duration::from_secs(24 * 3600);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// The least time that a replica gets to become the master, however soon `TIMEOUT` ends.
 const HANDOVER_TIME_MIN: Duration = Duration::from_secs(1);
 
@@ -98,7 +98,7 @@ impl Replication {
             return Err("ERR FAILOVER target HOST and PORT is not a replica.");
         }
 
-        self.pause.begin(PauseCause::Failover, Whom::Writers, self.env.now().after(PATIENCE));
+        self.pause.begin(PauseCause::Failover, Whom::Writers, self.env.now().after(DEFAULT_TIMEOUT));
         *step = Step::WaitingForSync(plan);
         drop(step);
         // Ignore the result: without the question the replicas acknowledge within a second.

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_line_tells_flags() {
+    fn the_shebang_sets_flags() {
         let refusal = |text: &str| String::from_utf8(Body::parse(text.as_bytes()).unwrap_err()).unwrap();
         assert_eq!(refusal("#!lua"), "ERR Invalid script shebang");
         assert_eq!(refusal("#!lu\nx"), "ERR Unexpected engine in script shebang: #!lu");

@@ -82,13 +82,13 @@ impl Libraries {
     }
 
     /// Returns whether another library has the name of `library`.
-    pub(crate) fn has_namesake(&self, library: &Library) -> bool {
+    pub(crate) fn has_name_conflict(&self, library: &Library) -> bool {
         self.by_name.get(&library.name).is_some_and(|other| !self.is_shared || other.text != library.text)
     }
 
     /// Adds a library. If `replaces` is set, it may replace one with the same name.
     pub(crate) fn add(&mut self, library: &Arc<Library>, replaces: bool) -> Result<(), Vec<u8>> {
-        if !replaces && self.has_namesake(library) {
+        if !replaces && self.has_name_conflict(library) {
             return Err([b"ERR Library '", &library.name[..], b"' already exists"].concat());
         }
         for function in &library.functions {

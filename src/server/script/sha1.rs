@@ -19,7 +19,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn digests_of_the_standard() {
+    fn matches_the_standard_test_vectors() {
         assert_eq!(hex(b""), "da39a3ee5e6b4b0d3255bfef95601890afd80709");
         assert_eq!(hex(b"abc"), "a9993e364706816aba3e25717850c26c9cd0d89d");
         let two_blocks = b"abcdbcdecdefdefgefghfghighijhijkijkljklmklmnlmnomnopnopq";

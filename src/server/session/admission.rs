@@ -44,7 +44,7 @@ pub(super) fn admit<'r>(
     }
 
     state.begin_reply();
-    if !state.renew_rights() {
+    if !state.refresh_permissions() {
         // The user was deleted.
         return Err(Flow::Close);
     }
@@ -60,7 +60,7 @@ pub(super) fn authorize(
     has_lease: bool,
 ) -> Result<Unit, Flow> {
     let is_plain = has_lease
-        && !state.is_stranger()
+        && !state.needs_auth()
         && state.queue.is_none()
         && state.subscriptions.is_empty()
         && server.loading.is_over()
@@ -90,7 +90,7 @@ fn authorize_one(
     has_lease: bool,
 ) -> Result<Unit, Flow> {
     let command = request.command.map_or_else(|| transaction::find(server, args), Ok);
-    if state.is_stranger() && !command.as_ref().is_ok_and(|command| command.has(NO_AUTH)) {
+    if state.needs_auth() && !command.as_ref().is_ok_and(|command| command.has(NO_AUTH)) {
         return Err(match command {
             Ok(_) => state.refuse("NOAUTH Authentication required."),
             Err(text) => refuse(state, args, text),

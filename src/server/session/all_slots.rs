@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn larger_groups_are_drawn_more_often() {
+    fn larger_groups_are_sampled_more_often() {
         let drawn: Vec<usize> = (0..1000).map(|chance| draw(&[0, 100, 0, 900], chance)).collect();
         let count = |index: usize| drawn.iter().filter(|drawn| **drawn == index).count();
         assert!((50..150).contains(&count(1)) && count(1) + count(3) == 1000);

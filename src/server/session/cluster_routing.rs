@@ -580,7 +580,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_tell_where_a_request_belongs() {
+    fn requests_are_routed_by_key() {
         let slot = SlotScope::Slot(slot(b"tag"));
         let crosses = refuse(CROSS_SLOT);
         assert_eq!(scope("get tag", SlotScope::Anywhere), Ok(slot));
@@ -610,7 +610,7 @@ mod tests {
     }
 
     #[test]
-    fn only_replies_of_lost_groups_are_untrue() {
+    fn only_replies_from_lost_groups_are_corrected() {
         let read = [(&[1][..], ":1\r\n", false), (&[2], ":2\r\n", false), (&[1], ":3\r\n", false)];
         assert_eq!(corrected(&read, &[2]), (":1\r\n-MOVED 7\r\n:3\r\n".into(), true));
         assert_eq!(corrected(&read, &[1]), ("-MOVED 7\r\n:2\r\n-MOVED 7\r\n".into(), true));

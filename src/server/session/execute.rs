@@ -33,7 +33,7 @@ use crate::server::host::{HostEnv, run_blocking};
 use crate::server::metrics::stats::Calls;
 use crate::server::storage::blocking::{LONG, prefetch};
 use crate::server::storage::lock_wait::Turn;
-use crate::server::storage::run::{BlockedRequest, CommandRun, Expense, RunReport};
+use crate::server::storage::run::{BlockedRequest, CommandRun, RunCost, RunReport};
 use crate::server::table::request::{BATCH_BYTES_MAX, Request, Requests};
 use crate::server::table::{HandlerId, Registered};
 
@@ -68,7 +68,7 @@ pub(super) struct Executor {
     plan: Option<Box<Plan>>,
     pub(super) last_command: &'static str,
     /// The expense of each request of a run.
-    expenses: Vec<Expense>,
+    expenses: Vec<RunCost>,
     /// The calls of this batch, for the statistics.
     calls: Vec<(&'static str, Calls)>,
     /// The error replies of the session that the statistics have.
@@ -427,7 +427,7 @@ impl Executor {
     ) {
         for (number, request) in requests[..report.requests].iter().enumerate() {
             if let Some(command) = request.command {
-                let Expense { time: took, reply_bytes } = self.expenses[number];
+                let RunCost { time: took, reply_bytes } = self.expenses[number];
                 self.count(server, command.name, report.failed.contains(&number), took);
                 let args = &args[request.args.clone()];
                 let waits = waits && number + 1 == report.requests;

@@ -28,7 +28,7 @@
 //! - Before a session waits for a device, another thread takes over the other sessions; see `storage::blocking`.
 //!
 //! **Checked by** `a_pipeline_is_answered_in_order_across_kinds_of_commands`, `messages_behind_a_reply_wait_for_it`,
-//! `a_batch_is_bounded_and_goes_on_afterwards` and `who_waits_or_goes_on_for_long_holds_up_nobody`.
+//! `a_batch_is_bounded_and_goes_on_afterwards` and `blocking_or_long_work_does_not_stall_other_tasks`.
 
 mod admission;
 mod all_slots;
@@ -245,16 +245,16 @@ impl Session {
 
             self.parser.limits = Limits {
                 bulk_bytes_max: self.server.settings.bulk_bytes_max(),
-                unauthenticated: self.state.is_stranger(),
+                unauthenticated: self.state.needs_auth(),
                 ..Limits::default()
             };
 
             // Stricter limits apply until a request authenticates the client, so parse one request at a time.
-            let requests_max = if self.state.is_stranger() { 1 } else { BATCH_REQUESTS_MAX };
+            let requests_max = if self.state.needs_auth() { 1 } else { BATCH_REQUESTS_MAX };
             self.broken =
                 self.parser.parse(&mut self.input, requests_max, BATCH_BYTES_MAX).err().map(|(_, error)| error);
             self.more = !self.parser.is_empty() || self.broken.is_some();
-            if self.more && self.server.backend.prefetcher.is_on() && !self.state.is_stranger() {
+            if self.more && self.server.backend.prefetcher.is_on() && !self.state.needs_auth() {
                 let keys = execute::keys_to_prefetch(&self.server, &self.state, &self.parser, &self.input);
                 Box::pin(self.server.backend.prefetch(self.state.db, keys)).await;
             }
@@ -455,7 +455,7 @@ impl Session {
         if client.called(call::UNBLOCK | call::UNBLOCK_ERROR | call::LEAD) != 0 {
             self.unblock().await;
         }
-        if client.called(call::ACCESS) != 0 && !self.observe_rights() {
+        if client.called(call::ACCESS) != 0 && !self.observe_permissions() {
             return false;
         }
         self.executor.count_errors(&self.server, &mut self.state, true);
@@ -690,9 +690,9 @@ impl Session {
     }
 
     /// After a change of the users, ends what the client may no longer do. Returns false if the session has to end.
-    fn observe_rights(&mut self) -> bool {
+    fn observe_permissions(&mut self) -> bool {
         self.state.client.withdraw(call::ACCESS);
-        if !self.state.renew_rights() || !subscribe::are_permitted(&self.state) {
+        if !self.state.refresh_permissions() || !subscribe::are_permitted(&self.state) {
             return false;
         }
         if self.state.client.notes(|notes| notes.monitors) && !self.state.principal.may_still(&[b"monitor"]) {

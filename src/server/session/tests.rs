@@ -111,7 +111,7 @@ async fn nothing_comes_behind_the_reply_that_ends_a_mode() {
 }
 
 #[tokio::test]
-async fn subscriptions_are_confirmed_to_who_wants_no_replies() {
+async fn subscriptions_are_confirmed_with_replies_off() {
     let server = server();
     let confirmed = |word: &str, left: usize| format!("*3 ${} {word} $4 news :{left} ", word.len());
     let mut client = Talk::begin(&server);
@@ -129,7 +129,7 @@ async fn subscriptions_are_confirmed_to_who_wants_no_replies() {
 }
 
 #[tokio::test]
-async fn who_reads_has_heard_of_all_older_changes() {
+async fn earlier_invalidations_arrive_before_a_read_reply() {
     let server = server();
     let mut client = Talk::begin(&server);
     let mut other = Talk::begin(&server);

@@ -251,14 +251,14 @@ impl Backend {
                     // The others become errors, at other positions. A write without an effect still needs the sync.
                     writes.retain(|reply| failure.spares(reply.end));
                 }
-                self.take_back(&failure, &mut report, out);
+                self.fail_replies(&failure, &mut report, out);
             }
         }
         Some(report)
     }
 
     /// Replaces the replies of a run that was not stored by errors.
-    fn take_back(&self, failure: &CommitFailure, report: &mut RunReport, out: &mut Encoder) {
+    fn fail_replies(&self, failure: &CommitFailure, report: &mut RunReport, out: &mut Encoder) {
         failure.rewrite(out);
         if let Some(waiting) = report.waiting.take() {
             self.groups[waiting.group].leave(&waiting.waiter);

@@ -53,7 +53,7 @@ pub(super) fn check_allowed(allowed: Option<u64>) -> Result<(), ServerError> {
 /// Prepares the process for a new `budget`, and warns if that is more than `maxmemory`.
 pub(super) fn announce(config: &Config, budget: Option<usize>) {
     if budget.is_some_and(|bytes| bytes < THRIFTY_BYTES_MAX) {
-        allocator::be_thrifty();
+        allocator::minimize_retention();
     }
     if (1..MEMORY_BYTES_MIN as u64).contains(&config.max_memory().bytes) {
         let least = MEMORY_BYTES_MIN >> 20;
@@ -66,7 +66,7 @@ pub(super) fn limit_threads(allowed: Option<u64>) {
     if let Some(bytes) = allowed
         && bytes < SMALL_PROCESS_BYTES_MAX
     {
-        Host::limit_threads((bytes / ALLOWED_BYTES_PER_THREAD) as usize, allocator::be_thrifty_in_thread);
+        Host::limit_threads((bytes / ALLOWED_BYTES_PER_THREAD) as usize, allocator::minimize_thread_retention);
     }
 }
 

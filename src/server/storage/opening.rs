@@ -74,7 +74,7 @@ pub(super) fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEn
         Some(_) => open_replica(&aside, config.databases, open),
         None => open_patiently(&env, || false, open),
     });
-    let opened = opened.and_then(|engine| match sound_engine_aside(&engine, &aside, &options) {
+    let opened = opened.and_then(|engine| match readable_quarantined_engine(&engine, &aside, &options) {
         Some(number) => take_back(engine, &aside, number).and_then(|()| open_replica(&aside, config.databases, open)),
         None => Ok(engine),
     });
@@ -82,7 +82,7 @@ pub(super) fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEn
 }
 
 /// Returns the number of a quarantined engine that now opens, unless a full resync has populated the `present` one.
-fn sound_engine_aside(present: &Engine<HostEnv>, aside: &SetAside<HostEnv>, options: &Options) -> Option<u64> {
+fn readable_quarantined_engine(present: &Engine<HostEnv>, aside: &SetAside<HostEnv>, options: &Options) -> Option<u64> {
     let engines = aside.engines().ok()?;
     let records = || [Zone::Record as u8]..[Zone::Record as u8 + 1];
     if engines.is_empty() || present.range(records()).next().is_some() {

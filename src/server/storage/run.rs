@@ -29,7 +29,7 @@ const CLOCK_AGE_MAX: Duration = Duration::from_micros(50);
 
 /// The cost of one executed request.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Expense {
+pub(crate) struct RunCost {
     /// The execution time, without locks and storage.
     pub(crate) time: Duration,
     pub(crate) reply_bytes: usize,
@@ -52,7 +52,7 @@ pub(crate) struct CommandRun<'a> {
     /// Collects the positions of replies to writes, if the caller needs them.
     pub(crate) writes: Option<&'a mut Vec<Range<usize>>>,
     /// Collects the expense of each request.
-    pub(crate) expenses: &'a mut Vec<Expense>,
+    pub(crate) expenses: &'a mut Vec<RunCost>,
     /// Whether a blocking command may block the client.
     pub(crate) may_wait: bool,
     /// The wait of the session for locked keys. Without one, the thread blocks.
@@ -188,7 +188,7 @@ impl CommandRun<'_> {
             }
 
             batch.serve(changes);
-            self.expenses.push(Expense { time: now.since(before), reply_bytes: out.len() - start });
+            self.expenses.push(RunCost { time: now.since(before), reply_bytes: out.len() - start });
             before = now;
             if out.errors() > errors {
                 report.failed.push(report.requests);
@@ -325,7 +325,7 @@ pub(super) fn locked_out(run: &mut CommandRun<'_>, why: LockedOut, out: &mut Enc
         LockedOut::Queued => RunReport { is_locked_out: true, ..report },
         LockedOut::Busy(text) => {
             out.error(text);
-            run.expenses.push(Expense::default());
+            run.expenses.push(RunCost::default());
             RunReport { requests: 1, failed: vec![0], ..report }
         }
     }

@@ -195,7 +195,7 @@ impl Saves {
         }
 
         drop(progress);
-        self.judge_writes();
+        self.update_write_refusal();
         self.ended.notify_all();
         written.map(|(_, saved)| saved)
     }
@@ -212,11 +212,11 @@ impl Saves {
         let stops = config.value(setting::STOP_WRITES_ON_BGSAVE_ERROR);
         let depends = config.engine == EngineKind::Memory && !config.save_points.is_empty();
         self.stops_writes.store(stops && depends, Ordering::Relaxed);
-        self.judge_writes();
+        self.update_write_refusal();
     }
 
     /// Refuses writes while the last snapshot has failed, if the settings ask for that: such writes could be lost.
-    fn judge_writes(&self) {
+    fn update_write_refusal(&self) {
         self.backend.databases().refuse_writes(self.refuses_writes());
     }
 

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn words_of_openssl_choose_ciphers() {
+    fn openssl_keywords_select_ciphers() {
         let count = |setting, value| provider(&with(setting, value)).map(|provider| provider.cipher_suites.len() - 3);
         for (words, left) in [
             ("", 6),

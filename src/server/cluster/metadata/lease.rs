@@ -40,8 +40,8 @@ const GRANT_TIME: Duration = Duration::from_millis(4400);
 const RENEW_PAUSE: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(20);
 /// How long clients wait for a lease while the node is connected to a majority, and how long otherwise.
-const PATIENCE: Duration = Duration::from_secs(5);
-const PATIENCE_ALONE: Duration = Duration::from_secs(2);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
+const WAIT_TIMEOUT_WITHOUT_QUORUM: Duration = Duration::from_secs(2);
 
 /// The lease of this node, and those that it has granted.
 #[derive(Default)]
@@ -85,7 +85,7 @@ impl Cluster {
             // No metadata exists before all of the first nodes have begun its group.
             return LeaseState::Held;
         }
-        let patience = if self.has_majority() { PATIENCE } else { PATIENCE_ALONE };
+        let patience = if self.has_majority() { WAIT_TIMEOUT } else { WAIT_TIMEOUT_WITHOUT_QUORUM };
         let missed_at = *self.lease.missed_at.lock().get_or_insert(now);
         if now.since(missed_at) < patience { LeaseState::Awaited } else { LeaseState::Missing }
     }
@@ -154,7 +154,7 @@ impl Cluster {
     }
 
     /// Waits until no node holds a lease on a revision before that of `metadata`, which was committed under `lead`.
-    pub(crate) async fn outlast_leases(&self, metadata: &ClusterMetadata, lead: LeaderTerm) {
+    pub(crate) async fn wait_for_stale_leases(&self, metadata: &ClusterMetadata, lead: LeaderTerm) {
         planted!(HostEnv, "cluster_acknowledged_before_leases" => return);
         let committed_at = HostEnv.now();
         let since = self.lease.grants.lock().since(lead);

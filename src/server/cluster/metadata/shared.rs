@@ -139,7 +139,7 @@ impl Cluster {
         });
         // Also without a change: it may repeat one that is not acknowledged yet.
         let Changed { metadata, lead, .. } = changed.await?;
-        self.outlast_leases(&metadata, lead).await;
+        self.wait_for_stale_leases(&metadata, lead).await;
         HostEnv.observe(&LeaseEvent::Acknowledged(metadata.cluster, metadata.revision));
         Ok(metadata.revision)
     }

@@ -199,7 +199,7 @@ impl Cluster {
 
         self.users_lines.lock().clone_from(&shared.lines);
         self.users_revision.store(shared.revision, Ordering::Relaxed);
-        self.parts.clients.recheck_rights();
+        self.parts.clients.recheck_permissions();
         self.warn_of_protected_mode();
     }
 

@@ -143,7 +143,7 @@ pub(crate) fn rewrite<E: Env>(env: &E, commands: &'static CommandTable, config: 
     let (config, unwritten) = without_included(config, &before);
     let config = &config.without_external(&before).map_err(failed)?;
     let new = origin.format.rewritten(env, commands, &old_text, &name, config).map_err(failed)?;
-    if let Some((_, found)) = plain::first_odd_end(&new) {
+    if let Some((_, found)) = plain::first_ambiguous_line_end(&new) {
         return Err(failed(failure!("cannot write {found} to {name}: remove it from the settings and users")));
     }
 

@@ -6,7 +6,7 @@
 //! user line, but not before a `#`.
 //!
 //! **Invariant:** a comment never hides a setting that an editor shows below it, and what an editor shows as a comment
-//! has no effect. **Checked by** `what_may_hide_a_line_is_named` and `a_password_counts_however_its_file_was_saved`.
+//! has no effect. **Checked by** `ambiguous_line_endings_are_reported` and `a_password_counts_however_its_file_was_saved`.
 
 use std::borrow::Cow;
 
@@ -16,7 +16,7 @@ use crate::server::error::{ServerError, failure};
 pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// Characters that end a line only in some programs.
-const ODD_ENDS: [(char, &str); 5] = [
+const AMBIGUOUS_LINE_ENDS: [(char, &str); 5] = [
     ('\u{b}', "a vertical tab"),
     ('\u{c}', "a form feed"),
     ('\u{85}', "a next-line character (U+0085)"),
@@ -58,7 +58,7 @@ pub(crate) fn lines(bytes: &[u8]) -> Result<Cow<'_, [u8]>, ServerError> {
         _ => Cow::Borrowed(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes)),
     };
     let text = with_line_feeds(text);
-    if let Some((index, found)) = first_odd_end(&text) {
+    if let Some((index, found)) = first_ambiguous_line_end(&text) {
         return Err(failure!("line {}: found {found}; save the file as plain text in UTF-8", index + 1));
     }
     Ok(text)
@@ -90,12 +90,12 @@ fn with_line_feeds(mut text: Cow<'_, [u8]>) -> Cow<'_, [u8]> {
 }
 
 /// Finds the first line that [`lines`] refuses. Returns its index, and the name of the character that is the reason.
-pub(crate) fn first_odd_end(text: &[u8]) -> Option<(usize, &'static str)> {
-    text.split(|byte| *byte == b'\n').enumerate().find_map(|(index, line)| Some((index, odd_end(line)?)))
+pub(crate) fn first_ambiguous_line_end(text: &[u8]) -> Option<(usize, &'static str)> {
+    text.split(|byte| *byte == b'\n').enumerate().find_map(|(index, line)| Some((index, ambiguous_line_end(line)?)))
 }
 
 /// Names a character at which other programs end this line or the text, unless it is part of a value.
-fn odd_end(line: &[u8]) -> Option<&'static str> {
+fn ambiguous_line_end(line: &[u8]) -> Option<&'static str> {
     if line.contains(&0) {
         return Some("a NUL byte");
     }
@@ -111,7 +111,7 @@ fn odd_end(line: &[u8]) -> Option<&'static str> {
     let line = String::from_utf8_lossy(line.trim_ascii_end());
     for (at, character) in line.char_indices() {
         let is_last = at + character.len_utf8() == line.len();
-        if let Some((_, name)) = ODD_ENDS.iter().find(|(end, _)| *end == character && !is_last) {
+        if let Some((_, name)) = AMBIGUOUS_LINE_ENDS.iter().find(|(end, _)| *end == character && !is_last) {
             if !is_user && quote.is_none() {
                 return Some(name);
             }
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_hide_a_line_is_named() {
+    fn ambiguous_line_endings_are_reported() {
         for (saved, expected) in [
             (&b"a\n# b\0requirepass x"[..], "line 2: found a NUL byte"),
             (b"# b\x0brequirepass x", "a vertical tab"),

@@ -23,7 +23,7 @@ use crate::server::words::{self, quote};
 /// The deepest nesting of includes. More is taken for a cycle.
 const DEPTH_MAX: usize = 16;
 /// Directives whose value consists of all words after the name.
-const OF_MANY_WORDS: [&str; 9] = [
+const MULTI_WORD_SETTINGS: [&str; 9] = [
     "bind",
     "client-output-buffer-limit",
     "latency-tracking-info-percentiles",
@@ -153,7 +153,7 @@ impl<E: Env> Reader<'_, E> {
         let mut value = match values {
             [] => return Err(failure!("{name}: a value is missing; write \"\" for an empty value")),
             [value] => value.clone(),
-            values if OF_MANY_WORDS.contains(&parameter.name) => values.join(" "),
+            values if MULTI_WORD_SETTINGS.contains(&parameter.name) => values.join(" "),
             _ => {
                 return Err(failure!(
                     "{name} takes one value: quote a value that contains spaces, and put comments on their own line"
@@ -285,7 +285,7 @@ fn put(file: &mut Vec<u8>, parameter: &Parameter, value: &str) {
         _ if words.is_empty() => vec![vec![value]],
         "save" => words.chunks(2).map(<[&str]>::to_vec).collect(),
         "client-output-buffer-limit" => words.chunks(4).map(<[&str]>::to_vec).collect(),
-        name if OF_MANY_WORDS.contains(&name) => vec![words],
+        name if MULTI_WORD_SETTINGS.contains(&name) => vec![words],
         _ => vec![vec![value]],
     };
 

@@ -116,7 +116,7 @@ fn refusal(text: &str) -> String {
 }
 
 #[test]
-fn the_file_of_a_package_is_taken_whole() {
+fn the_debian_config_is_accepted() {
     let file = File::new(DEBIAN);
     let config = file.read().unwrap();
     let get = |name: &str| config.get(Parameter::find(name).unwrap());
@@ -200,7 +200,7 @@ fn a_password_counts_however_its_file_was_saved() {
 }
 
 #[test]
-fn what_is_wrong_is_named_with_its_line_and_the_way_out() {
+fn errors_name_the_line_and_the_remedy() {
     for (text, expected) in [
         ("port 1\n\nprot 1", ": line 3: there is no setting \"prot\"; did you mean \"port\"?"),
         ("port 1 # here", "port takes one value"),
@@ -312,7 +312,7 @@ fn a_rewritten_file_is_as_secret_as_before() {
 }
 
 #[test]
-fn rights_in_toml_mean_the_same_in_each_notation() {
+fn toml_permissions_are_equal_in_each_notation() {
     for literal in ["0o027", "27", "\"027\"", "\"0o27\"", "0x17"] {
         let text = format!("[storage]\ndata-umask = {literal}\n[compat]\nunixsocketperm = {literal}\n");
         let config = File::new(&text).read().unwrap();

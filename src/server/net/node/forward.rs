@@ -240,7 +240,7 @@ pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) ->
             }
             (None, Some(leader)) => {
                 let client = PassedClient { may_detour: false, ..client };
-                Host::spawn("forward", pass_further(cluster, registration, client, from, wire, leader));
+                Host::spawn("forward", forward_again(cluster, registration, client, from, wire, leader));
             }
             (None, None) => {}
         }
@@ -249,7 +249,7 @@ pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) ->
 
 /// Passes a client of the node `from` on to the leader. If that fails, the connection ends, and the client connects
 /// again.
-async fn pass_further(
+async fn forward_again(
     cluster: Arc<Cluster>,
     registration: Registration,
     client: PassedClient,

@@ -294,11 +294,11 @@ impl Replication {
             config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_replicas().hard,
         );
         stream.set_shows_synced(self.settings.syncs_always());
-        self.judge_replicas(config);
+        self.enforce_min_replicas(config);
     }
 
     /// Refuses writes while fewer replicas than `min-replicas-to-write` follow closely.
-    fn judge_replicas(&self, config: &Config) {
+    fn enforce_min_replicas(&self, config: &Config) {
         let wanted = config.value(setting::MIN_REPLICAS_TO_WRITE);
         let lag_max = config.value(setting::MIN_REPLICAS_MAX_LAG);
         let lacks = wanted > 0 && lag_max > 0 && self.replicas.count_good(self.env.now(), lag_max) < wanted;
@@ -372,7 +372,7 @@ impl Replication {
     pub(crate) fn check_replicas(&self, second: u64) {
         let databases = self.backend.databases();
         let config = self.config();
-        self.judge_replicas(&config);
+        self.enforce_min_replicas(&config);
         self.close_lagging_replicas(&config);
         databases.stream().resize_disk(config.value(setting::REPL_BACKLOG_DISK_SIZE));
         databases.stream().trim_disk();

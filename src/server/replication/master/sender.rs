@@ -44,7 +44,7 @@ use crate::server::replication::Replication;
 const WRITE_BYTES_MAX: usize = 256 << 10;
 const READ_BYTES: usize = 4 << 10;
 /// Maximum number of snapshot chunks queued for the connection.
-const PIECES_MAX: usize = 4;
+const CHUNKS_MAX: usize = 4;
 /// Interval for keepalives while a snapshot is prepared, and for timeout checks.
 const BEAT: Duration = Duration::from_secs(1);
 
@@ -269,7 +269,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         }
 
         self.link.set_phase(SyncPhase::Copies);
-        let (pieces, mut received) = mpsc::channel::<Vec<u8>>(PIECES_MAX);
+        let (pieces, mut received) = mpsc::channel::<Vec<u8>>(CHUNKS_MAX);
         let runtime = Host::current();
         let sink = move |bytes: &[u8]| runtime.block_on(pieces.send(bytes.to_vec())).map_err(|_| Error::closed());
         let written = unblock("snapshot", move || write(Box::new(sink)));

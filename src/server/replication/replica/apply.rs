@@ -142,7 +142,7 @@ impl Applier {
             tracing::info!("deleting the old data before the full resync; see repl-diskless-load");
             replication.publisher.notifier.tracking.flushed();
             replication.backend.scripts.open(target.databases)?;
-            replication.drop_damage(damaged)?;
+            replication.drop_corrupt_tables(damaged)?;
             replication.backend.free_deleted_space()?;
         }
         Ok(())
@@ -182,7 +182,7 @@ impl Applier {
                 self.change_libraries(args)
             })?;
         if !targets.is_empty() {
-            replication.drop_damage(damaged).unwrap_or_else(|error| {
+            replication.drop_corrupt_tables(damaged).unwrap_or_else(|error| {
                 tracing::warn!(
                     %error,
                     "cannot delete the corrupt files"

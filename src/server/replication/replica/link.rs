@@ -200,7 +200,7 @@ impl Link<'_> {
         self.status.set_state(LinkState::Handshake);
         let mut input = Vec::with_capacity(READ_BYTES);
         let parse = |id: String| ReplicationId::parse(id.as_bytes()).ok_or("it sent no replication ID");
-        let (outcome, condition) = self.shake_hands(&mut stream, &mut input, known.as_ref()).await?;
+        let (outcome, condition) = self.perform_handshake(&mut stream, &mut input, known.as_ref()).await?;
         let copy = match outcome {
             Outcome::Continue { id } => {
                 let known = known.ok_or("it offered a partial resync that was not requested")?;
@@ -282,7 +282,7 @@ impl Link<'_> {
         }
     }
 
-    async fn shake_hands(
+    async fn perform_handshake(
         &self,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
         input: &mut Vec<u8>,

@@ -100,7 +100,7 @@ impl Replication {
     }
 
     /// Takes the next step of a repair. Call it each second; it may block.
-    pub(crate) fn tend_repair(&self) {
+    pub(crate) fn advance_repair(&self) {
         self.drop_replaced().unwrap_or_else(|error| tracing::warn!(%error, "the repair failed and will be retried"));
         if let Some(engine) = self.own_engine() {
             engine.set_has_replicas(!self.replicas.positions().is_empty());
@@ -156,7 +156,7 @@ impl Replication {
     }
 
     /// Deletes quarantined files and `tables`, which predate the current databases.
-    pub(super) fn drop_damage(&self, tables: Vec<u64>) -> Result<()> {
+    pub(super) fn drop_corrupt_tables(&self, tables: Vec<u64>) -> Result<()> {
         let aside = self.backend.aside.lock().clone();
         let Some(engine) = self.own_engine() else { return Ok(()) };
         if tables.is_empty() && aside.is_none() {

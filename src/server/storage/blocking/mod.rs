@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_or_goes_on_for_long_holds_up_nobody() {
+    fn blocking_or_long_work_does_not_stall_other_tasks() {
         let until = |seen: &AtomicBool| {
             while !seen.load(Ordering::SeqCst) {
                 std::hint::spin_loop();

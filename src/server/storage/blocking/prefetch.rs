@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_reads_start_before_the_session_gives_way() {
+    async fn all_reads_start_before_the_session_yields() {
         let expected = [(1, false), (2, true), (3, false), (1, true), (3, true)];
         assert_eq!(probes_beside_a_device().await, expected);
         #[cfg(debug_assertions)]

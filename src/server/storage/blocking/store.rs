@@ -25,7 +25,7 @@ const VALUE_BYTES: usize = 1 << 20;
 /// A store that yields to other sessions during long operations.
 pub(crate) struct YieldingStore(pub(crate) Arc<dyn Store>);
 
-struct GivingWalk<'s> {
+struct YieldingWalk<'s> {
     walk: Box<dyn Walk + 's>,
     steps: u32,
     /// The time of the first check of the clock, after [`STEPS`] entries.
@@ -34,7 +34,7 @@ struct GivingWalk<'s> {
     pause: Duration,
 }
 
-impl GivingWalk<'_> {
+impl YieldingWalk<'_> {
     #[inline]
     fn step(&mut self) {
         self.steps = self.steps.wrapping_add(1);
@@ -54,7 +54,7 @@ impl GivingWalk<'_> {
     }
 }
 
-impl Walk for GivingWalk<'_> {
+impl Walk for YieldingWalk<'_> {
     fn key(&self) -> Option<&[u8]> {
         self.walk.key()
     }
@@ -112,7 +112,7 @@ impl Store for YieldingStore {
     }
 
     fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
-        Ok(Box::new(GivingWalk { walk: self.0.walk(from, to, backward)?, steps: 0, since: None, pause: LONG }))
+        Ok(Box::new(YieldingWalk { walk: self.0.walk(from, to, backward)?, steps: 0, since: None, pause: LONG }))
     }
 
     fn horizon(&self, from: &[u8], to: &[u8], live_max: usize, dead_max: usize) -> Result<Option<Vec<u8>>> {

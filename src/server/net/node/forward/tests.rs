@@ -18,7 +18,7 @@ use crate::server::cluster::view::LeaseState;
 use crate::server::config::Config;
 
 /// Only a failing test waits this long.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The servers, and the threads of their sessions, which have the bug.
 struct Nodes {
@@ -33,7 +33,7 @@ fn until<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
         if let Some(done) = attempt() {
             return done;
         }
-        assert!(began.elapsed() < PATIENCE, "it takes too long");
+        assert!(began.elapsed() < TIMEOUT, "it takes too long");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -101,7 +101,7 @@ struct Client(BufReader<TcpStream>);
 impl Client {
     fn of(server: &Server) -> Client {
         let stream = TcpStream::connect(server.addresses()[0]).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Client(BufReader::new(stream))
     }
 
@@ -116,7 +116,7 @@ impl Client {
 }
 
 #[test]
-fn a_session_that_was_passed_on_ends_with_its_leadership() {
+fn a_forwarded_session_ends_on_leader_change() {
     for bug in ["", "cluster_passed_on_late"] {
         let nodes = Nodes::start(23_000, bug);
         let leader = nodes.leader();
