@@ -247,7 +247,7 @@ impl Backups {
 
     /// Reads the newest manifest, which another process may have written.
     fn refresh(&self, is_first: bool) {
-        // A backup that is asked for meanwhile should not wait for this.
+        // Do not delay a backup that is requested in the meantime.
         let repository = self.open(|| true);
         let newest = match repository.as_ref().map_err(Clone::clone).and_then(|repository| repository.manifest(None)) {
             Ok(newest) => Some(Arc::new(newest)),

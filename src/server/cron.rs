@@ -21,7 +21,7 @@ use crate::server::publisher::SERVER;
 
 const TICK: Duration = Duration::from_millis(100);
 const TICKS_PER_SECOND: u64 = 10;
-/// The most keys that one maintenance step removes. A full step is followed by another one.
+/// Maximum number of keys that one maintenance step removes. A full step is followed by another one.
 const STEP_KEYS_MAX: u64 = 200;
 
 /// Runs until the server stops.

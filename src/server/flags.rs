@@ -158,7 +158,7 @@ pub fn without_secrets(arguments: &[String]) -> Vec<String> {
     arguments.iter().filter_map(shown).collect()
 }
 
-/// Splits a flag into its name and the rest, which begins with `=` or a blank.
+/// Splits a flag into its name and the rest, which begins with `=` or a space.
 fn split_flag(argument: &str) -> Option<(&str, &str)> {
     let flag = argument.strip_prefix("--").filter(|flag| !flag.is_empty())?;
     Some(flag.split_at(flag.find(['=', ' ', '\t']).unwrap_or(flag.len())))
@@ -181,7 +181,7 @@ fn is_flag(argument: &str) -> bool {
     split_flag(argument).is_some_and(|(name, _)| is_known(name))
 }
 
-/// Rules of a user have passwords, and the new name of a command serves as one.
+/// ACL rules contain passwords, and a renamed command's name acts as one.
 fn is_secret(name: &str) -> bool {
     ["user", "rename-command"].contains(&name) || Parameter::find(name).is_some_and(Parameter::is_secret)
 }

@@ -601,7 +601,7 @@ impl Server {
         self.idle.get().is_some() || self.cluster.as_ref().is_some_and(|cluster| !cluster.has_one_group())
     }
 
-    /// Returns the time by which keys expire, in milliseconds since 1970. The nodes of a cluster have nearly the same.
+    /// Returns the time used for key expiry, in Unix milliseconds. It is nearly equal on all cluster nodes.
     fn now_ms(&self) -> u64 {
         self.now_us() / 1000
     }

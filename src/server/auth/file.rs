@@ -40,7 +40,7 @@ pub(crate) fn format(users: &UserSet, name: &str) -> Result<Vec<u8>, ServerError
     Err(failure!("cannot write {found} to {name}: remove it from user {user:?}"))
 }
 
-/// Returns the path of the ACL file, which lies in `dir` unless its name is absolute.
+/// Returns the ACL file's path. A relative name is resolved against `dir`.
 pub(crate) fn path_of(config: &Config) -> Option<PathBuf> {
     Some(config.value(setting::ACLFILE)).filter(|name| !name.is_empty()).map(|name| config.data_dir.join(name))
 }

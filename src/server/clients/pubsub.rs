@@ -25,7 +25,7 @@ pub(crate) enum ChannelKind {
     Channel = 0,
     /// All channels that match a pattern.
     Pattern = 1,
-    /// A shard channel, which belongs to a slot of a cluster.
+    /// A shard channel, which belongs to a hash slot.
     Shard = 2,
 }
 

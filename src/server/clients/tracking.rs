@@ -171,8 +171,8 @@ impl Tracking {
         }
     }
 
-    /// Notifies clients of the changes of a batch of client `author`. Must be called under the batch's locks: clients
-    /// that the batch unblocks read their keys later, and are notified of the next change.
+    /// Sends invalidations for a batch written by client `author`. Must be called under the batch's locks: clients that
+    /// the batch unblocks read their keys later, and are notified of the next change.
     #[inline]
     pub(crate) fn committed(&self, plan: &Plan, author: u64) {
         if self.is_on() {
@@ -251,7 +251,7 @@ impl Table {
     /// Notifies the readers of `key` of its change, and removes them from the table.
     fn notify_readers(&mut self, clients: &Clients, key: &[u8], author: Option<u64>) {
         for id in self.readers.remove(key).unwrap_or_default() {
-            // A client that has changed to prefixes since its read is notified by those alone.
+            // A client that has switched to broadcast mode since its read is notified only by prefix.
             if self.trackers.get(&id).is_some_and(|tracker| !tracker.targets.broadcast) {
                 self.notify(clients, id, Some(&[key]), author);
             }

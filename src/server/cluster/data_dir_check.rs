@@ -34,7 +34,7 @@ fn has_keys(config: &Config) -> bool {
     engine.range([Zone::Record as u8]..).next().is_some() || engine.scan(first, end).next().is_some()
 }
 
-/// The directory of the cluster's log, in that of a node's data.
+/// The Raft log directory, relative to the node's data directory.
 const LOG_DIR: &str = "raft";
 
 /// Returns the files that a single server with its data in memory loads at startup.

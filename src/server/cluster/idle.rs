@@ -28,7 +28,7 @@ const SERVED: [&str; 12] =
 /// The commands that it answers until it has become a node. Libraries are not kept: a node has those of its cluster.
 const SERVED_BEFORE: [&str; 5] = ["config|get", "function|dump", "function|list", "function|restore", "shutdown"];
 
-/// The most addresses of `CLUSTER MEET` that wait. The first one is joined, and the others are invited afterwards.
+/// Maximum number of pending `CLUSTER MEET` addresses. The server joins the first and then invites the others.
 const INTRODUCTIONS_MAX: usize = 16;
 
 /// The state of a server that is waiting to join a cluster.
@@ -52,7 +52,7 @@ impl Idle {
         )
     }
 
-    /// Returns the settings of the idle server, from those of the node. It keeps nothing in files.
+    /// Derives the idle server's settings from the node's. The idle server persists nothing.
     pub(crate) fn settings(config: &Config) -> Result<Config, ServerError> {
         let mut idle = config.clone();
         let changes = [
@@ -86,8 +86,7 @@ impl Idle {
         self.has_slots.store(true, Ordering::Relaxed);
     }
 
-    /// Answers for the `node` that has replaced this server from now on, and invites the servers that were named
-    /// meanwhile.
+    /// Starts answering on behalf of `node`, which has replaced this server, and invites the pending servers.
     pub(crate) async fn become_node(&self, node: &Arc<Cluster>, mut left: Introductions) {
         let _ = self.node.set(node.clone());
         left.0.close();

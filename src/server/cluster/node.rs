@@ -73,7 +73,7 @@ pub(crate) struct Cluster {
     last_leader: Mutex<Option<NodeId>>,
     pub(super) marks: Arc<Marks>,
     pub(super) lease: Lease,
-    /// The revision of the users in force; 0 for those of the settings.
+    /// The revision of the active users, or 0 if they come from the settings.
     pub(super) users_revision: AtomicU64,
     /// Their lines. Those from the file have no checksum, so the metadata has to confirm them.
     pub(super) users_lines: Mutex<Vec<u8>>,
@@ -362,7 +362,7 @@ impl Cluster {
         self.changes.until(|| !self.links.is_up(node)).await;
     }
 
-    /// Tells the clients that a change of leaders or connections concerns.
+    /// Notifies the clients affected by a leadership or connectivity change.
     pub(super) fn notify_clients(&self) {
         let Parts { clients, notifier, .. } = &self.parts;
         let now: Vec<_> = (0..self.groups()).map(|group| (self.lead(group), self.node.term(group))).collect();
@@ -395,7 +395,7 @@ impl Cluster {
         }
     }
 
-    /// Tells clients of Sentinel that another node leads. Both are indexes of the [report](Self::report).
+    /// Notifies Sentinel clients of a leader change. Both arguments index the [report](Self::report).
     fn publish_switch(&self, before: Option<usize>, leader: usize) {
         let Some(before) = before.filter(|before| *before != leader) else { return };
         let nodes = self.report().nodes;

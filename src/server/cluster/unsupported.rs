@@ -26,7 +26,7 @@ pub(crate) enum Copied {}
 /// The bootstrap of an idle server.
 pub(crate) enum BootstrapListener {}
 
-/// A node of a cluster. The version for Linux documents each function.
+/// A stub for the cluster node. The Linux version documents each function.
 pub(crate) enum Cluster {}
 
 /// Declares methods of a type without values.

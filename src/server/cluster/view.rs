@@ -12,8 +12,7 @@ use crate::server::config::settings::Settings;
 use crate::server::host::Latch;
 use crate::server::script::Scripts;
 
-/// The name of the leader for clients of Sentinel. It is the one in the examples of Redis, and the default of many
-/// clients.
+/// The master name for Sentinel clients. Redis' examples use it, and many clients default to it.
 pub(crate) const SENTINEL_MASTER: &str = "mymaster";
 
 /// The parts of the server that a node works with.

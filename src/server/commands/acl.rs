@@ -16,7 +16,7 @@ use crate::server::user::set::is_name;
 use crate::server::user::{DEFAULT, User, hex};
 
 const FLAGS: Flags = NOSCRIPT | LOADING | STALE;
-/// The most bits of a generated password.
+/// Maximum length of a generated password, in bits.
 const PASSWORD_BITS_MAX: i64 = 4096;
 
 #[rustfmt::skip]

@@ -94,8 +94,7 @@ fn cluster_of(server: &Server) -> Option<&Arc<Cluster>> {
     server.cluster.as_ref().or_else(|| server.idle.get()?.node())
 }
 
-/// Returns the state of the cluster. With one group of slots, only the port of the node itself shows that there is a
-/// cluster.
+/// Returns the cluster state. With one slot group, the cluster is visible only on the node's administration port.
 fn of(server: &Server, state: &mut SessionState) -> Option<Report> {
     if let Some(idle) = server.idle.get() {
         return Some(idle.report(&server.config(), &state.client.local));

@@ -140,8 +140,8 @@ fn change(server: &Server, changes: &[(&str, &str)]) -> Result<(), ReplyError> {
     Ok(())
 }
 
-/// Passes the `common` settings to all nodes of a cluster, and a new `password` too if they share their users: all or
-/// none. Returns whether the password was among them.
+/// Atomically replicates the `common` settings to all nodes, along with a new `password` if the nodes share their
+/// users. Returns whether the password was included.
 fn share(server: &Server, common: &[(&str, String)], password: Option<&str>) -> Result<bool, ReplyError> {
     let Some(cluster) = &server.cluster else { return Ok(false) };
     let password = match password {

@@ -350,7 +350,7 @@ fn keyspace_section(server: &Server, list: &mut FigureList) {
     }
 }
 
-/// Tells until when the certificates in use are valid.
+/// Reports when the active certificates expire.
 fn tls_section(server: &Server, list: &mut FigureList) {
     for (name, serial, seconds) in server.tls.certificates() {
         list.field(format!("tls_{name}_cert_serial"), serial);

@@ -43,8 +43,7 @@ const SUBCOMMANDS: &[Command] = &[
         .docs(CLUSTER, "2.8.0", "O(1)", "Alias of SENTINEL REPLICAS."),
 ];
 
-/// Returns the state of the cluster, and the leader if there is one. Other ports than that of a node know no such
-/// command.
+/// Returns the cluster state and the leader, if any. The command exists only on the node's administration port.
 fn of(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Option<(Option<Peer>, Report)> {
     let cluster = match &server.cluster {
         Some(cluster) if state.client.is_at_node() => cluster,

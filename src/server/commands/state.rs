@@ -248,7 +248,8 @@ impl SessionState {
         }
     }
 
-    /// Takes back the reply to a request whose outcome is unknown. Returns true if it has, and the session has to end.
+    /// Withdraws the reply to a request whose outcome is unknown. Returns true if it did, in which case the session
+    /// must close.
     pub(crate) fn withdraw_unknown(&mut self) -> bool {
         if self.has_unknown_outcome {
             tracing::warn!(

@@ -92,7 +92,7 @@ impl Watching {
     }
 }
 
-/// Returns true if a command is executed at once while a transaction is queued.
+/// Returns true if a command runs immediately inside `MULTI` instead of being queued.
 pub(crate) fn is_about(command: &Registered) -> bool {
     matches!(command.name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
 }

@@ -106,7 +106,7 @@ fn last_write(server: &Server, state: &SessionState) -> u64 {
     if stream.is_on() { state.written_offset.min(stream.written()) } else { 0 }
 }
 
-/// Replies with the number of copies once there are enough. Within transactions and scripts it replies at once.
+/// Replies with the replica count once it is high enough. In transactions and scripts it replies immediately.
 fn count_copies(server: &Server, state: &mut SessionState, wanted: Wanted) -> Flow {
     let databases = server.backend.databases();
     let may_wait = state.messages.is_none();

@@ -8,7 +8,7 @@ use crate::server::error::{ServerError, failure};
 /// Letters in the order of `CONFIG GET`. The position of a letter is its bit. `A` stands for the first ten, `g` to `d`.
 const LETTERS: &[u8] = b"g$lshzxetdKEmnocaSTIV";
 
-/// The bit of the first class of Redis 8. These classes are accepted, and have no events.
+/// The first bit of the Redis 8 classes, which are accepted but emit no events.
 const FIRST_SILENT: u32 = 14;
 
 /// All letters, as the error message lists them.

@@ -461,7 +461,7 @@ impl Config {
         self.engine == EngineKind::Aidb || self.value(setting::APPENDONLY)
     }
 
-    /// Returns whether this server is a node of a cluster, or waits to become one.
+    /// Returns whether this server is a cluster node, or is waiting to become one.
     pub(super) fn is_in_cluster(&self) -> bool {
         self.value(setting::CLUSTER_ENABLED)
             || !self.value(setting::CLUSTER_NODES).is_empty()

@@ -105,7 +105,7 @@ impl Config {
         }
 
         match (self.has(setting::ENGINE.parameter), self.has_data()) {
-            // An RDB file beside data on disk is only an export.
+            // With the on-disk engine, an RDB file is only an export.
             (false, has_data) => Ok(!has_data || self.engine == EngineKind::Memory),
             (true, true) => Ok(false),
             (true, false) => {

@@ -122,7 +122,7 @@ impl Settings {
         EventClasses(self.events.load(Ordering::Relaxed))
     }
 
-    /// Returns whether all nodes of a cluster publish the events of this one.
+    /// Returns whether this node's keyspace events are published on all nodes.
     pub(crate) fn spreads_events(&self) -> bool {
         self.spreads_events.load(Ordering::Relaxed)
     }

@@ -31,8 +31,8 @@ pub(super) fn is_alive(server: &Server) -> Verdict {
     unless(server.backend.needs_restart(), "the disk has failed, and writes are refused until a restart")
 }
 
-/// Checks that a new client could read. A node of a cluster needs no copies for that, since it sends its clients to the
-/// leaders.
+/// Checks that a new client could read. A cluster node needs no local replicas for that, because it sends clients to
+/// the leaders.
 pub(super) fn serves_clients(server: &Server) -> Verdict {
     unless(server.stopping.is_set(), STOPPING)?;
     unless(!server.loading.is_over(), "the data is being loaded")?;

@@ -23,7 +23,7 @@ use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Mutex, Runtime, Task, TcpListener, run_blocking};
 use crate::server::{Server, http};
 
-/// The most pauses of a millisecond until the sockets of ended tasks are closed.
+/// Maximum number of 1 ms pauses while waiting for stopped tasks to close their sockets.
 const PAUSES_MAX: usize = 1000;
 
 /// The protocol of a port. `INFO` and the line for users name the first port in this order.
@@ -176,7 +176,7 @@ fn bind_one(endpoint: Endpoint, config: &Config) -> Result<TcpListener, Refusal>
     Ok(listener)
 }
 
-/// Marks the packets of a socket and of its connections for the firewall and routing rules of the system.
+/// Sets the firewall mark (`SO_MARK`) on a listener and its connections.
 fn set_mark(listener: &TcpListener, mark: u32) -> Result<(), ServerError> {
     if mark == 0 {
         return Ok(());

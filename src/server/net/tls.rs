@@ -77,7 +77,7 @@ fn certified_user<IO>(server: &Server, stream: &TlsStream<IO>) -> io::Result<Opt
     certificate.map_or(Ok(None), |certificate| certified_user::named_by(server, certificate))
 }
 
-/// Tells a client without TLS about its mistake.
+/// Sends a plaintext error to a client that connected without TLS.
 async fn reply_in_plaintext(mut stream: TcpStream) -> io::Error {
     let _ = stream.write_all(PLAIN).await;
     let _ = stream.shutdown().await;

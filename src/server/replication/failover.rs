@@ -55,7 +55,7 @@ impl Failover {
         }
     }
 
-    /// Notes that the followed server has become the master.
+    /// Records that the failover target has become the master.
     pub(super) fn note_accepted(&self) {
         planted!(HostEnv, "server_failover_taken_back" => return);
         let mut step = self.0.lock();

@@ -116,7 +116,7 @@ impl Replication {
         self.adopt_for_replicas(config);
     }
 
-    /// Goes on as a master or a replica, once the data is loaded.
+    /// Resumes the master or replica role once the data is loaded.
     ///
     /// # Errors
     /// The storage fails, or the key file cannot be read.

@@ -59,7 +59,7 @@ pub(super) struct Invocation<'a> {
     given: Given<'a>,
     /// Gets the reply of the script.
     out: &'a mut Encoder,
-    /// The outcome of the last call. It lies here, where no error of Lua skips its destructor.
+    /// The result of the last call. It is stored here so that a Lua error cannot skip its destructor.
     reply: Encoder,
     error: Option<CallError>,
 }

@@ -34,7 +34,7 @@ pub(crate) const NOT_FOUND: &str = "ERR Library not found";
 /// The time limit for a library to register its functions.
 const LOAD_MAX: Duration = Duration::from_millis(500);
 
-/// How long a node of a cluster accepts the deletion of a library that is gone already.
+/// How long a cluster node accepts a repeated deletion of a library.
 const REPEAT_TIME: Duration = Duration::from_secs(10);
 
 /// A function of a library.
@@ -180,7 +180,7 @@ impl Scripts {
         Ok(())
     }
 
-    /// Returns the writes of a change of the libraries that all nodes of a cluster have.
+    /// Returns the writes that apply `change` to the cluster-wide libraries.
     pub(crate) fn shared_change(&self, change: &Edit<'_>) -> Result<WriteBatch, Vec<u8>> {
         let current = self.libraries();
         let mut next = Libraries { is_shared: true, ..Libraries::clone(&current) };

@@ -51,7 +51,7 @@ use body::{Bodies, Body};
 use library::Libraries;
 use vm::{Control, End, Vm};
 
-/// The most idle Lua states to keep.
+/// Maximum number of idle Lua states to keep.
 const IDLE_MAX: usize = 64;
 /// The idle states that stay although no script has used them since the last collection of garbage.
 const IDLE_MIN: usize = 2;

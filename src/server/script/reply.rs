@@ -100,7 +100,7 @@ pub(super) struct ReplyWriter<'o> {
 }
 
 impl ReplyWriter<'_> {
-    /// Writes the value at a positive `index`, which lies within `depth` tables.
+    /// Writes the value at a positive `index`, nested `depth` tables deep.
     pub(super) fn write(&mut self, stack: &mut Stack, index: c_int, depth: usize) {
         match stack.get(index) {
             Item::Text(text) => self.out.bulk(text),

@@ -201,7 +201,7 @@ impl Stack {
         self.get(TOP)
     }
 
-    /// Calls `visit` for each entry of the topmost table, with the index of its key. Its value lies above.
+    /// Calls `visit` with the stack index of each key in the topmost table. The value is just above the key.
     pub(super) fn visit_keys(&mut self, mut visit: impl FnMut(&mut Stack, c_int)) {
         let table = self.len();
         self.push_nil();

@@ -29,7 +29,7 @@ use crate::server::host::{HostEnv, Mutex};
 const MEMORY_BYTES_MAX: usize = 256 << 20;
 /// A state that holds more bytes than this after a script is discarded.
 const KEPT_BYTES_MAX: usize = 16 << 20;
-/// An idle state may keep so much garbage.
+/// Maximum amount of garbage that an idle state may keep.
 const GARBAGE_BYTES_MAX: usize = 256 << 10;
 /// Compiled scripts that a state caches.
 const COMPILED_MAX: usize = 1000;

@@ -416,7 +416,8 @@ impl PendingReplies {
         }
 
         let Some((group, slot)) = entered? else { return Ok(false) };
-        // A subscription holds at once, so its reply cannot be withdrawn. It ends by a message when its slot moves.
+        // A subscription takes effect immediately, so its reply cannot be withdrawn. A message ends it when its slot
+        // moves.
         if command.name.ends_with("subscribe") {
             return Ok(false);
         }

@@ -52,7 +52,7 @@ enum Routed {
 struct SessionCall {
     command: &'static Registered,
     handler: HandlerId,
-    /// Whether its reply depends on data of a cluster.
+    /// Whether the reply depends on replicated data.
     awaits_commit: bool,
 }
 

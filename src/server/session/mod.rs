@@ -63,7 +63,7 @@ use crate::server::table::request::BATCH_BYTES_MAX;
 use execute::Executor;
 use upkeep::Upkeep;
 
-/// The most requests in one batch.
+/// Maximum number of requests in one batch.
 const BATCH_REQUESTS_MAX: usize = 4096;
 /// The first, the second and the largest size of a read, in bytes. The size grows while the peer fills it.
 const READ_BYTES_MIN: usize = 512;
@@ -208,8 +208,7 @@ impl Session {
         }
     }
 
-    /// Waits for the locks of the next request. If that takes long, the replies to the earlier requests leave
-    /// meanwhile.
+    /// Waits for the next request's locks. During a long wait, it sends the replies to earlier requests.
     async fn wait_for_keys<IO: AsyncWrite>(&mut self, writer: &mut WriteHalf<IO>) {
         HostEnv.reached("server.queued_for_locks");
         let client = self.state.client.clone();
@@ -490,7 +489,7 @@ impl Session {
         Ok(())
     }
 
-    /// Records a write to the stream, which has taken this many bytes of the output.
+    /// Records that `written` bytes of output were sent.
     fn note_sent(&mut self, written: usize) {
         self.sent += written;
         self.server.stats.writes.add(1);
@@ -747,8 +746,8 @@ impl Session {
     }
 }
 
-/// Writes the next of `bytes`, and flushes the stream after the last one. `unflushed` tells whether the stream still
-/// holds some back; then the next call goes on, with further bytes or none.
+/// Writes part of `bytes`, and flushes the stream after the last byte. `unflushed` is set while the stream still
+/// buffers data, in which case the next call continues, even without new bytes.
 async fn send<IO: AsyncWrite>(writer: &mut WriteHalf<IO>, bytes: &[u8], unflushed: &mut bool) -> io::Result<usize> {
     poll_fn(|cx| poll_send(cx, writer, bytes, unflushed)).await
 }

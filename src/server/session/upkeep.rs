@@ -72,7 +72,7 @@ impl Session {
             self.next = 0;
         }
 
-        // The input of a blocked client has its request. Other input is the beginning of a request, and grows further.
+        // A blocked client's input holds its request. Any other input is a partial request that is still growing.
         if self.input.is_empty() || !matches!(self.hold, BlockedOn::No) {
             self.input.shrink_to_fit();
             self.read_bytes = READ_BYTES_MIN;

@@ -58,7 +58,7 @@ pub(crate) struct Backend {
     raft_log_bytes: AtomicU64,
 }
 
-/// The other nodes of a cluster have reported their free space some seconds ago, and may have written this much since.
+/// Allowance for data that other nodes may have written since they last reported their free space.
 const UNREPORTED_BYTES: u64 = 64 << 20;
 
 impl Backend {

@@ -36,7 +36,7 @@ pub(crate) struct Loading {
 }
 
 impl Loading {
-    /// Begins a load. `answers` tells whether the server answers clients meanwhile.
+    /// Begins a load. If `answers` is true, the server answers clients during the load.
     pub(crate) fn begin(env: &HostEnv, answers: bool) -> Loading {
         Loading {
             answers,
@@ -84,8 +84,8 @@ impl Loading {
         }
     }
 
-    /// Keeps clients from the data for good, so that the process may end at once. Returns false if they have it
-    /// already.
+    /// Permanently blocks client access to the data, so that the process can exit immediately. Returns false if clients
+    /// already have access.
     pub(crate) fn abandon(&self) -> bool {
         planted!(HostEnv, "server_stop_after_load_drops_replies" => return true);
         !self.is_decided.swap(true, Ordering::AcqRel)

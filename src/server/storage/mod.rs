@@ -3,7 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `opening`, `backend`, `loading` | opens the engine; holds the databases; answers clients while data loads |
-//! | `run`, `lock_wait`, `leadership` | executes requests as a batch; waits for their locks; keeps the leadership meanwhile |
+//! | `run`, `lock_wait`, `leadership` | executes request batches, waits for their locks and pins the leadership |
 //! | `blocking`, `quick_scripts` | lets other sessions run during long work |
 //! | `syncer`, `save`, `append_only` | syncs; snapshots; the append-only file |
 //! | `budget`, `maxmemory`, `compact` | memory for data on disk; eviction from memory; `COMPACT` |
@@ -40,7 +40,7 @@ pub(crate) mod syncer;
 /// server.
 pub(crate) type TakeView = Box<dyn FnOnce(Box<dyn FnOnce() -> Result<View> + Send>) -> Result<View> + Send>;
 
-/// Data that the nodes of a cluster hold together.
+/// Data replicated across a cluster.
 pub(crate) trait Replicated: Send + Sync {
     /// Returns the engine below the stores, for its statistics.
     fn engine(&self) -> &Engine<HostEnv>;

@@ -51,8 +51,8 @@ pub(crate) fn engine_options(env: &HostEnv, config: &Config) -> Result<Options, 
     })
 }
 
-/// Returns the longest segment of the log for a disk with `free_bytes`. A segment takes its space at once and keeps it
-/// until its end, so it must fit into the slack of the engine's reserve.
+/// Returns the maximum WAL segment size for a disk with `free_bytes`. A segment is preallocated and keeps its space
+/// until it ends, so it must fit into the slack of the engine's reserve.
 fn segment_bytes_max(free_bytes: u64) -> u64 {
     const MIB: u64 = 1 << 20;
     (free_bytes / 16 / MIB).max(1) * MIB

@@ -259,7 +259,8 @@ pub(crate) struct BlockedRequest {
 }
 
 impl BlockedRequest {
-    /// Tells a served `client` of the later changes in its batch. It tracks its keys only from the commit on.
+    /// Sends a served `client` invalidations for later changes in its batch, because its keys are tracked only after
+    /// the commit.
     pub(crate) fn invalidate_outdated(&self, tracking: &Tracking, client: u64) {
         planted!(HostEnv, "server_served_read_untracked" => return);
         for key in self.waiter.outdated_keys() {

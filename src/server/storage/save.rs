@@ -33,7 +33,7 @@ use crate::server::host::{HostEnv, Mutex};
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// The delay before a failed snapshot is retried without a save point, while writes are refused until one succeeds.
 const RETRY_REFUSED_AFTER: Duration = Duration::from_secs(60);
-/// How often a reload is repeated because clients have changed data meanwhile.
+/// Maximum number of reload retries caused by concurrent writes.
 const RELOADS_MAX: u32 = 10;
 
 pub(super) const IN_PROGRESS: &str = "ERR Background save already in progress";
@@ -45,7 +45,7 @@ const AT_REPLICA: &str = "ERR a replica cannot reload its data: use REPLICAOF NO
 pub(crate) struct View {
     /// A snapshot of each group of slots that this server has.
     pub(crate) snapshots: Vec<DatabaseSnapshot>,
-    /// The keys that other nodes of a cluster have.
+    /// The keys held by other cluster nodes.
     pub(crate) remote: Vec<Box<dyn RemoteKeys + Send>>,
 }
 

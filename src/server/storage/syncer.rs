@@ -21,7 +21,7 @@ use crate::env::{Condvar, Env, EnvCondvar, EnvJoin, Underway};
 use crate::planted;
 use crate::server::host::{HostEnv, Mutex};
 
-/// The longest time for which `everysec` acknowledges writes beside older ones that are not synced.
+/// How long `everysec` keeps acknowledging writes while older ones remain unsynced.
 const UNSYNCED_MAX: Duration = Duration::from_secs(2);
 
 /// A handle to the group commit thread.

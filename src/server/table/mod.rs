@@ -9,7 +9,7 @@ pub(crate) mod request;
 /// The version of Redis whose commands the server reports to clients.
 pub(crate) const REDIS_VERSION: &str = "7.4.0";
 
-/// All commands of a server by name. The layer of the handlers builds it.
+/// The server's commands by name, built by the handler layer.
 pub(crate) type CommandTable = Registry<Dispatch>;
 
 /// A command of either kind.

@@ -25,7 +25,7 @@ use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
 
-/// What marks a private key that is protected by a password, in both of its PEM formats.
+/// Marks a password-protected private key in both PEM formats.
 const ENCRYPTED: &[u8] = b"ENCRYPTED";
 
 /// Describes the certificates of a file, by the one that expires first.

@@ -44,11 +44,10 @@ use files::{Authorities, Identity, Summary};
 
 pub(crate) use link::connect;
 
-/// The most handshakes at a time, so that they finish in time when all clients come back at once.
+/// Limits concurrent handshakes, so that they finish in time when all clients reconnect at once.
 const HANDSHAKES_MAX: usize = 256;
 
-/// The most sessions that are kept for clients that come back, which take some 300 bytes each. Redis keeps any number
-/// with 0.
+/// Maximum number of sessions cached for resumption, at about 300 bytes each. In Redis, 0 means unlimited.
 const SESSIONS_MAX: usize = 1 << 17;
 
 /// The TLS state of a server.

@@ -106,7 +106,7 @@ impl User {
             ([b'!', digits @ ..], _) => self.remove_password(&parse_hash(digits)?)?,
             ([b'(', inner @ .., b')'], _) => {
                 let mut selector = Selector::new(context.all_channels);
-                // No pattern has a blank, so quotes have no meaning here.
+                // No pattern has a space, so quotes have no meaning here.
                 for rule in inner.split(u8::is_ascii_whitespace) {
                     // In a saved file, this rule would end the selector early.
                     if rule.ends_with(b")") {

@@ -133,7 +133,7 @@ impl Selector {
         Ok(())
     }
 
-    /// Returns the rules for keys, separated by blanks.
+    /// Returns the rules for keys, separated by spaces.
     pub(crate) fn describe_keys(&self) -> Vec<u8> {
         // `%RW~*` is shown as `~*`, which replaces the patterns before it and permits none behind it.
         let is_all = |(uses, pattern): &(Uses, Pattern)| *uses == READS | WRITES && pattern.text() == b"*";
@@ -150,7 +150,7 @@ impl Selector {
         patterns.iter().map(rule).collect::<Vec<_>>().join(&b' ')
     }
 
-    /// Returns the rules for channels, separated by blanks.
+    /// Returns the rules for channels, separated by spaces.
     pub(crate) fn describe_channels(&self) -> Vec<u8> {
         let Some(patterns) = &self.channels else { return b"&*".to_vec() };
         patterns.iter().map(|pattern| [b"&", pattern.text()].concat()).collect::<Vec<_>>().join(&b' ')
@@ -169,7 +169,7 @@ impl Selector {
     }
 }
 
-/// Creates a pattern. It has no blanks, because files separate rules by them.
+/// Creates a pattern. It has no spaces, because files separate rules by them.
 fn checked(pattern: &[u8]) -> Result<Pattern, RuleError> {
     if super::has_separator(pattern) {
         return Err(RuleError::Syntax);

@@ -30,7 +30,7 @@ pub(crate) fn admin_hashes(commands: &CommandTable, users: &UserSet) -> Option<V
     are_locked.then(|| users.iter().flat_map(|user| user.passwords.clone()).collect())
 }
 
-/// Returns true if a name has no blank and no NUL, which separate names in files.
+/// Returns true if a name has no space and no NUL, which separate names in files.
 pub(crate) fn is_name(name: &[u8]) -> bool {
     !super::has_separator(name)
 }
@@ -53,7 +53,7 @@ pub(crate) fn add(users: &mut UserSet, name: &[u8], rules: &[&[u8]], context: Ru
     Ok(())
 }
 
-/// Parses the users of a cluster. No setting of this node has a part in them.
+/// Parses the cluster's users, independently of this node's settings.
 ///
 /// # Errors
 /// A line is wrong, or the user `default` is missing.
@@ -106,7 +106,7 @@ pub(crate) fn quoted_rules(user: &User) -> String {
     line.trim_start().to_owned()
 }
 
-/// Appends a blank and a word to a line of a settings file.
+/// Appends a space and a word to a line of a settings file.
 pub(crate) fn put_word(line: &mut String, word: &[u8]) {
     match std::str::from_utf8(word) {
         Ok(word)

@@ -25,7 +25,7 @@ use crate::server::cluster::node::Cluster;
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Runtime};
 
-/// The most bytes of keys in one reply.
+/// Maximum size of the key data in one reply.
 const PART_BYTES: usize = 1 << 20;
 
 /// The keys that another node sends.
@@ -36,7 +36,7 @@ pub(super) struct NodeKeys {
     runtime: Host,
 }
 
-/// Returns the bytes of a reply of the node at `address`, or the reason why there are none.
+/// Extracts the payload from a reply sent by the node at `address`.
 fn bytes_of(reply: std::io::Result<Outcome>, address: &str) -> Result<bytes::Bytes, ServerError> {
     let why = match reply {
         Ok(Outcome::Done(bytes)) => return Ok(bytes),

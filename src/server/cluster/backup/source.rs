@@ -40,7 +40,7 @@ impl Cluster {
             .unwrap_or(metadata.cluster))
     }
 
-    /// Gives the first metadata of a cluster the origin that its load has left in `store`.
+    /// Copies the backup origin that the load left in `store` into the initial cluster metadata.
     pub(crate) fn restore_origin(first: &mut ClusterMetadata, store: &dyn Store) -> Result<(), ServerError> {
         if let Some(origin) = store.get(FIRST_ORIGIN)? {
             first.set(ORIGIN, str::from_utf8(&origin).ok());

@@ -12,7 +12,7 @@ use crate::server::config::parameters::Parameter;
 use crate::server::config::setting::{self, LIMITS};
 use crate::server::user::set::format_lines;
 
-/// The settings that have to agree, beside the limits of encodings and the users.
+/// Settings that must match on all nodes, in addition to the encoding limits and the users.
 const AGREED: [&Parameter; 6] = [
     setting::CLUSTER_KEYSPACE_EVENTS.parameter,
     setting::DATABASES.parameter,

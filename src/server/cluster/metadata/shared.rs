@@ -144,7 +144,7 @@ impl Cluster {
         Ok(metadata.revision)
     }
 
-    /// Takes over the settings, users and libraries of new metadata, which lies in `data`.
+    /// Applies the settings, users and libraries from the new metadata in `data`.
     pub(crate) fn adopt_shared(
         &self,
         before: Option<&ClusterMetadata>,

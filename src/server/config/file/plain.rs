@@ -6,7 +6,8 @@
 //! user line, but not before a `#`.
 //!
 //! **Invariant:** a comment never hides a setting that an editor shows below it, and what an editor shows as a comment
-//! has no effect. **Checked by** `ambiguous_line_endings_are_reported` and `a_password_counts_however_its_file_was_saved`.
+//! has no effect. **Checked by** `ambiguous_line_endings_are_reported` and
+//! `a_password_counts_however_its_file_was_saved`.
 
 use std::borrow::Cow;
 
@@ -24,7 +25,7 @@ const AMBIGUOUS_LINE_ENDS: [(char, &str); 5] = [
     ('\u{2029}', "a paragraph separator (U+2029)"),
 ];
 
-/// Characters that look like a blank or a quote, or are invisible, but have no such meaning for a program.
+/// Characters that are invisible or resemble a space or quote, but are not parsed as one.
 const LOOKALIKES: [(char, &str); 16] = [
     ('\u{a0}', "a no-break space"),
     ('\u{2007}', "a figure space"),
@@ -133,7 +134,7 @@ fn ambiguous_line_end(line: &[u8]) -> Option<&'static str> {
     None
 }
 
-/// Names a character outside plain quotes that looks like a blank or a quote. Text pasted from a web page often has
+/// Names a character outside plain quotes that looks like a space or a quote. Text pasted from a web page often has
 /// such characters.
 pub(super) fn lookalike(line: &[u8]) -> Option<String> {
     let mut quote = None;

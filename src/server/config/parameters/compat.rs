@@ -81,7 +81,7 @@ pub(super) const KEPT: &[Parameter] = &[
     kept("cluster-replica-no-failover", SettingKind::Flag, "no"),
     kept("cluster-replica-validity-factor", number(0, MAX), "10"),
     kept("cluster-require-full-coverage", SettingKind::Flag, "yes"),
-    // TLS. The links of a cluster have keys of their own.
+    // TLS. Cluster links use their own keys.
     kept("tls-cluster", SettingKind::Flag, "no"),
     kept("tls-client-key-file-pass", SettingKind::Text, ""),
     kept("tls-dh-params-file", SettingKind::Text, ""),

@@ -266,7 +266,7 @@ async fn forward_again(
     }
 }
 
-/// Copies the bytes of a client to the leader, and those of the leader to the client.
+/// Proxies bytes in both directions between a client and the leader.
 async fn forward<IO>(cluster: &Cluster, client: &Client, first: Vec<u8>, io: IO, node: NodeId, wire: Wire)
 where
     IO: AsyncRead + AsyncWrite + Unpin,

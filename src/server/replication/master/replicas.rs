@@ -24,7 +24,7 @@ use crate::server::metrics::stats::Counter;
 use crate::server::replication::Replication;
 use crate::server::storage::opening::keys;
 
-/// The properties that a replica has told with `REPLCONF`.
+/// The options that a replica has sent with `REPLCONF`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ReplicaOptions {
     /// The port at which clients reach it.
@@ -84,8 +84,8 @@ pub(super) struct ReplicaLink {
     /// The offset up to which the stream was sent to it.
     pub(super) sent: AtomicU64,
     lag: Mutex<Lag>,
-    /// Tells whether it reads the current stream. Its session may wait in a send long after a load has begun another
-    /// one.
+    /// Returns whether the replica reads the current stream. Its session may stay blocked in a send long after a load
+    /// has started a new stream.
     is_current: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 

@@ -40,7 +40,7 @@ use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Runtime, sleep, timeout, unblock};
 use crate::server::replication::Replication;
 
-/// The most bytes of the stream in one write.
+/// Maximum size of one write to a replica.
 const WRITE_BYTES_MAX: usize = 256 << 10;
 const READ_BYTES: usize = 4 << 10;
 /// Maximum number of snapshot chunks queued for the connection.

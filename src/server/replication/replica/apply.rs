@@ -285,8 +285,8 @@ impl Applier {
         Err(failure!("{failure}; change or delete it at the master"))
     }
 
-    /// Executes a `FUNCTION` of the master for all nodes of a cluster with several groups. It runs before the position
-    /// moves, so it may come twice, and has the same effect then.
+    /// Applies a replicated `FUNCTION` command on all nodes of a multi-group cluster. It runs before the position
+    /// advances, so it may be replayed, and is idempotent.
     fn change_libraries(&self, args: &[&[u8]]) -> Result<(), String> {
         if !self.status.targets(&self.replication).iter().any(|of| of.group == 0 && of.databases.term() == of.term) {
             return Ok(());

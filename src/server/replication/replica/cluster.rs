@@ -34,8 +34,7 @@ use crate::server::error::ReplyError;
 use crate::server::host::{Task, sleep, unblock};
 use crate::server::replication::Replication;
 
-/// The name of the order among the settings of the metadata. Its value is the number, then host and port if there is a
-/// master.
+/// The metadata setting that stores the `REPLICAOF` order: its number, followed by the master's host and port, if any.
 const SETTING: &str = "replicaof";
 /// The interval of the looks at the groups, while there is a master and without one.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);

@@ -22,9 +22,9 @@ use crate::repository::restore::RESTORE_FILE;
 use crate::server::error::{ServerError, failure};
 use crate::server::replication::Replication;
 
-pub(crate) const MASTER_IS_RESTORED: &str = "the master has restored a backup, and this replica may have later writes. To keep them, send REPLICAOF NO \
-     ONE here and make the master a replica of this server. To discard them, send REPLICAOF with that master \
-     here";
+pub(crate) const MASTER_IS_RESTORED: &str = "the master has restored a backup, and this replica may have later \
+    writes. To keep them, send REPLICAOF NO ONE here and make the master a replica of this server. To discard them, \
+    send REPLICAOF with that master here";
 
 /// Follows the number in the [`RESTORE_FILE`] of a replica.
 const FOLLOWED: &str = " followed";

@@ -385,7 +385,7 @@ impl Transfer<'_> {
         }
     }
 
-    /// Passes bytes on. Returns whether the master has to be told that its snapshot has arrived.
+    /// Forwards bytes. Returns whether the snapshot must now be acknowledged to the master.
     fn take(&mut self, bytes: &[u8], tail: &mut Vec<u8>) -> bool {
         if bytes.is_empty() {
             return false;

@@ -38,7 +38,7 @@ pub(crate) struct ReplicaRepair {
 #[derive(Default)]
 struct Attempts {
     history: RepairHistory,
-    /// The attempts of the present repair, and the moment of the next one.
+    /// The current repair's attempt count, and the time of its next attempt.
     next: Option<(u32, Mono)>,
     /// Tables that wait for older snapshots, with the commit that has replaced them.
     replaced: Option<(Vec<u64>, SeqNum)>,

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use crate::env::{Condvar, Disk, DiskFile, Env, EnvCondvar, MutexGuard, OpenMode};
 use crate::server::host::{HostEnv, Mutex};
 
-/// The most bytes that wait in memory.
+/// Maximum number of bytes buffered in memory.
 const MEMORY_BYTES_MAX: usize = 16 << 20;
 const CHUNK_BYTES: usize = 256 << 10;
 const FILE_BYTES_MIN: u64 = 4 << 20;
@@ -59,7 +59,7 @@ struct SpoolFile {
 }
 
 impl SpoolFile {
-    /// Creates a file, unless the disk has too little space beside the `file_bytes` of other ones.
+    /// Creates a spool file, unless the disk is too full given the `file_bytes` already spooled.
     fn create(path: &Path, file_bytes: u64) -> io::Result<Option<SpoolFile>> {
         let disk = HostEnv.disk();
         let dir = path.parent().expect("a file path has a parent");

@@ -275,8 +275,7 @@ impl Replication {
             && (self.config().flushes_before_load() || self.repair.lacks_space.load(Ordering::Relaxed))
     }
 
-    /// Returns whether a pause holds back the writes of the master. The pause of a failover waits for the link, so it
-    /// holds back none.
+    /// Returns whether a pause blocks replicated writes. A failover pause does not, because it waits for the link.
     pub(super) fn holds_stream(&self) -> bool {
         self.pause.holds_data(&self.env) && !self.failover.is_on()
     }

@@ -23,13 +23,13 @@ use crate::env::Env;
 use crate::planted;
 use crate::server::host::{Host, HostEnv, Runtime};
 
-/// The most turns that a session gives to others while it waits for its records.
+/// Maximum number of times that a session yields while waiting for its records.
 const TURNS_MAX: usize = 8;
 /// The number of wasted prefetches that cost about as much as one move to another thread.
 const CREDIT_OF_READ: u32 = 32;
-/// The most keys of one batch that are prefetched, and the most credit.
+/// Maximum number of keys prefetched per batch. Also caps the credit.
 pub(crate) const KEYS_MAX: usize = 1024;
-/// The most keys in one turn. Starting a read takes some microseconds.
+/// Maximum number of keys in one turn. Starting a read takes some microseconds.
 const KEYS_OF_TURN: usize = 64;
 
 /// The data that some requests will read.

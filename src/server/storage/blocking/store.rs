@@ -28,7 +28,7 @@ pub(crate) struct YieldingStore(pub(crate) Arc<dyn Store>);
 struct YieldingWalk<'s> {
     walk: Box<dyn Walk + 's>,
     steps: u32,
-    /// The time of the first check of the clock, after [`STEPS`] entries.
+    /// When the clock was first checked, after [`STEPS`] entries.
     since: Option<Mono>,
     /// How long the iteration runs before it lets others run again.
     pause: Duration,
