@@ -106,7 +106,7 @@ mod tests {
         assert_eq!(words("  save\t900  1 \r"), ["save", "900", "1"]);
         assert_eq!(words(r#"a "" 'it\'s' "two words" "\x41\n\"\q""#), ["a", "", "it's", "two words", "A\n\"q"]);
         assert_eq!(words(""), [""; 0]);
-        assert_eq!(split(br#"requirepass "x"#), Err("a quote has no end"));
+        assert_eq!(split(br#"requirepass "x"#), Err("unterminated quote"));
         assert_eq!(split(br#"requirepass "x"y"#), Err("a closing quote must be followed by a space"));
     }
 

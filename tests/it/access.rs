@@ -198,7 +198,10 @@ fn an_acl_file_keeps_the_users() {
     assert!(saved.contains("\nuser writer on sanitize-payload #") && !saved.contains("hidden"), "{saved}");
     client.ask("ACL SETUSER odd ~a\u{2028}#b", "+OK\r\n");
     let refused = client.line_after("ACL SAVE");
-    assert!(refused.contains(r#"a line separator (U+2028) in this place: take it out of the user "odd""#), "{refused}");
+    assert!(
+        refused.contains("cannot write a line separator (U+2028)") && refused.contains(r#"remove it from user "odd""#),
+        "{refused}"
+    );
     assert_eq!(std::fs::read_to_string(&file).expect("a file"), saved, "the next start can read it");
     client.ask("ACL SETUSER odd resetkeys ~a\u{2028}b", "+OK\r\n");
     client.ask("ACL SAVE", "+OK\r\n");

@@ -93,7 +93,7 @@ fn any_node_looks_like_one_server() {
     raw.ask("EVAL \"return redis.call('DBSIZE')\" 0", ":3\r\n");
     raw.ask("CLUSTER INFO", "-ERR This instance has cluster support disabled\r\n");
     raw.ask("SENTINEL MASTERS", "-ERR unknown command 'SENTINEL', with args beginning with: 'MASTERS' \r\n");
-    assert!(raw.line_after("SHUTDOWN").starts_with("-ERR SHUTDOWN would end another node"));
+    assert!(raw.line_after("SHUTDOWN").starts_with("-ERR SHUTDOWN would stop a different node"));
 
     let mut listener = nodes.connect(other);
     listener.ask("GET d", "$1\r\n4\r\n");
@@ -103,7 +103,7 @@ fn any_node_looks_like_one_server() {
     raw.ask("SAVE", "+OK\r\n");
 
     let mut node = nodes.connect_to_node(one);
-    assert!(node.line_after("GET a").starts_with("-ERR this port is for the node itself"));
+    assert!(node.line_after("GET a").starts_with("-ERR this port is for node administration"));
     node.send("CLUSTER INFO\r\n");
     let info = String::from_utf8(node.bulk().expect("text")).expect("text");
     assert!(info.contains("cluster_state:ok") && info.contains("aidb_cluster_groups:1\r\n"), "{info}");

@@ -75,7 +75,7 @@ fn check_file(dir: &Path) {
 fn create(servers: &Servers) -> Vec<Raw> {
     let mut tools: Vec<Raw> = servers.nodes.iter().map(Process::connect).collect();
     assert!(text(&mut tools[0], "INFO cluster").contains("cluster_enabled:1"));
-    assert!(tools[0].line_after("SET key 1").starts_with("-CLUSTERDOWN this server is in no cluster yet"));
+    assert!(tools[0].line_after("SET key 1").starts_with("-CLUSTERDOWN this server has not joined a cluster yet"));
     tools[0].ask("CLUSTER MEET nowhere! 1", "-ERR Invalid node address specified: nowhere!:1\r\n");
     for (at, raw) in tools[..3].iter_mut().enumerate() {
         raw.ask(&format!("CLUSTER ADDSLOTS {at}"), "+OK\r\n");
@@ -97,7 +97,7 @@ fn create(servers: &Servers) -> Vec<Raw> {
     assert_eq!(tools[0].line_after("GET key"), "", "a client from before has to connect again");
     tools[0] = servers.nodes[0].connect();
     assert!(tools[0].line_after("CLUSTER ADDSLOTS 1").starts_with("-ERR slots stay in their groups"));
-    assert!(tools[0].line_after("CLUSTER RESET").starts_with("-ERR this node has copies of slots"));
+    assert!(tools[0].line_after("CLUSTER RESET").starts_with("-ERR this node still holds replicas"));
     servers.meet(&mut tools[0], 1);
     let mut client = Client::new(&servers.addresses[..3]);
     for key in 0..KEYS {
@@ -126,7 +126,7 @@ fn share_functions(nodes: &mut [Raw]) {
     nodes[3].ask(LOAD, "$3\r\nlib\r\n");
     nodes[0].ask("MULTI", "+OK\r\n");
     nodes[0].ask("FUNCTION FLUSH", "+QUEUED\r\n");
-    assert!(nodes[0].line_after("EXEC").starts_with("-ERR in a cluster FUNCTION FLUSH is not for transactions"));
+    assert!(nodes[0].line_after("EXEC").starts_with("-ERR in a cluster FUNCTION FLUSH is not allowed in transactions"));
 }
 
 fn export(servers: &Servers, more: &[&str]) -> (bool, String) {

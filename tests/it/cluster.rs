@@ -444,7 +444,7 @@ fn clients_learn_where_to_go() {
         raw.ask("MSET {tag}b 1 other 2", "-CROSSSLOT Keys in request don't hash to the same slot\r\n");
         raw.ask("MULTI", "+OK\r\n");
         raw.ask("DBSIZE", "+QUEUED\r\n");
-        raw.ask("EXEC", "-ERR in a cluster DBSIZE is not for transactions: it concerns all slots\r\n");
+        raw.ask("EXEC", "-ERR in a cluster DBSIZE is not allowed in transactions because it affects all slots\r\n");
         raw.ask("CLUSTER KEYSLOT {tag}a", ":8338\r\n");
         raw.send("CLUSTER SLOTS\r\n");
         assert_eq!(raw.line(), "*3\r\n");

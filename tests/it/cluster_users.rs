@@ -241,5 +241,5 @@ fn a_changed_password_file_holds_for_all_nodes_and_an_unchanged_one_undoes_nothi
     until_all(&cluster, ("default", "third"), true);
     restart(&mut cluster);
     let http = crate::http::open_port(&mut log_in(cluster.node(2), "third"));
-    assert!(crate::http::get(http, "/").1.contains("a password of the settings has no effect"));
+    assert!(crate::http::get(http, "/").1.contains("a configured password has no effect"));
 }

@@ -70,7 +70,7 @@ fn a_new_password_in_its_file_replaces_the_old_one_after_users_were_saved() {
         assert!(refusal(dir.path(), &[&flags[..], &["--requirepass", "x"]].concat()).contains("both set"));
         for saved in ["\n", "one\ntwo\n"] {
             fs::write(&password, saved).unwrap();
-            assert!(refusal(dir.path(), &flags).contains("expected is one line"));
+            assert!(refusal(dir.path(), &flags).contains("expected one line"));
         }
     }
 }

@@ -206,7 +206,7 @@ fn a_node_leaves_by_itself_and_returns_on_its_old_directory() {
     let node = start();
     let before = until(|| leads(&mut raw, fourth));
     let refusal = raw.line_after("CLUSTER FORGET 127.0.0.1");
-    assert!(refusal.contains("several nodes are at 127.0.0.1"), "{refusal}");
+    assert!(refusal.contains("several nodes match 127.0.0.1"), "{refusal}");
     node.connect().ask("CLUSTER FORGET myself", "+OK\r\n");
     assert_eq!(node.wait(), Some(0));
 

@@ -212,7 +212,7 @@ fn a_library_that_cannot_be_loaded_stops_the_link_by_name() {
         let replica = InProcess::start(&[]);
         let _link = announce_copy(&replica, &bytes);
         let client = &mut replica.connect();
-        until("the link stops", || text(client, "INFO replication").contains("library of functions odd is not loaded"));
+        until("the link stops", || text(client, "INFO replication").contains("function library odd is not loaded"));
         assert!(text(client, "INFO replication").contains("master_link_status:down"));
     }
 }

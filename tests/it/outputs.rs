@@ -91,7 +91,7 @@ fn the_log_warns_of_likely_mistakes_in_the_chosen_format() {
         refusal(dir.path(), &[&flags[..], &["--aclfile", "missing"]].concat())
     };
     let lines: Vec<serde_json::Value> = log("json").lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    for (level, words) in [("warning", "counts seconds"), ("warning", "\"password\": the spaces"), ("error", "aclfile")]
+    for (level, words) in [("warning", "means seconds"), ("warning", "\"password\": the spaces"), ("error", "aclfile")]
     {
         assert!(
             lines.iter().any(|line| line["level"] == level && line["message"].as_str().unwrap().contains(words)),

@@ -49,8 +49,8 @@ fn settings_in_a_pipe_are_read_or_refused() {
     }
 
     for (flags, text, why) in [
-        (&["-"][..], "", "no settings have come"),
-        (&["-"], "daemonize yes\n", "cannot read a pipe again"),
+        (&["-"][..], "", "no settings were read"),
+        (&["-"], "daemonize yes\n", "cannot read settings from a pipe"),
         (&["--include", "/dev/stdin"], "requirepass secret\n", "it is a pipe"),
         (&["--aclfile", "/dev/stdin"], "user default off\n", "it is a pipe"),
     ] {

@@ -307,7 +307,7 @@ fn files_that_cannot_work_are_refused_with_the_way_out() {
 
     for (certificate, key, ca, expected) in [
         ("server.crt", "server.key", "", "set tls-ca-cert-file or tls-ca-cert-dir"),
-        ("server.crt", "locked.key", "ca.crt", "take it off with `openssl pkey -in "),
+        ("server.crt", "locked.key", "ca.crt", "decrypt it with `openssl pkey -in "),
         ("server.crt", "client.key", "ca.crt", "is not the key of the certificate in "),
         ("expired.crt", "expired.key", "ca.crt", "has expired at "),
         ("absent.crt", "server.key", "ca.crt", "cannot be read: "),

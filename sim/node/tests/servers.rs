@@ -238,7 +238,7 @@ fn an_aborted_shutdown_without_a_snapshot_does_not_decide_about_the_next_one() {
 
     let outcome = Profile::Node.run(&case).outcome;
     assert_eq!(outcome.violation, None);
-    for line in ["the shutdown is aborted", "saved 1 keys"] {
+    for line in ["shutdown aborted", "saved the RDB file keys=1 "] {
         assert!(outcome.trace.iter().any(|event| event.note.contains(line)), "{line}");
     }
 }

@@ -125,7 +125,7 @@ mod tests {
             ("user r on >secret <other", "user r: <...: The password you are trying to remove"),
             ("user r on\nuser r off", "line 2: Duplicate user 'r' found"),
             ("reader on", "line 1: a line has the form"),
-            ("user r (+get ~a", "(+get: this selector has no )"),
+            ("user r (+get ~a", "(+get: this selector has no closing parenthesis"),
         ] {
             let why = parse(&COMMANDS, text.as_bytes(), "f", &config).unwrap_err().to_string();
             assert!(why.contains(expected) && !why.contains("secret") && !why.contains("other"), "{why}");

@@ -196,7 +196,7 @@ fn a_password_counts_however_its_file_was_saved() {
     );
     let latin = File::new(b"[server]\n# \xe4\nport = 1").read().unwrap_err().to_string();
     assert!(latin.ends_with(": line 2 is not UTF-8 text: save the file as UTF-8"), "{latin}");
-    assert!(refusal("# shop\0requirepass x\n").contains(": line 1: there is a NUL byte"));
+    assert!(refusal("# shop\0requirepass x\n").contains(": line 1: found a NUL byte"));
 }
 
 #[test]
