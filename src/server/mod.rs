@@ -77,7 +77,7 @@ use cluster::Cluster;
 use cluster::idle::Idle;
 use cluster::view::Parts;
 use commands::COMMANDS;
-use config::ineffective::{IneffectiveSetting, unmet};
+use config::ineffective::{IneffectiveSetting, ineffective_settings};
 use config::parameters::Parameter;
 use config::settings::Settings;
 use config::{Config, EngineKind, setting};
@@ -534,7 +534,7 @@ impl Server {
         }
 
         self.adopt(next);
-        let mut known = unmet(before, &self.users.all());
+        let mut known = ineffective_settings(before, &self.users.all());
         known.retain(|(name, _)| Parameter::find(name).is_some_and(|found| before.get(found) == next.get(found)));
         self.warn_of_ineffective(next, &known);
         if next.loglevel != before.loglevel {
@@ -553,7 +553,10 @@ impl Server {
 
     /// Warns about settings that are not honored, except those already `known`.
     fn warn_of_ineffective(&self, config: &Config, known: &[IneffectiveSetting]) {
-        for (name, why) in unmet(config, &self.users.all()).into_iter().filter(|unmet| !known.contains(unmet)) {
+        for (name, why) in ineffective_settings(config, &self.users.all())
+            .into_iter()
+            .filter(|ineffective| !known.contains(ineffective))
+        {
             tracing::warn!("{name} has no effect: {why}");
         }
     }
@@ -593,11 +596,11 @@ impl Server {
 
     /// Returns the server mode that clients check to detect a cluster.
     fn mode(&self) -> &'static str {
-        if self.is_divided() { "cluster" } else { "standalone" }
+        if self.is_sharded() { "cluster" } else { "standalone" }
     }
 
     /// Returns whether several nodes lead parts of the slots, so that clients need to know them.
-    fn is_divided(&self) -> bool {
+    fn is_sharded(&self) -> bool {
         self.idle.get().is_some() || self.cluster.as_ref().is_some_and(|cluster| !cluster.has_one_group())
     }
 

@@ -97,7 +97,7 @@ pub(crate) fn figures(server: &Server) -> FigureList {
 
 #[rustfmt::skip]
 fn cluster_section(server: &Server, list: &mut FigureList) {
-    list.gauge("cluster_enabled", server.is_divided(), "1 if clients have to route by hash slot.");
+    list.gauge("cluster_enabled", server.is_sharded(), "1 if clients have to route by hash slot.");
 }
 
 #[rustfmt::skip]
@@ -365,11 +365,11 @@ fn aidb_section(server: &Server, list: &mut FigureList) {
     list.field("aidb_engine", config.engine_name());
     list.field("aidb_data_dir", config.data_dir.display().to_string());
     list.field("aidb_appendfsync", config.appendfsync.word());
-    let unmet: Vec<&str> = crate::server::config::ineffective::unmet(&server.config(), &server.users.all())
+    let ineffective: Vec<&str> = crate::server::config::ineffective::ineffective_settings(&server.config(), &server.users.all())
         .into_iter()
         .map(|(name, _)| name)
         .collect();
-    list.field("aidb_settings_without_effect", unmet.join(","));
+    list.field("aidb_settings_without_effect", ineffective.join(","));
     list.counter("aidb_batches", server.stats.batches.get(), "Batches of data commands executed.");
     list.counter("aidb_key_waits", server.stats.key_waits.get(), "Times that a request has waited for keys of other requests.");
     list.counter("aidb_key_wait_seconds", Decimal(server.stats.key_wait_nanos.get() as f64 / 1e9, 6), "Seconds of those waits.");

@@ -37,7 +37,7 @@ fn rewrite(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
         return state.refuse("ERR Background append only file rewriting already in progress");
     }
     let config = server.config();
-    config.warn_of_plain(&config.data_dir.join(config.value(setting::APPENDDIRNAME)));
+    config.warn_if_unencrypted(&config.data_dir.join(config.value(setting::APPENDDIRNAME)));
     state.out.simple("Background append only file rewriting started");
     Flow::Continue
 }

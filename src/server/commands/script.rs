@@ -133,7 +133,7 @@ fn load_script(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flo
 /// Changes the libraries and replies.
 fn change(server: &Server, state: &mut SessionState, change: &Edit<'_>) -> Result<(), Flow> {
     if let Some(cluster) = &server.cluster
-        && server.is_divided()
+        && server.is_sharded()
     {
         return cluster
             .share_libraries(&|| Ok(server.scripts.shared_change(change)?))

@@ -375,7 +375,7 @@ fn attempt(
     let ran_write_command = batch.ran_write_command();
 
     // Any node runs a transaction without data, and it may never lead `state.group`.
-    let has_group = !server.is_divided()
+    let has_group = !server.is_sharded()
         || !state.watching.keys.is_empty()
         || requests.iter().any(|(command, _)| matches!(command.run, Dispatch::Data(_)));
     planted!(HostEnv, "cluster_messages_await_other_group" => let has_group = true);

@@ -14,7 +14,7 @@ use crate::server::user::set::UserSet;
 pub(crate) type IneffectiveSetting = (&'static str, &'static str);
 
 /// Lists the settings that are not honored, given these `users`.
-pub(crate) fn unmet(config: &Config, users: &UserSet) -> Vec<IneffectiveSetting> {
+pub(crate) fn ineffective_settings(config: &Config, users: &UserSet) -> Vec<IneffectiveSetting> {
     let is = |name, word: &str| {
         Parameter::find(name).is_some_and(|found| config.has(found) && config.get(found).eq_ignore_ascii_case(word))
     };
@@ -125,7 +125,7 @@ mod tests {
         for (name, value) in settings {
             config.set(name, value).unwrap();
         }
-        unmet(&config, &default_alone("")).into_iter().map(|(name, _)| name).collect()
+        ineffective_settings(&config, &default_alone("")).into_iter().map(|(name, _)| name).collect()
     }
 
     #[test]

@@ -446,7 +446,7 @@ impl Config {
     }
 
     /// Warns that `key-file` does not protect a file in a format of Redis, if the data is encrypted.
-    pub(crate) fn warn_of_plain(&self, path: &Path) {
+    pub(crate) fn warn_if_unencrypted(&self, path: &Path) {
         if self.engine == EngineKind::Aidb && !self.key_file.as_os_str().is_empty() {
             tracing::warn!(
                 path = %path.display(),

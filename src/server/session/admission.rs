@@ -98,7 +98,7 @@ fn authorize_one(
     }
 
     let check =
-        |command| server.replication.admit_on_replica(server.loading.admit(check_rights(state, command, args)?)?);
+        |command| server.replication.admit_on_replica(server.loading.admit(check_permissions(state, command, args)?)?);
     let command = command.and_then(check);
     let command = cluster_routing::admit(server, state, command, has_lease);
     let queued = state.queue.as_ref().and(command.as_ref().ok()).filter(|command| !transaction::is_about(command));
@@ -124,7 +124,7 @@ fn authorize_one(
 }
 
 /// Checks the client's permissions. A denial is logged and returned as an error reply.
-fn check_rights(
+fn check_permissions(
     state: &SessionState,
     command: &'static Registered,
     args: &[&[u8]],

@@ -267,7 +267,7 @@ pub(super) fn admit(
         transaction::abandon(server, state);
     }
     // Clients of a single server retry after `LOADING`.
-    Err(format!("{} {NO_LEASE}", if server.is_divided() { "CLUSTERDOWN" } else { "LOADING" }).into_bytes())
+    Err(format!("{} {NO_LEASE}", if server.is_sharded() { "CLUSTERDOWN" } else { "LOADING" }).into_bytes())
 }
 
 fn first_slot(cluster: &Cluster, group: usize) -> u16 {

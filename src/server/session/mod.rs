@@ -442,7 +442,7 @@ impl Session {
             received = reader.read_buf(&mut self.input), if reads => read = Some(received.unwrap_or(0)),
             () = client.calls(calls) => {}
             reply = self.hold.over(&self.server) => held = Some(reply),
-            () = self.upkeep.due() => self.keep_up(),
+            () = self.upkeep.due() => self.run_upkeep(),
         }
 
         if let Some(reply) = held

@@ -46,7 +46,7 @@ impl Upkeep {
 
 impl Session {
     /// Does the upkeep.
-    pub(super) fn keep_up(&mut self) {
+    pub(super) fn run_upkeep(&mut self) {
         let unsent = (self.output.len() - self.sent + self.state.out.len()) as u64;
         if unsent == 0 {
             self.upkeep.seconds_over_limit = 0;

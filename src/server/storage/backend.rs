@@ -14,7 +14,7 @@ use super::blocking::store::YieldingStore;
 use super::budget::{self, MemoryParts};
 use super::compact::ManualCompaction;
 use super::lock_wait::{LockedOut, Turn};
-use super::opening::{open_engine, unopened};
+use super::opening::{open_engine, open_error};
 use super::run::{BlockedRequest, CommandRun, RunReport, data_command, locked_out};
 use super::syncer::Syncer;
 use crate::base::{Error, ErrorKind, Result};
@@ -70,7 +70,7 @@ impl Backend {
         scripts: Arc<Scripts>,
         server_stats: Arc<Stats>,
     ) -> Result<Backend, ServerError> {
-        let explain = |error: Error| unopened(config, &error);
+        let explain = |error: Error| open_error(config, &error);
         let engine = match config.engine {
             _ if let Some(cluster) = cluster => Some(Arc::new(EngineStore::new(cluster.engine().clone()))),
             EngineKind::Memory => None,
@@ -148,7 +148,7 @@ impl Backend {
     pub(crate) fn load(&self, config: &Config) -> Result<(), ServerError> {
         self.appending.load_at_start(config)?;
         let databases = self.databases();
-        self.scripts.open(databases).map_err(|error| unopened(config, &error))?;
+        self.scripts.open(databases).map_err(|error| open_error(config, &error))?;
         databases.attach(self.scripts.clone());
         Ok(())
     }

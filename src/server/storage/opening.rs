@@ -78,7 +78,7 @@ pub(super) fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEn
         Some(number) => take_back(engine, &aside, number).and_then(|()| open_replica(&aside, config.databases, open)),
         None => Ok(engine),
     });
-    opened.and_then(|engine| engine.watch_damage().map(|()| engine)).map_err(|error| unopened(config, &error))
+    opened.and_then(|engine| engine.watch_damage().map(|()| engine)).map_err(|error| open_error(config, &error))
 }
 
 /// Returns the number of a quarantined engine that now opens, unless a full resync has populated the `present` one.
@@ -134,7 +134,7 @@ fn open_replica(
 }
 
 /// Explains why the data cannot be opened, and how to solve that.
-pub(super) fn unopened(config: &Config, error: &Error) -> ServerError {
+pub(super) fn open_error(config: &Config, error: &Error) -> ServerError {
     let dir = config.data_dir.display();
     match error.kind() {
         ErrorKind::Locked => failure!("{dir} is in use by another process: stop it, or choose another --dir"),

@@ -158,7 +158,7 @@ impl Saves {
             env.reached("server.saving");
             let dir = path.parent().unwrap_or(path);
             env.disk().create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
-            self.settings.get().warn_of_plain(path);
+            self.settings.get().warn_if_unencrypted(path);
             let here = snapshots.iter().flat_map(DatabaseSnapshot::sizes).map(|(keys, _)| keys);
             let all = here.chain(remote.iter().map(|part| part.summary().keys)).sum();
             let go_on = &mut |written| {
