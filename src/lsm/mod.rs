@@ -160,14 +160,14 @@ pub const BEHIND_PLANTED_BUGS: &[(&str, &str)] = &[
     ),
     (
         "snapshot_moment_first",
-        "a snapshot chooses its moment before it is registered: a compaction between the two drops what it sees",
+        "a snapshot picks its sequence number before registering, so a compaction can drop its data",
     ),
 ];
 
 /// Planted bugs, as (name, effect), that need a compaction filter and that the `engine` profile rarely catches.
 #[doc(hidden)]
 pub const FILTER_PLANTED_BUGS: &[(&str, &str)] =
-    &[("filter_under_snapshot", "a filter takes what a snapshot sees that was made while the compaction ran")];
+    &[("filter_under_snapshot", "a compaction filter removes data visible to a snapshot taken during the compaction")];
 
 /// Planted bugs, as (name, effect), that need a scenario with several busy writers.
 #[doc(hidden)]
@@ -179,15 +179,13 @@ pub const PIPELINE_PLANTED_BUGS: &[(&str, &str)] = &[
 
 /// Planted bugs, as (name, effect), that need a scenario to fill the disk at a specific point.
 #[doc(hidden)]
-pub const FULL_PLANTED_BUGS: &[(&str, &str)] = &[(
-    "manifest_refused_edit_whole",
-    "an edit is refused although all of it was written, and a restart finds it in force",
-)];
+pub const FULL_PLANTED_BUGS: &[(&str, &str)] =
+    &[("manifest_refused_edit_whole", "a fully written edit is reported as failed, but takes effect after a restart")];
 
 /// Planted bugs, as (name, effect), that need a scenario with megabytes of data and no idle time.
 #[doc(hidden)]
 pub const BOUND_PLANTED_BUGS: &[(&str, &str)] = &[
-    ("memory_share_for_each_keyspace", "each keyspace takes the share of the memtables for itself"),
+    ("memory_share_for_each_keyspace", "each keyspace uses the whole memtable budget"),
     ("memory_indexes_stay_whole", "indexes and filters stay in memory, however large they get"),
     ("space_garbage_unbounded", "garbage stays until a level is full or the engine is idle"),
     ("space_compaction_undivided", "a compaction that does not fit the disk is tried again and again"),
@@ -197,21 +195,15 @@ pub const BOUND_PLANTED_BUGS: &[(&str, &str)] = &[
 /// corruption.
 #[doc(hidden)]
 pub const REPAIR_PLANTED_BUGS: &[(&str, &str)] = &[
-    ("repair_moves_log_first", "the log is set aside before CURRENT names the MANIFEST that can do without it"),
-    (
-        "repair_counts_unfinished_manifest",
-        "a repair takes the MANIFEST that an interrupted one left for newer than the one in force",
-    ),
-    (
-        "salvage_forgets_moved_tables",
-        "without a whole MANIFEST a table that has moved to another level passes for removed",
-    ),
+    ("repair_moves_log_first", "repair quarantines the log before CURRENT points to the new MANIFEST"),
+    ("repair_counts_unfinished_manifest", "repair prefers the MANIFEST of an interrupted repair to the current one"),
+    ("salvage_forgets_moved_tables", "with a corrupt MANIFEST, repair treats a moved table as removed"),
 ];
 
 /// Planted ingest bugs, as (name, effect), that need a scenario where the disk stalls for many seconds.
 #[doc(hidden)]
 pub const INGEST_PLANTED_BUGS: &[(&str, &str)] =
-    &[("ingests_wake_each_other", "ingests that wait for room look again whenever another one does, without end")];
+    &[("ingests_wake_each_other", "stalled ingests wake each other forever")];
 
 /// Bugs that the simulator can switch on in this layer: name and effect.
 #[doc(hidden)]
@@ -221,61 +213,61 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
         "current_rename_without_dir_sync",
         "CURRENT is replaced without syncing the directory, then the old MANIFEST removed",
     ),
-    ("wal_deleted_before_flush_installed", "the log of a memtable is given back before its table is in the MANIFEST"),
+    ("wal_deleted_before_flush_installed", "a memtable's log is truncated before its table is in the MANIFEST"),
     ("table_dir_not_synced", "a table's directory entry is not synced before the MANIFEST names it"),
     ("immutable_dropped_before_install", "readers lose a full memtable before its table is installed"),
-    ("seq_reused_after_recovery", "sequence numbers of replayed commits are given out again"),
-    ("file_number_reused", "the directory is not looked at for the next file number"),
-    ("compaction_drops_tombstone_early", "tombstones go although older versions lie further down"),
+    ("seq_reused_after_recovery", "sequence numbers of replayed commits are reused"),
+    ("file_number_reused", "the next file number ignores the files in the directory"),
+    ("compaction_drops_tombstone_early", "tombstones are dropped while lower levels hold older versions"),
     ("compaction_ignores_snapshots", "versions that a snapshot sees are dropped"),
     ("compaction_splits_user_key", "versions of one user key go to two tables of a level"),
     ("compactions_share_inputs", "a compaction takes tables that another one is rewriting"),
-    ("ingest_over_memtable", "what is ingested goes below a memtable that holds older values of its keys"),
-    ("ingest_checked_early", "what is written while an ingest waits for its turn hides what it brings"),
+    ("ingest_over_memtable", "ingested tables are placed below a memtable with older values for their keys"),
+    ("ingest_checked_early", "writes made while an ingest is queued shadow the ingested data"),
     ("ingest_seen_early", "the sequence number of an ingest is given to readers before its tables are"),
-    ("ingest_sequence_reused", "the next commit has the sequence number of what was ingested"),
-    ("ingest_log_not_synced", "tables are ingested before the log is sure to tell of their sequence number"),
-    ("repair_trusts_damaged_manifest", "what a damaged MANIFEST says up to its damage is taken for all"),
+    ("ingest_sequence_reused", "the next commit reuses the ingest's sequence number"),
+    ("ingest_log_not_synced", "tables are ingested before their sequence number is durable in the log"),
+    ("repair_trusts_damaged_manifest", "the readable part of a corrupt MANIFEST is treated as complete"),
     (
         "salvage_takes_named_tables_only",
-        "without a whole MANIFEST only the tables are saved that its readable part names",
+        "with a corrupt MANIFEST, repair keeps only the tables listed in its readable part",
     ),
     (
         "iterator_moment_first",
-        "an iterator chooses its moment before its tables: what is dropped between the two is missing",
+        "an iterator picks its sequence number before pinning its tables, and misses data dropped in between",
     ),
     ("visible_before_batch_complete", "readers see the first operations of a batch before the last is in"),
     ("l0_newest_order_wrong", "level 0 is searched oldest table first"),
-    ("orphans_deleted_before_manifest_switch", "the old MANIFEST goes before CURRENT names the new one"),
+    ("orphans_deleted_before_manifest_switch", "the old MANIFEST is deleted before CURRENT points to the new one"),
     ("cold_dir_not_synced", "the cold directory is not synced before the MANIFEST names a table in it"),
-    ("cold_tables_removed_early", "tables of the cold directory go before the MANIFEST can do without them"),
+    ("cold_tables_removed_early", "cold tables are deleted while the MANIFEST still lists them"),
     ("table_not_synced", "a table is installed before its bytes are durable"),
     ("wal_shared_frame_skipped", "a frame of the log is not replayed if tables hold the first of its commits"),
-    ("keyspace_log_given_back_early", "a flush gives the log back although another keyspace needs it"),
-    ("keyspace_replayed_from_another", "what the default keyspace has flushed is not replayed for any keyspace"),
-    ("log_rested_too_early", "the log is given back at rest although memtables hold what no table does"),
-    ("checkpoint_without_log", "a checkpoint leaves out what no table holds"),
-    ("checkpoint_current_first", "CURRENT of a checkpoint names its tables before they are there, and nothing says so"),
+    ("keyspace_log_given_back_early", "a flush truncates log records that another keyspace needs"),
+    ("keyspace_replayed_from_another", "every keyspace is replayed from the default keyspace's flush position"),
+    ("log_rested_too_early", "an idle engine truncates the log despite unflushed writes"),
+    ("checkpoint_without_log", "a checkpoint omits unflushed writes"),
+    ("checkpoint_current_first", "a checkpoint writes CURRENT before its tables, without being marked incomplete"),
     ("checkpoint_copy_not_synced", "a table that is copied to a checkpoint or a backup is not synced"),
-    ("backup_manifest_first", "a backup's manifest is there before what it names"),
+    ("backup_manifest_first", "a backup manifest is written before the files that it lists"),
     ("backup_table_not_synced", "the names of a backup's tables are not synced before its manifest names them"),
     ("read_only_removes_orphans", "a read-only view removes files that the writer has not named yet"),
-    ("read_only_looks_once", "a read-only view takes for damage what the log tells before its MANIFEST does"),
-    ("read_only_without_log", "a read-only view leaves out what is in the log alone"),
-    ("ttl_clock_goes_back", "what has expired is there again when the wall clock steps back"),
-    ("ttl_dropped_under_snapshot", "a value goes that expired after a snapshot was taken"),
-    ("expired_table_hides_nothing", "a table goes whose values have expired, and shows older ones below it again"),
+    ("read_only_looks_once", "a read-only view reports corruption when the log is ahead of the MANIFEST"),
+    ("read_only_without_log", "a read-only view omits unflushed writes"),
+    ("ttl_clock_goes_back", "expired values reappear when the wall clock steps back"),
+    ("ttl_dropped_under_snapshot", "an expired value is dropped although an earlier snapshot still sees it"),
+    ("expired_table_hides_nothing", "dropping an expired table exposes older values below it"),
     ("compaction_skips_level", "a compaction goes past a level that holds older tables"),
     (
         "range_splits_level_0",
         "a compaction of a range takes tables of level 0 and leaves older ones of their keys in it",
     ),
-    ("block_crc_unchecked", "a damaged block is taken for a good one"),
-    ("encryption_tag_unchecked", "a damaged block of an encrypted table is taken for a good one"),
-    ("encryption_salt_reused", "two files have one salt, so that a number given out twice means a nonce used twice"),
-    ("encryption_table_plain", "tables are written as they are although there is a key"),
+    ("block_crc_unchecked", "block checksums are not verified"),
+    ("encryption_tag_unchecked", "the authentication tags of encrypted blocks are not verified"),
+    ("encryption_salt_reused", "two files share a salt, so reusing a file number reuses a nonce"),
+    ("encryption_table_plain", "tables are written unencrypted although a key is set"),
     ("encryption_last_level_kept", "a forced compaction leaves tables of an old key in the last level"),
-    ("event_end_forgotten", "the listener is not told that a compaction has ended which moved or dropped its tables"),
+    ("event_end_forgotten", "no end event is sent for a compaction that moved or dropped its tables"),
     ("merge_operand_lost", "a rewrite leaves out the newest of several operands"),
     ("merge_operand_twice", "a rewrite merges an operand twice"),
     (
@@ -283,19 +275,19 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
         "operands of a key that are too many for one merge become a value that hides the older ones",
     ),
     ("merge_across_snapshot", "a rewrite merges operands that a snapshot sees with those that it does not see"),
-    ("range_delete_ignores_snapshots", "what a range delete covers is dropped although a snapshot from before sees it"),
-    ("range_tombstone_dropped_early", "range tombstones go although what they cover lies further down"),
+    ("range_delete_ignores_snapshots", "range-deleted keys are dropped although an earlier snapshot sees them"),
+    ("range_tombstone_dropped_early", "range tombstones are dropped while lower levels hold keys that they cover"),
     ("range_tombstone_cut_short", "a range tombstone that reaches over the end of a compaction's output ends there"),
-    ("range_covered_shown_backward", "who walks backward is shown keys that a range delete covers"),
+    ("range_covered_shown_backward", "reverse iteration returns range-deleted keys"),
     ("range_delete_not_replayed", "range deletes in the log are left out when it is replayed"),
-    ("multi_get_not_at_once", "each key of a `multi_get` is read as of its own moment"),
+    ("multi_get_not_at_once", "`multi_get` reads each key at a different sequence number"),
     ("prefix_filter_omits_tombstones", "a prefix whose first key in a table is a tombstone is missing from its filter"),
     ("prefix_filter_skips_range_tombstones", "a scan ignores the range tombstones of tables that lack its prefix"),
     ("prefix_filter_uses_newest_rule", "old tables are probed with the prefix rule of the newest table"),
-    ("value_file_not_synced", "the MANIFEST names a file of values before its bytes are durable"),
-    ("value_garbage_counted_twice", "a file of values goes although tables refer to some of it"),
-    ("value_of_another_key", "a reference leads to the value of another key, and nobody looks"),
-    ("value_file_removed_early", "a file of values is removed before the MANIFEST does without it"),
+    ("value_file_not_synced", "the MANIFEST names a blob file before its bytes are durable"),
+    ("value_garbage_counted_twice", "a blob file is deleted while tables still reference it"),
+    ("value_of_another_key", "a blob reference points to another key's value, and the key is not checked"),
+    ("value_file_removed_early", "a blob file is deleted while the MANIFEST still lists it"),
     ("memtable_lookup_stops_at_leaf_end", "a lookup ends at a leaf of the wide memtable whose next one has the answer"),
     ("memtable_prefix_too_long", "a node of the wide memtable ignores a byte in which its keys differ"),
 ];

@@ -56,7 +56,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 /// The name of the leader in errors.
-const LEADER: &str = "the writer that led the others";
+const LEADER: &str = "the group commit leader";
 
 /// The position of a committed write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -196,7 +196,7 @@ impl<E: Env> Core<E> {
         let waiter = queue.enqueue(Some(commit));
         drop(queue);
 
-        let commit = waiter.commit().expect("it came with a batch");
+        let commit = waiter.commit().expect("the writer has a batch");
         match waiter.wait(&self.env) {
             WriterTurn::Lead => self.lead(commit, true, ordered),
             WriterTurn::Insert { ticket, before, lsn } => {

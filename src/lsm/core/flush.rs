@@ -109,7 +109,7 @@ impl<E: Env> FlushJob<'_, E> {
     /// Returns the length of the table, or 0 if the keyspace was dropped meanwhile.
     fn flush_to_table(&self) -> Result<u64> {
         let FlushJob { core, tree, full, entries, begun } = *self;
-        let end = full.last().expect("a flush is of something").end;
+        let end = full.last().expect("a flush has at least one memtable").end;
         let _span =
             tracing::debug_span!("flush", keyspace = tree.name, entries, table = tracing::field::Empty).entered();
 
@@ -183,7 +183,7 @@ impl<E: Env> FlushJob<'_, E> {
         let FlushJob { core, full, .. } = *self;
         let written = self.write_table(number, values)?;
         let table = core.open_table(&written)?;
-        assert_eq!(*table.info(), written, "a table reads as it was written");
+        assert_eq!(*table.info(), written, "the reopened table differs from the one written");
         assert!(full.iter().any(|full| written.seq_max <= full.end.seq), "a memtable holds entries past its end");
 
         values.finish()?;

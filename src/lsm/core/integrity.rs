@@ -52,7 +52,7 @@ impl fmt::Display for IntegrityReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} tables, {} entries, {} bytes", self.tables, self.entries, self.bytes)?;
         if self.values > 0 {
-            write!(f, ", {} values in files of their own", self.values)?;
+            write!(f, ", {} values in blob files", self.values)?;
         }
         f.write_str(": ")?;
         match self.problems.len() {
@@ -146,7 +146,7 @@ impl<E: Env> IntegrityCheck<'_, E> {
                     listed.insert(path);
                     continue;
                 }
-                FileType::Table(_) => "a table that no manifest names",
+                FileType::Table(_) => "orphan table, not listed in the manifest",
                 FileType::Manifest(_) if path != manifest.path() => "a manifest that is not the current one",
                 _ => continue,
             };
@@ -162,9 +162,11 @@ impl<E: Env> IntegrityCheck<'_, E> {
 
         match read_current(&core.env, &core.dir) {
             Ok(number) if core.dir.join(manifest_name(number)) == manifest.path() => {}
-            Ok(_) => {
-                self.report.problems.push(Error::corruption(&core.dir.join(CURRENT), 0, "it names another manifest"))
-            }
+            Ok(_) => self.report.problems.push(Error::corruption(
+                &core.dir.join(CURRENT),
+                0,
+                "it points to a different manifest",
+            )),
             Err(error) => self.report.problems.push(error),
         }
         Ok(())

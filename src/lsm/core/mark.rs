@@ -30,10 +30,10 @@ impl<E: Env> Core<E> {
         self.space.with_reserve(|| self.roll_manifest_with(&mut manifest, Some(mark.clone())))?;
         self.gate.note_marked(need);
         tracing::info!(
-            "{} uses the feature {} from now on: no release before {} opens it",
-            self.dir.display(),
-            need.feature,
-            Release::CURRENT
+            dir = %self.dir.display(),
+            feature = %need.feature,
+            min_release = %Release::CURRENT,
+            "enabled a format feature; older releases can no longer open this directory"
         );
         Ok(())
     }

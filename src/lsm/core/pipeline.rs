@@ -80,8 +80,8 @@ impl<E: Env> Pipeline<E> {
 
     /// Adds a group that `threads` will insert. The leader calls it.
     pub(super) fn enter(&self, ticket: &Ticket<E>, threads: usize) {
-        debug_assert!(threads > 0, "a group without a thread would never leave");
-        debug_assert!(self.entered.load(Ordering::Relaxed) <= ticket.last.0, "groups enter in the order of the log");
+        debug_assert!(threads > 0, "a commit group needs at least one thread");
+        debug_assert!(self.entered.load(Ordering::Relaxed) <= ticket.last.0, "groups enter the pipeline in log order");
 
         self.groups.lock().open.push_back(OpenGroup { last: ticket.last, threads });
         self.entered.store(ticket.last.0, Ordering::Release);

@@ -168,7 +168,7 @@ pub(in crate::lsm) struct ManifestContents {
     pub(in crate::lsm) position: CommitPosition,
     /// The release that the data needs.
     pub(in crate::lsm) mark: Option<Mark>,
-    /// The number of the MANIFEST and the end of its edits, if it was read as the one in force.
+    /// The number of the MANIFEST and the end of its edits, if it was read as the current one.
     pub(in crate::lsm) file: Option<(u64, u64)>,
 }
 
@@ -278,15 +278,15 @@ impl<'a> Found<'a> {
         if self.here.kinds.contains(&FileType::Incomplete) {
             let dir = self.dir.display();
             return Err(Error::invalid_argument(format_args!(
-                "{dir} was being filled by a checkpoint or restore that did not finish (it holds {INCOMPLETE}): remove it and \
-                 do that again"
+                "{dir} is from a checkpoint or restore that did not finish (it contains {INCOMPLETE}): remove \
+                 the directory and try again"
             )));
         }
 
         if self.here.kinds.contains(&FileType::Repairing) {
             let dir = self.dir.display();
             return Err(Error::invalid_argument(format_args!(
-                "a repair of {dir} did not finish (it holds {REPAIRING}): run it again"
+                "a repair of {dir} did not finish (it contains {REPAIRING}): run it again"
             )));
         }
 
@@ -295,7 +295,9 @@ impl<'a> Found<'a> {
         }
         if options.error_if_exists {
             let dir = self.dir.display();
-            return Err(Error::invalid_argument(format_args!("{dir} holds an engine and error_if_exists is set")));
+            return Err(Error::invalid_argument(format_args!(
+                "{dir} already contains a database and error_if_exists is set"
+            )));
         }
 
         let file_no = read_current(env, self.dir)?;
@@ -312,8 +314,8 @@ impl<'a> Found<'a> {
 
     fn without_current(&self, table: &Path) -> Error {
         let dir = self.dir.display();
-        let what = format_args!("{dir} has tables but no CURRENT that names their manifest");
-        Error::corruption(table, 0, what).with_way_out("`aidb repair` makes one", false)
+        let what = format_args!("{dir} has tables but no CURRENT file");
+        Error::corruption(table, 0, what).with_way_out("run `aidb repair` to rebuild it", false)
     }
 
     fn create(&self, options: &Options) -> Result<ManifestContents> {
@@ -324,13 +326,14 @@ impl<'a> Found<'a> {
 
         if options.cold.is_none() && self.here.kinds.contains(&FileType::Cold) {
             return Err(Error::invalid_argument(format_args!(
-                "{dir} names a cold directory (in {COLD}) and holds no engine: give that as Options::cold, or begin in an empty directory"
+                "{dir} contains no database, but its {COLD} file refers to a cold directory: set Options::cold \
+                 to that directory, or start in an empty one"
             )));
         }
 
         if !options.create_if_missing {
             return Err(Error::invalid_argument(format_args!(
-                "{dir} holds no engine and create_if_missing is not set"
+                "{dir} contains no database and create_if_missing is not set"
             )));
         }
 
@@ -364,9 +367,12 @@ impl<'a> Found<'a> {
             let path = value_path(self.dir, info.file_no);
             let corruption = |what: std::fmt::Arguments<'_>| Err(Error::corruption(&path, 0, what));
             match self.here.value_bytes.get(&info.file_no) {
-                None => return corruption(format_args!("the manifest names this file of values, and it is missing")),
+                None => return corruption(format_args!("the blob file is listed in the manifest but is missing")),
                 Some(bytes) if *bytes != info.file_bytes => {
-                    return corruption(format_args!("it has {bytes} bytes, its manifest says {}", info.file_bytes));
+                    return corruption(format_args!(
+                        "the blob file has {bytes} bytes, but the manifest records {}",
+                        info.file_bytes
+                    ));
                 }
                 Some(_) => {}
             }
@@ -381,7 +387,7 @@ impl<'a> Found<'a> {
 
             if file.info() != info {
                 return corruption(format_args!(
-                    "it holds {} values, its manifest says {}",
+                    "the blob file has {} values, but the manifest records {}",
                     file.info().records,
                     info.records
                 ));
@@ -405,9 +411,10 @@ impl<'a> Found<'a> {
         for (number, (level, info)) in tables {
             let (path, there) = self.table(*number, info.is_cold);
             match there {
-                None => return Err(Error::corruption(&path, 0, "the manifest names this table, and it is missing")),
+                None => return Err(Error::corruption(&path, 0, "the table is listed in the manifest but is missing")),
                 Some(bytes) if bytes != info.file_bytes => {
-                    let what = format_args!("the table has {bytes} bytes, its manifest says {}", info.file_bytes);
+                    let what =
+                        format_args!("the table has {bytes} bytes, but the manifest records {}", info.file_bytes);
                     return Err(Error::corruption(&path, bytes.min(info.file_bytes), what));
                 }
                 Some(_) => {}
@@ -421,7 +428,7 @@ impl<'a> Found<'a> {
                 }
             };
             if table.info() != info {
-                return Err(Error::corruption(&path, 0, "the table's properties are not those in its manifest"));
+                return Err(Error::corruption(&path, 0, "the table's properties do not match the manifest"));
             }
             levels[*level].push(table);
         }
@@ -540,11 +547,11 @@ fn replay_log<E: Env>(
 /// Checks that the log holds all data that the tables lack.
 fn check_range(wal_dir: &Path, report: &RecoveryReport, wal_lsn: Lsn) -> Result<()> {
     if report.first_lsn > wal_lsn {
-        let what = format_args!("the log begins at {}, the manifest needs it from {wal_lsn}", report.first_lsn);
+        let what = format_args!("the log begins at {}, but the manifest needs it from {wal_lsn}", report.first_lsn);
         return Err(Error::corruption(wal_dir, wal_lsn.0, what));
     }
     if report.end < wal_lsn {
-        let what = format_args!("the log ends at {}, the manifest needs it from {wal_lsn}", report.end);
+        let what = format_args!("the log ends at {}, but the manifest needs it from {wal_lsn}", report.end);
         return Err(Error::corruption(wal_dir, report.end.0, what));
     }
     Ok(())
@@ -617,7 +624,7 @@ impl Replayed {
         // Only the last ingest may be incomplete, because the log continues only after an ingest was resolved.
         self.lacks_ingest = self.is_unsettled();
         if self.lacks_ingest {
-            return Err(corruption("the log goes on behind an ingest that the manifest does not know"));
+            return Err(corruption("the log continues past an ingest that is not in the manifest"));
         }
 
         let begin = CommitPosition { lsn, seq: self.last_seq };
@@ -633,11 +640,11 @@ impl Replayed {
                 if operation.keyspace < self.next_keyspace {
                     continue;
                 }
-                return Err(corruption("log record of a keyspace that the manifest does not know"));
+                return Err(corruption("log record for a keyspace that is not in the manifest"));
             };
 
             if operation.kind.is_merge() && !tree.merges {
-                return Err(corruption("log record of a merge, and the manifest names no operator for it"));
+                return Err(corruption("log record contains a merge, but the manifest records no merge operator"));
             }
             if matches!(operation.kind, ValueKind::PutTtl | ValueKind::TimedMerge) {
                 // The MANIFEST of earlier versions may lack the clock. It showed the same as the wall clock then.
@@ -672,7 +679,7 @@ impl Replayed {
         let flushed = self.trees.values().map(|tree| tree.flushed.max(tree.newest)).max().unwrap_or_default();
         if flushed > self.last_seq {
             let what =
-                format_args!("the log ends with sequence number {}, and tables hold up to {flushed}", self.last_seq);
+                format_args!("the log ends with sequence number {}, but the tables go up to {flushed}", self.last_seq);
             return Err(Error::corruption(wal_dir, end.0, what));
         }
         Ok(())
@@ -736,11 +743,11 @@ struct Parts<'a, E: Env> {
 
 impl<E: Env> Parts<'_, E> {
     fn into_core(self, next_keyspace: u32, last_seq: SeqNum, next_file: u64) -> Core<E> {
-        // The edit that settles ingests replaces an inherited MANIFEST before the log goes on.
+        // The edit that settles ingests replaces an inherited MANIFEST before the log continues.
         let is_settled = self.manifest.orphans().is_none();
         let leader = Leader::new(&self.env, &self.trees, &self.log, last_seq, is_settled);
 
-        let tree = Arc::clone(&self.trees.get(&DEFAULT_KEYSPACE).expect("it is always there").tree);
+        let tree = Arc::clone(&self.trees.get(&DEFAULT_KEYSPACE).expect("the default keyspace always exists").tree);
         let mut index = TreeIndex::default();
         let options = self.options.clone().within_budget();
         for of in self.trees.values() {
@@ -813,5 +820,5 @@ impl<E: Env> Parts<'_, E> {
 
 /// Returns the error for keyspaces without a log, where commits over several keyspaces could be recovered in part.
 pub(in crate::lsm) fn no_log_for_keyspaces() -> Error {
-    Error::invalid_argument("keyspaces beside the default one need the log, and Options::wal is off")
+    Error::invalid_argument("named keyspaces require the write-ahead log, but Options::wal is off")
 }

@@ -247,7 +247,7 @@ impl<E: Env> Scrub<E> {
         let is_sound = file.mark().confirm(verify, || ()).is_ok();
 
         if is_sound && was_marked && file.mark().clear() {
-            tracing::warn!("{} passes its checks again", file.path_and_bytes().0.display());
+            tracing::warn!(path = %file.path_and_bytes().0.display(), "the file passes its checks again");
             core.state.lock().forget_compaction_failures();
             core.work.notify_all();
         }
@@ -266,7 +266,7 @@ impl<E: Env> Scrub<E> {
     fn rest(&self, core: &Core<E>, time: Duration) {
         let mut state = core.state.lock();
         if !core.stopping() {
-            self.changed.get().expect("it is older than the thread").wait_for(&mut state, time);
+            self.changed.get().expect("set before the thread started").wait_for(&mut state, time);
         }
     }
 }
@@ -375,7 +375,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
         }
 
         if let Err(error) = manifest_repaired.and(log_repaired) {
-            tracing::warn!("the next scrub tries again: {error}");
+            tracing::warn!(%error, "failed to scrub the MANIFEST or log; the next scrub will retry");
         }
         self.progress.ended_ms = core.env.wall().0 / 1000;
         self.progress.left = 0..0;
@@ -407,7 +407,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
 
         match read {
             Err(error) if !manifest.is_spoilt() && !error.is_transient() => {
-                tracing::error!("{error}; to repair that, the MANIFEST is written anew");
+                tracing::error!(%error, "rewriting the MANIFEST to repair it");
                 core.roll_manifest(&mut manifest)
             }
             _ => Ok(()),

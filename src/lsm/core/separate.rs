@@ -125,7 +125,7 @@ impl<'a, E: Env> Separator<'a, E> {
         reference.encode(&mut self.stored);
         let kind = if expiry.is_empty() { ValueKind::PutRef } else { ValueKind::PutTtlRef };
         let tag = Tag::new(tag.seq(), kind);
-        assert_eq!(reference_of(tag, &self.stored), Ok(reference), "a reference reads as it was written");
+        assert_eq!(reference_of(tag, &self.stored), Ok(reference), "a blob reference round-trips");
         Ok((key, tag, &self.stored))
     }
 
@@ -154,7 +154,7 @@ impl<'a, E: Env> Separator<'a, E> {
         let keys = core.options.encryption.as_ref();
         let file = ValueFile::open(&core.env, &path, written.file_no, keys, core.cache.clone())?;
         if *file.info() != written {
-            return Err(Error::corruption(&path, 0, "a file of values does not read as it was written"));
+            return Err(Error::corruption(&path, 0, "the reopened blob file differs from the one written"));
         }
 
         core.env.reached("lsm.value_separated");
@@ -165,7 +165,7 @@ impl<'a, E: Env> Separator<'a, E> {
 
     /// Returns the written files, which are all finished.
     pub(in crate::lsm) fn into_files(self) -> Vec<Arc<ValueFile<E>>> {
-        assert!(self.writer.is_none(), "a file of values was not finished");
+        assert!(self.writer.is_none(), "a blob file was not finished");
         self.done
     }
 

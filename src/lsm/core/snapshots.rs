@@ -116,7 +116,7 @@ impl<E: Env> SnapshotRegistry<E> {
     /// Returns the point that every current and later reader has reached.
     pub(in crate::lsm) fn oldest(&self, now: impl FnOnce() -> ReadPoint) -> ReadPoint {
         let readers = self.readers(now);
-        let time = readers.iter().map(|at| at.time).min().expect("there is a reader to come");
+        let time = readers.iter().map(|at| at.time).min().expect("the list includes future readers");
         ReadPoint { seq: readers[0].seq, time }
     }
 

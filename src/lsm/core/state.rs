@@ -153,8 +153,8 @@ impl<E: Env> State<E> {
 }
 
 /// The error for user code that would wait for the flush or compaction that has called it.
-const WAITS_FOR_ITSELF: &str = "a compaction filter or merge operator, called by a flush or compaction, writes to, flushes, compacts or \
-     closes the same engine, which might wait for that very flush or compaction: hand it to another thread";
+const WAITS_FOR_ITSELF: &str = "a compaction filter or merge operator must not write to, flush, compact or close its own engine, because that \
+     could deadlock with the flush or compaction that called it: use another thread";
 
 /// A flush looks at about this many trees on average to find the position from which the log is needed, while others
 /// wait.
@@ -431,7 +431,11 @@ impl<E: Env> Core<E> {
 
     /// Returns the directory for cold tables, or for the others.
     pub(super) fn table_dir(&self, is_cold: bool) -> &Path {
-        if is_cold { &self.options.cold.as_ref().expect("a cold table, and no cold directory").dir } else { &self.dir }
+        if is_cold {
+            &self.options.cold.as_ref().expect("a cold table requires a cold directory").dir
+        } else {
+            &self.dir
+        }
     }
 
     /// Syncs the engine's directory, or the cold one.
@@ -595,8 +599,8 @@ impl<E: Env> Core<E> {
         if let Some(lsn) = edit.wal_lsn {
             let durable = self.log.durable();
             let before = manifest.position().1;
-            assert!(lsn <= durable, "the MANIFEST points to {lsn}, the log is durable up to {durable}");
-            assert!(before <= lsn, "the MANIFEST points to {before}, and then back to {lsn}");
+            assert!(lsn <= durable, "the MANIFEST points to {lsn}, but the log is only durable up to {durable}");
+            assert!(before <= lsn, "the MANIFEST's log position moved back from {before} to {lsn}");
         }
 
         self.append_edit(manifest, edit)?;
@@ -660,7 +664,7 @@ impl<E: Env> Core<E> {
     /// Replaces the MANIFEST by one with only the current state.
     ///
     /// # Errors
-    /// Unless the engine is poisoned, the old one stays in force.
+    /// Unless the engine is poisoned, the old one stays current.
     pub(super) fn roll_manifest(&self, manifest: &mut MutexGuard<'_, E, Manifest<E>>) -> Result<()> {
         self.roll_manifest_with(manifest, self.gate.mark())
     }

@@ -495,7 +495,7 @@ mod tests {
         assert!(!show(KeyStatistics::count([0, 0], [0])).to_string().contains("encrypted"));
         let both = show(KeyStatistics::count([0, 7, 7], [7]));
         assert_eq!(both.keys[1], KeyStatistics { key: 7, tables: 2, log_segments: 1 });
-        assert!(both.to_string().contains("encrypted with key 7: 2 tables, 1 segments of the log"));
+        assert!(both.to_string().contains("encrypted with key 7: 2 tables, 1 log segments"));
         assert_eq!(parsed(&both.to_prometheus())["aidb_engine_key_files{key=\"7\"}"], 3.0);
     }
 

@@ -89,7 +89,7 @@ impl Builder {
 
     /// Declares a keyspace, or sets the options of the map with this name.
     ///
-    /// The options are in force before the first read, flush or compaction. Opening the database for writing creates
+    /// The options take effect before the first read, flush or compaction. Opening the database for writing creates
     /// the keyspace if necessary, and [`Engine::find_keyspace`] returns it.
     pub fn keyspace(mut self, name: &str, options: KeyspaceOptions) -> Builder {
         self.declarations.add(name, options);

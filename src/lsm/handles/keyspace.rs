@@ -374,7 +374,7 @@ impl<E: Env> Keyspace<E> {
         let mut manifest = core.manifest.lock();
         let id = core.state.lock().next_keyspace;
         let Some(next) = id.checked_add(1).filter(|next| *next < NOWHERE) else {
-            return Err(Error::invalid_argument("numbers of keyspaces are used up"));
+            return Err(Error::invalid_argument("keyspace IDs are exhausted"));
         };
 
         let last_seq = leader.last_seq();

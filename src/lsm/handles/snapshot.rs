@@ -78,7 +78,7 @@ impl<E: Env> Snapshot<E> {
 
     pub(super) fn check_engine(&self, keyspace: &Keyspace<E>) -> Result<()> {
         if !Arc::ptr_eq(keyspace.identity(), &self.engine.own().identity) {
-            return Err(Error::invalid_argument("a snapshot of one engine, asked for a keyspace of another"));
+            return Err(Error::invalid_argument("the keyspace and the snapshot belong to different engines"));
         }
         Ok(())
     }

@@ -86,7 +86,7 @@ impl Budget {
         self.bytes / 4
     }
 
-    /// Returns the capacity of the cache, if `taken_bytes` are in use beside the fixed shares.
+    /// Returns the capacity of the cache, if `taken_bytes` are in use besides the fixed shares.
     pub(in crate::lsm) fn cache_bytes(self, taken_bytes: u64) -> u64 {
         let fixed = self.active_memtable_bytes() + self.full_memtable_bytes() + (self.threads + 1) * self.job_bytes();
         // Allocators round a block up, by as much as a quarter.

@@ -15,9 +15,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// Recovery advice for corruption when no replica exists.
-pub const WAY_OUT: &str =
-    "restore a backup, or stop the program and run `aidb repair`, which keeps all that can be read";
-const WAY_OUT_BY_COPY: &str = "the repair takes a healthy copy from another server";
+pub const WAY_OUT: &str = "restore a backup, or stop the program and run `aidb repair`, which keeps all readable data";
+const WAY_OUT_BY_COPY: &str = "the repair fetches a healthy copy from another server";
 /// Recovery advice for a master that has replicas.
 pub const WAY_OUT_BY_FAILOVER: &str =
     "if a replica is healthy, send FAILOVER: this server then copies its data, and nothing is lost";
@@ -111,13 +110,13 @@ impl DamageMark {
             false if self.count.has_replicas.load(Ordering::Relaxed) => WAY_OUT_BY_FAILOVER,
             false => WAY_OUT,
         };
-        let told = error.with_way_out(way_out, has_copies);
+        let reported = error.with_way_out(way_out, has_copies);
         self.first.get_or_init(|| error);
         if !self.is_set.swap(true, Ordering::AcqRel) {
             self.count.marks.fetch_add(1, Ordering::AcqRel);
-            tracing::error!("{told}");
+            tracing::error!(error = %reported, "failed to read a data file");
         }
-        told
+        reported
     }
 
     pub(in crate::lsm) fn get(&self) -> Option<&Error> {

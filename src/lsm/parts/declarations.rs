@@ -66,6 +66,6 @@ pub(in crate::lsm) fn check_keyspace_name(name: &str) -> Result<()> {
         return Ok(());
     }
     Err(Error::invalid_argument(format_args!(
-        "the name of a keyspace has {len} bytes, must have 1 to {KEYSPACE_NAME_BYTES_MAX}"
+        "the keyspace name has {len} bytes, must have 1 to {KEYSPACE_NAME_BYTES_MAX}"
     )))
 }

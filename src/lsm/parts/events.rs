@@ -171,21 +171,21 @@ pub enum Event {
 /// use std::sync::{Arc, mpsc};
 ///
 /// # let dir = tempfile::tempdir()?;
-/// let (tell, told) = mpsc::channel();
+/// let (sender, events) = mpsc::channel();
 /// let listener = move |event: &Event| {
-///     let _ = tell.send(event.clone());
+///     let _ = sender.send(event.clone());
 /// };
 /// let db = aidb::DB::open(dir.path(), aidb::Options { listener: Some(Arc::new(listener)), ..aidb::Options::default() })?;
 /// db.put("key", "value")?;
 /// db.flush()?;
 /// db.close()?;
 ///
-/// let flushed = told.iter().find_map(|event| match event {
+/// let flushed = events.iter().find_map(|event| match event {
 ///     Event::FlushEnded { bytes_written, .. } => Some(bytes_written),
 ///     _ => None,
 /// });
 /// assert!(flushed.unwrap() > 0);
-/// assert!(told.iter().any(|event| matches!(event, Event::Closed)));
+/// assert!(events.iter().any(|event| matches!(event, Event::Closed)));
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub trait Listener: Send + Sync + 'static {

@@ -42,7 +42,8 @@ impl Mark {
             let dir = dir.display();
             let own = Release::CURRENT;
             return Err(Error::invalid_argument(format_args!(
-                "{dir} needs release {release} or later, for the feature {feature}, and this is {own}: start the later program"
+                "{dir} needs release {release} or later, for the feature {feature}, but this is {own}: upgrade \
+                 to open it"
             )));
         };
         Ok(Need { release: known, feature })
@@ -103,7 +104,7 @@ impl Gate {
             if gate.admit(dir, need)? {
                 gate.note_marked(need);
             } else {
-                tracing::info!("{} loses its mark, so that release {} opens it again", dir.display(), need.release);
+                tracing::info!(dir = %dir.display(), release = %need.release, "removing the format marker to allow a downgrade");
             }
         }
         Ok(gate)
@@ -120,8 +121,9 @@ impl Gate {
             let dir = dir.display();
             let Need { release, feature } = need;
             return Err(Error::invalid_argument(format_args!(
-                "the data of {dir} needs release {release}, for the feature {feature}, and compatible-with (Options::compatible_with) is \
-                 {limit}: remove that setting, or restore a backup that {limit} reads"
+                "the data in {dir} needs release {release}, for the feature {feature}, but compatible-with \
+                 (Options::compatible_with) is {limit}: remove that setting, or restore a backup that {limit} \
+                 can read"
             )));
         }
         self.used.note(need);
@@ -165,7 +167,7 @@ pub(crate) fn writes_marks(compatible_with: Option<Release>) -> bool {
 pub(crate) fn unless_full(marked: Result<()>) -> Result<()> {
     match marked {
         Err(error) if error.is_transient() => {
-            tracing::warn!("earlier releases are not yet kept away from this data: {error}");
+            tracing::warn!(%error, "failed to write the format marker, so older releases are not locked out yet");
             Ok(())
         }
         marked => marked,

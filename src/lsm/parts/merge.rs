@@ -86,7 +86,7 @@ impl Eq for dyn MergeOperator {}
 /// Calls application code, treating a panic as `None`.
 pub(in crate::lsm) fn sheltered<T>(who: &str, call: impl FnOnce() -> Option<T>) -> Option<T> {
     catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| {
-        tracing::warn!(operator = who, "code given in the options has panicked");
+        tracing::warn!(operator = who, "a user-supplied callback panicked");
         None
     })
 }
@@ -125,8 +125,8 @@ impl Merger {
         // Each part, with whether it can be merged with the one before.
         let mut parts: Vec<(Tag, Value, bool)> = Vec::new();
         let join_last = |parts: &mut Vec<(Tag, Value, bool)>| {
-            let (tag, newer, _) = parts.pop().expect("there are two");
-            let last = parts.last_mut().expect("there are two");
+            let (tag, newer, _) = parts.pop().expect("there are at least two parts");
+            let last = parts.last_mut().expect("there are at least two parts");
             match self.partial(key, &last.1, &newer) {
                 Some(both) => {
                     last.0 = tag;
@@ -235,7 +235,7 @@ impl Append {
     /// If the separator is longer.
     pub fn new(separator: impl AsRef<[u8]>) -> Append {
         let separator = separator.as_ref().to_vec();
-        assert!(separator.len() <= 32, "a separator of {} bytes", separator.len());
+        assert!(separator.len() <= 32, "separator too long: {} bytes", separator.len());
         let name = format!("aidb.append \"{}\"", separator.escape_ascii());
         Append { separator, name }
     }

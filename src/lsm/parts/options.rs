@@ -154,7 +154,7 @@ pub struct Options {
     /// options.validate().unwrap();
     /// ```
     pub compression_per_level: Vec<Compression>,
-    /// Bloom filter bits for each key of a table. 0 (no filter) to 30, default 15: one false positive in about 1,400
+    /// Bloom filter bits for each key of a table. 0 (no filter) to 30, default 15: one false positive in about 1,100
     /// reads.
     pub filter_bits_per_key: u8,
     /// Number of level 0 tables that triggers a compaction or, with [tiered](CompactionStyle::Tiered) compaction, the
@@ -362,7 +362,8 @@ impl Options {
             return Ok(());
         }
         Err(Error::invalid_argument(format_args!(
-            "Durability::{durability:?} needs the log, and Options::wal is off: take Durability::Buffered, and flush for what has to stay"
+            "Durability::{durability:?} requires the write-ahead log, but Options::wal is off: use \
+             Durability::Buffered, and flush to make writes durable"
         )))
     }
 

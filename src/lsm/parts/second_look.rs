@@ -45,8 +45,7 @@ pub fn open_patiently<E: Env, T>(env: &E, is_stopping: impl Fn() -> bool, open: 
             if !path.parent().is_some_and(|dir| is_out(env, dir)) {
                 return Err(error);
             }
-            let why =
-                format!("{error}; other files fail too, so all stay as they are: check the disk, and start again");
+            let why = format!("{error}; other files fail too, so nothing was changed: check the disk and restart");
             return Err(Error::new(ErrorKind::Io, why));
         }
 
@@ -55,7 +54,7 @@ pub fn open_patiently<E: Env, T>(env: &E, is_stopping: impl Fn() -> bool, open: 
         }
 
         if waited.is_zero() {
-            tracing::warn!("{error}; it is read again");
+            tracing::warn!(%error, "failed to open the database; retrying");
         }
         if let Ok(file) = env.disk().open(path, OpenMode::Read) {
             evict_around(&file, 0..file.len().unwrap_or(0));

@@ -83,7 +83,7 @@ impl<E: Env> SetAside<E> {
             }
             Ok(())
         };
-        run().map_err(|error| Error::io("move the damaged files to", &self.path(), error))
+        run().map_err(|error| Error::io("quarantine the corrupt files in", &self.path(), error))
     }
 
     fn move_entries(&self, from: &Path, to: &Path, moves: &dyn Fn(&DirEntry) -> bool) -> io::Result<()> {
@@ -144,7 +144,7 @@ impl<E: Env> SetAside<E> {
 
     /// Completes an interrupted [restore](Self::bring_back), if any. Call this before opening the engine.
     pub fn finish_return(&self) -> Result<()> {
-        let failed = |error| Error::io("take back the files in", &self.path(), error);
+        let failed = |error| Error::io("restore the quarantined files in", &self.path(), error);
         for number in self.numbers().map_err(failed)? {
             self.finish(number).map_err(failed)?;
         }

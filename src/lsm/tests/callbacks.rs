@@ -53,7 +53,7 @@ impl MergeOperator for Meddles {
 
 fn check(said: &Mutex<Vec<String>>) {
     let said = said.lock();
-    assert!(!said.is_empty() && said.iter().all(|text| text.contains("hand it to another thread")), "{said:?}");
+    assert!(!said.is_empty() && said.iter().all(|text| text.contains("use another thread")), "{said:?}");
 }
 
 #[test]

@@ -120,7 +120,7 @@ fn an_engine_is_not_opened_without_its_cold_tables() {
     check(&fixture.open(1));
 }
 
-/// An existing directory without one of its tables is damage, and not an unmounted disk.
+/// An existing directory without one of its tables is corruption, and not an unmounted disk.
 #[test]
 fn a_table_missing_in_the_cold_directory_is_named() {
     let fixture = Fixture::new();
@@ -172,7 +172,7 @@ fn two_engines_never_share_one() {
     fs::create_dir(&foreign).unwrap();
     fs::write(foreign.join("000007.sst"), "of somebody").unwrap();
     let error = refused(&fixture.root.path().join("new"), Options { cold: Some(ColdStorage::at(&foreign)), ..tiny() });
-    assert!(error.to_string().contains("holds 000007.sst"), "{error}");
+    assert!(error.to_string().contains("contains 000007.sst"), "{error}");
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn both_directories_may_move() {
     fixture.open(1).close().unwrap();
     assert_eq!(ColdStorage::of(&fixture.hot).unwrap(), fixture.with(1).cold);
 
-    // A damaged file `COLD` is rewritten.
+    // A corrupt file `COLD` is rewritten.
     for dir in [&fixture.hot, &fixture.cold] {
         fs::write(dir.join("COLD"), "damage").unwrap();
         check(&fixture.open(1));
@@ -208,7 +208,7 @@ fn a_damaged_mark_does_not_make_orphans_foreign() {
         assert!(tables(&fixture.cold).is_empty());
     }
 
-    // If both files are damaged, the owner is unknown.
+    // If both files are corrupt, the owner is unknown.
     fs::write(fixture.cold.join("000900.sst"), "of somebody").unwrap();
     for dir in [&fixture.hot, &fixture.cold] {
         fs::write(dir.join("COLD"), "damage").unwrap();
@@ -268,7 +268,7 @@ fn repair_looks_into_both_directories() {
     let report = fix().unwrap();
     assert!(!report.needed, "{report}");
 
-    // The replacement of a damaged table stays in the same directory.
+    // The replacement of a corrupt table stays in the same directory.
     let damaged = tables(&fixture.cold).remove(0);
     let mut bytes = fs::read(&damaged).unwrap();
     let filter = bytes.len() - 400;

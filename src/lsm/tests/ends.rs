@@ -70,7 +70,7 @@ fn who_found_nothing_conflicts_with_who_writes_something() {
 fn a_value_tells_how_long_it_has_left() {
     const HOUR: Duration = Duration::from_secs(3600);
     let dir = TempDir::new().unwrap();
-    // Values of 64 bytes and more lie in files of their own.
+    // Values of 64 bytes and more lie in blob files.
     let options = crate::lsm::Options { separated_value_bytes_min: Some(64), ..tiny() };
     let db = DB::open(dir.path(), options).unwrap();
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();

@@ -17,7 +17,7 @@ fn open(env: &TestEnv, dir: &str, compatible_with: Option<Release>) -> crate::Re
     Engine::open_in(env.clone(), Path::new(dir), Options { compatible_with, ..super::tiny() })
 }
 
-/// Returns the number of the MANIFEST in force, and its first record.
+/// Returns the number of the current MANIFEST, and its first record.
 fn state(env: &TestEnv, dir: &str) -> (u64, VersionEdit) {
     let number = read_current(env, Path::new(dir)).unwrap();
     let (mut edits, _) = decode_file(&env.read(&Path::new(dir).join(manifest_name(number))), number, None).unwrap();
@@ -156,7 +156,7 @@ fn a_damaged_explanation_stops_neither_a_tool_nor_a_repair() {
     // Without the MANIFEST, nothing shows that there are no cold tables.
     env.put(Path::new("db/CURRENT"), b"damaged".to_vec());
     let refusal = repair_in(&env, "db", RepairOptions::default()).unwrap_err();
-    assert!(refusal.to_string().ends_with("remove the file"), "{refusal}");
+    assert!(refusal.to_string().ends_with("remove the file if there is no cold directory"), "{refusal}");
     env.forget(Path::new("db/COLD"));
     repair_in(&env, "db", RepairOptions::default()).unwrap();
     assert!(open(&env, "db", None).unwrap().get("key").unwrap().is_some());

@@ -49,7 +49,7 @@ fn keys_out_of_order_change_nothing() {
     for keys in [["b", "b"], ["c", "b"]] {
         let error = db.ingest(keys.map(|key| (key, ""))).unwrap_err();
         assert_eq!(error.kind(), &ErrorKind::InvalidArgument);
-        assert!(error.to_string().contains("must ascend: \"b\" follows"), "{error}");
+        assert!(error.to_string().contains("must be in ascending order: \"b\" follows"), "{error}");
     }
 
     assert!(db.ingest([(vec![0; 70_000], "")]).is_err());

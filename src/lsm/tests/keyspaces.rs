@@ -222,7 +222,7 @@ fn damage_stops_the_writes_of_its_keyspace_only() {
     let cache = keyspace(&db, "cache");
     let orders = keyspace(&db, "orders");
 
-    // Each table spans all keys, so it overlaps the former ones.
+    // Each table spans all keys, so it overlaps the earlier ones.
     let add_table = |keyspace: &Keyspace| {
         keyspace.put(key(0), value(0))?;
         keyspace.put(key(9), value(9))?;

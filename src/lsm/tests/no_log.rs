@@ -73,7 +73,7 @@ fn a_flush_makes_durable_and_so_does_closing() {
 fn only_buffered_is_accepted() {
     let dir = TempDir::new().unwrap();
     let refused = DB::open(dir.path(), Options { wal: false, ..Options::default() }).unwrap_err();
-    assert!(refused.to_string().contains("take Durability::Buffered"), "{refused}");
+    assert!(refused.to_string().contains("use Durability::Buffered"), "{refused}");
     let db = DB::open(dir.path(), without_log()).unwrap();
     let mut batch = crate::WriteBatch::new();
     batch.put("a", "1");
@@ -159,5 +159,5 @@ fn what_a_log_had_is_in_tables_from_the_open_on() {
     assert_eq!(prefix(&open(&crashed.fork_durable(), tiny())), 20);
     db.keyspace("second", KeyspaceOptions::default()).unwrap();
     let refused = Engine::open_in(env.fork_durable(), Path::new(DIR), without_log()).unwrap_err();
-    assert!(refused.to_string().contains("need the log"), "{refused}");
+    assert!(refused.to_string().contains("require the write-ahead log"), "{refused}");
 }

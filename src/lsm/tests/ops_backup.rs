@@ -27,7 +27,7 @@ fn restored(backups: &Path, number: u64) -> (TempDir, DB) {
     (target, db)
 }
 
-/// Returns the file and offset of the damage that an error reports.
+/// Returns the file and offset of the corruption that an error reports.
 #[track_caller]
 fn damage(error: &Error) -> (PathBuf, u64) {
     match error.kind() {

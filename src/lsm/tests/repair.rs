@@ -302,8 +302,8 @@ fn an_ingest_that_never_ended_is_told_from_one_that_may_have() {
     let bytes = fs::read(&table).unwrap();
     lose_manifest(dir);
     let report = fix(dir);
-    assert!(report.to_string().contains("nothing says whether that had ended"), "{report}");
-    assert!(report.to_string().contains("which operators merges were made for"), "{report}");
+    assert!(report.to_string().contains("an ingest that may not have finished"), "{report}");
+    assert!(report.to_string().contains("the merge operators are unknown"), "{report}");
     assert_eq!(content(dir)[0].len(), 3);
 
     // The same table beside a log without any ingest.
@@ -318,7 +318,7 @@ fn an_ingest_that_never_ended_is_told_from_one_that_may_have() {
     lose_manifest(other);
     fs::write(other.join(table.file_name().unwrap()), bytes).unwrap();
     let report = fix(other);
-    assert!(report.to_string().contains("of an ingest that never ended: it is set aside"), "{report}");
+    assert!(report.to_string().contains("from an unfinished ingest and is quarantined"), "{report}");
     assert!(report.moved.contains(&other.join("lost").join(table.file_name().unwrap())), "{report}");
     assert_eq!(content(other)[0].len(), 5);
 }
@@ -343,10 +343,10 @@ fn an_ingest_that_the_manifest_lost_is_found_out_and_saved() {
         if goes_on {
             for error in [DB::open(dir, tiny()).map(drop), DB::open_read_only(dir, tiny()).map(drop)] {
                 let error = error.unwrap_err();
-                assert!(error.to_string().contains("an ingest that the manifest does not know"), "{error}");
+                assert!(error.to_string().contains("an ingest that is not in the manifest"), "{error}");
             }
             let report = fix(dir);
-            assert!(report.to_string().contains("the MANIFEST lacks its end"), "{report}");
+            assert!(report.to_string().contains("the MANIFEST is truncated"), "{report}");
             assert_eq!(content(dir)[0].len(), 3);
         } else {
             // The state is the same as after a crash during the ingest. Later writes must survive.

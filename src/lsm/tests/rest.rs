@@ -15,7 +15,7 @@ fn bytes(dir: &Path) -> u64 {
     std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().metadata().map_or(0, |file| file.len())).sum()
 }
 
-/// Writes some 5 MB, which fills several segments of the log.
+/// Writes some 5 MB, which fills several log segments.
 fn fill(db: &DB) {
     for keys in 0..100 {
         let mut batch = WriteBatch::new();

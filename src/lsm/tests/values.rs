@@ -243,7 +243,7 @@ fn ingests_keyspaces_and_checkpoints_have_them_too() {
     assert!(view.verify().is_sound() && view.verify().values == 30);
 }
 
-/// Overwrites 4 MiB of values five times in random order. Returns the write amplification of tables and files of values, and the bytes on
+/// Overwrites 4 MiB of values five times in random order. Returns the write amplification of tables and blob files, and the bytes on
 /// disk for each live byte.
 fn overwritten(value_bytes: usize, separated_value_bytes_min: Option<usize>) -> (f64, f64) {
     let dir = tempfile::tempdir().unwrap();

@@ -130,7 +130,7 @@ impl<E: Env> Tree<E> {
     /// Called once the MANIFEST has the name.
     pub(in crate::lsm) fn set_merged_by(&self, name: &str) {
         let known = self.merged_by.get_or_init(|| name.into());
-        assert_eq!(&**known, name, "merges of one keyspace are made for one operator");
+        assert_eq!(&**known, name, "all merges in a keyspace use the same operator");
     }
 
     /// Returns the merger for committed operands.
@@ -159,9 +159,9 @@ impl<E: Env> Tree<E> {
     pub(in crate::lsm) fn check_operator(&self, operator: Option<&dyn MergeOperator>) -> Result<()> {
         match (self.merged_by(), operator.map(MergeOperator::name)) {
             (Some(known), Some(given)) if **known != *given => Err(Error::invalid_argument(format_args!(
-                "{} holds merges of operator {known:?}, and operator {given:?} was given; {}",
+                "{} was written with merge operator {known:?}, but operator {given:?} was given; {}",
                 self.shown(),
-                "set Options::merge_operator or KeyspaceOptions::merge_operator to the former"
+                "set Options::merge_operator or KeyspaceOptions::merge_operator to the original operator"
             ))),
             _ => Ok(()),
         }
@@ -172,7 +172,7 @@ impl<E: Env> Tree<E> {
         let options = self.options();
         if options.merge_operator.is_none() {
             return Err(Error::invalid_argument(format_args!(
-                "a merge in {}, which has no merge operator: set Options::merge_operator or \
+                "cannot merge in {}, which has no merge operator: set Options::merge_operator or \
                  KeyspaceOptions::merge_operator",
                 self.shown()
             )));

@@ -82,7 +82,7 @@ impl<E: Env> Version<E> {
         let old = gone.iter().map(|table| table.info());
         let new = added.iter().map(|(_, table)| table.info());
         let values = self.values.apply(env, old, new, values);
-        let values = values.unwrap_or_else(|(file_no, what)| panic!("file of values {file_no}: {what}"));
+        let values = values.unwrap_or_else(|(file_no, what)| panic!("blob file {file_no}: {what}"));
         let version = Version { values: Arc::new(values), ..Version::sorted(env, levels) };
         if let Some((level, a, b)) = version.overlap(env) {
             panic!("tables {a} and {b} overlap in level {level}");
@@ -426,7 +426,7 @@ impl Edits {
         }
         let next = replayed.scalars.next_keyspace.unwrap_or(DEFAULT_KEYSPACE + 1);
         if replayed.trees.keys().any(|keyspace| *keyspace >= next) {
-            return Err("a keyspace has a number that is yet to be given");
+            return Err("a keyspace has an unallocated ID");
         }
         Ok(replayed)
     }
@@ -440,11 +440,11 @@ impl Edits {
             }
         }
 
-        let tree = self.trees.get_mut(&edit.keyspace).ok_or("version edit of a keyspace that is not there")?;
+        let tree = self.trees.get_mut(&edit.keyspace).ok_or("version edit refers to an unknown keyspace")?;
         for (level, file_no) in &edit.removed {
             match tree.tables.remove(file_no) {
                 Some((at, _)) if at == *level => {}
-                _ => return Err("version edit removes a table that is not there"),
+                _ => return Err("version edit removes an unknown table"),
             }
         }
 
@@ -456,7 +456,7 @@ impl Edits {
 
         for file in &edit.values {
             if tree.values.insert(file.file_no, *file).is_some() {
-                return Err("version edit adds a file of values twice");
+                return Err("version edit adds a blob file twice");
             }
         }
 
@@ -464,7 +464,7 @@ impl Edits {
         if let Some(name) = &edit.merge_operator
             && tree.merge_operator.get_or_insert_with(|| name.clone()) != name
         {
-            return Err("version edit with another merge operator");
+            return Err("version edit changes the merge operator");
         }
 
         if edit.dropped {
@@ -492,7 +492,7 @@ impl ReplayedTree {
         self.values.retain(|file_no, _| used.contains(file_no));
         match used.len() == self.values.len() {
             true => Ok(()),
-            false => Err("a table refers to a file of values that no version edit adds"),
+            false => Err("a table refers to a blob file that no version edit adds"),
         }
     }
 }

@@ -205,7 +205,7 @@ impl<E: Env> Leader<E> {
     /// Slows the writer down, and switches memtables that are full or hold back too much of the log.
     fn make_room(&mut self, core: &Core<E>, bytes: usize) -> Result<()> {
         core.check_running()?;
-        assert!(bytes <= BATCH_BYTES_MAX - RECORD_HEADER_BYTES, "a batch over its limit was let through");
+        assert!(bytes <= BATCH_BYTES_MAX - RECORD_HEADER_BYTES, "an oversized batch was admitted");
 
         if let Some(delay) = self.throttle.take_delay() {
             stall::delay_commit(core, delay);
@@ -291,7 +291,7 @@ impl<E: Env> Leader<E> {
         let before = self.last_seq;
         let last = SeqNum(before.0 + count);
         if last >= SeqNum::MAX {
-            return Err(Error::invalid_argument("sequence numbers are used up"));
+            return Err(Error::invalid_argument("sequence numbers are exhausted"));
         }
         self.resolve_last_ingest(core)?;
 
@@ -321,7 +321,7 @@ impl<E: Env> Leader<E> {
                 }
                 _ => self.memtables.insert_all(core, position, count, operations()),
             };
-            assert_eq!(inserted, last, "every operation of the group has its number");
+            assert_eq!(inserted, last, "every operation in the group has a sequence number");
             core.visible.store(last.0, Ordering::Release);
             core.wake_flusher();
         }

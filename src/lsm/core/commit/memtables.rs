@@ -97,7 +97,7 @@ impl<E: Env> LeaderMemtables<E> {
 
     /// Gives `keyspace` its options, for data written from now on.
     pub(in crate::lsm) fn configure(&mut self, core: &Core<E>, keyspace: u32, overrides: KeyspaceOptions) {
-        let writing = self.by_keyspace.get_mut(&keyspace).expect("the leader writes what is there");
+        let writing = self.by_keyspace.get_mut(&keyspace).expect("the leader has a memtable for the keyspace");
         writing.configure(core, Some(overrides));
     }
 
@@ -273,8 +273,8 @@ impl<E: Env> LeaderMemtables<E> {
         writing.tree.dead.forget();
 
         let mut state = core.state.lock();
-        let changed = state.trees.get_mut(&keyspace).expect("the leader writes what is there");
-        assert!(changed.memtable.entries.is_empty(), "a batch takes the place of a memtable with entries");
+        let changed = state.trees.get_mut(&keyspace).expect("the leader has a memtable for the keyspace");
+        assert!(changed.memtable.entries.is_empty(), "a large batch must only replace an empty memtable");
         changed.memtable = memtable.clone();
         writing.memtable = memtable;
         core.publish(&mut state, keyspace);
@@ -405,13 +405,13 @@ impl<E: Env> LeaderMemtables<E> {
         end: CommitPosition,
         mut state: MutexGuard<'_, E, State<E>>,
     ) {
-        let writing = self.by_keyspace.get_mut(&keyspace).expect("the leader writes it");
+        let writing = self.by_keyspace.get_mut(&keyspace).expect("the leader has a memtable for the keyspace");
         let empty = ActiveMemtable::new(&core.env, core.options.memtable, writing.bytes_max);
         empty.entries.use_pool(&core.chunks);
         let full = std::mem::replace(&mut writing.memtable, empty.clone());
 
-        let changed = state.trees.get_mut(&keyspace).expect("the leader writes what is there");
-        assert!(full.entries.is(&changed.memtable.entries), "the leader writes what readers see");
+        let changed = state.trees.get_mut(&keyspace).expect("the leader has a memtable for the keyspace");
+        assert!(full.entries.is(&changed.memtable.entries), "the leader and the readers share the active memtable");
         let full = full.into_full(end);
         core.memory.note_switched(full.memtable.bytes() as u64);
 

@@ -166,7 +166,7 @@ impl<E: Env> CommitGroup<E> {
     /// Returns the writers in order. The first batch follows the sequence number `seq`.
     pub(super) fn members(&self, mut seq: SeqNum) -> impl Iterator<Item = GroupMember<'_, E>> {
         self.0.iter().map(move |waiter| {
-            let batch = &*waiter.commit().expect("a group is of batches").batch;
+            let batch = &*waiter.commit().expect("every group member has a batch").batch;
             let before = seq;
             seq = last_of(batch, before);
             GroupMember { waiter, batch, before }
@@ -195,7 +195,8 @@ impl<E: Env> Drop for CommitGroup<E> {
     fn drop(&mut self) {
         for waiter in &self.0 {
             if !waiter.has_turn.load(Ordering::Acquire) {
-                waiter.give_turn(WriterTurn::Done(Err(Error::panicked(LEADER, "see there"))));
+                waiter
+                    .give_turn(WriterTurn::Done(Err(Error::panicked(LEADER, "see the panic message of that thread"))));
             }
         }
     }

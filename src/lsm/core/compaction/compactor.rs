@@ -65,7 +65,7 @@ impl<'a, E: Env> Compactor<'a, E> {
                     core.purge_obsolete();
                 }
                 Err(error) => {
-                    // Set it under this lock: a repair may drop the damaged input at once, and clear the error.
+                    // Set it under this lock: a repair may drop the corrupt input at once, and clear the error.
                     if !error.is_corruption() {
                         state.compaction_error = Some(error.clone());
                     } else if let Some(of) = state.trees.get_mut(&compaction.tree.id) {

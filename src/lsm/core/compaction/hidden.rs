@@ -40,12 +40,12 @@ use std::sync::Arc;
 const LARGE_BYTES: u64 = 64 << 10;
 /// The entries of a smaller table are not worth a read.
 const SMALL_TABLE_BYTES: u64 = 1 << 20;
-/// A sample takes each of its first so many keys, and then one for each such part of the keys before.
+/// A sample takes every key up to this count. After that, its stride is the number of keys seen divided by this count.
 const LOOKUPS_EACH: u64 = 1024;
 const READS_EACH: u64 = 16;
 /// The most range tombstones that are measured for one table.
 const RANGES_MAX: usize = 4096;
-/// A range is short if it takes so many bytes of a table at most. So many of its entries are read.
+/// Maximum table bytes in a short range, and the number of entries that are read from one.
 const SHORT_RANGE_BYTES: u64 = 16 << 10;
 const SHORT_RANGE_ENTRIES: usize = 1024;
 

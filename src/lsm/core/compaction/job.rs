@@ -43,7 +43,7 @@ use std::sync::Arc;
 
 /// Entries between two checks whether the engine is closing.
 const ENTRIES_BETWEEN_CHECKS: u64 = 256;
-/// A compaction moves values of at most so many times the size of its inputs, or of a table.
+/// Limit on the blob bytes that a compaction relocates, as a multiple of its input size or the table size.
 const MOVED_TABLES_MAX: u64 = 4;
 
 /// Bytes of tables that a compaction read and wrote.
@@ -416,7 +416,7 @@ impl<'a, E: Env> Outputs<'a, E> {
 
         self.builder(key)?;
         let Outputs { core, done, builder, values, pace, hidden, .. } = self;
-        let builder = builder.as_mut().expect("made above");
+        let builder = builder.as_mut().expect("created above");
         let before = values.bytes();
         let (key, tag, stored) = values.place((key, tag, value))?;
         let bytes = key.len() + stored.len();
@@ -548,7 +548,7 @@ impl<'a, E: Env> Outputs<'a, E> {
 
         let written = TableInfo { is_cold: self.is_cold, ..core.finish_table(builder)? };
         let table = core.open_table(&written)?;
-        assert_eq!(*table.info(), written, "a table reads as it was written");
+        assert_eq!(*table.info(), written, "the reopened table differs from the one written");
         self.done.push(Arc::new(table));
         Ok(())
     }

@@ -232,7 +232,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
 
     fn next_step(&self, of: &PickerInput<'_, E>, busy: &RunningCompactions<E>, pass: Pass) -> Claim<E> {
         let next = of.version.tables().find(|(level, table)| pass.includes(of.version, *level, table));
-        // On a nearly full disk no other compaction runs beside these steps, and writers would stop.
+        // On a nearly full disk no other compaction runs alongside these steps, and writers would stop.
         let is_top_crowded =
             of.version.runs().len() > of.options.l0_compaction_files.midpoint(of.options.l0_stall_files);
         let picked = match next {

@@ -75,7 +75,7 @@ impl<E: Env> RunningCompactions<E> {
     pub(in crate::lsm) fn free(&mut self, compaction: &Compaction<E>) {
         let (_, first) = compaction.inputs().next().expect("a compaction has inputs");
         let at = self.0.iter().position(|running| running.inputs.iter().any(|table| Arc::ptr_eq(table, first)));
-        self.0.swap_remove(at.expect("a compaction ends once"));
+        self.0.swap_remove(at.expect("the compaction is running"));
     }
 }
 

@@ -79,7 +79,7 @@ impl<E: Env> CompactionSchedule<E> {
     }
 
     pub(super) fn hold_off(&mut self, by: HeldOffBy) {
-        assert!(!self.is_held_off(), "two callers hold compactions off");
+        assert!(!self.is_held_off(), "compactions are already suspended");
         self.held_off_by = Some(by);
     }
 

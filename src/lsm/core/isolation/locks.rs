@@ -166,7 +166,7 @@ impl<E: Env> LockTable<E> {
             self.env.reached("txn.deadlock");
             let shown = shown(&key.key, tree);
             return Err(Error::deadlock(format_args!(
-                "{shown} is locked by transactions that wait for this one; roll it back and run it again"
+                "{shown} is locked by transactions that are waiting for this one; roll back and retry"
             )));
         }
 
@@ -262,7 +262,7 @@ impl<E: Env> LockTable<E> {
 }
 
 fn enqueue<E: Env>(stripe: &mut Stripe<E>, key: &Arc<LockKey>, me: u64, mode: Mode, wake: Arc<Condvar<E>>) {
-    let lock = stripe.get_mut(key).expect("a lock that is not free is there");
+    let lock = stripe.get_mut(key).expect("a held lock is in the lock table");
     let upgrades = lock.held_by(me).is_some();
     let at = match upgrades {
         true => lock.queue.iter().take_while(|waiter| waiter.upgrades).count(),

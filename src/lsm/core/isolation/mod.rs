@@ -32,7 +32,7 @@ fn shown<E: Env>(key: &[u8], tree: &Tree<E>) -> String {
 
 pub(in crate::lsm) fn too_large(bytes: usize, bytes_max: usize) -> Error {
     Error::invalid_argument(format_args!(
-        "the transaction would take {bytes} bytes for its writes and what it has read, \
-         TransactionOptions::bytes_max is {bytes_max}"
+        "the transaction's reads and writes would take {bytes} bytes, but TransactionOptions::bytes_max is \
+         {bytes_max}"
     ))
 }

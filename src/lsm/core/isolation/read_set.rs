@@ -161,7 +161,7 @@ impl Ranges {
 
     /// Undoes the last [`join`](Self::join), which began at `low` and returned `joined`.
     pub(in crate::lsm) fn part(&mut self, low: &[u8], joined: Joined) {
-        let own = self.before(low).map(|(own, _)| own.clone()).expect("what was added last is there");
+        let own = self.before(low).map(|(own, _)| own.clone()).expect("the most recently added range exists");
         if let Some(upper) = self.ranges.remove(&own) {
             self.bytes -= own.len() + upper.bytes();
         }

@@ -80,7 +80,7 @@ impl RecentCommits {
     /// Adds the operations that follow `before`, which is the newest operation so far.
     pub(in crate::lsm) fn note<'a>(&mut self, before: SeqNum, operations: impl Iterator<Item = Operation<'a>>) {
         let newest = self.operations.back().map_or(self.after, |newest| newest.seq);
-        assert_eq!(newest, before, "operations are noted in their order, none left out");
+        assert_eq!(newest, before, "operations are recorded in order and without gaps");
         let mut seq = before;
         for operation in operations {
             seq.0 += 1;

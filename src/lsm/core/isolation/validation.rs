@@ -248,5 +248,5 @@ impl<E: Env> ChangeScan<'_, E> {
 }
 
 fn conflict<E: Env>(key: &[u8], tree: &Tree<E>) -> Error {
-    Error::conflict(format_args!("{}, which this transaction has read, was written by another since", shown(key, tree)))
+    Error::conflict(format_args!("{} was read by this transaction and modified by another", shown(key, tree)))
 }

@@ -12,20 +12,20 @@ impl Statistics {
         if self.cold_bytes() > 0 {
             let cold = self.cold_bytes() as f64 / MIB;
             let all = self.table_bytes() as f64 / MIB;
-            writeln!(f, "directories: {:.2} MiB in the engine's, {cold:.2} MiB in the cold one", all - cold)?;
+            writeln!(f, "directories: {:.2} MiB in the main one, {cold:.2} MiB in the cold one", all - cold)?;
         }
 
         if self.is_encrypted() {
             for KeyStatistics { key, tables, log_segments } in &self.keys {
                 let key = if *key == 0 { "not encrypted".to_owned() } else { format!("encrypted with key {key}") };
-                writeln!(f, "{key}: {tables} tables, {log_segments} segments of the log")?;
+                writeln!(f, "{key}: {tables} tables, {log_segments} log segments")?;
             }
         }
 
         if self.value_files > 0 {
             let live = self.value_bytes as f64 / MIB;
             let garbage = self.value_garbage_bytes as f64 / MIB;
-            writeln!(f, "values: {} files with {live:.2} MiB alive, {garbage:.2} MiB garbage", self.value_files)?;
+            writeln!(f, "values: {} files with {live:.2} MiB live, {garbage:.2} MiB garbage", self.value_files)?;
         }
         Ok(())
     }
@@ -73,7 +73,8 @@ impl Statistics {
         writeln!(f, "flushes: {}, {:.2} MiB", self.flushes, self.flush_bytes as f64 / MIB)?;
         writeln!(
             f,
-            "compactions: {}, {} moves, {} tables dropped unread, read {:.2} MiB, wrote {:.2} MiB, dropped {} entries, {:.2} MiB wait",
+            "compactions: {}, {} moves, {} tables dropped unread, read {:.2} MiB, wrote {:.2} MiB, dropped {} \
+             entries, {:.2} MiB pending",
             self.compactions,
             self.compaction_moves,
             self.compaction_drops,
@@ -88,7 +89,7 @@ impl Statistics {
     fn print_reads(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "reads: {} gets; {:.1}% of {} blocks from the cache, else {:.2} MiB in {} reads",
+            "reads: {} gets; {:.1}% of {} blocks from the cache, misses read {:.2} MiB in {} reads",
             self.gets,
             100.0 * self.cache_hit_rate(),
             self.cache_hits + self.cache_misses,
@@ -98,7 +99,7 @@ impl Statistics {
 
         writeln!(
             f,
-            "filters: {} lookups saved, {} in vain ({:.2}%)",
+            "filters: {} lookups saved, {} false positives ({:.2}%)",
             self.filter_hits,
             self.filter_misses,
             100.0 * self.filter_false_positive_rate()

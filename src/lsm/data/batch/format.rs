@@ -101,11 +101,7 @@ impl<'a> Record<'a> {
 /// Decodes and validates a whole WAL record. The error describes the corruption.
 pub fn decode_record(bytes: &[u8]) -> Result<Record<'_>, &'static str> {
     let (at, record) = LogRecords::new(bytes).next().ok_or("log record shorter than its header")??;
-    if at.end == bytes.len() {
-        Ok(record)
-    } else {
-        Err("log record with another number of operations than its header says")
-    }
+    if at.end == bytes.len() { Ok(record) } else { Err("log record's operation count does not match its header") }
 }
 
 /// Iterates over the log records in the untrusted payload of a frame, each with its offset. Ends after an error.
@@ -137,7 +133,7 @@ impl<'a> LogRecords<'a> {
         for _ in 0..count {
             let operation = operations.next().ok_or("log record with fewer operations than its header says")??;
             if is_timed(operation.kind) && !is_committed(operation.value) {
-                return Err("operation with no time at which its value expires, or at which it was committed");
+                return Err("operation with an invalid expiry or commit time");
             }
         }
 
@@ -183,14 +179,14 @@ impl<'a> Operations<'a> {
         let first = self.rest.u8().ok_or("operation without a kind")?;
         let kind = ValueKind::from_u8(first & !KEYSPACE_FOLLOWS).ok_or("operation of an unknown kind")?;
         let keyspace = if first & KEYSPACE_FOLLOWS == 0 { 0 } else { self.decode_keyspace()? };
-        let key = self.rest.slice().ok_or("operation with its key cut short")?;
+        let key = self.rest.slice().ok_or("operation with a truncated key")?;
         let value = match kind {
             ValueKind::Delete => &[],
             ValueKind::Put | ValueKind::Merge | ValueKind::TimedMerge | ValueKind::PutTtl | ValueKind::RangeDelete => {
-                self.rest.slice().ok_or("operation with its value cut short")?
+                self.rest.slice().ok_or("operation with a truncated value")?
             }
             ValueKind::PutRef | ValueKind::PutTtlRef | ValueKind::Expired => {
-                return Err("operation of a kind that only tables have");
+                return Err("operation kind is only valid in tables");
             }
         };
         if key.len() > KEY_BYTES_MAX || value.len() > VALUE_BYTES_MAX {
@@ -198,17 +194,17 @@ impl<'a> Operations<'a> {
         }
 
         if kind == ValueKind::RangeDelete && (value.len() > KEY_BYTES_MAX || !ends_behind(value, key)) {
-            return Err("range delete with an end over its limit or not behind its begin");
+            return Err("range delete whose end key is too long or not after its start key");
         }
         if is_timed(kind) && value.len() < EXPIRY_BYTES {
-            return Err("operation with its time cut short");
+            return Err("operation with a truncated timestamp");
         }
         Ok(Operation { keyspace, kind, key, value })
     }
 
     fn decode_keyspace(&mut self) -> Result<u32, &'static str> {
         let number = self.rest.varint().and_then(|number| u32::try_from(number).ok());
-        number.filter(|number| *number > 0).ok_or("operation with the number of its keyspace out of range")
+        number.filter(|number| *number > 0).ok_or("operation with a keyspace ID out of range")
     }
 }
 

@@ -102,7 +102,7 @@ impl WriteBatch {
     /// Records that operations write to `keyspaces` of `engine`. Operations for two engines cannot commit together.
     pub(in crate::lsm) fn join(&mut self, engine: &Arc<()>, keyspaces: &[u32]) {
         if !Arc::ptr_eq(self.engine.get_or_insert_with(|| Arc::clone(engine)), engine) {
-            let error = Error::invalid_argument("a batch with keyspaces of two engines");
+            let error = Error::invalid_argument("the batch mixes keyspaces from two engines");
             self.refused.get_or_insert(error);
             return;
         }
@@ -147,19 +147,20 @@ impl WriteBatch {
         let value = operation.value.len();
         if operation.kind == ValueKind::RangeDelete && key.max(value) > KEY_BYTES_MAX {
             return Error::invalid_argument(format_args!(
-                "a range from a key of {key} bytes to one of {value} bytes (at most {KEY_BYTES_MAX} each)"
+                "range bound too long: the keys have {key} and {value} bytes (at most {KEY_BYTES_MAX} each)"
             ));
         }
 
         if key > KEY_BYTES_MAX {
             return Error::invalid_argument(format_args!(
-                "a key of {key} bytes (at most {KEY_BYTES_MAX}); use a shorter key, such as a hash"
+                "key too long: a key of {key} bytes (at most {KEY_BYTES_MAX}); use a shorter key, such as a hash"
             ));
         }
 
         Error::invalid_argument(format_args!(
-            "a key of {key} bytes (at most {KEY_BYTES_MAX}) with a value of {value} bytes (at most {VALUE_BYTES_MAX}) \
-             in a batch of {} bytes (at most {BYTES_MAX}) and {} operations (at most {BATCH_OPERATIONS_MAX})",
+            "size limit exceeded: a key of {key} bytes (at most {KEY_BYTES_MAX}) with a value of {value} bytes \
+             (at most {VALUE_BYTES_MAX}) in a batch of {} bytes (at most {BYTES_MAX}) and {} operations (at \
+             most {BATCH_OPERATIONS_MAX})",
             self.operations.len(),
             self.count
         ))
@@ -179,13 +180,13 @@ impl WriteBatch {
     /// Returns the operation at offset `at`, which came from [`try_push`](Self::try_push) or
     /// [`positions`](Self::positions).
     pub(in crate::lsm) fn operation_at(&self, at: usize) -> Operation<'_> {
-        let operation = Operations::new(&self.operations[at..]).next().expect("an operation lies there");
-        operation.expect("a batch holds what it encoded")
+        let operation = Operations::new(&self.operations[at..]).next().expect("an operation starts at this offset");
+        operation.expect("a batch can decode its own operations")
     }
 
     /// Removes the last operation, whose offset is `at`.
     pub(in crate::lsm) fn pop_at(&mut self, at: usize) {
-        assert!(self.count > 0 && at < self.operations.len(), "no operation lies at {at}");
+        assert!(self.count > 0 && at < self.operations.len(), "no operation at offset {at}");
         self.operations.truncate(at);
         self.expiring.retain(|value| *value < at);
         self.count -= 1;
@@ -201,7 +202,7 @@ impl WriteBatch {
         self.accepted()?;
         match &self.engine {
             Some(meant) if !Arc::ptr_eq(meant, engine) => {
-                Err(Error::invalid_argument("a batch with keyspaces of another engine"))
+                Err(Error::invalid_argument("the batch uses keyspaces from another engine"))
             }
             _ => Ok(()),
         }
@@ -299,7 +300,7 @@ impl WriteBatch {
 
     /// Returns the operations in the order they were added.
     pub fn iter(&self) -> impl Iterator<Item = Operation<'_>> + Clone {
-        Operations::new(&self.operations).map(|operation| operation.expect("a batch holds what it encoded"))
+        Operations::new(&self.operations).map(|operation| operation.expect("a batch can decode its own operations"))
     }
 
     /// Returns the operations in the order they were added, each with its offset.
@@ -307,7 +308,7 @@ impl WriteBatch {
         let mut operations = Operations::new(&self.operations);
         std::iter::from_fn(move || {
             let at = operations.position();
-            Some((at, operations.next()?.expect("a batch holds what it encoded")))
+            Some((at, operations.next()?.expect("a batch can decode its own operations")))
         })
     }
 

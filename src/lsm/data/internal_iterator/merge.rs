@@ -94,10 +94,7 @@ impl MergingIterator {
 
     /// Returns the value of `key` to which `reference` leads. The reference comes from an entry of that key.
     pub(in crate::lsm) fn load(&self, key: &[u8], reference: &[u8], fill_cache: bool) -> Result<Value> {
-        self.values
-            .as_ref()
-            .expect("whoever reads tables knows where their values lie")
-            .load(key, reference, fill_cache)
+        self.values.as_ref().expect("an iterator over tables has a blob source").load(key, reference, fill_cache)
     }
 
     /// Returns false if there is nothing to merge.
@@ -135,8 +132,8 @@ impl MergingIterator {
         if let [only] = &self.children[..] {
             return &**only;
         }
-        assert!(self.error.is_none(), "the cursor stands on no entry");
-        &*self.children[self.heap.first().expect("the cursor stands on an entry").child]
+        assert!(self.error.is_none(), "the cursor is not on an entry");
+        &*self.children[self.heap.first().expect("the cursor is on an entry").child]
     }
 
     /// Returns true if `a` comes before `b` in the current direction.
@@ -347,7 +344,7 @@ impl InternalIterator for MergingIterator {
     fn tag(&self) -> Tag {
         match &self.children[..] {
             [only] => only.tag(),
-            _ => self.heap.first().expect("the cursor stands on an entry").tag,
+            _ => self.heap.first().expect("the cursor is on an entry").tag,
         }
     }
 

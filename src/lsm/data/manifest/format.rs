@@ -187,22 +187,25 @@ impl VersionEdit {
                 11 => decode_name(&mut decoder, OPERATOR_NAME_BYTES_MAX)
                     .map(|name| edit.tree().merge_operator = Some(name)),
                 12 => {
-                    let (_, table) = edit.tree().added.last_mut().ok_or("range tombstones of no table")?;
+                    let (_, table) =
+                        edit.tree().added.last_mut().ok_or("version edit has range tombstones without a table")?;
                     decode_ranges(&mut decoder).map(|ranges| table.ranges = Some(ranges))
                 }
                 13 => decoder.varint().map(|time| edit.wall = edit.clock.replace(time)),
                 14 => {
-                    let (_, table) = edit.tree().added.last_mut().ok_or("a key of no table")?;
+                    let (_, table) = edit.tree().added.last_mut().ok_or("version edit has a key ID without a table")?;
                     let key_id = decoder.varint().and_then(|key_id| u32::try_from(key_id).ok());
                     key_id.filter(|key_id| *key_id > 0).map(|key_id| table.key_id = key_id)
                 }
                 16 => decode_values(&mut decoder).map(|file| edit.tree().values.push(file)),
                 17 => {
-                    let (_, table) = edit.tree().added.last_mut().ok_or("references to values of no table")?;
+                    let (_, table) =
+                        edit.tree().added.last_mut().ok_or("version edit has blob references without a table")?;
                     decode_uses(&mut decoder).map(|uses| table.values = uses)
                 }
                 19 => {
-                    let (_, table) = edit.tree().added.last_mut().ok_or("a location of no table")?;
+                    let (_, table) =
+                        edit.tree().added.last_mut().ok_or("version edit has a location without a table")?;
                     table.is_cold = true;
                     Some(())
                 }
@@ -400,7 +403,7 @@ fn decode_values(decoder: &mut Decoder<'_>) -> Option<ValueFileInfo> {
 
 /// Appends the header of file `file_no` to an empty buffer. With `key` the records are encrypted.
 pub fn put_file_header(out: &mut Vec<u8>, file_no: u64, key: Option<&FileKey>) {
-    assert!(out.is_empty(), "the header stands at the start of the file");
+    assert!(out.is_empty(), "the header must be at the start of the file");
     out.extend_from_slice(MAGIC);
     put_u32(out, if key.is_some() { VERSION | ENCRYPTED } else { VERSION });
     put_u32(out, crc32(&[file_no], &[&out[..]]));
@@ -439,14 +442,14 @@ impl FileHeader {
     fn decode(bytes: &[u8], file_no: u64) -> Result<FileHeader, Damage> {
         let header = bytes.get(..FILE_HEADER_BYTES).ok_or((0, "manifest shorter than its header"))?;
         if &header[..8] != MAGIC || get_u32(header, 12) != Some(crc32(&[file_no], &[&header[..12]])) {
-            return Err((0, "manifest header checksum"));
+            return Err((0, "manifest header checksum mismatch"));
         }
         let stored = get_u32(header, 8).unwrap_or(0);
         let version = stored & !ENCRYPTED;
         let encrypted = stored & ENCRYPTED != 0;
         match version {
             VERSION_1..=VERSION if version == VERSION || !encrypted => Ok(FileHeader { version, encrypted }),
-            _ => Err((8, "manifest of an unknown format version")),
+            _ => Err((8, "manifest has an unknown format version")),
         }
     }
 
@@ -492,7 +495,7 @@ fn decode_payload(
         let (text, tag) = payload.split_last_chunk().ok_or("manifest record shorter than its tag")?;
         plain.extend_from_slice(text);
         if !key.unseal(offset, &[], &mut plain, tag) {
-            return Err("manifest record with a wrong tag");
+            return Err("manifest record with an invalid authentication tag");
         }
         payload = &plain;
     }
@@ -523,7 +526,7 @@ pub type Damage = (u64, &'static str);
 pub fn decode_file(bytes: &[u8], file_no: u64, key: Option<&FileKey>) -> Result<(Vec<VersionEdit>, u64), Damage> {
     let header = FileHeader::decode(bytes, file_no)?;
     if header.encrypted != key.is_some() {
-        return Err((8, "manifest that is encrypted, read without its key, or the other way round"));
+        return Err((8, "encrypted manifest read without a key, or unencrypted manifest read with one"));
     }
 
     let mut edits = Vec::new();
@@ -537,7 +540,7 @@ pub fn decode_file(bytes: &[u8], file_no: u64, key: Option<&FileKey>) -> Result<
         return Err((at as u64, "manifest without its first record"));
     }
     if (at + ALIGNMENT..bytes.len()).step_by(ALIGNMENT).any(|later| record_at(bytes, file_no, later).is_some()) {
-        return Err((at as u64, "manifest record damaged, with valid records behind it"));
+        return Err((at as u64, "corrupt manifest record followed by valid records"));
     }
     Ok((edits, at as u64))
 }
@@ -566,7 +569,7 @@ pub fn parts(bytes: &[u8], file_no: u64, key: Option<&FileKey>) -> Vec<Part> {
     let version = FileHeader::decode(bytes, file_no).map_or(VERSION, |header| header.version);
     let mut at = begin;
     let mut bad_from = begin;
-    let what = "no good record";
+    let what = "no valid record";
     while at < bytes.len() {
         let Some((payload, next)) = record_at(bytes, file_no, at) else {
             at += ALIGNMENT;
@@ -608,7 +611,7 @@ pub fn decode_current(bytes: &[u8]) -> Result<u64, &'static str> {
     let digits =
         text.strip_prefix("MANIFEST-").and_then(|rest| rest.split_once(' ')).ok_or("CURRENT names no manifest")?.0;
     let number = parse_number(digits).ok_or("CURRENT names no manifest")?;
-    if encode_current(number) == text { Ok(number) } else { Err("CURRENT checksum") }
+    if encode_current(number) == text { Ok(number) } else { Err("CURRENT checksum mismatch") }
 }
 
 #[cfg(test)]

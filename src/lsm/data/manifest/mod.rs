@@ -47,12 +47,12 @@ pub(in crate::lsm) struct Manifest<E: Env> {
     first_end: u64,
     /// True if the file may contain a part of a refused record, or is inherited.
     is_spoilt: bool,
-    /// If the file is inherited: the files that it does not name, which may go once another MANIFEST is in force.
+    /// If the file is inherited: the files that it does not name, which may go once another MANIFEST is current.
     orphans: Option<Vec<PathBuf>>,
     failed: Option<Error>,
 }
 
-/// A complete MANIFEST that is not in force yet.
+/// A complete MANIFEST that is not current yet.
 pub(in crate::lsm) struct Prepared<E: Env> {
     manifest: Manifest<E>,
     dir: PathBuf,
@@ -76,7 +76,7 @@ impl<E: Env> Manifest<E> {
     /// Creates the same MANIFEST as [`create`](Self::create), but does not change `CURRENT`.
     ///
     /// # Errors
-    /// The previous MANIFEST stays in force.
+    /// The previous MANIFEST stays current.
     pub(in crate::lsm) fn prepare(
         env: &E,
         dir: &Path,
@@ -130,7 +130,7 @@ impl<E: Env> Manifest<E> {
         Ok(Prepared { manifest, dir: dir.to_path_buf(), current })
     }
 
-    /// Keeps MANIFEST `file_no` of an earlier process in force, for an engine that only reads until there is space for
+    /// Keeps MANIFEST `file_no` of an earlier process current, for an engine that only reads until there is space for
     /// a new one. `position` and `settled` are its last values.
     ///
     /// A sync in that process may have failed, so the last edit may not be durable. No file may be deleted and no
@@ -192,7 +192,7 @@ impl<E: Env> Manifest<E> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
-        assert!(!self.is_spoilt, "a spoilt MANIFEST gets no more edits");
+        assert!(!self.is_spoilt, "cannot append to a MANIFEST after a failed write");
         let mut bytes = Vec::new();
         put_record(&mut bytes, self.file_no, self.end, edit, self.key.as_ref());
         self.make_room(bytes.len() as u64)?;
@@ -283,7 +283,7 @@ impl<E: Env> Prepared<E> {
     /// Points `CURRENT` to this MANIFEST, durably.
     ///
     /// # Errors
-    /// Until the directory is opened again, it is unknown which MANIFEST is in force.
+    /// Until the directory is opened again, it is unknown which MANIFEST is current.
     pub(in crate::lsm) fn put_in_force(self) -> Result<Manifest<E>> {
         let Prepared { manifest, dir, current } = self;
         let path = dir.join(CURRENT);
@@ -312,7 +312,7 @@ pub(in crate::lsm) fn read_current<E: Env>(env: &E, dir: &Path) -> Result<u64> {
     decode_current(&bytes).map_err(|what| Error::corruption(&path, 0, what))
 }
 
-/// Returns true if MANIFEST `file_no` is still in force, and no edit has begun at `end`.
+/// Returns true if MANIFEST `file_no` is still current, and no edit has begun at `end`.
 pub(in crate::lsm) fn is_unchanged<E: Env>(env: &E, dir: &Path, (file_no, end): (u64, u64)) -> bool {
     let mut next = [0; 16];
     let mut read = || {
@@ -333,7 +333,7 @@ pub(in crate::lsm) fn read_manifest<E: Env>(
 ) -> Result<(Vec<VersionEdit>, u64)> {
     let path = dir.join(manifest_name(file_no));
     let bytes = read_file(env.disk(), &path).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => Error::corruption(&path, 0, "the manifest that CURRENT names is missing"),
+        io::ErrorKind::NotFound => Error::corruption(&path, 0, "the manifest that CURRENT points to is missing"),
         _ => Error::read(&path, error),
     })?;
     let (edits, end) = decode(&bytes, file_no, keys, &path)?;

@@ -184,7 +184,7 @@ impl AnyMemtable {
     /// Returns true if there is an entry from `low` to `edge`, without allocating a cursor.
     pub(in crate::lsm) fn has_entry_between(&self, low: &[u8], edge: Edge<'_>) -> bool {
         let finds = |entries: &mut dyn InternalIterator| {
-            entries.seek(low, Tag::seek(SeqNum::MAX)).expect("a memtable is read without errors");
+            entries.seek(low, Tag::seek(SeqNum::MAX)).expect("memtable reads cannot fail");
             entries.valid() && edge.holds(entries.key())
         };
         match &self.entries {

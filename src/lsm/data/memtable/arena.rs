@@ -188,7 +188,7 @@ impl Arena {
         let chunk = memory.start();
         chunks.all.push(memory);
         let number = chunks.all.len();
-        assert!(number < CHUNKS_MAX, "a memtable of more chunks than addresses can tell apart");
+        assert!(number < CHUNKS_MAX, "the memtable has too many chunks to address");
         if number >= chunks.directory_len {
             self.grow_directory(chunks);
         }

@@ -65,10 +65,10 @@ impl MemtableFilter {
     #[cold]
     fn fill(&self, entries: &mut dyn InternalIterator) {
         let blocks = self.empty_blocks();
-        entries.seek_to_first().expect("a memtable is read without errors");
+        entries.seek_to_first().expect("memtable reads cannot fail");
         while entries.valid() {
             set(&blocks, entries.key());
-            entries.next().expect("a memtable is read without errors");
+            entries.next().expect("memtable reads cannot fail");
         }
         self.blocks.get_or_init(|| blocks);
     }

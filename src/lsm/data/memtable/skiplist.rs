@@ -280,7 +280,10 @@ impl Memtable for SkipList {
     }
 
     fn insert(&self, key: &[u8], tag: Tag, value: &[u8]) {
-        assert!(key.len() <= KEY_BYTES_MAX && value.len() <= VALUE_BYTES_MAX, "entry over the limits");
+        assert!(
+            key.len() <= KEY_BYTES_MAX && value.len() <= VALUE_BYTES_MAX,
+            "the key or value exceeds its size limit"
+        );
         assert!(!self.writing.swap(true, Ordering::Acquire), "two writers in one memtable");
         // SAFETY: `writing` is held, so this is the only reference.
         let writer = unsafe { &mut *self.writer.get() };
@@ -344,7 +347,7 @@ unsafe impl Send for SkipListIterator {}
 impl SkipListIterator {
     #[inline]
     fn node(&self) -> *const Node {
-        assert!(!self.node.is_null(), "the cursor stands on no entry");
+        assert!(!self.node.is_null(), "the cursor is not on an entry");
         self.node
     }
 }

@@ -96,7 +96,7 @@ impl SortedBatch {
     }
 
     fn tag(&self, at: usize, kind: ValueKind) -> Tag {
-        let before = self.before.get().expect("it is numbered before it is read");
+        let before = self.before.get().expect("sequence numbers are assigned before the batch is read");
         Tag::new(SeqNum(before.0 + 1 + u64::from(self.positions[at].number)), kind)
     }
 
@@ -149,7 +149,7 @@ pub(super) struct SortedIterator {
 
 impl SortedIterator {
     fn positioned(&self) -> Operation<'_> {
-        assert!(self.valid(), "the cursor stands on an entry");
+        assert!(self.valid(), "the cursor is on an entry");
         self.batch.operation(self.at)
     }
 

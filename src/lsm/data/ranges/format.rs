@@ -55,7 +55,7 @@ pub fn encode(out: &mut Vec<u8>, fragments: &[Fragment]) {
 /// The check that failed.
 pub fn decode(bytes: &[u8]) -> Result<Vec<Fragment>, &'static str> {
     let mut decoder = Decoder::new(bytes);
-    let count = decoder.varint().ok_or("range tombstones without their number")?;
+    let count = decoder.varint().ok_or("the range tombstone count is missing")?;
     let mut fragments: Vec<Fragment> = Vec::new();
     for _ in 0..count {
         let fragment = fragment(&mut decoder)?;
@@ -66,22 +66,22 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Fragment>, &'static str> {
     }
 
     if fragments.is_empty() || !decoder.is_empty() {
-        return Err("range tombstones of another number than the block says");
+        return Err("the range tombstone count does not match the block");
     }
     Ok(fragments)
 }
 
 fn fragment(decoder: &mut Decoder<'_>) -> Result<Fragment, &'static str> {
     let mut key = || decoder.slice().filter(|key| key.len() <= KEY_BYTES_MAX).map(<[u8]>::to_vec);
-    let (begin, end) = key().zip(key()).ok_or("a range tombstone with a key cut short or over its limit")?;
+    let (begin, end) = key().zip(key()).ok_or("a range tombstone has a truncated or oversized key")?;
     if !end.is_empty() && end <= begin {
         return Err("a range tombstone that ends before it begins");
     }
 
-    let count = decoder.varint().ok_or("a range tombstone ends early")?;
+    let count = decoder.varint().ok_or("a range tombstone is truncated")?;
     let mut seqs: Vec<SeqNum> = Vec::new();
     for _ in 0..count {
-        let seq = decoder.varint().map(SeqNum).ok_or("a range tombstone ends early")?;
+        let seq = decoder.varint().map(SeqNum).ok_or("a range tombstone is truncated")?;
         let newest = seqs.last().map_or(SeqNum(SeqNum::MAX.0 + 1), |last| *last);
         if seq >= newest || seq == SeqNum(0) {
             return Err("a range tombstone with its sequence numbers out of order");

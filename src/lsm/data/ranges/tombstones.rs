@@ -82,7 +82,7 @@ impl RangeTombstones {
     /// # Panics
     /// If `all` is empty, or if a tombstone covers no keys.
     pub(in crate::lsm) fn new(mut all: Vec<Tombstone>) -> RangeTombstones {
-        assert!(!all.is_empty(), "a set of range tombstones has one");
+        assert!(!all.is_empty(), "a range tombstone set must not be empty");
         // The input mostly consists of sorted sets. Without overlaps the bounds are then sorted too, and both sorts are
         // cheap.
         all.sort_by(|a, b| a.begin.cmp(&b.begin));

@@ -220,7 +220,7 @@ impl<'a> Block<'a> {
         let layout =
             Layout { count: usize::from(count), prefix_len: usize::from(prefix_len), width: usize::from(*width) };
         if layout.count == 0 || layout.width > HEAD_BYTES_MAX {
-            return Err("the block's header is impossible");
+            return Err("the block's header is invalid");
         }
 
         let block = Block { bytes, layout };
@@ -409,7 +409,7 @@ impl<'a> Block<'a> {
     /// The check that failed.
     pub fn check(&self) -> Result<(), Damage> {
         if self.bytes[5..HEADER_BYTES] != [0; 3] || self.entry_start(0)? != self.entries_at() {
-            return Err("the block's header or first entry is not as this version writes it");
+            return Err("the block's header or first entry is invalid for this format version");
         }
         let mut key = Vec::new();
         let mut before = None::<(Vec<u8>, Tag)>;
@@ -419,11 +419,11 @@ impl<'a> Block<'a> {
                 return Err("the block's entries are out of order");
             }
             if self.bytes[self.fingerprints_at() + at] != fingerprint(hash64(&key, 0)) {
-                return Err("a fingerprint is not its key's");
+                return Err("a fingerprint does not match its key");
             }
             let suffix = &key[self.layout.prefix_len..];
             if self.head(at) != head_of(suffix, self.layout.width) {
-                return Err("a head is not its key's");
+                return Err("a key head does not match its key");
             }
             before = Some((key.clone(), tag));
         }

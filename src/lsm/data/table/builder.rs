@@ -204,7 +204,10 @@ impl<E: Env> TableBuilder<E> {
     /// # Panics
     /// If the entry does not follow the last one, or if key or value exceed `base::limits`.
     pub fn add(&mut self, key: &[u8], tag: Tag, value: &[u8]) -> Result<()> {
-        assert!(key.len() <= KEY_BYTES_MAX && value.len() <= VALUE_BYTES_MAX, "entry over the limits");
+        assert!(
+            key.len() <= KEY_BYTES_MAX && value.len() <= VALUE_BYTES_MAX,
+            "the key or value exceeds its size limit"
+        );
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
@@ -214,7 +217,12 @@ impl<E: Env> TableBuilder<E> {
             self.smallest = Some((key.to_vec(), tag));
         } else {
             let order = compare((&self.last_key, self.last_tag), (key, tag));
-            assert!(order.is_lt(), "table {} gets {key:?} {tag:?} after {:?}", self.file_no, self.last_tag);
+            assert!(
+                order.is_lt(),
+                "keys out of order in table {}: {key:?} {tag:?} after {:?}",
+                self.file_no,
+                self.last_tag
+            );
         }
 
         let entry_bytes = entry_bytes_max(key, value);
@@ -278,7 +286,8 @@ impl<E: Env> TableBuilder<E> {
                 last.is_none_or(|last| !last.end.is_empty() && last.end <= fragment.begin),
                 "{fragment:?} after {last:?}"
             );
-            let (newest, oldest) = fragment.seqs.first().zip(fragment.seqs.last()).expect("a fragment has a number");
+            let (newest, oldest) =
+                fragment.seqs.first().zip(fragment.seqs.last()).expect("a fragment has a sequence number");
             self.seq_max = self.seq_max.max(*newest);
             self.seq_min = self.seq_min.min(*oldest);
             self.ranges.push(fragment);
@@ -415,7 +424,7 @@ impl<E: Env> TableBuilder<E> {
 
     /// Seals the data block in `payload`.
     fn seal_block(&mut self) -> Result<()> {
-        assert!(self.unindexed_end.is_none(), "the block before has its separator");
+        assert!(self.unindexed_end.is_none(), "the previous block has a separator");
         let offset = self.offset();
         let seal = Seal::new(self.file_no, self.key.as_ref());
         seal.seal(&mut self.buffer, offset, self.backoff.choose(self.options.compression), &self.payload);

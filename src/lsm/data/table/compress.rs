@@ -88,7 +88,7 @@ pub(super) fn decompress(compression: Compression, stored: &[u8], raw_len: usize
         Compression::None | Compression::Lz4 => Some(raw_len),
     };
     if stated_len != Some(raw_len) {
-        return Err("the block does not decompress to its length");
+        return Err("the block does not decompress to its recorded length");
     }
 
     let mut raw = vec![0; raw_len];
@@ -99,7 +99,7 @@ pub(super) fn decompress(compression: Compression, stored: &[u8], raw_len: usize
         Compression::Zstd => zstandard::decompress(stored, &mut raw).ok(),
     };
     if len != Some(raw_len) {
-        return Err("the block does not decompress to its length");
+        return Err("the block does not decompress to its recorded length");
     }
     Ok(raw)
 }

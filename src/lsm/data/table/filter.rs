@@ -97,7 +97,7 @@ impl FilterBuilder {
 
     /// Appends the filter with `bits_per_key` (1 to 30) bits for each key.
     pub fn finish(&self, bits_per_key: u8, out: &mut Vec<u8>) {
-        assert!((1..=PROBES_MAX).contains(&bits_per_key), "filter of {bits_per_key} bits a key");
+        assert!((1..=PROBES_MAX).contains(&bits_per_key), "invalid filter size: {bits_per_key} bits per key");
         // The false positive rate is lowest at ln 2 times the bits.
         let probes = ((u32::from(bits_per_key) * 693 + 500) / 1000).max(1) as u8;
         let blocks = self.blocks(bits_per_key);
@@ -133,11 +133,11 @@ impl Filter {
     pub fn decode(bytes: Bytes) -> Result<Filter, Damage> {
         let blocks = get_u32(&bytes, 0).ok_or("the filter is shorter than its header")? as usize;
         if blocks == 0 || blocks > BLOCKS_MAX || bytes.len() != HEADER_BYTES + blocks * BLOCK_BYTES {
-            return Err("the filter's length contradicts its header");
+            return Err("the filter's length does not match its header");
         }
         let probes = bytes[4];
         if !(1..=PROBES_MAX).contains(&probes) || bytes[5..HEADER_BYTES] != [0; 3] {
-            return Err("the filter's header is not one of this version");
+            return Err("the filter's header is invalid for this format version");
         }
         Ok(Filter { bytes, blocks, probes })
     }

@@ -320,7 +320,7 @@ impl Footer {
         }
 
         let version = get_u32(bytes, 136).and_then(FormatVersion::from_u32);
-        let version = version.ok_or("unknown table format version, or a damaged one")?;
+        let version = version.ok_or("unknown table format version, or a corrupt version field")?;
         let stored_no = get_u64(bytes, 0).ok_or("short footer")?;
         if get_u32(bytes, FOOTER_CRC_AT) != Some(crc32(&[stored_no, offset], &[&bytes[..FOOTER_CRC_AT]])) {
             return Err("footer checksum mismatch");
@@ -376,13 +376,13 @@ impl Footer {
             [(self.filter, true), (self.index, false), (self.range_tombstones, true), (self.properties, false)]
         {
             if part.offset != end || (part.bytes < seal_bytes as u64 && !(optional && part.bytes == 0)) {
-                return Err("the footer's parts do not follow one another");
+                return Err("the sections listed in the footer are not contiguous");
             }
-            end = end.checked_add(part.bytes).ok_or("the footer's parts do not follow one another")?;
+            end = end.checked_add(part.bytes).ok_or("the sections listed in the footer are not contiguous")?;
         }
 
         if end.checked_add(key_bytes) != Some(footer_offset) {
-            return Err("the footer's parts do not fill the file");
+            return Err("the sections listed in the footer do not fill the file");
         }
         if self.entries == 0 || self.blocks == 0 || self.blocks > self.entries || self.tombstones > self.entries {
             return Err("the footer's counts contradict each other");
@@ -522,7 +522,7 @@ impl Properties {
 
         while !decoder.is_empty() {
             let id = decoder.varint().ok_or("a property has no id")?;
-            let field = decoder.slice().ok_or("a property ends early")?;
+            let field = decoder.slice().ok_or("a property is truncated")?;
             if id <= last_id {
                 return Err("the properties are out of order");
             }
@@ -531,24 +531,26 @@ impl Properties {
             match id {
                 PROPERTY_SMALLEST => smallest = Some(internal_key(field)?),
                 PROPERTY_LARGEST => largest = Some(internal_key(field)?),
-                PROPERTY_KEYSPACE => keyspace = Some(keyspace_of(field).ok_or("a property holds no keyspace")?),
+                PROPERTY_KEYSPACE => keyspace = Some(keyspace_of(field).ok_or("the keyspace property is malformed")?),
                 PROPERTY_INGESTED => {
                     let seq = Decoder::new(field).varint().map(SeqNum).filter(|seq| *seq <= SeqNum::MAX);
-                    ingested_after = Some(seq.ok_or("a property holds no sequence number")?);
+                    ingested_after = Some(seq.ok_or("the sequence number property is malformed")?);
                 }
                 PROPERTY_VALUES => {
                     let mut decoder = Decoder::new(field);
                     values = match decode_uses(&mut decoder) {
                         Some(uses) if decoder.is_empty() => uses,
-                        _ => return Err("a property holds no references"),
+                        _ => return Err("the blob references property is malformed"),
                     };
                 }
-                PROPERTY_EXPIRIES => expiries = Some(expiries_of(field).ok_or("a property holds no expiries")?),
+                PROPERTY_EXPIRIES => {
+                    expiries = Some(expiries_of(field).ok_or("the expiry times property is malformed")?)
+                }
                 PROPERTY_HIDDEN => {
-                    hidden_bytes = Decoder::new(field).varint().ok_or("a property holds no number of bytes")?;
+                    hidden_bytes = Decoder::new(field).varint().ok_or("a byte count property is malformed")?;
                 }
                 PROPERTY_EXPIRED => {
-                    last_expired = Decoder::new(field).varint().ok_or("a property holds no time")?;
+                    last_expired = Decoder::new(field).varint().ok_or("a timestamp property is malformed")?;
                 }
                 PROPERTY_PREFIX_FILTER => prefix_filter = decode_prefix_filter(field)?,
                 _ => {}
@@ -636,7 +638,7 @@ fn expiries_of(field: &[u8]) -> Option<Expiries> {
 }
 
 fn internal_key(field: &[u8]) -> Result<(Vec<u8>, Tag), Damage> {
-    let tag = get_u64(field, 0).and_then(Tag::from_u64).ok_or("a property holds no tag")?;
+    let tag = get_u64(field, 0).and_then(Tag::from_u64).ok_or("a key property has no valid tag")?;
     let key = &field[8..];
     if key.len() > KEY_BYTES_MAX {
         return Err("a property holds a key that is too long");

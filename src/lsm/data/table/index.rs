@@ -144,7 +144,7 @@ impl Index {
 
     /// As [`decode`](Self::decode), for blocks that fill the file from `start` up to `data_end`.
     pub(super) fn decode_between(bytes: &[u8], mut start: u64, data_end: u64) -> Result<Index, Damage> {
-        let index = Index::parse(bytes, start).ok_or("the index's length contradicts its header")?;
+        let index = Index::parse(bytes, start).ok_or("the index's length does not match its header")?;
         for at in 0..index.len() {
             let end = index.ends[at];
             if end < start || end - start <= SEAL_BYTES as u64 {

@@ -417,22 +417,22 @@ impl<E: Env> InternalIterator for TableIterator<E> {
     }
 
     fn key(&self) -> &[u8] {
-        assert!(self.valid, "the cursor stands on no entry");
+        assert!(self.valid, "the cursor is not on an entry");
         &self.key
     }
 
     fn tag(&self) -> Tag {
-        assert!(self.valid, "the cursor stands on no entry");
+        assert!(self.valid, "the cursor is not on an entry");
         self.tag
     }
 
     fn value(&self) -> &[u8] {
-        assert!(self.valid, "the cursor stands on no entry");
+        assert!(self.valid, "the cursor is not on an entry");
         &self.block[self.value.clone()]
     }
 
     fn value_owned(&self) -> Value {
-        assert!(self.valid, "the cursor stands on no entry");
+        assert!(self.valid, "the cursor is not on an entry");
         Value::from_block(&self.block, self.value.clone())
     }
 }

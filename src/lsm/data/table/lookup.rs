@@ -19,7 +19,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The bytes of an entry in a block beside its key and value.
+/// Per-entry overhead in a block, in bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 12;
 
 /// The part of index and filter that stays in memory.
@@ -318,7 +318,7 @@ impl<E: Env> Table<E> {
         resident.data(behind - 1).end - resident.data(first).start
     }
 
-    /// Returns the entry of the index in memory in which `key` lies, or their number.
+    /// Returns the position of `key` in the resident index, or the index length if it is past the end.
     fn position_of(&self, key: &[u8]) -> usize {
         let index = self.resident().index();
         index.find(key, Tag::seek(SeqNum::MAX)).unwrap_or(index.len())

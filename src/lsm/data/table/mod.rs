@@ -63,8 +63,8 @@ impl TableOptions {
     fn check(&self) {
         let block_bytes = self.block_bytes;
         let in_range = (TableOptions::BLOCK_BYTES_MIN..=TableOptions::BLOCK_BYTES_MAX).contains(&block_bytes);
-        assert!(in_range, "blocks of {block_bytes} bytes");
-        assert!(self.filter_bits_per_key <= TableOptions::FILTER_BITS_PER_KEY_MAX, "too many filter bits a key");
+        assert!(in_range, "invalid block size: {block_bytes} bytes");
+        assert!(self.filter_bits_per_key <= TableOptions::FILTER_BITS_PER_KEY_MAX, "too many filter bits per key");
     }
 }
 
@@ -91,7 +91,7 @@ pub struct TableInfo {
     pub seq_max: SeqNum,
     /// Its range tombstones, whose sequence numbers count towards `seq_min` and `seq_max`; `None` if it has none.
     pub ranges: Option<RangeInfo>,
-    /// True if the table lies in the [cold directory](crate::ColdStorage). This comes from the MANIFEST, not from the
+    /// True if the table is in the [cold directory](crate::ColdStorage). This comes from the MANIFEST, not from the
     /// file.
     pub is_cold: bool,
     /// The number of the table's encryption key, 0 for none.

@@ -111,7 +111,7 @@ pub(super) struct TopIndex {
 impl TopIndex {
     /// Decodes the unsealed top index of the table with `footer`.
     pub(super) fn decode(bytes: &[u8], footer: &Footer) -> Result<TopIndex, Damage> {
-        const WRONG_LENGTH: Damage = "the top index's length contradicts its header";
+        const WRONG_LENGTH: Damage = "the top index's length does not match its header";
         let (index, rest) = split_at_index_end(bytes).ok_or(WRONG_LENGTH)?;
         let index = Index::decode_between(index, footer.filter.offset, footer.filter.end())?;
         if rest.len() != index.len() * TOP_ENTRY_BYTES {
@@ -130,19 +130,19 @@ impl TopIndex {
 
         let last = top.len() - 1;
         if top.data(last).end != footer.data_bytes || top.blocks(last).end as u64 != footer.blocks {
-            return Err("the top index contradicts the footer");
+            return Err("the top index does not match the footer");
         }
         Ok(top)
     }
 
     /// Decodes the unsealed partition `number`.
     pub(super) fn decode_partition(&self, number: usize, bytes: &[u8]) -> Result<TablePartition, Damage> {
-        let (index, filter) = split_at_index_end(bytes).ok_or("the partition's length contradicts its end")?;
+        let (index, filter) = split_at_index_end(bytes).ok_or("the partition's length does not match its trailer")?;
         let data = self.data(number);
         let index = Index::decode_between(index, data.start, data.end)?;
         let blocks = self.blocks(number);
         if index.len() != blocks.len() {
-            return Err("the partition contradicts the top index");
+            return Err("the partition does not match the top index");
         }
 
         // A slice would keep the stored index in memory too.

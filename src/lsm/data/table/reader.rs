@@ -229,7 +229,7 @@ impl<E: Env> Table<E> {
         self.parts.blocks
     }
 
-    /// Records whether the table lies in the lowest level, where its partitions have no priority in the cache.
+    /// Records whether the table is in the lowest level, where its partitions have no priority in the cache.
     pub(in crate::lsm) fn set_lowest(&self, is_lowest: bool) {
         self.is_lowest.store(is_lowest, Ordering::Relaxed);
     }
@@ -251,7 +251,11 @@ impl<E: Env> Table<E> {
             self.mark.watched(0, || read_footer(file, path, self.parts.info.file_no))?;
         let header = read_key_header(file, path, &footer, footer_offset)?;
         if header.as_ref() != self.key.as_ref().map(FileKey::header) {
-            return Err(Error::corruption(path, footer_offset, "the table has another key than when it was opened"));
+            return Err(Error::corruption(
+                path,
+                footer_offset,
+                "the table's encryption key has changed since it was opened",
+            ));
         }
 
         let mut parts = read_parts(file, path, (&footer, version), footer_offset, self.seal())?;
@@ -300,7 +304,7 @@ impl<E: Env> Table<E> {
 
         parts.info.is_cold = self.parts.info.is_cold;
         if !as_stored || parts.info != self.parts.info {
-            let damage = "the footer's counts or keys are not those of the data";
+            let damage = "the footer's counts or keys do not match the data";
             return Err(Error::corruption(&self.path, self.footer_offset, damage));
         }
         Ok(parts.info)
@@ -423,8 +427,7 @@ fn read(file: &impl DiskFile, path: &Path, stretch: BlockHandle) -> Result<Vec<u
 }
 
 fn read_into(file: &impl DiskFile, path: &Path, stretch: BlockHandle, bytes: &mut Vec<u8>) -> Result<()> {
-    let len =
-        usize::try_from(stretch.bytes).map_err(|_| Error::corruption(path, stretch.offset, "impossible length"))?;
+    let len = usize::try_from(stretch.bytes).map_err(|_| Error::corruption(path, stretch.offset, "invalid length"))?;
     if bytes.capacity() < len {
         *bytes = vec![0; len];
     }
@@ -490,7 +493,7 @@ fn read_parts(
     } else {
         let index = Index::decode(part(footer.index)?, footer.data_bytes).map_err(at(footer.index))?;
         if index.len() as u64 != footer.blocks {
-            return Err(at(footer.index)("the index contradicts the footer"));
+            return Err(at(footer.index)("the index does not match the footer"));
         }
         let filter = match footer.filter.bytes {
             0 => None,
@@ -500,7 +503,7 @@ fn read_parts(
     };
     let index = resident.index();
     if !index.covers(index.len() - 1, &properties.largest.0, properties.largest.1) {
-        return Err(at(footer.index)("the index contradicts the properties"));
+        return Err(at(footer.index)("the index does not match the properties"));
     }
 
     let ranges = match footer.range_tombstones.bytes {
@@ -510,7 +513,7 @@ fn read_parts(
             let fragments = ranges::decode(&part(handle)?).map_err(at(handle))?;
             let seqs = footer.seq_min..=footer.seq_max;
             if fragments.iter().flat_map(|fragment| &fragment.seqs).any(|seq| !seqs.contains(seq)) {
-                return Err(at(handle)("a range tombstone contradicts the footer's sequence numbers"));
+                return Err(at(handle)("a range tombstone does not match the footer's sequence numbers"));
             }
             set_of(&fragments).map(Arc::new)
         }
@@ -563,15 +566,15 @@ impl Seen {
         for entry in 0..block.len() {
             let (tag, value) = block.read(entry, &mut key)?;
             if self.last.as_ref().is_some_and(|(last, last_tag)| compare((last, *last_tag), (&key, tag)).is_ge()) {
-                return Err("the block's entries are not after those of the block before");
+                return Err("the block's entries do not sort after the previous block");
             }
 
             let covers = |(index, at): (&Index, usize)| index.covers(at, &key, tag);
             if !covers(own) || !covers(above) || before.is_some_and(covers) {
-                return Err("the index leads elsewhere for an entry of this block");
+                return Err("the index points to another block for one of this block's entries");
             }
             if !partition.may_contain(hash64(&key, 0)) {
-                return Err("the filter denies a key of this block");
+                return Err("the filter is missing a key from this block");
             }
 
             let previous = self.last.as_ref().map_or(&[][..], |(last, _)| last);

@@ -198,11 +198,11 @@ impl<E: Env> Salvage<E> {
             (Err(_), None) => return Ok(()),
             (Err(what), Some(_)) => match stored.and_then(|stored| Ok(KeyHeader::repair(&stored, self.file_no)?)) {
                 Ok(header) => {
-                    self.problem(handle, "key header: one byte is wrong, and known");
+                    self.problem(handle, "key header: one corrupt byte, which is recoverable");
                     header
                 }
                 Err(_) => {
-                    self.problem(handle, format!("key header, without which nothing is readable: {what}"));
+                    self.problem(handle, format!("key header (the whole table is unreadable): {what}"));
                     return Ok(());
                 }
             },
@@ -231,7 +231,7 @@ impl<E: Env> Salvage<E> {
         match ranges {
             Ok(ranges) => self.ranges = ranges,
             Err(what) => {
-                self.problem(footer.range_tombstones, format!("range tombstones, so that keys may be back: {what}"))
+                self.problem(footer.range_tombstones, format!("range tombstones (deleted keys may reappear): {what}"))
             }
         }
 
@@ -260,7 +260,7 @@ impl<E: Env> Salvage<E> {
             match self.unsealed(handle).and_then(|bytes| Ok(top.decode_partition(number, &bytes)?)) {
                 Ok(partition) => blocks.extend(partition.blocks().map(|at| partition.block(at))),
                 Err(what) => {
-                    self.problem(handle, format!("partition of the index: {what}"));
+                    self.problem(handle, format!("index partition: {what}"));
                     blocks.extend(self.find_blocks(top.data(number)));
                 }
             }
@@ -322,7 +322,11 @@ impl<E: Env> Salvage<E> {
         let end = known_end.unwrap_or(self.file_bytes);
         if in_data && (known_end.is_none() || (at as u64) < end) {
             let lost = BlockHandle { offset: at as u64, bytes: end - at as u64 };
-            walk.lost(&mut self.problems, lost, "no good block begins here, and there is no index to find others");
+            walk.lost(
+                &mut self.problems,
+                lost,
+                "no valid block starts here, and there is no index to locate later blocks",
+            );
         }
         Ok(())
     }
@@ -374,7 +378,7 @@ impl Walk {
         let (tag, _) = block.read(0, &mut key)?;
         match &self.last {
             Some((last, last_tag)) if compare((last, *last_tag), (&key, tag)).is_ge() => {
-                Err("the block's entries are not after those of the block before")
+                Err("the block's entries do not sort after the previous block")
             }
             _ => Ok(block),
         }

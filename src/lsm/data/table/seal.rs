@@ -128,7 +128,7 @@ impl<'a> Seal<'a> {
         let (associated, tag) = seal.split_at(FIELD_BYTES);
         let tag = tag.first_chunk().ok_or("the block has no tag")?;
         match self.checks {
-            true if !key.unseal(offset, associated, payload, tag) => return Err("the block's tag is wrong"),
+            true if !key.unseal(offset, associated, payload, tag) => return Err("block authentication tag mismatch"),
             true => {}
             false => key.unseal_unchecked(offset, payload),
         }
@@ -162,7 +162,7 @@ fn fields(stored: &[u8], payload_len: usize) -> Result<Opened, Damage> {
     let compression = Compression::from_u8(stored[payload_len]).ok_or("unknown block compression")?;
     let raw_len = get_u32(stored, payload_len + 1).ok_or("the block has no length")? as usize;
     if raw_len > compress::raw_len_max(compression, payload_len).min(BLOCK_RAW_BYTES_MAX) {
-        return Err("the block's decompressed length is impossible");
+        return Err("the block's decompressed length is invalid");
     }
     if compression == Compression::None && raw_len != payload_len {
         return Err("the block's length differs from its payload's");
@@ -232,7 +232,7 @@ mod tests {
                 let mut stored = vec![0; 40];
                 let seal = Seal::new(3, key);
                 seal.seal_stored(&mut stored, 0, 0, used, 1 << 30);
-                assert!(seal.unseal(&stored, 0).unwrap_err().contains("impossible"));
+                assert!(seal.unseal(&stored, 0).unwrap_err().contains("length is invalid"));
             }
         }
     }

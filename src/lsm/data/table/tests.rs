@@ -250,7 +250,7 @@ fn every_flipped_byte_is_found_and_never_returned() {
     }
 }
 
-/// Opens a table whose byte `at` is damaged. Its answers must be correct, and some operation must report the damage.
+/// Opens a table whose byte `at` is corrupt. Its answers must be correct, and some operation must report the corruption.
 fn check_damaged(path: &Path, at: u64, entries: &Entries) {
     let named = |error: &Error| match error.kind() {
         ErrorKind::Corruption { file, offset } => {
@@ -391,7 +391,7 @@ fn a_file_that_exists_is_not_overwritten() {
 }
 
 #[test]
-#[should_panic(expected = "gets")]
+#[should_panic(expected = "keys out of order")]
 fn entries_out_of_order_are_our_fault() {
     let dir = TempDir::new().unwrap();
     let mut builder = TableBuilder::create(&StdEnv, &path(&dir), 7, TableOptions::default()).unwrap();

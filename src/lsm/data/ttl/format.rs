@@ -42,7 +42,7 @@ pub fn encode(ttl: Duration, value: &[u8]) -> Vec<u8> {
 /// # Panics
 /// If there are fewer than 8 bytes.
 pub fn set_expiry(bytes: &mut [u8], now: u64) {
-    let expiry = get_u64(bytes, 0).expect("an expiry stands before the value");
+    let expiry = get_u64(bytes, 0).expect("the value starts with its expiry time");
     if expiry & TO_LIVE != 0 {
         let expiry = now.saturating_add(expiry & !TO_LIVE).min(TO_LIVE - 1);
         bytes[..EXPIRY_BYTES].copy_from_slice(&expiry.to_le_bytes());

@@ -132,7 +132,7 @@ impl<E: Env> ValueFile<E> {
     pub fn check_ends(&self) -> Result<Footer> {
         let ValueFileInfo { file_no, file_bytes, .. } = self.info;
         let Some(footer_at) = file_bytes.checked_sub(FOOTER_BYTES as u64) else {
-            return Err(Error::corruption(&self.path, 0, "the file of values is shorter than a footer"));
+            return Err(Error::corruption(&self.path, 0, "the blob file is shorter than a footer"));
         };
         let header = self.read(0, HEADER_BYTES.min(file_bytes as usize))?;
         decode_header(&header, file_no).map_err(|damage| Error::corruption(&self.path, 0, damage))?;
@@ -180,7 +180,7 @@ impl<E: Env> ValueFile<E> {
         let (stored_key, value) = decode_payload(&payload).map_err(damaged)?;
         planted!(self.env, "value_of_another_key" => let stored_key = key);
         if stored_key != key {
-            return Err(damaged("the value there is that of another key"));
+            return Err(damaged("the referenced value belongs to another key"));
         }
         Ok(Value::from_block(&payload, value))
     }
@@ -198,7 +198,7 @@ impl<E: Env> ValueFile<E> {
         let damaged = |damage: Damage| Error::corruption(&self.path, reference.offset, damage);
         match decode_payload(&payload).map_err(damaged)?.0 == key {
             true => Ok(()),
-            false => Err(damaged("the value there is that of another key")),
+            false => Err(damaged("the referenced value belongs to another key")),
         }
     }
 
@@ -206,7 +206,11 @@ impl<E: Env> ValueFile<E> {
     fn payload(&self, Reference { offset, bytes, .. }: Reference) -> Result<Bytes> {
         let end = offset.checked_add(bytes);
         if end.is_none_or(|end| end > self.info.file_bytes) {
-            return Err(Error::corruption(&self.path, offset, "a reference leads behind the values of this file"));
+            return Err(Error::corruption(
+                &self.path,
+                offset,
+                "a blob reference points past the last value in the file",
+            ));
         }
         let at = offset + LENGTH_BYTES as u64;
         let stretch = self.read(at, bytes as usize - LENGTH_BYTES)?;
@@ -233,7 +237,7 @@ impl<E: Env> ValueFile<E> {
             let bytes = stretch_bytes(&stretch).unwrap_or_default() + LENGTH_BYTES;
             let reference = Reference { file_no: self.info.file_no, offset: at, bytes: bytes as u64 };
             if bytes == LENGTH_BYTES || at + bytes as u64 > footer.end {
-                return Err(damaged("the record of a value has an impossible length"));
+                return Err(damaged("a blob record has an invalid length"));
             }
             let payload = self.payload(reference)?;
             let (key, value) = decode_payload(&payload).map_err(damaged)?;
@@ -244,7 +248,9 @@ impl<E: Env> ValueFile<E> {
 
         match seen == footer.records {
             true => Ok(()),
-            false => Err(Error::corruption(&self.path, footer.end, "the footer counts other records than there are")),
+            false => {
+                Err(Error::corruption(&self.path, footer.end, "the footer's record count does not match the file"))
+            }
         }
     }
 
@@ -254,7 +260,7 @@ impl<E: Env> ValueFile<E> {
         match self.file.read_exact_at(&mut bytes, offset) {
             Ok(()) => Ok(bytes),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Err(Error::corruption(&self.path, offset, "the file of values ends early"))
+                Err(Error::corruption(&self.path, offset, "the blob file is truncated"))
             }
             Err(error) => Err(Error::read(&self.path, error)),
         }
@@ -353,7 +359,7 @@ impl<E: Env> ValueFileWriter<E> {
     /// Once this method returns, the file's bytes survive a power loss. Its name survives only after a sync of the
     /// directory.
     pub fn finish(mut self) -> Result<ValueFileInfo> {
-        assert!(self.records > 0, "a file of values without one");
+        assert!(self.records > 0, "a blob file must not be empty");
         let footer = Footer { records: self.records, end: self.bytes() };
         footer.encode(&mut self.buffer, self.file_no);
         self.write_out()?;

@@ -7,11 +7,11 @@
 //!   0   [8]  magic "AIDBVALS"
 //!   8   u32  format version, 1
 //!   12  u32  CRC-32 over (u64 file number, bytes 0..12, bytes 16..48)
-//!   16  [32] the key header, as `crypt::format` says, of an encrypted file, else zeros
+//!   16  [32] the key header, or zeros if the file is not encrypted (see `crypt::format`)
 //!
 //! record
 //!   0   u32  length of what follows
-//!   4   ...  a sealed stretch, as `table::format` has them: the payload, possibly compressed and encrypted, then compression, length and
+//!   4   ...  a sealed block (see `table::format`): the payload, possibly compressed and encrypted, then compression, length and
 //!            a CRC-32 over file number, offset and all of it, or the tag of an encrypted one
 //!            payload: varint length of the key | the key | the value
 //!
@@ -22,7 +22,7 @@
 //!   20  u32  CRC-32 over (u64 file number, u64 offset of the footer, bytes 0..20)
 //!   24  [8]  magic "AIDBVALS"
 //!
-//! reference, the value of an entry whose kind says so; behind the time at which it expires if it does
+//! reference, stored in place of a separated value, after the expiry time if there is one
 //!   varint file number | varint offset of the record | varint length of the record
 //! ```
 //!
@@ -80,21 +80,21 @@ impl Reference {
     /// The bytes are not a valid reference.
     pub fn decode(bytes: &[u8]) -> Result<Reference, Damage> {
         let mut decoder = Decoder::new(bytes);
-        let mut number = || decoder.varint().ok_or("a reference to a value ends early");
+        let mut number = || decoder.varint().ok_or("truncated blob reference");
         let reference = Reference { file_no: number()?, offset: number()?, bytes: number()? };
         let is_possible = reference.offset >= HEADER_BYTES as u64
             && reference.bytes > (LENGTH_BYTES + SEAL_BYTES) as u64
             && reference.offset.checked_add(reference.bytes).is_some();
         match decoder.is_empty() && is_possible {
             true => Ok(reference),
-            false => Err("a reference to a value that cannot be"),
+            false => Err("invalid blob reference"),
         }
     }
 }
 
 /// Appends the header of file `file_no` to an empty buffer. `key` is the key header of an encrypted file.
 pub fn put_header(out: &mut Vec<u8>, file_no: u64, key: Option<&KeyHeader>) {
-    assert!(out.is_empty(), "the header stands at the start of the file");
+    assert!(out.is_empty(), "the header must be at the start of the file");
     out.extend_from_slice(&MAGIC);
     put_u32(out, VERSION);
     let key = key.map_or([0; KEY_HEADER_BYTES], |key| key.encode(file_no));
@@ -109,16 +109,16 @@ pub fn put_header(out: &mut Vec<u8>, file_no: u64, key: Option<&KeyHeader>) {
 /// # Errors
 /// The check that failed.
 pub fn decode_header(header: &[u8], file_no: u64) -> Result<Option<KeyHeader>, Damage> {
-    let header = header.get(..HEADER_BYTES).ok_or("the file of values is shorter than its header")?;
+    let header = header.get(..HEADER_BYTES).ok_or("the blob file is shorter than its header")?;
     if header[..MAGIC.len()] != MAGIC
         || get_u32(header, 12) != Some(crc32(&[file_no], &[&header[..12], &header[KEY_AT..]]))
     {
-        return Err("not a file of values, or the header of another one");
+        return Err("not a blob file, or the header belongs to another file");
     }
     match get_u32(header, 8) {
         Some(VERSION) if header[KEY_AT..] == [0; KEY_HEADER_BYTES] => Ok(None),
         Some(VERSION) => KeyHeader::decode(&header[KEY_AT..], file_no).map(Some),
-        _ => Err("file of values of an unknown format version"),
+        _ => Err("blob file has an unknown format version"),
     }
 }
 
@@ -148,7 +148,7 @@ pub fn put_record(
 /// The payload has no key.
 pub fn decode_payload(payload: &[u8]) -> Result<(&[u8], Range<usize>), Damage> {
     let mut decoder = Decoder::new(payload);
-    let key = decoder.slice().ok_or("the record of a value has no key")?;
+    let key = decoder.slice().ok_or("a blob record has no key")?;
     Ok((key, decoder.position()..payload.len()))
 }
 
@@ -179,12 +179,12 @@ impl Footer {
     /// # Errors
     /// The check that failed.
     pub fn decode(bytes: &[u8], file_no: u64, file_bytes: u64) -> Result<Footer, Damage> {
-        let bytes: &[u8; FOOTER_BYTES] = bytes.try_into().map_err(|_| "the file of values is shorter than a footer")?;
+        let bytes: &[u8; FOOTER_BYTES] = bytes.try_into().map_err(|_| "the blob file is shorter than a footer")?;
         let offset = file_bytes.checked_sub(FOOTER_BYTES as u64).filter(|offset| *offset >= HEADER_BYTES as u64);
-        let offset = offset.ok_or("the file of values is shorter than header and footer")?;
+        let offset = offset.ok_or("the blob file is shorter than header and footer")?;
         let crc = Some(crc32(&[file_no, offset], &[&bytes[..20]]));
         if bytes[FOOTER_BYTES - MAGIC.len()..] != MAGIC || get_u32(bytes, 20) != crc {
-            return Err("footer of a file of values: checksum");
+            return Err("blob file footer checksum mismatch");
         }
 
         let footer = get_u64(bytes, 0).zip(get_u64(bytes, 8)).map(|(records, end)| Footer { records, end });
@@ -193,7 +193,7 @@ impl Footer {
             let most = (offset - HEADER_BYTES as u64) / record_bytes_min;
             footer.end == offset && (1..=most).contains(&footer.records)
         };
-        footer.filter(is_sound).ok_or("footer of a file of values: its numbers contradict each other")
+        footer.filter(is_sound).ok_or("the blob file footer is inconsistent")
     }
 }
 

@@ -90,7 +90,7 @@ impl Uses {
 /// Returns the reference in `stored`, the value of an entry with `tag`.
 pub(in crate::lsm) fn reference_of(tag: Tag, stored: &[u8]) -> Result<Reference, Damage> {
     let skip = if tag.kind() == ValueKind::PutTtlRef { EXPIRY_BYTES } else { 0 };
-    Reference::decode(stored.get(skip..).ok_or("an entry with its expiry cut short")?)
+    Reference::decode(stored.get(skip..).ok_or("an entry has a truncated expiry time")?)
 }
 
 /// Splits `stored`, the value of an entry with a reference, into its expiry time, if it has one, and the reference.
@@ -153,7 +153,9 @@ impl<E: Env> ValueFiles<E> {
         }
 
         for used in added.flat_map(|table| &table.values) {
-            let of = files.get_mut(&used.file_no).ok_or((used.file_no, "a table refers to it, and it is not there"))?;
+            let of = files
+                .get_mut(&used.file_no)
+                .ok_or((used.file_no, "the blob file is referenced by a table but is missing"))?;
             of.used.records = of.used.records.saturating_add(used.records);
             of.used.bytes = of.used.bytes.saturating_add(used.bytes);
         }
@@ -174,7 +176,7 @@ impl<E: Env> ValueFiles<E> {
         });
         match too_much {
             None => Ok(ValueFiles(files)),
-            Some(of) => Err((of.used.file_no, "tables refer to more of it than it has")),
+            Some(of) => Err((of.used.file_no, "tables reference more data than the blob file contains")),
         }
     }
 
@@ -228,7 +230,7 @@ impl<E: Env> ValueFiles<E> {
 
     /// Returns the file to which `reference` leads.
     fn source(&self, reference: Reference) -> Result<&Arc<ValueFile<E>>> {
-        let missing = || self.missing(reference.file_no, "a value lies in this file, which is not there");
+        let missing = || self.missing(reference.file_no, "the blob file that holds the value is missing");
         self.file(reference.file_no).ok_or_else(missing)
     }
 
@@ -247,7 +249,9 @@ impl<E: Env> ValueFiles<E> {
         let differs = |file_no: &&u64| sums.get(file_no) != known.get(file_no);
         match sums.keys().chain(known.keys()).find(differs) {
             None => Ok(()),
-            Some(file_no) => Err(self.missing(*file_no, "what is alive of it is not what tables refer to")),
+            Some(file_no) => {
+                Err(self.missing(*file_no, "the blob file's live data does not match the references in the tables"))
+            }
         }
     }
 

@@ -46,7 +46,8 @@ impl fmt::Display for CheckpointReport {
         let CheckpointReport { seq, tables, values, bytes, copied, records } = self;
         write!(
             f,
-            "sequence number {seq}, {tables} tables and {values} files of values ({copied} copied), {bytes} bytes, {records} records of the log"
+            "sequence number {seq}, {tables} tables and {values} blob files ({copied} copied), {bytes} bytes, \
+             {records} log records"
         )
     }
 }

@@ -82,7 +82,9 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
             Some(entry) => {
                 let dir = dir.display();
                 let name = entry.name.display();
-                Err(Error::invalid_argument(format_args!("{dir} is not empty: it holds {name}; name a new directory")))
+                Err(Error::invalid_argument(format_args!(
+                    "{dir} is not empty: it contains {name}; choose a new directory"
+                )))
             }
         }
     }

@@ -67,7 +67,7 @@ pub(super) fn read_pieces<E: Env>(
         let count = (bytes - at).min(PIECE_BYTES) as usize;
         source.read_exact_at(&mut piece[..count], at).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => {
-                Error::corruption(path, at, format_args!("the file ends before its {bytes} bytes"))
+                Error::corruption(path, at, format_args!("the file is shorter than the expected {bytes} bytes"))
             }
             _ => Error::read(path, error),
         })?;

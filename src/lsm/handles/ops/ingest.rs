@@ -248,7 +248,7 @@ impl<E: Env> Ingest<'_, E> {
         let count = tables.len() as u64;
         let seq = SeqNum(before.0 + count);
         if seq >= SeqNum::MAX {
-            return Err(Error::invalid_argument("sequence numbers are used up"));
+            return Err(Error::invalid_argument("sequence numbers are exhausted"));
         }
         leader.resolve_last_ingest(core)?;
         let end = self.append_nothing(SeqNum(before.0 + 1), count)?;
@@ -306,7 +306,8 @@ impl<E: Env> Ingest<'_, E> {
             return Ok(core.log.end());
         }
 
-        let count = u32::try_from(count).map_err(|_| Error::invalid_argument("an ingest of 4 billion tables"))?;
+        let count = u32::try_from(count)
+            .map_err(|_| Error::invalid_argument("too many tables in one ingest (the limit is about 4 billion)"))?;
         let mut operations = Vec::new();
         for _ in 0..count {
             put_operation(
@@ -353,7 +354,7 @@ struct Staged<'a, E: Env> {
     tree: &'a Tree<E>,
     builder: Option<TableBuilder<E>>,
     last_key: Option<Vec<u8>>,
-    /// Writes large values to files of their own.
+    /// Writes large values to blob files.
     values: Separator<'a, E>,
     tables: Vec<Table<E>>,
     numbers: Vec<u64>,
@@ -382,7 +383,7 @@ impl<E: Env> Staged<'_, E> {
 
             self.builder()?;
             let (key, tag, value) = self.values.place((key, Tag::new(SeqNum(0), ValueKind::Put), value))?;
-            self.builder.as_mut().expect("made above").add(key, tag, value)?;
+            self.builder.as_mut().expect("created above").add(key, tag, value)?;
             let last = self.last_key.get_or_insert_default();
             last.clear();
             last.extend_from_slice(key);
@@ -398,13 +399,14 @@ impl<E: Env> Staged<'_, E> {
             let key = key.len();
             let value = value.len();
             return Err(Error::invalid_argument(format_args!(
-                "a key of {key} bytes (at most {KEY_BYTES_MAX}) with a value of {value} bytes (at most {VALUE_BYTES_MAX})"
+                "size limit exceeded: a key of {key} bytes (at most {KEY_BYTES_MAX}) with a value of {value} \
+                 bytes (at most {VALUE_BYTES_MAX})"
             )));
         }
 
         match &self.last_key {
             Some(last) if last.as_slice() >= key => Err(Error::invalid_argument(format_args!(
-                "ingested keys must ascend: {:?} follows {:?}",
+                "ingested keys must be in ascending order: {:?} follows {:?}",
                 key.escape_ascii().to_string(),
                 last.escape_ascii().to_string()
             ))),
@@ -428,7 +430,7 @@ impl<E: Env> Staged<'_, E> {
             core.memory.plan_index_below(core, &mut builder, 0, whole.map(Table::pinned_bytes).sum());
             self.builder = Some(builder);
         }
-        Ok(self.builder.as_mut().expect("made above"))
+        Ok(self.builder.as_mut().expect("created above"))
     }
 
     #[inline(never)]
@@ -436,7 +438,7 @@ impl<E: Env> Staged<'_, E> {
         let Some(builder) = self.builder.take() else { return Ok(()) };
         let written = self.core.finish_table(builder)?;
         let table = self.core.open_table(&written)?;
-        assert_eq!(*table.info(), written, "a table reads as it was written");
+        assert_eq!(*table.info(), written, "the reopened table differs from the one written");
         self.tables.push(table);
         Ok(())
     }

@@ -71,8 +71,11 @@ impl<E: Env> LiveFiles<E> {
         let tail = core.log.tail(lsn)?;
 
         let newest = versions.iter().flat_map(|version| version.tables()).map(|(_, table)| table.info().seq_max).max();
-        assert!(newest.is_none_or(|newest| newest <= seq), "tables hold {newest:?}, committed is {seq}");
-        assert!(position.seq <= seq, "the MANIFEST says {}, committed is {seq}", position.seq);
+        assert!(
+            newest.is_none_or(|newest| newest <= seq),
+            "the tables go up to {newest:?}, but the last commit is {seq}"
+        );
+        assert!(position.seq <= seq, "the MANIFEST records {}, but the last commit is {seq}", position.seq);
 
         let next_file = core.next_file.load(Ordering::Relaxed);
         let wal_dir = core.dir.join(WAL_DIR);
@@ -156,7 +159,7 @@ impl<E: Env> LiveFiles<E> {
             }
             Ok(())
         })?;
-        assert_eq!(last, self.seq, "the log holds what is committed, and a commit is one record");
+        assert_eq!(last, self.seq, "the log holds every commit as one record");
         Ok(())
     }
 }

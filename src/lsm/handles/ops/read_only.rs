@@ -387,7 +387,7 @@ impl<E: Env> ReadOnly<E> {
     pub fn verify(&self) -> IntegrityReport {
         let mut report = IntegrityReport::default();
         for current in self.seen().all() {
-            current.version.verify(&mut report, &|| Ok(())).expect("nothing stops it");
+            current.version.verify(&mut report, &|| Ok(())).expect("the check is never cancelled");
         }
         report
     }
@@ -517,7 +517,8 @@ impl<E: Env> ScanContext<'_, E> {
         }
         let dir = self.dir.display();
         let last = last.map_or_else(String::new, |error| error.to_string());
-        let what = format!("{dir} changed under each of {ATTEMPTS} looks, try again; the last one met: {last}");
+        let what =
+            format!("{dir} changed during each of {ATTEMPTS} attempts to read it, try again; last error: {last}");
         Err(Error::wrap(ErrorKind::WouldBlock, io::Error::other(what)))
     }
 
@@ -594,7 +595,7 @@ pub(super) fn replay<E: Env>(
     let chain = ReadOnlyChain::open(env.clone(), &wal_dir, options.encryption.clone())?;
     let end = chain.replay(durable.position.lsn, &mut |frame| replayed.apply(env, frame, options, &wal_dir))?;
     if end < durable.position.lsn {
-        let what = format_args!("the log ends at {end}, the manifest needs it from {}", durable.position.lsn);
+        let what = format_args!("the log ends at {end}, but the manifest needs it from {}", durable.position.lsn);
         return Err(Error::corruption(&wal_dir, end.0, what));
     }
     replayed.check_complete(&wal_dir, end)?;

@@ -87,26 +87,20 @@ pub const TXN_MARKS: &[&str] = &[
 
 /// Transaction bugs that the simulator can enable, as (name, effect).
 pub const TXN_PLANTED_BUGS: &[(&str, &str)] = &[
-    ("txn_deadlock_unseen", "transactions that wait for each other do so until their time is out"),
-    ("txn_group_unchecked", "what a transaction has read is not compared with the batches before it in its group"),
-    ("txn_lock_not_taken", "a lock is given to whoever asks for it"),
-    ("txn_lock_released_early", "locks are given back before the commit is visible"),
-    ("txn_misses_unrecorded", "a key that was looked for and not found may be written by another"),
-    (
-        "txn_range_end_unrecorded",
-        "an iterator that has come to its end has not looked at the gap behind the last entry",
-    ),
-    ("txn_range_deletes_unchecked", "what others have deleted as a range does not count as written"),
-    ("txn_ranges_unchecked", "what an iterator has passed may be changed by another"),
-    (
-        "txn_rollback_keeps_lock",
-        "a lock taken after a savepoint is nobody's when the transaction returns to it, and never free",
-    ),
-    ("txn_recent_cut_unseen", "what no longer fits into the list of recent commits passes for never written"),
-    ("txn_second_check_skipped", "what was committed while a transaction checked its reads is not compared with them"),
-    ("txn_tables_unchecked", "what was flushed since the transaction began is not looked at"),
+    ("txn_deadlock_unseen", "deadlocks go undetected until the lock timeout"),
+    ("txn_group_unchecked", "the read set is not validated against earlier batches in the commit group"),
+    ("txn_lock_not_taken", "every lock request is granted"),
+    ("txn_lock_released_early", "locks are released before the commit is visible"),
+    ("txn_misses_unrecorded", "missing keys are left out of the read set"),
+    ("txn_range_end_unrecorded", "an exhausted iterator leaves the gap after its last entry out of the read set"),
+    ("txn_range_deletes_unchecked", "validation ignores range deletes"),
+    ("txn_ranges_unchecked", "validation ignores scanned ranges"),
+    ("txn_rollback_keeps_lock", "rolling back to a savepoint leaks the locks taken after it"),
+    ("txn_recent_cut_unseen", "validation misses writes evicted from the recent-commit list"),
+    ("txn_second_check_skipped", "commits made during validation are not checked"),
+    ("txn_tables_unchecked", "validation ignores data flushed since the transaction began"),
     ("txn_upgrade_ignores_readers", "a shared lock becomes exclusive although others hold it shared"),
-    ("txn_validation_skipped", "a transaction commits whatever others have written since it began"),
+    ("txn_validation_skipped", "transactions commit without validation"),
 ];
 
 /// Options of one transaction; see [`Engine::transaction`].
@@ -263,7 +257,7 @@ impl<E: Env> Transaction<E> {
     /// let mut buyer = db.transaction(options);
     /// let stock: u32 = std::str::from_utf8(&buyer.get_for_update("stock")?.unwrap())?.parse()?;
     /// buyer.put("stock", (stock - 1).to_string())?;
-    /// buyer.commit()?; // nobody else who locks it has had the stock in between
+    /// buyer.commit()?; // no other locking transaction has changed the stock
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
@@ -496,7 +490,7 @@ impl<E: Env> Transaction<E> {
     /// transaction.
     pub fn rollback_to(&mut self, savepoint: Savepoint) -> Result<()> {
         let Some(at) = self.savepoints.iter().position(|number| *number == savepoint.number) else {
-            return Err(Error::invalid_argument("a savepoint that is gone, or of another transaction"));
+            return Err(Error::invalid_argument("the savepoint is no longer valid or belongs to another transaction"));
         };
         self.savepoints.truncate(at + 1);
         if self.writes.len() > savepoint.operations {
@@ -625,7 +619,7 @@ impl<E: Env> Transaction<E> {
 
     fn tree_of<'a>(&self, keyspace: &'a Keyspace<E>) -> Result<&'a Arc<Tree<E>>> {
         if !Arc::ptr_eq(keyspace.identity(), &self.engine.own().identity) {
-            return Err(Error::invalid_argument("a transaction of one engine, asked for a keyspace of another"));
+            return Err(Error::invalid_argument("the keyspace and the transaction belong to different engines"));
         }
         Ok(keyspace.tree())
     }
@@ -739,7 +733,7 @@ impl<E: Env> Transaction<E> {
         drop(reads);
         let mut committed = committed.into_iter();
         let value = |key: &K| match is_plain(&key.as_ref()) {
-            true => Ok(committed.next().expect("there is one for each plain key")),
+            true => Ok(committed.next().expect("there is one result per plain key")),
             false => self.get_at(tree, key.as_ref()),
         };
         keys.iter().map(value).collect()

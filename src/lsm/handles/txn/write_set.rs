@@ -160,7 +160,7 @@ impl WriteSet {
 
     /// Undoes all but the first `len` operations.
     pub(super) fn truncate(&mut self, len: usize) {
-        assert!(len <= self.history.len(), "there were never {len} operations");
+        assert!(len <= self.history.len(), "cannot truncate to {len} operations: the write set has fewer");
         while self.history.len() > len {
             let Some(Step { at, replaced }) = self.history.pop() else { return };
             let operation = self.batch.operation_at(at);
@@ -186,7 +186,7 @@ impl WriteSet {
                 }
                 Replaced::Range(covered, joined) => {
                     keys.extend(covered);
-                    let deleted = self.deleted.get_mut(&operation.keyspace).expect("the operation was noted");
+                    let deleted = self.deleted.get_mut(&operation.keyspace).expect("the operation was recorded");
                     deleted.at.pop();
                     deleted.ranges.part(operation.key, joined);
                 }

@@ -64,11 +64,12 @@ impl WriteView {
         let mut link = &mut self.root;
         while let Some(order) = link.as_ref().map(|node| key.cmp(node.write.key())) {
             if order.is_eq() {
-                let [lower, higher] = Arc::unwrap_or_clone(link.take().expect("it was compared")).children;
+                let [lower, higher] = Arc::unwrap_or_clone(link.take().expect("the node was just compared")).children;
                 *link = join(lower, higher);
                 return;
             }
-            link = &mut Arc::make_mut(link.as_mut().expect("it was compared")).children[usize::from(order.is_gt())];
+            link = &mut Arc::make_mut(link.as_mut().expect("the node was just compared")).children
+                [usize::from(order.is_gt())];
         }
     }
 
@@ -164,7 +165,7 @@ impl OwnWrites {
     }
 
     fn write(&self) -> &Write {
-        self.current.as_ref().expect("the cursor stands on an entry")
+        self.current.as_ref().expect("the cursor is on an entry")
     }
 }
 

@@ -44,16 +44,16 @@ impl Mark {
     /// Decodes the file contents. The error describes the corruption.
     pub fn decode(bytes: &[u8]) -> Result<Mark, &'static str> {
         let text = str::from_utf8(bytes).map_err(|_| "COLD is not text")?;
-        let mut fields = text.strip_suffix('\n').ok_or("COLD ends early")?.splitn(5, ' ');
+        let mut fields = text.strip_suffix('\n').ok_or("COLD is truncated")?.splitn(5, ' ');
         if fields.next() != Some(MAGIC) {
-            return Err("COLD is of an unknown format version");
+            return Err("COLD has an unknown format version");
         }
         let _crc = fields.next();
         let pair = fields.next().and_then(|digits| u64::from_str_radix(digits, 16).ok());
         let levels = fields.next().and_then(|digits| digits.parse().ok());
         let other = fields.next().map(PathBuf::from);
         let mark = pair.zip(levels).zip(other).map(|((pair, levels), other)| Mark { pair, levels, other });
-        mark.filter(|mark| mark.encode() == text).ok_or("COLD checksum")
+        mark.filter(|mark| mark.encode() == text).ok_or("COLD checksum mismatch")
     }
 }
 

@@ -189,9 +189,7 @@ impl<E: Env> Pair<E> {
             return if named == 0 { Ok(None) } else { Err(missing(env, dir, None, named)) };
         };
         if cold.dir == dir {
-            return Err(Error::invalid_argument(
-                "Options::cold.dir is the engine's own directory, must be another one",
-            ));
+            return Err(Error::invalid_argument("Options::cold.dir must differ from the engine's own directory"));
         }
 
         if named == 0 {
@@ -237,7 +235,8 @@ pub(in crate::lsm) fn last_used<E: Env>(env: &E, dir: &Path) -> Result<Option<Co
         Said::Mark(mark) => Ok(Some(ColdStorage { dir: mark.other, levels: mark.levels })),
         Said::Damage(what) => {
             let what = format_args!(
-                "{what}; opening the engine with Options::cold writes it again. If it has no cold directory, remove the file"
+                "{what}; open the engine with Options::cold to rewrite the file, or remove the file if there is \
+                 no cold directory"
             );
             Err(Error::corruption(&dir.join(COLD), 0, what))
         }
@@ -302,8 +301,8 @@ fn check<E: Env>(env: &E, dir: &Path, own: &Said, cold: &Path, theirs: &Said, na
         let dir = dir.display();
         let cold = cold.display();
         return Err(Error::invalid_argument(format_args!(
-            "{dir} is a copy of {original}, whose cold directory {cold} is: it cannot serve both. Make a checkpoint to have a copy, or remove \
-             {original} if it is not needed any more"
+            "{dir} is a copy of {original}, and they cannot share the cold directory {cold}. Use a checkpoint \
+             to copy a database, or remove {original} if it is no longer needed"
         )));
     }
 
@@ -325,7 +324,8 @@ fn check<E: Env>(env: &E, dir: &Path, own: &Said, cold: &Path, theirs: &Said, na
             let name = entry.name.display();
             let dir = dir.display();
             Err(Error::invalid_argument(format_args!(
-                "the cold directory {cold} holds {name}, which the engine in {dir} knows nothing of: name an empty directory"
+                "the cold directory {cold} contains {name}, which does not belong to the engine in {dir}: \
+                 choose an empty directory"
             )))
         }
     }
@@ -344,8 +344,8 @@ fn foreign(cold: &Path, theirs: &Mark) -> Error {
     let cold = cold.display();
     let other = theirs.other.display();
     Error::invalid_argument(format_args!(
-        "the cold directory {cold} belongs to another engine, last in {other}: name this one's, or an empty directory. If that engine is \
-         gone, so may be what is in {cold}"
+        "the cold directory {cold} belongs to another engine, last seen in {other}: use this engine's cold \
+         directory or an empty one. If the other engine no longer exists, you can empty {cold}"
     ))
 }
 
@@ -353,15 +353,15 @@ fn foreign(cold: &Path, theirs: &Mark) -> Error {
 fn missing<E: Env>(env: &E, dir: &Path, given: Option<&Path>, named: usize) -> Error {
     let own = Said::read(env, dir).ok().and_then(Said::mark);
     let dir = dir.display();
-    let last = own.map_or("a directory that is not known any more".into(), |own| own.other.display().to_string());
+    let last = own.map_or("location unknown".into(), |own| own.other.display().to_string());
     match given {
         None => Error::invalid_argument(format_args!(
-            "{named} tables of {dir} lie in its cold directory, {last}: give it as Options::cold. With levels 0 and a forced compaction they \
-             come back"
+            "{named} tables of {dir} are in its cold directory ({last}): set Options::cold to it. To move them \
+             back, set its levels to 0 and force a compaction"
         )),
         Some(given) => Error::invalid_argument(format_args!(
-            "{named} tables of {dir} lie in its cold directory, and {} holds none: mount its disk, or give as Options::cold where it is \
-             now. It was last at {last}",
+            "{named} tables of {dir} are in its cold directory ({last}), but {} holds none: mount its disk, or \
+             set Options::cold to its new path",
             given.display()
         )),
     }

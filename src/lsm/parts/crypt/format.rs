@@ -50,7 +50,7 @@ impl KeyHeader {
             return Err("key header checksum mismatch");
         }
         let mut decoder = Decoder::new(bytes);
-        let key_id = decoder.u32().filter(|key_id| *key_id > 0).ok_or("key header of no key")?;
+        let key_id = decoder.u32().filter(|key_id| *key_id > 0).ok_or("the key header has an invalid key ID")?;
         let (check, rest) = decoder.rest().split_first_chunk().ok_or("short key header")?;
         let salt = rest.first_chunk().ok_or("short key header")?;
         Ok(KeyHeader { key_id, check: *check, salt: *salt })

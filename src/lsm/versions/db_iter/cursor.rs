@@ -141,7 +141,7 @@ impl Cursor {
     /// # Panics
     /// If the cursor is not valid.
     pub fn key(&self) -> &[u8] {
-        assert!(self.valid, "key of a cursor that stands on no entry");
+        assert!(self.valid, "cannot read the key: the cursor is not on an entry");
         match self.direction {
             Direction::Forward => self.iter.key(),
             Direction::Backward | Direction::Merged => &self.key,
@@ -157,7 +157,7 @@ impl Cursor {
     /// If the cursor is not valid.
     #[inline]
     pub fn value(&self) -> Result<&[u8]> {
-        assert!(self.valid, "value of a cursor that stands on no entry");
+        assert!(self.valid, "cannot read the value: the cursor is not on an entry");
         match self.is_ref {
             true => self.load().map(|value| &value[..]),
             false => Ok(self.stored_value()),
@@ -190,7 +190,7 @@ impl Cursor {
     /// # Panics
     /// If the cursor is not valid.
     pub fn value_owned(&self) -> Result<Value> {
-        assert!(self.valid, "value of a cursor that stands on no entry");
+        assert!(self.valid, "cannot read the value: the cursor is not on an entry");
         match self.direction {
             _ if self.is_ref => self.load().cloned(),
             Direction::Forward => Ok(self.iter.value_owned()),

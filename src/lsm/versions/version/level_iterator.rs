@@ -55,7 +55,7 @@ impl<E: Env> LevelIterator<E> {
         while self.current.as_ref().is_some_and(|current| !current.valid()) {
             let first = &self.tables[self.at].info().smallest.0;
             if self.at > 0 && self.limits.as_ref().is_none_or(|limits| limits.low < *first) {
-                self.enter(self.at - 1).expect("there is a table before").seek_to_last()?;
+                self.enter(self.at - 1).expect("the previous table exists").seek_to_last()?;
             } else {
                 self.current = None;
             }
@@ -64,7 +64,7 @@ impl<E: Env> LevelIterator<E> {
     }
 
     fn positioned(&self) -> &TableIterator<E> {
-        self.current.as_ref().expect("the cursor stands on an entry")
+        self.current.as_ref().expect("the cursor is on an entry")
     }
 }
 

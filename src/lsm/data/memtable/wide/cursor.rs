@@ -6,7 +6,7 @@
 //!
 //! The entries of a leaf are scattered over the arena. When a forward step enters a leaf, it prefetches all following
 //! entries and the next leaf.
-#![expect(unsafe_code, reason = "a pointer to an entry is good as long as its table is held")]
+#![expect(unsafe_code, reason = "an entry pointer is valid while its memtable is alive")]
 
 use super::node::{Count, EntryRef, Header, Target};
 use super::{Found, WideTable};
@@ -38,7 +38,7 @@ impl WideIterator {
 
     #[inline]
     fn entry(&self) -> EntryRef<'_> {
-        let stand = self.stand.as_ref().expect("the cursor stands on an entry");
+        let stand = self.stand.as_ref().expect("the cursor is on an entry");
         // SAFETY: the pointer was taken from an entry of `table`, which is held as long as the cursor is borrowed.
         unsafe { EntryRef::from_header(stand.entry) }
     }

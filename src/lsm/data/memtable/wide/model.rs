@@ -24,7 +24,7 @@ fn insert(table: &WideTable, key: &str, seq: usize) {
 fn check(before: &'static [&str], during: &'static [&str], read: Reader) {
     let runs = explore(Planted::default(), before, during, read);
     println!("{} keys, then {during:?}: {runs} runs", before.len());
-    assert!(runs > 1, "one order alone was tried");
+    assert!(runs > 1, "only one interleaving was explored");
 }
 
 /// Runs a writer and a reader in every interleaving. Returns the number of interleavings.

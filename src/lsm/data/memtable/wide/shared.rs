@@ -10,7 +10,7 @@
 //!    preceding leaf still points to the old leaf, and a scan would miss the entry.
 //!
 //! A thread waits only while it holds no latch. The models in `model` check these rules.
-#![expect(unsafe_code, reason = "calls what is safe under a latch alone")]
+#![expect(unsafe_code, reason = "calls functions that require the latch")]
 
 use super::node::{Count, Header, Ref, Target, WIDTH, head};
 use super::writer::Writer;

@@ -1,4 +1,4 @@
-//! Compares the wide memtable with the skip list step by step, and runs readers beside the writer.
+//! Compares the wide memtable with the skip list step by step, and runs readers alongside the writer.
 
 use super::*;
 use crate::base::hash::hash64;

@@ -9,7 +9,7 @@
 //! - A new node skips the prefix shared by the two bounds of its range, but only if that is at least 4 bytes longer
 //!   than the old node's prefix. Otherwise the existing heads still tell keys apart and are not worth recomputing.
 //! - Nodes at the edges of the tree have a range that is open on one side, so they skip nothing.
-#![expect(unsafe_code, reason = "calls what is safe for the only writer alone")]
+#![expect(unsafe_code, reason = "calls functions that require a single writer")]
 
 use super::latch::{Held, Latch};
 use super::node::{BlankEntry, Count, EntryRef, Header, Inner, Leaf, Ref, Store, Target, WIDTH, head, shared};
@@ -108,7 +108,10 @@ impl<'t> Writer<'t> {
     /// Allocates and counts an entry.
     #[inline]
     pub(super) fn allocate(&self, key: &[u8], value: &[u8]) -> BlankEntry<'t> {
-        assert!(key.len() <= KEY_BYTES_MAX && value.len() <= VALUE_BYTES_MAX, "entry over the limits");
+        assert!(
+            key.len() <= KEY_BYTES_MAX && value.len() <= VALUE_BYTES_MAX,
+            "the key or value exceeds its size limit"
+        );
         let len = &self.table.writing.len;
         len.store(len.load(Plain::Relaxed) + 1, Plain::Relaxed);
         // SAFETY: this is the only writer.
@@ -157,7 +160,7 @@ impl<'t> Writer<'t> {
 
         let last = order.len() - 1;
         let head = head(target.key, 0);
-        assert!(leaf.skip == 0, "the last leaf has a range without an end");
+        assert!(leaf.skip == 0, "the last leaf has no upper bound");
         let behind = match leaf.keys.head(order, last).cmp(&head) {
             Order::Equal => self.entry(leaf.keys.entry(order, last)).compare(target) == Order::Less,
             unequal => unequal == Order::Less,
@@ -206,7 +209,7 @@ impl<'t> Writer<'t> {
     /// Returns the length of the prefix that a new node of this range skips. The old node skipped `skip` bytes.
     fn skip(&self, fences: Fences, skip: u32) -> u32 {
         let (Some(low), Some(high)) = (fences.low, fences.high) else {
-            assert!(skip == 0, "a range without an end was part of one with two");
+            assert!(skip == 0, "an unbounded range cannot be part of a bounded one");
             return 0;
         };
         let prefix = shared(self.entry(low), self.entry(high));
@@ -322,7 +325,7 @@ impl<'t> Writer<'t> {
         }
 
         let (root, height) = unpack(self.table.root.load(Ordering::Relaxed));
-        assert!((height as usize) < HEIGHT_MAX, "a tree higher than its memory");
+        assert!((height as usize) < HEIGHT_MAX, "the tree exceeds its maximum height");
         let separator = (head(self.entry(split.separator).key(), 0), split.separator);
         let children = [split.left.unwrap_or(root), split.right];
 

@@ -53,8 +53,8 @@ impl fmt::Display for BackupReport {
         let BackupReport { number, seq, tables, tables_new, bytes, bytes_new, records } = self;
         write!(
             f,
-            "backup {number}: sequence number {seq}, {tables} tables ({tables_new} new), {bytes} bytes ({bytes_new} new), \
-             {records} records of the log"
+            "backup {number}: sequence number {seq}, {tables} tables ({tables_new} new), {bytes} bytes \
+             ({bytes_new} new), {records} log records"
         )
     }
 }
@@ -125,7 +125,7 @@ impl<E: Env> BackupWriter<'_, E> {
         store.remove_temporary()?;
         let last_number = store.numbers()?.last().copied().unwrap_or(0);
         let Some(number) = last_number.checked_add(1) else {
-            return Err(Error::invalid_argument("numbers of backups are used up"));
+            return Err(Error::invalid_argument("backup numbers are exhausted"));
         };
 
         let live = LiveFiles::take(core)?;
@@ -179,7 +179,7 @@ impl<E: Env> BackupWriter<'_, E> {
             FileKey::create(&self.core.env, self.core.options.encryption.as_ref(), FileKind::Manifest, manifest_no);
         let bytes = manifest.encode(number, key.as_ref());
         let read = Outline::decode(&bytes, number).and_then(|outline| outline.open(key.as_ref()));
-        assert_eq!(read.as_ref(), Ok(&manifest), "a manifest reads as it was written");
+        assert_eq!(read.as_ref(), Ok(&manifest), "the backup manifest round-trips");
         write_file_atomic(self.core.env.disk(), &path, &bytes).map_err(|error| Error::io("write", &path, error))
     }
 
@@ -218,7 +218,7 @@ impl<E: Env> BackupWriter<'_, E> {
                 continue;
             }
             let source = self.live.values().find(|source| source.info().file_no == file.file_no);
-            self.copy_values(source.expect("the checksum is of one of them"), file)?;
+            self.copy_values(source.expect("the checksum belongs to a live blob file"), file)?;
             self.report.bytes_new += file.bytes;
         }
         Ok(files)
@@ -238,7 +238,7 @@ impl<E: Env> BackupWriter<'_, E> {
 
         if checksum(&self.core.env, &temporary, file.bytes)? != file.crc {
             self.store.remove(&temporary)?;
-            return Err(Error::corruption(&temporary, 0, "the copy of a file of values is not that file"));
+            return Err(Error::corruption(&temporary, 0, "the copied blob file does not match the original"));
         }
         let path = self.store.value_path(file);
         self.core.env.disk().rename(&temporary, &path).map_err(|error| Error::io("rename to", &path, error))
@@ -289,7 +289,7 @@ impl<E: Env> BackupWriter<'_, E> {
             self.store.remove(&temporary)?;
             table.verify()?;
             copied?;
-            return Err(Error::corruption(&temporary, 0, "the copy of a table is not that table"));
+            return Err(Error::corruption(&temporary, 0, "the copied table does not match the original"));
         }
 
         let file = TableFile { file_no, bytes, crc: crc.value() };

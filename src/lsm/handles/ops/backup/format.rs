@@ -179,21 +179,21 @@ impl Outline {
     pub fn decode(bytes: &[u8], number: u64) -> Result<Outline, Damage> {
         let header = bytes.get(..HEADER_BYTES).ok_or((0, "backup manifest shorter than its header"))?;
         if &header[..8] != MAGIC || get_u32(header, 28) != Some(crc32(&[], &[&header[..28]])) {
-            return Err((0, "backup manifest header checksum"));
+            return Err((0, "backup manifest header checksum mismatch"));
         }
         if get_u32(header, 8) != Some(VERSION) {
-            return Err((8, "backup manifest of an unknown format version"));
+            return Err((8, "backup manifest has an unknown format version"));
         }
         if get_u64(header, 16) != Some(number) {
-            return Err((16, "backup manifest of another number"));
+            return Err((16, "backup manifest belongs to a different backup number"));
         }
 
         let payload = &bytes[HEADER_BYTES..];
         if get_u32(header, 12).map(u64::from) != Some(payload.len() as u64) {
-            return Err((12, "backup manifest of another length than its header says"));
+            return Err((12, "backup manifest length does not match its header"));
         }
         if get_u32(header, 24) != Some(crc32(&[], &[payload])) {
-            return Err((HEADER_BYTES as u64, "backup manifest payload checksum"));
+            return Err((HEADER_BYTES as u64, "backup manifest payload checksum mismatch"));
         }
         decode_payload(payload).map_err(|what| (HEADER_BYTES as u64, what))
     }
@@ -227,7 +227,7 @@ impl Outline {
         let named = state.trees.iter().flat_map(|tree| &tree.added).map(|(_, info)| (info.file_no, info.file_bytes));
         let of_values = state.trees.iter().flat_map(|tree| &tree.values).map(|info| (info.file_no, info.file_bytes));
         if !are_named(named, &tables) || !are_named(of_values, &values) {
-            return Err("backup manifest with other tables than its state names");
+            return Err("backup manifest's table list does not match its state");
         }
         Ok(Manifest { created, seq, log, tables, values, manifest_no, state })
     }
@@ -299,13 +299,13 @@ fn are_named(named: impl Iterator<Item = (u64, u64)>, files: &[TableFile]) -> bo
 fn check_state(manifest_no: u64, state: &VersionEdit) -> Result<(), &'static str> {
     let next_file = state.next_file.is_some_and(|next| next > manifest_no);
     if !next_file || state.wal_lsn != Some(Lsn(0)) || state.last_seq.is_none() {
-        return Err("backup manifest whose state is not that of a directory");
+        return Err("backup manifest does not describe a complete database");
     }
     let edits = Edits::replay(std::slice::from_ref(state))?;
     let mut files = edits.trees.values().flat_map(|tree| tree.files());
     match files.all(|(file_no, _)| file_no < manifest_no) {
         true => Ok(()),
-        false => Err("backup manifest with a table of a number that is yet to be given"),
+        false => Err("backup manifest lists a table with an unallocated file number"),
     }
 }
 
@@ -332,7 +332,7 @@ fn decode_state(decoder: &mut Decoder<'_>) -> Option<(u64, Vec<u8>)> {
 
 /// Appends the header of the log of backup `number` to an empty buffer. With `key` the records are encrypted.
 pub fn put_log_header(out: &mut Vec<u8>, number: u64, key: Option<&FileKey>) {
-    assert!(out.is_empty(), "the header stands at the start of the file");
+    assert!(out.is_empty(), "the header must be at the start of the file");
     out.extend_from_slice(LOG_MAGIC);
     put_u32(out, if key.is_some() { LOG_VERSION_ENCRYPTED } else { VERSION });
     put_u32(out, crc32(&[number], &[&out[..]]));
@@ -342,7 +342,7 @@ pub fn put_log_header(out: &mut Vec<u8>, number: u64, key: Option<&FileKey>) {
 
 /// Returns the header of `payload` in the log of backup `number`, for a record at `offset`.
 pub fn log_record_header(number: u64, offset: u64, payload: &[u8]) -> [u8; LOG_RECORD_BYTES] {
-    assert!(!payload.is_empty(), "a record holds something");
+    assert!(!payload.is_empty(), "a record must not be empty");
     let len = u32::try_from(payload.len()).expect("a record of the engine's log is below 4 GiB");
     let mut header = [0; LOG_RECORD_BYTES];
     header[..4].copy_from_slice(&len.to_le_bytes());
@@ -357,7 +357,7 @@ pub fn log_record_header(number: u64, offset: u64, payload: &[u8]) -> [u8; LOG_R
 pub fn unseal_log_record(payload: &mut Vec<u8>, offset: u64, key: &FileKey) -> Result<(), Damage> {
     let opened = payload.split_last_chunk_mut().is_some_and(|(text, tag)| key.unseal(offset, &[], text, tag));
     if !opened {
-        return Err((offset, "backup log record with a wrong tag"));
+        return Err((offset, "backup log record with an invalid authentication tag"));
     }
     payload.truncate(payload.len() - TAG_BYTES);
     Ok(())
@@ -370,12 +370,12 @@ pub fn unseal_log_record(payload: &mut Vec<u8>, offset: u64, key: &FileKey) -> R
 pub fn check_log_header(header: &[u8], number: u64) -> Result<bool, Damage> {
     let header = header.get(..LOG_HEADER_BYTES).ok_or((0, "backup log shorter than its header"))?;
     if &header[..8] != LOG_MAGIC || get_u32(header, 12) != Some(crc32(&[number], &[&header[..12]])) {
-        return Err((0, "backup log header checksum"));
+        return Err((0, "backup log header checksum mismatch"));
     }
     match get_u32(header, 8) {
         Some(VERSION) => Ok(false),
         Some(LOG_VERSION_ENCRYPTED) => Ok(true),
-        _ => Err((8, "backup log of an unknown format version")),
+        _ => Err((8, "backup log has an unknown format version")),
     }
 }
 
@@ -407,10 +407,10 @@ pub fn check_log_record(
     payload: &[u8],
 ) -> Result<(), Damage> {
     if payload.is_empty() || log_payload_bytes(header) != payload.len() as u64 {
-        return Err((offset, "backup log record length"));
+        return Err((offset, "invalid backup log record length"));
     }
     let is_good = get_u32(&header, 4) == Some(crc32(&[number, offset], &[payload]));
-    if is_good { Ok(()) } else { Err((offset, "backup log record checksum")) }
+    if is_good { Ok(()) } else { Err((offset, "backup log record checksum mismatch")) }
 }
 
 #[cfg(test)]
@@ -468,7 +468,7 @@ mod tests {
             let manifest = manifest(log);
             let bytes = manifest.encode(4, None);
             assert_eq!(Manifest::decode(&bytes, 4), Ok(manifest));
-            assert_eq!(Manifest::decode(&bytes, 5), Err((16, "backup manifest of another number")));
+            assert_eq!(Manifest::decode(&bytes, 5), Err((16, "backup manifest belongs to a different backup number")));
             for at in 0..bytes.len() {
                 let mut changed = bytes.clone();
                 changed[at] ^= 1 << (at % 8);
@@ -491,7 +491,7 @@ mod tests {
         for bad in [without, longer, swapped] {
             assert_eq!(
                 Manifest::decode(&bad.encode(1, None), 1),
-                Err((HEADER_BYTES as u64, "backup manifest with other tables than its state names"))
+                Err((HEADER_BYTES as u64, "backup manifest's table list does not match its state"))
             );
         }
     }

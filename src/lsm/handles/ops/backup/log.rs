@@ -91,12 +91,12 @@ pub(super) fn read_log<E: Env>(
     let path = &store.log_path(number);
     let damaged = |(offset, what): Damage| Error::corruption(path, offset, what);
     let file = store.env.disk().open(path, OpenMode::Read).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => damaged((0, "the log of the backup is missing")),
+        io::ErrorKind::NotFound => damaged((0, "the backup log is missing")),
         _ => Error::io("open", path, error),
     })?;
     let bytes = file.len().map_err(|error| Error::io("read the length of", path, error))?;
     if bytes != log.bytes {
-        return Err(damaged((bytes.min(log.bytes), "the log has another length than its backup says")));
+        return Err(damaged((bytes.min(log.bytes), "the log's length does not match the backup manifest")));
     }
 
     let mut crc = Crc64::new();
@@ -120,7 +120,7 @@ pub(super) fn read_log<E: Env>(
         let begin = offset + LOG_RECORD_BYTES as u64;
         let len = log_payload_bytes(header);
         if len > (BATCH_BYTES_MAX + TAG_BYTES) as u64 || begin + len > bytes {
-            return Err(damaged((offset, "backup log record length")));
+            return Err(damaged((offset, "invalid backup log record length")));
         }
 
         payload.resize(len as usize, 0);
@@ -140,7 +140,7 @@ pub(super) fn read_log<E: Env>(
     if records == log.records && crc.value() == log.crc {
         return Ok(());
     }
-    Err(damaged((0, "the log is whole, and not the one of its backup")))
+    Err(damaged((0, "the log is intact but does not match the backup manifest")))
 }
 
 fn read<const N: usize>(file: &impl DiskFile, path: &Path, offset: u64) -> Result<[u8; N]> {

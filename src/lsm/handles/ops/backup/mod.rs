@@ -11,7 +11,7 @@
 //! ```text
 //! BACKUP-000001              what backup 1 is made of
 //! tables/000007-CRC.sst      table 7 with that checksum, shared by all backups that name it
-//! tables/000008-CRC.val      file of values 8, as well
+//! tables/000008-CRC.val      blob file 8, likewise
 //! logs/000001.log            the commits of backup 1 that no table holds
 //! ```
 //!
@@ -66,10 +66,7 @@ pub struct BackupInfo {
 impl fmt::Display for BackupInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let BackupInfo { number, seq, tables, bytes, records, .. } = self;
-        write!(
-            f,
-            "backup {number}: sequence number {seq}, {tables} tables, {bytes} bytes, {records} records of the log"
-        )
+        write!(f, "backup {number}: sequence number {seq}, {tables} tables, {bytes} bytes, {records} log records")
     }
 }
 

@@ -40,10 +40,7 @@ pub struct RestoreReport {
 impl fmt::Display for RestoreReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let RestoreReport { number, seq, tables, bytes, records } = self;
-        write!(
-            f,
-            "backup {number}: sequence number {seq}, {tables} tables, {bytes} bytes, {records} records of the log"
-        )
+        write!(f, "backup {number}: sequence number {seq}, {tables} tables, {bytes} bytes, {records} log records")
     }
 }
 
@@ -137,7 +134,7 @@ fn restore_table<E: Env>(
     // Locate the corruption.
     verify_table(store, table, None, keys)?;
     copied?;
-    Err(Error::corruption(&from, 0, "the table was read with another checksum than its backup says"))
+    Err(Error::corruption(&from, 0, "the table's checksum does not match the backup manifest"))
 }
 
 fn restore_values<E: Env>(
@@ -155,7 +152,7 @@ fn restore_values<E: Env>(
     }
     // Locate the corruption.
     verify_values(store, file, keys)?;
-    Err(Error::corruption(&from, 0, "the file of values was read with another checksum than its backup says"))
+    Err(Error::corruption(&from, 0, "the blob file's checksum does not match the backup manifest"))
 }
 
 fn restore_log<E: Env>(

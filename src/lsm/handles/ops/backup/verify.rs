@@ -50,10 +50,7 @@ impl VerifyReport {
 impl fmt::Display for VerifyReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let VerifyReport { backups, tables, records, bytes, unused, problems } = self;
-        write!(
-            f,
-            "{backups} backups, {tables} tables, {records} records of logs, {bytes} bytes, {unused} files unused: "
-        )?;
+        write!(f, "{backups} backups, {tables} tables, {records} log records, {bytes} bytes, {unused} files unused: ")?;
         match problems.len() {
             0 => write!(f, "sound"),
             count => write!(f, "{count} problems"),
@@ -139,12 +136,12 @@ pub(super) fn verify_table<E: Env>(
 ) -> Result<()> {
     let path = store.table_path(table);
     let file = store.env.disk().open(&path, OpenMode::Read).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => Error::corruption(&path, 0, "a backup names this table, and it is missing"),
+        io::ErrorKind::NotFound => Error::corruption(&path, 0, "the table is listed in a backup but is missing"),
         _ => Error::io("open", &path, error),
     })?;
     let bytes = file.len().map_err(|error| Error::io("read the length of", &path, error))?;
     if bytes != table.bytes {
-        let what = format_args!("the table has {bytes} bytes, its backup says {}", table.bytes);
+        let what = format_args!("the table has {bytes} bytes, but the backup manifest records {}", table.bytes);
         return Err(Error::corruption(&path, bytes.min(table.bytes), what));
     }
 
@@ -154,12 +151,12 @@ pub(super) fn verify_table<E: Env>(
     let seq = named.map_or(SeqNum(0), |named| named.seq_max);
     let info = Table::open(store.env, &path, table.file_no, keys, BlockCache::new(0))?.with_seq(seq).verify()?;
     if named.is_some_and(|named| *named != info) {
-        return Err(Error::corruption(&path, 0, "the table's properties are not those that its backup says"));
+        return Err(Error::corruption(&path, 0, "the table's properties do not match the backup manifest"));
     }
 
     match checksum(store.env, &path, table.bytes)? == table.crc {
         true => Ok(()),
-        false => Err(Error::corruption(&path, 0, "the table is whole, and not the one that its backup names")),
+        false => Err(Error::corruption(&path, 0, "the table is intact but does not match the backup manifest")),
     }
 }
 
@@ -170,7 +167,7 @@ pub(super) fn verify_values<E: Env>(store: &Store<'_, E>, file: &TableFile, keys
     opened.records(&mut |_, _, _| Ok(()))?;
     match opened.info().file_bytes == file.bytes && checksum(store.env, &path, file.bytes)? == file.crc {
         true => Ok(()),
-        false => Err(Error::corruption(&path, 0, "the file of values is whole, and not the one that its backup names")),
+        false => Err(Error::corruption(&path, 0, "the blob file is intact but does not match the backup manifest")),
     }
 }
 
@@ -191,6 +188,7 @@ fn verify_log<E: Env>(store: &Store<'_, E>, number: u64, manifest: &Manifest, ke
     if last == manifest.seq {
         return Ok(());
     }
-    let what = format_args!("the log ends with sequence number {last}, its backup says {}", manifest.seq);
+    let what =
+        format_args!("the log ends with sequence number {last}, but the backup manifest records {}", manifest.seq);
     Err(Error::corruption(&path, log.bytes, what))
 }

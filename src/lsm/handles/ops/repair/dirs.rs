@@ -29,8 +29,8 @@ impl<'a, E: Env> Dirs<'a, E> {
         if let Some(ColdStorage { dir, .. }) = &cold {
             let entries = env.disk().list(dir).map_err(|error| match error.kind() {
                 io::ErrorKind::NotFound => Error::invalid_argument(format_args!(
-                    "the cold directory {} of {main} is not there: mount its disk, or give the path where it is now. If it is lost, remove \
-                     {main}/COLD and run the repair again: it saves the rest",
+                    "the cold directory {} of {main} is missing: mount its disk, or specify its new path. If it \
+                     is lost, remove {main}/COLD and run the repair again to recover the remaining data",
                     dir.display(),
                     main = main.display()
                 )),

@@ -53,10 +53,8 @@ impl Ingests {
         };
         let never = told.last <= after && told.whole_from.is_some_and(|first| first.0 <= after.0 + 1);
         report.notes.push(match never {
-            true => format!("{number:06}.sst is of an ingest that never ended: it is set aside"),
-            false => format!(
-                "{number:06}.sst was ingested, and nothing says whether that had ended: its entries are taken for data"
-            ),
+            true => format!("{number:06}.sst is from an unfinished ingest and is quarantined"),
+            false => format!("{number:06}.sst is from an ingest that may not have finished: its entries are kept"),
         });
         Ok(!never)
     }

@@ -67,7 +67,7 @@ impl fmt::Display for Lost {
         }
         write!(f, ": {}", self.what)?;
         if !self.loses_entries {
-            return f.write_str("; no entry is lost by that");
+            return f.write_str("; no entry is lost");
         }
         let key = |key: &Option<Vec<u8>>, none: &str| {
             key.as_deref().map_or(none.into(), |key| format!("{:?}", key.escape_ascii().to_string()))
@@ -84,7 +84,7 @@ impl fmt::Display for RepairReport {
         f.write_str(if self.dry_run { "needs repair" } else { "repaired" })?;
         match self.loses_entries() {
             true => f.write_str(", and entries are lost")?,
-            false => f.write_str(", and no entry is lost, as far as known")?,
+            false => f.write_str(", and no entry is lost as far as is known")?,
         }
 
         for lost in &self.lost {
@@ -97,7 +97,7 @@ impl fmt::Display for RepairReport {
         }
 
         for (first, last) in &self.lost_seqs {
-            write!(f, "\n  operations of sequence numbers {first} to {last} are in no readable part of the log")?;
+            write!(f, "\n  the operations with sequence numbers {first} to {last} are missing from the readable log")?;
         }
         for note in &self.notes {
             write!(f, "\n  {note}")?;
@@ -112,7 +112,7 @@ impl fmt::Display for RepairReport {
             self.tables_kept, self.tables_written, self.entries_written
         )?;
         if self.log_records > 0 {
-            write!(f, ", {} records of the log read", self.log_records)?;
+            write!(f, ", {} log records read", self.log_records)?;
         }
         for moved in &self.moved {
             write!(f, "\nmoved to {}", moved.display())?;

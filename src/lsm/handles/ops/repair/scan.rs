@@ -69,7 +69,7 @@ impl SavedTree {
 pub(super) struct DamageScan {
     pub(super) trees: BTreeMap<u32, SavedTree>,
     pub(super) next_keyspace: u32,
-    /// The release that the data needs, as far as a MANIFEST tells.
+    /// The release that the data needs, if a MANIFEST records it.
     pub(super) mark: Option<Mark>,
     /// Keyspaces below this number that are not among the trees were dropped, according to the MANIFEST.
     pub(super) known_below: u32,
@@ -89,8 +89,8 @@ pub(super) struct DamageScan {
     unfinished: bool,
 }
 
-const LACKS_ITS_END: &str = "the MANIFEST lacks its end: tables are there that came after it, and tables, log or an ingest that came \
-                             before them are not as it says";
+const LACKS_ITS_END: &str =
+    "the MANIFEST is truncated: newer tables exist, and earlier tables, the log or an ingest do not match it";
 
 impl DamageScan {
     /// Scans `dirs`.
@@ -108,13 +108,13 @@ impl DamageScan {
         if kinds.contains(&FileType::Incomplete) {
             let dir = dir.display();
             return Err(Error::invalid_argument(format_args!(
-                "{dir} was being filled by a checkpoint or restore that did not finish (it holds {INCOMPLETE}): there is nothing to \
-                 repair, do that again"
+                "{dir} is from a checkpoint or restore that did not finish (it contains {INCOMPLETE}): there is \
+                 nothing to repair, so repeat the checkpoint or restore"
             )));
         }
 
         if !has_log && kinds.iter().all(|kind| matches!(kind, FileType::Other | FileType::Cold)) {
-            return Err(Error::invalid_argument(format_args!("{} holds nothing of an engine", dir.display())));
+            return Err(Error::invalid_argument(format_args!("{} contains no database files", dir.display())));
         }
         let manifests: Vec<u64> = kinds.iter().filter_map(|kind| kind.manifest()).collect();
         let mut state = State::read(env, dir, &manifests, options.encryption.as_ref(), report)?;
@@ -236,7 +236,8 @@ impl DamageScan {
         for (keyspace, tree) in state.durable.iter().flat_map(|durable| &durable.trees) {
             self.trees.insert(*keyspace, SavedTree::of(tree, true));
             for (number, (_, info)) in tree.tables.iter().filter(|(number, _)| !tables.contains(*number)) {
-                let what = "the readable part of the MANIFEST names this table, and it is not there: it was compacted since, or is lost";
+                let what = "the table is listed in the readable part of the MANIFEST but is missing: it was either \
+                     compacted or lost";
                 report.notes.push(format!("{}: {what}", dirs.table(*number).display()));
                 self.last_seq = self.last_seq.max(info.seq_max);
             }
@@ -272,16 +273,14 @@ impl DamageScan {
             let said = salvage.properties().and_then(|properties| properties.keyspace.clone());
             let keyspace = of.or(said.as_ref().map(|(number, _)| *number)).unwrap_or(DEFAULT_KEYSPACE);
             if keyspace < self.known_below && !self.trees.contains_key(&keyspace) {
-                report
-                    .notes
-                    .push(format!("{number:06}.sst is of keyspace {keyspace}, which was dropped: it is set aside"));
+                report.notes.push(format!("{number:06}.sst belongs to dropped keyspace {keyspace} and is quarantined"));
                 continue;
             }
 
             match salvage.properties() {
-                None => report
-                    .notes
-                    .push(format!("{number:06}.sst does not say its keyspace: its entries go to the default one")),
+                None => report.notes.push(format!(
+                    "{number:06}.sst does not record its keyspace: its entries go to the default keyspace"
+                )),
                 Some(_) if of.is_none() && said.is_none() => nameless.push(format!("{number:06}.sst")),
                 Some(_) => {}
             }
@@ -306,7 +305,8 @@ impl DamageScan {
         if !nameless.is_empty() && (self.trees.len() > 1 || self.known_below > DEFAULT_KEYSPACE + 1) {
             let nameless = nameless.join(", ");
             report.notes.push(format!(
-                "{nameless}: no keyspace is named, so the default one has their entries. Early versions named none in tables of any keyspace"
+                "{nameless}: no keyspace is recorded, so their entries go to the default keyspace. Early \
+                 versions did not record the keyspace in any table"
             ));
         }
 
@@ -325,7 +325,7 @@ impl DamageScan {
             self.next_keyspace = self.next_keyspace.max(keyspace + 1);
             self.trees.insert(keyspace, SavedTree { name, merge: true, ..SavedTree::default() });
         }
-        self.trees.get_mut(&keyspace).expect("made above")
+        self.trees.get_mut(&keyspace).expect("created above")
     }
 
     /// Returns true if the log can be opened and continues where `durable` ends.
@@ -352,7 +352,7 @@ impl DamageScan {
             entries.iter().any(|entry| Path::new(&entry.name).extension().is_some_and(|kind| kind == "log"))
         });
         if !has_segments {
-            let what = "has no segments: what no table holds is lost".to_owned();
+            let what = "has no segments: unflushed writes are lost".to_owned();
             report.lost.push(Lost { file: wal_dir, what, loses_entries: true, ..Lost::default() });
             return Ok(());
         }
@@ -404,20 +404,20 @@ impl DamageScan {
 /// Returns the notes for a directory without an exact MANIFEST.
 fn told_at_first(state: &State, options: &Options) -> Vec<String> {
     if state.durable.is_some() {
-        let what = "the newest MANIFEST is damaged: all tables that its readable part does not call removed are merged by sequence \
-                    number. What had been deleted and compacted since may be back, and keyspaces dropped since";
+        let what = "the newest MANIFEST is corrupt: all tables are merged by sequence number, except those that its \
+             readable part lists as removed. Keys deleted and compacted after that point may reappear, as may \
+             dropped keyspaces";
         return vec![what.into()];
     }
 
-    let what = "no MANIFEST is readable: all tables are merged by sequence number. What had been deleted and compacted, while the \
-                old tables were still there, may be back, and so may keyspaces that had been dropped";
+    let what = "no MANIFEST is readable: all tables are merged by sequence number. If obsolete tables were still on disk, \
+         deleted keys and dropped keyspaces may reappear";
     let operators = match &options.merge_operator {
-        Some(given) => format!(
-            "nothing says which operators merges were made for: they are taken to be for {:?}, which the repair was given",
-            given.name()
-        ),
-        None => "nothing says which operators merges were made for, and the repair was given none (RepairOptions::options.merge_operator): \
-                 what was merged is not readable"
+        Some(given) => {
+            format!("the merge operators are unknown: assuming {:?}, which was passed to the repair", given.name())
+        }
+        None => "the merge operators are unknown and none was passed to the repair \
+             (RepairOptions::options.merge_operator): merged values are unreadable"
             .into(),
     };
     vec![what.into(), operators]
@@ -498,7 +498,7 @@ fn check_table<E: Env>(
 
     let error = match insist(check) {
         Ok(table) if info.is_none_or(|info| table.info() == info) => return Ok(Some(Arc::new(table))),
-        Ok(_) => Error::corruption(path, 0, "the table's properties are not those in its manifest"),
+        Ok(_) => Error::corruption(path, 0, "the table's properties do not match the manifest"),
         Err(error) => error,
     };
     let mut salvage = Salvage::open(env, path, number, keys)?;

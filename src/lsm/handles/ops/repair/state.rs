@@ -64,7 +64,7 @@ impl State {
         // A skipped MANIFEST may have been the current one, so the next one may be stale.
         let mut is_newest = named.is_none_or(|named| manifests.contains(&named));
         if !is_newest && let Some(missing) = named {
-            let what = "the manifest that CURRENT names is missing".to_owned();
+            let what = "the manifest that CURRENT points to is missing".to_owned();
             report.lost.push(Lost { file: dir.join(manifest_name(missing)), what, ..Lost::default() });
         }
 
