@@ -82,7 +82,7 @@ impl<E: Env> Core<E> {
         self.space.note::<()>(&Err(error.clone()));
         if !self.stopping() {
             self.counters.background_errors.add(1);
-            self.events.tell(|| Event::BackgroundError { error: error.clone() });
+            self.events.notify(|| Event::BackgroundError { error: error.clone() });
             tracing::warn!(dir = %Path::display(&self.dir), %error, "background work failed");
         }
         self.state.lock()

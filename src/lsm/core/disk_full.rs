@@ -26,7 +26,7 @@
 //! The coverage points here and in `reserve` are not declared, because simulation campaigns rarely fill a disk.
 
 use super::compaction::Hidden;
-use super::room::Room;
+use super::room::DiskSpace;
 use super::state::{Core, State};
 use crate::base::key::SeqNum;
 use crate::base::{ErrorKind, Result};
@@ -43,7 +43,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Minimum space that a flush must free if it runs only for that and the device is not full.
-const WORTH_BYTES: u64 = 1 << 20;
+const FREED_BYTES_MIN: u64 = 1 << 20;
 /// Average number of entries examined per check under write load. Larger memtables are skipped in some checks.
 const ENTRIES_PER_CHECK: usize = 1 << 15;
 /// Under write load, a flush must free at least this multiple of the memtable size to be worthwhile.
@@ -131,11 +131,11 @@ impl<E: Env> SpaceMonitor<E> {
     /// Ensures space for an edit of the MANIFEST, before its table takes the rest of the reserve.
     fn make_room_in_manifest(&self, core: &Core<E>) -> Result<()> {
         let mut manifest = core.manifest.lock();
-        self.with_reserve(|| if manifest.is_spoilt() { Ok(()) } else { manifest.make_room(EDIT_BYTES) })
+        self.with_reserve(|| if manifest.is_unusable() { Ok(()) } else { manifest.make_room(EDIT_BYTES) })
     }
 
     /// Returns true if the memtable of `keyspace` must be flushed even if there are already too many full ones.
-    pub(super) fn is_way_out(&self, state: &State<E>, keyspace: u32) -> bool {
+    pub(super) fn must_flush_for_space(&self, state: &State<E>, keyspace: u32) -> bool {
         self.is_full() && state.trees.get(&keyspace).is_some_and(|of| of.memtable.entries.has_ranges())
     }
 
@@ -168,7 +168,7 @@ struct Candidate<E: Env> {
 
 /// One check of all memtables.
 struct SpaceCheck {
-    room: Room,
+    room: DiskSpace,
     /// There was no commit since the last check.
     is_idle: bool,
     /// It examines entries, and not only range tombstones.
@@ -201,13 +201,14 @@ impl SpaceSearch {
         self.checks += 1;
         let reads_entries = is_due && self.paused_checks == 0;
         planted!(core.env, "space_waits_for_idle" => let reads_entries = reads_entries && is_idle);
-        let worth_bytes = core.env.limit("lsm.space_worth", WORTH_BYTES);
+        let worth_bytes = core.env.limit("lsm.space_worth", FREED_BYTES_MIN);
 
         // Count the device as full early. Otherwise later writes would take the last space, and join the table that has
         // to fit into the reserve.
         let with_ranges = candidates.iter().filter(|candidate| candidate.memtable.has_ranges());
         let largest_bytes = with_ranges.map(|candidate| candidate.memtable.bytes() as u64).max().unwrap_or(0);
-        if largest_bytes >= WORTH_BYTES && core.env.disk().free_space(&core.dir).is_ok_and(|free| free < largest_bytes)
+        if largest_bytes >= FREED_BYTES_MIN
+            && core.env.disk().free_space(&core.dir).is_ok_and(|free| free < largest_bytes)
         {
             core.space.is_full.store(true, Ordering::Release);
         }

@@ -43,7 +43,7 @@ impl<E: Env> Core<E> {
         self.check_running()?;
 
         self.run_as_leader(|leader| -> Result<()> {
-            let filled: Vec<u32> = leader.memtables.with_entries(meant(keyspace)).collect();
+            let filled: Vec<u32> = leader.memtables.with_entries(keyspace_range(keyspace)).collect();
             for keyspace in filled {
                 leader.switch_memtable(self, keyspace)?;
             }
@@ -57,7 +57,7 @@ impl<E: Env> Core<E> {
     /// Waits until every current full memtable, of `keyspace` or of all keyspaces, is a table.
     pub(in crate::lsm) fn wait_for_flushes(&self, keyspace: Option<u32>) -> Result<()> {
         let mut state = self.state.lock();
-        let newest = state.trees.range(meant(keyspace)).filter_map(|(_, of)| of.immutables.back());
+        let newest = state.trees.range(keyspace_range(keyspace)).filter_map(|(_, of)| of.immutables.back());
         let Some(target) = newest.map(|full| full.end).max() else { return Ok(()) };
         let oldest = |state: &State<E>| match keyspace {
             Some(keyspace) => Some(state.trees.get(&keyspace)?.immutables.front()?.end),
@@ -96,9 +96,9 @@ impl<E: Env> FlushJob<'_, E> {
         let job = core.events.next_job();
         let entries: u64 = full.iter().map(|full| full.memtable.len() as u64).sum();
 
-        core.events.tell(|| Event::FlushBegun { job, keyspace: tree.name.clone(), entries });
+        core.events.notify(|| Event::FlushBegun { job, keyspace: tree.name.clone(), entries });
         let flushed = FlushJob { core, tree, full, entries, begun }.flush_to_table();
-        core.events.tell(|| {
+        core.events.notify(|| {
             let bytes_written = flushed.as_ref().copied().unwrap_or(0);
             let duration = core.env.now().since(begun);
             Event::FlushEnded { job, bytes_written, duration, error: flushed.as_ref().err().cloned() }
@@ -268,6 +268,6 @@ fn add<E: Env>(
 }
 
 /// Returns the number of `keyspace` as a range, or all numbers.
-fn meant(keyspace: Option<u32>) -> RangeInclusive<u32> {
+fn keyspace_range(keyspace: Option<u32>) -> RangeInclusive<u32> {
     keyspace.map_or(0..=u32::MAX, |keyspace| keyspace..=keyspace)
 }

@@ -46,7 +46,7 @@ impl<'a, E: Env> Flusher<'a, E> {
                     // Otherwise the memtables would count as held by a reader.
                     drop(full);
                     core.purge_obsolete();
-                    core.catch_up_mark();
+                    core.write_deferred_marker();
                 }
                 Err(error) => {
                     drop(full);
@@ -128,7 +128,7 @@ impl<'a, E: Env> Flusher<'a, E> {
             leader.shrink_to_budget(core);
         });
 
-        core.catch_up_mark();
+        core.write_deferred_marker();
         // A failure poisons the log, and the next write returns it.
         let _ = core.check_log_result(core.log.mark());
 

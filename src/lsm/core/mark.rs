@@ -12,11 +12,11 @@ impl<E: Env> Core<E> {
     /// Prepares the directory for data with this `need`; see [`Engine::require`](crate::Engine::require).
     pub(in crate::lsm) fn require(&self, need: Need<'_>) -> Result<()> {
         self.env.observe(&GateEvent::Needs(need.release));
-        if self.gate.admit(&self.dir, need)? { self.write_mark(need) } else { Ok(()) }
+        if self.gate.admit(&self.dir, need)? { self.write_format_marker(need) } else { Ok(()) }
     }
 
     /// Durably writes the format marker for `need`.
-    fn write_mark(&self, need: Need<'_>) -> Result<()> {
+    fn write_format_marker(&self, need: Need<'_>) -> Result<()> {
         planted!(self.env, "gate_mark_not_written" => return Ok(()));
         let mut manifest = self.manifest.lock();
         self.check_running()?;
@@ -39,11 +39,11 @@ impl<E: Env> Core<E> {
     }
 
     /// Writes a marker that was deferred because the disk was full. If that fails, the next call retries.
-    pub(super) fn catch_up_mark(&self) {
+    pub(super) fn write_deferred_marker(&self) {
         if let Some(need) = self.gate.unmarked()
             && !self.space.is_full()
         {
-            let _ = self.write_mark(need);
+            let _ = self.write_format_marker(need);
         }
     }
 }

@@ -44,7 +44,7 @@ impl Overdraft {
 
     /// Allows one more full memtable than there is room for. Returns false if the commit has to wait itself.
     pub(super) fn overdraw<E: Env>(&self, core: &Core<E>, state: &State<E>, keyspace: u32) -> bool {
-        if !self.is_allowed.load(Relaxed) || core.obstacle(state, keyspace).is_some() {
+        if !self.is_allowed.load(Relaxed) || core.blocking_error(state, keyspace).is_some() {
             return false;
         }
 
@@ -67,7 +67,7 @@ impl Overdraft {
         let is_over = state.trees.get(&core.tree.id).is_none_or(|tree| {
             tree.immutables.len() <= core.options.immutable_memtables_max && core.takes_more_runs(&state, tree)
         });
-        if !is_over && !core.stopping() && core.obstacle(&state, core.tree.id).is_none() {
+        if !is_over && !core.stopping() && core.blocking_error(&state, core.tree.id).is_none() {
             return true;
         }
 

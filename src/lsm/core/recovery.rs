@@ -125,7 +125,7 @@ pub(in crate::lsm) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Resu
             let last = ((durable.position.seq, durable.position.lsn), durable.settled);
             Manifest::inherit(&env, dir, file_no, last, found.orphans(&live, manifest_no))?
         }
-        prepared => prepared?.put_in_force().inspect(|_| found.remove_orphans(&env, &live, manifest_no))?,
+        prepared => prepared?.make_current().inspect(|_| found.remove_orphans(&env, &live, manifest_no))?,
     };
     let is_unmarked = edit.mark.is_none() && manifest.orphans().is_none();
     if is_unmarked && options.cold.is_none() && found.here.kinds.contains(&FileType::Cold) {

@@ -1,4 +1,4 @@
-//! [`Room`] tracks free disk space, and how much of it the engine needs in order to reclaim more.
+//! [`DiskSpace`] tracks free disk space, and how much of it the engine needs in order to reclaim more.
 //!
 //! A delete only frees space after a flush and a compaction, which both write first. The *reserve* therefore covers the
 //! memtables, the largest file (one compaction [step](super::compaction::steps)), and some slack for the WAL and
@@ -45,7 +45,7 @@ const COMPACTION_BYTES_MAX: u64 = 1 << 44;
 
 /// One measurement of the disk.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::lsm) struct Room {
+pub(in crate::lsm) struct DiskSpace {
     pub(in crate::lsm) reserve_bytes: u64,
     /// The free bytes beyond the reserve.
     writable_bytes: u64,
@@ -69,8 +69,8 @@ pub(in crate::lsm) struct Room {
     pub(in crate::lsm) is_tight: bool,
 }
 
-impl Room {
-    const AMPLE: Room = Room {
+impl DiskSpace {
+    const AMPLE: DiskSpace = DiskSpace {
         reserve_bytes: 0,
         writable_bytes: u64::MAX,
         spare_bytes: u64::MAX,
@@ -84,7 +84,7 @@ impl Room {
         is_tight: false,
     };
 
-    fn of(free_bytes: u64, stored_bytes: u64, unflushed_bytes: u64, largest_file_bytes: u64) -> Room {
+    fn of(free_bytes: u64, stored_bytes: u64, unflushed_bytes: u64, largest_file_bytes: u64) -> DiskSpace {
         let capacity = free_bytes.saturating_add(stored_bytes + unflushed_bytes);
         let slack_bytes = (capacity / SLACK_PART).clamp(SLACK_BYTES_MIN.min(capacity / 16), SLACK_BYTES_MAX);
         let step_bytes = (largest_file_bytes + largest_file_bytes / 8).min(capacity / 4);
@@ -93,7 +93,7 @@ impl Room {
         let part_bytes = (capacity / RESERVED_PART).max(2 * FILE_BYTES_MIN);
         let reserve_bytes = slack_bytes + unflushed_bytes.min(part_bytes) + step_bytes.min(part_bytes);
 
-        Room {
+        DiskSpace {
             reserve_bytes,
             writable_bytes: free_bytes.saturating_sub(reserve_bytes),
             spare_bytes,
@@ -127,29 +127,29 @@ impl Room {
 }
 
 /// The last measurement. Its lock is never held during an `Env` operation.
-pub(in crate::lsm) struct RoomGauge {
-    last: Mutex<Room>,
+pub(in crate::lsm) struct DiskSpaceGauge {
+    last: Mutex<DiskSpace>,
     is_nearly_full: Arc<AtomicBool>,
     /// The reserve has covered the memtables once, so those that the open has replayed are gone or small.
     has_covered_memtables: AtomicBool,
 }
 
-impl Default for RoomGauge {
-    fn default() -> RoomGauge {
-        RoomGauge {
-            last: Mutex::new(Room::AMPLE),
+impl Default for DiskSpaceGauge {
+    fn default() -> DiskSpaceGauge {
+        DiskSpaceGauge {
+            last: Mutex::new(DiskSpace::AMPLE),
             is_nearly_full: Arc::default(),
             has_covered_memtables: AtomicBool::new(false),
         }
     }
 }
 
-impl RoomGauge {
+impl DiskSpaceGauge {
     /// Returns the last measurement of the disk.
-    pub(super) fn last<E: Env>(&self, env: &E) -> Room {
+    pub(super) fn last<E: Env>(&self, env: &E) -> DiskSpace {
         let room = *self.last.lock();
         let bytes_max = env.limit("lsm.compaction_room", COMPACTION_BYTES_MAX);
-        Room { compaction_bytes: room.compaction_bytes.min(bytes_max), ..room }
+        DiskSpace { compaction_bytes: room.compaction_bytes.min(bytes_max), ..room }
     }
 
     /// Returns the flag that is set while the disk is nearly full.
@@ -158,15 +158,15 @@ impl RoomGauge {
     }
 
     /// Measures the disk of `dir`, for an engine with the data that `memory` has counted.
-    pub(super) fn measure<E: Env>(&self, env: &E, dir: &Path, memory: &MemoryAccount) -> Room {
+    pub(super) fn measure<E: Env>(&self, env: &E, dir: &Path, memory: &MemoryAccount) -> DiskSpace {
         let sizes = memory.sizes();
         let unflushed_bytes = sizes.full_memtable_bytes + memory.active_memtable_bytes();
         let room = if sizes.stored_bytes + unflushed_bytes >= DATA_BYTES_MIN
             && let Ok(free_bytes) = env.disk().free_space(dir)
         {
-            Room::of(free_bytes, sizes.stored_bytes, unflushed_bytes, sizes.largest_file_bytes)
+            DiskSpace::of(free_bytes, sizes.stored_bytes, unflushed_bytes, sizes.largest_file_bytes)
         } else {
-            Room::AMPLE
+            DiskSpace::AMPLE
         };
 
         self.record(room, unflushed_bytes);
@@ -174,7 +174,7 @@ impl RoomGauge {
     }
 
     /// Keeps a measurement, and raises or lowers the flag.
-    fn record(&self, room: Room, unflushed_bytes: u64) {
+    fn record(&self, room: DiskSpace, unflushed_bytes: u64) {
         let mut last = self.last.lock();
         *last = room;
 
@@ -199,18 +199,18 @@ mod tests {
 
     #[test]
     fn large_files_and_memtables_of_an_earlier_release_leave_room_for_writes() {
-        let beside_table = Room::of(60 * MIB, 120 * MIB, 2 * MIB, 61 * MIB);
+        let beside_table = DiskSpace::of(60 * MIB, 120 * MIB, 2 * MIB, 61 * MIB);
         assert!(beside_table.writable_bytes > 20 * MIB && beside_table.is_tight, "{beside_table:?}");
 
-        let beside_memtable = Room::of(57 * MIB, 0, 67 * MIB, 0);
+        let beside_memtable = DiskSpace::of(57 * MIB, 0, 67 * MIB, 0);
         assert!(beside_memtable.writable_bytes > 30 * MIB, "{beside_memtable:?}");
     }
 
     #[test]
-    fn only_a_memtable_of_the_replay_keeps_the_flag_down() {
-        let gauge = RoomGauge::default();
+    fn only_a_replayed_memtable_suppresses_the_flag() {
+        let gauge = DiskSpaceGauge::default();
         let is_full_with = |free_bytes, unflushed_bytes| {
-            gauge.record(Room::of(free_bytes, 50 * MIB, unflushed_bytes, 8 * MIB), unflushed_bytes);
+            gauge.record(DiskSpace::of(free_bytes, 50 * MIB, unflushed_bytes, 8 * MIB), unflushed_bytes);
             gauge.is_nearly_full.load(Ordering::Relaxed)
         };
         assert!(!is_full_with(60 * MIB, 0));
@@ -225,9 +225,9 @@ mod tests {
         for disk_bytes in [64 * MIB, 200 * MIB, 600 * MIB] {
             let mut sizes = (1..).map(|count| count * MIB);
             let flushed =
-                sizes.find(|bytes| Room::of(disk_bytes - bytes, 0, *bytes, 0).wants_flush_of(*bytes)).unwrap();
+                sizes.find(|bytes| DiskSpace::of(disk_bytes - bytes, 0, *bytes, 0).wants_flush_of(*bytes)).unwrap();
 
-            let later = Room::of(disk_bytes / 2 - flushed, disk_bytes / 2, flushed, flushed);
+            let later = DiskSpace::of(disk_bytes / 2 - flushed, disk_bytes / 2, flushed, flushed);
             assert_eq!(later.writable_bytes, later.spare_bytes, "{later:?}");
         }
     }

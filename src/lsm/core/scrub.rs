@@ -3,7 +3,7 @@
 //!
 //! A pass verifies the tables and blob files in file number order, then the MANIFEST and the sealed log segments, and
 //! is paced to finish in half the scrub interval. The MANIFEST and WAL are repaired from memory. Other corrupt files
-//! are flagged with a [`DamageMark`] until they verify again. Unreadable files are rechecked on every poll, and other
+//! are flagged with a [`CorruptionFlag`] until they verify again. Unreadable files are rechecked on every poll, and other
 //! flagged files with increasing backoff.
 //!
 //! If the application monitors I/O age, each poll also probes the disk by reading one block and, when idle, syncing a
@@ -23,7 +23,7 @@ use crate::log::scrub::Pace;
 use crate::lsm::data::manifest::{read_current, read_manifest};
 use crate::lsm::data::table::Table;
 use crate::lsm::data::values::ValueFile;
-use crate::lsm::parts::damage::DamageMark;
+use crate::lsm::parts::damage::CorruptionFlag;
 use crate::lsm::parts::file_names::{SCRUB, manifest_name};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -38,7 +38,7 @@ const STEP_BYTES: u64 = 64 << 10;
 /// Files are evicted from the page cache in chunks of this size, just ahead of the reads.
 const EVICTED_BYTES: u64 = 2 << 20;
 /// The interval at which the thread looks for work, and records its progress.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest pause between two checks of a file that has failed one.
 const RECHECK_PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// Delay between opening and the first pass, unless the scrub interval is shorter.
@@ -145,7 +145,7 @@ impl<E: Env> DataFile<E> {
         }
     }
 
-    pub(in crate::lsm) fn mark(&self) -> &DamageMark {
+    pub(in crate::lsm) fn mark(&self) -> &CorruptionFlag {
         match self {
             DataFile::Table(table) => &table.mark,
             DataFile::Values(file) => &file.mark,
@@ -308,7 +308,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
             stored,
             started_at,
             recheck_at: started_at,
-            recheck_pause: LOOK,
+            recheck_pause: POLL_INTERVAL,
             probed_at: started_at,
             probed_seq: core.visible(),
         }
@@ -328,7 +328,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
             if is_running {
                 self.continue_pass(every);
             } else {
-                scrub.rest(core, if every.is_zero() { LOOK } else { LOOK.min(every / 4) });
+                scrub.rest(core, if every.is_zero() { POLL_INTERVAL } else { POLL_INTERVAL.min(every / 4) });
             }
 
             self.recheck();
@@ -349,13 +349,13 @@ impl<'a, E: Env> Scrubber<'a, E> {
         }
     }
 
-    /// Reads files for about [`LOOK`].
+    /// Reads files for about [`POLL_INTERVAL`].
     fn continue_pass(&mut self, every: Duration) {
         let core = self.core;
         let bytes: u64 = DataFile::all(core).iter().map(|file| file.path_and_bytes().1).sum();
         // The pass aims to end in half of its period.
         let rate = (2 * bytes / every.as_secs().max(1)).clamp(BYTES_PER_SECOND_MIN, BYTES_PER_SECOND_MAX);
-        let until = core.env.now().after(LOOK);
+        let until = core.env.now().after(POLL_INTERVAL);
 
         while let Some(file) = self.next_file() {
             core.scrub.check_file(core, &file, rate);
@@ -406,7 +406,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
         });
 
         match read {
-            Err(error) if !manifest.is_spoilt() && !error.is_transient() => {
+            Err(error) if !manifest.is_unusable() && !error.is_transient() => {
                 tracing::error!(%error, "rewriting the MANIFEST to repair it");
                 core.roll_manifest(&mut manifest)
             }
@@ -439,7 +439,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
         let has_new_damage = files.iter().any(|file| !self.progress.damaged.contains(&file.number()));
         if has_new_damage {
             self.recheck_at = now;
-            self.recheck_pause = LOOK;
+            self.recheck_pause = POLL_INTERVAL;
         }
 
         if now >= self.recheck_at {
@@ -454,7 +454,10 @@ impl<'a, E: Env> Scrubber<'a, E> {
     /// Probes the disk if a probe is due.
     fn probe(&mut self) {
         let core = self.core;
-        if !core.scrub.is_probing.load(Relaxed) || core.stopping() || core.env.now().since(self.probed_at) < LOOK {
+        if !core.scrub.is_probing.load(Relaxed)
+            || core.stopping()
+            || core.env.now().since(self.probed_at) < POLL_INTERVAL
+        {
             return;
         }
         self.probed_at = core.env.now();

@@ -86,7 +86,7 @@ impl WriteStall {
                 break Err(error);
             }
             core.forget_deleted_corruption(state);
-            if let Some(error) = core.obstacle(state, keyspace) {
+            if let Some(error) = core.blocking_error(state, keyspace) {
                 break Err(error.clone());
             }
             core.progress.wait(state);
@@ -125,7 +125,7 @@ impl<E: Env> Core<E> {
 
     /// Returns true if writers must not wait for compactions, which are paused or blocked until corruption is repaired.
     fn ignores_compaction_debt(&self, state: &State<E>) -> bool {
-        state.compactions.is_paused() || self.cache.damage().awaits_copy()
+        state.compactions.is_paused() || self.cache.damage().awaits_resync()
     }
 
     /// Derives the write rate limits from `state`.
@@ -135,7 +135,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Returns the failure that keeps background work from making room in `keyspace`.
-    pub(super) fn obstacle<'s>(&self, state: &'s State<E>, keyspace: u32) -> Option<&'s Error> {
+    pub(super) fn blocking_error<'s>(&self, state: &'s State<E>, keyspace: u32) -> Option<&'s Error> {
         let awaits_flush = state.trees.get(&keyspace).is_some_and(|tree| self.awaits_flush(state, tree))
             || state.corruption_delete(keyspace) == Some(DeleteProgress::Flushing);
         let failure = if awaits_flush { &state.flush_error } else { state.compaction_failure(keyspace) };
@@ -158,7 +158,7 @@ pub(super) fn delay_commit<E: Env>(core: &Core<E>, delay: Duration) {
 /// Reports the beginning of a stall to statistics and listener.
 pub(super) fn count_begin<E: Env>(core: &Core<E>) {
     core.counters.stall_stops.add(1);
-    core.events.tell(|| Event::StallBegun);
+    core.events.notify(|| Event::StallBegun);
 }
 
 /// Reports the end of a stall that has lasted since `begun`.
@@ -166,7 +166,7 @@ pub(super) fn count_end<E: Env>(core: &Core<E>, begun: Mono) {
     let duration = core.env.now().since(begun);
     core.counters.stall_stop_nanos.add(duration.as_nanos() as u64);
     core.timings.note(Timed::Stall, duration);
-    core.events.tell(|| Event::StallEnded { duration });
+    core.events.notify(|| Event::StallEnded { duration });
 }
 
 /// Returns the rate limit for writes; `fraction` is 0 where slowing down begins and 1 where writes stop.

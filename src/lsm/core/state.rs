@@ -16,7 +16,7 @@ use super::log_thread::LogThread;
 use super::memory::MemoryAccount;
 use super::overdraft::Overdraft;
 use super::pipeline::Pipeline;
-use super::room::{Room, RoomGauge};
+use super::room::{DiskSpace, DiskSpaceGauge};
 use super::scrub::Scrub;
 use super::snapshots::SnapshotRegistry;
 use super::stall::WriteStall;
@@ -80,7 +80,7 @@ pub(in crate::lsm) struct Core<E: Env> {
     pub(super) stall: WriteStall,
     pub(in crate::lsm) overdraft: Overdraft,
     pub(in crate::lsm) space: SpaceMonitor<E>,
-    pub(in crate::lsm) gauge: RoomGauge,
+    pub(in crate::lsm) gauge: DiskSpaceGauge,
     pub(in crate::lsm) memory: MemoryAccount,
     pub(super) limiter: RateLimiter<E>,
     pub(in crate::lsm) scrub: Scrub<E>,
@@ -153,7 +153,7 @@ impl<E: Env> State<E> {
 }
 
 /// The error for user code that would wait for the flush or compaction that has called it.
-const WAITS_FOR_ITSELF: &str = "a compaction filter or merge operator must not write to, flush, compact or close its own engine, because that \
+const REENTRANT_CALL: &str = "a compaction filter or merge operator must not write to, flush, compact or close its own engine, because that \
      could deadlock with the flush or compaction that called it: use another thread";
 
 /// A flush looks at about this many trees on average to find the position from which the log is needed, while others
@@ -255,12 +255,12 @@ impl<E: Env> Core<E> {
     }
 
     /// Returns the last measurement of the disk.
-    pub(super) fn room(&self) -> Room {
+    pub(super) fn room(&self) -> DiskSpace {
         self.gauge.last(&self.env)
     }
 
     /// Measures the disk. The caller does not hold the state lock.
-    pub(in crate::lsm) fn measure_room(&self) -> Room {
+    pub(in crate::lsm) fn measure_disk_space(&self) -> DiskSpace {
         self.gauge.measure(&self.env, &self.dir, &self.memory)
     }
 
@@ -304,7 +304,7 @@ impl<E: Env> Core<E> {
         if state.poisoned.is_none() {
             self.env.reached("lsm.poisoned");
             let error = Error::poisoned(cause);
-            self.events.tell(|| Event::Poisoned { error: error.clone() });
+            self.events.notify(|| Event::Poisoned { error: error.clone() });
             state.poisoned = Some(error);
             self.halted.store(true, Ordering::Release);
         }
@@ -334,7 +334,7 @@ impl<E: Env> Core<E> {
     /// wait for such work, and the thread would wait for itself.
     #[inline]
     pub(in crate::lsm) fn check_caller(&self) -> Result<()> {
-        if self.env.thread_mark() == self.mark() { Err(Error::invalid_argument(WAITS_FOR_ITSELF)) } else { Ok(()) }
+        if self.env.thread_mark() == self.mark() { Err(Error::invalid_argument(REENTRANT_CALL)) } else { Ok(()) }
     }
 
     /// Returns the mark of threads that work for this engine.
@@ -527,7 +527,7 @@ impl<E: Env> Core<E> {
         for (level, table) in added.iter().filter(|(_, table)| new.contains(&table.info().file_no)) {
             let number = table.info().file_no;
             let bytes = table.info().file_bytes;
-            self.events.tell(|| Event::TableCreated { number, level: *level, bytes });
+            self.events.notify(|| Event::TableCreated { number, level: *level, bytes });
         }
 
         planted!(self.env, "filter_under_snapshot" => return self.publish(state, tree.id));
@@ -642,7 +642,7 @@ impl<E: Env> Core<E> {
     /// reserve.
     fn append_edit(&self, manifest: &mut MutexGuard<'_, E, Manifest<E>>, edit: &VersionEdit) -> Result<()> {
         let mut append = || {
-            if manifest.is_spoilt() {
+            if manifest.is_unusable() {
                 self.roll_manifest(manifest)?;
             }
             manifest.append(edit).inspect_err(|error| {
@@ -700,7 +700,7 @@ impl<E: Env> Core<E> {
                 self.poison(error)
             }
         })?;
-        **manifest = self.or_poison(next.put_in_force())?;
+        **manifest = self.or_poison(next.make_current())?;
         self.env.reached("lsm.manifest_roll");
 
         // If this fails, the next open removes them.
@@ -747,11 +747,11 @@ impl<E: Env> Core<E> {
 
         removed.retain(|number| tables.contains(number));
         for number in removed {
-            self.events.tell(|| Event::TableDeleted { number });
+            self.events.notify(|| Event::TableDeleted { number });
         }
 
         self.fit_cache();
-        self.measure_room();
+        self.measure_disk_space();
     }
 }
 

@@ -471,7 +471,7 @@ mod tests {
     use crate::base::exposition::parsed;
 
     #[test]
-    fn amplification_of_nothing_is_defined() {
+    fn amplification_is_defined_for_an_empty_database() {
         let empty = Statistics::default();
         assert_eq!(
             (empty.write_amplification(), empty.space_amplification(), empty.read_amplification()),
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn prometheus_text_is_valid_and_says_the_same() {
+    fn prometheus_text_is_valid_and_matches_the_statistics() {
         let level = |files| LevelStatistics { files, ..LevelStatistics::default() };
         let statistics = Statistics { levels: vec![level(2), level(9)], flushes: 5, ..Statistics::default() };
         let values = parsed(&statistics.to_prometheus());
@@ -500,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn amplification_counts_every_place() {
+    fn amplification_counts_every_source() {
         let level = |files, bytes| LevelStatistics { files, bytes, ..LevelStatistics::default() };
         let statistics = Statistics {
             levels: vec![level(2, 50), level(0, 0), level(3, 100)],

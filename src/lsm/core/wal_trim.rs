@@ -114,7 +114,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Truncates log segments with an old encryption key, once tables hold their commits.
-    pub(in crate::lsm) fn drop_old_keys_of_log(&self) -> Result<()> {
+    pub(in crate::lsm) fn drop_old_log_keys(&self) -> Result<()> {
         if self.log.segments().iter().all(|segment| segment.key_id == self.key_id()) {
             return Ok(());
         }

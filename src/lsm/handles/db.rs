@@ -450,7 +450,7 @@ impl<E: Env> Engine<E> {
         core.flush_and_wait(None)?;
         let trees: Vec<_> = core.state.lock().trees.values().map(|of| Arc::clone(&of.tree)).collect();
         ManualCompaction::of_all(core, &trees)?;
-        core.drop_old_keys_of_log()
+        core.drop_old_log_keys()
     }
 
     /// Flushes any memtables that overlap `range`, compacts all overlapping tables down to the last level in use, and

@@ -26,7 +26,7 @@ impl<E: Env> Engine<E> {
 
 impl<E: Env> ReserveOwner for Core<E> {
     fn admit_export(&self, dir: &Path, bytes: u64) -> Result<()> {
-        let room = self.measure_room();
+        let room = self.measure_disk_space();
         if bytes <= room.export_bytes || !shares_space(self.env.disk(), &self.dir, dir).unwrap_or(false) {
             return Ok(());
         }

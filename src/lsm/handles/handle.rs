@@ -18,8 +18,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// How many times the first call in a forked child polls for the parent's exit before failing.
-const LOOKS: usize = 400;
-const BETWEEN_LOOKS: Duration = Duration::from_millis(5);
+const PARENT_POLLS: usize = 400;
+const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Shared by all clones of an engine, and closes it on drop.
 pub(in crate::lsm) struct EngineHandle<E: Env> {
@@ -46,7 +46,7 @@ impl<E: Env> EngineHandle<E> {
         }
 
         core.leave_to_parent();
-        let mut looks = if self.has_waited.swap(true, Ordering::Relaxed) { 1 } else { LOOKS };
+        let mut looks = if self.has_waited.swap(true, Ordering::Relaxed) { 1 } else { PARENT_POLLS };
         while self.child.get().is_none() {
             let options = Options { error_if_exists: false, ..core.options.clone() };
             match Engine::open_dir(core.env.clone(), &core.dir, options, self.declarations.clone(), false) {
@@ -55,7 +55,7 @@ impl<E: Env> EngineHandle<E> {
                 }
                 Err(error) if *error.kind() == ErrorKind::Locked && looks > 1 => {
                     looks -= 1;
-                    core.env.sleep(BETWEEN_LOOKS);
+                    core.env.sleep(PARENT_POLL_INTERVAL);
                 }
                 Err(_) => return None,
             }
@@ -108,7 +108,7 @@ impl<E: Env> EngineHandle<E> {
 
         // A forced compaction runs on its caller's thread, and must not use the directory after its lock is released.
         let mut state = core.state.lock();
-        while state.compactions.is_held_off() || state.compactions.is_running() {
+        while state.compactions.is_suspended() || state.compactions.is_running() {
             core.progress.wait(&mut state);
         }
     }

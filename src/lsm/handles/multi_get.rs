@@ -17,20 +17,20 @@ use crate::lsm::versions::db_iter::ReadView;
 use crate::lsm::versions::version::{Misses, SuperVersion, lookup_in_memory, under};
 
 /// Keys, and the results so far.
-struct Many<'k> {
+struct MultiGet<'k> {
     /// Keys that no source has decided yet, ascending.
     open: Vec<LookupKey<'k>>,
     /// Results, by the key's position in the request.
     found: Vec<Option<(Tag, Value)>>,
 }
 
-impl<'k> Many<'k> {
-    fn new<K: AsRef<[u8]>>(keys: &'k [K]) -> Many<'k> {
+impl<'k> MultiGet<'k> {
+    fn new<K: AsRef<[u8]>>(keys: &'k [K]) -> MultiGet<'k> {
         let sought =
             |(index, key): (usize, &'k K)| LookupKey { key: key.as_ref(), hash: hash64(key.as_ref(), 0), index };
         let mut open: Vec<LookupKey<'k>> = keys.iter().enumerate().map(sought).collect();
         open.sort_unstable_by_key(|sought| (sought.key, sought.index));
-        Many { open, found: vec![None; keys.len()] }
+        MultiGet { open, found: vec![None; keys.len()] }
     }
 
     /// Removes the decided keys.
@@ -41,7 +41,7 @@ impl<'k> Many<'k> {
 
     /// Searches `table` for the undecided keys `from..to`, as far as it covers them.
     fn ask<E: Env>(&mut self, table: &Table<E>, keys: (usize, usize), seq: SeqNum) -> Result<Misses> {
-        let Many { open, found } = self;
+        let MultiGet { open, found } = self;
         let covered = || open[keys.0..keys.1].iter().filter(|sought| table.info().covers(sought.key));
         for sought in &open[keys.0..keys.1] {
             table.warm_filter(sought.hash);
@@ -71,7 +71,7 @@ impl<E: Env> SuperVersion<E> {
         counters: &Counters,
         view: impl FnOnce() -> ReadView,
     ) -> Result<Vec<Option<Value>>> {
-        let mut many = Many::new(keys);
+        let mut many = MultiGet::new(keys);
         for memtable in self.memtables() {
             for sought in &many.open {
                 many.found[sought.index] = lookup_in_memory(memtable, sought.key, seq);

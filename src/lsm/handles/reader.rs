@@ -166,7 +166,7 @@ impl<'a, E: Env> TreeReader<'a, E> {
     #[inline]
     fn check_open(&self) -> Result<()> {
         self.core.check_open()?;
-        self.tree.check_there()
+        self.tree.check_not_dropped()
     }
 
     /// Returns the super-version to read, and the sequence number to read it at.

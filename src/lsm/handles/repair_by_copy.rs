@@ -13,7 +13,7 @@ use super::db::Engine;
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
 use crate::env::Env;
-use crate::lsm::core::compaction::HeldOffBy;
+use crate::lsm::core::compaction::SuspendedBy;
 use crate::lsm::core::scrub::{DataFile, ScrubStatus};
 use crate::lsm::core::state::Change;
 use crate::lsm::data::ranges::Edge;
@@ -197,7 +197,7 @@ impl<E: Env> Engine<E> {
             return Ok(false);
         }
 
-        core.hold_off_compactions(HeldOffBy::Manual)?;
+        core.suspend_compactions(SuspendedBy::Manual)?;
         let dropped = self.drop_tables(numbers);
         core.resume_compactions().forget_compaction_failures();
         core.purge_obsolete();

@@ -108,7 +108,7 @@ impl<E: Env> Engine<E> {
     /// reserve in bytes.
     #[doc(hidden)]
     pub fn measure_disk(&self) -> u64 {
-        self.core().measure_room().reserve_bytes
+        self.core().measure_disk_space().reserve_bytes
     }
 
     /// Flushes, then rewrites every table, one at a time. Unlike [`force_compaction`](Self::force_compaction), this

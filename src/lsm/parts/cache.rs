@@ -12,7 +12,7 @@
 //! - Partitions have priority over data blocks. The exception is the last level when not all partitions fit, because
 //!   reads of that level would evict the partitions that every lookup needs.
 
-use super::damage::DamageCount;
+use super::damage::CorruptionState;
 use super::striped::StripedCounter;
 use crate::base::hash::FixedHasher;
 use bytes::Bytes;
@@ -100,7 +100,7 @@ struct Inner {
     /// The limit for the read-ahead of a cursor; 0 for the usual one.
     ahead_bytes_max: AtomicU64,
     /// Corruption counters. They live here because the cache is the only state that all of an engine's files share.
-    damage: Arc<DamageCount>,
+    damage: Arc<CorruptionState>,
 }
 
 #[derive(Clone)]
@@ -132,7 +132,7 @@ impl BlockCache {
         BlockCache(Arc::new(Inner { cache, allotment, ..Inner::default() }))
     }
 
-    pub(in crate::lsm) fn damage(&self) -> &Arc<DamageCount> {
+    pub(in crate::lsm) fn damage(&self) -> &Arc<CorruptionState> {
         &self.0.damage
     }
 
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_evicted_depends_on_the_calls_alone() {
+    fn eviction_is_deterministic() {
         let run = || {
             let cache = BlockCache::new(100_000);
             for at in 0..500u64 {
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cache_of_nothing_works() {
+    fn a_zero_capacity_cache_works() {
         let cache = BlockCache::new(0);
         cache.insert(1, 0, Bytes::from_static(b"block"));
         assert!(cache.get(1, 0).is_none());

@@ -1,6 +1,6 @@
 //! [`CompactionFilter`]: user code that inspects values during compaction, and removes or changes them.
 
-use super::merge::sheltered;
+use super::merge::catch_callback_panic;
 use crate::base::key::SeqNum;
 use crate::base::limits::VALUE_BYTES_MAX;
 use std::fmt;
@@ -87,7 +87,7 @@ pub(in crate::lsm) struct Filtering {
 impl Filtering {
     /// Returns the filter's decision about a value with `more` bytes before it.
     pub(in crate::lsm) fn judge(&self, key: &[u8], value: &[u8], more: usize) -> Verdict {
-        let verdict = sheltered(self.filter.name(), || Some(self.filter.filter(self.level, key, value)));
+        let verdict = catch_callback_panic(self.filter.name(), || Some(self.filter.filter(self.level, key, value)));
         match verdict {
             Some(Verdict::Change(value)) if value.len() + more > VALUE_BYTES_MAX => Verdict::Keep,
             Some(verdict) => verdict,

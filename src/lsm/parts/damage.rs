@@ -1,4 +1,4 @@
-//! Corruption tracking. Each open table and blob file has a [`DamageMark`], which is set when a read finds corruption.
+//! Corruption tracking. Each open table and blob file has a [`CorruptionFlag`], which is set when a read finds corruption.
 //!
 //! Readers, compactions and the scrubber set the flag from any thread without locking. The first occurrence is logged
 //! with recovery advice.
@@ -16,22 +16,22 @@ use std::sync::{Arc, OnceLock};
 
 /// Recovery advice for corruption when no replica exists.
 pub const WAY_OUT: &str = "restore a backup, or stop the program and run `aidb repair`, which keeps all readable data";
-const WAY_OUT_BY_COPY: &str = "the repair fetches a healthy copy from another server";
+const REMEDY_RESYNC: &str = "the repair fetches a healthy copy from another server";
 /// Recovery advice for a master that has replicas.
 pub const WAY_OUT_BY_FAILOVER: &str =
     "if a replica is healthy, send FAILOVER: this server then copies its data, and nothing is lost";
 
 /// The page cache holds files in chunks of up to this size and only evicts whole chunks.
-const CACHED_PIECE_BYTES: u64 = 2 << 20;
+const CACHED_CHUNK_BYTES: u64 = 2 << 20;
 
 /// Drops a range of a file from the system's cache, so that its next read comes from the device.
 pub(in crate::lsm) fn evict_around(file: &impl DiskFile, range: Range<u64>) {
-    file.evict(range.start - range.start % CACHED_PIECE_BYTES, (range.end + 1).next_multiple_of(CACHED_PIECE_BYTES));
+    file.evict(range.start - range.start % CACHED_CHUNK_BYTES, (range.end + 1).next_multiple_of(CACHED_CHUNK_BYTES));
 }
 
 /// Corruption state across all files of an engine.
 #[derive(Default)]
-pub(in crate::lsm) struct DamageCount {
+pub(in crate::lsm) struct CorruptionState {
     marks: AtomicUsize,
     has_copies: AtomicBool,
     pub(in crate::lsm) has_replicas: AtomicBool,
@@ -40,7 +40,7 @@ pub(in crate::lsm) struct DamageCount {
     pub(in crate::lsm) is_watched: AtomicBool,
 }
 
-impl DamageCount {
+impl CorruptionState {
     pub(in crate::lsm) fn is_zero(&self) -> bool {
         self.marks.load(Ordering::Acquire) == 0
     }
@@ -50,21 +50,21 @@ impl DamageCount {
     }
 
     /// Returns whether there is corruption that a resync will repair.
-    pub(in crate::lsm) fn awaits_copy(&self) -> bool {
+    pub(in crate::lsm) fn awaits_resync(&self) -> bool {
         !self.is_zero() && self.has_copies.load(Ordering::Relaxed)
     }
 }
 
 /// Records known corruption in one file.
-pub(in crate::lsm) struct DamageMark {
-    count: Arc<DamageCount>,
+pub(in crate::lsm) struct CorruptionFlag {
+    count: Arc<CorruptionState>,
     is_set: AtomicBool,
     first: OnceLock<Error>,
 }
 
-impl DamageMark {
-    pub(in crate::lsm) fn new(cache: &BlockCache) -> DamageMark {
-        DamageMark { count: cache.damage().clone(), is_set: AtomicBool::new(false), first: OnceLock::new() }
+impl CorruptionFlag {
+    pub(in crate::lsm) fn new(cache: &BlockCache) -> CorruptionFlag {
+        CorruptionFlag { count: cache.damage().clone(), is_set: AtomicBool::new(false), first: OnceLock::new() }
     }
 
     /// Reads `range` of `file`, retrying in case an error is transient, and [records](Self::note) a persistent one.
@@ -106,7 +106,7 @@ impl DamageMark {
         }
         let has_copies = self.count.has_copies.load(Ordering::Relaxed);
         let way_out = match has_copies {
-            true => WAY_OUT_BY_COPY,
+            true => REMEDY_RESYNC,
             false if self.count.has_replicas.load(Ordering::Relaxed) => WAY_OUT_BY_FAILOVER,
             false => WAY_OUT,
         };
@@ -131,7 +131,7 @@ impl DamageMark {
     }
 }
 
-impl Drop for DamageMark {
+impl Drop for CorruptionFlag {
     fn drop(&mut self) {
         self.clear();
     }

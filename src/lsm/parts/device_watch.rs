@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_operation_that_outlasts_two_looks_has_an_age() {
+    fn only_an_operation_that_spans_two_polls_has_an_age() {
         let watch = DeviceWatch::default();
         let age_at = |seconds| watch.age(Mono::default().after(Duration::from_secs(seconds))).as_secs();
 

@@ -11,11 +11,11 @@
 //! - The queue holds at most [`WAITING_MAX`] events. If the listener falls behind, further ones are counted and
 //!   dropped.
 //!
-//! **Tripped by** `event_end_forgotten`. **Checked by** `what_a_slow_listener_misses_is_counted_where_it_is_missing`.
+//! **Tripped by** `event_end_forgotten`. **Checked by** `missed_events_are_reported_at_the_gap`.
 //!
 //! Source: RocksDB `EventListener`, which is called on the working threads; Pebble `EventListener`.
 
-use super::merge::sheltered;
+use super::merge::catch_callback_panic;
 use crate::base::Error;
 use crate::env::{Condvar, Env, EnvCondvar, Mutex};
 use std::collections::VecDeque;
@@ -279,7 +279,7 @@ impl<E: Env> Events<E> {
 
     /// Reports the event that `event` returns.
     #[inline]
-    pub(in crate::lsm) fn tell(&self, event: impl FnOnce() -> Event) {
+    pub(in crate::lsm) fn notify(&self, event: impl FnOnce() -> Event) {
         if let Some(waiting) = &self.waiting {
             waiting.queue.lock().push(event());
             waiting.more.notify_all();
@@ -318,7 +318,7 @@ impl<E: Env> Drop for Events<E> {
 impl<E: Env> Waiting<E> {
     fn run(&self, listener: &dyn Listener) {
         while let Some(event) = self.next() {
-            sheltered("listener", || {
+            catch_callback_panic("listener", || {
                 listener.told(&event);
                 Some(())
             });
@@ -345,9 +345,9 @@ mod tests {
 
     /// Returns events whose listener panics at every second one, and the events that it received.
     fn panicking() -> (Events<StdEnv>, Receiver<Event>) {
-        let (tell, told) = channel();
+        let (notify, told) = channel();
         let listener = move |event: &Event| {
-            tell.send(event.clone()).unwrap();
+            notify.send(event.clone()).unwrap();
             assert!(!matches!(event, Event::TableDeleted { number } if number % 2 == 1), "a bug of the user's");
         };
         (Events::start(&StdEnv, Some(Arc::new(listener))).unwrap(), told)
@@ -358,13 +358,13 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_that_panics_is_told_what_comes_next() {
+    fn a_listener_that_panics_still_receives_later_events() {
         let (events, told) = panicking();
         for number in 0..6 {
-            events.tell(|| Event::TableDeleted { number });
+            events.notify(|| Event::TableDeleted { number });
         }
         events.close();
-        events.tell(|| Event::StallBegun);
+        events.notify(|| Event::StallBegun);
         let told: Vec<_> = told.iter().map(number).collect();
         assert_eq!(
             told,
@@ -376,13 +376,13 @@ mod tests {
     #[test]
     fn events_end_with_the_engine_that_was_not_closed() {
         let (events, told) = panicking();
-        events.tell(|| Event::TableDeleted { number: 8 });
+        events.notify(|| Event::TableDeleted { number: 8 });
         drop(events);
         assert_eq!(told.iter().map(number).collect::<Vec<_>>(), [Some(8)]);
     }
 
     #[test]
-    fn what_a_slow_listener_misses_is_counted_where_it_is_missing() {
+    fn missed_events_are_reported_at_the_gap() {
         let mut queue = Queue::default();
         let too_many = WAITING_MAX as u64 + 3;
         for number in 0..too_many {

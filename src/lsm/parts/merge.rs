@@ -84,7 +84,7 @@ impl PartialEq for dyn MergeOperator {
 impl Eq for dyn MergeOperator {}
 
 /// Calls application code, treating a panic as `None`.
-pub(in crate::lsm) fn sheltered<T>(who: &str, call: impl FnOnce() -> Option<T>) -> Option<T> {
+pub(in crate::lsm) fn catch_callback_panic<T>(who: &str, call: impl FnOnce() -> Option<T>) -> Option<T> {
     catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| {
         tracing::warn!(operator = who, "a user-supplied callback panicked");
         None
@@ -105,14 +105,14 @@ impl Merger {
     pub(in crate::lsm) fn try_full(&self, key: &[u8], base: Option<&[u8]>, operands: &[&[u8]]) -> Option<Vec<u8>> {
         assert!(!operands.is_empty(), "nothing to merge");
         let operator = self.operator.as_deref()?;
-        let merged = sheltered(operator.name(), || operator.full(key, base, operands));
+        let merged = catch_callback_panic(operator.name(), || operator.full(key, base, operands));
         merged.filter(|merged| merged.len() <= VALUE_BYTES_MAX)
     }
 
     /// Merges two neighbouring operands; `None` if that is not possible.
     pub(in crate::lsm) fn partial(&self, key: &[u8], older: &[u8], newer: &[u8]) -> Option<Vec<u8>> {
         let operator = self.operator.as_deref()?;
-        let merged = sheltered(operator.name(), || operator.partial(key, older, newer));
+        let merged = catch_callback_panic(operator.name(), || operator.partial(key, older, newer));
         merged.filter(|merged| merged.len() <= VALUE_BYTES_MAX)
     }
 
@@ -165,12 +165,12 @@ impl Merger {
         let operands: Vec<&[u8]> = operands.iter().map(|operand| &operand[..]).collect();
         match self.try_full(key, base, &operands) {
             Some(merged) => Ok(merged.into()),
-            None => Err(self.cannot(key, operands.len())),
+            None => Err(self.merge_error(key, operands.len())),
         }
     }
 
     #[cold]
-    fn cannot(&self, key: &[u8], count: usize) -> Error {
+    fn merge_error(&self, key: &[u8], count: usize) -> Error {
         let key = key[..key.len().min(40)].escape_ascii();
         let name = self.name.as_deref().unwrap_or_default();
         match &self.operator {
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_is_no_answer() {
+    fn a_panicking_operator_fails_the_merge() {
         struct Panics;
         impl MergeOperator for Panics {
             fn name(&self) -> &str {
@@ -412,7 +412,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_joined_is_what_was_there(operands in prop::collection::vec("[a-z]{0,9}!?", 1..60)) {
+        fn joining_operands_preserves_their_content(operands in prop::collection::vec("[a-z]{0,9}!?", 1..60)) {
             let operands: Vec<Vec<u8>> = operands.into_iter().map(String::into_bytes).collect();
             let (parts, _) = joined(&operands);
             let all: Vec<u8> = parts.iter().flat_map(|(_, part)| part.clone()).collect();

@@ -139,7 +139,7 @@ mod tests {
     use tempfile::TempDir;
 
     #[test]
-    fn it_is_lent_in_parts_given_whole_and_filled_again() {
+    fn the_reserve_is_lent_in_parts_released_and_refilled() {
         let dir = TempDir::new().unwrap();
         let bytes = |name: &str| std::fs::metadata(dir.path().join(name)).map_or(0, |file| file.len());
         let reserve = Reserve::open(&StdEnv, dir.path());

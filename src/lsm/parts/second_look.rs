@@ -19,8 +19,8 @@ use std::time::Duration;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How long to retry after verification failures, and after read errors.
-const CORRUPTION_PATIENCE: Duration = Duration::from_millis(300);
-const ERROR_PATIENCE: Duration = Duration::from_secs(10);
+const CORRUPTION_TIMEOUT: Duration = Duration::from_millis(300);
+const ERROR_TIMEOUT: Duration = Duration::from_secs(10);
 /// File extensions of tables, blob files and log segments, and how many of each an outage check reads.
 const KINDS: [&str; 3] = ["sst", "val", "log"];
 const SAMPLES: usize = 4;
@@ -38,10 +38,10 @@ pub fn open_patiently<E: Env, T>(env: &E, is_stopping: impl Fn() -> bool, open: 
         };
         let Some(path) = error.damaged_file() else { return Err(error) };
 
-        if error.is_corruption() && waited >= CORRUPTION_PATIENCE {
+        if error.is_corruption() && waited >= CORRUPTION_TIMEOUT {
             return Err(error);
         }
-        if waited >= ERROR_PATIENCE {
+        if waited >= ERROR_TIMEOUT {
             if !path.parent().is_some_and(|dir| is_out(env, dir)) {
                 return Err(error);
             }

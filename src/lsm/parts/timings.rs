@@ -13,9 +13,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// One get in this many is timed.
-const GETS_A_SAMPLE: u64 = 64;
+const GETS_PER_SAMPLE: u64 = 64;
 /// One commit in this many is timed.
-const COMMITS_A_SAMPLE: u64 = 16;
+const COMMITS_PER_SAMPLE: u64 = 16;
 /// Number of parts of a counter that many threads add to.
 const SHARDS: usize = 16;
 
@@ -79,14 +79,14 @@ impl<E: Env> Timings<E> {
     #[inline]
     pub(in crate::lsm) fn begin_get(&self, env: &E) -> Option<Mono> {
         let count = self.gets.count(env);
-        if count.is_multiple_of(GETS_A_SAMPLE) { Some(env.now()) } else { None }
+        if count.is_multiple_of(GETS_PER_SAMPLE) { Some(env.now()) } else { None }
     }
 
     /// Like [`begin_get`](Self::begin_get) for a get that may be abandoned, and so is [counted](Self::count_get) later.
     #[inline]
     pub(in crate::lsm) fn begin_uncounted_get(&self, env: &E) -> Option<Mono> {
         let count = self.gets.0[env.lane() % SHARDS].0.load(Ordering::Relaxed);
-        if count.is_multiple_of(GETS_A_SAMPLE) { Some(env.now()) } else { None }
+        if count.is_multiple_of(GETS_PER_SAMPLE) { Some(env.now()) } else { None }
     }
 
     #[inline]
@@ -98,7 +98,7 @@ impl<E: Env> Timings<E> {
     #[inline]
     pub(in crate::lsm) fn begin_commit(&self, env: &E) -> Option<Mono> {
         let count = self.commits.count(env);
-        if count.is_multiple_of(COMMITS_A_SAMPLE) { Some(env.now()) } else { None }
+        if count.is_multiple_of(COMMITS_PER_SAMPLE) { Some(env.now()) } else { None }
     }
 
     /// Records an operation that began at `begun` and ends now, if it is timed.
@@ -205,15 +205,15 @@ mod tests {
     use crate::env::StdEnv;
 
     #[test]
-    fn one_get_in_so_many_is_timed_and_all_are_counted() {
+    fn gets_are_sampled_for_timing_and_all_counted() {
         let timings = Timings::<StdEnv>::new();
         let mut timed = 0;
-        for _ in 0..3 * GETS_A_SAMPLE {
+        for _ in 0..3 * GETS_PER_SAMPLE {
             if timings.begin_get(&StdEnv).is_some() {
                 timed += 1;
             }
         }
-        assert_eq!((timed, timings.gets()), (3, 3 * GETS_A_SAMPLE));
+        assert_eq!((timed, timings.gets()), (3, 3 * GETS_PER_SAMPLE));
     }
 
     #[test]

@@ -85,7 +85,7 @@ fn whole_tables_stay_for_an_earlier_release_and_are_rewritten_afterwards() {
 }
 
 #[test]
-fn the_cache_gives_way_to_iterators_and_to_the_owner() {
+fn the_cache_shrinks_for_iterators_and_the_application() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), Options { block_bytes: 4096, ..options(Some(16 << 20)) }).unwrap();
     let capacity = || db.statistics().cache_capacity_bytes;
@@ -104,7 +104,7 @@ fn the_cache_gives_way_to_iterators_and_to_the_owner() {
 }
 
 #[test]
-fn a_compaction_in_steps_ends_beside_a_writer_and_leaves_no_old_garbage() {
+fn a_stepwise_compaction_finishes_under_writes_and_leaves_no_old_garbage() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), Options { separated_value_bytes_min: Some(40), ..tiny() }).unwrap();
     for number in 0..600 {

@@ -73,7 +73,7 @@ fn refused(dir: &Path, options: Options) -> Error {
 }
 
 #[test]
-fn the_last_level_lies_there_and_comes_back() {
+fn the_last_level_moves_to_cold_storage_and_back() {
     let fixture = Fixture::new();
     fixture.fill();
     let db = fixture.open(1);
@@ -122,7 +122,7 @@ fn an_engine_is_not_opened_without_its_cold_tables() {
 
 /// An existing directory without one of its tables is corruption, and not an unmounted disk.
 #[test]
-fn a_table_missing_in_the_cold_directory_is_named() {
+fn a_table_missing_in_the_cold_directory_is_reported() {
     let fixture = Fixture::new();
     fixture.fill();
     let lost = tables(&fixture.cold);
@@ -140,7 +140,7 @@ fn a_table_missing_in_the_cold_directory_is_named() {
 }
 
 #[test]
-fn two_engines_never_share_one() {
+fn two_engines_never_share_a_cold_directory() {
     let fixture = Fixture::new();
     let before = fixture.fill();
     let other = fixture.root.path().join("other");
@@ -198,7 +198,7 @@ fn both_directories_may_move() {
 }
 
 #[test]
-fn a_damaged_mark_does_not_make_orphans_foreign() {
+fn a_corrupt_mark_does_not_make_orphans_foreign() {
     let fixture = Fixture::new();
     fixture.open(1).close().unwrap();
     for dir in [&fixture.hot, &fixture.cold] {
@@ -236,7 +236,7 @@ fn checkpoints_and_backups_are_one_directory() {
 }
 
 #[test]
-fn numbers_continue_behind_both_directories_and_orphans_go_from_both() {
+fn file_numbers_and_orphan_removal_cover_both_directories() {
     let fixture = Fixture::new();
     fixture.fill();
     fs::write(fixture.cold.join("009000.sst"), "of a compaction that was cut short").unwrap();
@@ -250,7 +250,7 @@ fn numbers_continue_behind_both_directories_and_orphans_go_from_both() {
 }
 
 #[test]
-fn what_is_ingested_goes_down_by_compactions() {
+fn ingested_tables_reach_cold_storage_through_compaction() {
     let fixture = Fixture::new();
     let db = fixture.open(2);
     db.ingest((0..400).map(|number| (key(number), value(number)))).unwrap();
@@ -320,7 +320,7 @@ fn bad_directories_are_refused() {
 
 /// A failed compaction removed its cold table, and the next process gave the number to a flush. Then a power loss brought the table back.
 #[test]
-fn an_orphan_goes_although_the_other_directory_has_its_number() {
+fn an_orphan_is_removed_although_the_other_directory_has_its_number() {
     let fixture = Fixture::new();
     fixture.fill();
     let hot = tables(&fixture.hot);

@@ -25,7 +25,7 @@ fn still() -> Options {
 }
 
 #[test]
-fn tombstones_of_the_range_go_and_others_stay() {
+fn only_tombstones_in_the_range_are_dropped() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), Options { memtable_bytes: 1 << 20, background_threads: 1, ..still() }).unwrap();
     for number in 0..1000 {
@@ -59,7 +59,7 @@ fn tombstones_of_the_range_go_and_others_stay() {
 }
 
 #[test]
-fn only_the_keyspace_that_is_meant_is_compacted() {
+fn only_the_requested_keyspace_is_compacted() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), still()).unwrap();
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();
@@ -78,7 +78,7 @@ fn only_the_keyspace_that_is_meant_is_compacted() {
 }
 
 #[test]
-fn writers_and_background_compactions_go_on_beside_it() {
+fn writes_and_background_compactions_continue_meanwhile() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     std::thread::scope(|scope| {
@@ -111,7 +111,7 @@ fn writers_and_background_compactions_go_on_beside_it() {
 }
 
 #[test]
-fn closing_ends_it() {
+fn closing_cancels_the_compaction() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), Options { durability: Durability::Buffered, ..still() }).unwrap();
     for number in 0..5000 {

@@ -65,7 +65,7 @@ fn flush_keys(db: &DB, keys: std::ops::Range<u64>, round: u64) {
 }
 
 #[test]
-fn tables_of_level_0_that_share_no_keys_are_one_run_and_go_down_apart() {
+fn disjoint_level_0_tables_form_one_run_and_are_compacted_separately() {
     let dir = TempDir::new().unwrap();
     let still = Options { l0_compaction_files: 64, l0_stall_files: 65, memtable_bytes: 1 << 20, ..tiny() };
     let db = DB::open(dir.path(), still.clone()).unwrap();
@@ -96,7 +96,7 @@ fn tables_of_level_0_that_share_no_keys_are_one_run_and_go_down_apart() {
 }
 
 #[test]
-fn a_table_that_goes_down_is_compressed_as_is_wanted_there() {
+fn a_table_gets_the_compression_of_its_output_level() {
     use Compression::{None, Zstd};
     let bytes_below = |compression_per_level: Vec<Compression>| {
         let dir = TempDir::new().unwrap();
@@ -120,7 +120,7 @@ fn a_table_that_goes_down_is_compressed_as_is_wanted_there() {
 }
 
 #[test]
-fn reads_of_each_kind_get_level_0_compacted_beside_writes() {
+fn reads_of_each_kind_get_level_0_compacted_during_writes() {
     let reads: [fn(&DB); 4] = [
         |db| assert!(db.range(key(20)..).next().is_some()),
         |db| assert!(db.get(key(1)).unwrap().is_none()),

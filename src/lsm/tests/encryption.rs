@@ -76,7 +76,7 @@ fn tables(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn no_file_shows_anything_and_every_copy_opens() {
+fn no_file_contains_plaintext_and_every_copy_opens() {
     let scratch = TempDir::new().unwrap();
     let [dir, copy, backups, again] = ["db", "copy", "backups", "again"].map(|name| scratch.path().join(name));
     let keys = ring(1, &[1]);
@@ -141,7 +141,7 @@ fn keys_rotate_and_old_ones_can_be_dropped_after_a_forced_compaction() {
 }
 
 #[test]
-fn a_missing_or_wrong_key_is_named_and_changes_nothing() {
+fn a_missing_or_wrong_key_is_reported_and_changes_nothing() {
     let scratch = TempDir::new().unwrap();
     let [dir, backups, target] = ["db", "backups", "target"].map(|name| scratch.path().join(name));
     let db = DB::open(&dir, with(ring(5, &[5]))).unwrap();
@@ -181,7 +181,7 @@ fn a_missing_or_wrong_key_is_named_and_changes_nothing() {
 }
 
 #[test]
-fn a_changed_byte_of_a_table_is_named_and_repair_saves_the_rest() {
+fn a_changed_byte_of_a_table_is_reported_and_repair_saves_the_rest() {
     let dir = TempDir::new().unwrap();
     let keys = ring(1, &[1]);
     let db = DB::open(dir.path(), with(keys.clone())).unwrap();

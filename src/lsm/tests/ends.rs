@@ -11,7 +11,7 @@ fn key_of(entry: Option<Entry>) -> Option<String> {
 }
 
 #[test]
-fn every_view_has_its_own_ends() {
+fn every_view_has_its_own_first_and_last_entry() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();
@@ -50,7 +50,7 @@ fn every_view_has_its_own_ends() {
 }
 
 #[test]
-fn who_found_nothing_conflicts_with_who_writes_something() {
+fn reading_an_empty_keyspace_conflicts_with_an_insert() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     let mut transaction = db.transaction(TransactionOptions::default());
@@ -67,7 +67,7 @@ fn who_found_nothing_conflicts_with_who_writes_something() {
 }
 
 #[test]
-fn a_value_tells_how_long_it_has_left() {
+fn ttl_returns_the_remaining_time() {
     const HOUR: Duration = Duration::from_secs(3600);
     let dir = TempDir::new().unwrap();
     // Values of 64 bytes and more lie in blob files.

@@ -29,7 +29,7 @@ fn marked_release(env: &TestEnv, dir: &str) -> Option<String> {
 }
 
 #[test]
-fn a_mark_is_durable_at_once_and_only_grows() {
+fn a_format_marker_is_durable_at_once_and_only_grows() {
     let env = TestEnv::below();
     let engine = open(&env, "db", None).unwrap();
     assert_eq!(marked_release(&env, "db"), None);
@@ -45,7 +45,7 @@ fn a_mark_is_durable_at_once_and_only_grows() {
 }
 
 #[test]
-fn a_mark_outlives_new_manifests_copies_and_repairs() {
+fn a_format_marker_outlives_new_manifests_copies_and_repairs() {
     let env = TestEnv::below();
     let engine = open(&env, "db", None).unwrap();
     engine.require(FORMER).unwrap();
@@ -74,7 +74,7 @@ fn a_mark_outlives_new_manifests_copies_and_repairs() {
 }
 
 #[test]
-fn the_way_back_is_open_until_a_later_feature_is_used() {
+fn downgrade_is_possible_until_a_newer_feature_is_used() {
     let env = TestEnv::below();
     open(&env, "db", None).unwrap().require(FORMER).unwrap();
 
@@ -91,7 +91,7 @@ fn the_way_back_is_open_until_a_later_feature_is_used() {
 }
 
 #[test]
-fn the_mark_of_a_later_release_is_refused_and_is_no_damage() {
+fn a_newer_format_marker_is_rejected_but_not_as_corruption() {
     let env = TestEnv::below();
     open(&env, "db", None).unwrap().close().unwrap();
     let (number, mut edit) = state(&env, "db");
@@ -110,7 +110,7 @@ fn the_mark_of_a_later_release_is_refused_and_is_no_damage() {
 }
 
 #[test]
-fn a_mark_that_finds_the_disk_full_is_written_later() {
+fn a_format_marker_that_finds_the_disk_full_is_written_later() {
     let env = TestEnv::below();
     let engine = open(&env, "db", None).unwrap();
     env.fill_at(env.writes()..u64::MAX);
@@ -141,7 +141,7 @@ fn a_repair_restores_the_mark_of_a_lost_manifest() {
 }
 
 #[test]
-fn a_damaged_explanation_stops_neither_a_tool_nor_a_repair() {
+fn a_corrupt_explanation_stops_neither_a_tool_nor_a_repair() {
     let env = TestEnv::below();
     let engine = open(&env, "db", None).unwrap();
     engine.require(LATEST).unwrap();

@@ -7,7 +7,7 @@ use crate::lsm::{DB, KeyspaceOptions, Options};
 use tempfile::TempDir;
 
 #[test]
-fn it_does_what_a_database_on_a_disk_does() {
+fn behaves_like_an_on_disk_database() {
     let dir = TempDir::new().unwrap();
     let options = Options { separated_value_bytes_min: Some(64), durability: crate::Durability::Sync, ..tiny() };
     let db = DB::open_in_memory(options.clone()).unwrap();
@@ -39,7 +39,7 @@ fn it_does_what_a_database_on_a_disk_does() {
 }
 
 #[test]
-fn what_was_dropped_takes_no_memory() {
+fn dropped_data_uses_no_memory() {
     let db = DB::open_in_memory(Options::default()).unwrap();
     db.put("key", "value").unwrap();
     let path = db.path().to_path_buf();

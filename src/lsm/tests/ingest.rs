@@ -20,7 +20,7 @@ fn files(db: &DB) -> Vec<u64> {
 }
 
 #[test]
-fn what_overlaps_nothing_goes_to_the_lowest_level_and_what_does_above_it() {
+fn tables_are_ingested_at_the_lowest_level_above_any_overlap() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), Options { l0_compaction_files: 60, l0_stall_files: 100, ..tiny() }).unwrap();
     db.ingest((0..500).map(|number| (key(number), value(number)))).unwrap();
@@ -95,7 +95,7 @@ fn snapshots_do_not_see_it_and_later_writes_win() {
 }
 
 #[test]
-fn writers_of_the_same_keys_go_on_beside_it() {
+fn writes_to_the_same_keys_continue_during_an_ingest() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     let stop = AtomicBool::new(false);
@@ -135,7 +135,7 @@ fn writers_of_the_same_keys_go_on_beside_it() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_map_is_matched_through_reopening_and_copies() {
+fn matches_a_map_across_reopens_and_copies() {
     for seed in 0..6u64 {
         let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
         let mut random = |below: u64| {

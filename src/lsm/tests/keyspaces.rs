@@ -14,7 +14,7 @@ fn keys(iter: DbIterator) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn maps_are_apart_and_survive_reopening() {
+fn keyspaces_are_isolated_and_survive_reopening() {
     let dir = TempDir::new().unwrap();
     {
         let db = open(&dir);
@@ -156,7 +156,7 @@ fn one_snapshot_sees_all_keyspaces_at_one_moment() {
 }
 
 #[test]
-fn what_does_not_belong_together_is_refused() {
+fn foreign_keyspaces_and_invalid_arguments_are_rejected() {
     let dir = TempDir::new().unwrap();
     let elsewhere = TempDir::new().unwrap();
     let db = open(&dir);
@@ -216,7 +216,7 @@ fn memory_is_resized_while_the_engine_runs() {
 }
 
 #[test]
-fn damage_stops_the_writes_of_its_keyspace_only() {
+fn corruption_stops_the_writes_of_its_keyspace_only() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), Options { block_cache_bytes: 0, ..tiny() }).unwrap();
     let cache = keyspace(&db, "cache");

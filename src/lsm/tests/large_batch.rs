@@ -34,7 +34,7 @@ fn check(db: &DB, count: u64, over: &[u64]) {
 }
 
 #[test]
-fn a_large_batch_lies_between_what_was_written_before_and_after() {
+fn a_large_batch_is_ordered_between_earlier_and_later_writes() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     db.put(key(3), "under").unwrap();

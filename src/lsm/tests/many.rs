@@ -26,7 +26,7 @@ fn fill(db: &DB, seeds: &[(u64, u8)]) {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(scaled(8, 24) as u32))]
     #[test]
-    fn answers_are_those_of_single_gets(
+    fn results_match_single_gets(
         before in prop::collection::vec((0u64..300, any::<u8>()), 1..700),
         after in prop::collection::vec((0u64..300, any::<u8>()), 0..300),
         wanted in prop::collection::vec(0u64..320, 0..200),
@@ -59,7 +59,7 @@ proptest! {
 }
 
 #[test]
-fn a_transaction_has_read_what_it_got_together() {
+fn multi_get_adds_its_keys_to_the_read_set() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     let mut transaction = db.transaction(TransactionOptions::default());
@@ -70,7 +70,7 @@ fn a_transaction_has_read_what_it_got_together() {
 }
 
 #[test]
-fn keyspaces_are_apart_and_gone_ones_refuse() {
+fn keyspaces_are_isolated_and_dropped_ones_fail() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();

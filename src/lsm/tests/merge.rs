@@ -47,7 +47,7 @@ impl MergeOperator for Picky {
 }
 
 #[test]
-fn merges_are_read_wherever_they_lie() {
+fn merges_are_read_from_every_layer() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir, commas()).unwrap();
     db.put("a", "0").unwrap();
@@ -174,7 +174,7 @@ fn each_keyspace_has_its_operator() {
 }
 
 #[test]
-fn what_cannot_be_merged_fails_reads_of_its_key_alone() {
+fn a_failed_merge_affects_only_reads_of_its_key() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir, with(Picky)).unwrap();
     for (name, operand) in [("bad", "bad"), ("panic", "panic"), ("good", "good")] {

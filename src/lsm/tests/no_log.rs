@@ -92,7 +92,7 @@ fn only_buffered_is_accepted() {
 }
 
 #[test]
-fn what_is_ingested_is_durable_and_its_numbers_are_not_given_out_again() {
+fn an_ingest_is_durable_and_its_sequence_numbers_are_not_reused() {
     let env = TestEnv::below();
     let db = open(&env, without_log());
     db.put("z", "in memory alone").unwrap();
@@ -145,7 +145,7 @@ fn copies_have_what_was_committed() {
 }
 
 #[test]
-fn what_a_log_had_is_in_tables_from_the_open_on() {
+fn opening_flushes_an_existing_log_to_tables() {
     let env = TestEnv::below();
     let db = open(&env, Options { durability: Durability::Sync, ..tiny() });
     for number in 0..20 {

@@ -42,8 +42,8 @@ fn second_open_is_locked_until_the_first_is_dropped() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_forked_child_is_told_to_open_and_the_parent_goes_on() {
-    if !crate::env::is_alone("lsm::tests::open::a_forked_child_is_told_to_open_and_the_parent_goes_on") {
+fn a_forked_child_must_reopen_and_the_parent_keeps_working() {
+    if !crate::env::is_alone("lsm::tests::open::a_forked_child_must_reopen_and_the_parent_keeps_working") {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -68,14 +68,14 @@ fn a_forked_child_is_told_to_open_and_the_parent_goes_on() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_service_that_becomes_a_daemon_goes_on() {
+fn a_daemonized_service_keeps_working() {
     use std::io::{Read, Write};
-    if !crate::env::is_alone("lsm::tests::open::a_service_that_becomes_a_daemon_goes_on") {
+    if !crate::env::is_alone("lsm::tests::open::a_daemonized_service_keeps_working") {
         return;
     }
 
     let dir = tempfile::tempdir().unwrap();
-    let (mut told, mut tell) = std::io::pipe().unwrap();
+    let (mut told, mut notify) = std::io::pipe().unwrap();
     // The process that opened the engine must exit while its forked child works.
     crate::env::in_child(|| {
         let db = open(&dir);
@@ -87,13 +87,13 @@ fn a_service_that_becomes_a_daemon_goes_on() {
             let again = db.keyspace("old", Default::default()).and_then(|keyspace| keyspace.put("key", ""));
             let snapshot = db.snapshot().get("after").unwrap().unwrap();
             let closed = db.close();
-            let _ = write!(tell, "{old} {new:?} {again:?} {} {closed:?}", snapshot == b"1"[..]);
+            let _ = write!(notify, "{old} {new:?} {again:?} {} {closed:?}", snapshot == b"1"[..]);
             0
         });
         0
     });
 
-    drop(tell);
+    drop(notify);
     let mut said = String::new();
     told.read_to_string(&mut said).unwrap();
     assert_eq!(said, "true Ok(()) Ok(()) true Ok(())");
@@ -101,7 +101,7 @@ fn a_service_that_becomes_a_daemon_goes_on() {
 }
 
 #[test]
-fn closed_engine_refuses_and_its_iterators_go_on() {
+fn a_closed_engine_rejects_calls_but_its_iterators_keep_working() {
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
     fill(&db, 0..500);
@@ -118,7 +118,7 @@ fn closed_engine_refuses_and_its_iterators_go_on() {
 }
 
 #[test]
-fn options_decide_about_creating() {
+fn options_control_database_creation() {
     let dir = tempfile::tempdir().unwrap();
     let missing = Options { create_if_missing: false, ..tiny() };
     assert_eq!(DB::open(dir.path(), missing.clone()).unwrap_err().kind(), &ErrorKind::InvalidArgument);
@@ -142,7 +142,7 @@ fn missing_current_with_tables_is_refused() {
 }
 
 #[test]
-fn missing_table_is_named() {
+fn missing_table_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
     fill(&db, 0..500);
@@ -165,7 +165,7 @@ fn missing_log_is_refused() {
 }
 
 #[test]
-fn orphans_go_and_unknown_files_stay() {
+fn orphans_are_removed_and_unknown_files_kept() {
     let dir = tempfile::tempdir().unwrap();
     open(&dir).close().unwrap();
     fs::write(dir.path().join("000900.sst"), "half a table").unwrap();
@@ -180,7 +180,7 @@ fn orphans_go_and_unknown_files_stay() {
 }
 
 #[test]
-fn damaged_table_is_reported_and_never_returned() {
+fn corrupt_table_is_reported_and_never_returned() {
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
     fill(&db, 0..500);
@@ -205,7 +205,7 @@ fn damaged_table_is_reported_and_never_returned() {
 }
 
 #[test]
-fn damaged_manifest_is_refused_at_every_byte() {
+fn corrupt_manifest_is_refused_at_every_byte() {
     let dir = tempfile::tempdir().unwrap();
     let options = Options { manifest_bytes_max: 1 << 20, ..tiny() };
     let db = DB::open(dir.path(), options.clone()).unwrap();

@@ -108,7 +108,7 @@ fn checkpoint_of_a_flushed_engine_needs_no_log() {
 }
 
 #[test]
-fn checkpoint_of_nothing_opens_as_nothing() {
+fn checkpoint_of_an_empty_database_opens_empty() {
     let dir = tempfile::tempdir().unwrap();
     let scratch = tempfile::tempdir().unwrap();
     let target = scratch.path().join("copy");
@@ -195,7 +195,7 @@ fn checkpoint_that_did_not_finish_is_refused_and_not_filled_again() {
 }
 
 #[test]
-fn checkpoints_beside_writers_hold_a_prefix() {
+fn checkpoints_during_writes_hold_a_prefix() {
     let dir = tempfile::tempdir().unwrap();
     let scratch = tempfile::tempdir().unwrap();
     let db = open(&dir);

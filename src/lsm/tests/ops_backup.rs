@@ -37,7 +37,7 @@ fn damage(error: &Error) -> (PathBuf, u64) {
 }
 
 #[test]
-fn each_backup_restores_its_own_moment() {
+fn each_backup_restores_its_own_point_in_time() {
     let (_scratch, backups) = scratch();
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
@@ -81,7 +81,7 @@ fn each_backup_restores_its_own_moment() {
 }
 
 #[test]
-fn tables_are_kept_once_and_told_apart_by_content() {
+fn tables_are_deduplicated_by_content() {
     let (scratch, backups) = scratch();
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
@@ -111,7 +111,7 @@ fn tables_are_kept_once_and_told_apart_by_content() {
 }
 
 #[test]
-fn backup_of_nothing_restores_nothing() {
+fn backup_of_an_empty_database_restores_empty() {
     let (scratch, backups) = scratch();
     let dir = tempfile::tempdir().unwrap();
     assert_eq!(open(&dir).backup(&backups).unwrap().tables, 0);
@@ -127,7 +127,7 @@ fn backup_of_nothing_restores_nothing() {
 }
 
 #[test]
-fn restore_goes_into_nothing_else() {
+fn restore_requires_an_empty_directory() {
     let (_scratch, backups) = scratch();
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
@@ -153,7 +153,7 @@ fn two_backups(backups: &Path) {
 }
 
 #[test]
-fn damage_is_named_and_takes_only_the_backups_that_have_it() {
+fn corruption_is_reported_and_affects_only_the_backups_that_share_it() {
     let (_scratch, backups) = scratch();
     two_backups(&backups);
     let whole = image(&backups);
@@ -202,7 +202,7 @@ fn damage_is_named_and_takes_only_the_backups_that_have_it() {
 }
 
 #[test]
-fn a_table_cut_short_is_made_whole_by_the_next_backup() {
+fn the_next_backup_replaces_a_truncated_table() {
     let (_scratch, backups) = scratch();
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
@@ -217,7 +217,7 @@ fn a_table_cut_short_is_made_whole_by_the_next_backup() {
 }
 
 #[test]
-fn a_damaged_engine_is_not_backed_up() {
+fn a_corrupt_engine_is_not_backed_up() {
     let (_scratch, backups) = scratch();
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
@@ -237,7 +237,7 @@ fn a_damaged_engine_is_not_backed_up() {
 }
 
 #[test]
-fn what_an_interrupted_backup_left_is_used_or_removed() {
+fn files_from_an_interrupted_backup_are_reused_or_removed() {
     let (_scratch, backups) = scratch();
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
@@ -300,7 +300,7 @@ fn purge_keeps_the_newest_and_what_they_need() {
 }
 
 #[test]
-fn backups_beside_writers_hold_a_prefix() {
+fn backups_during_writes_hold_a_prefix() {
     let (_scratch, backups) = scratch();
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);

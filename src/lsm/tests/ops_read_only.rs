@@ -15,7 +15,7 @@ fn view_content(view: &ReadOnly) -> BTreeMap<String, Content> {
 }
 
 #[test]
-fn read_only_view_stands_still_until_it_is_refreshed() {
+fn read_only_view_is_unchanged_until_refreshed() {
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
     fill(&db, 0..700);
@@ -123,7 +123,7 @@ fn read_only_view_follows_keyspaces_that_come_and_go() {
 }
 
 #[test]
-fn read_only_views_beside_a_writer_see_a_prefix() {
+fn read_only_views_during_writes_see_a_prefix() {
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();

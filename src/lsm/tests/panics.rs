@@ -52,7 +52,7 @@ impl MergeOperator for Nameless {
 }
 
 #[test]
-fn a_writer_that_panics_while_it_leads_holds_up_nobody() {
+fn a_panicking_commit_leader_blocks_no_other_writer() {
     let dir = TempDir::new().unwrap();
     let operator = Arc::new(Nameless(AtomicBool::new(false)));
     let merge_operator = Some(Arc::clone(&operator) as Arc<dyn MergeOperator>);
@@ -67,7 +67,7 @@ fn a_writer_that_panics_while_it_leads_holds_up_nobody() {
 }
 
 #[test]
-fn a_panic_of_the_program_closes_its_engine() {
+fn an_application_panic_closes_the_engine() {
     let dir = TempDir::new().unwrap();
     let worker = || {
         let db = DB::open(dir.path(), tiny()).unwrap();

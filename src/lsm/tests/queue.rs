@@ -7,7 +7,7 @@ use tempfile::TempDir;
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_queue_that_is_filled_everywhere_meanwhile_is_emptied() {
+fn a_queue_drains_despite_concurrent_inserts_anywhere() {
     const WRITERS: u64 = 3;
     const EACH: u64 = 4000;
     let dir = TempDir::new().unwrap();
@@ -44,7 +44,7 @@ fn a_queue_that_is_filled_everywhere_meanwhile_is_emptied() {
 }
 
 #[test]
-fn an_ingest_and_a_large_batch_come_into_what_was_dead() {
+fn an_ingest_and_a_large_batch_are_visible_inside_a_skip_range() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     for number in 0..200 {

@@ -39,7 +39,7 @@ fn check(db: &DB, wanted: &[u64], below: u64) {
 }
 
 #[test]
-fn a_range_is_gone_in_memory_in_tables_and_after_each_way_to_go_on() {
+fn a_range_stays_deleted_in_memory_in_tables_and_afterwards() {
     let dir = TempDir::new().unwrap();
     let mut db = open(&dir);
     fill(&db, 0..300);
@@ -69,7 +69,7 @@ fn a_range_is_gone_in_memory_in_tables_and_after_each_way_to_go_on() {
 }
 
 #[test]
-fn ends_of_every_kind() {
+fn every_kind_of_range_bound_works() {
     let bounds = |low: Bound<u64>, high: Bound<u64>| (low.map(key), high.map(key));
     let cases = [
         (bounds(Bound::Included(3), Bound::Excluded(5)), vec![0, 1, 2, 5, 6, 7]),
@@ -195,7 +195,7 @@ fn reading_seeks_past_what_is_covered() {
 }
 
 #[test]
-fn a_transaction_sees_its_own_and_conflicts_for_others() {
+fn a_transaction_sees_its_own_range_deletes_and_conflicts_with_others() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     fill(&db, 0..10);
@@ -237,7 +237,7 @@ fn a_transaction_sees_its_own_and_conflicts_for_others() {
 }
 
 #[test]
-fn a_damaged_block_of_range_tombstones_is_corruption_of_its_file() {
+fn a_corrupt_block_of_range_tombstones_is_corruption_of_its_file() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     fill(&db, 0..5);

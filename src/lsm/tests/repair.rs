@@ -77,7 +77,7 @@ fn life(dir: &Path) {
 }
 
 #[test]
-fn a_sound_directory_is_left_as_it_is() {
+fn a_healthy_directory_is_left_unchanged() {
     let dir = TempDir::new().unwrap();
     life(dir.path());
     let before = files(dir.path());
@@ -125,7 +125,7 @@ fn without_current_or_manifest_nothing_is_lost() {
 }
 
 #[test]
-fn a_damaged_block_costs_its_entries_alone() {
+fn a_corrupt_block_loses_only_its_own_entries() {
     let dir = TempDir::new().unwrap();
     let dir = dir.path();
     life(dir);
@@ -147,7 +147,7 @@ fn a_damaged_block_costs_its_entries_alone() {
 }
 
 #[test]
-fn what_lies_behind_a_gap_of_the_log_is_saved() {
+fn records_after_a_log_gap_are_recovered() {
     let dir = TempDir::new().unwrap();
     let dir = dir.path();
     let options = Options { memtable_bytes: 1 << 20, wal_segment_bytes: 8 << 10, ..tiny() };
@@ -233,7 +233,7 @@ fn damage(dir: &Path, random: &mut impl FnMut(u64) -> u64) -> String {
 }
 
 #[test]
-fn whatever_is_damaged_the_report_tells_of_all_that_is_lost() {
+fn the_report_lists_every_loss_for_any_corruption() {
     for seed in 0..scaled(12, 40) {
         let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
         let mut random = |below: u64| {
@@ -279,7 +279,7 @@ fn whatever_is_damaged_the_report_tells_of_all_that_is_lost() {
 
 /// Tests the treatment of ingested tables without any MANIFEST, and the report about them.
 #[test]
-fn an_ingest_that_never_ended_is_told_from_one_that_may_have() {
+fn an_unfinished_ingest_is_distinguished_from_a_possibly_finished_one() {
     let ingested = |dir: &Path| {
         let db = DB::open(dir, tiny()).unwrap();
         db.put(key(1), "before").unwrap();
@@ -325,7 +325,7 @@ fn an_ingest_that_never_ended_is_told_from_one_that_may_have() {
 
 /// A MANIFEST without its last edit looks like one with a torn tail. A log that continues behind the ingest reveals the loss.
 #[test]
-fn an_ingest_that_the_manifest_lost_is_found_out_and_saved() {
+fn an_ingest_missing_from_the_manifest_is_detected_and_recovered() {
     for goes_on in [true, false] {
         let dir = TempDir::new().unwrap();
         let dir = dir.path();

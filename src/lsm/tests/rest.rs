@@ -49,7 +49,7 @@ fn a_flushed_engine_that_is_closed_takes_little_more_than_its_tables() {
 }
 
 #[test]
-fn what_no_table_holds_stays_in_the_log() {
+fn unflushed_writes_stay_in_the_log() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), options()).unwrap();
     fill(&db);
@@ -63,7 +63,7 @@ fn what_no_table_holds_stays_in_the_log() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn an_idle_engine_gives_the_log_back_and_writes_on() {
+fn an_idle_engine_trims_the_log_and_stays_writable() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), options()).unwrap();
     fill(&db);
@@ -95,7 +95,7 @@ fn noise(number: u64, bytes: usize) -> Vec<u8> {
 }
 
 #[test]
-fn deletes_give_their_space_back_beside_a_writer() {
+fn deletes_reclaim_space_during_writes() {
     let delete_keys = |db: &DB| {
         for number in 0..100 {
             db.delete(key(number)).unwrap();
@@ -128,7 +128,7 @@ fn deletes_give_their_space_back_beside_a_writer() {
 }
 
 #[test]
-fn few_deletes_of_large_values_give_their_space_back_at_rest() {
+fn a_few_deletes_of_large_values_reclaim_space_when_idle() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), options()).unwrap();
     for number in 0..20 {

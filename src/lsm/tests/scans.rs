@@ -42,7 +42,7 @@ fn count(iter: impl Iterator<Item = crate::Result<Entry>>) -> usize {
 }
 
 #[test]
-fn long_scans_read_large_stretches_and_short_ones_a_block_or_two() {
+fn long_scans_read_ahead_and_short_ones_read_a_block_or_two() {
     let dir = filled();
     // Two single blocks, then 16, 32, 64 and 128 KiB, then reads of maximal length. One more if blocks do not fit evenly.
     let most = |of: &Statistics| 2 + 4 + of.table_bytes().div_ceil(STRETCH_BYTES - 4096) + 1;
@@ -57,7 +57,7 @@ fn long_scans_read_large_stretches_and_short_ones_a_block_or_two() {
 }
 
 #[test]
-fn compactions_read_large_stretches_from_the_first_on() {
+fn compactions_use_large_reads_from_the_start() {
     let dir = filled();
     let compacted = after(&dir, |db| {
         db.put(key(7), "makes it more than a move").unwrap();
@@ -95,7 +95,7 @@ fn flushes_and_compactions_fill_the_free_room_of_the_cache() {
 }
 
 #[test]
-fn a_scan_of_more_than_the_cache_leaves_what_is_read_often() {
+fn a_scan_larger_than_the_cache_keeps_hot_blocks() {
     let dir = filled();
     let db = DB::open(dir.path(), Options { block_cache_bytes: 1 << 20, ..options() }).unwrap();
     let hot: Vec<_> = (0..100).map(|number| key(number * 600)).collect();

@@ -89,7 +89,7 @@ fn the_log_and_read_only_views_know_what_expires() {
 
 /// A rate limiter does this: it sets a counter with a time to live, and increments it by merges.
 #[test]
-fn what_is_merged_onto_a_value_expires_with_it() {
+fn merge_operands_expire_with_their_base_value() {
     let dir = TempDir::new().unwrap();
     let options = Options { merge_operator: Some(Arc::new(Append::new(","))), ..tiny() };
     let env = by_hand();
@@ -251,7 +251,7 @@ fn a_merge_keeps_the_remaining_time() {
 }
 
 #[test]
-fn a_transaction_sees_its_own_until_it_commits() {
+fn a_transaction_sees_its_own_expiring_values_until_it_commits() {
     let dir = TempDir::new().unwrap();
     let env = clock();
     let options = Options { merge_operator: Some(Arc::new(Append::new(","))), ..tiny() };

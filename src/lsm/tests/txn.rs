@@ -71,7 +71,7 @@ fn an_update_is_not_lost() {
 }
 
 #[test]
-fn writes_are_not_skewed() {
+fn write_skew_is_prevented() {
     let (_dir, db) = database();
     for doctor in ["ann", "bob"] {
         db.put(doctor, "on call").unwrap();
@@ -151,7 +151,7 @@ fn take(mut iter: DbIterator, front: usize, back: usize) {
 }
 
 #[test]
-fn what_an_iterator_has_passed_is_read_and_no_more() {
+fn the_read_set_covers_exactly_the_scanned_range() {
     // (entries from the front, from the back, keys that conflict, keys that do not)
     let cases: [(usize, usize, &[&str], &[&str]); 5] = [
         (0, 0, &[], &["a", "d", "z"]),
@@ -252,7 +252,7 @@ fn a_key_that_was_written_and_deleted_again_conflicts() {
 }
 
 #[test]
-fn keyspaces_are_read_and_written_apart() {
+fn keyspaces_are_read_and_written_independently() {
     let (_dir, db) = database();
     let users = "users";
     let mails = "mails";
@@ -291,7 +291,7 @@ fn keyspaces_are_read_and_written_apart() {
 }
 
 #[test]
-fn savepoints_take_back_what_came_after() {
+fn savepoints_roll_back_later_operations() {
     let (_dir, db) = database();
     let mut transaction = begin(&db);
     transaction.put("a", "1").unwrap();
@@ -517,7 +517,7 @@ fn concurrent_increments_add_up() {
 }
 
 #[test]
-fn concurrent_appends_behind_the_last_entry_leave_no_hole() {
+fn concurrent_appends_after_the_last_entry_leave_no_hole() {
     let (_dir, db) = database();
     std::thread::scope(|scope| {
         for thread in 0..4u64 {

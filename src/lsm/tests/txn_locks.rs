@@ -67,7 +67,7 @@ fn waiting<'scope, T: Send + 'scope>(
 }
 
 #[test]
-fn locks_go_together_or_not() {
+fn only_compatible_lock_modes_coexist() {
     let (_dir, db) = database();
     let mut first = impatient(&db);
     let mut second = impatient(&db);
@@ -91,7 +91,7 @@ fn locks_go_together_or_not() {
 }
 
 #[test]
-fn a_lock_is_of_one_keyspace() {
+fn a_lock_is_scoped_to_one_keyspace() {
     let (_dir, db) = database();
     let keyspace = db.keyspace("other", KeyspaceOptions::default()).unwrap();
     let mut first = impatient(&db);
@@ -104,7 +104,7 @@ fn a_lock_is_of_one_keyspace() {
 }
 
 #[test]
-fn who_waits_reads_what_was_committed_meanwhile() {
+fn a_lock_waiter_sees_commits_made_while_it_waited() {
     let (_dir, db) = database();
     std::thread::scope(|scope| {
         let mut first = begin(&db);
@@ -163,7 +163,7 @@ fn a_deadlock_of_three_takes_one_victim() {
 }
 
 #[test]
-fn two_that_share_and_both_want_to_write_are_a_deadlock() {
+fn two_concurrent_lock_upgrades_deadlock() {
     let (_dir, db) = database();
     std::thread::scope(|scope| {
         let mut first = begin(&db);
@@ -183,7 +183,7 @@ fn two_that_share_and_both_want_to_write_are_a_deadlock() {
 }
 
 #[test]
-fn an_only_reader_upgrades_before_those_who_wait() {
+fn a_sole_reader_upgrades_ahead_of_waiters() {
     let (_dir, db) = database();
     std::thread::scope(|scope| {
         let mut first = begin(&db);
@@ -199,7 +199,7 @@ fn an_only_reader_upgrades_before_those_who_wait() {
 }
 
 #[test]
-fn locks_are_given_in_the_order_they_were_asked_for() {
+fn locks_are_granted_in_request_order() {
     let (_dir, db) = database();
     std::thread::scope(|scope| {
         let mut holder = begin(&db);
@@ -224,7 +224,7 @@ fn locks_are_given_in_the_order_they_were_asked_for() {
 }
 
 #[test]
-fn waiting_ends_with_the_time_and_frees_those_behind() {
+fn a_timeout_unblocks_later_waiters() {
     let (_dir, db) = database();
     std::thread::scope(|scope| {
         let mut holder = begin(&db);
@@ -246,7 +246,7 @@ fn waiting_ends_with_the_time_and_frees_those_behind() {
 }
 
 #[test]
-fn a_savepoint_gives_back_the_locks_taken_since() {
+fn a_savepoint_rollback_releases_later_locks() {
     let (_dir, db) = database();
     let mut first = impatient(&db);
     let mut second = impatient(&db);
@@ -271,7 +271,7 @@ fn a_savepoint_gives_back_the_locks_taken_since() {
 }
 
 #[test]
-fn who_heeds_no_lock_makes_it_conflict() {
+fn a_write_that_bypasses_a_lock_causes_a_conflict() {
     let (_dir, db) = database();
     for writes in [true, false] {
         let mut transaction = begin(&db);

@@ -16,7 +16,7 @@ fn counter(db: &DB) -> u64 {
 }
 
 #[test]
-fn a_closure_runs_again_until_nobody_comes_between() {
+fn a_closure_is_retried_until_there_is_no_conflict() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     let mut runs = 0;
@@ -33,7 +33,7 @@ fn a_closure_runs_again_until_nobody_comes_between() {
 }
 
 #[test]
-fn the_last_conflict_comes_out_and_errors_of_the_closure_do_at_once() {
+fn the_last_conflict_is_returned_and_closure_errors_are_not_retried() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     let mut runs = 0u64;
@@ -91,7 +91,7 @@ fn a_deadlock_is_a_conflict() {
 }
 
 #[test]
-fn no_update_is_lost_beside_other_writers() {
+fn no_update_is_lost_with_concurrent_writers() {
     let dir = TempDir::new().unwrap();
     let db = open(&dir);
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();

@@ -32,7 +32,7 @@ fn files(dir: &TempDir) -> (usize, usize) {
 }
 
 #[test]
-fn everything_reads_as_without() {
+fn value_separation_does_not_change_reads() {
     let dir = tempfile::tempdir().unwrap();
     let merge_operator = Some(Arc::new(Append::new("+")) as Arc<dyn MergeOperator>);
     let options = Options { merge_operator, ..options() };
@@ -103,7 +103,7 @@ fn compactions_leave_values_where_they_are() {
 }
 
 #[test]
-fn garbage_is_counted_collected_and_given_back() {
+fn garbage_is_counted_collected_and_reclaimed() {
     let dir = tempfile::tempdir().unwrap();
     let db = open(&dir);
     for round in 0..6 {
@@ -216,7 +216,7 @@ fn a_filter_sees_the_value() {
 }
 
 #[test]
-fn ingests_keyspaces_and_checkpoints_have_them_too() {
+fn ingests_keyspaces_and_checkpoints_support_blob_files() {
     let dir = tempfile::tempdir().unwrap();
     let db = DB::open(dir.path().join("db"), tiny()).unwrap();
     let own = KeyspaceOptions { separated_value_bytes_min: Some(200), ..KeyspaceOptions::default() };

@@ -387,7 +387,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prefix_bounds_end_behind_the_prefix() {
+    fn prefix_bounds_end_after_the_prefix() {
         assert_eq!(Bounds::from_prefix(b"ab").high.as_deref(), Some(&b"ac"[..]));
         assert_eq!(Bounds::from_prefix(b"a\xff\xff").high.as_deref(), Some(&b"b"[..]));
         assert_eq!(Bounds::from_prefix(b"\xff").high, None);

@@ -22,8 +22,8 @@ const PROBES_PER_CHARGE: u64 = 64;
 /// Minimum price, which accounts for a compaction's syncs.
 pub(in crate::lsm) const PRICE_MIN: u64 = 1 << 20;
 /// The divisor applied to a long-lived version's price, and the age at which it applies.
-const LASTING_PART: u64 = 32;
-const LASTING: Duration = Duration::from_secs(60);
+const LONG_LIVED_DIVISOR: u64 = 32;
+const LONG_LIVED: Duration = Duration::from_secs(60);
 
 /// The debt of one version.
 #[derive(Default)]
@@ -90,8 +90,8 @@ impl ReadDebt {
         if debt == 0 {
             return Balance::Low;
         }
-        let left = self.noticed.get_or_init(|| now).after(LASTING).since(now);
-        let price = if left.is_zero() { self.price / LASTING_PART } else { self.price };
+        let left = self.noticed.get_or_init(|| now).after(LONG_LIVED).since(now);
+        let price = if left.is_zero() { self.price / LONG_LIVED_DIVISOR } else { self.price };
         if debt > price {
             return Balance::Due;
         }
@@ -105,22 +105,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn readers_wake_the_compactions_at_the_first_charge_and_at_the_price() {
+    fn readers_wake_compaction_at_the_first_charge_and_at_the_threshold() {
         let debt = ReadDebt::new(100 * SEEK_BYTES);
         let alarm = |seeks| {
             debt.charge_seeks(1);
             debt.take_alarm().then(|| (seeks, debt.balance(Mono(0))))
         };
         let alarms: Vec<_> = (1..200).filter_map(alarm).collect();
-        assert_eq!(alarms, [(1, Balance::CheaperIn(LASTING)), (101, Balance::Due)]);
+        assert_eq!(alarms, [(1, Balance::CheaperIn(LONG_LIVED)), (101, Balance::Due)]);
     }
 
     #[test]
     fn few_reads_are_enough_for_a_version_that_lasts() {
         let debt = ReadDebt::new(100 * SEEK_BYTES);
-        let later = Mono(0).after(LASTING);
+        let later = Mono(0).after(LONG_LIVED);
         debt.charge_seeks(1);
-        assert_eq!((debt.balance(Mono(0)), debt.balance(later)), (Balance::CheaperIn(LASTING), Balance::Low));
+        assert_eq!((debt.balance(Mono(0)), debt.balance(later)), (Balance::CheaperIn(LONG_LIVED), Balance::Low));
         for before in 0..200 {
             debt.charge_probes(before, 1);
         }

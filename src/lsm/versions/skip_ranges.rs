@@ -14,8 +14,8 @@
 //! - An expired value is still live for earlier readers, so each range is only valid from a certain sequence number and
 //!   time onward.
 //!
-//! **Checked by** `a_value_is_cut_out_and_a_tombstone_is_not`, `what_was_written_during_the_scan_is_waited_for`,
-//! `a_queue_that_is_filled_everywhere_meanwhile_is_emptied` and `what_has_expired_is_dead_for_later_times`.
+//! **Checked by** `a_value_is_cut_out_and_a_tombstone_is_not`, `writes_during_a_scan_delay_its_skip_range`,
+//! `a_queue_drains_despite_concurrent_inserts_anywhere` and `expired_ranges_are_skipped_only_at_later_times`.
 //!
 //! There is no fixed limit on ranges per keyspace, because every queue needs one. Their number is instead bounded by
 //! scan work: recording a range takes [`NOTE_AFTER`] steps and allows writes [`SPLITS_PER_NOTE`] splits. A range is
@@ -23,7 +23,7 @@
 
 use crate::base::key::{SeqNum, ValueKind};
 use crate::env::{Env, RwLock};
-use crate::lsm::data::ranges::ends_behind;
+use crate::lsm::data::ranges::ends_after;
 use crate::lsm::data::ttl::ReadPoint;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -53,38 +53,38 @@ pub(in crate::lsm) struct SkipRanges<E: Env> {
 #[derive(Default)]
 struct Watched {
     /// Usable ranges, each with the read point of the first scan that confirmed it.
-    known: Stretches<ReadPoint>,
+    known: RangeMap<ReadPoint>,
     /// Unconfirmed ranges, each with the sequence number after which no value was written to it.
-    awaited: Stretches<SeqNum>,
+    awaited: RangeMap<SeqNum>,
     splits_left: usize,
 }
 
 /// Disjoint ranges, indexed by start key.
-struct Stretches<T>(BTreeMap<Vec<u8>, Stretch<T>>);
+struct RangeMap<T>(BTreeMap<Vec<u8>, RangeEntry<T>>);
 
-struct Stretch<T> {
+struct RangeEntry<T> {
     high: Vec<u8>,
     since: T,
     is_used: AtomicBool,
 }
 
-impl<T> Default for Stretches<T> {
-    fn default() -> Stretches<T> {
-        Stretches(BTreeMap::new())
+impl<T> Default for RangeMap<T> {
+    fn default() -> RangeMap<T> {
+        RangeMap(BTreeMap::new())
     }
 }
 
-impl<T: Copy> Stretches<T> {
+impl<T: Copy> RangeMap<T> {
     /// Returns the range that contains `key`, with its start key.
-    fn around(&self, key: &[u8]) -> Option<(&Vec<u8>, &Stretch<T>)> {
+    fn around(&self, key: &[u8]) -> Option<(&Vec<u8>, &RangeEntry<T>)> {
         let before = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();
-        before.filter(|(_, one)| ends_behind(&one.high, key))
+        before.filter(|(_, one)| ends_after(&one.high, key))
     }
 
     /// Lists the ranges that start in `span`.
-    fn beginning_in<'a>(&'a self, (low, high): &'a KeySpan) -> impl Iterator<Item = (&'a Vec<u8>, &'a Stretch<T>)> {
+    fn beginning_in<'a>(&'a self, (low, high): &'a KeySpan) -> impl Iterator<Item = (&'a Vec<u8>, &'a RangeEntry<T>)> {
         let from = self.0.range::<[u8], _>((Bound::Included(&low[..]), Bound::Unbounded));
-        from.take_while(|(first, _)| ends_behind(high, first))
+        from.take_while(|(first, _)| ends_after(high, first))
     }
 
     /// Cuts out `span` and returns true if that split a range. Unless `may_split` is set, the upper part is dropped.
@@ -96,9 +96,9 @@ impl<T: Copy> Stretches<T> {
         for first in met {
             let one = self.0.remove(&first).expect("it was just found");
             let is_used = one.is_used.into_inner();
-            let part = |high| Stretch { high, since: one.since, is_used: AtomicBool::new(is_used) };
+            let part = |high| RangeEntry { high, since: one.since, is_used: AtomicBool::new(is_used) };
             let has_front = first < *low;
-            if !high.is_empty() && ends_behind(&one.high, high) && (may_split || !has_front) {
+            if !high.is_empty() && ends_after(&one.high, high) && (may_split || !has_front) {
                 self.0.insert(high.clone(), part(one.high));
                 has_split = has_front;
             }
@@ -112,7 +112,7 @@ impl<T: Copy> Stretches<T> {
     /// Inserts a range, replacing any overlapping parts of others.
     fn insert(&mut self, span: KeySpan, since: T) {
         self.remove(&span, true);
-        self.0.insert(span.0, Stretch { high: span.1, since, is_used: AtomicBool::new(true) });
+        self.0.insert(span.0, RangeEntry { high: span.1, since, is_used: AtomicBool::new(true) });
     }
 
     fn forget_unused(&mut self) {
@@ -195,7 +195,7 @@ impl<E: Env> SkipHints for SkipRanges<E> {
     }
 
     fn passed(&self, span: KeySpan, at: ReadPoint, sees: SeqNum) {
-        if !ends_behind(&span.1, &span.0) {
+        if !ends_after(&span.1, &span.0) {
             return;
         }
         let all = &mut *self.all.write();
@@ -285,7 +285,7 @@ impl TombstoneRun {
     pub(in crate::lsm) fn leapt(&mut self, (low, high): &KeySpan, is_forward: bool) {
         let (end, is_further) = match is_forward {
             true => (low, *low < self.first),
-            false => (high, !self.first.is_empty() && ends_behind(high, &self.first)),
+            false => (high, !self.first.is_empty() && ends_after(high, &self.first)),
         };
         if is_further {
             self.first.clone_from(end);
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_during_the_scan_is_waited_for() {
+    fn writes_during_a_scan_delay_its_skip_range() {
         let dead = SkipRanges::<StdEnv>::new();
         // Written before the stretch is recorded, and visible only to readers from 6 on.
         write(&dead, "c", 6, ValueKind::Put);
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_expired_is_dead_for_later_times() {
+    fn expired_ranges_are_skipped_only_at_later_times() {
         let dead = SkipRanges::<StdEnv>::new();
         dead.passed(span("", ""), at(5, 50), SeqNum(5));
         assert_eq!(dead.around(b"a", at(5, 49), SeqNum(5)), None);
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_uses_is_forgotten() {
+    fn unused_skip_ranges_are_evicted() {
         let dead = SkipRanges::<StdEnv>::new();
         dead.passed(span("b", "f"), at(5, 0), SeqNum(5));
         dead.forget_unused();
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn stretches_follow_scans_and_not_writes() {
+    fn skip_ranges_follow_scans_and_not_writes() {
         let dead = SkipRanges::<StdEnv>::new();
         let lows: Vec<String> = (0..100).map(|number| format!("{number:03}")).collect();
         for low in &lows {
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_stretch_replaces_the_parts_that_it_overlaps() {
+    fn a_new_skip_range_replaces_the_parts_that_it_overlaps() {
         let dead = SkipRanges::<StdEnv>::new();
         for (seq, (low, high)) in (5..).zip([("a", "c"), ("d", "e"), ("f", ""), ("b", "g")]) {
             dead.passed(span(low, high), at(seq, 0), SeqNum(seq));

@@ -195,8 +195,8 @@ impl<E: Env> Tree<E> {
 
     /// Fails if the keyspace was dropped.
     #[inline]
-    pub(in crate::lsm) fn check_there(&self) -> Result<()> {
-        if self.dropped.load(Ordering::Acquire) { Err(self.gone()) } else { Ok(()) }
+    pub(in crate::lsm) fn check_not_dropped(&self) -> Result<()> {
+        if self.dropped.load(Ordering::Acquire) { Err(self.dropped_error()) } else { Ok(()) }
     }
 
     pub(in crate::lsm) fn is_dropped(&self) -> bool {
@@ -219,7 +219,7 @@ impl<E: Env> Tree<E> {
     }
 
     #[cold]
-    fn gone(&self) -> Error {
+    fn dropped_error(&self) -> Error {
         Error::invalid_argument(format_args!("keyspace {:?} was dropped", self.name))
     }
 }

@@ -314,7 +314,7 @@ impl<E: Env> LeaderMemtables<E> {
         let active_bytes: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
         core.memory.set_active_memtable_bytes(active_bytes);
 
-        if core.measure_room().wants_flush_of(active_bytes) {
+        if core.measure_disk_space().wants_flush_of(active_bytes) {
             core.pipeline.drain(&core.env);
             let keyspaces: Vec<u32> = sizes.iter().map(|(_, keyspace)| *keyspace).collect();
             // A delete must pass even if flushes fail.
@@ -452,6 +452,6 @@ fn over_budget<E: Env>(core: &Core<E>, mut sizes: Vec<(u64, u32)>) -> Vec<u32> {
 /// the corruption that has stopped compaction.
 fn may_switch<E: Env>(core: &Core<E>, state: &State<E>, keyspace: u32) -> bool {
     core.has_room(state, keyspace)
-        || core.space.is_way_out(state, keyspace)
+        || core.space.must_flush_for_space(state, keyspace)
         || state.corruption_delete(keyspace) == Some(DeleteProgress::InActiveMemtable)
 }

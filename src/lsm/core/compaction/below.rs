@@ -31,7 +31,7 @@ impl<'a, E: Env> Below<'a, E> {
     /// Returns when the value of `key` below `run` may expire. `run` begins with the newest operand.
     pub(in crate::lsm) fn expiry(&self, key: &[u8], run: &[Operand]) -> Expiry {
         match run {
-            [.., oldest] if run.len() >= RUN_MIN && oldest.goes_with(self.last) => {
+            [.., oldest] if run.len() >= RUN_MIN && oldest.is_compatible_with(self.last) => {
                 // On error, leave the operands unmerged, which is always safe.
                 self.find(key, oldest.seq).unwrap_or(Expiry::until(self.last))
             }

@@ -21,7 +21,7 @@ use crate::lsm::core::state::{Core, State};
 use crate::lsm::data::batch::WriteBatch;
 use crate::lsm::data::internal_iterator::InternalIterator;
 use crate::lsm::data::memtable::AnyMemtable;
-use crate::lsm::data::ranges::ends_behind;
+use crate::lsm::data::ranges::ends_after;
 use crate::lsm::data::table::Table;
 use crate::lsm::versions::tree::TreeState;
 use crate::lsm::versions::version::{LevelIterator, Version};
@@ -67,7 +67,7 @@ impl CorruptRange {
 
         let mut from = self.first.as_slice();
         while let Some(end) = sets.iter().find_map(|set| set.covered_until(from, self.seq_max, seq)) {
-            if ends_behind(end, &self.last) {
+            if ends_after(end, &self.last) {
                 return true;
             }
             from = end;
@@ -105,7 +105,7 @@ impl<E: Env> State<E> {
     pub(in crate::lsm) fn deletes_corruption(&self, batch: &WriteBatch) -> bool {
         batch.iter().filter(|operation| operation.kind == ValueKind::RangeDelete).any(|delete| {
             let overlaps =
-                |range: &CorruptRange| delete.key <= &range.last[..] && ends_behind(delete.value, &range.first);
+                |range: &CorruptRange| delete.key <= &range.last[..] && ends_after(delete.value, &range.first);
             self.compactions.corrupt.get(&delete.keyspace).is_some_and(overlaps)
                 && self.corruption_delete(delete.keyspace).is_none()
         })

@@ -17,7 +17,7 @@ use super::RunningCompactions;
 use super::picker::{self, PickerInput};
 use super::plan::Compaction;
 use crate::env::Env;
-use crate::lsm::core::room::Room;
+use crate::lsm::core::room::DiskSpace;
 use crate::lsm::data::table::Table;
 use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::data::values::Urgency;
@@ -63,7 +63,7 @@ pub(super) fn pick<E: Env>(
     of: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
     oldest: ReadPoint,
-    room: Room,
+    room: DiskSpace,
 ) -> Option<Compaction<E>> {
     planted!(of.env, "space_garbage_unbounded" => return None);
     let is_leveled = of.options.compaction_style == CompactionStyle::Leveled;

@@ -100,7 +100,7 @@ impl<'a, E: Env> CompactionJob<'a, E> {
     fn run(&self) -> Result<()> {
         let CompactionJob { core, compaction, begun } = *self;
         let job = core.events.next_job();
-        core.events.tell(|| Event::CompactionBegun {
+        core.events.notify(|| Event::CompactionBegun {
             job,
             keyspace: compaction.tree.name.clone(),
             reason: compaction.reason,
@@ -114,7 +114,7 @@ impl<'a, E: Env> CompactionJob<'a, E> {
         planted!(core.env, "event_end_forgotten" => if compaction.work != Work::Rewrite {
             return compacted.map(|_| ());
         });
-        core.events.tell(|| {
+        core.events.notify(|| {
             let Compacted { bytes_read, bytes_written } = compacted.as_ref().copied().unwrap_or_default();
             let duration = core.env.now().since(begun);
             let error = compacted.as_ref().err().cloned();

@@ -10,7 +10,7 @@
 //!
 //! **Invariant:** all levels between a level and its output level are empty. If the base level moves down because data
 //! was deleted, or if tables written with other options lie above it, these tables are compacted first. **Tripped by**
-//! `compaction_skips_level`. **Checked by** `what_lies_above_the_base_level_goes_down_first`.
+//! `compaction_skips_level`. **Checked by** `levels_above_the_base_level_are_compacted_first`.
 //!
 //! Source: RocksDB `level_compaction_dynamic_level_bytes`.
 
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn little_data_lies_in_the_last_level() {
+    fn a_small_database_uses_only_the_last_level() {
         let options = options();
         for held in [[0, 0, 0, 0, 0], [300 * MIB, 0, 0, 0, 100 * MIB]] {
             let shape = LevelSizes::new(4, held.to_vec(), &options);
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_above_the_base_level_goes_down_first() {
+    fn levels_above_the_base_level_are_compacted_first() {
         let options = options();
         let shape = LevelSizes::new(9, vec![9, 5 * MIB, 0, 0, 80 * MIB], &options);
         assert_eq!((shape.base, shape.output_of(0), shape.output_of(1)), (4, 1, 4));

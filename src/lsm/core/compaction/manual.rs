@@ -20,7 +20,7 @@ use super::job::CompactionJob;
 use super::pass::Pass;
 use super::picker::{self, PickerInput};
 use super::plan::Compaction;
-use super::{HeldOffBy, RunningCompactions, steps};
+use super::{RunningCompactions, SuspendedBy, steps};
 use crate::base::{Result, report_panic};
 use crate::env::{Env, EnvCondvar};
 use crate::lsm::core::state::{Core, State};
@@ -42,7 +42,7 @@ pub(in crate::lsm) struct ManualCompaction<'a, E: Env> {
 impl<'a, E: Env> ManualCompaction<'a, E> {
     /// Compacts all current tables of `trees`.
     pub(in crate::lsm) fn of_all(core: &Core<E>, trees: &[Arc<Tree<E>>]) -> Result<()> {
-        core.hold_off_compactions(HeldOffBy::Manual)?;
+        core.suspend_compactions(SuspendedBy::Manual)?;
         let compact = || -> Result<()> {
             for tree in trees {
                 ManualCompaction { core, tree }.compact_levels()?;
@@ -67,7 +67,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
     pub(in crate::lsm) fn of_range(core: &Core<E>, tree: &Arc<Tree<E>>, bounds: &Bounds) -> Result<()> {
         core.check_caller()?;
         core.check_running()?;
-        tree.check_there()?;
+        tree.check_not_dropped()?;
 
         if tree.current().memtables_meet(bounds) {
             core.flush_and_wait(Some(tree.id))?;
@@ -254,12 +254,12 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
     fn compact_claimed(&self, claim: impl Fn(&PickerInput<'_, E>, &RunningCompactions<E>) -> Claim<E>) -> Result<bool> {
         let ManualCompaction { core, tree } = *self;
         let mut state = core.state.lock();
-        while state.compactions.is_held_off() {
+        while state.compactions.is_suspended() {
             self.check_running(&state)?;
             core.progress.wait(&mut state);
         }
 
-        state.compactions.hold_off(HeldOffBy::Manual);
+        state.compactions.suspend(SuspendedBy::Manual);
         let claimed = loop {
             if let Err(error) = self.check_running(&state) {
                 break Err(error);

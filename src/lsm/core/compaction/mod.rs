@@ -37,7 +37,7 @@ pub(in crate::lsm) use manual::ManualCompaction;
 pub(in crate::lsm) use rate_limiter::{LimitedWrites, RateLimiter, Writer};
 pub(in crate::lsm) use rewrite::{Read, Rewrite};
 pub(in crate::lsm) use running::RunningCompactions;
-pub(in crate::lsm) use schedule::{CompactionSchedule, HeldOffBy};
+pub(in crate::lsm) use schedule::{CompactionSchedule, SuspendedBy};
 
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::lsm::data::ranges::{Cover, RangeTombstones};
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn tombstone_goes_only_at_the_bottom_and_only_when_all_readers_see_it() {
+    fn tombstone_is_dropped_only_at_the_bottom_once_all_readers_see_it() {
         let entries = [("a", 9, Delete), ("a", 5, Put)];
         assert_eq!(kept(&[10], &entries, true), []);
         assert_eq!(kept(&[10], &entries, false), [("a".into(), 9)]);

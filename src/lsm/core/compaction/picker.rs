@@ -29,8 +29,8 @@
 //! - Tables that overlap nothing are moved instead of rewritten, unless the output level lies in another directory.
 //!
 //! **Tripped by** `range_splits_level_0`, `compaction_skips_level` and `compactions_share_inputs`. **Checked by**
-//! `tables_of_level_0_that_share_no_keys_are_one_run_and_go_down_apart` and
-//! `a_table_that_goes_down_is_compressed_as_is_wanted_there`.
+//! `disjoint_level_0_tables_form_one_run_and_are_compacted_separately` and
+//! `a_table_gets_the_compression_of_its_output_level`.
 //!
 //! Sources: LevelDB `db/version_set.cc`; RocksDB `kMinOverlappingRatio`; Pebble `l0_sublevels.go`.
 
@@ -40,7 +40,7 @@ use super::level_sizes::{LevelSizes, bytes};
 use super::plan::{Compaction, Inputs, Work};
 use super::{delete_only, garbage, small_tables, tiered};
 use crate::env::Env;
-use crate::lsm::core::room::Room;
+use crate::lsm::core::room::DiskSpace;
 use crate::lsm::data::table::{Table, TableOptions};
 use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::data::values::Urgency;
@@ -73,7 +73,7 @@ pub(in crate::lsm) fn is_settled<E: Env>(version: &Version<E>, options: &Options
     let stays = |(level, table): (usize, &Arc<Table<E>>)| {
         let info = table.info();
         let hides = info.tombstones > 0 || table.hidden_bytes() > 0;
-        let is_garbage_low = if level == 0 { !deletes_much([table], 0) } else { !hides };
+        let is_garbage_low = if level == 0 { !is_delete_heavy([table], 0) } else { !hides };
         is_garbage_low && info.ranges.is_none() && table.expiries().is_none()
     };
 
@@ -91,7 +91,7 @@ pub(in crate::lsm) fn pick<E: Env>(
     trees: &[PickerInput<'_, E>],
     busy: &RunningCompactions<E>,
     oldest: ReadPoint,
-    room: Room,
+    room: DiskSpace,
 ) -> Option<Compaction<E>> {
     let spent = trees.iter().find_map(|of| delete_only::pick(of, busy, oldest));
     if let Some(spent) = spent.or_else(|| trees.iter().find_map(|of| delete_only::pick_mostly(of, busy, oldest))) {
@@ -134,18 +134,18 @@ fn top_with_deletes<E: Env>(
     oldest: ReadPoint,
 ) -> Option<Compaction<E>> {
     let is_seen_by_all = |table: &Arc<Table<E>>| table.info().seq_max <= oldest.seq;
-    if !of.version.levels()[0].iter().any(|table| is_seen_by_all(table) && deletes_much([table], 0)) {
+    if !of.version.levels()[0].iter().any(|table| is_seen_by_all(table) && is_delete_heavy([table], 0)) {
         return None;
     }
     let frees_much = |compaction: &Compaction<E>| {
         // The space comes back only when the tombstones reach the data, so charge for every level on their way.
-        deletes_much(compaction.inputs().map(|(_, table)| table), compaction.overlap_bytes_below())
+        is_delete_heavy(compaction.inputs().map(|(_, table)| table), compaction.overlap_bytes_below())
     };
     Some(part_of_top(of, busy, frees_much)?.because(CompactionReason::Dirty))
 }
 
 /// Returns whether the tombstones of `tables` pay for reading all of them, plus `below_bytes` in lower levels.
-fn deletes_much<'t, E: Env>(tables: impl IntoIterator<Item = &'t Arc<Table<E>>>, below_bytes: u64) -> bool {
+fn is_delete_heavy<'t, E: Env>(tables: impl IntoIterator<Item = &'t Arc<Table<E>>>, below_bytes: u64) -> bool {
     let mut deleted_bytes = 0u64;
     let mut read_bytes = below_bytes;
     for table in tables {
@@ -247,7 +247,7 @@ fn with_tombstones<E: Env>(
         let gone = info.tombstones + expired;
         let many = gone > 0 && gone * 100 >= info.entries * percent;
         let has_ranges = percent == IDLE_PERCENT && info.ranges.is_some();
-        if !(many || has_ranges || hides_much(of, level, table, percent)) || info.seq_max > oldest.seq {
+        if !(many || has_ranges || shadows_enough(of, level, table, percent)) || info.seq_max > oldest.seq {
             return None;
         }
         Some(push_down(of, level, table, busy)?.rewriting().because(CompactionReason::Dirty))
@@ -270,7 +270,7 @@ pub(super) fn push_down<E: Env>(
 
 /// Returns true if `table` hides as many bytes as its compaction into the next level writes, or a fifth of that for
 /// [`IDLE_PERCENT`].
-fn hides_much<E: Env>(of: &PickerInput<'_, E>, level: usize, table: &Table<E>, percent: u64) -> bool {
+fn shadows_enough<E: Env>(of: &PickerInput<'_, E>, level: usize, table: &Table<E>, percent: u64) -> bool {
     let hidden = table.hidden_bytes();
     let info = table.info();
     if hidden == 0 {

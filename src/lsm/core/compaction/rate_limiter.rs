@@ -12,7 +12,7 @@ use crate::lsm::core::state::Core;
 use std::time::Duration;
 
 /// Bytes written between two checks.
-const PIECE_BYTES: u64 = 64 << 10;
+const CHUNK_BYTES: u64 = 64 << 10;
 /// Longest sleep before checking whether the limit was lifted.
 const SLEEP_MAX: Duration = Duration::from_millis(10);
 
@@ -101,7 +101,7 @@ impl LimitedWrites {
     #[inline]
     pub(in crate::lsm) fn keep<E: Env>(&mut self, core: &Core<E>, bytes: usize, written: impl FnOnce() -> u64) {
         self.entries += bytes as u64;
-        if self.entries >= PIECE_BYTES && core.limiter.bytes_per_second > 0 {
+        if self.entries >= CHUNK_BYTES && core.limiter.bytes_per_second > 0 {
             self.entries = 0;
             let written = written();
             core.limiter.pay(core, self.writer, written.saturating_sub(self.reported));

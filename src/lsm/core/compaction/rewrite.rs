@@ -237,7 +237,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
         let (key, tag, stored) = base;
         let run = &self.run.operands;
         let Some((expiry, value)) = ttl::format::decode(stored) else { return Ok(false) };
-        if run.is_empty() || !run.iter().all(|operand| operand.goes_with(expiry)) {
+        if run.is_empty() || !run.iter().all(|operand| operand.is_compatible_with(expiry)) {
             return Ok(false);
         }
 
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_parts_a_run() {
+    fn a_snapshot_splits_an_operand_run() {
         assert_eq!(rewritten(&[5, 10], true, Some(true), &RUN), ["a Merge@9 23", "a Put@5 01"]);
         assert_eq!(rewritten(&[4, 10], true, Some(true), &RUN), ["a Merge@9 123", "a Put@4 0"]);
         assert_eq!(rewritten(&[8, 10], true, Some(true), &RUN[..3]), ["a Merge@9 3", "a Put@8 12"]);
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_merged_stays_as_it_is() {
+    fn unmergeable_operands_are_kept() {
         let all = ["a Merge@9 3", "a Merge@8 2", "a Merge@5 1", "a Put@4 0"];
         assert_eq!(rewritten(&[10], true, None, &RUN), all);
         let bad = [RUN[0], ("a", 8, Merge, "bad"), RUN[3], ("a", 3, Put, "hidden")];
@@ -455,7 +455,7 @@ mod tests {
     const SHOWN_80: &str = "P\\x00\\x00\\x00\\x00\\x00\\x00\\x00v";
 
     #[test]
-    fn what_expired_for_every_reader_is_a_tombstone() {
+    fn a_value_expired_for_every_reader_becomes_a_tombstone() {
         let entries = [("a", 5, PutTtl, AT_80), ("a", 4, Put, "0"), ("b", 3, Put, "b")];
         let kept = [format!("a PutTtl@5 {SHOWN_80}"), "b Put@3 b".into()];
         assert_eq!(rewritten(&[7], true, None, &entries), kept);
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_merged_without_a_time_outlives_the_value() {
+    fn an_untimed_operand_outlives_its_base_value() {
         let entries = [("a", 6, Merge, "2"), ("a", 5, Merge, "1"), ("a", 4, PutTtl, AT_80)];
         let beside = ["a Merge@6 12".to_string(), format!("a PutTtl@4 {SHOWN_80}")];
         assert_eq!(rewritten(&[7], true, Some(true), &entries), beside);

@@ -1,6 +1,6 @@
 //! [`CompactionSchedule`] tracks running compactions and whether new ones are suspended. Guarded by the state lock.
 //!
-//! **Invariant:** one caller at a time holds compactions off. **Asserted in** `hold_off`.
+//! **Invariant:** one caller at a time holds compactions off. **Asserted in** `suspend`.
 
 use super::RunningCompactions;
 use super::corruption::CorruptRange;
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 /// The reason for which background compactions do not start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::lsm) enum HeldOffBy {
+pub(in crate::lsm) enum SuspendedBy {
     /// A caller changes the tables itself.
     Manual,
     /// An ingest places its tables. A compaction that a stopped writer waits for starts all the same.
@@ -22,7 +22,7 @@ pub(in crate::lsm) enum HeldOffBy {
 /// The compactions of an engine.
 pub(in crate::lsm) struct CompactionSchedule<E: Env> {
     running: RunningCompactions<E>,
-    held_off_by: Option<HeldOffBy>,
+    suspended_by: Option<SuspendedBy>,
     /// The number of live [`CompactionPause`](crate::CompactionPause) guards.
     pauses: usize,
     /// The location of the corruption that has stopped each keyspace, where it is known.
@@ -33,7 +33,7 @@ impl<E: Env> Default for CompactionSchedule<E> {
     fn default() -> CompactionSchedule<E> {
         CompactionSchedule {
             running: RunningCompactions::default(),
-            held_off_by: None,
+            suspended_by: None,
             pauses: 0,
             corrupt: BTreeMap::new(),
         }
@@ -50,8 +50,8 @@ impl<E: Env> CompactionSchedule<E> {
         self.running.count() > 0
     }
 
-    pub(in crate::lsm) fn is_held_off(&self) -> bool {
-        self.held_off_by.is_some()
+    pub(in crate::lsm) fn is_suspended(&self) -> bool {
+        self.suspended_by.is_some()
     }
 
     pub(in crate::lsm) fn is_paused(&self) -> bool {
@@ -60,11 +60,11 @@ impl<E: Env> CompactionSchedule<E> {
 
     /// Returns true if a background thread may start a compaction.
     pub(super) fn allows_background(&self, has_stopped_writers: bool) -> bool {
-        match self.held_off_by {
+        match self.suspended_by {
             _ if self.is_paused() => false,
             None => true,
-            Some(HeldOffBy::Ingest) => has_stopped_writers,
-            Some(HeldOffBy::Manual) => false,
+            Some(SuspendedBy::Ingest) => has_stopped_writers,
+            Some(SuspendedBy::Manual) => false,
         }
     }
 
@@ -78,13 +78,13 @@ impl<E: Env> CompactionSchedule<E> {
         self.running.free(compaction);
     }
 
-    pub(super) fn hold_off(&mut self, by: HeldOffBy) {
-        assert!(!self.is_held_off(), "compactions are already suspended");
-        self.held_off_by = Some(by);
+    pub(super) fn suspend(&mut self, by: SuspendedBy) {
+        assert!(!self.is_suspended(), "compactions are already suspended");
+        self.suspended_by = Some(by);
     }
 
     pub(super) fn resume(&mut self) {
-        self.held_off_by = None;
+        self.suspended_by = None;
     }
 }
 
@@ -114,22 +114,22 @@ impl<E: Env> Core<E> {
     }
 
     /// Prevents new compactions, and waits until none runs.
-    pub(in crate::lsm) fn hold_off_compactions(&self, by: HeldOffBy) -> Result<()> {
+    pub(in crate::lsm) fn suspend_compactions(&self, by: SuspendedBy) -> Result<()> {
         let mut state = self.state.lock();
-        while state.compactions.is_held_off() {
+        while state.compactions.is_suspended() {
             self.check_open()?;
             self.progress.wait(&mut state);
         }
         self.check_open()?;
 
-        state.compactions.hold_off(by);
+        state.compactions.suspend(by);
         while state.compactions.is_running() {
             self.progress.wait(&mut state);
         }
         Ok(())
     }
 
-    /// Ends [`hold_off_compactions`](Self::hold_off_compactions). Returns the state, still locked.
+    /// Ends [`suspend_compactions`](Self::suspend_compactions). Returns the state, still locked.
     pub(in crate::lsm) fn resume_compactions(&self) -> MutexGuard<'_, E, State<E>> {
         let mut state = self.state.lock();
         state.compactions.resume();

@@ -36,7 +36,7 @@ use std::sync::Arc;
 /// Size of the newer runs, in percent of the oldest, that triggers a full merge.
 const AMPLIFICATION_PERCENT: u64 = 200;
 /// A run counts as similar if it is at most this many times larger than the newer ones.
-const ALIKE: u64 = 2;
+const SIZE_RATIO_MAX: u64 = 2;
 
 /// A sorted run.
 struct SortedRun<E: Env> {
@@ -113,7 +113,7 @@ fn choices(sizes: &[u64], alike_min: usize, runs_max: usize) -> impl Iterator<It
     let alike = (0..sizes.len()).filter_map(move |from| {
         let mut largest = sizes[from];
         let is_alike = |size: &&u64| {
-            let is_alike = **size <= largest * ALIKE;
+            let is_alike = **size <= largest * SIZE_RATIO_MAX;
             largest = largest.max(**size);
             is_alike
         };
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_runs_as_stop_writes_are_too_many() {
+    fn reaching_the_stall_limit_triggers_a_merge() {
         for l0_stall_files in 2..12 {
             for l0_compaction_files in 1..l0_stall_files {
                 let options = Options { l0_compaction_files, l0_stall_files, ..Options::default() };
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_is_merged_when_much_may_be_hidden() {
+    fn high_space_amplification_merges_all_runs() {
         assert_eq!(best(&[10, 150, 40, 100], 12), Some(0..4));
         assert_eq!(best(&[10, 150, 39, 100], 12), None);
     }

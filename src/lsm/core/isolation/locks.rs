@@ -32,7 +32,7 @@ pub(in crate::lsm) enum Mode {
 }
 
 impl Mode {
-    fn goes_with(self, other: Mode) -> bool {
+    fn is_compatible_with(self, other: Mode) -> bool {
         self == Mode::Shared && other == Mode::Shared
     }
 }
@@ -64,10 +64,10 @@ impl<E: Env> Lock<E> {
 
     /// Returns true if no other holder conflicts with `transaction`.
     fn is_free(&self, transaction: u64, mode: Mode) -> bool {
-        self.holders.iter().all(|(holder, held)| *holder == transaction || held.goes_with(mode))
+        self.holders.iter().all(|(holder, held)| *holder == transaction || held.is_compatible_with(mode))
     }
 
-    fn give(&mut self, transaction: u64, mode: Mode) {
+    fn grant(&mut self, transaction: u64, mode: Mode) {
         match self.holders.iter_mut().find(|(holder, _)| *holder == transaction) {
             Some((_, held)) => *held = mode.max(*held),
             None => self.holders.push((transaction, mode)),
@@ -75,12 +75,12 @@ impl<E: Env> Lock<E> {
     }
 
     /// Grants the lock to the waiters at the head of the queue, as long as it is free for them.
-    fn give_on(&mut self) {
+    fn grant_to_waiters(&mut self) {
         while let Some(first) = self.queue.front()
             && self.is_free(first.transaction, first.mode)
         {
             let Some(first) = self.queue.pop_front() else { return };
-            self.give(first.transaction, first.mode);
+            self.grant(first.transaction, first.mode);
             first.wake.notify_one();
         }
     }
@@ -93,7 +93,9 @@ impl<E: Env> Lock<E> {
         let mode = self.queue[at].mode;
         let before = self.queue.iter().take(at).map(|waiter| (waiter.transaction, waiter.mode));
         let all = self.holders.iter().copied().chain(before);
-        all.filter(|(other, held)| *other != transaction && !held.goes_with(mode)).map(|(other, _)| other).collect()
+        all.filter(|(other, held)| *other != transaction && !held.is_compatible_with(mode))
+            .map(|(other, _)| other)
+            .collect()
     }
 }
 
@@ -158,7 +160,7 @@ impl<E: Env> LockTable<E> {
         }
 
         waiting.insert(me, Arc::clone(key));
-        if self.closes_a_circle(&waiting, me) {
+        if self.would_deadlock(&waiting, me) {
             waiting.remove(&me);
             if !leave(&mut self.stripe(key), me, key, mode) {
                 return Ok(true);
@@ -205,13 +207,13 @@ impl<E: Env> LockTable<E> {
             if upgrades {
                 self.env.reached("txn.upgrade");
             }
-            lock.give(me, mode);
+            lock.grant(me, mode);
         }
         free
     }
 
     /// Returns true if `me` is part of a cycle of waiting transactions. The graph is locked and contains `me`.
-    fn closes_a_circle(&self, waiting: &BTreeMap<u64, Arc<LockKey>>, me: u64) -> bool {
+    fn would_deadlock(&self, waiting: &BTreeMap<u64, Arc<LockKey>>, me: u64) -> bool {
         planted!(self.env, "txn_deadlock_unseen" => return false);
         let mut seen = BTreeSet::new();
         let mut next = vec![me];
@@ -243,7 +245,7 @@ impl<E: Env> LockTable<E> {
             None => lock.holders.retain(|(holder, _)| *holder != me),
         }
 
-        lock.give_on();
+        lock.grant_to_waiters();
         if lock.holders.is_empty() && lock.queue.is_empty() {
             stripe.remove(key);
         }
@@ -283,7 +285,7 @@ fn leave<E: Env>(stripe: &mut Stripe<E>, me: u64, key: &LockKey, mode: Mode) -> 
     if let Some(lock) = stripe.get_mut(key) {
         lock.queue.retain(|waiter| waiter.transaction != me);
         // The lock may be free for waiters behind this one.
-        lock.give_on();
+        lock.grant_to_waiters();
     }
     true
 }

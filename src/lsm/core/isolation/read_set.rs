@@ -125,11 +125,11 @@ impl Ranges {
                 self.ranges.insert(low.to_vec(), upper);
             }
         }
-        self.swallow(low, edge);
+        self.absorb_following(low, edge);
     }
 
     /// Merges the range that holds `low` and ends at `edge` with the following ranges that it touches.
-    fn swallow(&mut self, low: &[u8], edge: Edge<'_>) {
+    fn absorb_following(&mut self, low: &[u8], edge: Edge<'_>) {
         loop {
             let next = self.ranges.range::<[u8], _>((Bound::Excluded(low), Bound::Unbounded)).next();
             let Some(next) = next.map(|(next, _)| next).filter(|next| edge.touches(next)).cloned() else { return };
@@ -336,7 +336,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn parting_gives_back_what_was(covered in prop::collection::vec((key(), 0u8..3, key()), 0..12)) {
+        fn splitting_restores_the_previous_ranges(covered in prop::collection::vec((key(), 0u8..3, key()), 0..12)) {
             let mut ranges = Ranges::default();
             let mut before = Vec::new();
             for (low, kind, high) in &covered {
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_walk_is_one_range() {
+    fn a_scan_records_one_range() {
         let mut ranges = Ranges::default();
         for pair in [b"a", b"b", b"c", b"d"].windows(2) {
             ranges.cover(pair[0], Edge::Through(pair[1]));

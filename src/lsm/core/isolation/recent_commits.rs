@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn it_says_how_far_back_it_goes() {
+    fn reports_how_far_back_the_history_reaches() {
         let mut recent = RecentCommits::new(SeqNum(10), RECENT_BYTES_MAX);
         assert_eq!((since(&recent, 9), since(&recent, 10)), (None, Some(vec![])));
         note(&mut recent, 10, &[b"a", b"b"]);
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_give_way() {
+    fn the_oldest_commits_are_evicted() {
         let mut recent = RecentCommits::new(SeqNum(0), RECENT_BYTES_MAX);
         let long = vec![7; 1000];
         for before in 0..1000 {

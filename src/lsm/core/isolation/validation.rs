@@ -62,14 +62,14 @@ impl<E: Env> Validation<E> {
         let mut check = Validation { reads, since };
         // Load this before the super-versions, so that they contain all commits up to it.
         let now = core.visible();
-        check.check_there()?;
+        check.check_not_dropped()?;
         check.run(core)?;
         for (tree, key, since) in holdings.into_iter().flat_map(HeldLocks::reads) {
             planted!(core.env, "txn_validation_skipped" => {
                 check.reads.note(tree, key);
                 continue;
             });
-            tree.check_there()?;
+            tree.check_not_dropped()?;
             ChangeScan { core, tree, current: tree.current(), since }.check_key(key)?;
             check.reads.note(tree, key);
         }
@@ -85,7 +85,7 @@ impl<E: Env> Validation<E> {
     /// Fails if a read has changed since the last check. The leader calls this, so the result is final.
     pub(in crate::lsm) fn run_last(&self, core: &Core<E>, recent: &RecentCommits) -> Result<()> {
         core.pipeline.drain(&core.env);
-        self.check_there()?;
+        self.check_not_dropped()?;
         planted!(core.env, "txn_validation_skipped" => return Ok(()));
         planted!(core.env, "txn_second_check_skipped" => return Ok(()));
         match recent.since(self.since) {
@@ -98,9 +98,9 @@ impl<E: Env> Validation<E> {
     }
 
     /// Fails if a keyspace was dropped, because that needs no commit.
-    fn check_there(&self) -> Result<()> {
+    fn check_not_dropped(&self) -> Result<()> {
         for (tree, _) in self.reads.trees.values() {
-            tree.check_there()?;
+            tree.check_not_dropped()?;
         }
         Ok(())
     }

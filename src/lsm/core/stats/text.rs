@@ -177,7 +177,7 @@ mod tests {
     use crate::lsm::LevelStatistics;
 
     #[test]
-    fn debug_fits_a_screen_and_tells_of_errors() {
+    fn debug_output_fits_a_screen_and_reports_errors() {
         let levels = vec![LevelStatistics { files: 3, ..LevelStatistics::default() }; 7];
         let error = Some("no space".to_owned());
         let statistics = Statistics { levels, gets: 71, background_error: error, ..Statistics::default() }.summed();

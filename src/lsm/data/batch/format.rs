@@ -29,7 +29,7 @@
 use crate::base::coding::{Decoder, put_slice, put_varint};
 use crate::base::key::{SeqNum, ValueKind};
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::lsm::data::ranges::ends_behind;
+use crate::lsm::data::ranges::ends_after;
 use crate::lsm::data::ttl::format::{EXPIRY_BYTES, is_committed};
 use std::ops::Range;
 
@@ -193,7 +193,7 @@ impl<'a> Operations<'a> {
             return Err("operation with a key or value over its limit");
         }
 
-        if kind == ValueKind::RangeDelete && (value.len() > KEY_BYTES_MAX || !ends_behind(value, key)) {
+        if kind == ValueKind::RangeDelete && (value.len() > KEY_BYTES_MAX || !ends_after(value, key)) {
             return Err("range delete whose end key is too long or not after its start key");
         }
         if is_timed(kind) && value.len() < EXPIRY_BYTES {
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_delete_of_nothing_is_refused() {
+    fn an_empty_range_delete_is_rejected() {
         for (key, value, legal) in
             [(&b"a"[..], &b"b"[..], true), (b"a", b"", true), (b"a", b"a", false), (b"b", b"a", false)]
         {

@@ -139,14 +139,14 @@ impl MergingIterator {
     /// Returns true if `a` comes before `b` in the current direction.
     #[inline]
     fn before(&self, a: &HeapEntry, b: &HeapEntry) -> bool {
-        let order = a.head.cmp(&b.head).then_with(|| self.compare_behind(a, b));
+        let order = a.head.cmp(&b.head).then_with(|| self.compare_suffixes(a, b));
         let order = order.then_with(|| b.tag.cmp(&a.tag)).then(a.child.cmp(&b.child));
         order == if self.backward { Ordering::Greater } else { Ordering::Less }
     }
 
     /// Compares two keys whose heads are equal.
     #[inline]
-    fn compare_behind(&self, a: &HeapEntry, b: &HeapEntry) -> Ordering {
+    fn compare_suffixes(&self, a: &HeapEntry, b: &HeapEntry) -> Ordering {
         if a.key_len.max(b.key_len) <= self.prefix.len() + HEAD_BYTES {
             // The keys differ only in the number of trailing zeros, which the head pads. So the lengths decide.
             return a.key_len.cmp(&b.key_len);
@@ -412,7 +412,7 @@ mod tests {
         }
 
         #[test]
-        fn an_error_ends_it(children in children(), steps in steps(), fuse in 0usize..30) {
+        fn an_error_invalidates_the_iterator(children in children(), steps in steps(), fuse in 0usize..30) {
             prop_assume!(!children.is_empty());
             let mut cursors: Vec<Box<dyn InternalIterator>> = Vec::new();
             for (number, child) in children.iter().enumerate() {
@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_share_much_and_then_little_stay_in_order() {
+    fn keys_stay_ordered_when_the_common_prefix_shrinks() {
         let key = |number: u64| format!("{:05}:the same in all of them:{:05}", number / 300, number % 300).into_bytes();
         let tag = Tag::seek(crate::base::key::SeqNum(1));
         let children: Vec<Entries> = (0..3)
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_to_merge_is_never_valid() {
+    fn an_empty_merge_is_never_valid() {
         let mut none = merging(&[]);
         for step in [Step::First, Step::Last, Step::Next, Step::Prev] {
             step.take(&mut none).unwrap();

@@ -25,13 +25,13 @@ impl ColdStorage {
     /// As [`of`](Self::of).
     pub fn of_in<E: Env>(env: &E, path: impl AsRef<Path>) -> Result<Option<ColdStorage>> {
         let dir = path.as_ref();
-        despite_damage(env, dir, None, last_used(env, dir))
+        despite_corruption(env, dir, None, last_used(env, dir))
     }
 }
 
 /// Returns the cold storage `found` for `dir`. A corrupt `COLD` file is ignored if there are no cold tables, since it
 /// may only have explained a format marker.
-pub(in crate::lsm) fn despite_damage<E: Env>(
+pub(in crate::lsm) fn despite_corruption<E: Env>(
     env: &E,
     dir: &Path,
     keys: Option<&KeyRing>,

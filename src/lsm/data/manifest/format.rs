@@ -68,7 +68,7 @@ use crate::base::coding::{Decoder, get_u32, put_slice, put_u32, put_u64, put_var
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::limits::{KEY_BYTES_MAX, KEYSPACE_NAME_BYTES_MAX};
 use crate::log::Lsn;
-use crate::lsm::data::ranges::{RangeInfo, ends_behind};
+use crate::lsm::data::ranges::{RangeInfo, ends_after};
 use crate::lsm::data::table::TableInfo;
 use crate::lsm::data::table::format::{decode_uses, put_uses};
 use crate::lsm::data::values::ValueFileInfo;
@@ -394,7 +394,7 @@ fn decode_ranges(decoder: &mut Decoder<'_>) -> Option<RangeInfo> {
     let mut key = || decoder.slice().filter(|key| key.len() <= KEY_BYTES_MAX).map(<[u8]>::to_vec);
     let begin = key()?;
     let end = key()?;
-    (count > 0 && ends_behind(&end, &begin)).then_some(RangeInfo { count, begin, end })
+    (count > 0 && ends_after(&end, &begin)).then_some(RangeInfo { count, begin, end })
 }
 
 fn decode_values(decoder: &mut Decoder<'_>) -> Option<ValueFileInfo> {
@@ -719,7 +719,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_before_a_valid_record_is_refused_at_every_byte() {
+    fn corruption_before_a_valid_record_is_refused_at_every_byte() {
         with_keys(|key| {
             let bytes = file(5, &[edit(7), edit(8), edit(9)], key);
             let third = file(5, &[edit(7), edit(8)], key).len();
@@ -737,7 +737,7 @@ mod tests {
     }
 
     #[test]
-    fn current_round_trips_and_refuses_damage() {
+    fn current_round_trips_and_refuses_corruption() {
         let text = encode_current(12);
         assert_eq!(decode_current(text.as_bytes()), Ok(12));
         for at in 0..text.len() {

@@ -46,7 +46,7 @@ pub(in crate::lsm) struct Manifest<E: Env> {
     /// Length of the content when the file was created.
     first_end: u64,
     /// True if the file may contain a part of a refused record, or is inherited.
-    is_spoilt: bool,
+    is_unusable: bool,
     /// If the file is inherited: the files that it does not name, which may go once another MANIFEST is current.
     orphans: Option<Vec<PathBuf>>,
     failed: Option<Error>,
@@ -70,7 +70,7 @@ impl<E: Env> Manifest<E> {
         state: &VersionEdit,
         keys: Option<&KeyRing>,
     ) -> Result<Manifest<E>> {
-        Manifest::prepare(env, dir, file_no, state, keys)?.put_in_force()
+        Manifest::prepare(env, dir, file_no, state, keys)?.make_current()
     }
 
     /// Creates the same MANIFEST as [`create`](Self::create), but does not change `CURRENT`.
@@ -106,7 +106,7 @@ impl<E: Env> Manifest<E> {
         let position = (state.last_seq.unwrap_or_default(), state.wal_lsn.unwrap_or_default());
         let end = bytes.len() as u64;
         let settled = state.settled;
-        let is_spoilt = false;
+        let is_unusable = false;
         let failed = None;
         let env = env.clone();
         let file_bytes = end;
@@ -123,7 +123,7 @@ impl<E: Env> Manifest<E> {
             position,
             settled,
             first_end,
-            is_spoilt,
+            is_unusable,
             orphans,
             failed,
         };
@@ -150,7 +150,7 @@ impl<E: Env> Manifest<E> {
         orphans.retain(|orphan| *orphan != path);
         let env = env.clone();
         let key = None;
-        let is_spoilt = true;
+        let is_unusable = true;
         let orphans = Some(orphans);
         let failed = None;
         let file_bytes = end;
@@ -166,7 +166,7 @@ impl<E: Env> Manifest<E> {
             position,
             settled,
             first_end,
-            is_spoilt,
+            is_unusable,
             orphans,
             failed,
         })
@@ -192,13 +192,13 @@ impl<E: Env> Manifest<E> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
-        assert!(!self.is_spoilt, "cannot append to a MANIFEST after a failed write");
+        assert!(!self.is_unusable, "cannot append to a MANIFEST after a failed write");
         let mut bytes = Vec::new();
         put_record(&mut bytes, self.file_no, self.end, edit, self.key.as_ref());
         self.make_room(bytes.len() as u64)?;
         if let Err(error) = self.write_record(&bytes) {
             let error = self.refuse("write", error);
-            self.is_spoilt = !self.has_failed();
+            self.is_unusable = !self.has_failed();
             return Err(error);
         }
 
@@ -253,8 +253,8 @@ impl<E: Env> Manifest<E> {
     }
 
     /// Returns true if the MANIFEST accepts no more edits and must be replaced. All its previous edits are intact.
-    pub(in crate::lsm) fn is_spoilt(&self) -> bool {
-        self.is_spoilt
+    pub(in crate::lsm) fn is_unusable(&self) -> bool {
+        self.is_unusable
     }
 
     /// Returns the length of the content.
@@ -284,7 +284,7 @@ impl<E: Env> Prepared<E> {
     ///
     /// # Errors
     /// Until the directory is opened again, it is unknown which MANIFEST is current.
-    pub(in crate::lsm) fn put_in_force(self) -> Result<Manifest<E>> {
+    pub(in crate::lsm) fn make_current(self) -> Result<Manifest<E>> {
         let Prepared { manifest, dir, current } = self;
         let path = dir.join(CURRENT);
         manifest.env.disk().rename(&current, &path).map_err(|error| Error::io("replace", &path, error))?;

@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_key_is_missed_and_few_others_pass() {
+    fn no_false_negatives_and_few_false_positives() {
         let filter = MemtableFilter::new(1 << 20);
         let entries = (1 << 20) / 130u64;
         for number in 0..entries {

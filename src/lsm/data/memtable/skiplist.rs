@@ -260,7 +260,7 @@ impl SkipList {
 
 impl Writer {
     /// Draws a random height. Each further level has a probability of a quarter.
-    fn draw_height(&mut self) -> usize {
+    fn random_height(&mut self) -> usize {
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;
         self.random ^= self.random << 17;
@@ -289,7 +289,7 @@ impl Memtable for SkipList {
         let writer = unsafe { &mut *self.writer.get() };
         let target = Target::new(key, tag);
         self.predecessors(&target, &mut writer.last);
-        let height = writer.draw_height();
+        let height = writer.random_height();
         if let Some(filter) = &self.filter {
             // Update the filter before the entry is linked, and so before a reader can look for it.
             filter.insert(key);
@@ -469,7 +469,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "inserted twice")]
-    fn an_internal_key_goes_in_once() {
+    fn a_duplicate_internal_key_panics() {
         let list = SkipList::new();
         list.insert(b"k", put(1), b"a");
         list.insert(b"a", put(2), b"b");

@@ -10,7 +10,7 @@
 //!   several in a row in a memtable, the cursor seeks to the next keys written after the tombstone ([`Rewritten`]).
 //! - An iteration over a part of the key space reads no covered entries outside that part ([`Limits`]).
 
-use super::ends_behind;
+use super::ends_after;
 use super::rewritten::{Rewritten, Stretch, index_of};
 use super::tombstones::{RangeTombstones, TombstoneSpan};
 use crate::base::Result;
@@ -30,7 +30,7 @@ pub(in crate::lsm) struct Layer {
 impl Layer {
     /// Returns the span that contains `key`.
     fn span(&self, key: &[u8]) -> TombstoneSpan<'_> {
-        let at = self.sets.partition_point(|set| !ends_behind(set.end(), key));
+        let at = self.sets.partition_point(|set| !ends_after(set.end(), key));
         match self.sets.get(at) {
             Some(set) if set.begin() <= key => set.span(key, self.seq),
             next => {
@@ -66,7 +66,7 @@ impl Cover {
     /// contains `key`.
     #[inline]
     pub(in crate::lsm) fn over(&mut self, key: &[u8]) -> SeqNum {
-        if !self.known || key < self.low.as_slice() || !ends_behind(&self.high, key) {
+        if !self.known || key < self.low.as_slice() || !ends_after(&self.high, key) {
             self.look_up(key);
         }
         self.newest
@@ -77,7 +77,7 @@ impl Cover {
         for layer in &self.layers[self.which.clone()] {
             let span = layer.span(key);
             all.low = all.low.max(span.low);
-            if !span.high.is_empty() && ends_behind(all.high, span.high) {
+            if !span.high.is_empty() && ends_after(all.high, span.high) {
                 all.high = span.high;
             }
             all.newest = all.newest.max(span.newest);
@@ -187,7 +187,7 @@ impl Uncovered {
             let key = self.inner.key();
             if self.above.over(key) > SeqNum(0) {
                 self.passed_in_all.fetch_add(1, Ordering::Relaxed);
-                if !ends_behind(&self.limits.high, &self.above.high) || self.above.high.is_empty() {
+                if !ends_after(&self.limits.high, &self.above.high) || self.above.high.is_empty() {
                     self.ended = true;
                     return Ok(());
                 }
@@ -211,7 +211,7 @@ impl Uncovered {
         self.passed += 1;
         let own = &self.own;
         let key = self.inner.key();
-        if !ends_behind(&self.limits.high, key) {
+        if !ends_after(&self.limits.high, key) {
             self.ended = true;
             return Ok(());
         }
@@ -223,7 +223,7 @@ impl Uncovered {
         let stretches = newer.under(own.newest);
         let to = match index_of(stretches, key).map_err(|behind| stretches.get(behind)) {
             Ok(_) => return self.inner.next(),
-            Err(Some((low, _))) if ends_behind(&own.high, low) => low,
+            Err(Some((low, _))) if ends_after(&own.high, low) => low,
             Err(_) if own.high.is_empty() => {
                 self.ended = true;
                 return Ok(());
@@ -305,7 +305,7 @@ impl InternalIterator for Uncovered {
         self.ended = false;
         // Skip covered entries without reading them.
         if self.above.over(key) > SeqNum(0) && !self.above.high.is_empty() {
-            if !ends_behind(&self.limits.high, &self.above.high) {
+            if !ends_after(&self.limits.high, &self.above.high) {
                 self.ended = true;
                 return Ok(());
             }
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_memtable_covers_itself_is_passed_by_seeking() {
+    fn entries_covered_by_their_own_memtable_are_skipped_by_seeking() {
         for kind in [MemtableKind::Wide, MemtableKind::SkipList] {
             let memtable = AnyMemtable::new(&StdEnv, kind, 1 << 20);
             let put = |number, seq| memtable.insert(&key(number), Tag::new(SeqNum(seq), ValueKind::Put), b"");
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn who_walks_a_part_passes_nothing_beside_it() {
+    fn a_bounded_scan_skips_nothing_outside_its_bounds() {
         let memtable = AnyMemtable::new(&StdEnv, MemtableKind::Wide, 1 << 20);
         let put = |number, seq| memtable.insert(&key(number), Tag::new(SeqNum(seq), ValueKind::Put), b"");
         for number in 0..10_000 {
@@ -475,7 +475,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_entry_is_passed_that_is_not_covered(
+        fn only_covered_entries_are_skipped(
             operations in prop::collection::vec((0u64..120, 0u64..90, 0u8..12), 1..400),
             readers in prop::collection::vec(0u64..400, 3),
         ) {

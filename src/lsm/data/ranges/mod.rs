@@ -18,7 +18,7 @@
 //! - An empty end means no upper bound. A range without keys is never written.
 //!
 //! **Tripped by** `range_tombstone_cut_short`. **Checked by**
-//! `a_range_is_gone_in_memory_in_tables_and_after_each_way_to_go_on`,
+//! `a_range_stays_deleted_in_memory_in_tables_and_afterwards`,
 //! `ranges_become_half_open_and_an_open_end_is_empty` and `ranges_without_keys_are_none`.
 
 mod cover;
@@ -104,7 +104,7 @@ impl RangeInfo {
 
 /// Returns true if a range that ends before `end` contains `key`. The range must begin at or before `key`.
 #[inline]
-pub(in crate::lsm) fn ends_behind(end: &[u8], key: &[u8]) -> bool {
+pub(in crate::lsm) fn ends_after(end: &[u8], key: &[u8]) -> bool {
     end.is_empty() || key < end
 }
 
@@ -122,7 +122,7 @@ pub(in crate::lsm) fn span_of<K: AsRef<[u8]>>(range: &impl RangeBounds<K>) -> Op
         Bound::Excluded(key) => key.as_ref().to_vec(),
         Bound::Unbounded => Vec::new(),
     };
-    ends_behind(&end, &begin).then_some((begin, end))
+    ends_after(&end, &begin).then_some((begin, end))
 }
 
 /// Returns the first key after `key`; `None` if there is none.

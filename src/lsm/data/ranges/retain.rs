@@ -7,7 +7,7 @@
 //! - All fragments together cover exactly the ranges of the kept tombstones. A tombstone that extends beyond a table is
 //!   cut there, and the rest goes to the next table.
 
-use super::ends_behind;
+use super::ends_after;
 use super::format::Fragment;
 use super::tombstones::RangeTombstones;
 use crate::base::key::SeqNum;
@@ -74,7 +74,7 @@ impl Fragments {
         let Some(key) = key else { return (std::mem::take(&mut self.0).into(), false) };
         let mut taken = Vec::new();
         while let Some(next) = self.0.pop_front_if(|next| next.begin.as_slice() < key) {
-            if !ends_behind(&next.end, key) {
+            if !ends_after(&next.end, key) {
                 taken.push(next);
                 continue;
             }
@@ -121,7 +121,7 @@ mod tests {
             for cut in cuts {
                 let cut = vec![b'a' + cut];
                 for fragment in fragments.take_before(Some(&cut)).0 {
-                    prop_assert!(fragment.begin >= low && ends_behind(&cut, &fragment.begin));
+                    prop_assert!(fragment.begin >= low && ends_after(&cut, &fragment.begin));
                     prop_assert!(!fragment.end.is_empty() && fragment.end <= cut);
                     written.push(fragment);
                 }
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_all_readers_see_goes_at_the_bottom_only() {
+    fn tombstones_visible_to_all_readers_are_dropped_only_at_the_bottom() {
         let set = RangeTombstones::new(vec![tombstone(b"a", b"d", 3), tombstone(b"b", b"e", 7)]);
         let kept = |seqs: &[u64], bottom: fn(&[u8], &[u8]) -> bool| {
             as_tombstones(&Fragments::kept(&set, &readers(seqs), bottom).take_before(None).0)

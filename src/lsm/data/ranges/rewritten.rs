@@ -21,24 +21,24 @@ pub(super) type Stretch = (Vec<u8>, Vec<u8>);
 /// Maximum number of ranges per tombstone.
 const STRETCHES_MAX: usize = 16;
 
-/// Searches the sorted `stretches` for the range that contains `key`. `Err` holds the index of the next range.
-pub(super) fn index_of(stretches: &[Stretch], key: &[u8]) -> Result<usize, usize> {
-    let at = stretches.partition_point(|(_, high)| high.as_slice() < key);
-    if stretches.get(at).is_some_and(|(low, _)| low.as_slice() <= key) { Ok(at) } else { Err(at) }
+/// Searches the sorted `intervals` for the range that contains `key`. `Err` holds the index of the next range.
+pub(super) fn index_of(intervals: &[Stretch], key: &[u8]) -> Result<usize, usize> {
+    let at = intervals.partition_point(|(_, high)| high.as_slice() < key);
+    if intervals.get(at).is_some_and(|(low, _)| low.as_slice() <= key) { Ok(at) } else { Err(at) }
 }
 
-/// Adds `key` to `stretches`.
-fn take_in(stretches: &mut Vec<Stretch>, key: &[u8]) {
-    let Err(at) = index_of(stretches, key) else { return };
-    if stretches.len() < STRETCHES_MAX {
-        stretches.insert(at, (key.to_vec(), key.to_vec()));
+/// Adds `key` to `intervals`.
+fn add_key(intervals: &mut Vec<Stretch>, key: &[u8]) {
+    let Err(at) = index_of(intervals, key) else { return };
+    if intervals.len() < STRETCHES_MAX {
+        intervals.insert(at, (key.to_vec(), key.to_vec()));
         return;
     }
-    let before = at.checked_sub(1).map(|before| common_len(&stretches[before].1, key));
-    let behind = stretches.get(at).map(|(low, _)| common_len(low, key));
+    let before = at.checked_sub(1).map(|before| common_len(&intervals[before].1, key));
+    let behind = intervals.get(at).map(|(low, _)| common_len(low, key));
     match before {
-        Some(_) if before >= behind => stretches[at - 1].1 = key.to_vec(),
-        _ => stretches[at].0 = key.to_vec(),
+        Some(_) if before >= behind => intervals[at - 1].1 = key.to_vec(),
+        _ => intervals[at].0 = key.to_vec(),
     }
 }
 
@@ -55,8 +55,8 @@ struct Locked<E: Env>(RwLock<E, BTreeMap<SeqNum, Vec<Stretch>>>);
 
 impl<E: Env> Shared for Locked<E> {
     fn note(&self, under: SeqNum, key: &[u8]) {
-        if self.0.read().get(&under).is_none_or(|stretches| index_of(stretches, key).is_err()) {
-            take_in(self.0.write().entry(under).or_default(), key);
+        if self.0.read().get(&under).is_none_or(|intervals| index_of(intervals, key).is_err()) {
+            add_key(self.0.write().entry(under).or_default(), key);
         }
     }
 
@@ -88,14 +88,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_key_lies_in_one_of_a_few_stretches(keys in prop::collection::vec(prop::collection::vec(0u8..4, 0..5), 1..80)) {
-            let mut stretches = Vec::new();
+        fn a_few_ranges_cover_every_key(keys in prop::collection::vec(prop::collection::vec(0u8..4, 0..5), 1..80)) {
+            let mut intervals = Vec::new();
             for (at, key) in keys.iter().enumerate() {
-                take_in(&mut stretches, key);
-                prop_assert!(stretches.len() <= STRETCHES_MAX);
-                prop_assert!(stretches.iter().all(|(low, high)| low <= high));
-                prop_assert!(stretches.windows(2).all(|pair| pair[0].1 < pair[1].0));
-                prop_assert!(keys[..=at].iter().all(|key| index_of(&stretches, key).is_ok()));
+                add_key(&mut intervals, key);
+                prop_assert!(intervals.len() <= STRETCHES_MAX);
+                prop_assert!(intervals.iter().all(|(low, high)| low <= high));
+                prop_assert!(intervals.windows(2).all(|pair| pair[0].1 < pair[1].0));
+                prop_assert!(keys[..=at].iter().all(|key| index_of(&intervals, key).is_ok()));
             }
         }
     }

@@ -8,7 +8,7 @@
 //! `n * n` for a workload that keeps deleting everything below an increasing key.
 
 use super::format::Fragment;
-use super::{Edge, RangeInfo, ends_behind};
+use super::{Edge, RangeInfo, ends_after};
 use crate::base::key::SeqNum;
 use crate::lsm::data::table::format::{common_len, head_behind};
 use std::sync::Arc;
@@ -96,7 +96,7 @@ impl RangeTombstones {
         newest_first.sort_unstable_by_key(|one| std::cmp::Reverse(one.seq));
 
         for one in newest_first {
-            assert!(ends_behind(&one.end, &one.begin) && one.seq > SeqNum(0), "{one:?} covers nothing");
+            assert!(ends_after(&one.end, &one.begin) && one.seq > SeqNum(0), "{one:?} covers nothing");
             let index_of = |key: &Arc<[u8]>| bounds.count_to(key) - 1;
             let end = if one.end.is_empty() { leaves } else { index_of(&one.end) };
             let (mut low, mut high) = (leaves + index_of(&one.begin), leaves + end);
@@ -162,7 +162,7 @@ impl RangeTombstones {
         let first = self.bounds.count_to(low).saturating_sub(1);
         let spans = (first..self.leaves).map(|leaf| (leaf, self.leaf(leaf)));
         let held =
-            spans.skip_while(|(_, (_, end))| !ends_behind(end, low)).take_while(|(_, (begin, _))| edge.holds(begin));
+            spans.skip_while(|(_, (_, end))| !ends_after(end, low)).take_while(|(_, (begin, _))| edge.holds(begin));
         held.map(|(leaf, _)| self.newest_over(leaf, SeqNum::MAX)).max().unwrap_or_default()
     }
 
@@ -276,7 +276,7 @@ pub(super) mod testing {
 
     /// Returns the newest of `all` over `key` that is visible at `seq`.
     pub(crate) fn newest(all: &[Tombstone], key: &[u8], seq: u64) -> SeqNum {
-        let over = all.iter().filter(|one| &*one.begin <= key && ends_behind(&one.end, key) && one.seq.0 <= seq);
+        let over = all.iter().filter(|one| &*one.begin <= key && ends_after(&one.end, key) && one.seq.0 <= seq);
         over.map(|one| one.seq).max().unwrap_or_default()
     }
 }
@@ -289,40 +289,40 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_newest_is_that_of_a_list(all in tombstones(), seq in 0u64..14) {
+        fn newest_tombstone_matches_the_model(all in tombstones(), seq in 0u64..14) {
             let set = RangeTombstones::new(all.clone());
             for key in universe() {
                 let wanted = newest(&all, &key, seq);
                 prop_assert_eq!(set.newest(&key, SeqNum(seq)), wanted, "{:?}", key);
                 let span = set.span(&key, SeqNum(seq));
                 prop_assert_eq!(span.newest, wanted);
-                prop_assert!(span.low <= &key[..] && ends_behind(span.high, &key));
-                for other in universe().filter(|other| span.low <= &other[..] && ends_behind(span.high, other)) {
+                prop_assert!(span.low <= &key[..] && ends_after(span.high, &key));
+                for other in universe().filter(|other| span.low <= &other[..] && ends_after(span.high, other)) {
                     prop_assert_eq!(newest(&all, &other, seq), wanted, "{:?} as {:?}", other, key);
                 }
             }
         }
 
         #[test]
-        fn what_is_covered_ends_where_a_list_says(all in tombstones(), older in 0u64..6, seq in 0u64..14) {
+        fn end_of_coverage_matches_the_model(all in tombstones(), older in 0u64..6, seq in 0u64..14) {
             let set = RangeTombstones::new(all.clone());
             let is_covered = |key: &[u8]| newest(&all, key, seq) > SeqNum(older);
             for key in universe() {
                 let end = set.covered_until(&key, SeqNum(older), SeqNum(seq));
                 prop_assert_eq!(end.is_some(), is_covered(&key), "{:?}", key);
                 let Some(end) = end else { continue };
-                let within = |other: &Vec<u8>| *other >= key && ends_behind(end, other);
+                let within = |other: &Vec<u8>| *other >= key && ends_after(end, other);
                 prop_assert!(universe().filter(within).all(|other| is_covered(&other)));
                 prop_assert!(end.is_empty() || !is_covered(end), "{:?} goes on behind {:?}", key, end);
             }
         }
 
         #[test]
-        fn the_newest_between_keys_is_that_of_a_list(all in tombstones(), low in 0u8..12, len in 0u8..5, through: bool) {
+        fn newest_tombstone_between_keys_matches_the_model(all in tombstones(), low in 0u8..12, len in 0u8..5, through: bool) {
             let (low, high) = ([b'a' + low], [b'a' + low + len]);
             let edge = if through { Edge::Through(&high) } else { Edge::Below(&high) };
             let held = all.iter().filter(|one| {
-                ends_behind(&one.end, &low) && (edge.holds(&one.begin) || *one.begin <= low[..])
+                ends_after(&one.end, &low) && (edge.holds(&one.begin) || *one.begin <= low[..])
             });
             let wanted = held.map(|one| one.seq).max().unwrap_or_default();
             // Callers never query an empty range.
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn what_it_takes_grows_with_the_number_however_they_overlap() {
+    fn size_scales_with_the_tombstone_count_regardless_of_overlap() {
         let below = |number: u64| tombstone(b"", &number.to_string().into_bytes(), number);
         let set = RangeTombstones::new((1..=1000).map(below).collect());
         let notes: usize = set.nodes.iter().map(Vec::len).sum();

@@ -116,7 +116,7 @@ mod tests {
     };
 
     #[test]
-    fn what_does_not_shrink_is_stored_as_is() {
+    fn incompressible_data_is_stored_raw() {
         let noise: Vec<u8> =
             (0..4096u64).map(|at| crate::base::hash::hash64(&[at as u8, (at >> 8) as u8], 0) as u8).collect();
         for &compression in CODECS {

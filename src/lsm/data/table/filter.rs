@@ -25,7 +25,7 @@ const MIX: u64 = 0x9e37_79b9_7f4a_7c15;
 const _: () = assert!(1 << FIELD_BITS == BLOCK_BYTES * 8);
 
 /// Hashes per chunk. A single growing buffer would be copied repeatedly and fragment the heap.
-const PIECE_HASHES: usize = 8 << 10;
+const CHUNK_HASHES: usize = 8 << 10;
 
 /// Maximum number of blocks, which makes a 1 GiB filter.
 const BLOCKS_MAX: usize = 1 << 22;
@@ -69,15 +69,15 @@ pub struct FilterBuilder {
 impl FilterBuilder {
     /// Adds a user key by its `hash64(key, 0)`. One call suffices for all versions of a key.
     pub fn add(&mut self, hash: u64) {
-        if self.hashes.len() == PIECE_HASHES {
-            self.pieces.push(std::mem::replace(&mut self.hashes, Vec::with_capacity(PIECE_HASHES)));
+        if self.hashes.len() == CHUNK_HASHES {
+            self.pieces.push(std::mem::replace(&mut self.hashes, Vec::with_capacity(CHUNK_HASHES)));
         }
         self.hashes.push(hash);
     }
 
     /// Returns the number of keys.
     pub(super) fn keys(&self) -> usize {
-        self.pieces.len() * PIECE_HASHES + self.hashes.len()
+        self.pieces.len() * CHUNK_HASHES + self.hashes.len()
     }
 
     /// Returns the hashes in the order in which they were added.
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn fifteen_bits_keep_the_promise() {
+    fn fifteen_bits_meet_the_documented_false_positive_rate() {
         let rate = false_positives(&filter(100_000, 15), 1_000_000);
         assert!(rate < 0.001, "false positive rate {rate}");
         assert!(false_positives(&filter(100_000, 10), 200_000) < 0.012);

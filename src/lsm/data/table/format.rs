@@ -672,7 +672,7 @@ mod tests {
     }
 
     #[test]
-    fn the_head_behind_a_prefix_is_that_of_the_rest() {
+    fn the_head_after_a_prefix_equals_the_head_of_the_suffix() {
         let key: Vec<u8> = (1..=20).collect();
         for len in 0..=key.len() {
             for skip in 0..=len {
@@ -697,7 +697,7 @@ mod tests {
     }
 
     #[test]
-    fn footer_round_trips_and_every_flip_shows() {
+    fn footer_round_trips_and_every_bit_flip_is_detected() {
         for (footer, offset) in [(footer(), 180), (Footer { encrypted: true, ..footer() }, 212)] {
             let mut bytes = Vec::new();
             footer.encode(&mut bytes, offset);
@@ -731,7 +731,7 @@ mod tests {
     }
 
     #[test]
-    fn properties_skip_what_they_do_not_know() {
+    fn unknown_properties_are_skipped() {
         let tag = Tag::new(SeqNum(1), ValueKind::Put);
         let keyspace = Some((7, "events".to_owned()));
         let properties = Properties {

@@ -29,7 +29,7 @@ use std::sync::Arc;
 const AHEAD_BYTES_MIN: u64 = 16 * 1024;
 const AHEAD_BYTES_MAX: u64 = 256 * 1024;
 /// Consecutive moves to the neighbouring block before read-ahead begins.
-const AHEAD_AFTER_MOVES: u32 = 2;
+const READAHEAD_AFTER_MOVES: u32 = 2;
 
 /// A cursor over a table, which it keeps open.
 pub struct TableIterator<E: Env> {
@@ -81,7 +81,7 @@ impl<E: Env> TableIterator<E> {
             ahead_offset: 0,
             ahead_bytes,
             backward: false,
-            moves: if fill_cache { 0 } else { AHEAD_AFTER_MOVES },
+            moves: if fill_cache { 0 } else { READAHEAD_AFTER_MOVES },
         }
     }
 
@@ -233,7 +233,7 @@ impl<E: Env> TableIterator<E> {
         if let Some(block) = self.take_ahead(handle) {
             return block;
         }
-        if self.moves < AHEAD_AFTER_MOVES {
+        if self.moves < READAHEAD_AFTER_MOVES {
             return self.table.read_block(handle, self.fill_cache);
         }
 
@@ -268,7 +268,7 @@ impl<E: Env> TableIterator<E> {
     }
 
     /// Moves to entry `at` of the current block. `key` may still hold a key of another block.
-    fn stand_on(&mut self, at: usize) -> Result<bool> {
+    fn position_on(&mut self, at: usize) -> Result<bool> {
         let mut key = std::mem::take(&mut self.key);
         let read = self.view().read(at, &mut key);
         self.key = key;
@@ -307,7 +307,7 @@ impl<E: Env> TableIterator<E> {
         }
 
         self.enter_block(block_at)?;
-        self.stand_on(0)
+        self.position_on(0)
     }
 
     fn last_of(&mut self, mut last: Option<usize>) -> Result<bool> {
@@ -326,7 +326,7 @@ impl<E: Env> TableIterator<E> {
         }
 
         self.enter_block(block_at)?;
-        self.stand_on(self.view().len() - 1)
+        self.position_on(self.view().len() - 1)
     }
 
     /// Returns the tag to search for. If the table stores its entries without their sequence number, the result sorts
@@ -372,7 +372,7 @@ impl<E: Env> InternalIterator for TableIterator<E> {
                 return this.first_of(block_at);
             }
             let at = this.lower_bound(block_at, key, tag)?;
-            if at < this.view().len() { this.stand_on(at) } else { this.first_of(block_at + 1) }
+            if at < this.view().len() { this.position_on(at) } else { this.first_of(block_at + 1) }
         })
     }
 
@@ -386,10 +386,10 @@ impl<E: Env> InternalIterator for TableIterator<E> {
                 return this.last_of(Some(block_at));
             }
             let at = this.lower_bound(block_at, key, tag)?;
-            if at < this.view().len() && this.stand_on(at)? && compare((&this.key, this.tag), (key, tag)).is_eq() {
+            if at < this.view().len() && this.position_on(at)? && compare((&this.key, this.tag), (key, tag)).is_eq() {
                 return Ok(true);
             }
-            if at > 0 { this.stand_on(at - 1) } else { this.last_of(block_at.checked_sub(1)) }
+            if at > 0 { this.position_on(at - 1) } else { this.last_of(block_at.checked_sub(1)) }
         })
     }
 

@@ -89,12 +89,12 @@ impl<E: Env> Table<E> {
     pub(in crate::lsm) fn find(&self, key: &[u8], hash: u64, seq: SeqNum) -> Result<Option<EntryPlace>> {
         match self.resident() {
             Resident::Whole(whole) if !whole.may_contain(hash) => Ok(None),
-            _ => self.find_behind_filter(key, hash, seq, true),
+            _ => self.find_after_filter(key, hash, seq, true),
         }
     }
 
     /// As [`find`](Self::find), for a key that has passed the filter in memory, if there is one.
-    fn find_behind_filter(&self, key: &[u8], hash: u64, seq: SeqNum, fill_cache: bool) -> Result<Option<EntryPlace>> {
+    fn find_after_filter(&self, key: &[u8], hash: u64, seq: SeqNum, fill_cache: bool) -> Result<Option<EntryPlace>> {
         let tag = match self.given() {
             None => Tag::seek(seq),
             Some(given) if given > seq => return Ok(None),
@@ -189,7 +189,7 @@ impl<E: Env> Table<E> {
     pub(in crate::lsm) fn peek_place(&self, key: &[u8], hash: u64) -> Result<Option<EntryPlace>> {
         match self.resident() {
             Resident::Whole(whole) if !whole.may_contain(hash) => Ok(None),
-            _ => self.find_behind_filter(key, hash, SeqNum::MAX, false),
+            _ => self.find_after_filter(key, hash, SeqNum::MAX, false),
         }
     }
 

@@ -27,7 +27,7 @@ pub(in crate::lsm) use multi_get::LookupKey;
 pub(in crate::lsm) use prefix::PrefixProbe;
 pub use reader::Table;
 
-use super::ranges::{Edge, RangeInfo, ends_behind};
+use super::ranges::{Edge, RangeInfo, ends_after};
 use super::values::ValueUse;
 use crate::base::key::{SeqNum, Tag};
 use crate::lsm::parts::crypt::KeyRing;
@@ -130,7 +130,7 @@ impl TableInfo {
     /// Returns true if `key` lies before the upper bound.
     #[inline]
     pub(in crate::lsm) fn reaches(&self, key: &[u8]) -> bool {
-        key <= self.largest.0.as_slice() || self.ranges.as_ref().is_some_and(|ranges| ends_behind(&ranges.end, key))
+        key <= self.largest.0.as_slice() || self.ranges.as_ref().is_some_and(|ranges| ends_after(&ranges.end, key))
     }
 
     /// Returns true if the key ranges of the two tables overlap, range tombstones included.

@@ -26,7 +26,7 @@ use crate::lsm::data::ttl::expiries::{Expiries, Sample};
 use crate::lsm::data::values::Uses;
 use crate::lsm::parts::cache::{BlockCache, Charge};
 use crate::lsm::parts::crypt::{FileKey, FileKind, KeyHeader, KeyRing};
-use crate::lsm::parts::damage::{DamageMark, evict_around};
+use crate::lsm::parts::damage::{CorruptionFlag, evict_around};
 use crate::lsm::parts::prefix_filter::PrefixFilter;
 use crate::planted;
 use bytes::Bytes;
@@ -52,7 +52,7 @@ pub struct Table<E: Env> {
     parts: Parts,
     /// The sequence number of every entry of an ingested table. It replaces the stored 0.
     given: Option<SeqNum>,
-    pub(in crate::lsm) mark: DamageMark,
+    pub(in crate::lsm) mark: CorruptionFlag,
     /// No older run or level lies below it.
     pub(super) is_lowest: AtomicBool,
     _memory: Charge,
@@ -100,7 +100,7 @@ impl<E: Env> Table<E> {
         let key = header.map(|header| FileKey::open(keys, FileKind::Table, file_no, header, path)).transpose()?;
         let parts = read_parts(&file, path, (&footer, version), footer_offset, seal_of(env, file_no, key.as_ref()))?;
         let memory = cache.charge_pinned(parts.memory_bytes());
-        let mark = DamageMark::new(&cache);
+        let mark = CorruptionFlag::new(&cache);
         Ok(Table {
             env: env.clone(),
             file,
@@ -350,9 +350,9 @@ impl<E: Env> Table<E> {
 
     /// Reads the first block or partition from the device, to see whether that answers.
     pub(in crate::lsm) fn probe(&self) {
-        const PIECE_BYTES: u64 = 64 << 10;
+        const CHUNK_BYTES: u64 = 64 << 10;
         let handle = self.parts.resident.index().block(0);
-        self.file.evict(handle.offset - handle.offset % PIECE_BYTES, handle.end().next_multiple_of(PIECE_BYTES));
+        self.file.evict(handle.offset - handle.offset % CHUNK_BYTES, handle.end().next_multiple_of(CHUNK_BYTES));
         // Ignore the result: readers and the scrub report errors.
         let _ = self.mark.watched(handle.offset, || read(&self.file, &self.path, handle));
     }

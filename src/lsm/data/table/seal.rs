@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_of_another_position_is_refused() {
+    fn a_misplaced_block_is_rejected() {
         let key = key();
         for (compression, key) in [Compression::None, Compression::Lz4, Compression::Snappy, Compression::Zstd]
             .into_iter()
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_that_cannot_be_is_refused_before_allocation() {
+    fn an_invalid_length_is_rejected_before_allocation() {
         let key = key();
         for key in [None, Some(&key)] {
             for used in [Compression::None, Compression::Lz4, Compression::Snappy, Compression::Zstd] {

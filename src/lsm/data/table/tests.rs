@@ -299,7 +299,7 @@ fn check_damaged(path: &Path, at: u64, entries: &Entries) {
 }
 
 #[test]
-fn a_file_cut_or_grown_or_renamed_is_refused() {
+fn a_truncated_extended_or_renamed_file_is_rejected() {
     let dir = TempDir::new().unwrap();
     let path = path(&dir);
     write(&path, TableOptions::default(), &some_entries(100));
@@ -348,7 +348,7 @@ fn blocks_that_changed_positions_are_refused() {
 
 proptest! {
     #[test]
-    fn a_damaged_file_never_panics(edits in prop::collection::vec((any::<usize>(), any::<u8>()), 1..6), cut in prop::option::of(any::<usize>()), encrypted: bool) {
+    fn a_corrupt_file_never_panics(edits in prop::collection::vec((any::<usize>(), any::<u8>()), 1..6), cut in prop::option::of(any::<usize>()), encrypted: bool) {
         let dir = TempDir::new().unwrap();
         let path = path(&dir);
         let entries = some_entries(30);
@@ -392,7 +392,7 @@ fn a_file_that_exists_is_not_overwritten() {
 
 #[test]
 #[should_panic(expected = "keys out of order")]
-fn entries_out_of_order_are_our_fault() {
+fn out_of_order_entries_panic() {
     let dir = TempDir::new().unwrap();
     let mut builder = TableBuilder::create(&StdEnv, &path(&dir), 7, TableOptions::default()).unwrap();
     builder.add(b"a", put(1), b"1").unwrap();
@@ -418,7 +418,7 @@ fn compaction_reads_do_not_fill_the_cache() {
 }
 
 #[test]
-fn what_was_read_ahead_is_not_decoded_if_it_is_cached() {
+fn readahead_does_not_decode_cached_blocks() {
     let dir = TempDir::new().unwrap();
     write(&path(&dir), TableOptions::default(), &some_entries(20_000));
     let cache = BlockCache::new(16 << 20);
@@ -511,7 +511,7 @@ fn a_cold_lookup_reads_one_partition_and_one_block() {
 }
 
 #[test]
-fn a_damaged_partition_fails_its_keys_and_loses_none_in_a_salvage() {
+fn a_corrupt_partition_fails_its_keys_and_loses_none_in_a_salvage() {
     let (entries, options) = entries_of_partitions();
     let dir = TempDir::new().unwrap();
     let path = path(&dir);
@@ -552,7 +552,7 @@ fn a_damaged_partition_fails_its_keys_and_loses_none_in_a_salvage() {
 
 /// Compares length and checksum of today's output with those of version 1.
 #[test]
-fn version_1_is_written_as_ever() {
+fn version_1_encoding_is_unchanged() {
     let entries = some_entries(100);
     assert!(entries.windows(2).all(|pair| compare((&pair[0].0, pair[0].1), (&pair[1].0, pair[1].1)).is_lt()));
     let dir = TempDir::new().unwrap();

@@ -27,9 +27,9 @@ use crate::planted;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// A longer apparent downtime counts as a leap, because the wall clock may have been wrong at either end.
-const AWAY_MAX: u64 = 365 * 86_400_000_000;
+const DOWNTIME_MAX: u64 = 365 * 86_400_000_000;
 /// A smaller difference between the two clocks is not recorded.
-const APART_MIN: u64 = 1_000_000;
+const SKEW_MIN: u64 = 1_000_000;
 
 /// The clock and the wall clock at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl Reading {
 
     /// Returns the fields `clock` and `wall` of a version edit.
     pub(in crate::lsm) fn fields(self) -> (Option<u64>, Option<u64>) {
-        (Some(self.time), (self.time.abs_diff(self.wall) >= APART_MIN).then_some(self.wall))
+        (Some(self.time), (self.time.abs_diff(self.wall) >= SKEW_MIN).then_some(self.wall))
     }
 
     /// Returns the time at the next opening, when the wall clock shows `wall`, and the part of it that is a leap.
@@ -62,7 +62,7 @@ impl Reading {
             0 => (wall, 0),
             // A wall clock that was behind at the last reading, and is right now, has leapt no further than to its own
             // time.
-            time if away > AWAY_MAX => {
+            time if away > DOWNTIME_MAX => {
                 let leap = away.min(wall.saturating_sub(time));
                 (time + leap, leap)
             }
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reading_survives_its_fields() {
+    fn a_clock_reading_round_trips() {
         for reading in [Reading::begin(NOW), Reading { time: 17 * SECOND, wall: NOW }, Reading { time: NOW, wall: 0 }] {
             let (clock, wall) = reading.fields();
             assert_eq!(Reading::of(clock, wall), Some(reading));

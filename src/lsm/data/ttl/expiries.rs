@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn few_are_exact() {
+    fn small_samples_are_exact() {
         assert_eq!(of([].into_iter()), None);
         assert_eq!(of([7].into_iter()), Some(Expiries { count: 1, half: 7, last: 7 }));
         let three = of([9, 1, 5].into_iter()).unwrap();
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn half_of_many_is_about_right() {
+    fn the_median_of_a_large_sample_is_approximately_right() {
         let many = of((0..100_000).map(|at| at * 7919 % 100_000)).unwrap();
         assert_eq!((many.count, many.last), (100_000, 99_999));
         assert!((45_000..55_000).contains(&many.half), "{many:?}");

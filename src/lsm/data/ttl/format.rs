@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_time_to_live_ends_at_the_last_moment() {
+    fn the_longest_ttl_saturates() {
         let mut bytes = encode(Duration::MAX, b"");
         set_expiry(&mut bytes, u64::MAX);
         assert_eq!(decode(&bytes), Some((TO_LIVE - 1, &b""[..])));

@@ -11,7 +11,7 @@
 //!
 //! **Invariant:** merging operands early changes no result. [`join_alike`] merges those that expire together for every
 //! possible base. Only a commit in progress at `e` may count as before or after it. **Checked by**
-//! `operands_of_a_flush_are_joined_though_values_expire` and `what_is_merged_lives_as_long_as_what_it_is_merged_onto`.
+//! `operands_of_a_flush_are_joined_though_values_expire` and `operands_inherit_the_expiry_of_their_base_value`.
 
 use super::format::{EXPIRY_BYTES, decode, with_time};
 use crate::base::key::{SeqNum, Tag, ValueKind};
@@ -47,7 +47,7 @@ impl Operand {
     }
 
     /// Returns true if the operand expires with a value below it that expires at `expiry`.
-    pub(in crate::lsm) fn goes_with(&self, expiry: u64) -> bool {
+    pub(in crate::lsm) fn is_compatible_with(&self, expiry: u64) -> bool {
         self.time < expiry
     }
 }
@@ -82,7 +82,7 @@ impl Expiry {
 
 /// Removes the operands that expired with the value below them at `expiry`. `operands` begin with the oldest.
 pub(in crate::lsm) fn forget_expired(operands: &mut Vec<Operand>, expiry: u64) {
-    let gone = operands.iter().take_while(|operand| operand.goes_with(expiry)).count();
+    let gone = operands.iter().take_while(|operand| operand.is_compatible_with(expiry)).count();
     operands.drain(..gone);
 }
 

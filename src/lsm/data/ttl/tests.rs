@@ -124,7 +124,7 @@ fn expiry_in(layers: &[Entries], exactly: bool) -> Expiry {
 
 proptest! {
     #[test]
-    fn what_is_merged_lives_as_long_as_what_it_is_merged_onto(
+    fn operands_inherit_the_expiry_of_their_base_value(
         steps in steps(),
         cuts in prop::collection::vec(0usize..14, 0..3),
         snapshot in prop::option::of(0usize..14),

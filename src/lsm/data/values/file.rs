@@ -15,7 +15,7 @@ use crate::lsm::data::table::format::{Damage, Seal};
 use crate::lsm::data::table::{Backoff, Compression};
 use crate::lsm::parts::cache::BlockCache;
 use crate::lsm::parts::crypt::{FileKey, FileKind, KeyRing};
-use crate::lsm::parts::damage::DamageMark;
+use crate::lsm::parts::damage::CorruptionFlag;
 use crate::lsm::parts::file_writer::{WRITE_BUFFER_BYTES, write_out};
 use crate::lsm::parts::value::Value;
 use crate::planted;
@@ -53,7 +53,7 @@ pub struct ValueFile<E: Env> {
     cache: BlockCache,
     info: ValueFileInfo,
     key: Option<FileKey>,
-    pub(in crate::lsm) mark: DamageMark,
+    pub(in crate::lsm) mark: CorruptionFlag,
 }
 
 impl<E: Env> ValueFile<E> {
@@ -79,7 +79,7 @@ impl<E: Env> ValueFile<E> {
             env: env.clone(),
             file,
             path: path.to_path_buf(),
-            mark: DamageMark::new(&cache),
+            mark: CorruptionFlag::new(&cache),
             cache,
             info,
             key: None,

@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn header_and_footer_round_trip_and_every_flip_shows() {
+    fn header_and_footer_round_trip_and_every_bit_flip_is_detected() {
         let mut header = Vec::new();
         put_header(&mut header, 7, None);
         let footer = Footer { records: 3, end: 400 };

@@ -67,7 +67,7 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
         let fresh = EngineDirBuilder { env, dir, keys, _lock: lock };
         let list = || disk.list(dir).map_err(|error| Error::io("list", dir, error));
         let mut entries = list()?;
-        if fresh.are_remains(&entries) {
+        if fresh.are_leftovers(&entries) {
             fresh.discard();
             entries = list()?;
         }
@@ -90,7 +90,7 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
     }
 
     /// Returns whether an interrupted checkpoint or restore has left all these `entries`.
-    fn are_remains(&self, entries: &[DirEntry]) -> bool {
+    fn are_leftovers(&self, entries: &[DirEntry]) -> bool {
         entries.iter().any(|entry| entry.name == INCOMPLETE)
             && entries
                 .iter()

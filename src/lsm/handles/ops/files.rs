@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 
 /// Size of the copy buffer.
-const PIECE_BYTES: u64 = 1 << 20;
+const CHUNK_BYTES: u64 = 1 << 20;
 
 /// Whether a file was linked or copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ fn is_refusal(error: &io::Error) -> bool {
 pub(super) fn copy<E: Env>(env: &E, from: &Path, to: &Path, bytes: u64, see: &mut dyn FnMut(&[u8])) -> Result<()> {
     let target = env.disk().open(to, OpenMode::CreateNew).map_err(|error| Error::io("create", to, error))?;
     let mut at = 0;
-    read_pieces(env, from, bytes, &mut |piece| {
+    read_chunks(env, from, bytes, &mut |piece| {
         see(piece);
         target.write_at(piece, at).map_err(|error| Error::io("write", to, error))?;
         at += piece.len() as u64;
@@ -54,17 +54,17 @@ pub(super) fn copy<E: Env>(env: &E, from: &Path, to: &Path, bytes: u64, see: &mu
 }
 
 /// Reads the first `bytes` of `path` in chunks.
-pub(super) fn read_pieces<E: Env>(
+pub(super) fn read_chunks<E: Env>(
     env: &E,
     path: &Path,
     bytes: u64,
     see: &mut dyn FnMut(&[u8]) -> Result<()>,
 ) -> Result<()> {
     let source = env.disk().open(path, OpenMode::Read).map_err(|error| Error::io("open", path, error))?;
-    let mut piece = vec![0; bytes.min(PIECE_BYTES) as usize];
+    let mut piece = vec![0; bytes.min(CHUNK_BYTES) as usize];
     let mut at = 0;
     while at < bytes {
-        let count = (bytes - at).min(PIECE_BYTES) as usize;
+        let count = (bytes - at).min(CHUNK_BYTES) as usize;
         source.read_exact_at(&mut piece[..count], at).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => {
                 Error::corruption(path, at, format_args!("the file is shorter than the expected {bytes} bytes"))

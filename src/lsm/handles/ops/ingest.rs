@@ -29,7 +29,7 @@ use crate::base::{Error, Result, report_panic};
 use crate::env::{Env, EnvCondvar};
 use crate::log::{Append, FrameKind, Lsn};
 use crate::lsm::core::commit::{CommitInfo, Leader};
-use crate::lsm::core::compaction::HeldOffBy;
+use crate::lsm::core::compaction::SuspendedBy;
 use crate::lsm::core::compaction::picker::table_options;
 use crate::lsm::core::separate::Separator;
 use crate::lsm::core::state::{Change, Core};
@@ -104,7 +104,7 @@ fn ingest<E: Env, K: AsRef<[u8]>, V: AsRef<[u8]>>(
 ) -> Result<CommitInfo> {
     core.check_caller()?;
     core.check_running()?;
-    tree.check_there()?;
+    tree.check_not_dropped()?;
 
     let values = Separator::new(core, tree.options(), Arc::default(), Default::default());
     let mut staged =
@@ -179,7 +179,7 @@ impl<E: Env> Ingest<'_, E> {
         self.flush_overlap()?;
         core.env.race_point();
 
-        core.hold_off_compactions(HeldOffBy::Ingest)?;
+        core.suspend_compactions(SuspendedBy::Ingest)?;
         let resume = || {
             let _state = core.resume_compactions();
         };
@@ -220,7 +220,7 @@ impl<E: Env> Ingest<'_, E> {
     fn install_as_leader(&self, leader: &mut Leader<E>, tables: Vec<Table<E>>) -> Result<Step<E>> {
         let Ingest { core, tree, .. } = *self;
         core.check_running()?;
-        tree.check_there()?;
+        tree.check_not_dropped()?;
 
         let mut current = tree.current();
         let in_top = tables.iter().any(|table| lowest_level(&current.version, table.info(), &core.options) == 0);

@@ -603,7 +603,7 @@ impl<E: Env> Transaction<E> {
     }
 
     fn ttl_at(&self, tree: &Arc<Tree<E>>, key: &[u8]) -> Result<Option<Duration>> {
-        tree.check_there()?;
+        tree.check_not_dropped()?;
         let expiry = match self.writes.get(tree.id, key) {
             Some(own) if own.kind == ValueKind::PutTtl => ttl::format::decode(own.value).map(|(expiry, _)| expiry),
             Some(own) if own.kind != ValueKind::Merge => None,
@@ -689,7 +689,7 @@ impl<E: Env> Transaction<E> {
 
     #[inline(never)]
     fn get_at(&self, tree: &Arc<Tree<E>>, key: &[u8]) -> Result<Option<Value>> {
-        tree.check_there()?;
+        tree.check_not_dropped()?;
         self.own_or(tree, key, || self.get_committed(tree, key))
     }
 
@@ -716,7 +716,7 @@ impl<E: Env> Transaction<E> {
     }
 
     fn get_many<K: AsRef<[u8]>>(&self, tree: &Arc<Tree<E>>, keys: &[K]) -> Result<Vec<Option<Value>>> {
-        tree.check_there()?;
+        tree.check_not_dropped()?;
         let core = self.engine.own();
         // Look up keys together if the transaction has neither written them nor read them under a lock.
         let is_plain = |key: &&[u8]| {
@@ -762,7 +762,7 @@ impl<E: Env> Transaction<E> {
 
     /// Locks `key`, if this is a pessimistic transaction.
     fn lock(&mut self, tree: &Arc<Tree<E>>, key: &[u8], mode: Mode) -> Result<()> {
-        tree.check_there()?;
+        tree.check_not_dropped()?;
         if self.holdings.is_none() {
             return Ok(());
         }
@@ -781,7 +781,7 @@ impl<E: Env> Transaction<E> {
     #[inline(never)]
     fn iter_at(&self, tree: Result<&Arc<Tree<E>>>, bounds: Bounds) -> DbIterator {
         let core = self.engine.own();
-        let there = tree.and_then(|tree| core.check_open().and_then(|()| tree.check_there()).map(|()| tree));
+        let there = tree.and_then(|tree| core.check_open().and_then(|()| tree.check_not_dropped()).map(|()| tree));
         let tree = match there {
             Ok(tree) => tree,
             Err(error) => return DbIterator::failed(error, bounds),
@@ -811,7 +811,7 @@ impl<E: Env> Transaction<E> {
     }
 
     fn write_range<K: AsRef<[u8]>>(&mut self, tree: &Arc<Tree<E>>, range: &impl RangeBounds<K>) -> Result<()> {
-        tree.check_there()?;
+        tree.check_not_dropped()?;
         let Some((key, value)) = span_of(range) else { return Ok(()) };
         self.add(Operation { keyspace: tree.id, kind: ValueKind::RangeDelete, key: &key, value: &value })
     }

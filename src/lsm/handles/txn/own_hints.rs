@@ -9,7 +9,7 @@
 
 use super::write_view::WriteView;
 use crate::base::key::SeqNum;
-use crate::lsm::data::ranges::ends_behind;
+use crate::lsm::data::ranges::ends_after;
 use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::versions::skip_ranges::{KeySpan, SkipHints};
 use std::ops::Bound;
@@ -30,7 +30,7 @@ pub(super) struct OwnHints {
 impl OwnHints {
     /// Returns the first own key from `low` on, if it is below `high`.
     fn first_key(&self, low: &[u8], high: &[u8]) -> Option<&[u8]> {
-        self.writes.key_from(Bound::Included(low)).filter(|key| ends_behind(high, key))
+        self.writes.key_from(Bound::Included(low)).filter(|key| ends_after(high, key))
     }
 
     /// Returns the key after the last own key below `high`, or `low` if that is further. An empty `high` is the end of

@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn taking_out_many_range_deletes_takes_steps_in_proportion() {
+    fn undoing_many_range_deletes_takes_linear_time() {
         const COUNT: usize = 2000;
         // Three patterns: disjoint ranges, each range over all previous ones, and ranges that join two others.
         let shapes: [fn(usize) -> (usize, usize); 3] = [
@@ -292,7 +292,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn taking_out_again_gives_back_what_was(raw in raw(), keep in 0usize..30) {
+        fn undoing_writes_restores_the_previous_state(raw in raw(), keep in 0usize..30) {
             let keep = keep.min(raw.len());
             let mut writes = written(&raw);
             writes.truncate(keep);
@@ -311,7 +311,7 @@ mod tests {
         }
 
         #[test]
-        fn a_view_shows_the_writes_of_its_moment(raw in raw(), keep in 0usize..30, steps in steps()) {
+        fn a_view_shows_the_writes_made_before_it(raw in raw(), keep in 0usize..30, steps in steps()) {
             let mut writes = WriteSet::default();
             let engine = Arc::default();
             let mut views = Vec::new();

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_round_trip_and_damage_is_refused() {
+    fn marks_round_trip_and_corruption_is_refused() {
         for other in ["/srv/db", "", "/a path/with\nall ", "/größer"] {
             let mark = Mark { pair: 0xabc, levels: 2, other: other.into() };
             let bytes = mark.encode().into_bytes();

@@ -16,7 +16,7 @@
 //!   path it holds an explanation, which older releases print in their error. This release only reads it to repair a
 //!   lost MANIFEST.
 //!
-//! **Checked by** `two_engines_never_share_one`, `a_damaged_mark_does_not_make_orphans_foreign`,
+//! **Checked by** `two_engines_never_share_a_cold_directory`, `a_corrupt_mark_does_not_make_orphans_foreign`,
 //! `both_directories_may_move` and `a_repair_restores_the_mark_of_a_lost_manifest`.
 
 pub mod format;
@@ -96,7 +96,7 @@ impl ColdStorage {
 
 /// The state of the file `COLD` in a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Said {
+enum MarkerFile {
     /// The file is missing.
     Nothing,
     /// The file is corrupt, for the given reason.
@@ -104,26 +104,26 @@ enum Said {
     Mark(Mark),
 }
 
-impl Said {
-    fn read<E: Env>(env: &E, dir: &Path) -> Result<Said> {
-        match Said::read_any(env, dir)? {
-            Said::Mark(mark) if is_explanation(&mark) => Ok(Said::Nothing),
+impl MarkerFile {
+    fn read<E: Env>(env: &E, dir: &Path) -> Result<MarkerFile> {
+        match MarkerFile::read_any(env, dir)? {
+            MarkerFile::Mark(mark) if is_explanation(&mark) => Ok(MarkerFile::Nothing),
             said => Ok(said),
         }
     }
 
     /// Like [`read`](Self::read), but also accepts a file that only explains a format marker.
-    fn read_any<E: Env>(env: &E, dir: &Path) -> Result<Said> {
+    fn read_any<E: Env>(env: &E, dir: &Path) -> Result<MarkerFile> {
         let path = dir.join(COLD);
         match read_file(env.disk(), &path) {
-            Ok(bytes) => Ok(Mark::decode(&bytes).map_or_else(Said::Damage, Said::Mark)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Said::Nothing),
+            Ok(bytes) => Ok(Mark::decode(&bytes).map_or_else(MarkerFile::Damage, MarkerFile::Mark)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(MarkerFile::Nothing),
             Err(error) => Err(Error::read(&path, error)),
         }
     }
 
     fn mark(self) -> Option<Mark> {
-        if let Said::Mark(mark) = self { Some(mark) } else { None }
+        if let MarkerFile::Mark(mark) = self { Some(mark) } else { None }
     }
 }
 
@@ -140,9 +140,9 @@ fn is_explanation(mark: &Mark) -> bool {
 /// failure is ignored.
 pub(in crate::lsm) fn explain_mark<E: Env>(env: &E, dir: &Path, mark: &gate::Mark) {
     let wanted = explanation_of(mark);
-    let is_due = match Said::read_any(env, dir) {
-        Ok(Said::Mark(there)) => is_explanation(&there) && there != wanted,
-        Ok(Said::Nothing | Said::Damage(_)) => true,
+    let is_due = match MarkerFile::read_any(env, dir) {
+        Ok(MarkerFile::Mark(there)) => is_explanation(&there) && there != wanted,
+        Ok(MarkerFile::Nothing | MarkerFile::Damage(_)) => true,
         Err(_) => false,
     };
     if is_due {
@@ -152,13 +152,13 @@ pub(in crate::lsm) fn explain_mark<E: Env>(env: &E, dir: &Path, mark: &gate::Mar
 
 /// Returns the format marker that the `COLD` file explains.
 pub(in crate::lsm) fn explained_mark<E: Env>(env: &E, dir: &Path) -> Option<gate::Mark> {
-    let there = Said::read_any(env, dir).ok()?.mark().filter(is_explanation)?;
+    let there = MarkerFile::read_any(env, dir).ok()?.mark().filter(is_explanation)?;
     gate::Mark::from_explanation(there.other.to_str()?)
 }
 
 /// Removes the explanation of a removed format marker, which an older `aidb` CLI would mistake for a path.
 pub(in crate::lsm) fn remove_explanation<E: Env>(env: &E, dir: &Path) -> Result<()> {
-    if !matches!(Said::read_any(env, dir)?, Said::Mark(there) if is_explanation(&there)) {
+    if !matches!(MarkerFile::read_any(env, dir)?, MarkerFile::Mark(there) if is_explanation(&there)) {
         return Ok(());
     }
     let path = dir.join(COLD);
@@ -204,8 +204,8 @@ impl<E: Env> Pair<E> {
             io::ErrorKind::WouldBlock => Error::locked_by(&cold.dir, &error),
             _ => Error::io("lock", &cold.dir, error),
         })?;
-        let own = Said::read(env, dir)?;
-        let theirs = Said::read(env, &cold.dir)?;
+        let own = MarkerFile::read(env, dir)?;
+        let theirs = MarkerFile::read(env, &cold.dir)?;
         check(env, dir, &own, &cold.dir, &theirs, named)?;
         let own = own.mark();
         let theirs = theirs.mark();
@@ -230,10 +230,10 @@ impl<E: Env> Pair<E> {
 
 /// Returns the cold storage with which the engine in `dir` was last opened.
 pub(in crate::lsm) fn last_used<E: Env>(env: &E, dir: &Path) -> Result<Option<ColdStorage>> {
-    match Said::read(env, dir)? {
-        Said::Nothing => Ok(None),
-        Said::Mark(mark) => Ok(Some(ColdStorage { dir: mark.other, levels: mark.levels })),
-        Said::Damage(what) => {
+    match MarkerFile::read(env, dir)? {
+        MarkerFile::Nothing => Ok(None),
+        MarkerFile::Mark(mark) => Ok(Some(ColdStorage { dir: mark.other, levels: mark.levels })),
+        MarkerFile::Damage(what) => {
             let what = format_args!(
                 "{what}; open the engine with Options::cold to rewrite the file, or remove the file if there is \
                  no cold directory"
@@ -248,8 +248,10 @@ pub(in crate::lsm) fn known<E: Env>(env: &E, dir: &Path, given: Option<&ColdStor
     let Some(cold) = given.cloned().map_or_else(|| last_used(env, dir), |given| Ok(Some(given)))? else {
         return Ok(None);
     };
-    match (Said::read(env, dir)?, Said::read(env, &cold.dir)?) {
-        (Said::Mark(own), Said::Mark(theirs)) if own.pair != theirs.pair => Err(foreign(&cold.dir, &theirs)),
+    match (MarkerFile::read(env, dir)?, MarkerFile::read(env, &cold.dir)?) {
+        (MarkerFile::Mark(own), MarkerFile::Mark(theirs)) if own.pair != theirs.pair => {
+            Err(foreign(&cold.dir, &theirs))
+        }
         _ => Ok(Some(cold)),
     }
 }
@@ -283,17 +285,17 @@ fn is_in_use<E: Env>(env: &E, dir: &Path) -> Result<bool> {
 }
 
 /// Checks with the files `COLD` that the locked directory `cold` belongs to the engine in `dir`.
-fn check<E: Env>(env: &E, dir: &Path, own: &Said, cold: &Path, theirs: &Said, named: usize) -> Result<()> {
+fn check<E: Env>(env: &E, dir: &Path, own: &MarkerFile, cold: &Path, theirs: &MarkerFile, named: usize) -> Result<()> {
     let is_known = match (own, theirs) {
-        (Said::Mark(own), Said::Mark(theirs)) if own.pair == theirs.pair => true,
-        (Said::Damage(_), Said::Mark(theirs)) if theirs.other == dir => true,
-        (Said::Mark(own), Said::Damage(_)) if own.other == cold => true,
-        (Said::Nothing, Said::Mark(theirs)) if theirs.other == dir => named > 0,
-        (_, Said::Mark(theirs)) => return Err(foreign(cold, theirs)),
+        (MarkerFile::Mark(own), MarkerFile::Mark(theirs)) if own.pair == theirs.pair => true,
+        (MarkerFile::Damage(_), MarkerFile::Mark(theirs)) if theirs.other == dir => true,
+        (MarkerFile::Mark(own), MarkerFile::Damage(_)) if own.other == cold => true,
+        (MarkerFile::Nothing, MarkerFile::Mark(theirs)) if theirs.other == dir => named > 0,
+        (_, MarkerFile::Mark(theirs)) => return Err(foreign(cold, theirs)),
         _ => named > 0,
     };
 
-    if let Said::Mark(theirs) = theirs
+    if let MarkerFile::Mark(theirs) = theirs
         && theirs.other != dir
         && has_original(env, theirs)
     {
@@ -310,7 +312,7 @@ fn check<E: Env>(env: &E, dir: &Path, own: &Said, cold: &Path, theirs: &Said, na
         return Ok(());
     }
     let damage = [(dir, own), (cold, theirs)].into_iter().find_map(|(dir, said)| match said {
-        Said::Damage(what) => Some(Error::corruption(&dir.join(COLD), 0, what)),
+        MarkerFile::Damage(what) => Some(Error::corruption(&dir.join(COLD), 0, what)),
         _ => None,
     });
     let entries = env.disk().list(cold).map_err(|error| Error::io("list", cold, error))?;
@@ -334,7 +336,7 @@ fn check<E: Env>(env: &E, dir: &Path, own: &Said, cold: &Path, theirs: &Said, na
 /// Returns true if the directory that `mark` names still holds an engine other than the one being opened. The latter's
 /// directory is locked.
 fn has_original<E: Env>(env: &E, mark: &Mark) -> bool {
-    let there = Said::read(env, &mark.other).ok().and_then(Said::mark);
+    let there = MarkerFile::read(env, &mark.other).ok().and_then(MarkerFile::mark);
     let is_paired = there.is_some_and(|there| there.pair == mark.pair);
     is_paired && read_file(env.disk(), &mark.other.join(CURRENT)).is_ok() && env.disk().lock_dir(&mark.other).is_ok()
 }
@@ -351,7 +353,7 @@ fn foreign(cold: &Path, theirs: &Mark) -> Error {
 
 /// Returns the error for `named` tables in a cold directory that is not `given`.
 fn missing<E: Env>(env: &E, dir: &Path, given: Option<&Path>, named: usize) -> Error {
-    let own = Said::read(env, dir).ok().and_then(Said::mark);
+    let own = MarkerFile::read(env, dir).ok().and_then(MarkerFile::mark);
     let dir = dir.display();
     let last = own.map_or("location unknown".into(), |own| own.other.display().to_string());
     match given {

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn header_round_trips_and_one_changed_byte_is_found_and_mended() {
+    fn header_round_trips_and_one_changed_byte_is_found_and_corrected() {
         let header = KeyHeader { key_id: 7, check: [1, 2, 3, 4, 5, 6, 7, 8], salt: *b"sixteen of these" };
         let bytes = header.encode(12);
         assert_eq!(KeyHeader::decode(&bytes, 12), Ok(header));

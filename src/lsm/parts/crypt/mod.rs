@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_open_only_where_they_were_sealed() {
+    fn chunks_decrypt_only_at_their_original_offset() {
         let path = Path::new("db/000007.sst");
         let key = FileKey::create(&StdEnv, Some(&ring(2)), FileKind::Table, 7).unwrap();
         let mut sealed = b"secret".to_vec();
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_or_wrong_key_is_named_with_the_file() {
+    fn a_missing_or_wrong_key_is_reported_with_the_file() {
         let path = Path::new("db/MANIFEST-000007");
         let key = FileKey::create(&StdEnv, Some(&ring(2)), FileKind::Manifest, 7).unwrap();
         let other = KeyRing::new(2, [(2, [3; 32])]).unwrap();

@@ -48,7 +48,7 @@ struct Newer {
 
 impl Newer {
     /// Counts a version of `key`. Returns true if the run contains many versions of it. `self.key` then holds the key.
-    fn is_many(&mut self, key: &[u8]) -> bool {
+    fn has_many_versions(&mut self, key: &[u8]) -> bool {
         self.count += 1;
         if self.count == SKIPS_MAX {
             self.key.clear();
@@ -236,7 +236,7 @@ impl Cursor {
             if cursor.iter.is_covered() {
                 cursor.passing.begin(key.max(&cursor.bounds.low));
             }
-            if !cursor.leap_covered(false)? {
+            if !cursor.skip_covered(false)? {
                 cursor.iter.seek(key.max(&cursor.bounds.low), tag)?;
                 cursor.find_forward(false)?;
             }
@@ -277,7 +277,7 @@ impl Cursor {
                 if cursor.iter.is_covered() {
                     cursor.passing.begin_behind(&cursor.key);
                 }
-                if cursor.leap_covered(true)? {
+                if cursor.skip_covered(true)? {
                     return cursor.record_forward(&cursor.origin);
                 }
                 cursor.iter.next()?;
@@ -383,13 +383,13 @@ impl Cursor {
     /// several dead keys in a row.
     #[cold]
     fn known_dead(&mut self, is_forward: bool) -> Option<KeySpan> {
-        let span = self.stretch_around(&self.key)?;
+        let span = self.skip_range_around(&self.key)?;
         self.passing.leapt(&span, is_forward);
         Some(span)
     }
 
     /// Returns the recorded dead range that contains `key`, in which this reader sees no entry.
-    fn stretch_around(&self, key: &[u8]) -> Option<KeySpan> {
+    fn skip_range_around(&self, key: &[u8]) -> Option<KeySpan> {
         let notes = self.view.notes.as_ref()?;
         notes.stretches.around(key, ReadPoint { seq: self.view.seq, time: self.view.time }, notes.sees)
     }
@@ -398,12 +398,12 @@ impl Cursor {
     /// entry. Needed with range tombstones, where the sources hide covered keys from this cursor. Returns false if it
     /// did not move.
     #[inline]
-    fn leap_covered(&mut self, skip: bool) -> Result<bool> {
+    fn skip_covered(&mut self, skip: bool) -> Result<bool> {
         if !self.iter.is_covered() {
             return Ok(false);
         }
         self.iter.take_passed_covered();
-        let Some(span) = self.stretch_around(self.passing.first()) else { return Ok(false) };
+        let Some(span) = self.skip_range_around(self.passing.first()) else { return Ok(false) };
         self.passing.leapt(&span, true);
 
         if span.1.is_empty() {
@@ -419,7 +419,7 @@ impl Cursor {
 
     /// Records `span`, in which this reader saw no entry, for later readers.
     #[cold]
-    fn leave_note(&self, span: KeySpan) {
+    fn record_skip_range(&self, span: KeySpan) {
         if let Some(notes) = &self.view.notes {
             notes.stretches.passed(span, ReadPoint { seq: self.view.seq, time: self.view.time }, notes.sees);
         }
@@ -440,7 +440,7 @@ impl Cursor {
         }
         if let Some(low) = self.passing.end() {
             let high = if self.valid { self.key().to_vec() } else { self.bounds.high.clone().unwrap_or_default() };
-            self.leave_note((low, high));
+            self.record_skip_range((low, high));
         }
     }
 
@@ -467,7 +467,7 @@ impl Cursor {
                 return Ok(());
             } else if !self.view.shows(tag) {
                 // This version is too new for the reader. An older, visible one may follow.
-                if newer.is_many(key) {
+                if newer.has_many_versions(key) {
                     self.iter.seek(&newer.key, Tag::seek(self.view.seq))?;
                     continue;
                 }
@@ -540,7 +540,10 @@ impl Cursor {
                 }
                 self.merged_expiry = None;
             }
-            _ => self.merged_expiry = expiry.filter(|at| self.operands.iter().all(|operand| operand.goes_with(*at))),
+            _ => {
+                self.merged_expiry =
+                    expiry.filter(|at| self.operands.iter().all(|operand| operand.is_compatible_with(*at)))
+            }
         }
 
         self.direction = Direction::Merged;
@@ -616,7 +619,7 @@ impl Cursor {
     /// Buffers the value of `self.key`, which has many versions, and moves to the entry before that key. Returns
     /// [`Put`](ValueKind::Put) if the key has a value, and [`Delete`](ValueKind::Delete) otherwise.
     #[cold]
-    fn ask_newest(&mut self) -> Result<ValueKind> {
+    fn look_up_newest(&mut self) -> Result<ValueKind> {
         self.iter.seek(&self.key, self.view.newest())?;
         if !self.view.shows(self.iter.tag()) {
             self.iter.seek(&self.key, Tag::seek(self.view.seq))?;
@@ -646,7 +649,7 @@ impl Cursor {
         self.pass_backward()?;
         if let Some(high) = self.passing.end() {
             let low = if self.valid { [self.key(), b"\0"].concat() } else { self.bounds.low.clone() };
-            self.leave_note((low, high));
+            self.record_skip_range((low, high));
         }
         Ok(())
     }
@@ -689,13 +692,13 @@ impl Cursor {
                 }
                 versions += 1;
                 if versions > SKIPS_MAX {
-                    found = Some(self.ask_newest()?);
+                    found = Some(self.look_up_newest()?);
                     continue;
                 }
                 found = Some(self.add_version(found, &mut below));
-            } else if newer.is_many(key) {
+            } else if newer.has_many_versions(key) {
                 if found.is_some() {
-                    found = Some(self.ask_newest()?);
+                    found = Some(self.look_up_newest()?);
                     continue;
                 }
                 if !self.view.own {
@@ -720,7 +723,7 @@ impl Cursor {
         if tag.kind().is_merge() {
             let operand = Operand::of(tag, self.iter.value_owned());
             if found != Some(ValueKind::Merge) {
-                if below.expired.is_some_and(|expired| operand.goes_with(expired)) {
+                if below.expired.is_some_and(|expired| operand.is_compatible_with(expired)) {
                     return ValueKind::Delete;
                 }
                 self.operands.clear();

@@ -5,7 +5,7 @@ use crate::base::Result;
 use crate::base::key::Tag;
 use crate::env::Env;
 use crate::lsm::data::internal_iterator::InternalIterator;
-use crate::lsm::data::ranges::{Limits, ends_behind};
+use crate::lsm::data::ranges::{Limits, ends_after};
 use crate::lsm::data::table::TableIterator;
 use crate::lsm::parts::value::Value;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ impl<E: Env> LevelIterator<E> {
     fn skip_forward(&mut self) -> Result<()> {
         while self.current.as_ref().is_some_and(|current| !current.valid()) {
             let last = &self.tables[self.at].info().largest.0;
-            if self.limits.as_ref().is_some_and(|limits| !ends_behind(&limits.high, last)) {
+            if self.limits.as_ref().is_some_and(|limits| !ends_after(&limits.high, last)) {
                 self.current = None;
             } else if let Some(next) = self.enter(self.at + 1) {
                 next.seek_to_first()?;

@@ -18,12 +18,12 @@ use std::sync::Arc;
 /// A cursor over a [`WideTable`], which it keeps alive.
 pub struct WideIterator {
     table: Arc<WideTable>,
-    stand: Option<Stand>,
+    current: Option<LeafPosition>,
 }
 
 /// The position of a cursor.
 #[derive(Clone, Copy)]
-struct Stand {
+struct LeafPosition {
     found: Found,
     entry: *const Header,
 }
@@ -33,21 +33,21 @@ unsafe impl Send for WideIterator {}
 
 impl WideIterator {
     pub(super) fn new(table: &Arc<WideTable>) -> WideIterator {
-        WideIterator { table: table.clone(), stand: None }
+        WideIterator { table: table.clone(), current: None }
     }
 
     #[inline]
     fn entry(&self) -> EntryRef<'_> {
-        let stand = self.stand.as_ref().expect("the cursor is on an entry");
+        let current = self.current.as_ref().expect("the cursor is on an entry");
         // SAFETY: the pointer was taken from an entry of `table`, which is held as long as the cursor is borrowed.
-        unsafe { EntryRef::from_header(stand.entry) }
+        unsafe { EntryRef::from_header(current.entry) }
     }
 
     #[inline]
-    fn stand_on(&mut self, found: Option<Found>) {
-        self.stand = found.map(|found| {
+    fn position_on(&mut self, found: Option<Found>) {
+        self.current = found.map(|found| {
             let leaf = self.table.store.leaf(found.leaf);
-            Stand { found, entry: self.table.entry(&leaf.keys, found.order, found.position).header() }
+            LeafPosition { found, entry: self.table.entry(&leaf.keys, found.order, found.position).header() }
         });
     }
 
@@ -101,8 +101,8 @@ impl WideIterator {
 
     fn is_current(&self, found: Found) -> bool {
         let leaf = self.table.store.leaf(found.leaf);
-        self.stand.is_some_and(|stand| {
-            std::ptr::eq(stand.entry, self.table.entry(&leaf.keys, found.order, found.position).header())
+        self.current.is_some_and(|current| {
+            std::ptr::eq(current.entry, self.table.entry(&leaf.keys, found.order, found.position).header())
         })
     }
 
@@ -119,16 +119,16 @@ impl WideIterator {
 
 impl InternalIterator for WideIterator {
     fn valid(&self) -> bool {
-        self.stand.is_some()
+        self.current.is_some()
     }
 
     fn seek_to_first(&mut self) -> Result<()> {
-        self.stand_on(self.table.first());
+        self.position_on(self.table.first());
         Ok(())
     }
 
     fn seek_to_last(&mut self) -> Result<()> {
-        self.stand_on(self.table.last());
+        self.position_on(self.table.last());
         Ok(())
     }
 
@@ -137,27 +137,27 @@ impl InternalIterator for WideIterator {
         if let Some(found) = found {
             self.look_ahead(found);
         }
-        self.stand_on(found);
+        self.position_on(found);
         Ok(())
     }
 
     fn seek_for_prev(&mut self, key: &[u8], tag: Tag) -> Result<()> {
-        self.stand_on(self.table.last_before(&Target { key, tag }, Count::UpTo));
+        self.position_on(self.table.last_before(&Target { key, tag }, Count::UpTo));
         Ok(())
     }
 
     #[inline]
     fn next(&mut self) -> Result<()> {
-        if let Some(stand) = self.stand {
-            self.stand_on(self.after(stand.found));
+        if let Some(current) = self.current {
+            self.position_on(self.after(current.found));
         }
         Ok(())
     }
 
     #[inline]
     fn prev(&mut self) -> Result<()> {
-        if let Some(stand) = self.stand {
-            self.stand_on(self.before(stand.found));
+        if let Some(current) = self.current {
+            self.position_on(self.before(current.found));
         }
         Ok(())
     }

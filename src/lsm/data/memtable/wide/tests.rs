@@ -189,7 +189,7 @@ fn takes_little_more_memory_than_the_skip_list() {
 
 #[test]
 #[should_panic(expected = "inserted twice")]
-fn an_internal_key_goes_in_once() {
+fn a_duplicate_internal_key_panics() {
     let table = WideTable::new();
     table.insert(b"k", put(1), b"a");
     table.insert(b"a", put(2), b"b");

@@ -1,7 +1,7 @@
 //! [`Writer`]: inserts entries into the wide memtable and splits its nodes.
 //!
 //! One committing thread at a time is the writer. Readers rely on data being written before any reference to it, and on
-//! a split publishing its right half before replacing the old node. [`Writer::split_leaf`] and [`Writer::hand_up`]
+//! a split publishing its right half before replacing the old node. [`Writer::split_leaf`] and [`Writer::propagate_split`]
 //! implement both orderings.
 //!
 //! - A full leaf is split into halves, including the new entry. If the new entry follows all others in the last leaf,
@@ -267,13 +267,13 @@ impl<'t> Writer<'t> {
 
         if cut == WIDTH && left_skip == leaf.skip {
             leaf.set_next(right);
-            self.hand_up(path, Split { left: None, separator, right: right.address() });
+            self.propagate_split(path, Split { left: None, separator, right: right.address() });
             return;
         }
 
         let before = self.leaf_before(path);
         let (left, _held) = self.new_leaf(Leaf::new(left_skip, left_items, Some(right)));
-        self.hand_up(path, Split { left: Some(left.address()), separator, right: right.address() });
+        self.propagate_split(path, Split { left: Some(left.address()), separator, right: right.address() });
         if let Some(before) = before {
             self.store.leaf(before).set_next(left);
         }
@@ -303,7 +303,7 @@ impl<'t> Writer<'t> {
     }
 
     /// Updates the parents after a split of the leaf at the end of the path.
-    fn hand_up(&self, path: &Path, mut split: Split) {
+    fn propagate_split(&self, path: &Path, mut split: Split) {
         for step in (0..path.height).rev() {
             let (address, at) = path.steps[step];
             let inner = self.store.inner(inner_at(address));

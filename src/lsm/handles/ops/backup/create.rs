@@ -20,7 +20,7 @@ use crate::lsm::core::state::Core;
 use crate::lsm::data::table::Table;
 use crate::lsm::data::values::ValueFile;
 use crate::lsm::handles::db::Engine;
-use crate::lsm::handles::ops::files::{copy, read_pieces};
+use crate::lsm::handles::ops::files::{copy, read_chunks};
 use crate::lsm::parts::cache::BlockCache;
 use crate::lsm::parts::crypt::{FileKey, FileKind};
 use crate::planted;
@@ -311,7 +311,7 @@ impl<E: Env> BackupWriter<'_, E> {
 /// Returns the checksum of the first `bytes` of a file.
 pub(super) fn checksum<E: Env>(env: &E, path: &Path, bytes: u64) -> Result<u64> {
     let mut crc = Crc64::new();
-    read_pieces(env, path, bytes, &mut |piece| {
+    read_chunks(env, path, bytes, &mut |piece| {
         crc.update(piece);
         Ok(())
     })?;

@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn manifest_with_other_tables_than_its_state_is_refused() {
+    fn manifest_with_a_mismatched_table_list_is_rejected() {
         let good = manifest(None);
         let mut without = good.clone();
         without.tables.pop();
@@ -497,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn log_example_of_the_opening() {
+    fn log_matches_the_documented_example() {
         let payload = *b"\x07\0\0\0\0\0\0\0\x01\0\0\0\x01\x01k\x01v";
         let header = log_record_header(1, 16, &payload);
         assert_eq!(header[..4], [0x11, 0, 0, 0]);

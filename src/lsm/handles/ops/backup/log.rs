@@ -14,7 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// Bytes buffered for one write.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// The log of a backup being written.
 pub(super) struct LogWriter<E: Env> {
@@ -55,7 +55,7 @@ impl<E: Env> LogWriter<E> {
         self.piece.extend_from_slice(&log_record_header(self.number, offset, stored));
         self.piece.extend_from_slice(stored);
         self.records += 1;
-        if self.piece.len() >= PIECE_BYTES { self.write() } else { Ok(()) }
+        if self.piece.len() >= CHUNK_BYTES { self.write() } else { Ok(()) }
     }
 
     fn write(&mut self) -> Result<()> {

@@ -21,11 +21,11 @@ use std::path::Path;
 pub(super) struct Ingests {
     /// The keys of an encrypted log.
     keys: Option<KeyRing>,
-    told: Option<Told>,
+    told: Option<LoggedIngests>,
 }
 
 #[derive(Clone, Copy)]
-struct Told {
+struct LoggedIngests {
     /// The first sequence number from which the log is complete; `None` if the log has gaps or is empty.
     whole_from: Option<SeqNum>,
     /// The last sequence number that an ingest has taken.
@@ -49,7 +49,7 @@ impl Ingests {
     ) -> Result<bool> {
         let told = match self.told {
             Some(told) => told,
-            None => *self.told.insert(Told::by_log(env, &dir.join(WAL_DIR), self.keys.as_ref())?),
+            None => *self.told.insert(LoggedIngests::by_log(env, &dir.join(WAL_DIR), self.keys.as_ref())?),
         };
         let never = told.last <= after && told.whole_from.is_some_and(|first| first.0 <= after.0 + 1);
         report.notes.push(match never {
@@ -60,14 +60,16 @@ impl Ingests {
     }
 }
 
-impl Told {
-    fn by_log<E: Env>(env: &E, wal_dir: &Path, keys: Option<&KeyRing>) -> Result<Told> {
+impl LoggedIngests {
+    fn by_log<E: Env>(env: &E, wal_dir: &Path, keys: Option<&KeyRing>) -> Result<LoggedIngests> {
         let mut first = None;
         let mut last = SeqNum(0);
         let mut next = None;
         let mut is_whole = true;
         match env.disk().list(wal_dir) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Told { whole_from: None, last }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Ok(LoggedIngests { whole_from: None, last });
+            }
             listed => listed.map_err(|error| Error::io("list", wal_dir, error))?,
         };
 
@@ -88,6 +90,6 @@ impl Told {
             Ok(())
         })?;
         let whole_from = if is_whole && gaps.is_empty() { first } else { None };
-        Ok(Told { whole_from, last })
+        Ok(LoggedIngests { whole_from, last })
     }
 }

@@ -43,7 +43,7 @@ use crate::base::Result;
 use crate::env::{Env, StdEnv};
 use crate::lsm::parts::options::Options;
 use dirs::Dirs;
-use scan::DamageScan;
+use scan::RepairScan;
 use std::path::Path;
 
 /// Options of [`repair`].
@@ -99,7 +99,7 @@ fn repair_dir<E: Env>(env: &E, path: &Path, options: RepairOptions) -> Result<Re
     let options = Options { create_if_missing: false, error_if_exists: false, ..options };
     let dirs = Dirs::lock(env, path, &options)?;
     let mut report = RepairReport { dry_run, ..RepairReport::default() };
-    let look = DamageScan::at(env, &dirs, &options, &mut report)?;
+    let look = RepairScan::at(env, &dirs, &options, &mut report)?;
     report.needed = look.needs_repair();
     if report.needed && !dry_run {
         write::write(env, dirs, &options, look, &mut report)?;

@@ -1,4 +1,4 @@
-//! [`DamageScan`]: a read-only pass that finds corruption and decides what to salvage.
+//! [`RepairScan`]: a read-only pass that finds corruption and decides what to salvage.
 
 use super::dirs::Dirs;
 use super::ingests::Ingests;
@@ -66,7 +66,7 @@ impl SavedTree {
 }
 
 /// The result of scanning a directory.
-pub(super) struct DamageScan {
+pub(super) struct RepairScan {
     pub(super) trees: BTreeMap<u32, SavedTree>,
     pub(super) next_keyspace: u32,
     /// The release that the data needs, if a MANIFEST records it.
@@ -89,17 +89,17 @@ pub(super) struct DamageScan {
     unfinished: bool,
 }
 
-const LACKS_ITS_END: &str =
+const MANIFEST_TRUNCATED: &str =
     "the MANIFEST is truncated: newer tables exist, and earlier tables, the log or an ingest do not match it";
 
-impl DamageScan {
+impl RepairScan {
     /// Scans `dirs`.
     pub(super) fn at<E: Env>(
         env: &E,
         dirs: &Dirs<'_, E>,
         options: &Options,
         report: &mut RepairReport,
-    ) -> Result<DamageScan> {
+    ) -> Result<RepairScan> {
         let dir = dirs.main;
         let entries = dirs.list(env)?;
         let kinds: Vec<FileType> =
@@ -122,8 +122,8 @@ impl DamageScan {
         planted!(env, "repair_counts_unfinished_manifest" => {
             state.manifest = manifests.iter().copied().max().unwrap_or_default();
         });
-        if state.exact && lacks_its_end(env, dir, options, &state, &tables) {
-            report.notes.push(LACKS_ITS_END.into());
+        if state.exact && is_manifest_truncated(env, dir, options, &state, &tables) {
+            report.notes.push(MANIFEST_TRUNCATED.into());
             state.exact = false;
             planted!(env, "repair_trusts_damaged_manifest" => state.exact = true);
         }
@@ -144,7 +144,7 @@ impl DamageScan {
             mark.need(dirs.main)?;
         }
 
-        let mut look = DamageScan {
+        let mut look = RepairScan {
             mark,
             trees: BTreeMap::from([(DEFAULT_KEYSPACE, SavedTree::default())]),
             next_keyspace: known_below,
@@ -254,7 +254,7 @@ impl DamageScan {
         values: &SavedValues<E>,
         report: &mut RepairReport,
     ) -> Result<()> {
-        report.notes.extend(told_at_first(state, options));
+        report.notes.extend(initial_notes(state, options));
         let mut ingests = Ingests::new(options.encryption.clone());
         let mut nameless = Vec::new();
         self.take_known_trees(dirs, state, tables, report);
@@ -402,7 +402,7 @@ impl DamageScan {
 }
 
 /// Returns the notes for a directory without an exact MANIFEST.
-fn told_at_first(state: &State, options: &Options) -> Vec<String> {
+fn initial_notes(state: &State, options: &Options) -> Vec<String> {
     if state.durable.is_some() {
         let what = "the newest MANIFEST is corrupt: all tables are merged by sequence number, except those that its \
              readable part lists as removed. Keys deleted and compacted after that point may reappear, as may \
@@ -426,7 +426,13 @@ fn told_at_first(state: &State, options: &Options) -> Vec<String> {
 /// Returns true if a MANIFEST looks complete but has lost its last edits. This requires an unlisted table that is newer
 /// than the MANIFEST, plus one more sign: a listed table is missing, the WAL starts after the recorded position, or the
 /// WAL continues past an unrecorded ingest.
-fn lacks_its_end<E: Env>(env: &E, dir: &Path, options: &Options, state: &State, tables: &BTreeSet<u64>) -> bool {
+fn is_manifest_truncated<E: Env>(
+    env: &E,
+    dir: &Path,
+    options: &Options,
+    state: &State,
+    tables: &BTreeSet<u64>,
+) -> bool {
     let Some(durable) = &state.durable else { return false };
     let named: BTreeSet<u64> = durable.trees.values().flat_map(|tree| tree.tables.keys().copied()).collect();
     // An unlisted table older than this MANIFEST was obsolete. A newer MANIFEST left by an interrupted open or repair

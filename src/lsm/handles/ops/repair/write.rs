@@ -7,7 +7,7 @@
 
 use super::dirs::Dirs;
 use super::report::RepairReport;
-use super::scan::{DamageScan, Saved, SavedTree};
+use super::scan::{RepairScan, Saved, SavedTree};
 use super::values::SavedValues;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::{Error, Result};
@@ -53,7 +53,7 @@ pub(super) fn write<E: Env>(
     env: &E,
     dirs: Dirs<'_, E>,
     options: &Options,
-    mut look: DamageScan,
+    mut look: RepairScan,
     report: &mut RepairReport,
 ) -> Result<()> {
     let dir = dirs.main;
@@ -106,12 +106,12 @@ pub(super) fn write<E: Env>(
         work.sync_dir(dir)?;
     }
     work.keep_current(manifest_no)?;
-    planted!(env, "repair_moves_log_first" => if !log_is_good { work.set_log_aside(manifest_no)? });
+    planted!(env, "repair_moves_log_first" => if !log_is_good { work.quarantine_log(manifest_no)? });
     drop(Manifest::create(env, dir, manifest_no, &edit, options.encryption.as_ref())?);
     work.remove_temporary();
     work.set_aside(&live, manifest_no)?;
     if !log_is_good {
-        work.set_log_aside(manifest_no)?;
+        work.quarantine_log(manifest_no)?;
     }
     env.disk().remove(&mark).map_err(|error| Error::io("remove", &mark, error))?;
     work.sync_dir(dir)
@@ -140,7 +140,7 @@ impl<E: Env> Work<'_, E> {
     }
 
     /// Reads the unflushed WAL records, skipping gaps.
-    fn read_log(&mut self, look: &mut DamageScan) -> Result<Operations> {
+    fn read_log(&mut self, look: &mut RepairScan) -> Result<Operations> {
         let mut operations = Operations::new();
         let wal_dir = self.dir.join(WAL_DIR);
         if self.env.disk().list(&wal_dir).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
@@ -399,7 +399,7 @@ impl<E: Env> Work<'_, E> {
             // Move each file within its directory, because a rename cannot cross disks.
             let lost = self.lost_dir(&dir)?;
             for entry in old {
-                self.set_one_aside(&dir.join(&entry.name), lost.join(&entry.name))?;
+                self.quarantine_file(&dir.join(&entry.name), lost.join(&entry.name))?;
             }
             self.sync_dir(&lost)?;
             self.sync_dir(&dir)?;
@@ -408,7 +408,7 @@ impl<E: Env> Work<'_, E> {
     }
 
     /// Quarantines the WAL files.
-    fn set_log_aside(&mut self, manifest_no: u64) -> Result<()> {
+    fn quarantine_log(&mut self, manifest_no: u64) -> Result<()> {
         let wal_dir = self.dir.join(WAL_DIR);
         let listed = match self.env.disk().list(&wal_dir) {
             Ok(listed) if listed.is_empty() => return Ok(()),
@@ -421,13 +421,13 @@ impl<E: Env> Work<'_, E> {
         self.env.disk().create_dir_all(&lost).map_err(|error| Error::io("create directory", &lost, error))?;
         self.sync_dir(&self.dir.join(LOST_DIR))?;
         for entry in listed.iter().filter(|entry| !entry.is_dir) {
-            self.set_one_aside(&wal_dir.join(&entry.name), lost.join(&entry.name))?;
+            self.quarantine_file(&wal_dir.join(&entry.name), lost.join(&entry.name))?;
         }
         self.sync_dir(&lost)?;
         self.sync_dir(&wal_dir)
     }
 
-    fn set_one_aside(&mut self, from: &Path, to: PathBuf) -> Result<()> {
+    fn quarantine_file(&mut self, from: &Path, to: PathBuf) -> Result<()> {
         self.env.disk().rename(from, &to).map_err(|error| Error::io("move", from, error))?;
         self.report.moved.push(to);
         Ok(())

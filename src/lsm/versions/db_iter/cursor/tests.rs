@@ -75,7 +75,7 @@ fn any_number_of_queues_skip_their_tombstones() {
 
 /// Urgent jobs come in among the tombstones, and cut their stretch into ever more pieces.
 #[test]
-fn pieces_of_a_stretch_are_joined_again() {
+fn fragments_of_a_skip_range_are_rejoined() {
     let mut queue = Counted::new();
     for job in 0..2000 {
         queue.write(2 * job, ValueKind::Delete);
@@ -93,7 +93,7 @@ fn pieces_of_a_stretch_are_joined_again() {
 }
 
 #[test]
-fn who_takes_one_end_again_and_again_does_not_pass_what_is_gone() {
+fn repeated_pops_do_not_rescan_tombstones() {
     const COUNT: u32 = 5000;
     for from_front in [true, false] {
         let mut queue = Counted::new();
@@ -128,7 +128,7 @@ fn who_takes_one_end_again_and_again_does_not_pass_what_is_gone() {
 }
 
 #[test]
-fn who_takes_the_first_range_again_and_again_does_not_pass_what_is_gone() {
+fn repeated_range_pops_do_not_rescan_deleted_keys() {
     const COUNT: u32 = 2000;
     let mut ranges = Counted::new();
     for key in 0..4 * COUNT {
@@ -149,7 +149,7 @@ fn who_takes_the_first_range_again_and_again_does_not_pass_what_is_gone() {
 }
 
 #[test]
-fn what_was_passed_in_one_direction_is_no_news_in_the_other() {
+fn skip_ranges_apply_in_both_directions() {
     let mut counted = Counted::new();
     for key in 0..300 {
         counted.write(key, ValueKind::Put);
@@ -186,7 +186,7 @@ fn what_was_passed_in_one_direction_is_no_news_in_the_other() {
 }
 
 #[test]
-fn backward_the_many_versions_of_a_key_are_passed_by_seeking() {
+fn reverse_scans_seek_past_many_versions_of_a_key() {
     let mut counted = Counted::new();
     counted.write(1, ValueKind::Put);
     for _ in 0..1000 {
@@ -222,7 +222,7 @@ fn backward_the_many_versions_of_a_key_are_passed_by_seeking() {
 }
 
 #[test]
-fn many_versions_decide_alike_in_both_directions() {
+fn many_versions_resolve_identically_in_both_directions() {
     use ValueKind::{Delete, Merge, Put};
     for last in [&[Put][..], &[Delete], &[Merge], &[Merge, Merge], &[Delete, Merge], &[Put, Merge, Merge]] {
         let mut counted = Counted::new();
@@ -254,7 +254,7 @@ fn many_versions_decide_alike_in_both_directions() {
 }
 
 #[test]
-fn who_turns_at_the_first_entry_of_a_part_stays_within_it() {
+fn reversing_at_the_first_entry_stays_within_bounds() {
     let mut counted = Counted::new();
     let range = |counted: &mut Counted, low: u32, high: u32| {
         counted.seq += 1;
