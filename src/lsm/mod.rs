@@ -70,8 +70,8 @@ pub use self::versions::db_iter::{Cursor, DbIterator, Entry, KeyIterator};
 pub(crate) use self::versions::tree::CATALOG_KEYSPACE;
 #[doc(hidden)]
 pub use self::{
-    handles::repair_by_copy::DamagedTable, parts::damage::WAY_OUT, parts::damage::WAY_OUT_BY_FAILOVER,
-    parts::second_look,
+    handles::repair_by_copy::DamagedTable, parts::corruption::WAY_OUT, parts::corruption::WAY_OUT_BY_FAILOVER,
+    parts::open_retry as second_look,
 };
 
 #[cfg(feature = "command")]
@@ -88,7 +88,7 @@ pub use self::{
     core::{integrity, stats},
     data::{batch, internal_iterator, manifest, memtable, ranges, table, ttl, values},
     handles::{db, keyspace, ops, snapshot, txn},
-    parts::{cache, cold, crypt, options, set_aside, value},
+    parts::{cache, cold, crypt, options, quarantine as set_aside, value},
     versions::db_iter,
 };
 

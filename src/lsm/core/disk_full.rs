@@ -2,7 +2,7 @@
 //!
 //! A delete frees no space until it has been flushed. The flush thread therefore periodically examines the memtables
 //! ([`SpaceSearch`]) and flushes those that would free more space than they use. Under write load they must free twice
-//! as much, so that same-size overwrites do not qualify. The [reserve](super::room) keeps the engine's own writers from
+//! as much, so that same-size overwrites do not qualify. The [reserve](super::disk_space) keeps the engine's own writers from
 //! filling the disk.
 //!
 //! The device counts as full once a write has failed, or a memtable with range tombstones would not fit. Then:
@@ -26,7 +26,7 @@
 //! The coverage points here and in `reserve` are not declared, because simulation campaigns rarely fill a disk.
 
 use super::compaction::Hidden;
-use super::room::DiskSpace;
+use super::disk_space::DiskSpace;
 use super::state::{Core, State};
 use crate::base::key::SeqNum;
 use crate::base::{ErrorKind, Result};

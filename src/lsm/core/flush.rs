@@ -19,7 +19,7 @@ use super::state::{Change, Core, State};
 use crate::base::Result;
 use crate::env::EnvCondvar;
 use crate::env::{Env, Mono};
-use crate::lsm::core::separate::Separator;
+use crate::lsm::core::value_separation::Separator;
 use crate::lsm::data::internal_iterator::{InternalIterator, MergingIterator};
 use crate::lsm::data::ranges::{Fragments, RangeTombstones};
 use crate::lsm::data::table::{Table, TableBuilder, TableInfo};

@@ -23,7 +23,7 @@ use crate::log::scrub::Pace;
 use crate::lsm::data::manifest::{read_current, read_manifest};
 use crate::lsm::data::table::Table;
 use crate::lsm::data::values::ValueFile;
-use crate::lsm::parts::damage::CorruptionFlag;
+use crate::lsm::parts::corruption::CorruptionFlag;
 use crate::lsm::parts::file_names::{SCRUB, manifest_name};
 use std::ops::Range;
 use std::path::{Path, PathBuf};

@@ -11,12 +11,12 @@
 use super::commit::{CommitQueue, Leader};
 use super::compaction::{CompactionSchedule, RateLimiter};
 use super::disk_full::SpaceMonitor;
+use super::disk_space::{DiskSpace, DiskSpaceGauge};
 use super::isolation::locks::LockTable;
 use super::log_thread::LogThread;
 use super::memory::MemoryAccount;
 use super::overdraft::Overdraft;
 use super::pipeline::Pipeline;
-use super::room::{DiskSpace, DiskSpaceGauge};
 use super::scrub::Scrub;
 use super::snapshots::SnapshotRegistry;
 use super::stall::WriteStall;

@@ -7,7 +7,7 @@
 //! | `txn` | transactions |
 //! | `reader`, `readable`, `byte_range` | the reads that these share, and their public traits |
 //! | `clear` | deleting a prefix or a whole keyspace |
-//! | `multi_get`, `ends`, `lifetime` | batched lookups; first and last entry; remaining TTL |
+//! | `multi_get`, `first_last`, `remaining_ttl` | batched lookups; first and last entry; remaining TTL |
 //! | `repair_by_copy` | corruption reports, scrubbing, and repair from a replica |
 //! | `resources` | the memory budget and disk space |
 //! | `sizes`, `pause` | size estimates and keyspace statistics; pausing compactions |
@@ -20,19 +20,19 @@ pub(super) mod builder;
 pub(super) mod byte_range;
 mod clear;
 pub mod db;
-pub(super) mod ends;
 #[cfg(feature = "command")]
 mod export_guard;
 mod features;
+pub(super) mod first_last;
 pub(super) mod handle;
 pub(super) mod in_memory;
 pub mod keyspace;
-pub(super) mod lifetime;
 pub(super) mod multi_get;
 pub mod ops;
 pub(super) mod pause;
 pub(super) mod readable;
 pub(super) mod reader;
+pub(super) mod remaining_ttl;
 pub(super) mod repair_by_copy;
 mod resources;
 pub(super) mod sizes;

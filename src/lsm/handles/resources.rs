@@ -1,4 +1,4 @@
-//! APIs for managing an engine's memory and disk space. See `core::memory` and `core::room`.
+//! APIs for managing an engine's memory and disk space. See `core::memory` and `core::disk_space`.
 
 use super::db::Engine;
 use crate::base::Result;

@@ -12,7 +12,7 @@
 //! - Partitions have priority over data blocks. The exception is the last level when not all partitions fit, because
 //!   reads of that level would evict the partitions that every lookup needs.
 
-use super::damage::CorruptionState;
+use super::corruption::CorruptionState;
 use super::striped::StripedCounter;
 use crate::base::hash::FixedHasher;
 use bytes::Bytes;

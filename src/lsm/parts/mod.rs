@@ -5,20 +5,20 @@
 //! |---|---|
 //! | `options`, `declarations`, `merge`, `compaction_filter`, `events` | configuration and callbacks |
 //! | `file_names`, `file_writer`, `crypt` | file names, write buffering and encryption |
-//! | `cold`, `reserve`, `set_aside` | cold storage, the full-disk reserve and quarantine |
+//! | `cold`, `reserve`, `quarantine` | cold storage, the full-disk reserve and quarantine |
 //! | `budget`, `cache`, `value` | the memory budget, block cache and `Value` type |
 //! | `prefix_filter` | the rule that extracts key prefixes for Bloom filters |
 //! | `gate` | the format marker that locks out older releases |
-//! | `damage`, `second_look`, `device_watch` | corruption tracking, retries on open, and hung I/O detection |
+//! | `corruption`, `open_retry`, `device_watch` | corruption tracking, retries on open, and hung I/O detection |
 //! | `counters`, `striped`, `timings`, `swap_cell`, `write_throttle` | metrics, a read-mostly cell and throttling |
 
 pub(super) mod budget;
 pub mod cache;
 pub mod cold;
 pub(super) mod compaction_filter;
+pub(super) mod corruption;
 pub(super) mod counters;
 pub mod crypt;
-pub(super) mod damage;
 pub(super) mod declarations;
 pub(super) mod device_watch;
 pub(super) mod events;
@@ -26,12 +26,12 @@ pub(crate) mod file_names;
 pub(super) mod file_writer;
 pub(super) mod gate;
 pub mod merge;
+#[doc(hidden)]
+pub mod open_retry;
 pub mod options;
 pub(super) mod prefix_filter;
+pub mod quarantine;
 pub(super) mod reserve;
-#[doc(hidden)]
-pub mod second_look;
-pub mod set_aside;
 pub(super) mod striped;
 pub(super) mod swap_cell;
 pub(super) mod timings;

@@ -1,7 +1,7 @@
 //! [`LeaderMemtables`]: the commit leader's view of each keyspace's active memtable.
 //!
 //! Before each group, the leader switches memtables that are full or pin too much WAL, and the largest ones if
-//! [memory](crate::lsm::core::memory) or [disk space](crate::lsm::core::room) is low. A switch may
+//! [memory](crate::lsm::core::memory) or [disk space](crate::lsm::core::disk_space) is low. A switch may
 //! [stall](crate::lsm::core::stall).
 //!
 //! - The leader writes to the memtables that readers see.

@@ -8,12 +8,11 @@
 //!
 //! [`Retention`] decides which entries survive, and [`Rewrite`] what is written for them. Flushes use both too.
 
-mod below;
+mod base_expiry;
 mod compactor;
 mod corruption;
 mod delete_only;
 pub(in crate::lsm) mod garbage;
-mod hidden;
 mod job;
 mod level_sizes;
 mod manual;
@@ -24,20 +23,21 @@ mod rate_limiter;
 mod rewrite;
 mod running;
 mod schedule;
+mod shadowed_bytes;
 mod small_tables;
 pub(super) mod steps;
 mod tiered;
 mod untouched;
 
-pub(in crate::lsm) use below::Below;
+pub(in crate::lsm) use base_expiry::Below;
 pub(super) use compactor::Compactor;
 pub(in crate::lsm) use corruption::DeleteProgress;
-pub(in crate::lsm) use hidden::Hidden;
 pub(in crate::lsm) use manual::ManualCompaction;
 pub(in crate::lsm) use rate_limiter::{LimitedWrites, RateLimiter, Writer};
 pub(in crate::lsm) use rewrite::{Read, Rewrite};
 pub(in crate::lsm) use running::RunningCompactions;
 pub(in crate::lsm) use schedule::{CompactionSchedule, SuspendedBy};
+pub(in crate::lsm) use shadowed_bytes::Hidden;
 
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::lsm::data::ranges::{Cover, RangeTombstones};

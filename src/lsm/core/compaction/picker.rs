@@ -35,12 +35,12 @@
 //! Sources: LevelDB `db/version_set.cc`; RocksDB `kMinOverlappingRatio`; Pebble `l0_sublevels.go`.
 
 use super::RunningCompactions;
-use super::hidden::deleted_by_table;
 use super::level_sizes::{LevelSizes, bytes};
 use super::plan::{Compaction, Inputs, Work};
+use super::shadowed_bytes::deleted_by_table;
 use super::{delete_only, garbage, small_tables, tiered};
 use crate::env::Env;
-use crate::lsm::core::room::DiskSpace;
+use crate::lsm::core::disk_space::DiskSpace;
 use crate::lsm::data::table::{Table, TableOptions};
 use crate::lsm::data::ttl::ReadPoint;
 use crate::lsm::data::values::Urgency;

@@ -9,7 +9,7 @@
 //! **Invariant:** an error only counts as corruption if it recurs after a delay. **Tripped by**
 //! `repair_trusts_first_error`.
 
-use super::damage::evict_around;
+use super::corruption::evict_around;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, insist};
 use crate::planted;
