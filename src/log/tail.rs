@@ -7,7 +7,7 @@
 //! - A tail opens its segments when it is created, so truncation does not affect it (R11).
 //! - A tail ends at the last frame that had been written to the OS when it was created.
 //!
-//! **Checked by** `checkpoints_beside_writers_hold_a_prefix` and `backups_beside_writers_hold_a_prefix`.
+//! **Checked by** `checkpoints_during_writes_hold_a_prefix` and `backups_during_writes_hold_a_prefix`.
 
 use super::chain::{SegmentChain, SegmentMeta, SegmentQuery, Visibility};
 use super::format::FrameHeader;

@@ -196,7 +196,7 @@ fn a_restore_cut_short_anywhere_is_no_database_or_refused_or_whole() {
                 Ok(read) => assert_eq!(Some(read), expected),
                 Err(error) => {
                     assert!(!restored, "it was acknowledged and does not open: {error}");
-                    let clear = ["INCOMPLETE", "holds no engine", "no CURRENT", "cannot lock"];
+                    let clear = ["INCOMPLETE", "contains no database", "no CURRENT", "cannot lock"];
                     assert!(clear.iter().any(|word| error.contains(word)), "{error}");
                 }
             }

@@ -2,8 +2,8 @@
 //!
 //! A delete frees no space until it has been flushed. The flush thread therefore periodically examines the memtables
 //! ([`SpaceSearch`]) and flushes those that would free more space than they use. Under write load they must free twice
-//! as much, so that same-size overwrites do not qualify. The [reserve](super::disk_space) keeps the engine's own writers from
-//! filling the disk.
+//! as much, so that same-size overwrites do not qualify. The [reserve](super::disk_space) keeps the engine's own
+//! writers from filling the disk.
 //!
 //! The device counts as full once a write has failed, or a memtable with range tombstones would not fit. Then:
 //!

@@ -3,8 +3,8 @@
 //!
 //! A pass verifies the tables and blob files in file number order, then the MANIFEST and the sealed log segments, and
 //! is paced to finish in half the scrub interval. The MANIFEST and WAL are repaired from memory. Other corrupt files
-//! are flagged with a [`CorruptionFlag`] until they verify again. Unreadable files are rechecked on every poll, and other
-//! flagged files with increasing backoff.
+//! are flagged with a [`CorruptionFlag`] until they verify again. Unreadable files are rechecked on every poll, and
+//! other flagged files with increasing backoff.
 //!
 //! If the application monitors I/O age, each poll also probes the disk by reading one block and, when idle, syncing a
 //! small file. This detects a hung disk even without client traffic.

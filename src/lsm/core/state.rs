@@ -153,8 +153,8 @@ impl<E: Env> State<E> {
 }
 
 /// The error for user code that would wait for the flush or compaction that has called it.
-const REENTRANT_CALL: &str = "a compaction filter or merge operator must not write to, flush, compact or close its own engine, because that \
-     could deadlock with the flush or compaction that called it: use another thread";
+const REENTRANT_CALL: &str = "a compaction filter or merge operator must not write to, flush, compact or close its \
+     own engine, because that could deadlock with the flush or compaction that called it: use another thread";
 
 /// A flush looks at about this many trees on average to find the position from which the log is needed, while others
 /// wait.

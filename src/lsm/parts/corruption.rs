@@ -1,4 +1,5 @@
-//! Corruption tracking. Each open table and blob file has a [`CorruptionFlag`], which is set when a read finds corruption.
+//! Corruption tracking. Each open table and blob file has a [`CorruptionFlag`], which is set when a read finds
+//! corruption.
 //!
 //! Readers, compactions and the scrubber set the flag from any thread without locking. The first occurrence is logged
 //! with recovery advice.

@@ -104,7 +104,11 @@ impl Gate {
             if gate.admit(dir, need)? {
                 gate.note_marked(need);
             } else {
-                tracing::info!(dir = %dir.display(), release = %need.release, "removing the format marker to allow a downgrade");
+                tracing::info!(
+                    dir = %dir.display(),
+                    release = %need.release,
+                    "removing the format marker to allow a downgrade"
+                );
             }
         }
         Ok(gate)

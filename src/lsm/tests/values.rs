@@ -243,8 +243,8 @@ fn ingests_keyspaces_and_checkpoints_support_blob_files() {
     assert!(view.verify().is_sound() && view.verify().values == 30);
 }
 
-/// Overwrites 4 MiB of values five times in random order. Returns the write amplification of tables and blob files, and the bytes on
-/// disk for each live byte.
+/// Overwrites 4 MiB of values five times in random order. Returns the write amplification of tables and blob files, and
+/// the bytes on disk for each live byte.
 fn overwritten(value_bytes: usize, separated_value_bytes_min: Option<usize>) -> (f64, f64) {
     let dir = tempfile::tempdir().unwrap();
     let options = Options {

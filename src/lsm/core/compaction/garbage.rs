@@ -1,12 +1,13 @@
 //! Bounds a keyspace's space amplification, even under constant load. Like the [`picker`], this is a pure function that
 //! runs under the state lock.
 //!
-//! Garbage is data that no reader can see: [shadowed](super::shadowed_bytes) or expired values in tables, and unreferenced
-//! values in blob files. While it exceeds the limit, this picks the compaction that frees the most per byte read.
+//! Garbage is data that no reader can see: [shadowed](super::shadowed_bytes) or expired values in tables, and
+//! unreferenced values in blob files. While it exceeds the limit, this picks the compaction that frees the most per
+//! byte read.
 //!
 //! **Bound.** Garbage is limited to a quarter of a keyspace's files or four memtables' worth, and less as [free
-//! space](crate::lsm::core::disk_space) runs out. Values visible to a snapshot do not count, and with tiered compaction only
-//! blob files do. **Tripped by** `space_garbage_unbounded`.
+//! space](crate::lsm::core::disk_space) runs out. Values visible to a snapshot do not count, and with tiered compaction
+//! only blob files do. **Tripped by** `space_garbage_unbounded`.
 //!
 //! The process terminates, because each compaction moves shadowing entries one level down or removes references to a
 //! file.

@@ -250,7 +250,8 @@ fn every_flipped_byte_is_found_and_never_returned() {
     }
 }
 
-/// Opens a table whose byte `at` is corrupt. Its answers must be correct, and some operation must report the corruption.
+/// Opens a table whose byte `at` is corrupt. Its answers must be correct, and some operation must report the
+/// corruption.
 fn check_damaged(path: &Path, at: u64, entries: &Entries) {
     let named = |error: &Error| match error.kind() {
         ErrorKind::Corruption { file, offset } => {

@@ -11,7 +11,8 @@
 //!
 //! record
 //!   0   u32  length of what follows
-//!   4   ...  a sealed block (see `table::format`): the payload, possibly compressed and encrypted, then compression, length and
+//!   4   ...  a sealed block (see `table::format`): the payload, possibly compressed and encrypted, then
+//!            compression, length and
 //!            a CRC-32 over file number, offset and all of it, or the tag of an encrypted one
 //!            payload: varint length of the key | the key | the value
 //!

@@ -5,7 +5,8 @@
 //! built lazily for the first iterator.
 //!
 //! **Invariant:** the tree is ordered by key, and no node has a higher priority than its parent. Priorities are random,
-//! so its depth is logarithmic. **Checked by** `a_view_shows_the_writes_made_before_it` and `merged_view_matches_a_map`.
+//! so its depth is logarithmic. **Checked by** `a_view_shows_the_writes_made_before_it` and
+//! `merged_view_matches_a_map`.
 //!
 //! Source: Seidel and Aragon, "Randomized Search Trees" (1996).
 

@@ -1,8 +1,8 @@
 //! [`Writer`]: inserts entries into the wide memtable and splits its nodes.
 //!
 //! One committing thread at a time is the writer. Readers rely on data being written before any reference to it, and on
-//! a split publishing its right half before replacing the old node. [`Writer::split_leaf`] and [`Writer::propagate_split`]
-//! implement both orderings.
+//! a split publishing its right half before replacing the old node. [`Writer::split_leaf`] and
+//! [`Writer::propagate_split`] implement both orderings.
 //!
 //! - A full leaf is split into halves, including the new entry. If the new entry follows all others in the last leaf,
 //!   that leaf stays full and gets a new neighbour. Inner nodes are split likewise.

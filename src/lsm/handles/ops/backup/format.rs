@@ -508,6 +508,6 @@ mod tests {
         let mut log = Vec::new();
         put_log_header(&mut log, 1, None);
         assert_eq!(check_log_header(&log, 1), Ok(false));
-        assert_eq!(check_log_header(&log, 2), Err((0, "backup log header checksum")));
+        assert_eq!(check_log_header(&log, 2), Err((0, "backup log header checksum mismatch")));
     }
 }

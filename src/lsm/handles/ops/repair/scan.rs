@@ -410,8 +410,8 @@ fn initial_notes(state: &State, options: &Options) -> Vec<String> {
         return vec![what.into()];
     }
 
-    let what = "no MANIFEST is readable: all tables are merged by sequence number. If obsolete tables were still on disk, \
-         deleted keys and dropped keyspaces may reappear";
+    let what = "no MANIFEST is readable: all tables are merged by sequence number. If obsolete tables were still on \
+         disk, deleted keys and dropped keyspaces may reappear";
     let operators = match &options.merge_operator {
         Some(given) => {
             format!("the merge operators are unknown: assuming {:?}, which was passed to the repair", given.name())
