@@ -278,3 +278,15 @@ fn the_task_of_a_session_is_small() {
     let task = bytes(crate::server::net::node::serve_client);
     assert!(task <= 3584, "{task} bytes");
 }
+
+#[tokio::test]
+async fn the_periodic_replica_check_does_not_undo_a_concurrent_config_set() {
+    let server = server();
+    let mut next = Config::clone(&server.config());
+    next.set("min-replicas-to-write", "1").unwrap();
+
+    // `CONFIG SET` applies new settings before it publishes them, so the check can still read the old ones.
+    server.adopt(&next);
+    server.replication.check_replicas(0);
+    assert!(server.backend.databases().lacks_replicas());
+}

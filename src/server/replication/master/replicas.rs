@@ -110,6 +110,13 @@ impl Lag {
     }
 }
 
+/// The values of `min-replicas-to-write` and `min-replicas-max-lag`. A zero in either disables the check.
+#[derive(Clone, Copy, Default)]
+struct RequiredReplicas {
+    count: u64,
+    lag_seconds_max: u64,
+}
+
 /// The registry of connected replicas.
 #[derive(Default)]
 pub(crate) struct Replicas {
@@ -120,6 +127,9 @@ pub(crate) struct Replicas {
     acked: Notify,
     /// When the last replica left; `None` while there is one.
     idle_since: Mutex<Option<Mono>>,
+    /// Held from counting the replicas until the result is stored, so that the periodic check cannot overwrite the
+    /// effect of a concurrent `CONFIG SET` with a result based on the old settings.
+    required: Mutex<RequiredReplicas>,
     /// Counts of full resyncs, accepted partial resyncs and rejected partial resyncs.
     pub(crate) full: Counter,
     pub(crate) partial: Counter,
@@ -294,14 +304,19 @@ impl Replication {
             config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_replicas().hard,
         );
         stream.set_shows_synced(self.settings.syncs_always());
-        self.enforce_min_replicas(config);
+        *self.replicas.required.lock() = RequiredReplicas {
+            count: config.value(setting::MIN_REPLICAS_TO_WRITE),
+            lag_seconds_max: config.value(setting::MIN_REPLICAS_MAX_LAG),
+        };
+        self.enforce_min_replicas();
     }
 
     /// Refuses writes while fewer replicas than `min-replicas-to-write` follow closely.
-    fn enforce_min_replicas(&self, config: &Config) {
-        let wanted = config.value(setting::MIN_REPLICAS_TO_WRITE);
-        let lag_max = config.value(setting::MIN_REPLICAS_MAX_LAG);
-        let lacks = wanted > 0 && lag_max > 0 && self.replicas.count_good(self.env.now(), lag_max) < wanted;
+    fn enforce_min_replicas(&self) {
+        let required = self.replicas.required.lock();
+        let RequiredReplicas { count, lag_seconds_max } = *required;
+        let is_enabled = count > 0 && lag_seconds_max > 0;
+        let lacks = is_enabled && self.replicas.count_good(self.env.now(), lag_seconds_max) < count;
         self.backend.databases().set_lacks_replicas(lacks && self.cluster.is_none());
     }
 
@@ -372,7 +387,7 @@ impl Replication {
     pub(crate) fn check_replicas(&self, second: u64) {
         let databases = self.backend.databases();
         let config = self.config();
-        self.enforce_min_replicas(&config);
+        self.enforce_min_replicas();
         self.close_lagging_replicas(&config);
         databases.stream().resize_disk(config.value(setting::REPL_BACKLOG_DISK_SIZE));
         databases.stream().trim_disk();
