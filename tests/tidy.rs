@@ -157,11 +157,40 @@ fn engine_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
     inner_layers(source, "lsm", rows, |_| "handles")
 }
 
-/// A checker judges any workload, so it imports no profile.
-fn checkers_use_profiles(source: &Source) -> Vec<String> {
-    let code = source.text.lines().enumerate().filter(|(_, line)| !is_comment(line));
-    let imports = code.filter(|(_, line)| line.contains("profile::"));
-    imports.map(|(number, _)| format!("{}:{}: a checker may not use a profile", source.path, number + 1)).collect()
+/// A simulator layer uses only those in the `rows` above its own. A name that the crate root, `lib`, re-exports belongs
+/// to the layer that defines it.
+fn simulator_layers(source: &Source, rows: &[Vec<&str>], lib: &str) -> Vec<String> {
+    let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
+    let row_of = |module: &str| {
+        let layer = if module == "case" { "profile" } else { module };
+        rows.iter().position(|row| row.contains(&layer))
+    };
+    let row_of_export = |name: &str| {
+        let mut exports = lib.split("\npub use ").skip(1).filter_map(|rest| rest.split(';').next()?.split_once("::"));
+        row_of(exports.find(|(_, items)| items.split(is_separator).any(|item| item == name))?.0)
+    };
+
+    let path = source.path.trim_start_matches("sim/src/");
+    let module = path.split(['/', '.']).next().unwrap_or_default();
+    if ["lib", "main", "tests"].contains(&module) || path.ends_with("tests.rs") {
+        return Vec::new();
+    }
+    let Some(own) = row_of(module) else { return vec![format!("sim/README.md: {module} has no layer")] };
+    let product = source.text.split("\nmod tests {").next().unwrap();
+    let code: String = product.lines().filter(|line| !is_comment(line)).collect();
+    let upwards = "super::".repeat(path.matches('/').count() + usize::from(!path.ends_with("mod.rs")));
+
+    let mut offences = Vec::new();
+    for rest in code.replace(&upwards, "crate::").split("crate::").skip(1) {
+        let list = rest.strip_prefix('{').and_then(|list| list.split(';').next());
+        for item in list.map_or(vec![rest], |list| list.split(',').collect()) {
+            let name = item.trim().split(is_separator).next().unwrap_or_default();
+            if !name.is_empty() && row_of(name).or_else(|| row_of_export(name)) > Some(own) {
+                offences.push(format!("{}: {module} may not use {name}", source.path));
+            }
+        }
+    }
+    offences
 }
 
 /// Finds uses of the own row of `rows`, or of a later one, within the module `top`. `home` names the module of an item at its root.
@@ -559,8 +588,21 @@ fn the_engine_keeps_its_layers() {
 }
 
 #[test]
-fn checkers_know_no_profile() {
-    hold(&["sim/src/check"], checkers_use_profiles);
+fn the_simulator_keeps_its_layers() {
+    let readme = fs::read_to_string(root().join("sim/README.md")).unwrap();
+    let layers = readme.split("## Code map").next().unwrap();
+    let lib = fs::read_to_string(root().join("sim/src/lib.rs")).unwrap();
+    hold(&["sim/src"], |source| simulator_layers(source, &layer_rows(layers), &lib));
+}
+
+/// A package cannot include files outside its directory, and a default Windows clone has no symlinks.
+#[test]
+fn files_copied_into_the_simulator_match_their_originals() {
+    let read = |path: &str| fs::read_to_string(root().join(path)).unwrap();
+    for original in ["LICENSE-APACHE", "LICENSE-MIT", "src/base/test_scale.rs"] {
+        let copy = format!("sim/{original}");
+        assert!(read(original) == read(&copy), "{copy} differs from {original}");
+    }
 }
 
 #[test]
@@ -757,7 +799,9 @@ fn rules_bite() {
     let rows = layer_rows("| `parts` | a |\n| `core` | b |\n| `handles` | c |");
     let upwards = planted("src/lsm/parts/x.rs", "use crate::lsm::Engine;\nuse crate::lsm::core::A;\nuse super::y::B;");
     assert_eq!(engine_layers(&upwards, &rows).len(), 2);
-    assert_eq!(checkers_use_profiles(&planted("sim/src/check/x.rs", "use crate::profile::A;")).len(), 1);
+    let rows = layer_rows("| `base` | a |\n| `check` | b |\n| `profile` | c |");
+    let upwards = planted("sim/src/check/x.rs", "use crate::profile::A;\nuse crate::{\n    B, C,\n};");
+    assert_eq!(simulator_layers(&upwards, &rows, "\npub use base::B;\npub use profile::C;").len(), 2);
     let forms = "planted!(env, \"a\" => return);\nif !env.planted(\"b\") {\nlet c = planted!(env, \"c\" => 1);";
     assert_eq!(planted_forms(&planted("src/x.rs", forms)).len(), 2);
     assert_eq!(openings(&planted("src/x.rs", "fn main() {}")).len(), 1);

@@ -144,7 +144,7 @@ impl Case {
     /// Fails if the file cannot be written. The message names the file.
     pub fn write(&self, path: &Path) -> Result<(), String> {
         let text = serde_json::to_string_pretty(self).map_err(|error| format!("cannot encode the case: {error}"))?;
-        crate::test::write(path, &(text + "\n"))
+        crate::report::write(path, &(text + "\n"))
     }
 
     /// Writes the case into `./failures/`, named after its profile, seed and violation; returns the path.

@@ -78,82 +78,61 @@
 #![cfg_attr(not(feature = "profiles"), allow(dead_code, reason = "the profiles use more of a world than programs see"))]
 #![allow(clippy::disallowed_macros, reason = "thread-locals below the fibers: the current world, the pool of stacks")]
 
-mod archive;
-mod behind;
+// README.md describes the layers.
+mod api;
+mod base;
 #[cfg(feature = "profiles")]
 pub mod campaign;
 #[cfg(feature = "profiles")]
 pub mod case;
 #[cfg(feature = "profiles")]
 pub mod check;
-mod chooser;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub mod cli;
-mod config;
-mod disk;
-pub mod test_scale;
+mod fault;
+#[cfg(feature = "profiles")]
+pub mod profile;
+mod report;
+mod runtime;
+#[cfg(feature = "profiles")]
+pub mod shrink;
+mod shrinker;
+#[cfg(test)]
+mod tests;
 
-/// The former name of [`test_scale`].
+/// The previous name of [`test_scale`].
 #[doc(hidden)]
 pub mod dose {
     pub use crate::test_scale::{is_whole, sampled as spread, scaled as dose};
 }
-mod env;
-mod excuses;
-mod fault;
-mod fault_words;
-mod fiber;
-mod harness;
-#[doc(hidden)]
-pub mod host;
-#[cfg(feature = "axum")]
-pub mod http;
-#[cfg(all(feature = "replicated", target_os = "linux"))]
-mod map;
-mod net;
-mod nodes;
-mod page;
-#[cfg(feature = "profiles")]
-pub mod profile;
-mod program;
-mod scheduler;
-#[cfg(feature = "turmoil")]
-mod services;
-#[cfg(feature = "profiles")]
-pub mod shrink;
-mod signature;
-mod smaller;
-pub mod story;
-mod sync;
-mod tasks;
-mod test;
-#[cfg(test)]
-mod tests;
-mod trace;
-mod watch;
-mod world;
 
-pub use archive::SimArchive;
-pub use chooser::{Chooser, ChooserConfig, Draw, Explorer, Stream, roll};
-pub use config::{Damage, Outcome, Schedule, Switch, Violation, WorldConfig};
-pub use disk::{FileContent, SimDirLock, SimDisk, SimFile};
-#[doc(hidden)]
-pub use disk::{Harm, Spell};
-pub use env::SimEnv;
-pub use fault::{At, Cut, Fault, FaultConfig, FaultEvent, FaultPlan, Loss, LossMode, Rate};
-pub use harness::{Exit, Harness, run};
+#[cfg(feature = "axum")]
+pub use api::http;
 #[cfg(all(feature = "replicated", target_os = "linux"))]
-pub use map::{map, map_with};
-pub use net::{Message, SimNet};
-pub use page::page;
-#[doc(hidden)]
-pub use program::Program;
+pub use api::replicated_map::{map, map_with};
+pub use api::scenario as story;
 #[cfg(feature = "turmoil")]
-pub use services::{Sim, SimResult};
-pub use sync::{SimCondvar, SimJoin, SimRawMutex, SimRawRwLock};
-pub use test::{NodesTest, REPLAY, SimNode, Test, test};
-pub use trace::{Event, TraceEvent};
+pub use api::services::{Sim, SimResult};
+pub use api::test::{NodesTest, SimNode, Test, test};
+pub use base::chooser::{Chooser, ChooserConfig, Draw, Explorer, Stream, roll};
+pub use base::test_scale;
+pub use base::trace::{Event, TraceEvent};
+pub use fault::{At, Cut, Fault, FaultConfig, FaultEvent, FaultPlan, Loss, LossMode, Rate};
+pub use report::page::page;
+pub use runtime::archive::SimArchive;
+pub use runtime::config::{Damage, Outcome, REPLAY, Schedule, Switch, Violation, WorldConfig};
+pub use runtime::disk::{FileContent, SimDirLock, SimDisk, SimFile};
+#[doc(hidden)]
+pub use runtime::disk::{Harm, Spell};
+pub use runtime::env::SimEnv;
+pub use runtime::harness::{Exit, Harness, run};
+#[doc(hidden)]
+pub use runtime::host;
+pub use runtime::net::{Message, SimNet};
+#[doc(hidden)]
+pub use runtime::server_program::Program;
+pub use runtime::sync::{SimCondvar, SimJoin, SimRawMutex, SimRawRwLock};
 /// The network simulator behind [`Test::services`]. Its `net` module replaces `tokio::net`.
 #[cfg(feature = "turmoil")]
 pub use turmoil;

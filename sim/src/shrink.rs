@@ -11,7 +11,7 @@
 
 use crate::case::Case;
 use crate::profile::{Run, Workload};
-use crate::smaller::{Bounds, Shrinker, Trial, events};
+use crate::shrinker::{Bounds, Shrinker, Trial, events};
 use crate::{Outcome, Schedule, Violation, WorldConfig};
 use std::time::Duration;
 

@@ -10,7 +10,7 @@
 
 pub use super::evidence::{Stop, Time};
 use crate::check::value::{KeyId, Stamp, StepId, filtered_step};
-use crate::env::{Shown, clock_restarts, clock_shown, is_damaged};
+use crate::runtime::env::{Shown, clock_restarts, clock_shown, is_damaged};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The durability that a write was promised, in increasing strength.

@@ -48,7 +48,7 @@
 //! | database self-checks | `profile/cluster/process.rs` | `databases-apart` |
 //!
 //! The `node` profile's checkers are listed in `server/mod.rs` and `profile/node/mod.rs`, and their exemptions come
-//! from `sim/src/excuses.rs`. The quiescence, error and assertion checks apply to all profiles.
+//! from `sim/src/runtime/exemptions.rs`. The quiescence, error and assertion checks apply to all profiles.
 
 pub mod aof_history;
 pub mod aof_recovery;

@@ -11,7 +11,7 @@
 //! Merge operands use the same encoding with the top bit of the length set. Merging concatenates, so a merged value
 //! reveals its base and its operands in order.
 
-use crate::chooser::Salted;
+use crate::base::chooser::Salted;
 use aidb::base::coding::{Decoder, put_u32, put_u64};
 use aidb::base::hash::hash64;
 use aidb::lsm::{CompactionFilter, Verdict};

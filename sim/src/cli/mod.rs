@@ -4,9 +4,9 @@
 //! usage error.
 
 mod check;
+mod delegate;
 mod diff;
 mod enumerate;
-mod hand_over;
 mod meta;
 mod min;
 mod mutants;
@@ -146,7 +146,7 @@ fn duration(text: &str) -> Result<Duration, String> {
 pub fn main() -> ExitCode {
     end_quietly_with_the_reader();
     let command = Cli::parse().command;
-    let result = hand_over::if_needed().and_then(|()| match command {
+    let result = delegate::if_needed().and_then(|()| match command {
         Command::Run(command) => command.run(),
         Command::Swarm(command) => command.run(),
         Command::Sweep(command) => command.run(),

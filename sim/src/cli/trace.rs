@@ -1,7 +1,8 @@
 //! `sim trace`: prints every event of a run in a human- or machine-readable format.
 
 use super::{Common, case_of};
-use crate::{Event, page};
+use crate::Event;
+use crate::report::page::{self, page};
 use clap::{Args, ValueEnum};
 use std::path::{Path, PathBuf};
 

@@ -1,7 +1,7 @@
 //! Per-node clocks, each of which may drift and report the wrong wall-clock time.
 
 use super::{At, Fault, Faults};
-use crate::chooser::roll_at;
+use crate::base::chooser::roll_at;
 
 /// The maximum drift of a clock in parts per million: ten times that of a bad quartz.
 const DRIFT_PPM_MAX: u64 = 10_000;

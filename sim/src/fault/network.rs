@@ -4,7 +4,7 @@
 //! does not retarget the others.
 
 use super::{At, Fault, FaultConfig, Faults, Rate};
-use crate::chooser::{Salted, roll_at};
+use crate::base::chooser::{Salted, roll_at};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -52,7 +52,7 @@ impl Cut {
             (Cut::Bridge(node), 1),
             (Cut::Ring, 1),
         ];
-        crate::chooser::choose_by(&cuts, |total| bits % total)
+        crate::base::chooser::choose_by(&cuts, |total| bits % total)
     }
 }
 
@@ -248,7 +248,7 @@ impl Faults {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::WorldConfig;
+    use crate::FaultPlan;
 
     #[test]
     fn a_cut_parts_whom_it_says() {
@@ -272,7 +272,7 @@ mod tests {
         let mut ways = [0; 2];
         for seed in 0..40 {
             let config = FaultConfig { left: Rate::one_in(1), ..FaultConfig::default() };
-            let mut faults = Faults::new(&WorldConfig { faults: config, ..WorldConfig::calm(seed) }, 5);
+            let mut faults = Faults::new(seed, &config, &FaultPlan::Seeded, &[], 5);
             let reached = |faults: &mut Faults, from| {
                 nodes.clone().filter(|to| *to != from && !faults.frame((from, *to), 0, 5).is_empty()).count()
             };

@@ -4,7 +4,7 @@
 //! are mostly idle, and this makes the pause land in the middle of their work.
 
 use super::{At, Fault, Faults};
-use crate::chooser::roll_at;
+use crate::base::chooser::roll_at;
 
 /// The shortest pause.
 const NS_MIN: u64 = 10_000_000;

@@ -8,7 +8,7 @@ use super::shared::{Shared, State, Subject, lasting};
 use crate::check::durability::{self, Content, Recovered};
 use crate::check::history::{Commit, Ending, History, Promise, Sight, Stop, Time, View};
 use crate::check::{model, scrub};
-use crate::env::clock_seen;
+use crate::runtime::env::clock_seen;
 use crate::{Harness, SimEnv, Violation};
 use aidb::env::{Disk, Env, read_file};
 use aidb::lsm::{CommitInfo, DbIterator, Durability, Engine, Statistics, WriteBatch, WriteOptions};

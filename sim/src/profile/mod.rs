@@ -34,7 +34,7 @@ pub use crate::check::Counts;
 
 use crate::Outcome;
 use crate::case::Case;
-use crate::excuses::RuleCounts;
+use crate::runtime::exemptions::RuleCounts;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::fmt;

@@ -9,7 +9,7 @@ use super::Counts;
 use super::steps::{Ending, Segment, StepId, Work, segments};
 use crate::check::errors::Complaint;
 use crate::check::evidence::{Stop, Time};
-use crate::env::tell;
+use crate::runtime::env::tell;
 use crate::{Harness, SimEnv, Violation};
 use aidb::env::{Env, EnvJoin};
 use aidb::{Error, ErrorKind, Result};

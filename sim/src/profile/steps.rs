@@ -8,7 +8,7 @@
 
 pub use crate::check::value::StepId;
 
-use crate::chooser::Salted;
+use crate::base::chooser::Salted;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::ops::Range;

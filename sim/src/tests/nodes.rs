@@ -1,6 +1,6 @@
 //! Several nodes in one world: a fault of one does not affect the others.
 
-use crate::net::SimNet;
+use crate::runtime::net::SimNet;
 use crate::{At, Fault, FaultEvent, Outcome, SimEnv, WorldConfig, run};
 use aidb::env::{Env, EnvJoin};
 use bytes::Bytes;

@@ -16,7 +16,7 @@ use super::{
 use crate::check::evidence::Time;
 use crate::check::redis::model::Call;
 use crate::check::redis::reply::Reply;
-use crate::excuses::count;
+use crate::runtime::exemptions::count;
 use aidb::command::db::{Class, ObservedCommand, ObservedCommit};
 use aidb::command::registry::{BLOCKING, EXCLUSIVE, READONLY, Spec, WHOLE, WRITE};
 use aidb::resp::Protocol;

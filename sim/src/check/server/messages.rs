@@ -9,7 +9,7 @@ use super::session::SessionModel;
 use super::{Judged, Place, ServerModel, Words, ensure, now_ns, script_calls, script_fails};
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
-use crate::excuses::{ABRUPT, Nodes, applies, lately};
+use crate::runtime::exemptions::{ABRUPT, Nodes, applies, lately};
 use aidb::command::db::ObservedCommit;
 use aidb::command::glob;
 use std::collections::{BTreeMap, BTreeSet};

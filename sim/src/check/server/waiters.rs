@@ -9,7 +9,7 @@ use super::{Judged, Place, ServerModel, Words, ensure, has_bad_disk, now_ns, sho
 use crate::check::evidence::Time;
 use crate::check::redis::model::Call;
 use crate::check::redis::reply::Reply;
-use crate::excuses::{DISK_OR_STALL, Nodes, applies, count, since};
+use crate::runtime::exemptions::{DISK_OR_STALL, Nodes, applies, count, since};
 use aidb::resp::Protocol;
 use std::rc::Rc;
 

@@ -6,8 +6,8 @@
 
 use crate::Violation;
 use crate::case::Case;
-use crate::excuses::RuleCounts;
 use crate::profile::Profile;
+use crate::runtime::exemptions::RuleCounts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;

@@ -3,8 +3,8 @@
 //! Every seed disables some kinds of operations completely and weighs the others at random.
 
 use super::case::{AofOptions, Bound, End, Follower, LogPosition, ManifestOutcome, Op, Strategy, Wait, Workload};
+use crate::base::chooser::Salted;
 use crate::check::aof_record::RECORD_BYTES_MIN;
-use crate::chooser::Salted;
 use crate::profile::steps;
 
 /// The kinds of operations.

@@ -5,8 +5,8 @@
 
 use super::process::{self, DIR};
 use super::shared::Shared;
-use crate::chooser::Salted;
-use crate::env::{has_bad_sectors, is_damaged};
+use crate::base::chooser::Salted;
+use crate::runtime::env::{has_bad_sectors, is_damaged};
 use crate::{SimArchive, SimEnv};
 use aidb::aof::{Aof, SegmentEntry, SegmentStatus};
 use aidb::env::{Disk, DiskFile, Env, OpenMode};

@@ -1,8 +1,8 @@
 //! Builds a cluster from a seed: few keys, so that clients conflict, and a network with a random subset of faults.
 
 use super::case::{Op, Step, Workload};
+use crate::base::chooser::Salted;
 use crate::check::linear::Call;
-use crate::chooser::Salted;
 use crate::profile::engine::case::End;
 use crate::{FaultConfig, Rate, WorldConfig, roll};
 use std::collections::BTreeSet;

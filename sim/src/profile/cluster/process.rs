@@ -12,7 +12,7 @@ use crate::check::linear::Call;
 use crate::check::parts::PartRequests;
 use crate::check::promise::{Durable, Lost};
 use crate::check::replicas::Replicas;
-use crate::net::SimNet;
+use crate::runtime::net::SimNet;
 use aidb::cluster::{Node, format};
 use aidb::command::db::Common;
 use aidb::command::db::Executed;

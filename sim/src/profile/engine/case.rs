@@ -1,8 +1,8 @@
 //! The engine workload as plain, shrinkable data: options, keys and a flat list of steps.
 
+use crate::base::chooser::Salted;
 use crate::check::history::Promise;
 use crate::check::value::{Filter, KeyId, KeyShape, Keys, VALUE_BYTES_MIN};
-use crate::chooser::Salted;
 use crate::profile::steps::{self, Ending, Work};
 use aidb::lsm::merge::Append;
 use aidb::lsm::{ColdStorage, CompactionFilter, CompactionStyle, Compression, Durability, MemtableKind, Options};

@@ -5,8 +5,8 @@
 
 use super::case::{End, EngineOptions, Level, Op, Scan, Step, Walk, Workload, Write};
 use super::mode::StepMode;
+use crate::base::chooser::Salted;
 use crate::check::value::{KeyId, KeyShape, StepId, VALUE_BYTES_MIN};
-use crate::chooser::Salted;
 use crate::profile::steps;
 use crate::profile::steps::Work;
 

@@ -105,7 +105,7 @@ pub(super) fn judge(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) {
 /// Returns whether a fault caused additional corruption or permanent read errors, which the reported losses do not
 /// cover.
 fn is_struck() -> bool {
-    crate::env::is_damaged() || crate::env::has_bad_sectors()
+    crate::runtime::env::is_damaged() || crate::runtime::env::has_bad_sectors()
 }
 
 /// Returns the number of reads that faults have failed so far.

@@ -18,12 +18,12 @@
 
 use super::case::{EngineOptions, Op, Step, Workload};
 use super::{Shared, State, generate};
+use crate::base::chooser::Salted;
 use crate::check::history::Ending;
 use crate::check::value::VALUE_BYTES_MIN;
-use crate::chooser::Salted;
 use crate::profile::drive;
 use crate::profile::steps::Work;
-use crate::smaller::parts;
+use crate::shrinker::parts;
 use crate::{Violation, WorldConfig};
 use std::collections::BTreeSet;
 use std::fmt;

@@ -5,8 +5,8 @@
 use super::case::{Op, Scan, Workload};
 use super::generate::{strew_as, walk};
 use super::mode::StepMode;
+use crate::base::chooser::Salted;
 use crate::check::value::{KeyId, KeyShape};
-use crate::chooser::Salted;
 use aidb::PrefixFilter;
 
 /// Enables prefix filters in a third of the workloads, with narrow scans and with flushes that give them tables to

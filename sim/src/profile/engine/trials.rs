@@ -10,7 +10,7 @@
 
 use super::Shared;
 use super::case::EngineOptions;
-use crate::chooser::Salted;
+use crate::base::chooser::Salted;
 use crate::profile::database::state_hash;
 use crate::{Fault, SimEnv};
 use aidb::Result;

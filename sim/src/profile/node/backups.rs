@@ -17,7 +17,7 @@ use super::shared::{Shared, State, world};
 use crate::check::cut::{self, Backup};
 use crate::check::evidence::Time;
 use crate::check::server::{Judged, read_content};
-use crate::excuses::{Cause, Lasts, Nodes, excuse};
+use crate::runtime::exemptions::{Cause, Lasts, Nodes, excuse};
 use crate::{Harness, SimEnv};
 use aidb::command::db::find_command;
 use aidb::command::refusals::UNREADY_BY_MAXMEMORY;

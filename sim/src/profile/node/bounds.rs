@@ -15,9 +15,9 @@ use super::disks::{BALLAST_BYTES, SECOND, SHORT_PATIENCE_MS};
 use super::shared::world;
 use super::supervisor::setting;
 use crate::check::server::Judged;
-use crate::disk::DATA_DIR;
-use crate::excuses::{DISK, Nodes, applies, since};
 use crate::profile::steps::StepId;
+use crate::runtime::disk::DATA_DIR;
+use crate::runtime::exemptions::{DISK, Nodes, applies, since};
 use aidb::env::Env;
 use std::time::Duration;
 

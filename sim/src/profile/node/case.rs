@@ -11,7 +11,7 @@ pub const MASTER: u8 = 0;
 /// A placeholder for a running node that held a replica but led no group when the operator last checked.
 pub const FOLLOWER: u8 = u8::MAX;
 /// Numbers that name every node.
-pub(super) const ALL_NODES: std::ops::RangeInclusive<u8> = 1..=crate::scheduler::NODES_MAX as u8;
+pub(super) const ALL_NODES: std::ops::RangeInclusive<u8> = 1..=crate::runtime::scheduler::NODES_MAX as u8;
 
 /// The servers of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

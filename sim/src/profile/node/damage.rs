@@ -7,7 +7,7 @@
 use super::client::Client;
 use super::shared::{Shared, world};
 use crate::Harm;
-use crate::disk::{DATA_DIR, FileContent};
+use crate::runtime::disk::{DATA_DIR, FileContent};
 use std::collections::BTreeMap;
 
 /// Files that are never corrupted, and why.

@@ -12,9 +12,9 @@ use super::operator::LOOK;
 use super::production;
 use super::shared::{now_ns, ns_after};
 use crate::Harm;
-use crate::chooser::Salted;
-use crate::excuses::{Cause, Lasts, Nodes, excuse};
+use crate::base::chooser::Salted;
 use crate::profile::steps::StepId;
+use crate::runtime::exemptions::{Cause, Lasts, Nodes, excuse};
 use aidb::env::Env;
 use std::time::Duration;
 

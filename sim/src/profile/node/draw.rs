@@ -4,8 +4,8 @@
 //! long time. Half of the seeds switch to other commands after a few conversations.
 
 use super::habits::{self, HABITS, Habit};
-use crate::chooser::Salted;
-use crate::program::specs;
+use crate::base::chooser::Salted;
+use crate::runtime::server_program::specs;
 use aidb::command::registry::syntax::{Argument, Kind};
 use aidb::command::registry::{ADMIN, BLOCKING, DENYOOM, READONLY, Spec, WHOLE, WRITE};
 use std::collections::BTreeMap;

@@ -8,10 +8,10 @@ use super::disks::SECOND;
 use super::settings;
 use super::shared::world;
 use super::supervisor::setting;
+use crate::base::chooser::Salted;
 use crate::check::redis::reply::Reply;
-use crate::chooser::Salted;
-use crate::excuses::count;
 use crate::roll;
+use crate::runtime::exemptions::count;
 use aidb::env::Env;
 
 /// A function that an operator tries.

@@ -1,6 +1,6 @@
 //! Aging workload: repeats a few commands on large collections to fragment their pages and churn their caches.
 
-use crate::chooser::Salted;
+use crate::base::chooser::Salted;
 use Word::{
     Consumer, Count, Element, Field, Filler, Joined, Key, LargeValue, Offset, OneOfManyKeys, OneOfTwoKeys, RepeatCount,
     Repeated, Text,

@@ -11,8 +11,8 @@ use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
 use crate::check::register::Register;
 use crate::check::server::errors::code;
-use crate::excuses::count;
 use crate::profile::steps::StepId;
+use crate::runtime::exemptions::count;
 
 /// A cluster-wide setting, and an offset that keeps its values too high to trigger replica replacement during a run.
 const COMMON: &str = "cluster-replace-after";

@@ -80,11 +80,11 @@ mod talk;
 mod troubles;
 
 #[doc(hidden)]
-pub use crate::program::Program;
+pub use crate::runtime::server_program::Program;
 
 use super::{Profile, Run, Workload, cluster};
 use crate::case::Case;
-use crate::excuses::RuleCounts;
+use crate::runtime::exemptions::RuleCounts;
 use std::collections::BTreeSet;
 
 /// Builds the case of `seed`.

@@ -9,9 +9,9 @@ use super::talk;
 use super::troubles::judge_giving_up;
 use super::{bounds, fencing, orders, releases, restores};
 use crate::check::server::{Content, Judged, Place, read_content};
-use crate::excuses::{Cause, Lasts, Nodes, excuse};
-use crate::scheduler::Process;
-use crate::world::{Caller, caller};
+use crate::runtime::exemptions::{Cause, Lasts, Nodes, excuse};
+use crate::runtime::scheduler::Process;
+use crate::runtime::world::{Caller, caller};
 use crate::{Loss, SimEnv, host, roll};
 use aidb::ErrorKind;
 use aidb::command::db::{DatabaseSnapshot, Observed, Occasion};
@@ -133,7 +133,7 @@ fn on_metadata_event(shared: &Shared, node: u8, event: &dyn Any) {
             LeaseEvent::Acknowledged(cluster, revision) => state.leases.note_acknowledged(cluster, revision),
         });
 
-        if crate::excuses::count("a node with a lease has each acknowledged change", !is_upgrading) {
+        if crate::runtime::exemptions::count("a node with a lease has each acknowledged change", !is_upgrading) {
             let clock_ns = |node| world().core.borrow().faults.clocks[usize::from(node)].shows(now_ns());
             report(shared.with(|state| state.leases.check(clock_ns)).map_err(|why| ("stale-metadata", why)));
         }

@@ -8,10 +8,12 @@ use super::client::{Client, NO_CONNECTION, Outcome, command, count_field, field}
 use super::orders::FailoverOrder;
 use super::shared::{Origin, now_ns, ns_after, world};
 use super::supervisor::{DUMPS, PORT, RENEWAL_MS, add_node, host_of};
-use crate::disk::DiskState;
-use crate::excuses::{ABRUPT, Cause, DISK, DISK_OR_STALL, Lasts, Nodes, applies, count, excuse, is_excused, since};
 use crate::profile::steps::StepId;
-use crate::scheduler::NODES_MAX;
+use crate::runtime::disk::DiskState;
+use crate::runtime::exemptions::{
+    ABRUPT, Cause, DISK, DISK_OR_STALL, Lasts, Nodes, applies, count, excuse, is_excused, since,
+};
+use crate::runtime::scheduler::NODES_MAX;
 use crate::{SimEnv, roll};
 use aidb::command::refusals::UNKNOWN_OUTCOME;
 use aidb::env::Env;

@@ -16,7 +16,7 @@ use super::backups::{HTTP_FLAG, RESTORE_FLAG, TARGET_FLAG};
 use super::bounds::BUDGET_FLAG;
 use super::case::{Action, Flag, MASTER, Op, Removal, Step, Topology, Trouble, Workload};
 use super::disks::{self, SMALL_ENGINE};
-use crate::chooser::Salted;
+use crate::base::chooser::Salted;
 use crate::profile::steps::StepId;
 
 /// The seeds of production have this remainder.

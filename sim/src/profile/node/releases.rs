@@ -14,9 +14,9 @@ use super::client::Client;
 use super::shared::{Origin, Shared, world};
 use super::supervisor::{add_node, setting};
 use crate::check::server::Judged;
-use crate::excuses::{Cause, Lasts, Nodes, excuse};
 use crate::roll;
-use crate::scheduler::NODES_MAX;
+use crate::runtime::exemptions::{Cause, Lasts, Nodes, excuse};
+use crate::runtime::scheduler::NODES_MAX;
 use aidb::Release;
 use aidb::command::db::DatabaseSnapshot;
 use aidb::command::format::{Header, Kind};
@@ -112,7 +112,7 @@ pub(super) fn judge_version(shared: &Shared, version: u32, address: &str) -> Jud
     let mut old_nodes = shared.nodes_where(|of| of.is_old && !of.is_replaced).into_iter();
     let Some(node) = old_nodes.find(|node| super::supervisor::host_of(shared, *node) == host) else { return Ok(()) };
 
-    crate::excuses::count("a cluster has the version of its oldest node", true);
+    crate::runtime::exemptions::count("a cluster has the version of its oldest node", true);
     let own = old_version();
     if version > own {
         let why = format!("a cluster has a later version than a member; {version}, and node {node} has {own}");

@@ -6,7 +6,7 @@
 
 use super::Program;
 use super::metadata::TUNED;
-use crate::chooser::Salted;
+use crate::base::chooser::Salted;
 use std::sync::OnceLock;
 
 const OF_TOPOLOGY: &str = "the supervisor sets it for the topology";

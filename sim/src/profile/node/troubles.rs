@@ -12,9 +12,9 @@ use super::operator::LOOK;
 use super::shared::{Shared, now_ns, ns_after, world};
 use super::supervisor::setting;
 use crate::check::server::Judged;
-use crate::disk::DATA_DIR;
-use crate::excuses::{Cause, Lasts, Nodes, count, excuse};
 use crate::profile::steps::StepId;
+use crate::runtime::disk::DATA_DIR;
+use crate::runtime::exemptions::{Cause, Lasts, Nodes, count, excuse};
 use crate::{Harm, Spell, roll};
 use aidb::env::Env;
 

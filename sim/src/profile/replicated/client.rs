@@ -3,8 +3,8 @@
 use super::Action;
 use super::drive::MapRun;
 use super::waits::await_within;
+use crate::base::chooser::Salted;
 use crate::check::replicated::{Finding, Lifetime, MapMoment, ModelKey};
-use crate::chooser::Salted;
 use crate::host::world;
 use crate::profile::steps::StepId;
 use crate::{SimEnv, SimNode, roll};

@@ -3,12 +3,12 @@
 use super::Action;
 use super::client::{MapClient, NodeHandles, PREFIXES, copy_key, remove_keys};
 use super::waits::close_beside_waits;
+use crate::api::test::run_until_done;
 use crate::check::replicated::{Finding, MapHistory};
 use crate::host::world;
 use crate::profile::cluster::case::{Step, Workload};
 use crate::profile::steps::StepId;
 use crate::profile::{Counts, Run};
-use crate::test::run_until_done;
 use crate::{SimEnv, SimNode, WorldConfig, roll};
 use aidb::env::{Env, EnvJoin};
 use aidb::raft::Entry;

@@ -26,8 +26,8 @@ pub(super) use drive::run;
 
 use super::cluster::case::{Op, Step, Workload};
 use super::steps::vary;
+use crate::base::chooser::Salted;
 use crate::case::Case;
-use crate::chooser::Salted;
 use crate::{FaultConfig, Rate, WorldConfig};
 use std::collections::BTreeSet;
 

@@ -8,7 +8,7 @@
 use super::Shared;
 use crate::SimEnv;
 use crate::check::value::StepId;
-use crate::env::is_damaged;
+use crate::runtime::env::is_damaged;
 use aidb::lsm::{Engine, Options, TransactionOptions, Value};
 use aidb::{Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};

@@ -2,8 +2,8 @@
 
 use super::case::{Act, Close, Lock, Manner, Op, Step, Workload};
 use super::counter::Way;
+use crate::base::chooser::Salted;
 use crate::check::value::{KeyId, KeyShape, VALUE_BYTES_MIN};
-use crate::chooser::Salted;
 use crate::profile::engine::case::{End, Level, Scan, Write};
 use crate::profile::engine::generate::{options, walk};
 use crate::profile::steps;

@@ -10,13 +10,13 @@
 use super::{AsyncHandles, AsyncStep};
 use crate::check::history::{Ending, Promise};
 use crate::check::value::{StepId, VALUE_BYTES_MIN};
-use crate::env::is_damaged;
 use crate::host::block_on;
 use crate::profile::engine::Shared;
 use crate::profile::engine::case::{Level, Write};
 use crate::profile::engine::client::{changes_of, note_ttls_begun, note_ttls_committed, sights_of};
 use crate::profile::engine::mode::StepMode;
 use crate::profile::engine::twin::{Change, Opened};
+use crate::runtime::env::is_damaged;
 use crate::{Fault, FaultEvent, SimEnv};
 use aidb::env::Env;
 use aidb::{AsyncKeyspace, ErrorKind, Transaction, WriteBatch, WriteOptions};

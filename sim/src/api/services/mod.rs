@@ -1,0 +1,184 @@
+//! Service tests: ordinary tokio code on turmoil's hosts, with this crate's disks, threads and fault plan.
+//!
+//! This file is the public API. [`Sim`] only records requests in the run's [`state`], and the [`driver`] acts on them
+//! between two turmoil steps. [`network`] decides when messages arrive, and [`logs`] captures `tracing` events.
+
+mod driver;
+mod faults;
+mod logs;
+mod network;
+mod state;
+
+#[cfg(feature = "axum")]
+pub(crate) use state::check_name;
+
+use crate::report::page;
+use crate::{FaultConfig, Loss, SimEnv, Test, host, roll};
+use state::{Phase, Program, Status, with_state};
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The result of a simulated host or client.
+pub type SimResult<T = ()> = Result<T, Box<dyn std::error::Error>>;
+
+impl Test {
+    /// Tests tokio services under crashes, disk faults and network faults.
+    ///
+    /// `setup` adds the hosts and clients. It is called again for every run, so create any shared state inside it. The
+    /// clients start once the hosts are up, and a run passes when every client has returned `Ok`. Random faults stop
+    /// when the clients call [`Sim::settle`], or after 30 simulated seconds.
+    ///
+    /// # Panics
+    /// Panics with a shrunk, replayable report if any task panics, or if a client fails or does not finish. Also panics
+    /// if no host ever uses its simulated disk.
+    ///
+    /// # Example
+    /// ```
+    /// use aidb::{DB, MapDef};
+    /// use aidb_sim::turmoil::net::{TcpListener, TcpStream};
+    /// use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    ///
+    /// const COUNTERS: MapDef<String, u8> = MapDef::new("counters");
+    ///
+    /// async fn next_ticket() -> std::io::Result<u8> {
+    ///     TcpStream::connect("tickets:80").await?.read_u8().await
+    /// }
+    ///
+    /// aidb_sim::test(0..5).services(|sim| {
+    ///     sim.host("tickets", |env| async move {
+    ///         let db = DB::builder("/data").open_async_in(env).await?;
+    ///         let counters = db.map(COUNTERS).await?;
+    ///         let listener = TcpListener::bind("0.0.0.0:80").await?;
+    ///         loop {
+    ///             let (mut stream, _) = listener.accept().await?;
+    ///             let ticket = counters.get("last").await?.unwrap_or(0) + 1;
+    ///             counters.put("last", &ticket).await?;
+    ///             stream.write_u8(ticket).await?;
+    ///         }
+    ///     });
+    ///     sim.client("customer", async move {
+    ///         let first = next_ticket().await.unwrap_or(0);
+    ///         sim.settle().await;
+    ///         assert!(next_ticket().await? > first, "a ticket was issued twice");
+    ///         Ok(())
+    ///     });
+    /// });
+    /// ```
+    #[track_caller]
+    pub fn services(mut self, setup: impl Fn(Sim)) {
+        self.faults.get_or_insert_with(|| Box::new(FaultConfig::survivable_by_services));
+        self.is_service_test = true;
+        let _logs = logs::capture();
+        self.search(&|config| driver::run(config, || setup(Sim(()))), page::nodes::VIEW);
+    }
+}
+
+/// A handle to the running service test; see [`Test::services`]. It is `Copy`, so any task can capture it.
+///
+/// Add hosts and clients and change settings in the setup closure. Inject faults from a client or host. A method panics
+/// if it is called at the wrong time or with an unknown name.
+#[derive(Clone, Copy, Debug)]
+pub struct Sim(());
+
+impl Sim {
+    /// Adds a machine with its own disk and tokio runtime, which others reach as `name`.
+    ///
+    /// `main` runs as if under a supervisor. It is restarted after a crash, after it returns an error, and shortly after
+    /// a disk error, because a store whose sync has failed refuses writes until it is reopened. If it returns `Ok`, the
+    /// process exits for good.
+    ///
+    /// A host counts as up when it first waits for something other than its store, normally for a connection.
+    /// A test can have 250 hosts and clients in total.
+    pub fn host<F>(self, name: &str, main: impl Fn(SimEnv) -> F + 'static)
+    where
+        F: Future<Output = SimResult> + 'static,
+    {
+        let program = Program::Host(Rc::new(move |env| Box::pin(main(env))));
+        with_state(|state| state.add(name, program));
+    }
+
+    /// Adds a client, which suffers network faults but never crashes. If it returns an error, the test fails.
+    pub fn client(self, name: &str, main: impl Future<Output = SimResult> + 'static) {
+        with_state(|state| state.add(name, Program::Client(Box::pin(main))));
+    }
+
+    /// Sets the length of a simulation step, in whole milliseconds. The default is 5 ms.
+    ///
+    /// Every message and storage call takes at least one step, so a service with very short timeouts needs a shorter
+    /// one. A longer step speeds up tests that mostly sleep.
+    pub fn set_tick(self, tick: Duration) {
+        let is_valid = !tick.is_zero() && tick.subsec_nanos().is_multiple_of(1_000_000);
+        assert!(is_valid, "the tick must be a positive number of whole milliseconds, not {tick:?}");
+        with_state(|state| state.in_setup().tick = tick);
+    }
+
+    /// Sets the simulated time within which the clients must finish once the faults stop. The default is a minute.
+    pub fn set_timeout(self, timeout: Duration) {
+        with_state(|state| state.in_setup().timeout = timeout);
+    }
+
+    /// Returns a number in `range`, which must not be empty, determined by the seed.
+    pub fn random(self, range: Range<u64>) -> u64 {
+        assert!(!range.is_empty(), "cannot pick a random number from the empty range {range:?}");
+        with_state(|state| {
+            // Each node has its own sequence, so that removing a fault does not reshuffle the workload.
+            let node = state.current_node().unwrap_or(0);
+            let calls = state.random_calls.entry(node).or_default();
+            *calls += 1;
+            range.start + roll(state.seed, "random", *calls << 8 | u64::from(node)) % (range.end - range.start)
+        })
+    }
+
+    /// Ends the faults, so that the calling client can verify the final state.
+    ///
+    /// This waits until every client has called it or finished, then repairs the network and disks, and returns once
+    /// all hosts are up. Some seeds cut the power one last time on the way, so open new connections afterwards.
+    pub async fn settle(self) {
+        with_state(|state| state.current_client().status = Status::Settling);
+        state::wait_until(|state| state.phase == Phase::Settled).await;
+    }
+
+    /// Kills the process on `host`, and waits until it is up again. Unsynced writes survive in the page cache.
+    ///
+    /// A host can call this on itself to crash at an exact line.
+    pub async fn crash(self, host: &str) {
+        restart(host, None).await;
+    }
+
+    /// Like [`crash`](Self::crash), but all unsynced writes are lost.
+    pub async fn power_loss(self, host: &str) {
+        restart(host, Some(Loss::ALL)).await;
+    }
+
+    /// Cuts the link between two hosts or clients for `duration`. TCP traffic resumes afterwards, and UDP is dropped.
+    pub fn partition(self, a: &str, b: &str, duration: Duration) {
+        with_state(|state| {
+            let (from, to) = (state.find(a), state.find(b));
+            for link in [(from, to), (to, from)] {
+                state.partitions.insert(link, state::after(duration));
+            }
+            state::log(from, || format!("is partitioned from {b} for {duration:?}"));
+        });
+    }
+
+    /// Makes the disk of `host` report that it is full for `duration`.
+    pub fn fill_disk(self, host: &str, duration: Duration) {
+        let node = with_state(|state| state.find_host(host));
+        host::world().machines.borrow_mut().get(node).disk_full_until_ns = state::after(duration);
+        state::log(node, || format!("has a full disk for {duration:?}"));
+    }
+
+    /// Makes the next sync on `host` fail with an I/O error.
+    pub fn fail_next_sync(self, host: &str) {
+        let node = with_state(|state| state.find_host(host));
+        host::world().machines.borrow_mut().get(node).fails_next_sync = true;
+        state::log(node, || "will fail its next sync".to_owned());
+    }
+}
+
+async fn restart(host: &str, loss: Option<Loss>) {
+    let node = with_state(|state| state.find_host(host));
+    with_state(|state| state.crashes.push((node, loss)));
+    state::wait_until(|state| state.crashes.is_empty() && state.node(node).status.is_ready()).await;
+}

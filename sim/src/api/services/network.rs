@@ -1,0 +1,188 @@
+//! Applies the fault plan to turmoil's network.
+//!
+//! Turmoil is configured with a latency so long that it never delivers anything by itself. After each step we assign a
+//! delivery time to the new messages on its links, and before each step we release those that are due. Network faults
+//! are thus ordinary fault events, which shrink and replay together with the disk faults.
+
+use super::state::{self, State, Status};
+use crate::Fault;
+use crate::base::trace::Event;
+use crate::runtime::net;
+use crate::runtime::world::{Crash, World};
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+use turmoil::{Protocol, Segment, SentRef};
+
+/// The latency that turmoil is configured with.
+pub(super) const NEVER: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+/// TCP retransmits a lost segment after this delay.
+const RETRANSMIT_NS: u64 = 200_000_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    Syn,
+    Data(u64),
+    Fin(u64),
+    Reset,
+    Datagram,
+}
+
+/// Recognizes a message from one step to the next.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Header {
+    sockets: (SocketAddr, SocketAddr),
+    kind: Kind,
+}
+
+fn parse<'a>(sent: &'a SentRef<'_>) -> (Header, &'a [u8]) {
+    let (kind, payload): (Kind, &[u8]) = match sent.protocol() {
+        Protocol::Tcp(Segment::Syn(_)) => (Kind::Syn, &[]),
+        Protocol::Tcp(Segment::Data(sequence, bytes)) => (Kind::Data(*sequence), bytes),
+        Protocol::Tcp(Segment::Fin(sequence)) => (Kind::Fin(*sequence), &[]),
+        Protocol::Tcp(Segment::Rst) => (Kind::Reset, &[]),
+        Protocol::Udp(datagram) => (Kind::Datagram, &datagram.0),
+    };
+    (Header { sockets: sent.pair(), kind }, payload)
+}
+
+struct InFlight {
+    header: Header,
+    /// The sending and the receiving node.
+    link: (u8, u8),
+    /// `None` if the message is lost.
+    due_ns: Option<u64>,
+    /// Whether it closes a socket of a dead process.
+    is_teardown: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Network {
+    pub(super) nodes: BTreeMap<IpAddr, u8>,
+    /// Mirrors the queue of each turmoil link.
+    queues: Vec<Vec<InFlight>>,
+}
+
+impl Network {
+    /// Schedules the messages sent since the last call, and returns any crash that the plan places after one.
+    pub(super) fn collect(&mut self, turmoil: &turmoil::Sim<'_>, world: &World, state: &mut State) -> Option<Crash> {
+        let mut crash = None;
+        turmoil.links(|links| {
+            for (index, link) in links.enumerate() {
+                if index == self.queues.len() {
+                    self.queues.push(Vec::new());
+                }
+                // Turmoil appends new messages. Known ones disappear only if the test calls turmoil's own faults.
+                let mut known = std::mem::take(&mut self.queues[index]).into_iter();
+                for sent in link {
+                    let (header, payload) = parse(&sent);
+                    let message = known.find(|message| message.header == header);
+                    let message = message.unwrap_or_else(|| self.schedule(header, payload, world, state, &mut crash));
+                    self.queues[index].push(message);
+                }
+            }
+        });
+        crash
+    }
+
+    fn schedule(
+        &self,
+        header: Header,
+        payload: &[u8],
+        world: &World,
+        state: &mut State,
+        crash: &mut Option<Crash>,
+    ) -> InFlight {
+        let link @ (from, to) = (self.nodes[&header.sockets.0.ip()], self.nodes[&header.sockets.1.ip()]);
+        let teardown = |due_ns| InFlight { header, link, due_ns: Some(due_ns), is_teardown: true };
+        let is_host = state.node(from).is_host;
+        match state.node(from).status {
+            // A machine without power is silent, so its peers notice nothing until it is back.
+            Status::Down { until_ns, has_power: false } => return teardown(until_ns),
+            Status::Down { .. } | Status::Finished if is_host => return teardown(0),
+            _ => {}
+        }
+
+        if !payload.is_empty() {
+            state::log(from, || format!("sends to {}: {}", state.node(to).name, preview(payload)));
+        }
+        let core = &mut *world.core.borrow_mut();
+        // The payload is not hashed, because HTTP servers put the real date into every response.
+        core.event(Event::Send, u64::from(from) << 8 | u64::from(to), payload.len() as u64);
+
+        if is_host
+            && crash.is_none()
+            && let Some((at, mut fault)) = core.faults.crash_of_sender(link)
+        {
+            if let Fault::Crash { after, .. } | Fault::Outage { after, .. } = &mut fault {
+                *after = true;
+            }
+            core.faults.crashes += 1;
+            *crash = Some(Crash::of(core.faults.fire(at, fault), from));
+        }
+
+        let nodes = self.nodes.len() as u8;
+        let delay_ns = match header.kind {
+            Kind::Datagram if is_partitioned(state, link, core.now_ns) => None,
+            Kind::Datagram => core.faults.frame(link, core.now_ns, nodes).first().copied(),
+            _ => core.faults.segment(link, core.now_ns, nodes).or(Some(RETRANSMIT_NS)),
+        };
+        core.trace_faults();
+        InFlight { header, link, due_ns: delay_ns.map(|ns| core.now_ns + ns), is_teardown: false }
+    }
+
+    /// Lets the next step deliver the messages that are due.
+    pub(super) fn release(&mut self, turmoil: &turmoil::Sim<'_>, state: &State, now_ns: u64) {
+        let is_due = |message: &InFlight| {
+            message.due_ns.is_some_and(|due_ns| due_ns <= now_ns) && !is_partitioned(state, message.link, now_ns)
+        };
+        let mut only_lost = Vec::new();
+        turmoil.links(|links| {
+            for (mut link, queue) in links.zip(&mut self.queues).filter(|(_, queue)| !queue.is_empty()) {
+                if queue.iter().all(|message| message.due_ns.is_none()) {
+                    only_lost.push(link.pair());
+                    queue.clear();
+                }
+
+                // Tokio drops the tasks of a dead process in an order that depends on process-wide task IDs. Closing
+                // one connection per step, sorted by address, hides that order from the peer.
+                let teardowns = queue.iter().filter(|message| message.is_teardown && is_due(message));
+                let closing = teardowns.map(|message| message.header.sockets).min();
+                queue.retain(|message| {
+                    let sent = link.next().expect("the queue mirrors the link");
+                    let arrives = is_due(message) && (!message.is_teardown || Some(message.header.sockets) == closing);
+                    if arrives {
+                        sent.deliver();
+                    }
+                    !arrives
+                });
+            }
+        });
+
+        // A partition is the only way to remove messages from a link.
+        for (a, b) in only_lost {
+            turmoil.partition(a, b);
+            turmoil.repair(a, b);
+        }
+    }
+
+    /// Makes all delayed messages due.
+    pub(super) fn flush(&mut self) {
+        for message in self.queues.iter_mut().flatten() {
+            message.due_ns = message.due_ns.and(Some(0));
+        }
+    }
+}
+
+fn is_partitioned(state: &State, link: (u8, u8), now_ns: u64) -> bool {
+    state.partitions.get(&link).is_some_and(|until_ns| now_ns < *until_ns)
+}
+
+/// Shortens a payload for the timeline. HTTP headers are left out in favour of the body.
+fn preview(payload: &[u8]) -> String {
+    let message = str::from_utf8(payload).ok().and_then(|text| text.split_once("\r\n\r\n"));
+    match message.and_then(|(head, body)| Some((head.lines().next()?, body))) {
+        Some((line, body)) if line.contains("HTTP/1.") => format!("{line:.100} {body:.100}"),
+        _ => net::shown(payload),
+    }
+}

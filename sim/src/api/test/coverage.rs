@@ -1,0 +1,89 @@
+//! Tracks what a test really exercised, so that a test which bypasses the simulator cannot pass silently.
+
+use crate::base::trace::mix;
+use crate::{At, Fault, Outcome};
+use std::cell::RefCell;
+use std::fmt;
+use std::io::Write;
+
+const REMEDY: &str = "Open the store in the environment that the test passes in: \
+    `DB::builder(path).open_in(env)`, or `open_async_in(env)` in a service.";
+
+thread_local! {
+    /// The first way in which the test on this thread left the simulation.
+    static ESCAPE: RefCell<Option<String>> = const { RefCell::new(None) };
+}
+
+/// Records that the running test did something outside the simulation. `what` continues "the test ...".
+pub(crate) fn note_escape(what: impl FnOnce() -> String) {
+    ESCAPE.with_borrow_mut(|escape| _ = escape.get_or_insert_with(what));
+}
+
+/// Totals over the runs of one test.
+#[derive(Default)]
+pub(super) struct Coverage {
+    seeds: u64,
+    disk_ops: u64,
+    crashes: u64,
+    power_losses: u64,
+    disk_faults: u64,
+    network_faults: u64,
+    other_faults: u64,
+    hash: u64,
+}
+
+impl Coverage {
+    /// Starts watching this thread for stores on the real disk.
+    pub(super) fn start() -> Coverage {
+        ESCAPE.take();
+        aidb::env::set_open_hook(Some(|path| note_escape(|| format!("opened {} on the real disk", path.display()))));
+        Coverage::default()
+    }
+
+    pub(super) fn add(&mut self, outcome: &Outcome) {
+        self.seeds += 1;
+        self.disk_ops += outcome.disk_ops;
+        self.hash = mix(mix(self.hash, outcome.hash), outcome.state_hash);
+        for event in &outcome.fired {
+            match (event.at, event.fault) {
+                (_, Fault::Crash { power: false, .. }) => self.crashes += 1,
+                (_, Fault::Crash { .. } | Fault::Outage { .. }) => self.power_losses += 1,
+                (At::Io(_) | At::Op(_) | At::Restart(_), _) => self.disk_faults += 1,
+                (At::Frame { .. }, _) | (_, Fault::Cut { .. } | Fault::Slow { .. }) => self.network_faults += 1,
+                _ => self.other_faults += 1,
+            }
+        }
+    }
+
+    /// Fails if no fault could reach the test's data, and warns if only part of it was simulated.
+    pub(super) fn check(&self, test: &str, needs_disk: bool) -> Result<(), String> {
+        const UNUSED: &str = "never used the simulated disk, so no fault could reach its data";
+        match (ESCAPE.take(), self.disk_ops) {
+            (Some(escape), 0) => Err(format!("the test {escape} and {UNUSED}.\n  {REMEDY}")),
+            (None, 0) if needs_disk && self.seeds > 0 => Err(format!("the test {UNUSED}.\n  {REMEDY}")),
+            (Some(escape), _) => {
+                // The test harness would swallow `eprintln!` if the test passes.
+                let _ = writeln!(std::io::stderr(), "warning: {test} {escape}, which simulated faults do not reach");
+                Ok(())
+            }
+            (None, _) => Ok(()),
+        }
+    }
+}
+
+impl Drop for Coverage {
+    fn drop(&mut self) {
+        aidb::env::set_open_hook(None);
+    }
+}
+
+impl fmt::Display for Coverage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Coverage { seeds, crashes, power_losses, disk_faults, network_faults, other_faults, hash, .. } = self;
+        write!(
+            f,
+            "{seeds} seeds passed with {crashes} process crashes, {power_losses} power losses, {disk_faults} disk faults, \
+             {network_faults} network faults and {other_faults} others (hash {hash:016x})"
+        )
+    }
+}

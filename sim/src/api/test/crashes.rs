@@ -1,0 +1,88 @@
+//! Checks the state after a crash, before the next start can repair it.
+//!
+//! A test's check normally runs after the program finishes. By then the program may have repaired an inconsistency
+//! using test state that a real crash would have destroyed. Each crash in a successful run is therefore checked again,
+//! on a snapshot of the disk taken at that crash.
+//!
+//! An intermediate state may be legal, so it is reported only if all of the following hold:
+//! 1. the check fails on it although nothing was promised, so that an interrupted operation does not matter;
+//! 2. the same check passes on an empty disk and on the final one, so it does not depend on the end of the program or
+//!    on promises;
+//! 3. the check still fails after the program has started there once more, with no work left: it does not recover by
+//!    itself.
+
+use super::{Part, part};
+use crate::runtime::disk::DiskState;
+use crate::{Exit, Harness};
+use std::rc::Rc;
+
+/// Maximum number of crashes checked per run.
+const CRASHES_MAX: usize = 8;
+
+/// The disks after the crashes of a run, each with the number of the crashed process and the length of the trace until
+/// then.
+#[derive(Default)]
+pub(super) struct Crashes(Vec<(u64, DiskState, usize)>);
+
+impl Crashes {
+    /// Keeps the disk of the last process.
+    pub(super) fn keep(&mut self, harness: &Harness) {
+        if self.0.len() < CRASHES_MAX {
+            self.0.push((harness.incarnations(), harness.copy_disk(), harness.traced()));
+        }
+    }
+
+    /// Reports a violation if one of them is broken. `known` is the test's state at the end.
+    pub(super) fn judge<K>(self, harness: &mut Harness, program: &Part<K>, check: &Part<K>, known: &Rc<K>)
+    where
+        K: Default + 'static,
+    {
+        harness.bound_steps();
+        let last = harness.copy_disk();
+        let empty = DiskState::new(last.grows_in_order);
+        let holds = |harness: &mut Harness, disk: &DiskState| {
+            let traced = harness.traced();
+            harness.replace_disk(disk.clone());
+            let holds = is_well(&part(harness, check, &Rc::default()));
+            harness.forget(traced);
+            holds
+        };
+
+        for (process, disk, until) in self.0 {
+            if holds(harness, &disk) {
+                continue;
+            }
+            if !holds(harness, &last) || !holds(harness, &empty) {
+                return;
+            }
+
+            let traced = harness.traced();
+            harness.replace_disk(disk);
+            harness.annotate(|| {
+                format!("the program once more, on the disk that process {process} left, with nothing left to do")
+            });
+
+            // If the program fails because the test's state does not match this disk, the disk is not at fault.
+            if is_well(&part(harness, program, known)) {
+                harness.annotate(|| "the check, as if nothing was promised".into());
+                let checked = part(harness, check, &Rc::default());
+                if !is_well(&checked) {
+                    if let (_, Some(Err(error))) = checked {
+                        harness.violation("check", error);
+                    }
+                    harness.explain(&format!(
+                        "\n  That is what the crash of process {process} has left. The next start covers it up, but only because the test \
+                         reminds it of what it was doing.\n  If the check is about the end alone, say so with `only_at_the_end()`."
+                    ));
+                    // The trace then continues from the crash to its consequence.
+                    return harness.cut_trace(until..traced);
+                }
+            }
+            harness.forget(traced);
+        }
+    }
+}
+
+fn is_well((exit, given): &(Exit, Option<Result<(), String>>)) -> bool {
+    matches!((exit, given), (Exit::Finished, Some(Ok(()))))
+}

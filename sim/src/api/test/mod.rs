@@ -1,0 +1,410 @@
+//! [`test`]: crash testing for applications that store data. Crashes the application at random points under many seeds
+//! and checks that no acknowledged data is lost. See [`test`] for the phases of a run.
+
+mod coverage;
+mod crashes;
+mod nodes;
+
+#[cfg(all(feature = "turmoil", tokio_unstable))]
+pub(crate) use coverage::note_escape;
+#[cfg(all(feature = "profiles", target_os = "linux"))]
+pub(crate) use nodes::run_until_done;
+pub use nodes::{NodesTest, SimNode};
+
+use crate::report::page::{self, View};
+use crate::report::write;
+use crate::runtime::watchdog::Watch;
+use crate::runtime::world::was_called_from_outside;
+use crate::shrinker::{Bounds, Shrinker, Trial};
+use crate::story::process;
+use crate::{Event, Exit, FaultConfig, Harness, Outcome, REPLAY, Schedule, SimEnv, Violation, WorldConfig, roll};
+use coverage::Coverage;
+use crashes::Crashes;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::fmt::{Display, Write};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+/// The number of starts of a program before the faults stop.
+const STARTS_MAX: u32 = 40;
+/// The maximum number of runs to shrink a failure, by default.
+const SHRINK_RUNS: u64 = 1_000;
+/// The version of the file that a failure writes.
+const FORMAT: u32 = 1;
+
+/// Creates a crash test over these seeds. Call [`Test::run`] to run it.
+///
+/// # The course of a run
+/// 1. The program runs as a process. If a fault kills it, or if it returns an error, it starts again, as under a
+///    supervisor.
+/// 2. When it returns `Ok`, it is done. After 40 starts the faults stop, and from then on an error is a violation.
+/// 3. For half of the seeds the power fails once more. Then the check runs, on a healthy disk.
+/// 4. Each crash is also checked on a copy of its disk, which finds bugs that the next start would hide. There the
+///    program first starts once more, with no work left. Then the check runs with a new `K`, as if nothing had been
+///    promised. Checks that fail on an empty disk are skipped there, like checks of promises: see
+///    [`Test::only_at_the_end`].
+///
+/// [`Test::nodes`] runs a program on several nodes instead.
+///
+/// A panic is a violation, except in a command or query of `Replicated`, whose call fails instead. So are a deadlock, a
+/// thread that does not end, and an error of the check.
+///
+/// # Rules for the program
+/// - Clocks, threads, locks, files and random numbers come from its `Env`, not from `std`.
+/// - No order depends on a `HashMap` of `std`, whose order differs in each run.
+/// - No thread-local storage, and no lock of another library held across a call of the store: all threads of a world
+///   share one OS thread.
+/// - Destructors do not wait.
+///
+/// # Example
+/// ```
+/// use aidb::lsm::{Engine, Options};
+/// use std::cell::Cell;
+///
+/// // Counts to ten in a database. The promises survive its crashes.
+/// aidb_sim::test(0..50).run(
+///     |env, promised: &Cell<u8>| {
+///         let db = Engine::open_in(env.clone(), "/db", Options::default())?;
+///         while promised.get() < 10 {
+///             db.put("count", [promised.get() + 1])?;
+///             promised.set(promised.get() + 1);
+///         }
+///         db.close()
+///     },
+///     |env, promised| {
+///         let db = Engine::open_in(env.clone(), "/db", Options::default())?;
+///         assert_eq!(db.get("count")?.as_deref(), Some(&[promised.get()][..]));
+///         db.close()
+///     },
+/// );
+/// ```
+pub fn test(seeds: Range<u64>) -> Test {
+    Test {
+        seeds,
+        faults: None,
+        planted: BTreeSet::new(),
+        looks_at_crashes: true,
+        shrink_runs: SHRINK_RUNS,
+        is_service_test: false,
+    }
+}
+
+/// A test that was created by [`test`](test()).
+#[must_use = "a test does nothing until it is run"]
+pub struct Test {
+    seeds: Range<u64>,
+    pub(crate) faults: Option<Box<dyn Fn(u64) -> FaultConfig>>,
+    planted: BTreeSet<String>,
+    looks_at_crashes: bool,
+    shrink_runs: u64,
+    /// A service test must use the simulated disk, and its faults may be moved while shrinking.
+    pub(crate) is_service_test: bool,
+}
+
+/// A program or its check. Errors are returned as text, because their values may belong to killed fibers.
+type Part<K> = Rc<dyn Fn(&SimEnv, &K) -> Result<(), String>>;
+
+impl Test {
+    /// Replaces the faults of [`FaultConfig::survivable`]; `faults` returns those of a seed.
+    pub fn faults(mut self, faults: impl Fn(u64) -> FaultConfig + 'static) -> Test {
+        self.faults = Some(Box::new(faults));
+        self
+    }
+
+    /// Enables a bug that the program queries with [`Env::planted`](aidb::env::Env::planted), to verify that the test
+    /// finds it.
+    pub fn plant(mut self, bug: impl Into<String>) -> Test {
+        self.planted.insert(bug.into());
+        self
+    }
+
+    /// Limits the runs that shrink a failure. The default is 1,000. With fewer, the report comes sooner and may list
+    /// needless faults.
+    pub fn shrink_runs(mut self, runs: u64) -> Test {
+        self.shrink_runs = runs;
+        self
+    }
+
+    /// Runs the check only when the program is done, not after each crash.
+    ///
+    /// For programs that may leave partial data if their caller repeats the request after a crash.
+    pub fn only_at_the_end(mut self) -> Test {
+        self.looks_at_crashes = false;
+        self
+    }
+
+    /// Runs `program` under each seed until it is done, and then `check`. Both receive the test's own state, which
+    /// survives every crash: record the program's promises there.
+    ///
+    /// If [`REPLAY`] is set, only that run is repeated.
+    ///
+    /// # Panics
+    /// If a run fails. The run is shrunk first. The message describes the failure, its faults and how to run it again,
+    /// and names a page that shows it. Also panics if the program opens a store on the real disk and never uses the
+    /// simulated one.
+    #[track_caller]
+    pub fn run<K, E>(
+        self,
+        program: impl Fn(&SimEnv, &K) -> Result<(), E> + 'static,
+        check: impl Fn(&SimEnv, &K) -> Result<(), E> + 'static,
+    ) where
+        K: Default + 'static,
+        E: Display + 'static,
+    {
+        let program: Part<K> = Rc::new(move |env, known| program(env, known).map_err(|error| error.to_string()));
+        let check: Part<K> = Rc::new(move |env, known| check(env, known).map_err(|error| error.to_string()));
+        let crashes = self.looks_at_crashes;
+        let run =
+            |world: &WorldConfig| crate::run(world, |harness| drive(harness, world.seed, &program, &check, crashes));
+        self.search(&run, page::VIEW);
+    }
+
+    /// Runs the seeds, and panics with the first failure.
+    #[track_caller]
+    pub(crate) fn search(&self, run: &dyn Fn(&WorldConfig) -> Outcome, view: View) {
+        let name = std::thread::current().name().unwrap_or("test").to_owned();
+        let _watch = Watch::begin(&name);
+        if let Some(failure) = self.failure(&name, run, view) {
+            panic!("{failure}");
+        }
+    }
+
+    /// Returns a description of the first failure.
+    fn failure(&self, name: &str, run: &dyn Fn(&WorldConfig) -> Outcome, view: View) -> Option<String> {
+        let world = |seed| WorldConfig {
+            faults: self.faults.as_ref().map_or_else(|| FaultConfig::survivable(seed), |faults| faults(seed)),
+            planted: self.planted.clone(),
+            ..WorldConfig::calm(seed)
+        };
+        let asked = std::env::var(REPLAY).ok();
+        let seeds = match asked.as_deref().map(|text| (text, text.parse())) {
+            None => self.seeds.clone(),
+            Some((_, Ok(seed))) => seed..seed + 1,
+            Some((file, Err(_))) => {
+                let kept = Kept::read(Path::new(file)).unwrap_or_else(|message| panic!("{REPLAY}: {message}"));
+                let trial = Tried { world: kept.world, run, violation: None };
+                let outcome = trial.run();
+                if outcome.violation.is_none() {
+                    if trial.run().hash != outcome.hash {
+                        return Some(format!("{file} cannot be replayed\n{DIFFERS}"));
+                    }
+                    eprintln!(
+                        "{file} no longer fails. Changed code can shift the faults, so run all seeds to confirm a fix."
+                    );
+                }
+                return outcome.violation.is_some().then(|| report(name, &trial.finished(&outcome), None, view));
+            }
+        };
+
+        let mut coverage = Coverage::start();
+        let failure = seeds.map(world).find_map(|world| {
+            let outcome = run(&world);
+            coverage.add(&outcome);
+            outcome.violation.map(|violation| (world, outcome.fired.len(), violation))
+        });
+        if let Err(problem) = coverage.check(name, self.is_service_test && failure.is_none()) {
+            let first =
+                failure.map(|(world, _, violation)| format!("\n  seed {} also failed: {violation}", world.seed));
+            return Some(problem + &first.unwrap_or_default());
+        }
+        let Some((world, faults, violation)) = failure else {
+            eprintln!("{coverage}");
+            return None;
+        };
+        let seed = world.seed;
+
+        // Shrinking a long run takes minutes; `--nocapture` shows this meanwhile.
+        eprintln!("seed {seed} fails, and is being shrunk: {violation}");
+        Some(match smaller(&Tried { world, run, violation: None }, self) {
+            Ok((small, runs)) => report(name, &small, Some((faults, runs)), view),
+            Err(_) => format!("seed {seed}: {violation}\n{DIFFERS}\n  replay:  {REPLAY}={seed} cargo test {name}"),
+        })
+    }
+}
+
+/// The message for a failure that does not recur.
+const DIFFERS: &str = "  The program differs from run to run with the same seed. The likely causes are:
+    - tokio::select! or tokio::sync::watch, which are randomized: add `biased;`, or build with --cfg tokio_unstable
+    - iterating over a std HashMap or HashSet: use a BTreeMap, or aidb::base::hash::Map
+    - real clocks, random numbers or UUIDs: take them from the Env, or from tokio::time in a service
+    - std::thread, tokio's spawn_blocking or tokio::fs, which run outside the simulation
+    - state that outlives a run, such as a static";
+
+/// Drives one run of a program; see [`test`](test()).
+fn drive<K: Default + 'static>(harness: &mut Harness, seed: u64, program: &Part<K>, check: &Part<K>, each_crash: bool) {
+    let known = Rc::new(K::default());
+    let mut crashes = Crashes::default();
+    for start in 0.. {
+        let is_well = start >= STARTS_MAX;
+        if is_well {
+            harness.set_crashes(false);
+            harness.set_faults(false);
+        }
+
+        match part(harness, program, &known) {
+            (Exit::Violated, _) => return,
+            (Exit::Finished, Some(Ok(()))) => break,
+            (Exit::Finished, Some(Err(error))) if is_well => {
+                return harness
+                    .violation("gives-up", format!("the program ends with an error on a disk that is well: {error}"));
+            }
+            (Exit::Finished, Some(Err(error))) => {
+                harness.annotate(|| format!("the program ended with an error: {error}"))
+            }
+            (Exit::Crashed { .. }, _) if each_crash => crashes.keep(harness),
+            _ => {}
+        }
+    }
+
+    if roll(seed, "power loss at the end", 0).is_multiple_of(2) {
+        let loss = harness.loss(u64::MAX);
+        harness.power_loss(loss);
+    }
+
+    harness.set_crashes(false);
+    harness.set_faults(false);
+    harness.annotate(|| "the check".into());
+    if let (Exit::Finished, Some(Err(error))) = part(harness, check, &known) {
+        harness.violation("check", error);
+    }
+    if !harness.violated() {
+        crashes.judge(harness, program, check, &known);
+    }
+}
+
+/// Runs one part as a process.
+fn part<K: 'static>(harness: &mut Harness, part: &Part<K>, known: &Rc<K>) -> (Exit, Option<Result<(), String>>) {
+    let part = Rc::clone(part);
+    let known = Rc::clone(known);
+    process(harness, move |env| part(env, &known))
+}
+
+/// A world and its program.
+#[derive(Clone)]
+struct Tried<'a> {
+    world: WorldConfig,
+    run: &'a dyn Fn(&WorldConfig) -> Outcome,
+    violation: Option<Violation>,
+}
+
+impl PartialEq for Tried<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        self.world == other.world
+    }
+}
+
+impl Trial for Tried<'_> {
+    fn world(&self) -> &WorldConfig {
+        &self.world
+    }
+
+    fn world_mut(&mut self) -> &mut WorldConfig {
+        &mut self.world
+    }
+
+    fn run(&self) -> Outcome {
+        (self.run)(&self.world)
+    }
+
+    fn finished(&self, outcome: &Outcome) -> Self {
+        Tried { violation: outcome.violation.clone(), ..self.clone() }
+    }
+}
+
+/// Returns the smallest failing run, and the number of runs to find it.
+fn smaller<'a>(trial: &Tried<'a>, test: &Test) -> Result<(Tried<'a>, u64), String> {
+    Ok(Shrinker::new(trial, Bounds::runs(test.shrink_runs))?.exhaust(|shrinker| {
+        let before = shrinker.best.clone();
+        shrinker.conditions();
+        shrinker.faults();
+        shrinker.losses();
+        shrinker.preemptions();
+        if test.is_service_test && shrinker.best == before {
+            shrinker.relocate();
+        }
+    }))
+}
+
+/// Describes a failure: its cause, its faults and how to run it again. `found` has the number of faults at first, and
+/// the number of runs that reduced them.
+fn report(name: &str, trial: &Tried<'_>, found: Option<(usize, u64)>, view: View) -> String {
+    let seed = trial.world.seed;
+    let mut text = format!("seed {seed}: {}\n", trial.violation.as_ref().map(ToString::to_string).unwrap_or_default());
+    let events = crate::shrinker::events(&trial.world);
+    match (events.is_empty(), found) {
+        (true, _) => text.push_str("  it fails without any random fault\n"),
+        (false, Some((before, runs))) => {
+            let _ = writeln!(text, "  shrunk from {before} faults to {} in {runs} runs:", events.len());
+        }
+        (false, None) => text.push_str("  with:\n"),
+    }
+
+    let traced = (trial.run)(&WorldConfig { record_trace: true, ..trial.world.clone() });
+    for event in &events {
+        // Only the trace knows which host a fault hit.
+        let entry = traced.trace.iter().find(|entry| entry.event == Event::Fault && entry.b == event.hash());
+        let _ = writeln!(text, "    {}", entry.map_or_else(|| event.to_string(), |entry| entry.note.clone()));
+    }
+    if let Schedule::Explicit(switches) = &trial.world.schedule
+        && !switches.is_empty()
+    {
+        let _ = writeln!(text, "  and {} switches between threads", switches.len());
+    }
+
+    let short = name.rsplit("::").next().unwrap_or(name);
+    let file = |suffix: &str| PathBuf::from("failures").join(format!("{short}-{seed}.{suffix}"));
+    text.push_str(&(view.summary)(&traced));
+    if traced.hash != (trial.run)(&trial.world).hash {
+        let _ = writeln!(text, "{DIFFERS}");
+    }
+
+    if was_called_from_outside() {
+        let _ = writeln!(
+            text,
+            "  A thread of the program was started with std::thread or spawn_blocking, which the simulator cannot run: use env.spawn."
+        );
+    }
+
+    let kept = Kept { format: FORMAT, test: name.to_owned(), world: trial.world.clone() };
+    match kept.write(&file("json")).and_then(|()| write(&file("html"), &(view.page)(name, &traced))) {
+        Ok(()) => {
+            let _ = writeln!(text, "  look:    {}", file("html").display());
+            let _ = writeln!(text, "  replay:  {REPLAY}={} cargo test {name}", file("json").display());
+        }
+        Err(message) => {
+            let _ = writeln!(text, "  replay:  {REPLAY}={seed} cargo test {name}\n  ({message})");
+        }
+    }
+    text
+}
+
+/// A failure as it is stored in a file. It contains the events, not only the seed, because a seed leads to another run
+/// as soon as the program draws differently.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Kept {
+    format: u32,
+    test: String,
+    world: WorldConfig,
+}
+
+impl Kept {
+    #[expect(clippy::disallowed_methods, reason = "a file of the test, outside the simulated world")]
+    fn read(path: &Path) -> Result<Kept, String> {
+        let fail =
+            |error: &dyn Display| format!("{} is neither a seed nor the file of a failure: {error}", path.display());
+        let text = std::fs::read_to_string(path).map_err(|error| fail(&error))?;
+        let kept: Kept = serde_json::from_str(&text).map_err(|error| fail(&error))?;
+        match kept.format {
+            FORMAT => Ok(kept),
+            other => Err(format!("{} has format {other}, this version reads {FORMAT}", path.display())),
+        }
+    }
+
+    fn write(&self, path: &Path) -> Result<(), String> {
+        let text = serde_json::to_string_pretty(self).map_err(|error| format!("cannot encode the failure: {error}"))?;
+        write(path, &(text + "\n"))
+    }
+}

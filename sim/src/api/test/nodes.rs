@@ -1,0 +1,319 @@
+//! [`NodesTest`]: tests for multi-node applications. See [`Test::nodes`] for the phases of a run.
+
+use super::Test;
+use crate::report::page;
+use crate::runtime::net::{Message, SimNet};
+use crate::runtime::scheduler::NODES_MAX;
+use crate::{Exit, FaultConfig, SimEnv, SimJoin, WorldConfig, host, roll};
+use aidb::env::{Env, EnvJoin};
+use std::cell::{Cell, RefCell};
+use std::fmt::Display;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The simulated time after which the faults end.
+const FAULT_TIME: Duration = Duration::from_secs(30);
+/// Default simulated time allowed for the nodes to finish after faults stop.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// Interval at which nodes are polled for completion.
+const LOOK: Duration = Duration::from_millis(50);
+/// The longest times until a node starts again, in milliseconds. A seed chooses one.
+const AWAY_MS_MAX: [u64; 3] = [20, 500, 4000];
+
+impl Test {
+    /// Runs the program on `count` nodes. Each has its own disk, clock and crashes, and sends messages by
+    /// [`SimNode::net`].
+    ///
+    /// # The course of a run
+    /// 1. Each node runs the program as a process. If a fault kills it, or if it returns an error, it starts again
+    ///    within four seconds.
+    /// 2. A node is done while it waits in [`SimNode::done`] or [`SimNode::serve`], and once its program has returned
+    ///    `Ok`.
+    /// 3. The faults end when all nodes are done, or after 30 simulated seconds. Then all must be done within a minute.
+    /// 4. For half of the seeds the power of all nodes fails once more. Then the check runs, on healthy disks.
+    ///
+    /// Faults come from [`FaultConfig::survivable_by_nodes`]. The program must follow the rules listed under
+    /// [`test`](super::test()).
+    ///
+    /// # Panics
+    /// `count` is not from 1 to 7.
+    ///
+    /// # Example
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// // Node 1 repeats its greeting until node 2 has answered.
+    /// aidb_sim::test(0..20).nodes(2).run(
+    ///     |node, _: &()| {
+    ///         let net = node.net();
+    ///         if node.number() == 2 {
+    ///             return node.serve(|greeting| Ok::<_, String>(net.send(greeting.from, "welcome")));
+    ///         }
+    ///         while net.receive(Duration::from_millis(100)).is_none() {
+    ///             net.send(2, "hello");
+    ///         }
+    ///         Ok(())
+    ///     },
+    ///     |_disks, _| Ok(()),
+    /// );
+    /// ```
+    #[track_caller]
+    pub fn nodes(mut self, count: u8) -> NodesTest {
+        assert!((1..=NODES_MAX).contains(&count.into()), "a test has 1 to {NODES_MAX} nodes, not {count}");
+        self.faults.get_or_insert_with(|| Box::new(FaultConfig::survivable_by_nodes));
+        NodesTest { test: self, count, patience: PATIENCE }
+    }
+}
+
+/// A test that was created by [`Test::nodes`].
+#[must_use = "a test does nothing until it is run"]
+pub struct NodesTest {
+    test: Test,
+    count: u8,
+    patience: Duration,
+}
+
+impl NodesTest {
+    /// Sets the simulated time in which all nodes must be done after the last fault. The default is a minute.
+    pub fn patience(mut self, patience: Duration) -> NodesTest {
+        self.patience = patience;
+        self
+    }
+
+    /// For each seed, runs `program` on every node until all are done, and then calls `check` with each node's
+    /// environment, starting with node 1. Both closures receive the test state, which is shared by all nodes and
+    /// survives crashes.
+    ///
+    /// # Panics
+    /// As [`Test::run`].
+    #[track_caller]
+    pub fn run<K, E>(
+        self,
+        program: impl Fn(&SimNode, &K) -> Result<(), E> + 'static,
+        check: impl Fn(&[SimEnv], &K) -> Result<(), E> + 'static,
+    ) where
+        K: Default + 'static,
+        E: Display + 'static,
+    {
+        let NodesTest { test, count, patience } = self;
+        let program = Rc::new(program);
+        let check = Rc::new(check);
+        let run = |world: &WorldConfig| {
+            let known = Rc::new(K::default());
+            let program = program.clone();
+            let check = check.clone();
+            let shared = known.clone();
+            let program: Program = Rc::new(move |node| program(node, &shared).map_err(|error| error.to_string()));
+            let progress = Rc::new(Progress::new(world.seed, count));
+            let outside = move |env: SimEnv| {
+                run_nodes(&env, &progress, &program, patience);
+                if let Err(error) = check(&healthy_disks(&env, &progress), &known) {
+                    env.violation("check", error.to_string());
+                }
+            };
+            crate::run(world, |harness| {
+                harness.run_process(outside);
+            })
+        };
+        test.search(&run, page::nodes::VIEW);
+    }
+}
+
+/// A program's handle to the node it runs on, valid for one process lifetime.
+#[derive(Clone)]
+pub struct SimNode {
+    env: SimEnv,
+    progress: Rc<Progress>,
+}
+
+impl SimNode {
+    /// Returns the node number, starting at 1.
+    pub fn number(&self) -> u8 {
+        self.env.process().node
+    }
+
+    /// Returns the number of nodes.
+    pub fn count(&self) -> u8 {
+        self.progress.count()
+    }
+
+    /// Returns its disk, clock, threads and random numbers.
+    pub fn env(&self) -> SimEnv {
+        self.env.clone()
+    }
+
+    /// Returns its end of the network.
+    pub fn net(&self) -> SimNet {
+        SimNet::new(self.number(), self.count())
+    }
+
+    /// Runs `async` code on the calling thread, until it completes. It may await calls and watches of `Replicated`,
+    /// channels and [`sleep`](Self::sleep). The timers, sockets and tasks of tokio do not exist in a simulation.
+    pub fn block_on<F: Future>(&self, future: F) -> F::Output {
+        host::block_on(future)
+    }
+
+    /// Completes after `time` on this node's clock, within [`block_on`](Self::block_on).
+    pub fn sleep(&self, time: Duration) -> impl Future<Output = ()> + Send + use<> {
+        host::sleep_until(self.env.now().after(time).0)
+    }
+
+    /// Reports that this node has done its work, and blocks until all have. Its other threads go on meanwhile.
+    pub fn done(&self) {
+        while self.awaits_others() {
+            self.env.sleep(LOOK);
+        }
+    }
+
+    /// As [`done`](Self::done), and passes each message to `answer` meanwhile.
+    ///
+    /// # Errors
+    /// The first error of `answer`.
+    pub fn serve<E>(&self, mut answer: impl FnMut(Message) -> Result<(), E>) -> Result<(), E> {
+        while self.awaits_others() {
+            self.net().receive(LOOK).map_or(Ok(()), &mut answer)?;
+        }
+        Ok(())
+    }
+
+    /// Marks this node as done. Returns false once the run is over.
+    fn awaits_others(&self) -> bool {
+        if !self.progress.of(self.number()).is_done.replace(true) {
+            self.env.tell(|| "is done".to_owned());
+        }
+        !self.progress.is_over.get()
+    }
+}
+
+/// The program of a test. Errors are returned as text, because their values may belong to killed fibers.
+type Program = Rc<dyn Fn(&SimNode) -> Result<(), String>>;
+
+/// The state of a run that survives its nodes.
+struct Progress {
+    seed: u64,
+    nodes: Vec<NodeProgress>,
+    /// All nodes were done at the same time.
+    is_over: Cell<bool>,
+}
+
+#[derive(Default)]
+struct NodeProgress {
+    is_done: Cell<bool>,
+    last_error: RefCell<Option<String>>,
+}
+
+impl Progress {
+    fn new(seed: u64, count: u8) -> Progress {
+        Progress { seed, nodes: (0..count).map(|_| NodeProgress::default()).collect(), is_over: Cell::new(false) }
+    }
+
+    fn count(&self) -> u8 {
+        self.nodes.len() as u8
+    }
+
+    fn of(&self, node: u8) -> &NodeProgress {
+        &self.nodes[usize::from(node) - 1]
+    }
+
+    /// Waits until all nodes are done, for `time` at most. Returns the first one that is not.
+    fn await_nodes(&self, env: &SimEnv, time: Duration) -> Option<u8> {
+        let until = env.now().after(time);
+        loop {
+            let is_late = env.now() >= until;
+            match (1..=self.count()).find(|node| !self.of(*node).is_done.get()) {
+                Some(_) if !is_late => env.sleep(LOOK),
+                waiting => return waiting,
+            }
+        }
+    }
+}
+
+/// Runs `program` on `count` nodes of the world with `seed`, as a test does, until all are done. Call it outside the
+/// nodes.
+#[cfg(all(feature = "profiles", target_os = "linux"))]
+pub(crate) fn run_until_done(
+    env: &SimEnv,
+    seed: u64,
+    count: u8,
+    program: impl Fn(&SimNode) -> Result<(), String> + 'static,
+) {
+    let program: Program = Rc::new(program);
+    run_nodes(env, &Rc::new(Progress::new(seed, count)), &program, PATIENCE);
+}
+
+/// Runs outside the nodes, from their first start to their last end.
+fn run_nodes(env: &SimEnv, progress: &Rc<Progress>, program: &Program, patience: Duration) {
+    host::world().machines.borrow_mut().prepare(progress.count());
+    let supervisor = |node| {
+        let mine = env.clone();
+        let progress = progress.clone();
+        let program = program.clone();
+        env.spawn_local(format!("supervisor of node {node}"), move || supervise(&mine, &progress, &program, node))
+    };
+    let supervisors: Vec<SimJoin> = (1..=progress.count()).map(supervisor).collect();
+    progress.await_nodes(env, FAULT_TIME);
+    env.tell(|| "the faults end".to_owned());
+    env.end_faults(1);
+    if let Some(node) = progress.await_nodes(env, patience) {
+        let error = progress.of(node).last_error.take().map(|error| format!("; its last error: {error}"));
+        let error = error.unwrap_or_default();
+        env.violation("no-progress", format!("node {node} is not done {patience:?} after the last fault{error}"));
+    }
+
+    progress.is_over.set(true);
+    for supervisor in supervisors {
+        supervisor.join();
+    }
+}
+
+/// Starts the program on a node, and again after each crash or error.
+fn supervise(env: &SimEnv, progress: &Rc<Progress>, program: &Program, node: u8) {
+    let own = progress.of(node);
+    let away_ms_max = AWAY_MS_MAX[roll(progress.seed, "longest absence", 0) as usize % 3];
+    for start in 0.. {
+        let result = Rc::new(RefCell::new(None));
+        let own_result = result.clone();
+        let own_progress = progress.clone();
+        let program = program.clone();
+        let exit = env.run_node(node, move |env| {
+            env.tell(|| "starts".to_owned());
+            let ended = program(&SimNode { env: env.clone(), progress: own_progress });
+            if own_result.borrow_mut().insert(ended).is_err() {
+                // The other threads end with the process.
+                env.crash_nodes(Some(node), None);
+            }
+        });
+
+        let tell = |text: &str| env.tell(|| format!("node {node}: {text}"));
+        match result.take() {
+            Some(Ok(())) => {
+                tell("ends");
+                return own.is_done.set(true);
+            }
+            Some(Err(error)) if progress.is_over.get() && env.fired().is_empty() => {
+                env.violation("gives-up", format!("node {node} ends with an error, without any fault: {error}"))
+            }
+            Some(Err(error)) => {
+                tell(&format!("ends with an error: {error}"));
+                own.last_error.replace(Some(error));
+            }
+            None => tell(if exit == (Exit::Crashed { power: true }) { "loses power" } else { "is killed" }),
+        }
+
+        if progress.is_over.get() {
+            return;
+        }
+        own.is_done.set(false);
+        env.sleep(Duration::from_millis(1 + roll(progress.seed, "away", start << 8 | u64::from(node)) % away_ms_max));
+    }
+}
+
+/// Returns an environment for each node, after one more power loss for half of the seeds.
+fn healthy_disks(env: &SimEnv, progress: &Progress) -> Vec<SimEnv> {
+    if roll(progress.seed, "power loss at the end", 0).is_multiple_of(2) {
+        env.tell(|| "all nodes lose power".to_owned());
+        env.crash_nodes(None, Some(env.loss(roll(progress.seed, "loss", u64::MAX))));
+    }
+    env.tell(|| "the check".to_owned());
+    (1..=progress.count()).map(|node| host::world().begin(node)).collect()
+}

@@ -1,0 +1,828 @@
+//! Faults: what can fail, when it fails, and how a run is configured.
+//!
+//! A fault is a pure function of (seed, kind, index). The index counts mutating disk operations, all disk operations,
+//! restarts or readings of the wall clock ([`At`]). No fault draws from a shared stream, so the removal of one does not
+//! affect the others, and a failing run shrinks. Every fault that had an effect is recorded in
+//! [`crate::Outcome::fired`] as a [`FaultEvent`]. A run driven by [`FaultPlan::Explicit`] with that list is the same
+//! run.
+//!
+//! The campaign builds it, usually with [`FaultConfig::swarm`]; the world reads it on its own thread.
+
+mod clock;
+mod describe;
+mod network;
+mod pause;
+mod presets;
+mod thread_delay;
+
+pub use network::Cut;
+
+use crate::base::chooser::{Salted, roll, roll_at};
+use crate::base::trace::mix;
+use aidb::base::hash::hash64;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::mem::discriminant;
+use thread_delay::Behind;
+
+/// A probability in parts per million; 0 switches the fault off.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Rate(pub u32);
+
+impl Rate {
+    /// One in `n`.
+    pub const fn one_in(n: u32) -> Rate {
+        Rate(if n == 0 { 0 } else { 1_000_000u32.div_ceil(n) })
+    }
+
+    /// Returns whether the uniform 64-bit number `roll` falls within this probability.
+    #[inline]
+    pub fn hits(self, roll: u64) -> bool {
+        self.0 != 0 && (u128::from(roll) * 1_000_000) >> 64 < u128::from(self.0)
+    }
+}
+
+/// The point in a run at which a fault is injected. Indices start at 0 and keep counting across restarts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum At {
+    /// The n-th mutating disk operation: create, write, truncate, sync, rename, link, remove, mkdir, directory sync.
+    Io(u64),
+    /// The n-th disk operation of any kind.
+    Op(u64),
+    /// Before the n-th restart of the process (the first restart is 0).
+    Restart(u64),
+    /// The n-th reading of the wall clock.
+    WallRead(u64),
+    /// The n-th operation of the archive.
+    Remote(u64),
+    /// The n-th switch point, or the first one after it that a thread reaches.
+    Point(u64),
+    /// The n-th frame that one node sends to another.
+    Frame {
+        /// The number of the sender.
+        from: u8,
+        /// The number of the receiver.
+        to: u8,
+        /// Counted for this pair.
+        n: u64,
+    },
+    /// From the beginning of the n-th simulated second.
+    Second(u64),
+    /// When the other faults end.
+    End,
+}
+
+/// The unsynced data that survives a power loss.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LossMode {
+    /// Every unsynced write is lost.
+    All,
+    /// No write is lost: the system wrote everything back just in time.
+    Nothing,
+    /// The operations up to some moment survive, over all files and directories. The last one may be torn at any byte.
+    Prefix,
+    /// Any subset of 512-byte sectors and of directory operations survives, in any order.
+    Sectors,
+    /// Like `Sectors`, but some of the lost sectors contain garbage instead of their old content.
+    Garbage,
+}
+
+/// The outcome of one power loss: its mode, and a salt that decides the details.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Loss {
+    /// The mode.
+    pub mode: LossMode,
+    /// Decides which sectors, which bytes, which prefix.
+    pub salt: u64,
+}
+
+impl Loss {
+    /// Every unsynced write is lost.
+    pub const ALL: Loss = Loss { mode: LossMode::All, salt: 0 };
+}
+
+/// One fault with its parameters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Fault {
+    /// The process dies; with `power` the page cache is lost too. At [`At::Io`], or at a message of
+    /// [`SimNet::send`](crate::SimNet::send).
+    Crash {
+        /// True for a power loss, false for a process crash, which keeps the page cache.
+        power: bool,
+        /// True if the operation still took effect.
+        after: bool,
+        /// The surviving data, for a power loss.
+        loss: Loss,
+    },
+    /// All nodes of a cluster lose power. At [`At::Io`], of any of them.
+    Outage {
+        /// True if the operation still took effect.
+        after: bool,
+        /// The surviving data.
+        loss: Loss,
+    },
+    /// A sync of a file or directory fails. Its pages are then clean but lost. At [`At::Io`].
+    SyncFail {
+        /// True if the error is "no space" (delayed allocation), false for an I/O error.
+        no_space: bool,
+        /// Decides which sectors reached the disk despite the error.
+        salt: u64,
+    },
+    /// A write fails with an I/O error after a part of it. At [`At::Io`].
+    WriteFail {
+        /// Decides how much is written.
+        salt: u64,
+    },
+    /// The disk is full for the next `ios` mutating operations; the first write is short. At [`At::Io`].
+    NoSpace {
+        /// The number of mutating operations.
+        ios: u64,
+        /// Decides how much of each write fits.
+        salt: u64,
+    },
+    /// A read fails. At [`At::Op`].
+    ReadError {
+        /// True if these sectors stay unreadable until they are written again.
+        sticky: bool,
+    },
+    /// A read returns fewer bytes than requested, at least one. At [`At::Op`].
+    ReadShort {
+        /// Decides how many bytes.
+        salt: u64,
+    },
+    /// An operation hangs. At [`At::Op`].
+    Stall {
+        /// The duration, in simulated nanoseconds.
+        ns: u64,
+    },
+    /// Bits flip in a file at rest. At [`At::Restart`].
+    BitRot {
+        /// Decides the file and the position.
+        salt: u64,
+        /// The number of flipped bits, within 64 bytes.
+        bits: u8,
+    },
+    /// A sector's content is also written to another sector. At [`At::Restart`].
+    Misdirected {
+        /// Decides the sectors.
+        salt: u64,
+    },
+    /// A synced sector reverts to its previous contents or to zeros. At [`At::Restart`].
+    LostWrite {
+        /// Decides the sector.
+        salt: u64,
+    },
+    /// The wall clock jumps. At [`At::WallRead`].
+    WallStep {
+        /// The distance in microseconds, in either direction.
+        micros: i64,
+    },
+    /// A thread is delayed while the others run. At [`At::Point`].
+    Behind {
+        /// The duration, in simulated nanoseconds.
+        ns: u64,
+    },
+    /// The archive does nothing and returns an error. At [`At::Remote`], like all that follow.
+    RemoteFail,
+    /// The archive executes the request, but the answer is lost.
+    RemoteLost,
+    /// A put or delete is reported as failed and executed later, perhaps after a restart.
+    RemoteLate {
+        /// The number of further archive operations before it is executed.
+        after: u64,
+    },
+    /// A put receives the answer that the object exists (409, 412).
+    RemoteConflict {
+        /// True if the object then exists, with other bytes; false if nothing was stored.
+        foreign: bool,
+        /// Determines the stored bytes.
+        salt: u64,
+    },
+    /// A put stores corrupted data.
+    RemoteDamaged {
+        /// Determines the stored bytes.
+        salt: u64,
+    },
+    /// An object is permanently lost when it is accessed.
+    RemoteGone,
+    /// An object is permanently corrupted when it is read.
+    RemoteRot {
+        /// Decides which bytes.
+        salt: u64,
+    },
+    /// An operation of the archive hangs.
+    RemoteStall {
+        /// The duration, in simulated nanoseconds.
+        ns: u64,
+    },
+    /// A frame is lost. At [`At::Frame`], like the next two.
+    FrameLost,
+    /// A frame arrives twice.
+    FrameTwice {
+        /// The delay of the second copy, in simulated nanoseconds.
+        ns: u64,
+    },
+    /// A frame is late, and arrives after frames that were sent later.
+    FrameLate {
+        /// The delay, in simulated nanoseconds.
+        ns: u64,
+    },
+    /// Nodes cannot reach each other. At [`At::Second`], like all that follow.
+    Cut {
+        /// The affected links.
+        cut: Cut,
+        /// The duration.
+        seconds: u64,
+    },
+    /// Every message to or from a node is slow.
+    Slow {
+        /// The node.
+        node: u8,
+        /// The delay, in simulated nanoseconds.
+        ns: u64,
+        /// The duration.
+        seconds: u64,
+    },
+    /// A whole node stops while time goes on.
+    Pause {
+        /// The node.
+        node: u8,
+        /// The number of its steps before it stops.
+        steps: u32,
+        /// The duration, in simulated nanoseconds.
+        ns: u64,
+    },
+    /// The clock of a node changes. At [`At::Second`].
+    Clock {
+        /// The node.
+        node: u8,
+        /// The clock's speed from then on, relative to real time, in parts per million.
+        drift_ppm: i32,
+        /// How far its date jumps ahead, in microseconds.
+        ahead_us: i64,
+    },
+    /// A majority of the nodes recovers, and the others stay unavailable. At [`At::End`].
+    Left {
+        /// The unavailable nodes: bit `n` is that of node `n`.
+        nodes: u8,
+        /// True if they are dead, false if they are unreachable.
+        dead: bool,
+    },
+}
+
+impl Fault {
+    /// Returns whether this is a crash that lets the operation take effect.
+    pub(crate) fn strikes_behind(self) -> bool {
+        matches!(self, Fault::Crash { after: true, .. } | Fault::Outage { after: true, .. })
+    }
+}
+
+/// A fault and its position in the run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FaultEvent {
+    /// The position.
+    pub at: At,
+    /// The fault.
+    pub fault: Fault,
+}
+
+impl FaultEvent {
+    /// A power loss at mutating operation `io`, before or after its effect.
+    pub const fn power_loss(io: u64, after: bool, loss: Loss) -> FaultEvent {
+        FaultEvent { at: At::Io(io), fault: Fault::Crash { power: true, after, loss } }
+    }
+
+    /// Returns a number that differs for different events.
+    pub(crate) fn hash(&self) -> u64 {
+        let at = match self.at {
+            At::Io(index) => (1, index),
+            At::Op(index) => (2, index),
+            At::Restart(index) => (3, index),
+            At::WallRead(index) => (4, index),
+            At::Remote(index) => (5, index),
+            At::Point(index) => (6, index),
+            At::Frame { from, to, n } => (7 | u64::from(from) << 8 | u64::from(to) << 16, n),
+            At::Second(index) => (8, index),
+            At::End => (9, 0),
+        };
+
+        let what = match self.fault {
+            Fault::Crash { power, after, loss } => {
+                (10 + u64::from(power) * 2 + u64::from(after), loss.salt ^ loss.mode as u64)
+            }
+            Fault::SyncFail { no_space, salt } => (20 + u64::from(no_space), salt),
+            Fault::WriteFail { salt } => (30, salt),
+            Fault::NoSpace { ios, salt } => (40, salt ^ ios),
+            Fault::ReadError { sticky } => (50, u64::from(sticky)),
+            Fault::ReadShort { salt } => (60, salt),
+            Fault::Stall { ns } => (70, ns),
+            Fault::BitRot { salt, bits } => (80, salt ^ u64::from(bits)),
+            Fault::Misdirected { salt } => (90, salt),
+            Fault::LostWrite { salt } => (100, salt),
+            Fault::WallStep { micros } => (110, micros as u64),
+            Fault::RemoteFail => (120, 0),
+            Fault::RemoteLost => (130, 0),
+            Fault::RemoteLate { after } => (140, after),
+            Fault::RemoteConflict { foreign, salt } => (150 + u64::from(foreign), salt),
+            Fault::RemoteDamaged { salt } => (160, salt),
+            Fault::RemoteGone => (170, 0),
+            Fault::RemoteRot { salt } => (180, salt),
+            Fault::RemoteStall { ns } => (190, ns),
+            Fault::Behind { ns } => (200, ns),
+            Fault::Outage { after, loss } => (210 + u64::from(after), loss.salt ^ loss.mode as u64),
+            Fault::FrameLost => (220, 0),
+            Fault::FrameTwice { ns } => (230, ns),
+            Fault::FrameLate { ns } => (240, ns),
+            Fault::Cut { cut, seconds } => (250, hash64(cut.to_string().as_bytes(), seconds)),
+            Fault::Slow { node, ns, seconds } => (260 + u64::from(node), ns ^ seconds << 48),
+            Fault::Pause { node, steps, ns } => (270 + u64::from(node), ns ^ u64::from(steps) << 40),
+            Fault::Clock { node, drift_ppm, ahead_us } => {
+                (290 + u64::from(node), mix(drift_ppm as u64, ahead_us as u64))
+            }
+            Fault::Left { nodes, dead } => (280 + u64::from(dead), nodes.into()),
+        };
+        [at.0, at.1, what.0, what.1].into_iter().fold(0, mix)
+    }
+
+    /// A process crash at mutating operation `io`, before or after its effect: the page cache stays.
+    pub const fn process_crash(io: u64, after: bool) -> FaultEvent {
+        FaultEvent { at: At::Io(io), fault: Fault::Crash { power: false, after, loss: Loss::ALL } }
+    }
+}
+
+/// The source of the fault events of a run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FaultPlan {
+    /// From the seed, with the rates of [`FaultConfig`].
+    Seeded,
+    /// Exactly these events; the rates of [`FaultConfig`] do not apply. They come from [`crate::Outcome::fired`] of
+    /// another run, or are written by hand.
+    Explicit(Vec<FaultEvent>),
+}
+
+/// Fault rates and conditions that last for the whole run. `Default` disables all faults.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FaultConfig {
+    // Rates. They apply under `FaultPlan::Seeded` only.
+    /// A crash, for each mutating operation.
+    pub crash: Rate,
+    /// The maximum number of crashes in a run.
+    pub crashes_max: u64,
+    /// The percentage of crashes that are power losses; the others keep the page cache.
+    pub crash_power_percent: u8,
+    /// The modes of loss to choose from; empty means all.
+    pub loss_modes: Vec<LossMode>,
+    /// A failing sync, for each sync of a file or directory.
+    pub sync_fail: Rate,
+    /// A failing write, for each write.
+    pub write_fail: Rate,
+    /// A full-disk episode, for each mutating operation.
+    pub no_space: Rate,
+    /// The maximum length of such an episode, in mutating operations.
+    pub no_space_ios_max: u64,
+    /// A failing read, for each read.
+    pub read_error: Rate,
+    /// The percentage of failing reads that fail permanently.
+    pub read_error_sticky_percent: u8,
+    /// A short read, for each read.
+    pub read_short: Rate,
+    /// Flipped bits, for each restart.
+    pub bit_rot: Rate,
+    /// A misdirected write, for each restart.
+    pub misdirected: Rate,
+    /// A lost write, for each restart.
+    pub lost_write: Rate,
+    /// A stall, for each disk operation.
+    pub stall: Rate,
+    /// The longest stall, in simulated nanoseconds.
+    pub stall_ns_max: u64,
+    /// A step of the wall clock, for each reading.
+    pub wall_step: Rate,
+    /// The largest step, in microseconds.
+    pub wall_step_us_max: u64,
+    /// A delayed thread, for each switch point.
+    pub behind: Rate,
+    /// The longest delay, in simulated nanoseconds.
+    pub behind_ns_max: u64,
+    /// An operation of the archive that fails without effect.
+    pub remote_fail: Rate,
+    /// An operation of the archive whose answer is lost.
+    pub remote_lost: Rate,
+    /// A put or delete that is executed late.
+    pub remote_late: Rate,
+    /// A put that receives the answer that its object exists.
+    pub remote_conflict: Rate,
+    /// A put that stores corrupted data.
+    pub remote_damaged: Rate,
+    /// An object that is lost, for each access.
+    pub remote_gone: Rate,
+    /// Object corruption, per read.
+    pub remote_rot: Rate,
+    /// A stall of the archive, for each operation.
+    pub remote_stall: Rate,
+    /// The percentage of power losses that affect every node of a cluster.
+    pub outage_percent: u8,
+    /// A frame between nodes that is lost.
+    pub frame_lost: Rate,
+    /// A frame between nodes that arrives twice.
+    pub frame_twice: Rate,
+    /// A frame between nodes that is late.
+    pub frame_late: Rate,
+    /// The longest delay, in simulated nanoseconds.
+    pub frame_late_ns_max: u64,
+    /// Nodes that cannot reach each other, for each simulated second.
+    pub cut: Rate,
+    /// The longest cut, in seconds.
+    pub cut_seconds_max: u64,
+    /// A node whose frames are slow, for each simulated second.
+    pub slow: Rate,
+    /// A node that stops for a while, for each simulated second.
+    pub pause: Rate,
+    /// The longest pause, in simulated nanoseconds.
+    pub pause_ns_max: u64,
+    /// A node whose clock changes its speed and its date, for each simulated second. The date jumps by up to
+    /// `wall_step_us_max`.
+    pub clock: Rate,
+    /// Nodes that stay unavailable when the other faults end, for each run.
+    pub left: Rate,
+
+    // Conditions. They apply under every plan.
+    /// The latency of a disk operation is uniform up to this many nanoseconds; 0 for none.
+    pub latency_ns_max: u64,
+    /// The latency of an operation of the archive is uniform up to this many nanoseconds; 0 for none.
+    pub remote_latency_ns_max: u64,
+    /// The latency of a frame between nodes is uniform up to this many nanoseconds; 0 for none.
+    pub frame_latency_ns_max: u64,
+    /// Whether the disk never writes in place, like btrfs and ZFS: on a full disk, overwriting fails too.
+    pub copy_on_write: bool,
+    /// Whether a file's length never exceeds its bytes on the disk, as on ext4 with ordered data. Of appended bytes, a
+    /// crash then leaves a prefix.
+    pub grows_in_order: bool,
+    /// The capacity of the disk in bytes; `None` for no limit. Removing files frees space.
+    pub capacity_bytes: Option<u64>,
+    /// A wake-up without a notification, for each wait on a condition variable.
+    pub spurious_wakeup: Rate,
+    /// The speed of the wall clock relative to real time, in parts per million.
+    pub wall_drift_ppm: i32,
+    /// Whether [`aidb::env::Env::buggify`] sites may fire.
+    pub buggify: bool,
+    /// Whether the seed may lower internal limits so that small data sets reach them. See [`aidb::env::Env::limit`].
+    pub low_limits: bool,
+}
+
+/// The kinds of archive operations that faults distinguish.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RemoteOp {
+    Put,
+    Head,
+    Read,
+    List,
+    Delete,
+}
+
+/// One seed for each kind of fault, so that their rolls are independent.
+#[derive(Clone, Copy, Debug, Default)]
+struct Sites {
+    crash: u64,
+    sync_fail: u64,
+    write_fail: u64,
+    no_space: u64,
+    read_error: u64,
+    read_short: u64,
+    bit_rot: u64,
+    misdirected: u64,
+    lost_write: u64,
+    stall: u64,
+    wall_step: u64,
+    latency: u64,
+    spurious: u64,
+    notify: u64,
+    remote: [u64; 8],
+    remote_latency: u64,
+    frame: u64,
+    second: u64,
+    left: u64,
+}
+
+/// The faults of one run: decides them, counts operations, and records the faults that fired.
+#[derive(Debug, Default)]
+pub(crate) struct Faults {
+    pub(crate) config: FaultConfig,
+    seeded: bool,
+    /// False while the body wants no crashes.
+    pub(crate) crashes_on: bool,
+    /// False while the body wants a healthy disk.
+    pub(crate) faults_on: bool,
+    listed: BTreeMap<At, Vec<Fault>>,
+    /// A fault that a workload has ordered for the next operation that can have it.
+    pub(crate) ordered: Option<Fault>,
+    sites: Sites,
+    pub(crate) ios: u64,
+    pub(crate) ops: u64,
+    pub(crate) restarts: u64,
+    pub(crate) crashes: u64,
+    wall_reads: u64,
+    remote_ops: u64,
+    waits: u64,
+    notifications: u64,
+    behind: Behind,
+    links: network::Links,
+    pause: Option<pause::Coming>,
+    /// By node.
+    pub(crate) clocks: Vec<clock::Clock>,
+    no_space_until: u64,
+    no_space_salt: u64,
+    pub(crate) fired: Vec<FaultEvent>,
+}
+
+impl Faults {
+    pub(crate) fn new(seed: u64, config: &FaultConfig, plan: &FaultPlan, also: &[FaultEvent], nodes: usize) -> Faults {
+        let site = |name: &str| roll(seed, name, 0);
+        let mut listed: BTreeMap<At, Vec<Fault>> = BTreeMap::new();
+        let explicit: &[FaultEvent] = match plan {
+            FaultPlan::Seeded => &[],
+            FaultPlan::Explicit(events) => events,
+        };
+        for event in explicit.iter().chain(also) {
+            listed.entry(event.at).or_default().push(event.fault);
+        }
+
+        Faults {
+            config: config.clone(),
+            seeded: *plan == FaultPlan::Seeded,
+            crashes_on: true,
+            faults_on: true,
+            listed,
+            clocks: vec![clock::Clock::default(); nodes + 1],
+            sites: Sites {
+                crash: site("crash"),
+                sync_fail: site("sync fail"),
+                write_fail: site("write fail"),
+                no_space: site("no space"),
+                read_error: site("read error"),
+                read_short: site("read short"),
+                bit_rot: site("bit rot"),
+                misdirected: site("misdirected"),
+                lost_write: site("lost write"),
+                stall: site("stall"),
+                wall_step: site("wall step"),
+                latency: site("latency"),
+                spurious: site("spurious"),
+                notify: site("notify"),
+                remote: std::array::from_fn(|kind| roll(seed, "remote", kind as u64)),
+                remote_latency: site("remote latency"),
+                frame: site("frame"),
+                second: site("second"),
+                left: site("left"),
+            },
+            behind: Behind::new(config, plan, roll(seed, "behind", 0), explicit.iter().chain(also)),
+            ..Faults::default()
+        }
+    }
+
+    /// Records that the thread at switch point `point` reads shared state that others may replace meanwhile.
+    pub(crate) fn race_at(&mut self, point: u64) {
+        self.behind.race_at(point);
+    }
+
+    /// Returns the delay of a thread at switch point `point`.
+    #[inline]
+    pub(crate) fn falls_behind(&mut self, point: u64) -> Option<u64> {
+        let ns = self.behind.at(point)?;
+        if !self.faults_on {
+            return None;
+        }
+        self.fire(At::Point(point), Fault::Behind { ns });
+        Some(ns)
+    }
+
+    fn listed(&self, at: At, wanted: impl Fn(&Fault) -> bool) -> Option<Fault> {
+        if self.faults_on { self.listed.get(&at)?.iter().copied().find(wanted) } else { None }
+    }
+
+    fn hits(&self, rate: Rate, site: u64, index: u64) -> bool {
+        self.seeded && self.faults_on && rate.0 != 0 && rate.hits(roll_at(site, index))
+    }
+
+    /// Records that a fault had an effect.
+    pub(crate) fn fire(&mut self, at: At, fault: Fault) -> Fault {
+        self.fired.push(FaultEvent { at, fault });
+        fault
+    }
+
+    /// Fires the fault of the kind of `drawn` that is listed at `at`, or ordered. Without one, it fires `drawn` if the
+    /// seed `hits`.
+    fn strike(&mut self, at: At, drawn: Fault, hits: bool) -> Option<Fault> {
+        let is_it = |fault: &Fault| discriminant(fault) == discriminant(&drawn);
+        let ordered = self.ordered.take_if(|fault| self.faults_on && is_it(fault));
+        self.listed(at, is_it).or(ordered).or(hits.then_some(drawn)).map(|fault| self.fire(at, fault))
+    }
+
+    /// Counts a mutating operation; returns its number, and the crash at it, if any. The caller fires the crash.
+    pub(crate) fn begin_io(&mut self) -> (u64, Option<Fault>) {
+        let io = self.ios;
+        self.ios += 1;
+        (io, self.crash_at(At::Io(io), self.sites.crash, io))
+    }
+
+    /// Returns the crash at `at`, which is number `index` of the operations that share the rolls of `site`.
+    fn crash_at(&self, at: At, site: u64, index: u64) -> Option<Fault> {
+        if !self.crashes_on {
+            return None;
+        }
+        let listed = self.listed(at, |fault| matches!(fault, Fault::Crash { .. } | Fault::Outage { .. }));
+        if listed.is_some() || self.crashes >= self.config.crashes_max || !self.hits(self.config.crash, site, index) {
+            return listed;
+        }
+
+        let mut salted = Salted::new(site.wrapping_add(index));
+        let power = salted.below(100) < u64::from(self.config.crash_power_percent);
+        let after = salted.below(2) == 1;
+        let loss = self.loss(salted.bits());
+        if power && salted.below(100) < u64::from(self.config.outage_percent) {
+            return Some(Fault::Outage { after, loss });
+        }
+        Some(Fault::Crash { power, after, loss })
+    }
+
+    /// Fires the power loss that ends half of the service tests, which exposes acknowledged writes that were not
+    /// synced.
+    #[cfg(feature = "turmoil")]
+    pub(crate) fn final_outage(&mut self) -> Option<Loss> {
+        let bits = roll_at(self.sites.crash, u64::MAX);
+        let is_enabled = self.seeded && self.config.crash != Rate(0) && self.config.crash_power_percent > 0;
+        let listed = self.listed.get(&At::End).into_iter().flatten().find_map(|fault| match fault {
+            Fault::Outage { loss, .. } => Some(*loss),
+            _ => None,
+        });
+        let loss = listed.or((is_enabled && bits.is_multiple_of(2)).then(|| self.loss(bits)))?;
+        self.fire(At::End, Fault::Outage { after: true, loss });
+        Some(loss)
+    }
+
+    /// Returns a loss in one of the configured modes.
+    pub(crate) fn loss(&self, salt: u64) -> Loss {
+        const EVERY: [LossMode; 5] =
+            [LossMode::All, LossMode::Prefix, LossMode::Sectors, LossMode::Garbage, LossMode::Nothing];
+        let modes = if self.config.loss_modes.is_empty() { &EVERY[..] } else { &self.config.loss_modes };
+        Loss { mode: modes[Salted::new(salt).below(modes.len() as u64) as usize], salt }
+    }
+
+    /// Returns the failure of a sync; `io` is its mutating operation.
+    pub(crate) fn sync_fail(&mut self, io: u64) -> Option<Fault> {
+        let salt = roll_at(self.sites.sync_fail ^ 1, io);
+        let hits = self.hits(self.config.sync_fail, self.sites.sync_fail, io);
+        self.strike(At::Io(io), Fault::SyncFail { no_space: salt.is_multiple_of(4), salt }, hits)
+    }
+
+    /// Returns the salt of the failure of a write; `io` is its mutating operation.
+    pub(crate) fn write_fail(&mut self, io: u64) -> Option<u64> {
+        let drawn = Fault::WriteFail { salt: roll_at(self.sites.write_fail ^ 1, io) };
+        let hits = self.hits(self.config.write_fail, self.sites.write_fail, io);
+        if let Fault::WriteFail { salt } = self.strike(At::Io(io), drawn, hits)? { Some(salt) } else { None }
+    }
+
+    /// Returns the salt of the full-disk episode that contains mutating operation `io`.
+    pub(crate) fn no_space(&mut self, io: u64) -> Option<u64> {
+        if io < self.no_space_until && self.faults_on {
+            return Some(self.no_space_salt.wrapping_add(io));
+        }
+        let salt = roll_at(self.sites.no_space ^ 1, io);
+        let drawn = Fault::NoSpace { ios: 1 + salt % self.config.no_space_ios_max.max(1), salt };
+        let hits = self.hits(self.config.no_space, self.sites.no_space, io);
+        let Fault::NoSpace { ios, salt } = self.strike(At::Io(io), drawn, hits)? else { return None };
+        self.no_space_until = io + ios;
+        self.no_space_salt = salt;
+        Some(salt.wrapping_add(io))
+    }
+
+    /// Returns the failure of a read; `op` is its disk operation.
+    pub(crate) fn read(&mut self, op: u64) -> Option<Fault> {
+        let at = At::Op(op);
+        let wanted = |fault: &Fault| matches!(fault, Fault::ReadError { .. } | Fault::ReadShort { .. });
+        let fault = self.listed(at, wanted).or_else(|| {
+            if self.hits(self.config.read_error, self.sites.read_error, op) {
+                let sticky =
+                    roll_at(self.sites.read_error ^ 1, op) % 100 < u64::from(self.config.read_error_sticky_percent);
+                return Some(Fault::ReadError { sticky });
+            }
+            self.hits(self.config.read_short, self.sites.read_short, op)
+                .then(|| Fault::ReadShort { salt: roll_at(self.sites.read_short ^ 1, op) })
+        })?;
+        Some(self.fire(at, fault))
+    }
+
+    /// Returns the duration of disk operation `op`.
+    pub(crate) fn delay_ns(&mut self, op: u64) -> u64 {
+        let ns = 1 + roll_at(self.sites.stall ^ 1, op) % self.config.stall_ns_max.max(1);
+        let latency = roll_at(self.sites.latency, op) % self.config.latency_ns_max.max(1);
+        match self.strike(At::Op(op), Fault::Stall { ns }, self.hits(self.config.stall, self.sites.stall, op)) {
+            Some(Fault::Stall { ns }) => latency.saturating_add(ns),
+            _ => latency,
+        }
+    }
+
+    /// Returns the damage at rest before restart `restart`. The caller fires the faults that had an effect.
+    pub(crate) fn at_rest(&self, restart: u64) -> Vec<Fault> {
+        let at = At::Restart(restart);
+        let mut faults = if self.faults_on { self.listed.get(&at).cloned().unwrap_or_default() } else { Vec::new() };
+        let salt = |site: u64| roll_at(site ^ 1, restart);
+        if self.hits(self.config.bit_rot, self.sites.bit_rot, restart) {
+            let salt = salt(self.sites.bit_rot);
+            faults.push(Fault::BitRot { salt, bits: 1 + (salt % 5) as u8 });
+        }
+        if self.hits(self.config.misdirected, self.sites.misdirected, restart) {
+            faults.push(Fault::Misdirected { salt: salt(self.sites.misdirected) });
+        }
+
+        if self.hits(self.config.lost_write, self.sites.lost_write, restart) {
+            faults.push(Fault::LostWrite { salt: salt(self.sites.lost_write) });
+        }
+        faults
+    }
+
+    /// Returns whether lost writes can happen, so that the disk must keep former contents.
+    pub(crate) fn keeps_history(&self) -> bool {
+        self.config.lost_write.0 != 0
+            || self.listed.values().flatten().any(|fault| matches!(fault, Fault::LostWrite { .. }))
+    }
+
+    /// Returns the jump of the wall clock at this reading.
+    pub(crate) fn wall_step(&mut self) -> Option<i64> {
+        let index = self.wall_reads;
+        self.wall_reads += 1;
+        let bits = roll_at(self.sites.wall_step ^ 1, index);
+        let magnitude = 1 + (bits >> 1) % self.config.wall_step_us_max.max(1);
+        let micros = if bits & 1 == 0 { magnitude as i64 } else { -(magnitude as i64) };
+        let hits = self.hits(self.config.wall_step, self.sites.wall_step, index);
+        let fault = self.strike(At::WallRead(index), Fault::WallStep { micros }, hits)?;
+        if let Fault::WallStep { micros } = fault { Some(micros) } else { None }
+    }
+
+    /// Counts an operation of the archive; returns its number and its duration.
+    pub(crate) fn begin_remote(&mut self) -> (u64, u64) {
+        let op = self.remote_ops;
+        self.remote_ops += 1;
+        let ns = 1 + roll_at(self.sites.remote[7] ^ 1, op) % self.config.stall_ns_max.max(1);
+        let hits = self.hits(self.config.remote_stall, self.sites.remote[7], op);
+        let latency = roll_at(self.sites.remote_latency, op) % self.config.remote_latency_ns_max.max(1);
+        match self.strike(At::Remote(op), Fault::RemoteStall { ns }, hits) {
+            Some(Fault::RemoteStall { ns }) => (op, latency.saturating_add(ns)),
+            _ => (op, latency),
+        }
+    }
+
+    /// Returns the fault of archive operation `op`; `exists` says whether its object exists.
+    pub(crate) fn remote(&mut self, op: u64, kind: RemoteOp, exists: bool) -> Option<Fault> {
+        use RemoteOp::{Delete, Head, Put, Read};
+        let possible = |fault: &Fault| match fault {
+            Fault::RemoteFail | Fault::RemoteLost => true,
+            Fault::RemoteLate { .. } => matches!(kind, Put | Delete),
+            Fault::RemoteConflict { .. } | Fault::RemoteDamaged { .. } => kind == Put,
+            Fault::RemoteGone => exists && matches!(kind, Head | Read),
+            Fault::RemoteRot { .. } => exists && kind == Read,
+            _ => false,
+        };
+
+        let at = At::Remote(op);
+        let config = &self.config;
+        let salt = |which: usize| roll_at(self.sites.remote[which] ^ 1, op);
+        let seeded = [
+            (config.remote_fail, Fault::RemoteFail),
+            (config.remote_lost, Fault::RemoteLost),
+            (config.remote_late, Fault::RemoteLate { after: salt(2) % 12 }),
+            (config.remote_conflict, Fault::RemoteConflict { foreign: salt(3).is_multiple_of(2), salt: salt(3) >> 1 }),
+            (config.remote_damaged, Fault::RemoteDamaged { salt: salt(4) }),
+            (config.remote_gone, Fault::RemoteGone),
+            (config.remote_rot, Fault::RemoteRot { salt: salt(6) }),
+        ];
+
+        let listed = self.listed(at, possible);
+        let fault = listed.or_else(|| {
+            let hit = |(which, (rate, fault)): (usize, &(Rate, Fault))| {
+                (possible(fault) && self.hits(*rate, self.sites.remote[which], op)).then_some(*fault)
+            };
+            seeded.iter().enumerate().find_map(hit)
+        })?;
+        Some(self.fire(at, fault))
+    }
+
+    /// Returns after how many nanoseconds this wait ends without a notification, if it does.
+    pub(crate) fn spurious_wakeup(&mut self) -> Option<u64> {
+        let index = self.waits;
+        self.waits += 1;
+        let rate = self.config.spurious_wakeup;
+        (rate.0 != 0 && rate.hits(roll_at(self.sites.spurious, index)))
+            .then(|| roll_at(self.sites.spurious ^ 1, index) % 1_000_000)
+    }
+
+    /// Returns the index of the waiter that a notification wakes.
+    pub(crate) fn notified(&mut self, waiters: usize) -> usize {
+        let index = self.notifications;
+        self.notifications += 1;
+        // Usually the first waiter; a condition variable promises no order.
+        let bits = roll_at(self.sites.notify, index);
+        if bits & 3 != 0 { 0 } else { ((bits >> 2) % waiters as u64) as usize }
+    }
+}

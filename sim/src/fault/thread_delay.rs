@@ -1,0 +1,71 @@
+//! [`Behind`]: stalls a thread between two operations for the duration of a flush or longer.
+//!
+//! Random scheduling almost never starves a thread for that long, so some switch points are selected in advance and a
+//! thread that reaches one sleeps there. Stalls are more likely in the middle of a multi-step read of shared state.
+
+use crate::base::chooser::roll_at;
+use crate::fault::{At, Fault, FaultConfig, FaultEvent, FaultPlan};
+use std::cmp::Reverse;
+
+/// Inverse probability of stalling a thread during a multi-step read of shared state.
+const RACES_ONE_IN: u64 = 4;
+
+/// The switch points that delay a thread, and the delays in nanoseconds.
+#[derive(Debug, Default)]
+pub(crate) struct Behind {
+    /// The points listed in the fault plan, the next one last.
+    listed: Vec<(u64, u64)>,
+    /// The next seeded stall point, or the maximum value if there is none.
+    next: u64,
+    /// Mean distance between seeded stall points.
+    apart: u64,
+    ns_max: u64,
+    site: u64,
+}
+
+impl Behind {
+    /// Uses the points of the seed, if the world has them, and those of `listed` events.
+    pub(crate) fn new<'a>(
+        config: &FaultConfig,
+        plan: &FaultPlan,
+        site: u64,
+        listed: impl Iterator<Item = &'a FaultEvent>,
+    ) -> Behind {
+        let mut listed: Vec<(u64, u64)> = listed
+            .filter_map(|event| match (event.at, event.fault) {
+                (At::Point(at), Fault::Behind { ns }) => Some((at, ns)),
+                _ => None,
+            })
+            .collect();
+        listed.sort_unstable_by_key(|point| Reverse(*point));
+        let has_own = *plan == FaultPlan::Seeded && config.behind.0 > 0;
+        let apart = 1_000_000 / u64::from(config.behind.0.max(1));
+        let mut behind = Behind { listed, next: u64::MAX, apart, ns_max: config.behind_ns_max.max(1), site };
+        if has_own {
+            behind.next = behind.distance(0);
+        }
+        behind
+    }
+
+    /// Returns the distance from `point` to the next point of the seed.
+    fn distance(&self, point: u64) -> u64 {
+        1 + roll_at(self.site, 2 * point) % (2 * self.apart)
+    }
+
+    /// The thread at `point` reads shared state that others may replace meanwhile.
+    pub(crate) fn race_at(&mut self, point: u64) {
+        if self.next != u64::MAX && roll_at(self.site ^ 1, point).is_multiple_of(RACES_ONE_IN) {
+            self.next = self.next.min(point);
+        }
+    }
+
+    /// Returns the delay of a thread that reaches `point`.
+    #[inline]
+    pub(crate) fn at(&mut self, point: u64) -> Option<u64> {
+        if point >= self.next {
+            self.next = point + self.distance(point);
+            return Some(roll_at(self.site, 2 * point + 1) % self.ns_max);
+        }
+        self.listed.pop_if(|(at, _)| *at <= point).map(|(_, ns)| ns)
+    }
+}

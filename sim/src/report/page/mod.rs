@@ -1,0 +1,257 @@
+//! Renders a run as an HTML timeline, with a row per thread and the violation scrolled into view.
+//!
+//! The page is self-contained. Events are stored as columnar JSON with interned strings, so that a run of 100,000
+//! events fits in a few megabytes. Application strings are only ever inserted as text, so a key cannot inject markup.
+
+pub(crate) mod nodes;
+
+use crate::{Event, Outcome, TraceEvent};
+use aidb::base::hash::Map;
+use serde::Serialize;
+
+const PAGE: &str = include_str!("page.html");
+
+/// How a failed test shows its run, from the recorded trace.
+#[derive(Clone, Copy)]
+pub(crate) struct View {
+    /// Returns lines for the message of the failure.
+    pub(crate) summary: fn(&Outcome) -> String,
+    /// Returns the page with this title.
+    pub(crate) page: fn(&str, &Outcome) -> String,
+}
+
+/// The view of a single process.
+pub(crate) const VIEW: View = View { summary: |_| String::new(), page };
+
+/// How an event is drawn. If several share one spot, the last in this order is visible.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    Thread,
+    Lock,
+    Read,
+    Write,
+    Sync,
+    /// A coverage point in the storage engine.
+    Mark,
+    /// An application message or coverage point.
+    Told,
+    Fault,
+    Violation,
+}
+
+/// Maximum number of lines in the page's failure summary.
+const STORY_MAX: usize = 60;
+
+/// The data for the page's script: a column for each property of the events.
+#[derive(Default, Serialize)]
+struct Run<'a> {
+    title: &'a str,
+    violation: Option<String>,
+    /// The events that led to the violation.
+    story: Vec<usize>,
+    /// Names, by number.
+    threads: Vec<&'a str>,
+    texts: Vec<String>,
+    /// Nanoseconds since the previous event.
+    after: Vec<u64>,
+    /// Number of the thread + 1; 0 for the world.
+    who: Vec<u32>,
+    kind: Vec<u8>,
+    text: Vec<usize>,
+    /// Entries that do not count as events of the run.
+    annotations: Vec<usize>,
+    /// Events that concern every thread.
+    lines: Vec<usize>,
+}
+
+/// Renders a run as a self-contained HTML page. Requires
+/// [`WorldConfig::record_trace`](crate::WorldConfig::record_trace).
+pub fn page(title: &str, outcome: &Outcome) -> String {
+    let violation = outcome.violation.as_ref().map(ToString::to_string);
+    let mut run = Run { title, violation: violation.clone(), story: story(&outcome.trace), ..Run::default() };
+    // Whole-run checkers report their violations after the last event.
+    let is_in_trace = outcome.trace.iter().any(|event| event.event == Event::Violation);
+    let verdict = if is_in_trace { None } else { violation };
+    let verdict = verdict.map(|note| TraceEvent {
+        index: outcome.events,
+        ns: outcome.sim_ns,
+        fiber: None,
+        event: Event::Violation,
+        a: 0,
+        b: 0,
+        note,
+    });
+
+    let mut known: Map<String, usize> = Map::default();
+    let mut before = 0;
+    for (at, event) in outcome.trace.iter().chain(&verdict).enumerate() {
+        if event.event == Event::Spawn {
+            let number = event.a as usize;
+            run.threads.resize(run.threads.len().max(number + 1), "");
+            run.threads[number] = &event.note;
+        }
+
+        if matches!(event.event, Event::Told | Event::Violation) {
+            run.annotations.push(at);
+        }
+        if matches!(event.event, Event::Start | Event::Finish | Event::Crash) {
+            run.lines.push(at);
+        }
+
+        run.after.push(event.ns.saturating_sub(before));
+        before = event.ns.max(before);
+        run.who.push(event.fiber.map_or(0, |fiber| fiber + 1));
+        run.kind.push(kind(event) as u8);
+        run.text.push(*known.entry(words(event)).or_insert_with_key(|text| {
+            run.texts.push(text.clone());
+            run.texts.len() - 1
+        }));
+    }
+
+    run.story.extend(verdict.is_some().then_some(outcome.trace.len()));
+    // Within a script the browser interprets only the end of the element, which begins with this character.
+    let data = serde_json::to_string(&run).expect("numbers and texts become JSON").replace('<', "\\u003c");
+    PAGE.replacen("RUN", &data, 1)
+}
+
+/// Returns the events that lead to the violation: starts and their ends; faults with the last change to the disk before
+/// them; and the last message of the program, which names the key or commit concerned.
+fn story(trace: &[TraceEvent]) -> Vec<usize> {
+    let mut story = Vec::new();
+    let mut told = None;
+    let mut struck: Map<Option<u32>, usize> = Map::default();
+    for (at, event) in trace.iter().enumerate() {
+        match kind(event) {
+            Kind::Told if event.fiber.is_some() => told = Some(at),
+            Kind::Write | Kind::Sync => {
+                struck.insert(event.fiber, at);
+            }
+            Kind::Fault | Kind::Violation => {
+                story.extend(told.take());
+                let last_change = struck.remove(&event.fiber);
+                if event.event == Event::Fault {
+                    story.extend(last_change);
+                }
+                story.push(at);
+                if event.event == Event::Violation {
+                    break;
+                }
+            }
+            // A message of the world says how the program ended.
+            Kind::Told => story.push(at),
+            Kind::Thread if matches!(event.event, Event::Start | Event::Finish) => story.push(at),
+            _ => {}
+        }
+    }
+    story.sort_unstable();
+    story.split_off(story.len().saturating_sub(STORY_MAX))
+}
+
+/// Returns whether this coverage point belongs to the storage engine rather than the application.
+fn is_of_store(mark: &str) -> bool {
+    let declared = [aidb::aof::MARKS, aidb::aof::STORE_MARKS, aidb::lsm::MARKS, aidb::lsm::TXN_MARKS];
+    declared.iter().any(|marks| marks.contains(&mark))
+}
+
+fn kind(event: &TraceEvent) -> Kind {
+    match event.event {
+        Event::Start | Event::Finish | Event::Restart | Event::Spawn | Event::Exit | Event::Join => Kind::Thread,
+        Event::Switch
+        | Event::Lock
+        | Event::Unlock
+        | Event::ReadLock
+        | Event::ReadUnlock
+        | Event::Wait
+        | Event::Woken
+        | Event::Notify
+        | Event::NotifyAll
+        | Event::Sleep
+        | Event::Yield
+        | Event::Now
+        | Event::Wall
+        | Event::Random
+        | Event::Buggify => Kind::Lock,
+        // A relevant error directly follows its fault. The others are attempts to open missing files.
+        Event::DiskError | Event::Open | Event::Read | Event::List | Event::LockDir | Event::Receive => Kind::Read,
+        Event::Write
+        | Event::Truncate
+        | Event::Rename
+        | Event::Link
+        | Event::Remove
+        | Event::MakeDir
+        | Event::Remote
+        | Event::Send => Kind::Write,
+        Event::Sync | Event::SyncDir => Kind::Sync,
+        Event::Mark if is_of_store(&event.note) => Kind::Mark,
+        Event::Mark | Event::Note | Event::Told => Kind::Told,
+        Event::Crash | Event::Fault => Kind::Fault,
+        Event::Violation => Kind::Violation,
+    }
+}
+
+/// Describes an event.
+fn words(event: &TraceEvent) -> String {
+    let TraceEvent { a, b, note, .. } = event;
+    match event.event {
+        Event::Start => format!("process {a} starts"),
+        Event::Finish => format!("process {a} ends"),
+        Event::Crash if *b == 2 => format!("{a} changes that were not synced are on the disk after the power loss"),
+        Event::Crash => format!("process {a} is dead"),
+        Event::Restart => format!("restart {a}"),
+        Event::Spawn => format!("starts thread {a} '{note}'"),
+        Event::Exit if *a == 1 => "panics".into(),
+        Event::Exit => "ends".into(),
+        Event::Switch => "runs".into(),
+        Event::Lock => lock("lock", *a, *b),
+        Event::ReadLock => lock("read lock", *a, *b),
+        Event::Unlock => format!("gives lock {a} back"),
+        Event::ReadUnlock => format!("gives read lock {a} back"),
+        Event::Wait if *b == u64::MAX => format!("waits for condition {a}"),
+        Event::Wait => format!("waits for condition {a}, {} us at most", b / 1000),
+        Event::Woken if *b == 1 => format!("has waited long enough for condition {a}"),
+        Event::Woken => format!("wakes from condition {a}"),
+        Event::Notify if *b == 0 => format!("signals condition {a}, for which nobody waits"),
+        Event::Notify => format!("wakes thread {} from condition {a}", b - 1),
+        Event::NotifyAll => format!("wakes all from condition {a}"),
+        Event::Join => format!("sees the end of thread {a}"),
+        Event::Sleep => format!("sleeps for {} us", a / 1000),
+        Event::Yield => "lets others go first".into(),
+        Event::Now => "reads the clock".into(),
+        Event::Wall => format!("reads the wall clock: {a} us"),
+        Event::Random => "draws a random number".into(),
+        Event::Buggify => if *b == 1 { "takes a rare path" } else { "takes the usual path" }.into(),
+        Event::Mark => format!("reaches {note}"),
+        Event::Open => format!("opens {note}"),
+        Event::Write => format!("writes {note}"),
+        Event::Read => format!("reads {note}"),
+        Event::Sync => format!("syncs {note}: {}", changes(*b)),
+        Event::SyncDir => format!("syncs directory {note}: {}", changes(*b)),
+        Event::Truncate => format!("cuts {note}"),
+        Event::Rename => format!("renames {note}"),
+        Event::Link => format!("links {note}"),
+        Event::Remove => format!("removes {note}"),
+        Event::MakeDir => format!("makes directory {note}"),
+        Event::List => format!("lists {note}: {b} entries"),
+        Event::LockDir => format!("locks directory {note}"),
+        Event::DiskError => format!("error: {note}"),
+        Event::Remote => format!("archive: {note}"),
+        Event::Send => format!("sends {note}"),
+        Event::Receive if *a == 0 => "has waited long enough for a frame".into(),
+        Event::Receive => format!("gets a frame of {a}"),
+        Event::Note if note.is_empty() => format!("notes {a}"),
+        Event::Fault | Event::Note | Event::Told | Event::Violation => note.clone(),
+    }
+}
+
+fn changes(count: u64) -> String {
+    if count == 1 { "1 change is durable".into() } else { format!("{count} changes are durable") }
+}
+
+fn lock(what: &str, lock: u64, how: u64) -> String {
+    match how {
+        0 => format!("takes {what} {lock}"),
+        1 => format!("takes {what} {lock} after a wait"),
+        2 => format!("finds {what} {lock} taken"),
+        _ => format!("takes {what} {lock}, which is free"),
+    }
+}

@@ -1,0 +1,265 @@
+//! The effects of power loss, failed syncs and at-rest corruption on a disk.
+//!
+//! Each effect is a pure function of the disk state and a salt. See [`LossMode`].
+
+use super::change::{Change, DirChange, put};
+use super::state::{DiskState, Node, SECTOR_BYTES};
+use crate::base::chooser::Salted;
+use crate::fault::{Fault, Loss, LossMode};
+use crate::runtime::config::Damage;
+use std::collections::BTreeSet;
+
+/// Applies a part of a write, sector by sector, as the salt decides.
+fn apply_some_sectors(durable: &mut Vec<u8>, offset: u64, bytes: &[u8], garbage: bool, salted: &mut Salted) {
+    let end = offset + bytes.len() as u64;
+    let mut at = offset;
+    while at < end {
+        let next = (at + 1).next_multiple_of(SECTOR_BYTES).min(end);
+        let part = &bytes[(at - offset) as usize..(next - offset) as usize];
+        if salted.below(2) == 0 {
+            put(durable, at, part);
+        } else if garbage && salted.below(4) == 0 {
+            let noise: Vec<u8> = part.iter().map(|_| salted.bits() as u8).collect();
+            put(durable, at, &noise);
+        }
+        at = next;
+    }
+}
+
+/// The part of an unsynced write that has reached the disk.
+#[derive(Clone, Copy)]
+enum Remains {
+    All,
+    Nothing,
+    /// The length is on the disk, but the data is not.
+    Length,
+    Prefix,
+    SomeSectors,
+}
+
+const REMAINS: [(Remains, u64); 5] =
+    [(Remains::All, 2), (Remains::Nothing, 2), (Remains::Length, 1), (Remains::Prefix, 1), (Remains::SomeSectors, 2)];
+
+/// Applies any part of one change.
+fn apply_partly(durable: &mut Vec<u8>, change: &Change, garbage: bool, salted: &mut Salted) {
+    let Change::Write { offset, bytes } = change else {
+        if salted.below(2) == 0 {
+            change.apply(durable);
+        }
+        return;
+    };
+
+    match salted.choose(&REMAINS) {
+        Remains::All => change.apply(durable),
+        Remains::Nothing => {}
+        Remains::Length => {
+            let end = *offset as usize + bytes.len();
+            if durable.len() < end {
+                durable.resize(end, 0);
+            }
+        }
+        Remains::Prefix => put(durable, *offset, &bytes[..salted.below(bytes.len() as u64 + 1) as usize]),
+        Remains::SomeSectors => apply_some_sectors(durable, *offset, bytes, garbage, salted),
+    }
+}
+
+/// Applies a change, or the part of it that the salt decides. Bytes beyond the end of a file survive as a prefix;
+/// otherwise there would be a gap. Returns false for other kinds of changes.
+fn grow(durable: &mut Vec<u8>, change: &Change, partly: bool, salted: &mut Salted) -> bool {
+    let Change::Write { offset, bytes } = change else { return false };
+    let end = *offset + bytes.len() as u64;
+    if end <= durable.len() as u64 {
+        return false;
+    }
+    if *offset <= durable.len() as u64 {
+        let kept = if partly { salted.below(bytes.len() as u64 + 1) as usize } else { bytes.len() };
+        put(durable, *offset, &bytes[..kept]);
+    }
+    true
+}
+
+impl DiskState {
+    /// Cuts the power; returns how many pending changes survived in whole or in part.
+    pub(crate) fn lose_power(&mut self, loss: Loss) -> u64 {
+        self.losses += 1;
+        let mut order: Vec<(u64, usize, usize)> = Vec::new();
+        for (inode, node) in self.nodes.iter().enumerate() {
+            match node {
+                Node::File(file) => {
+                    order.extend(file.pending.iter().enumerate().map(|(index, pending)| (pending.seq, inode, index)));
+                }
+                Node::Dir(dir) => {
+                    order.extend(dir.pending.iter().enumerate().map(|(index, pending)| (pending.seq, inode, index)));
+                }
+                Node::Gone => {}
+            }
+        }
+
+        order.sort_unstable();
+        let mut salted = Salted::new(loss.salt);
+        let (whole, partly) = match loss.mode {
+            LossMode::All => (0, 0),
+            LossMode::Nothing => (order.len(), 0),
+            LossMode::Prefix => (salted.below(order.len() as u64 + 1) as usize, 1),
+            LossMode::Sectors | LossMode::Garbage => (0, order.len()),
+        };
+
+        let mut lost_adds = BTreeSet::new();
+        let in_order = self.grows_in_order;
+        for (position, (seq, inode, index)) in order.iter().take(whole + partly).enumerate() {
+            let partly = position >= whole;
+            match &mut self.nodes[*inode] {
+                Node::File(file) => {
+                    let change = &file.pending[*index].change;
+                    if in_order && grow(&mut file.durable, change, partly, &mut salted) {
+                        continue;
+                    }
+
+                    if !partly {
+                        change.apply(&mut file.durable);
+                    } else if loss.mode == LossMode::Prefix {
+                        if let Change::Write { offset, bytes } = change
+                            && salted.below(2) == 0
+                        {
+                            put(&mut file.durable, *offset, &bytes[..salted.below(bytes.len() as u64 + 1) as usize]);
+                        }
+                    } else {
+                        apply_partly(&mut file.durable, change, loss.mode == LossMode::Garbage, &mut salted);
+                    }
+                }
+                Node::Dir(dir) => {
+                    let change = dir.pending[*index].change.clone();
+                    let orphaned = matches!(change, DirChange::RemoveMoved { added, .. } if lost_adds.contains(&added));
+                    let lost = partly && (loss.mode == LossMode::Prefix || salted.below(2) == 0);
+                    if orphaned || lost {
+                        lost_adds.insert(*seq);
+                    } else {
+                        change.apply(&mut dir.durable);
+                    }
+                }
+                Node::Gone => {}
+            }
+        }
+
+        // Under `All`, and after the prefix, no removing half of a rename was applied either.
+        self.forget_cache();
+        (whole + partly).min(order.len()) as u64
+    }
+
+    /// Fails the sync of `inode` that began at `until`. A file's pages are then clean but lost; a directory's changes
+    /// remain pending.
+    pub(super) fn fail_sync(&mut self, inode: u32, until: u64, salt: u64) {
+        self.losses += 1;
+        self.has_failed_sync = true;
+        let mut salted = Salted::new(salt);
+        let evict = salted.below(2) == 0;
+        let in_order = self.grows_in_order;
+        match &mut self.nodes[inode as usize] {
+            Node::File(file) => {
+                let count = file.pending.partition_point(|pending| pending.seq <= until);
+                for pending in file.pending.drain(..count) {
+                    if !(in_order && grow(&mut file.durable, &pending.change, true, &mut salted)) {
+                        apply_partly(&mut file.durable, &pending.change, false, &mut salted);
+                    }
+                }
+                file.evict |= evict;
+            }
+            // A journal writes changes in order and drops none: the rest waits for the next sync.
+            Node::Dir(dir) => {
+                let count = dir.pending.partition_point(|pending| pending.seq <= until);
+                let written = salted.below(count as u64 + 1) as usize;
+                if let Some(last) = written.checked_sub(1).map(|last| dir.pending[last].seq) {
+                    self.sync(inode, last);
+                }
+            }
+            Node::Gone => {}
+        }
+    }
+
+    /// Injects at-rest corruption. Returns whether anything changed.
+    pub(crate) fn damage_at_rest(&mut self, fault: Fault) -> bool {
+        let files: Vec<(String, u32)> =
+            self.all_paths().into_iter().filter(|(_, inode)| self.durable_bytes(*inode) > 0).collect();
+        if files.is_empty() {
+            return false;
+        }
+        match fault {
+            Fault::BitRot { salt, bits } => self.rot(&files, &mut Salted::new(salt), bits),
+            Fault::Misdirected { salt } => self.misdirect(&files, &mut Salted::new(salt)),
+            Fault::LostWrite { salt } => self.lose_write(&files, &mut Salted::new(salt)),
+            _ => false,
+        }
+    }
+
+    /// Flips a bit in one of the files whose paths begin with `prefix`, if there is one.
+    #[cfg(feature = "profiles")]
+    pub(crate) fn rot_below(&mut self, prefix: &str, salt: u64) {
+        let mut files = self.all_paths();
+        files.retain(|(path, inode)| path.starts_with(prefix) && self.durable_bytes(*inode) > 0);
+        if !files.is_empty() {
+            self.rot(&files, &mut Salted::new(salt), 1);
+        }
+    }
+
+    pub(super) fn durable_bytes(&self, inode: u32) -> u64 {
+        match &self.nodes[inode as usize] {
+            Node::File(file) => file.durable.len() as u64,
+            _ => 0,
+        }
+    }
+
+    fn rot(&mut self, files: &[(String, u32)], salted: &mut Salted, bits: u8) -> bool {
+        let (path, inode) = &files[salted.below(files.len() as u64) as usize];
+        let offset = salted.below(self.durable_bytes(*inode));
+        let bytes = (self.durable_bytes(*inode) - offset).min(64);
+        let mut content = self.file(*inode).durable[offset as usize..][..bytes as usize].to_vec();
+        let former = content.clone();
+        for _ in 0..bits.max(1) {
+            content[salted.below(bytes) as usize] ^= 1 << salted.below(8);
+        }
+        content != former && self.overlay((path, *inode), offset, &content, "bit rot")
+    }
+
+    fn misdirect(&mut self, files: &[(String, u32)], salted: &mut Salted) -> bool {
+        let sector = |salted: &mut Salted, inode: u32, disk: &DiskState| {
+            let sectors = disk.durable_bytes(inode).div_ceil(SECTOR_BYTES);
+            salted.below(sectors) * SECTOR_BYTES
+        };
+        let (_, source) = &files[salted.below(files.len() as u64) as usize];
+        let from = sector(salted, *source, self);
+        let (path, target) = &files[salted.below(files.len() as u64) as usize];
+        let to = sector(salted, *target, self);
+        let room = (self.durable_bytes(*target) - to).min(SECTOR_BYTES);
+        let bytes = (self.durable_bytes(*source) - from).min(room);
+        let content = self.file(*source).durable[from as usize..][..bytes as usize].to_vec();
+        self.overlay((path, *target), to, &content, "misdirected")
+    }
+
+    fn lose_write(&mut self, files: &[(String, u32)], salted: &mut Salted) -> bool {
+        let Some(history) = self.history.as_ref().filter(|history| !history.is_empty()) else { return false };
+        let (inode, offset, old) = history[salted.below(history.len() as u64) as usize].clone();
+        let Some((path, _)) = files.iter().find(|(_, of)| *of == inode) else { return false };
+        let room = self.durable_bytes(inode).saturating_sub(offset).min(old.len() as u64);
+        self.overlay((path, inode), offset, &old[..room as usize], "lost write")
+    }
+
+    /// Replaces both durable and cached bytes; returns false if they were equal.
+    pub(super) fn overlay(&mut self, (path, inode): (&str, u32), offset: u64, content: &[u8], what: &str) -> bool {
+        let file = self.file_mut(inode);
+        let from = offset as usize;
+        if content.is_empty() || file.durable[from..from + content.len()] == *content {
+            return false;
+        }
+
+        put(&mut file.durable, offset, content);
+        let cached = file.seen.len().saturating_sub(from).min(content.len());
+        if cached > 0 {
+            put(&mut file.seen, offset, &content[..cached]);
+        }
+
+        let path = path.to_owned();
+        let what = what.to_owned();
+        self.damage.push(Damage { path, offset, bytes: content.len() as u64, what });
+        true
+    }
+}

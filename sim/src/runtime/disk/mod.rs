@@ -1,0 +1,540 @@
+//! [`SimDisk`]: a simulated disk with fault injection, on which only synced data is guaranteed to survive.
+//!
+//! Fibers access it through [`Disk`] and [`DiskFile`]. The harness can access it too, in which case operations neither
+//! fail nor count. It provides exactly the POSIX guarantees:
+//! - a file's bytes and length survive a power loss after a successful sync of the file that began after the write;
+//! - a directory entry survives after a successful sync of its directory that began after the change;
+//! - everything else is lost, kept, torn or reordered as the [`Loss`](crate::Loss) of that power loss decides, down to
+//!   512-byte sectors. A write never damages durable bytes next to it (powersafe overwrite);
+//! - a rename keeps the old name or the new one;
+//! - after a failed sync of a file its pages are clean but lost: the process still reads them, no later sync writes
+//!   them, and a restart may or may not find them in the page cache. A directory's changes are partly written, and the
+//!   rest waits for the next sync;
+//! - handles follow inodes across rename and remove. A process crash keeps the page cache and releases locks.
+//!
+//! **Each operation** passes a switch point, gets its index and latency, takes effect subject to faults, and passes
+//! another switch point. The process may crash just before or after the effect. A sync covers only writes issued before
+//! it started, and other fibers keep running while it is in progress.
+//!
+//! Sources: Pillai et al., "All File Systems Are Not Created Equal"; Rebello et al., "Can Applications Recover from
+//! fsync Failures?"; SQLite's "Atomic Commit" on powersafe overwrite; TigerBeetle's `testing/storage.zig`.
+
+mod change;
+mod crash;
+mod state;
+mod targeted_faults;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use state::DiskState;
+pub use state::FileContent;
+pub(crate) use targeted_faults::DATA_DIR;
+pub use targeted_faults::{Harm, Spell};
+
+use crate::base::trace::{Event, mix};
+use crate::fault::{At, Fault};
+use crate::runtime::exemptions::{Cause, Lasts, Nodes, excuse};
+use crate::runtime::scheduler::{Process, Reason};
+use crate::runtime::tasks::refuse_blocking;
+use crate::runtime::world::{Caller, World, caller, outside_error};
+use aidb::base::hash::hash64;
+use aidb::env::{DirEntry, Disk, DiskFile, OpenMode, SyncKind};
+use std::cell::RefCell;
+use std::io;
+use std::path::Path;
+use std::rc::Rc;
+
+/// The error numbers of the system: a program sees the same kinds on a real disk.
+const EIO: i32 = if cfg!(windows) { 1117 } else { 5 };
+const EBADF: i32 = if cfg!(windows) { 6 } else { 9 };
+const ENOSPC: i32 = if cfg!(windows) { 112 } else { 28 };
+
+fn io_error() -> io::Error {
+    io::Error::from_raw_os_error(EIO)
+}
+
+fn no_space() -> io::Error {
+    io::Error::from_raw_os_error(ENOSPC)
+}
+
+/// Returns the number of `error` in a trace, which is that of Linux on every system.
+fn traced_number(error: &io::Error) -> i32 {
+    match error.raw_os_error() {
+        Some(EIO) => 5,
+        Some(EBADF) => 9,
+        Some(ENOSPC) => 28,
+        _ => error.kind() as i32 + 1000,
+    }
+}
+
+fn dead() -> io::Error {
+    io::Error::other("the process is gone")
+}
+
+/// Returns the world of a caller that may use a disk.
+fn live_world() -> io::Result<Rc<World>> {
+    match caller() {
+        Caller::Outside => Err(outside_error()),
+        Caller::Dying => Err(dead()),
+        Caller::Task(_) => refuse_blocking(),
+        Caller::Body(world) | Caller::Fiber(world, _) => Ok(world),
+    }
+}
+
+/// Hashes `path` with slashes as separators, so that a run has the same hash on every system.
+fn hash_path(path: &Path) -> u64 {
+    if cfg!(windows) {
+        return hash64(path.to_string_lossy().replace('\\', "/").as_bytes(), 0);
+    }
+    hash64(path.as_os_str().as_encoded_bytes(), 0)
+}
+
+/// A simulated disk with POSIX durability guarantees. On power loss, unsynced writes and directory changes may be lost,
+/// kept, torn or reordered. A process crash preserves the page cache.
+#[derive(Clone, Debug)]
+pub struct SimDisk {
+    pub(crate) process: Process,
+}
+
+/// An open file of a [`SimDisk`].
+#[derive(Debug)]
+pub struct SimFile {
+    inode: u32,
+    process: Process,
+    writable: bool,
+}
+
+/// A locked directory of a [`SimDisk`]. The lock is released when this value is dropped or its process dies.
+#[derive(Debug)]
+pub struct SimDirLock {
+    inode: u32,
+    process: Process,
+}
+
+/// The context of a mutating operation, from which its faults follow.
+struct Mutation {
+    process: Process,
+    /// Its number; `None` in the body, where no operation fails.
+    io: Option<u64>,
+}
+
+impl Mutation {
+    fn disk<'w>(&self, world: &'w World) -> &'w RefCell<DiskState> {
+        world.disk(self.process)
+    }
+
+    /// Returns the salt of the full-disk episode that this operation meets.
+    fn no_space(&self, world: &World) -> Option<u64> {
+        let io = self.io?;
+        if world.core.borrow().now_ns < world.machines.borrow_mut().get(self.process.node).disk_full_until_ns {
+            // With this salt, every operation that can run out of space does.
+            return Some(0);
+        }
+        let salt = world.core.borrow_mut().faults.no_space(io)?;
+        // An episode spans the operations of all nodes.
+        excuse(Cause::DiskError, Nodes::One(self.process.node), Lasts::UntilRestart);
+        Some(salt)
+    }
+}
+
+impl World {
+    /// Counts a disk operation of `me` and waits for its latency.
+    fn begin_op(&self, me: u32) -> u64 {
+        let (op, delay) = {
+            let mut core = self.core.borrow_mut();
+            let op = core.faults.ops;
+            core.faults.ops += 1;
+            let delay = core.faults.delay_ns(op);
+            core.trace_faults();
+            (op, delay)
+        };
+        if delay > 0 {
+            self.block_for(me, delay, Reason::Disk);
+        }
+        op
+    }
+
+    fn done<T>(&self, result: io::Result<T>) -> io::Result<T> {
+        self.core.borrow_mut().trace_faults();
+        if let Err(error) = &result {
+            let kind = traced_number(error);
+            self.core.borrow_mut().event_named(Event::DiskError, kind as u64, 0, || error.to_string());
+            self.excuse_error(error);
+        }
+        result
+    }
+
+    /// Records an exemption if the disk caused the error. Exceeding a quota outside the data directory grants none.
+    fn excuse_error(&self, error: &io::Error) {
+        let Some(me) = self.running() else { return };
+        let node = self.core.borrow().threads[me as usize].node;
+        let has_quota = self.disks[usize::from(node)].borrow().quota.is_some_and(|(dir, _)| dir != DATA_DIR);
+        if error.raw_os_error() == Some(EIO) || (error.raw_os_error() == Some(ENOSPC) && !has_quota) {
+            self.machines.borrow_mut().get(node).has_disk_error = true;
+            excuse(Cause::DiskError, Nodes::One(node), Lasts::UntilRestart);
+        }
+    }
+}
+
+/// Runs a mutating operation whose whole `effect` follows its delay.
+fn mutate<T>(process: Process, effect: impl FnOnce(&World, &Mutation) -> io::Result<T>) -> io::Result<T> {
+    mutate_in_two_steps(process, |_, _| Ok(()), |world, (), mutation| effect(world, mutation))
+}
+
+/// Runs a mutating operation: `begin` before its delay, `effect` after.
+fn mutate_in_two_steps<T, B>(
+    process: Process,
+    begin: impl FnOnce(&World, Option<u32>) -> io::Result<B>,
+    effect: impl FnOnce(&World, B, &Mutation) -> io::Result<T>,
+) -> io::Result<T> {
+    match caller() {
+        Caller::Outside => Err(outside_error()),
+        Caller::Dying => Err(dead()),
+        Caller::Task(_) => refuse_blocking(),
+        Caller::Body(world) => {
+            let begun = begin(&world, None)?;
+            effect(&world, begun, &Mutation { process, io: None })
+        }
+        Caller::Fiber(world, me) => {
+            if !world.core.borrow().runs(process) {
+                return Err(dead());
+            }
+            world.switch_point(me);
+            let (io, crash) = world.core.borrow_mut().faults.begin_io();
+            let begun = world.done(begin(&world, Some(me)))?;
+            world.begin_op(me);
+            if let Some(fault) = crash.filter(|fault| !fault.strikes_behind()) {
+                world.crash_now(At::Io(io), fault);
+            }
+
+            let result = world.done(effect(&world, begun, &Mutation { process, io: Some(io) }));
+            if let Some(fault) = crash {
+                world.crash_now(At::Io(io), fault);
+            }
+            world.switch_point(me);
+            result
+        }
+    }
+}
+
+/// A sync takes time even on a disk without latency, so other fibers can run.
+fn others_meanwhile(world: &World, me: Option<u32>) {
+    if let Some(me) = me {
+        world.switch_point(me);
+    }
+}
+
+/// Runs a read-only operation; `effect` receives its number, `None` in the body.
+fn observe<T>(process: Process, effect: impl FnOnce(&World, Option<u64>) -> io::Result<T>) -> io::Result<T> {
+    match caller() {
+        Caller::Outside => Err(outside_error()),
+        Caller::Dying => Err(dead()),
+        Caller::Task(_) => refuse_blocking(),
+        Caller::Body(world) => effect(&world, None),
+        Caller::Fiber(world, me) => {
+            if !world.core.borrow().runs(process) {
+                return Err(dead());
+            }
+            world.switch_point(me);
+            let op = world.begin_op(me);
+            let result = world.done(effect(&world, Some(op)));
+            world.switch_point(me);
+            result
+        }
+    }
+}
+
+impl SimDisk {
+    pub(crate) fn new(process: Process) -> SimDisk {
+        SimDisk { process }
+    }
+
+    fn file(&self, inode: u32, writable: bool) -> SimFile {
+        SimFile { inode, process: self.process, writable }
+    }
+
+    /// Changes directories: `change` is the effect. It may meet a full disk.
+    fn change(
+        &self,
+        event: Event,
+        (first, second): (&Path, Option<&Path>),
+        grows: bool,
+        change: impl FnOnce(&mut DiskState) -> io::Result<u32>,
+    ) -> io::Result<u32> {
+        mutate(self.process, |world, mutation| {
+            if grows && mutation.no_space(world).is_some_and(|salt| salt.is_multiple_of(2)) {
+                return Err(no_space());
+            }
+            let inode = change(&mut world.disk(self.process).borrow_mut())?;
+            let names = mix(hash_path(first), second.map_or(0, hash_path));
+            world.core.borrow_mut().event_named(event, u64::from(inode), names, || match second {
+                Some(second) => format!("{} -> {}", first.display(), second.display()),
+                None => first.display().to_string(),
+            });
+            Ok(inode)
+        })
+    }
+}
+
+impl Disk for SimDisk {
+    type File = SimFile;
+    type DirLock = SimDirLock;
+
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<SimFile> {
+        if mode == OpenMode::CreateNew {
+            let inode = self.change(Event::Open, (path, None), true, |disk| disk.create(path))?;
+            return Ok(self.file(inode, true));
+        }
+        observe(self.process, |world, _| {
+            let inode = world.disk(self.process).borrow_mut().open(path)?;
+            world.disk(self.process).borrow_mut().ailments.note_read(inode, 0..0, world.core.borrow().now_ns);
+            let named = || path.display().to_string();
+            world.core.borrow_mut().event_named(Event::Open, u64::from(inode), mode as u64, named);
+            Ok(self.file(inode, mode != OpenMode::Read))
+        })
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.change(Event::Rename, (from, Some(to)), false, |disk| disk.rename(from, to)).map(drop)
+    }
+
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.change(Event::Link, (from, Some(to)), true, |disk| disk.link(from, to)).map(drop)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.change(Event::Remove, (path, None), false, |disk| disk.remove(path)).map(drop)
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
+        observe(self.process, |world, _| {
+            let (inode, entries) = world.disk(self.process).borrow().list(dir)?;
+            let named = || dir.display().to_string();
+            world.core.borrow_mut().event_named(Event::List, u64::from(inode), entries.len() as u64, named);
+            Ok(entries)
+        })
+    }
+
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        let mut missing = Vec::new();
+        for ancestor in dir.ancestors() {
+            if live_world()?.disk(self.process).borrow().is_dir(ancestor)? {
+                if let Some(parent) = ancestor.parent() {
+                    self.sync_dir(parent)?;
+                }
+                break;
+            }
+            missing.push(ancestor);
+        }
+
+        for dir in missing.into_iter().rev() {
+            match self.change(Event::MakeDir, (dir, None), true, |disk| disk.make_dir(dir)) {
+                // Another thread created it first.
+                Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+                _ => {}
+            }
+            if let Err(error) = self.sync_dir(dir.parent().unwrap_or(Path::new("/"))) {
+                self.change(Event::Remove, (dir, None), false, |disk| disk.remove_dir(dir))?;
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        mutate_in_two_steps(
+            self.process,
+            |world, me| {
+                let begun = world.disk(self.process).borrow_mut().begin_sync_dir(dir)?;
+                others_meanwhile(world, me);
+                Ok(begun)
+            },
+            |world, (inode, until), mutation| sync_effect(world, (inode, until), mutation, Event::SyncDir),
+        )
+    }
+
+    fn lock_dir(&self, dir: &Path) -> io::Result<SimDirLock> {
+        let inode = self.change(Event::LockDir, (dir, None), false, |disk| disk.lock_dir(dir))?;
+        Ok(SimDirLock { inode, process: self.process })
+    }
+
+    fn free_space(&self, dir: &Path) -> io::Result<u64> {
+        observe(self.process, |world, _| {
+            let disk = world.disk(self.process).borrow();
+            disk.is_dir(dir)?;
+            let capacity = world.core.borrow().faults.config.capacity_bytes;
+            Ok(capacity.map_or(1 << 40, |capacity| capacity.saturating_sub(disk.used_bytes())))
+        })
+    }
+}
+
+/// Completes a sync of a file or directory that covers everything up to `until`, or fails it.
+fn sync_effect(world: &World, (inode, until): (u32, u64), mutation: &Mutation, event: Event) -> io::Result<()> {
+    if let Some(io) = mutation.io {
+        let fault = world.core.borrow_mut().faults.sync_fail(io);
+        let is_requested = std::mem::take(&mut world.machines.borrow_mut().get(mutation.process.node).fails_next_sync);
+        let failure = match fault {
+            _ if is_requested => Some((io, io_error())),
+            Some(Fault::SyncFail { no_space: full, salt }) => Some((salt, if full { no_space() } else { io_error() })),
+            // Delayed allocation: the lack of space appears only at the sync.
+            _ => mutation.no_space(world).filter(|salt| salt.is_multiple_of(4)).map(|salt| (salt, no_space())),
+        };
+        if let Some((salt, error)) = failure {
+            mutation.disk(world).borrow_mut().fail_sync(inode, until, salt);
+            return Err(error);
+        }
+    }
+
+    let count = mutation.disk(world).borrow_mut().sync(inode, until);
+    let mut core = world.core.borrow_mut();
+    core.event_named(event, u64::from(inode), count, || mutation.disk(world).borrow().path_of(inode));
+    Ok(())
+}
+
+impl SimFile {
+    /// Returns how much of `bytes` can be written, and the error if not all.
+    fn fits(&self, world: &World, bytes: u64, offset: u64, mutation: &Mutation) -> (u64, Option<io::Error>) {
+        let Some(io) = mutation.io else { return (bytes, None) };
+        let fail = world.core.borrow_mut().faults.write_fail(io);
+        if let Some(salt) = fail {
+            return (salt % (bytes + 1), Some(io_error()));
+        }
+        if !world.disk(self.process).borrow_mut().take_quota(self.inode, offset + bytes) {
+            return (0, Some(no_space()));
+        }
+
+        let disk = world.disk(self.process).borrow();
+        let grows = (offset + bytes).saturating_sub(disk.file_bytes(self.inode));
+        let copies = world.core.borrow().faults.config.copy_on_write;
+        if grows == 0 && !copies {
+            return (bytes, None);
+        }
+        if let Some(salt) = mutation.no_space(world) {
+            let missing = if copies { bytes } else { grows.min(bytes) };
+            return (bytes - missing + salt % missing.max(1), Some(no_space()));
+        }
+
+        let capacity = world.core.borrow().faults.config.capacity_bytes;
+        let free = capacity.map_or(u64::MAX, |capacity| capacity.saturating_sub(disk.used_bytes()));
+        if grows <= free { (bytes, None) } else { (bytes.saturating_sub(grows - free), Some(no_space())) }
+    }
+}
+
+impl DiskFile for SimFile {
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        if !self.writable {
+            return Err(io::Error::from_raw_os_error(EBADF));
+        }
+        mutate(self.process, |world, mutation| {
+            world.delay_by(Spell::WritesCrawl, self.process, self.inode);
+            let (fitting, error) = self.fits(world, bytes.len() as u64, offset, mutation);
+            let written = &bytes[..fitting as usize];
+            world.disk(self.process).borrow_mut().write(self.inode, offset, written);
+            let hash = hash64(written, offset);
+            world.core.borrow_mut().event_named(Event::Write, u64::from(self.inode), hash, || {
+                format!("{} {fitting} bytes at {offset}", mutation.disk(world).borrow().path_of(self.inode))
+            });
+            error.map_or(Ok(()), Err)
+        })
+    }
+
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
+        observe(self.process, |world, op| {
+            world.delay_by(Spell::ReadsHang, self.process, self.inode);
+            let wanted = bytes.len();
+            let available =
+                world.disk(self.process).borrow().file_bytes(self.inode).saturating_sub(offset).min(wanted as u64)
+                    as usize;
+            let fault = if available == 0 { None } else { op.and_then(|op| world.core.borrow_mut().faults.read(op)) };
+            let now_ns = world.core.borrow().now_ns;
+            let mut count = available;
+
+            match fault {
+                Some(Fault::ReadShort { salt }) => count = 1 + (salt % available as u64) as usize,
+                Some(Fault::ReadError { sticky }) => {
+                    world.disk(self.process).borrow_mut().ailments.note_read_error(sticky, now_ns);
+                    if sticky {
+                        world.disk(self.process).borrow_mut().mark_bad(self.inode, offset, available as u64);
+                    }
+                    return Err(io_error());
+                }
+                _ => {}
+            }
+
+            world.disk(self.process).borrow_mut().ailments.note_read(self.inode, offset..offset + count as u64, now_ns);
+            if op.is_some() && world.disk(self.process).borrow().is_bad(self.inode, offset, count as u64) {
+                world.disk(self.process).borrow_mut().ailments.note_bad_sector(now_ns);
+                return Err(io_error());
+            }
+
+            world.disk(self.process).borrow().read(self.inode, offset, &mut bytes[..count]);
+            if op.is_some() && world.spoil_read(self.process, self.inode, &mut bytes[..count]) {
+                return Err(io_error());
+            }
+
+            let disk = world.disk(self.process).borrow();
+            let site = mix(offset, count as u64);
+            world.core.borrow_mut().event_named(Event::Read, u64::from(self.inode), site, || {
+                format!("{} {count} of {wanted} bytes at {offset}", disk.path_of(self.inode))
+            });
+            Ok(count)
+        })
+    }
+
+    fn sync(&self, _kind: SyncKind) -> io::Result<()> {
+        mutate_in_two_steps(
+            self.process,
+            |world, me| {
+                let begun = world.disk(self.process).borrow_mut().begin_sync(self.inode);
+                world.delay_sync(self.process, me);
+                others_meanwhile(world, me);
+                Ok((self.inode, begun))
+            },
+            |world, begun, mutation| sync_effect(world, begun, mutation, Event::Sync),
+        )
+    }
+
+    fn truncate(&self, bytes: u64) -> io::Result<()> {
+        if !self.writable {
+            return Err(io::Error::from_raw_os_error(EBADF));
+        }
+        mutate(self.process, |world, mutation| {
+            let len = world.disk(self.process).borrow().file_bytes(self.inode);
+            // Growing succeeds completely or not at all.
+            if bytes > len
+                && let (_, Some(error)) = self.fits(world, bytes - len, len, mutation)
+            {
+                return Err(error);
+            }
+            world.disk(self.process).borrow_mut().truncate(self.inode, bytes);
+            world.core.borrow_mut().event_named(Event::Truncate, u64::from(self.inode), bytes, || {
+                format!("{} to {bytes} bytes", world.disk(self.process).borrow().path_of(self.inode))
+            });
+            Ok(())
+        })
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        Ok(live_world()?.disk(self.process).borrow().file_bytes(self.inode))
+    }
+}
+
+impl Drop for SimFile {
+    fn drop(&mut self) {
+        if let Some(world) = crate::runtime::world::current()
+            && let Ok(mut disk) = world.disk(self.process).try_borrow_mut()
+        {
+            disk.close(self.inode, self.process.incarnation);
+        }
+    }
+}
+
+impl Drop for SimDirLock {
+    fn drop(&mut self) {
+        if let Some(world) = crate::runtime::world::current()
+            && let Ok(mut disk) = world.disk(self.process).try_borrow_mut()
+        {
+            disk.unlock_dir(self.inode, self.process.incarnation);
+        }
+    }
+}

@@ -1,0 +1,331 @@
+//! Targeted faults on a running node's disk: file corruption, slow or hung syncs, and transient I/O failures.
+
+use super::DiskState;
+use super::state::{Node, ROOT, SECTOR_BYTES};
+use crate::SimEnv;
+use crate::host::world;
+use crate::runtime::exemptions::{Cause, Lasts, Nodes, excuse};
+use crate::runtime::scheduler::{Process, Reason};
+use crate::runtime::world::World;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+/// A way to corrupt a file at a given offset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Harm {
+    /// A bit flips.
+    Flip,
+    /// The file is truncated.
+    Cut,
+    /// Reads of that sector fail.
+    BadSector,
+}
+
+/// A transient fault that affects a disk's tables or all of its data, and leaves every file intact.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Spell {
+    /// All reads fail.
+    ReadsFail,
+    /// All reads block until the fault ends.
+    ReadsHang,
+    /// One read returns a wrong bit.
+    OneReadGarbled,
+    /// Each write takes seconds.
+    WritesCrawl,
+    /// The reads of all files in `/data` fail.
+    AllReadsFail,
+}
+
+/// The server's data directory.
+pub(crate) const DATA_DIR: &str = "/data/";
+const CRAWLING_WRITE_NS: u64 = 4_000_000_000;
+
+/// Corruption injected into one file.
+#[derive(Clone, Debug)]
+struct Wound {
+    inode: u32,
+    /// The byte range in which a read exposes the corruption.
+    bytes: Range<u64>,
+    /// The times of the first and of the last such read.
+    met_ns: Option<Range<u64>>,
+}
+
+/// The targeted faults on one disk.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Ailments {
+    harmed: Vec<Wound>,
+    /// The active transient fault, and the simulated time at which it ends.
+    spell: Option<(Spell, u64)>,
+    /// Times of the first and last failed reads, excluding those caused by targeted corruption.
+    failed_reads_ns: Option<Range<u64>>,
+    /// Whether a random fault has left an unreadable sector.
+    has_bad_sector: bool,
+    /// Sync latency, cut short at the deadline below.
+    sync_ns: u64,
+    until_ns: u64,
+    delayed_syncs: u64,
+}
+
+impl Ailments {
+    pub(crate) fn has_harmed(&self) -> bool {
+        !self.harmed.is_empty()
+    }
+
+    pub(crate) fn has_failed_reads(&self) -> bool {
+        self.failed_reads_ns.is_some()
+    }
+
+    /// Returns whether a targeted or random fault has permanently corrupted any file.
+    pub(crate) fn has_lasting_damage(&self) -> bool {
+        self.has_harmed() || self.has_bad_sector
+    }
+
+    /// Returns the longest interval between two reads that failed or hit corruption in the same file.
+    pub(crate) fn watched_ns(&self) -> u64 {
+        let mut longest_ns = self.failed_reads_ns.as_ref().map_or(0, |met_ns| met_ns.end - met_ns.start);
+        for first in &self.harmed {
+            for last in self.harmed.iter().filter(|last| last.inode == first.inode) {
+                if let Some((first_ns, last_ns)) = first.met_ns.as_ref().zip(last.met_ns.as_ref()) {
+                    longest_ns = longest_ns.max(last_ns.end.saturating_sub(first_ns.start));
+                }
+            }
+        }
+        longest_ns
+    }
+
+    /// Records a read that fails by chance. If it `is_sticky`, its sector stays bad.
+    pub(super) fn note_read_error(&mut self, is_sticky: bool, now_ns: u64) {
+        self.has_bad_sector |= is_sticky;
+        self.failed_reads_ns.get_or_insert(now_ns..now_ns).end = now_ns;
+    }
+
+    /// Records a read of a bad sector. Unless the sector was targeted, it counts as a random fault.
+    pub(super) fn note_bad_sector(&mut self, now_ns: u64) {
+        if self.has_bad_sector {
+            self.note_read_error(true, now_ns);
+        }
+    }
+
+    /// Records a read, or with an empty range an open, of a file.
+    pub(super) fn note_read(&mut self, inode: u32, read: Range<u64>, now_ns: u64) {
+        for wound in self.harmed.iter_mut().filter(|wound| wound.inode == inode) {
+            if wound.bytes.start <= read.end && read.start < wound.bytes.end {
+                wound.met_ns.get_or_insert(now_ns..now_ns).end = now_ns;
+            }
+        }
+    }
+}
+
+impl DiskState {
+    /// Returns whether a deliberately corrupted file still exists.
+    pub(crate) fn has_wounded_file(&self) -> bool {
+        let is_wounded = |inode| self.ailments.harmed.iter().any(|wound| wound.inode == inode);
+        self.ailments.has_harmed() && self.all_paths().into_iter().any(|(_, inode)| is_wounded(inode))
+    }
+
+    /// Returns whether corruption that was read before `time_ns` is still on disk.
+    pub(crate) fn has_damage_known_at(&self, time_ns: u64) -> bool {
+        let is_known = |wound: &Wound| wound.met_ns.as_ref().is_some_and(|met_ns| met_ns.start < time_ns);
+        let is_wounded = |inode| self.ailments.harmed.iter().any(|wound| wound.inode == inode && is_known(wound));
+        self.all_paths().into_iter().any(|(_, inode)| is_wounded(inode))
+    }
+
+    /// Replaces a file's contents in the page cache only, creating any missing directories.
+    pub(crate) fn put(&mut self, path: &str, bytes: &[u8]) {
+        for (end, _) in path.match_indices('/').skip(1) {
+            // Ignore the result: the directory may exist.
+            let _ = self.make_dir(path[..end].as_ref());
+        }
+        let inode = self.open(path.as_ref()).or_else(|_| self.create(path.as_ref())).expect("its directory exists");
+        self.write(inode, 0, bytes);
+    }
+
+    /// Makes all files and directories durable.
+    pub(crate) fn sync_all(&mut self) {
+        for inode in [ROOT].into_iter().chain(self.all_paths().into_iter().map(|(_, inode)| inode)) {
+            self.sync(inode, self.seq);
+        }
+    }
+
+    /// Repairs a corrupted file by durably restoring its `sound` contents.
+    pub(crate) fn mend(&mut self, path: &str, sound: &[u8]) {
+        let Ok(inode) = self.open(path.as_ref()) else { return };
+        self.file_mut(inode).bad.clear();
+        self.ailments.harmed.retain(|wound| wound.inode != inode);
+        self.write(inode, 0, sound);
+        self.sync(inode, self.seq);
+    }
+
+    /// Lists the paths of all files.
+    pub(crate) fn file_paths(&self) -> Vec<String> {
+        let is_file = |(_, inode): &(String, u32)| matches!(self.nodes[*inode as usize], Node::File(_));
+        self.all_paths().into_iter().filter(is_file).map(|(path, _)| path).collect()
+    }
+
+    /// Returns the total size of files whose paths match `is_it`, plus files that are deleted but still open.
+    pub(crate) fn bytes_of(&self, is_it: impl Fn(&str) -> bool) -> u64 {
+        let mut others = BTreeMap::new();
+        for (path, inode) in self.all_paths() {
+            if let Node::File(file) = &self.nodes[inode as usize]
+                && !is_it(&path)
+            {
+                others.insert(inode, file.seen.len() as u64);
+            }
+        }
+        self.used_bytes().saturating_sub(others.values().sum())
+    }
+}
+
+impl World {
+    /// Returns the transient fault affecting a file, and its remaining duration in nanoseconds.
+    fn spell(&self, process: Process, inode: u32) -> Option<(Spell, u64)> {
+        let disk = self.disk(process).borrow();
+        let (spell, until_ns) = disk.ailments.spell?;
+        let left_ns = until_ns.checked_sub(self.core.borrow().now_ns).filter(|ns| *ns > 0)?;
+        let path = disk.path_of(inode);
+        let is_struck = if spell == Spell::AllReadsFail { path.starts_with(DATA_DIR) } else { path.ends_with(".sst") };
+        is_struck.then_some((spell, left_ns))
+    }
+
+    /// Delays the calling fiber's read or write if the active fault is `slowing`.
+    pub(super) fn delay_by(&self, slowing: Spell, process: Process, inode: u32) {
+        if let Some((spell, left_ns)) = self.spell(process, inode)
+            && spell == slowing
+            && let Some(me) = self.running()
+        {
+            self.disk(process).borrow_mut().ailments.delayed_syncs += 1;
+            let ns = if spell == Spell::WritesCrawl { left_ns.min(CRAWLING_WRITE_NS) } else { left_ns };
+            excuse(Cause::Stall, Nodes::One(process.node), Lasts::For(ns));
+            self.block_for(me, ns, Reason::Disk);
+        }
+    }
+
+    /// Applies the active fault to the `bytes` being read. Returns whether the read fails.
+    pub(super) fn spoil_read(&self, process: Process, inode: u32, bytes: &mut [u8]) -> bool {
+        let Some((spell, _)) = self.spell(process, inode) else { return false };
+        let ailments = &mut self.disk(process).borrow_mut().ailments;
+        if spell == Spell::OneReadGarbled && !bytes.is_empty() {
+            bytes[bytes.len() / 2] ^= 1;
+            ailments.spell = None;
+        }
+
+        let fails = matches!(spell, Spell::ReadsFail | Spell::AllReadsFail);
+        if fails {
+            ailments.note_read_error(false, self.core.borrow().now_ns);
+        }
+        fails
+    }
+
+    pub(super) fn delay_sync(&self, process: Process, me: Option<u32>) {
+        let Ailments { sync_ns, until_ns, .. } = self.disk(process).borrow().ailments;
+        let ns = sync_ns.min(until_ns.saturating_sub(self.core.borrow().now_ns));
+        if ns > 0
+            && let Some(me) = me
+        {
+            self.disk(process).borrow_mut().ailments.delayed_syncs += 1;
+            excuse(Cause::Stall, Nodes::One(process.node), Lasts::For(ns));
+            self.block_for(me, ns, Reason::Disk);
+        }
+    }
+}
+
+#[doc(hidden)]
+impl SimEnv {
+    /// Corrupts a node's largest durable file whose path contains `part`, where `*` is a wildcard. The offset is given
+    /// in thousandths of the file length. Returns whether a file matched.
+    pub fn harm(&self, node: u8, part: &str, harm: Harm, thousandths: u16) -> bool {
+        let world = world();
+        let disk = world.disks[usize::from(node)].borrow();
+        let is_chosen = |(path, inode): &(String, u32)| {
+            part.split('*').all(|piece| path.contains(piece))
+                && !path.contains("/damaged/")
+                && disk.durable_bytes(*inode) > 0
+        };
+        let files = disk.all_paths().into_iter().filter(is_chosen);
+        let Some((path, inode)) = files.max_by_key(|(_, inode)| disk.durable_bytes(*inode)) else { return false };
+        let offset = disk.durable_bytes(inode) * u64::from(thousandths % 1000) / 1000;
+        drop(disk);
+        self.harm_at(node, (&path, inode), offset, harm);
+        true
+    }
+
+    /// Flips a bit in the node's durable table with the most occurrences of `text`; `thousandths` selects the
+    /// occurrence. This corrupts known keys regardless of each node's table layout. Returns whether a table matched.
+    pub fn harm_text(&self, node: u8, text: &[u8], thousandths: u16) -> bool {
+        let world = world();
+        let disk = world.disks[usize::from(node)].borrow();
+        let places = |inode| -> Vec<u64> {
+            let windows = (0..).zip(disk.file(inode).durable.windows(text.len()));
+            windows.filter(|(_, bytes)| *bytes == text).map(|(offset, _)| offset).collect()
+        };
+        let tables = disk.all_paths().into_iter().filter(|(path, _)| path.ends_with(".sst"));
+        let found = tables.map(|(path, inode)| (path, inode, places(inode))).max_by_key(|(.., places)| places.len());
+        drop(disk);
+
+        let Some((path, inode, places)) = found else { return false };
+        let Some(offset) = places.get(places.len() * usize::from(thousandths) / 1000) else { return false };
+        self.harm_at(node, (&path, inode), *offset, Harm::Flip);
+        true
+    }
+
+    fn harm_at(&self, node: u8, (path, inode): (&str, u32), offset: u64, harm: Harm) {
+        let world = world();
+        let mut disk = world.disks[usize::from(node)].borrow_mut();
+        match harm {
+            Harm::Flip => {
+                let byte = disk.file(inode).durable[offset as usize] ^ 1;
+                disk.overlay((path, inode), offset, &[byte], "bit rot");
+            }
+            Harm::Cut => {
+                disk.truncate(inode, offset);
+                let until = disk.begin_sync(inode);
+                disk.sync(inode, until);
+            }
+            Harm::BadSector => disk.mark_bad(inode, offset, 1),
+        }
+
+        let bytes = match harm {
+            Harm::Flip => offset..offset + 1,
+            Harm::Cut => 0..u64::MAX,
+            Harm::BadSector => offset - offset % SECTOR_BYTES..(offset + 1).next_multiple_of(SECTOR_BYTES),
+        };
+        disk.ailments.harmed.push(Wound { inode, bytes, met_ns: None });
+        drop(disk);
+        excuse(Cause::Damage, Nodes::One(node), Lasts::UntilRestart);
+        self.tell(|| format!("node {node}: {path} is damaged at offset {offset}: {harm:?}"));
+    }
+
+    /// Injects a transient fault into a node's tables for the duration `time`.
+    pub fn cast(&self, node: u8, spell: Spell, time: Duration) {
+        self.tell(|| format!("node {node}: {spell:?}, for {time:?}"));
+        let world = world();
+        let until_ns = world.core.borrow().now_ns + time.as_nanos() as u64;
+        world.disks[usize::from(node)].borrow_mut().ailments.spell = Some((spell, until_ns));
+    }
+
+    /// Lists the corrupted files that remain on a node.
+    pub fn harmed_files(&self, node: u8) -> Vec<String> {
+        let world = world();
+        let disk = world.disks[usize::from(node)].borrow();
+        disk.all_paths()
+            .into_iter()
+            .filter(|(_, inode)| disk.ailments.harmed.iter().any(|wound| wound.inode == *inode))
+            .map(|(path, _)| path)
+            .collect()
+    }
+
+    pub(crate) fn delayed_syncs(&self, node: u8) -> u64 {
+        world().disks[usize::from(node)].borrow().ailments.delayed_syncs
+    }
+
+    /// Makes every file sync on a node take `each`, for the duration `time`.
+    pub fn delay_syncs(&self, node: u8, each: Duration, time: Duration) {
+        self.tell(|| format!("node {node}: each sync takes {each:?}, for {time:?}"));
+        let world = world();
+        let ailments = &mut world.disks[usize::from(node)].borrow_mut().ailments;
+        ailments.sync_ns = each.as_nanos() as u64;
+        ailments.until_ns = world.core.borrow().now_ns + time.as_nanos() as u64;
+    }
+}

@@ -1,0 +1,357 @@
+//! [`SimEnv`]: the simulator's implementation of [`Env`].
+//!
+//! [`crate::Harness::run_process`] passes one to the main thread each time the process starts. All state lives in the
+//! world, so the environment is just an ID. It is `Send` and cheap to clone, as the trait requires, and becomes invalid
+//! when the process restarts.
+
+use crate::base::chooser::{Stream, roll};
+use crate::base::trace::Event;
+use crate::fault::{Fault, FaultEvent};
+use crate::host;
+use crate::runtime::disk::SimDisk;
+use crate::runtime::scheduler::{Process, Reason};
+use crate::runtime::sync::{SimCondvar, SimJoin, SimRawMutex, SimRawRwLock};
+use crate::runtime::tasks::{JOB_THREAD, TaskMode, blocking_fiber};
+use crate::runtime::world::{self, Caller, World, caller};
+use aidb::base::hash::hash64;
+use aidb::env::{Env, Mono, Wall};
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The simulated environment of the process under test.
+#[derive(Clone, Debug)]
+pub struct SimEnv {
+    /// The disk of the process; `None` stands for the process that runs at the time of each call.
+    disk: Option<SimDisk>,
+}
+
+/// Rounding tolerance between two clock readings, in microseconds.
+const ROUNDED_US: u64 = 2;
+
+/// Bounds on the expiry clock, in microseconds since 1970: the latest time the database has certainly seen, and the
+/// latest it may have reached.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Shown {
+    pub(crate) since: u64,
+    pub(crate) ever: u64,
+}
+
+/// Returns the bounds on the expiry clock.
+pub(crate) fn clock_shown() -> Shown {
+    world::current().map_or_else(Shown::default, |world| {
+        let core = world.core.borrow();
+        let Some((time, at)) = core.expiry_read else {
+            return Shown { since: core.expiry_seen_us, ever: core.wall_max_us() };
+        };
+        let now = time + (core.uptime_us() - at);
+        Shown { since: now.saturating_sub(ROUNDED_US), ever: now + ROUNDED_US }
+    })
+}
+
+/// Checks an expiry clock reading. `time` is 0 if no value has ever had a TTL.
+///
+/// # Errors
+/// Since the last reading, the clock has not advanced by the time that has passed.
+pub(crate) fn clock_seen(time: u64) -> Result<(), String> {
+    if time == 0 {
+        return Ok(());
+    }
+    let Some(world) = world::current() else { return Ok(()) };
+
+    let mut core = world.core.borrow_mut();
+    core.expiry_seen_us = core.expiry_seen_us.max(time);
+    let now = core.uptime_us();
+    let (before, at) = core.expiry_read.replace((time, now)).unwrap_or((time, now));
+    let passed = i128::from(time) - i128::from(before);
+    let due = i128::from(now - at);
+    if (passed - due).unsigned_abs() <= ROUNDED_US.into() {
+        Ok(())
+    } else {
+        Err(format!("values have aged by {passed} us in {due} us"))
+    }
+}
+
+/// Records that the database is about to be opened. If it was not `closed`, its clock may continue from an earlier
+/// time.
+pub(crate) fn clock_restarts(closed: bool) {
+    if let Some(world) = world::current() {
+        let mut core = world.core.borrow_mut();
+        core.expiry_read = None;
+        if !closed {
+            core.expiry_seen_us = 0;
+        }
+    }
+}
+
+/// Returns the world of the caller; `None` outside every world, and in a dying fiber.
+fn live_world() -> Option<Rc<World>> {
+    if let Caller::Fiber(world, _) | Caller::Body(world) | Caller::Task(world) = caller() { Some(world) } else { None }
+}
+
+/// See [`SimEnv::tell`].
+pub(crate) fn tell(text: impl FnOnce() -> String) {
+    if let Some(world) = live_world() {
+        world.core.borrow_mut().annotate(Event::Told, text);
+    }
+}
+
+/// Returns whether a fault has corrupted data at rest.
+pub(crate) fn is_damaged() -> bool {
+    world::current().is_some_and(|world| !world.disks[0].borrow().damage.is_empty())
+}
+
+/// Returns whether a part of the disk is permanently unreadable.
+pub(crate) fn has_bad_sectors() -> bool {
+    let is_sticky = |event: &FaultEvent| matches!(event.fault, Fault::ReadError { sticky: true });
+    world::current().is_some_and(|world| world.core.borrow().faults.fired.iter().any(is_sticky))
+}
+
+impl SimEnv {
+    /// The environment of whichever process calls it. It has no state, like `StdEnv`, so that the server can name it
+    /// anywhere.
+    #[doc(hidden)]
+    pub const RUNNING: SimEnv = SimEnv { disk: None };
+
+    pub(crate) fn new(process: Process) -> SimEnv {
+        SimEnv { disk: Some(SimDisk::new(process)) }
+    }
+
+    pub(crate) fn process(&self) -> Process {
+        match &self.disk {
+            Some(disk) => disk.process,
+            None => host::process(&host::world()),
+        }
+    }
+
+    /// Returns the process's incarnation number, which starts at 1 and increases with each restart.
+    pub fn incarnation(&self) -> u64 {
+        self.process().incarnation
+    }
+
+    /// Starts a thread of the workload. Unlike [`Env::spawn`] its body may hold an `Rc`: all fibers share one OS
+    /// thread.
+    pub fn spawn_local(&self, name: impl Into<String>, body: impl FnOnce() + 'static) -> SimJoin {
+        let process = self.process();
+        match caller() {
+            Caller::Fiber(world, me) => {
+                let fiber = world.spawn(process.node, name.into(), Box::new(body));
+                world.switch_point(me);
+                SimJoin { fiber, process }
+            }
+            Caller::Task(world) => world.spawn_from_task(process, name.into(), Box::new(body)),
+            Caller::Dying => SimJoin { fiber: 0, process: Process { incarnation: 0, ..process } },
+            Caller::Outside => panic!("{}", world::outside()),
+            Caller::Body(_) => panic!("threads start inside Harness::run_process"),
+        }
+    }
+
+    /// Returns a number below `n` for the workload, decided by the chooser.
+    pub fn below(&self, n: u64) -> u64 {
+        live_world().map_or(0, |world| world.core.borrow_mut().chooser.below(Stream::Workload, n))
+    }
+
+    /// Returns 64 random bits for the workload.
+    pub fn bits(&self) -> u64 {
+        live_world().map_or(0, |world| world.core.borrow_mut().chooser.bits(Stream::Workload))
+    }
+
+    /// Adds an event of the workload to hash and trace.
+    pub fn note(&self, value: u64, text: impl FnOnce() -> String) {
+        if let Some(world) = live_world() {
+            world.core.borrow_mut().event_named(Event::Note, value, 0, text);
+        }
+    }
+
+    /// Describes an event in the trace of the run, such as a call or an acknowledgement.
+    ///
+    /// `text` is only called when a trace is recorded. The run is the same with and without it.
+    pub fn tell(&self, text: impl FnOnce() -> String) {
+        match self.process().node {
+            0 => tell(text),
+            node => tell(|| format!("node {node}: {}", text())),
+        }
+    }
+
+    /// Returns the latest time that the wall clock has shown, in microseconds since 1970; 0 if it was never read.
+    pub fn wall_peak_us(&self) -> u64 {
+        world::current().map_or(0, |world| world.core.borrow().wall_peak_us)
+    }
+
+    /// Returns the faults that had an effect so far.
+    pub fn fired(&self) -> Vec<crate::FaultEvent> {
+        world::current().map_or_else(Vec::new, |world| world.core.borrow().faults.fired.clone())
+    }
+
+    /// Reports a violation and ends the run: every fiber is killed.
+    pub fn violation(&self, kind: &str, message: impl Into<String>) -> ! {
+        if let Some(world) = world::current() {
+            world.violate(kind, message.into());
+            if let Caller::Fiber(world, _) = caller() {
+                world.halt();
+            }
+        }
+        panic!("a violation ends the body of a run: {kind}");
+    }
+}
+
+impl Env for SimEnv {
+    type RawMutex = SimRawMutex;
+    type RawRwLock = SimRawRwLock;
+    type Condvar = SimCondvar;
+    type Join = SimJoin;
+    type Disk = SimDisk;
+
+    fn disk(&self) -> &SimDisk {
+        match &self.disk {
+            Some(disk) => disk,
+            None => host::disk(),
+        }
+    }
+
+    fn now(&self) -> Mono {
+        match caller() {
+            Caller::Fiber(world, _) | Caller::Body(world) | Caller::Task(world) => {
+                let node = self.process().node;
+                let mut core = world.core.borrow_mut();
+                core.now_ns += 1;
+                let now = core.faults.clocks[usize::from(node)].shows(core.now_ns);
+                core.event(Event::Now, now, 0);
+                Mono(now)
+            }
+            // Time stops for dying fibers, so the number of their operations is limited too: see `DYING_OPS_MAX`.
+            Caller::Dying | Caller::Outside => Mono(world::current().map_or(0, |world| world.core.borrow().now_ns)),
+        }
+    }
+
+    fn wall(&self) -> Wall {
+        match caller() {
+            Caller::Fiber(world, _) => {
+                let node = self.process().node;
+                let mut core = world.core.borrow_mut();
+                if let Some(micros) = core.faults.wall_step() {
+                    let clock = &mut core.faults.clocks[usize::from(node)];
+                    clock.ahead_us = clock.ahead_us.saturating_add(micros);
+                    core.wall_leaps_us += u64::try_from(micros).unwrap_or(0);
+                    core.trace_faults();
+                }
+                let wall = core.wall_us(node);
+                core.wall_peak_us = core.wall_peak_us.max(wall);
+                core.event(Event::Wall, wall, 0);
+                Wall(wall)
+            }
+            Caller::Body(world) | Caller::Task(world) => Wall(world.core.borrow().wall_us(self.process().node)),
+            Caller::Dying | Caller::Outside => Wall(0),
+        }
+    }
+
+    fn sleep(&self, duration: Duration) {
+        if let Some((world, me)) = blocking_fiber() {
+            let ns = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
+            let node = self.process().node;
+            let passes = {
+                let mut core = world.core.borrow_mut();
+                core.event(Event::Sleep, ns, 0);
+                core.faults.clocks[usize::from(node)].passes(ns)
+            };
+            world.block_for(me, passes, Reason::Sleep);
+        }
+    }
+
+    fn rand_u64(&self) -> u64 {
+        let Some(world) = live_world() else { return 0 };
+        let mut core = world.core.borrow_mut();
+        let bits = core.chooser.bits(Stream::Program);
+        core.event(Event::Random, bits, 0);
+        bits
+    }
+
+    fn spawn(&self, name: &'static str, body: impl FnOnce() + Send + 'static) -> io::Result<SimJoin> {
+        match caller() {
+            Caller::Dying => Err(io::Error::other("the process is being killed")),
+            _ => Ok(self.spawn_local(name, body)),
+        }
+    }
+
+    fn spawn_blocking(&self, job: Box<dyn FnOnce() + Send>) -> io::Result<()> {
+        if self.may_block() {
+            return self.spawn(JOB_THREAD, job).map(drop);
+        }
+        host::world().spawn_from_task(self.process(), JOB_THREAD.to_owned(), job);
+        Ok(())
+    }
+
+    fn may_block(&self) -> bool {
+        world::current().is_none_or(|world| world.tasks.mode.get() == TaskMode::Idle)
+    }
+
+    fn yield_point(&self) {
+        if let Caller::Fiber(world, me) = caller() {
+            world.core.borrow_mut().event(Event::Yield, 0, 0);
+            world.yield_point(me);
+        }
+    }
+
+    fn race_point(&self) {
+        if let Caller::Fiber(world, me) = caller() {
+            world.race_point(me);
+        }
+    }
+
+    fn buggify(&self, site: &'static str) -> bool {
+        let Caller::Fiber(world, _) = caller() else { return false };
+        let mut core = world.core.borrow_mut();
+        if !core.faults.config.buggify {
+            return false;
+        }
+
+        let seed = world.seed();
+        if !roll(seed, site, 0).is_multiple_of(4) {
+            return false;
+        }
+
+        let call = core.buggify_call(site);
+        let fires = roll(seed, site, call).is_multiple_of(4);
+        core.event(Event::Buggify, hash64(site.as_bytes(), 0), u64::from(fires));
+        fires
+    }
+
+    fn limit(&self, name: &'static str, usual: u64) -> u64 {
+        let Some(world) = live_world() else { return usual };
+        if let Some(limit) = world.machines.borrow_mut().get(self.process().node).limits.get(name) {
+            return *limit;
+        }
+        if !world.core.borrow().faults.config.low_limits {
+            return usual;
+        }
+
+        let low = roll(world.seed(), name, 0);
+        // A quarter of the limits keep their usual value, so that low limits also meet usual ones.
+        if low.is_multiple_of(4) {
+            usual
+        } else {
+            (usual >> ((low >> 8) % u64::from(u64::BITS - usual.leading_zeros()))).max(1)
+        }
+    }
+
+    fn reached(&self, mark: &'static str) {
+        if let Caller::Fiber(world, _) | Caller::Task(world) = caller() {
+            let mut core = world.core.borrow_mut();
+            core.marks.insert(mark);
+            core.event_named(Event::Mark, hash64(mark.as_bytes(), 0), 0, || mark.to_owned());
+        }
+        self.observe(&mark);
+    }
+
+    fn observe(&self, event: &dyn std::any::Any) {
+        if let Caller::Fiber(world, _) = caller()
+            && let Some(observer) = world.observer.get()
+        {
+            observer(event);
+        }
+    }
+
+    fn planted(&self, name: &'static str) -> bool {
+        live_world().is_some_and(|world| world.planted(name))
+    }
+}

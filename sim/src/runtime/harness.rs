@@ -1,0 +1,274 @@
+//! [`run`]: one run of a world, and the [`Harness`] through which its body controls it.
+
+use crate::base::chooser::{Stream, roll};
+use crate::base::trace::{Event, mix};
+use crate::fault::{At, FaultEvent, Loss};
+use crate::runtime::config::{Damage, Outcome, Violation, WorldConfig};
+use crate::runtime::disk::{DiskState, FileContent};
+use crate::runtime::env::SimEnv;
+use crate::runtime::fiber::install_panic_hook;
+use crate::runtime::scheduler::{NODES_MAX, Process};
+use crate::runtime::world::{self, World};
+use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::rc::Rc;
+
+/// How an incarnation of the process ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    /// The main thread returned and all others ended.
+    Finished,
+    /// A fault killed it.
+    Crashed {
+        /// True for a power loss, false for a process crash.
+        power: bool,
+    },
+    /// A violation ended the run, and the body should return.
+    Violated,
+}
+
+/// Controls a run from the test body: starts the process, observes crashes and restarts it.
+///
+/// The body runs outside every fiber. Its values, such as an `Rc<RefCell<Oracle>>`, survive crashes of the process.
+/// Clones of them may be moved into the process' fibers, and are dropped when the fibers are killed.
+pub struct Harness {
+    world: Rc<World>,
+    leak_check: bool,
+    state: u64,
+}
+
+impl Harness {
+    /// Starts the process with `main` as its main thread and runs it until it ends.
+    ///
+    /// Each subsequent call is a restart, and applies at-rest corruption first. Returns [`Exit::Violated`] immediately
+    /// if the run already has a violation.
+    pub fn run_process(&mut self, main: impl FnOnce(SimEnv) + 'static) -> Exit {
+        if self.violated() {
+            return Exit::Violated;
+        }
+        if self.incarnations() > 0 {
+            self.world.damage_at_rest();
+        }
+
+        let env = self.world.begin(0);
+        let incarnation = env.incarnation();
+        let main = self.world.spawn(0, "main".to_owned(), Box::new(move || main(env)));
+        let exit = self.world.run_fibers(main, self.leak_check);
+        self.world.kill_fibers(|_| true);
+        let event = match exit {
+            Exit::Finished => Event::Finish,
+            Exit::Crashed { .. } | Exit::Violated => Event::Crash,
+        };
+        let power = matches!(exit, Exit::Crashed { power: true });
+        self.world.core.borrow_mut().event(event, incarnation, u64::from(power));
+        if let Some(loss) = self.world.take_crash().and_then(|crash| crash.loss) {
+            self.world.lose_power(0, loss);
+        }
+        if self.violated() { Exit::Violated } else { exit }
+    }
+
+    /// Cuts the power while no process runs: unsynced data is lost as `loss` decides.
+    pub fn power_loss(&mut self, loss: Loss) {
+        self.world.lose_power(0, loss);
+    }
+
+    /// Returns a power-loss outcome, as a pure function of the seed and `index`.
+    pub fn loss(&self, index: u64) -> Loss {
+        self.world.core.borrow().faults.loss(roll(self.world.seed(), "loss", index))
+    }
+
+    /// Returns how often the process was started.
+    pub fn incarnations(&self) -> u64 {
+        self.world.core.borrow().incarnations
+    }
+
+    /// Switches crashes of the seed off (`false`) or on again, for instance for the last, verifying incarnation.
+    pub fn set_crashes(&mut self, on: bool) {
+        self.world.core.borrow_mut().faults.crashes_on = on;
+    }
+
+    /// Switches all faults of the plan off or on, for a healthy disk. Latency and capacity remain.
+    pub fn set_faults(&mut self, on: bool) {
+        self.world.core.borrow_mut().faults.faults_on = on;
+    }
+
+    /// Returns an environment for the body: its disk has no faults and counts no operations.
+    pub fn env(&self) -> SimEnv {
+        SimEnv::new(Process { node: 0, incarnation: self.incarnations() })
+    }
+
+    /// Returns every file with its visible and durable contents.
+    pub fn files(&self) -> Vec<FileContent> {
+        self.world.disks[0].borrow().files()
+    }
+
+    /// Returns a number below `n` for the workload.
+    pub fn below(&mut self, n: u64) -> u64 {
+        self.world.core.borrow_mut().chooser.below(Stream::Workload, n)
+    }
+
+    /// Returns 64 random bits for the workload.
+    pub fn bits(&mut self) -> u64 {
+        self.world.core.borrow_mut().chooser.bits(Stream::Workload)
+    }
+
+    /// Reports a violation found by a checker; the first one counts.
+    pub fn violation(&mut self, kind: &str, message: impl Into<String>) {
+        self.world.violate(kind, message.into());
+    }
+
+    /// Returns whether a violation has occurred.
+    pub fn violated(&self) -> bool {
+        self.world.violation.borrow().is_some()
+    }
+
+    /// Returns the faults that had an effect so far.
+    pub fn fired(&self) -> Vec<FaultEvent> {
+        self.world.core.borrow().faults.fired.clone()
+    }
+
+    /// Returns the byte ranges corrupted at rest so far.
+    pub fn damage(&self) -> Vec<Damage> {
+        self.world.disks[0].borrow().damage.clone()
+    }
+
+    /// Returns the number of mutating disk operations so far.
+    pub fn mutating_ios(&self) -> u64 {
+        self.world.core.borrow().faults.ios
+    }
+
+    /// Returns the number of disk operations of any kind so far.
+    pub fn disk_ops(&self) -> u64 {
+        self.world.core.borrow().faults.ops
+    }
+
+    /// Returns a copy of the disk.
+    pub(crate) fn copy_disk(&self) -> DiskState {
+        self.world.disks[0].borrow().clone()
+    }
+
+    /// Replaces the disk between two starts.
+    pub(crate) fn replace_disk(&mut self, disk: DiskState) {
+        *self.world.disks[0].borrow_mut() = disk;
+    }
+
+    /// Adds an annotation to the trace.
+    pub(crate) fn annotate(&self, text: impl FnOnce() -> String) {
+        self.world.core.borrow_mut().annotate(Event::Told, text);
+    }
+
+    /// Limits the remaining steps of the run, in case a program does not end on a state that it does not expect.
+    pub(crate) fn bound_steps(&mut self) {
+        self.world.core.borrow_mut().bound_steps();
+    }
+
+    /// Returns the number of recorded events.
+    pub(crate) fn traced(&self) -> usize {
+        self.world.core.borrow().trace.events.len()
+    }
+
+    /// Discards the events recorded since `traced`, and any violation: the part was only an attempt.
+    pub(crate) fn forget(&mut self, traced: usize) {
+        self.cut_trace(traced..usize::MAX);
+        self.world.violation.borrow_mut().take();
+    }
+
+    /// Removes a part of the run from the trace.
+    pub(crate) fn cut_trace(&mut self, part: Range<usize>) {
+        let events = &mut self.world.core.borrow_mut().trace.events;
+        events.drain(part.start..part.end.min(events.len()));
+    }
+
+    /// Adds an explanation to the violation.
+    pub(crate) fn explain(&mut self, text: &str) {
+        if let Some(violation) = self.world.violation.borrow_mut().as_mut() {
+            violation.message.push_str(text);
+        }
+    }
+
+    /// Mixes a hash of the workload's final state into [`Outcome::state_hash`].
+    pub fn mix_state(&mut self, hash: u64) {
+        self.state = mix(self.state, hash);
+    }
+
+    /// Adds an event of the body to hash and trace.
+    pub fn note(&mut self, value: u64, text: impl FnOnce() -> String) {
+        self.world.core.borrow_mut().event_named(Event::Note, value, 0, text);
+    }
+}
+
+/// Runs `body` in a new world on this OS thread, and returns the outcome.
+///
+/// # Panics
+/// If this OS thread is already inside a world. A panic of `body` is a violation of kind [`Violation::BODY`].
+pub fn run(config: &WorldConfig, body: impl FnOnce(&mut Harness)) -> Outcome {
+    run_named(config, Vec::new(), body)
+}
+
+/// Like [`run`], in a world that has a node for each of `names`.
+pub(crate) fn run_named(config: &WorldConfig, names: Vec<String>, body: impl FnOnce(&mut Harness)) -> Outcome {
+    install_panic_hook();
+    let world = Rc::new(World::new(config, names.len().max(NODES_MAX)));
+    world.core.borrow_mut().names = names;
+    let entered = world::enter(&world);
+    if world.core.borrow().faults.keeps_history() {
+        world.disks[0].borrow_mut().keep_history();
+    }
+
+    let mut harness = Harness { world: Rc::clone(&world), leak_check: config.leak_check, state: 0 };
+    if catch_unwind(AssertUnwindSafe(|| body(&mut harness))).is_err() {
+        let message = world::take_body_panic().unwrap_or_else(|| "a panic without a message".to_owned());
+        world.violate(Violation::BODY, message);
+    }
+
+    let (alone, nodes) = world.disks.split_first().expect("a world has a disk");
+    let mut state_hash = mix(mix(harness.state, alone.borrow().state_hash()), world.archive.borrow().state_hash());
+    for disk in nodes.iter().filter(|disk| disk.borrow().is_used()) {
+        state_hash = mix(state_hash, disk.borrow().state_hash());
+    }
+
+    let violation = world.violation.borrow_mut().take();
+    let mut core = world.core.borrow_mut();
+    let outcome = Outcome {
+        hash: core.trace.hash,
+        state_hash,
+        events: core.trace.count,
+        steps: core.points,
+        sim_ns: core.now_ns,
+        mutating_ios: core.faults.ios,
+        disk_ops: core.faults.ops,
+        incarnations: core.incarnations,
+        crashes: core.faults.crashes,
+        violation,
+        marks: core.marks.iter().map(|mark| (*mark).to_owned()).collect(),
+        fired: std::mem::take(&mut core.faults.fired),
+        damage: std::mem::take(&mut alone.borrow_mut().damage),
+        switches: std::mem::take(&mut core.switches),
+        draws: core.chooser.take_recorded(),
+        trace: std::mem::take(&mut core.trace.events),
+    };
+
+    drop(core);
+    drop(entered);
+    outcome
+}
+
+impl World {
+    fn damage_at_rest(&self) {
+        let mut core = self.core.borrow_mut();
+        let restart = core.faults.restarts;
+        core.faults.restarts += 1;
+        core.event(Event::Restart, restart, 0);
+        for fault in core.faults.at_rest(restart) {
+            if self.disks[0].borrow_mut().damage_at_rest(fault) {
+                core.faults.fire(At::Restart(restart), fault);
+                core.trace_faults();
+            }
+        }
+    }
+
+    pub(crate) fn lose_power(&self, node: u8, loss: Loss) {
+        let survived = self.disks[usize::from(node)].borrow_mut().lose_power(loss);
+        self.core.borrow_mut().event(Event::Crash, survived, 2);
+    }
+}

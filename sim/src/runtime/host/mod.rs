@@ -1,0 +1,71 @@
+//! The simulated host platform: an executor, TCP, name resolution and signals.
+//!
+//! It is used by the server, by `Replicated` nodes and by the `node` profile's clients.
+//!
+//! | file | holds |
+//! |---|---|
+//! | `task.rs` | futures on fibers, and their timers |
+//! | `machine.rs` | a node's address, name, power and signals |
+//! | `tcp.rs` | connections |
+//! | `fibers.rs` | all of them as a runtime |
+
+#[cfg(feature = "replicated")]
+mod fibers;
+mod machine;
+mod task;
+mod tcp;
+
+pub use crate::runtime::fiber::STACK_BYTES;
+#[cfg(feature = "replicated")]
+pub use fibers::Fibers;
+pub(crate) use machine::Machines;
+#[cfg(feature = "profiles")]
+pub(crate) use machine::{OUTSIDE, name_of};
+pub use machine::{has_address, look_up, on_terminate};
+pub use task::{block_on, now_ns, sleep_until};
+pub(crate) use tcp::Tcp;
+pub use tcp::{Listener, Stream};
+
+use crate::runtime::scheduler::Process;
+use crate::runtime::world::{self, World};
+use crate::{SimDisk, SimEnv};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+thread_local! {
+    /// The disks that [`disk`] has handed out. Later worlds use them again.
+    static DISKS: RefCell<BTreeMap<(u8, u64), &'static SimDisk>> = RefCell::default();
+}
+
+/// Returns the world of the caller, which must be in one.
+pub(crate) fn world() -> Rc<World> {
+    world::current().unwrap_or_else(|| panic!("{}", world::outside()))
+}
+
+/// Returns the process of the running fiber, also while that is being killed.
+pub(crate) fn process(world: &World) -> Process {
+    let core = world.core.borrow();
+    let node = world.running().map_or(0, |fiber| core.threads[fiber as usize].node);
+    Process { node, incarnation: core.started[usize::from(node)] }
+}
+
+/// Returns the environment of the running fiber.
+pub fn env() -> SimEnv {
+    SimEnv::new(process(&world()))
+}
+
+/// Returns the disk of the running fiber.
+pub fn disk() -> &'static SimDisk {
+    let process = process(&world());
+    let make = || &*Box::leak(Box::new(SimDisk::new(process)));
+    DISKS.with_borrow_mut(|disks| *disks.entry((process.node, process.incarnation)).or_insert_with(make))
+}
+
+/// Adds a line of the running process to the trace, if one is recorded.
+pub fn log(line: impl FnOnce() -> String) {
+    if let Some(world) = world::current().filter(|world| world.core.borrow().trace.recording) {
+        let line = format!("node {}: {}", process(&world).node, line());
+        crate::runtime::env::tell(|| line);
+    }
+}

@@ -1,0 +1,190 @@
+//! [`SimNet`]: the network of a simulated world, as seen from one address.
+//!
+//! Nodes use their node numbers as addresses, while clients and supervisors use higher ones. A frame stays queued at
+//! its destination until it is due and received, even if no fiber is waiting.
+//! [`Faults::frame`](crate::fault::Faults::frame) decides which faults it suffers in transit. Frames sent by a dying
+//! fiber are dropped.
+
+use crate::base::trace::{Event, mix};
+use crate::runtime::env::tell;
+use crate::runtime::scheduler::Reason;
+use crate::runtime::world::{Caller, caller};
+use aidb::base::hash::hash64;
+use aidb::env::{Net, NodeId};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Longer timeouts are cut to this, so that no deadline overflows.
+const WAIT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+/// The most bytes of a message that a trace shows.
+const SHOWN_BYTES: usize = 60;
+
+/// Frames that were not received yet.
+#[derive(Debug, Default)]
+pub(crate) struct Network {
+    /// The number of nodes; addresses up to here are theirs.
+    nodes: u8,
+    sent: u64,
+    /// By receiver, then by due time and order of sending.
+    waiting: BTreeMap<u8, BTreeMap<(u64, u64), Message>>,
+    /// The fiber that waits at each address.
+    receivers: BTreeMap<u8, u32>,
+}
+
+/// A message that a node has received.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Message {
+    /// The number of the sender.
+    pub from: u8,
+    /// The content.
+    pub bytes: Bytes,
+}
+
+/// One node's end of the simulated network; see [`SimNode::net`](crate::SimNode::net).
+///
+/// Messages between nodes may be lost, duplicated, delayed or reordered, but are never corrupted. Messages to a node
+/// that is down are queued until it restarts.
+#[derive(Clone, Copy, Debug)]
+pub struct SimNet {
+    address: u8,
+}
+
+impl SimNet {
+    /// Opens an address on a network with `nodes` nodes.
+    pub(crate) fn new(address: u8, nodes: u8) -> SimNet {
+        if let Caller::Fiber(world, _) = caller() {
+            world.network.borrow_mut().nodes = nodes;
+        }
+        SimNet { address }
+    }
+
+    /// Sends a message to the node with the number `to`, and returns at once. The sender may crash here, as at a change
+    /// of its disk.
+    ///
+    /// # Panics
+    /// There is no such node.
+    #[track_caller]
+    pub fn send(&self, to: u8, message: impl Into<Bytes>) {
+        let Caller::Fiber(world, _) = caller() else { return };
+        let message: Bytes = message.into();
+        let nodes = world.network.borrow().nodes;
+        assert!((1..=nodes).contains(&to), "a message to node {to}, and the nodes are 1 to {nodes}");
+        let crash = world.core.borrow().faults.crash_of_sender((self.address, to));
+        if crash.is_none_or(|(_, fault)| fault.strikes_behind()) {
+            tell(|| format!("node {}: sends to {to}: {}", self.address, shown(&message)));
+            self.post(to, message);
+        }
+        if let Some((at, fault)) = crash {
+            world.crash_now(at, fault);
+        }
+    }
+
+    /// Waits for the next message, at most for `timeout`.
+    ///
+    /// # Panics
+    /// Another thread of this node waits for one too.
+    pub fn receive(&self, timeout: Duration) -> Option<Message> {
+        let message = self.wait(Some(timeout.min(WAIT_MAX)))?;
+        tell(|| format!("node {}: receives from {}: {}", self.address, message.from, shown(&message.bytes)));
+        Some(message)
+    }
+
+    /// Sends a frame, which may be lost.
+    pub(crate) fn post(&self, to: u8, bytes: Bytes) {
+        let Caller::Fiber(world, me) = caller() else { return };
+        {
+            let core = &mut *world.core.borrow_mut();
+            let network = &mut *world.network.borrow_mut();
+            let arrivals = if to == self.address {
+                vec![0]
+            } else {
+                core.faults.frame((self.address, to), core.now_ns, network.nodes)
+            };
+            core.trace_faults();
+            let link = u64::from(self.address) << 8 | u64::from(to);
+            core.event_named(Event::Send, mix(link, arrivals.len() as u64), hash64(&bytes, 0), || {
+                format!("{} bytes to {to}", bytes.len())
+            });
+
+            for ns in arrivals {
+                network.sent += 1;
+                let frame = Message { from: self.address, bytes: bytes.clone() };
+                network.waiting.entry(to).or_default().insert((core.now_ns + ns, network.sent), frame);
+                if let Some(receiver) = network.receivers.get(&to) {
+                    core.set_timer(*receiver, ns);
+                }
+            }
+        }
+        world.switch_point(me);
+    }
+
+    /// Waits for a frame, at most for `timeout`. One fiber at a time may wait at an address.
+    pub(crate) fn wait(&self, timeout: Option<Duration>) -> Option<Message> {
+        let Caller::Fiber(world, me) = caller() else { return None };
+        world.switch_point(me);
+        let until = timeout.map(|timeout| world.core.borrow().now_ns + timeout.as_nanos() as u64);
+        loop {
+            {
+                let core = &mut *world.core.borrow_mut();
+                let network = &mut *world.network.borrow_mut();
+                let other = network.receivers.remove(&self.address).filter(|other| *other != me);
+                let is_shared = other.is_some_and(|other| core.live.contains(&other));
+                assert!(!is_shared, "two threads of node {} wait for messages: let one receive them", self.address);
+                let waiting = network.waiting.entry(self.address).or_default();
+                let first = waiting.first_entry();
+                let due = first.as_ref().map(|first| first.key().0);
+                if let Some(first) = first.filter(|first| first.key().0 <= core.now_ns) {
+                    let frame = first.remove();
+                    core.event(Event::Receive, u64::from(frame.from), hash64(&frame.bytes, 0));
+                    return Some(frame);
+                }
+
+                if until.is_some_and(|until| until <= core.now_ns) {
+                    core.event(Event::Receive, 0, 0);
+                    return None;
+                }
+
+                network.receivers.insert(self.address, me);
+                core.begin_wait(me);
+                if let Some(next) = due.into_iter().chain(until).min() {
+                    core.set_timer(me, next - core.now_ns);
+                }
+            }
+            world.block(me, Reason::Frame);
+        }
+    }
+}
+
+impl Net for SimNet {
+    fn send(&self, to: NodeId, message: Bytes) {
+        SimNet::send(self, u8::try_from(to.0).expect("the number of a node"), message);
+    }
+}
+
+/// Returns the beginning of a message as text, with escapes for other bytes.
+pub(crate) fn shown(bytes: &[u8]) -> String {
+    let (first, rest) = bytes.split_at(bytes.len().min(SHOWN_BYTES));
+    format!(
+        "{}{}",
+        first.escape_ascii(),
+        if rest.is_empty() { String::new() } else { format!(".. ({} bytes)", bytes.len()) }
+    )
+}
+
+/// The nodes of a replicated map use the simulated TCP, which has the same cuts, delays and losses.
+#[cfg(all(feature = "replicated", target_os = "linux"))]
+impl aidb::replicated::KnownNodes for SimNet {
+    fn own_address(&self) -> String {
+        address_of(self.address)
+    }
+
+    fn addresses(&self) -> Vec<String> {
+        (1..=crate::host::world().network.borrow().nodes).map(address_of).collect()
+    }
+}
+
+#[cfg(all(feature = "replicated", target_os = "linux"))]
+fn address_of(node: u8) -> String {
+    format!("{}:7000", crate::host::world().machines.borrow().address(node))
+}

@@ -1,0 +1,323 @@
+//! Simulated locks, condition variables and join handles.
+//!
+//! A lock's word contains its holder; the scheduler knows the waiters. Unlocking wakes every waiter, and the scheduler
+//! decides which one gets the lock, so that any order is explored. In half of the seeds a waiting writer blocks new
+//! readers, as in `parking_lot`, where a thread that reads twice can deadlock with itself. A condition variable
+//! enqueues the waiter before it unlocks.
+//!
+//! Outside a world, and in the body of a run, a lock works as long as it is free. In a dying fiber locking always
+//! succeeds. Locks receive their numbers, for traces and reports, at first use: no address is ever hashed.
+
+use crate::base::trace::Event;
+use crate::runtime::scheduler::{Process, Reason};
+use crate::runtime::tasks::{blocking_fiber, refuse_blocking};
+use crate::runtime::world::{Caller, World, caller, outside};
+use aidb::env::{EnvCondvar, EnvJoin};
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
+use std::time::Duration;
+
+const FREE: u32 = 0;
+/// The holder outside every fiber.
+const BODY: u32 = u32::MAX;
+/// The word of a read-write lock: this value for a writer, else the number of readers.
+const WRITER: u32 = 1 << 31;
+
+fn number(cell: &AtomicU32, world: &World) -> u32 {
+    let number = cell.load(Relaxed);
+    if number != 0 {
+        return number;
+    }
+    let mut core = world.core.borrow_mut();
+    core.names_given += 1;
+    cell.store(core.names_given, Relaxed);
+    core.names_given
+}
+
+/// The way in which a thread holds a [`Lock`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Mutex,
+    Read,
+    Write,
+}
+
+impl Mode {
+    /// Returns the events of locking and of unlocking.
+    fn events(self) -> (Event, Event) {
+        if self == Mode::Read { (Event::ReadLock, Event::ReadUnlock) } else { (Event::Lock, Event::Unlock) }
+    }
+}
+
+/// The state of a mutex or of a reader-writer lock.
+#[derive(Debug)]
+struct Lock {
+    word: AtomicU32,
+    number: AtomicU32,
+}
+
+impl Lock {
+    const fn new() -> Lock {
+        Lock { word: AtomicU32::new(FREE), number: AtomicU32::new(0) }
+    }
+
+    fn take(&self, mode: Mode, holder: u32) -> bool {
+        let (from, to) = match (mode, self.word.load(Relaxed)) {
+            (Mode::Mutex, _) => (FREE, holder),
+            (Mode::Write, _) => (FREE, WRITER),
+            (Mode::Read, readers) if readers < WRITER - 1 => (readers, readers + 1),
+            (Mode::Read, _) => return false,
+        };
+        self.word.compare_exchange(from, to, Acquire, Relaxed).is_ok()
+    }
+
+    /// Gives the lock to a dying fiber, whether it is free or not.
+    fn seize(&self, mode: Mode) {
+        match mode {
+            Mode::Mutex => self.word.store(BODY, Relaxed),
+            Mode::Write => self.word.store(WRITER, Relaxed),
+            Mode::Read => {}
+        }
+    }
+
+    fn lock(&self, mode: Mode) {
+        let (world, me) = match caller() {
+            Caller::Fiber(world, me) => (world, me),
+            Caller::Dying => return self.seize(mode),
+            Caller::Task(_) => refuse_blocking(),
+            _ if self.take(mode, BODY) => return,
+            Caller::Outside => panic!("{}", outside()),
+            Caller::Body(_) => {
+                panic!("a thread of the process holds the lock, and the body of a run cannot wait for it")
+            }
+        };
+        world.switch_point(me);
+        let lock = number(&self.number, &world);
+        let is_kept_out = || {
+            let core = world.core.borrow();
+            mode == Mode::Read && core.writers_first && core.writer_waits(lock)
+        };
+        let mut waited = 0;
+
+        while (is_kept_out() || !self.take(mode, me + 1)) && !world.killing() {
+            waited = 1;
+            let reason = match mode {
+                Mode::Mutex => Reason::Lock { lock, owner: self.word.load(Relaxed).wrapping_sub(1) },
+                Mode::Read => Reason::Read { lock },
+                Mode::Write => Reason::Write { lock },
+            };
+            // This number tells an unlock whether there may be waiters.
+            world.core.borrow_mut().waiting_on_locks += 1;
+            world.block(me, reason);
+        }
+        world.core.borrow_mut().event(mode.events().0, u64::from(lock), waited);
+    }
+
+    fn try_lock(&self, mode: Mode) -> bool {
+        match caller() {
+            Caller::Dying => {
+                self.seize(mode);
+                true
+            }
+            Caller::Task(_) => refuse_blocking(),
+            Caller::Outside | Caller::Body(_) => self.take(mode, BODY),
+            Caller::Fiber(world, me) => {
+                world.switch_point(me);
+                let lock = number(&self.number, &world);
+                let taken = self.take(mode, me + 1);
+                world.core.borrow_mut().event(mode.events().0, u64::from(lock), 2 + u64::from(taken));
+                taken
+            }
+        }
+    }
+
+    fn unlock(&self, mode: Mode) {
+        let word = self.word.load(Relaxed);
+        if mode != Mode::Read {
+            self.word.store(FREE, Relaxed);
+        } else if word & WRITER == 0 {
+            // Dying fibers skip unavailable locks, and later release locks that they never took: the word must not
+            // underflow.
+            self.word.store(word.saturating_sub(1), Relaxed);
+        }
+
+        let Caller::Fiber(world, me) = caller() else { return };
+        let lock = number(&self.number, &world);
+        let mut core = world.core.borrow_mut();
+        core.event(mode.events().1, u64::from(lock), 0);
+        if core.waiting_on_locks > 0 {
+            core.wake_all(|reason| match reason {
+                Reason::Lock { lock: of, .. } | Reason::Read { lock: of } | Reason::Write { lock: of } => of == lock,
+                _ => false,
+            });
+        }
+        drop(core);
+        world.switch_point(me);
+    }
+}
+
+/// The mutex of a simulated world.
+#[derive(Debug)]
+pub struct SimRawMutex(Lock);
+
+#[expect(unsafe_code, reason = "lock_api's contract: at most one holder")]
+// SAFETY: `lock` returns, and `try_lock` returns true, only after a compare-and-exchange from `FREE`. The exception is
+// a dying fiber: all others of its process are dead or dying, and none of them runs again except to be dropped.
+unsafe impl lock_api::RawMutex for SimRawMutex {
+    const INIT: SimRawMutex = SimRawMutex(Lock::new());
+    type GuardMarker = lock_api::GuardNoSend;
+
+    fn lock(&self) {
+        self.0.lock(Mode::Mutex);
+    }
+
+    fn try_lock(&self) -> bool {
+        self.0.try_lock(Mode::Mutex)
+    }
+
+    unsafe fn unlock(&self) {
+        self.0.unlock(Mode::Mutex);
+    }
+
+    fn is_locked(&self) -> bool {
+        self.0.word.load(Relaxed) != FREE
+    }
+}
+
+/// The reader-writer lock of a simulated world.
+#[derive(Debug)]
+pub struct SimRawRwLock(Lock);
+
+#[expect(unsafe_code, reason = "lock_api's contract: one writer or many readers")]
+// SAFETY: as for `SimRawMutex`: the word changes by compare-and-exchange from a state that allows it.
+unsafe impl lock_api::RawRwLock for SimRawRwLock {
+    const INIT: SimRawRwLock = SimRawRwLock(Lock::new());
+    type GuardMarker = lock_api::GuardNoSend;
+
+    fn lock_shared(&self) {
+        self.0.lock(Mode::Read);
+    }
+
+    fn try_lock_shared(&self) -> bool {
+        self.0.try_lock(Mode::Read)
+    }
+
+    unsafe fn unlock_shared(&self) {
+        self.0.unlock(Mode::Read);
+    }
+
+    fn lock_exclusive(&self) {
+        self.0.lock(Mode::Write);
+    }
+
+    fn try_lock_exclusive(&self) -> bool {
+        self.0.try_lock(Mode::Write)
+    }
+
+    unsafe fn unlock_exclusive(&self) {
+        self.0.unlock(Mode::Write);
+    }
+
+    fn is_locked(&self) -> bool {
+        self.0.word.load(Relaxed) != FREE
+    }
+}
+
+/// The condition variable of a simulated world. In some seeds it has spurious wake-ups.
+#[derive(Debug, Default)]
+pub struct SimCondvar {
+    number: AtomicU32,
+}
+
+impl SimCondvar {
+    fn wait_until<T>(&self, guard: &mut lock_api::MutexGuard<'_, SimRawMutex, T>, timeout: Option<Duration>) -> bool {
+        let (world, me) = match caller() {
+            Caller::Dying => return true,
+            Caller::Task(_) => refuse_blocking(),
+            Caller::Outside => panic!("{}", outside()),
+            Caller::Body(_) => panic!("only a thread of the process can wait for a condition variable"),
+            Caller::Fiber(world, me) => (world, me),
+        };
+        let condvar = number(&self.number, &world);
+        let timeout_ns = timeout.map(|timeout| u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX));
+        let spurious = {
+            let mut core = world.core.borrow_mut();
+            core.enqueue(me, condvar);
+            let spurious = core.faults.spurious_wakeup();
+            let clock = core.faults.clocks[usize::from(core.threads[me as usize].node)];
+            let after_ns = spurious.into_iter().chain(timeout_ns.map(|ns| clock.passes(ns))).min();
+            core.event(Event::Wait, u64::from(condvar), after_ns.unwrap_or(u64::MAX));
+            if let Some(after_ns) = after_ns {
+                core.set_timer(me, after_ns);
+            }
+            spurious.is_some_and(|spurious| timeout_ns.is_none_or(|timeout| spurious < timeout))
+        };
+
+        lock_api::MutexGuard::unlocked(guard, || {
+            while world.core.borrow().threads[me as usize].queued.is_some() {
+                world.block(me, Reason::Condvar { condvar });
+            }
+        });
+        let mut core = world.core.borrow_mut();
+        let timed_out = core.threads[me as usize].timed_out && !spurious;
+        core.event(Event::Woken, u64::from(condvar), u64::from(timed_out));
+        timed_out
+    }
+
+    fn wake(&self, all: bool) {
+        let Some((world, me)) = blocking_fiber() else { return };
+        let condvar = number(&self.number, &world);
+        {
+            let mut core = world.core.borrow_mut();
+            let woken = core.notify(condvar, all);
+            let event = if all { Event::NotifyAll } else { Event::Notify };
+            core.event(event, u64::from(condvar), woken.map_or(0, |fiber| u64::from(fiber) + 1));
+        }
+        world.switch_point(me);
+    }
+}
+
+impl EnvCondvar<SimRawMutex> for SimCondvar {
+    fn wait<T>(&self, guard: &mut lock_api::MutexGuard<'_, SimRawMutex, T>) {
+        self.wait_until(guard, None);
+    }
+
+    fn wait_for<T>(&self, guard: &mut lock_api::MutexGuard<'_, SimRawMutex, T>, timeout: Duration) -> bool {
+        self.wait_until(guard, Some(timeout))
+    }
+
+    fn notify_one(&self) {
+        self.wake(false);
+    }
+
+    fn notify_all(&self) {
+        self.wake(true);
+    }
+}
+
+/// A thread of a simulated world.
+#[derive(Debug)]
+pub struct SimJoin {
+    pub(crate) fiber: u32,
+    pub(crate) process: Process,
+}
+
+impl EnvJoin for SimJoin {
+    /// Blocks until the thread has ended. A dying fiber does not wait and receives no error.
+    fn join(self) -> bool {
+        let Some((world, me)) = blocking_fiber() else { return true };
+        world.switch_point(me);
+        loop {
+            {
+                let mut core = world.core.borrow_mut();
+                let thread = &core.threads[self.fiber as usize];
+                if !core.runs(self.process) || thread.state == crate::runtime::scheduler::State::Ended {
+                    let panicked = thread.panicked;
+                    core.event(Event::Join, u64::from(self.fiber), u64::from(panicked));
+                    return !panicked;
+                }
+            }
+            world.block(me, Reason::Join { fiber: self.fiber });
+        }
+    }
+}

@@ -1,0 +1,554 @@
+//! The world: one OS thread, its fibers, its clock, its disk, and the loop that runs them.
+//!
+//! Environment calls find the world through a thread-local pointer, because `lock_api` raw locks have no field to store
+//! it in. Each call first uses [`caller`] to determine its context:
+//! - in a fiber: it may switch, block, and meet faults;
+//! - in the body of a run (the harness): it neither switches nor meets faults, and must not block;
+//! - in a tokio task: it may read clocks and start threads, and panics if it would block (see [`crate::runtime::tasks`]);
+//! - in a fiber that is being killed, or unwinds from a panic: it does nothing, fails if it can, and never blocks;
+//! - outside every world: locks work as long as nobody else holds them.
+//!
+//! **Invariant:** no borrow of `core`, `disk` or `archive` lives across a switch.
+
+use crate::base::trace::Event;
+use crate::fault::{At, Fault, Loss};
+use crate::host::{Machines, Tcp};
+use crate::runtime::archive::ArchiveState;
+use crate::runtime::config::{Violation, WorldConfig};
+use crate::runtime::disk::DiskState;
+use crate::runtime::fiber::{self, Came, Fiber};
+use crate::runtime::harness::Exit;
+use crate::runtime::net::Network;
+use crate::runtime::scheduler::{Core, Process, Reason, State, Stop};
+use crate::runtime::tasks::{TaskMode, Tasks};
+use crate::runtime::watchdog::Pulse;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::io;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// The maximum number of operations in the destructors of a killed fiber. After that the fiber is abandoned.
+const DYING_OPS_MAX: u32 = 100_000;
+/// The simulated time that threads have to end after the main one.
+pub(crate) const LINGER_NS: u64 = 60_000_000_000;
+
+mod current {
+    use super::{Cell, Rc, RefCell, World};
+    thread_local! {
+        pub(super) static WORLD: RefCell<Option<Rc<World>>> = const { RefCell::new(None) };
+        pub(super) static BODY_PANIC: Cell<Option<String>> = const { Cell::new(None) };
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct World {
+    pub(crate) core: RefCell<Core>,
+    /// One for each node; a program on a single node uses the first.
+    pub(crate) disks: Vec<RefCell<DiskState>>,
+    pub(crate) network: RefCell<Network>,
+    pub(crate) machines: RefCell<Machines>,
+    pub(crate) tcp: RefCell<Tcp>,
+    pub(crate) archive: RefCell<ArchiveState>,
+    pub(crate) violation: RefCell<Option<Violation>>,
+    pub(crate) observer: OnceCell<Observer>,
+    pub(crate) tasks: Tasks,
+    killing: Cell<bool>,
+    panicking: Cell<bool>,
+    /// The fibers within [`catch_panic`], and those of them that unwind.
+    catching: RefCell<Vec<u32>>,
+    unwinding: RefCell<Vec<u32>>,
+    running: Cell<Option<u32>>,
+    dying_ops: Cell<u32>,
+    crash: Cell<Option<Crash>>,
+    planted: Vec<String>,
+    seed: u64,
+    pulse: Option<Arc<Pulse>>,
+}
+
+/// A checker that gets the events of [`Env::observe`](aidb::env::Env::observe).
+type Observer = Box<dyn Fn(&dyn std::any::Any)>;
+
+/// How a process dies.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Crash {
+    /// The node; `None` for all of them at once.
+    pub(crate) node: Option<u8>,
+    /// The surviving data after a power loss; `None` for a process crash.
+    pub(crate) loss: Option<Loss>,
+}
+
+impl Crash {
+    /// Returns the effect of a crash fault that hits `node`.
+    pub(crate) fn of(fault: Fault, node: u8) -> Crash {
+        match fault {
+            Fault::Crash { power, loss, .. } => Crash { node: Some(node), loss: power.then_some(loss) },
+            Fault::Outage { loss, .. } => Crash { node: None, loss: Some(loss) },
+            _ => unreachable!("only a crash crashes"),
+        }
+    }
+}
+
+/// The context of an operation's caller.
+pub(crate) enum Caller {
+    Outside,
+    Body(Rc<World>),
+    Dying,
+    Task(Rc<World>),
+    Fiber(Rc<World>, u32),
+}
+
+/// Whether a thread outside every world has called a simulated environment.
+static CALLED_FROM_OUTSIDE: AtomicBool = AtomicBool::new(false);
+
+/// Returns the explanation for a caller outside every world.
+#[cold]
+pub(crate) fn outside() -> &'static str {
+    CALLED_FROM_OUTSIDE.store(true, Ordering::Relaxed);
+    "called from a thread that is no part of the simulated program; start threads with env.spawn or env.spawn_local, not with std::thread or tokio's spawn_blocking"
+}
+
+/// Like [`outside`], for an operation that can fail.
+pub(crate) fn outside_error() -> io::Error {
+    io::Error::other(outside())
+}
+
+/// Returns whether that explanation was given, and resets this.
+pub(crate) fn was_called_from_outside() -> bool {
+    CALLED_FROM_OUTSIDE.swap(false, Ordering::Relaxed)
+}
+
+/// Returns the context of the caller.
+#[inline]
+pub(crate) fn caller() -> Caller {
+    let mut give_up = false;
+    let caller = current::WORLD.with(|world| match world.borrow().as_ref() {
+        None => Caller::Outside,
+        Some(world) => {
+            match world.tasks.mode.get() {
+                TaskMode::Idle => {}
+                TaskMode::Polling if !std::thread::panicking() => return Caller::Task(Rc::clone(world)),
+                TaskMode::Polling | TaskMode::Dropping => return Caller::Dying,
+            }
+            if world.killing.get() || world.panicking.get() {
+                give_up = world.count_dying_op();
+                return Caller::Dying;
+            }
+            match world.running.get() {
+                None => Caller::Body(Rc::clone(world)),
+                Some(fiber) => Caller::Fiber(Rc::clone(world), fiber),
+            }
+        }
+    });
+
+    if give_up {
+        fiber::suspend_for_good();
+    }
+    caller
+}
+
+/// Returns the world of this OS thread.
+pub(crate) fn current() -> Option<Rc<World>> {
+    current::WORLD.with(|world| world.borrow().clone())
+}
+
+/// Records the message of a panic within a world; returns false outside every world.
+pub(crate) fn note_panic(message: String) -> bool {
+    let Some(world) = current() else { return false };
+    if world.killing.get() {
+        // A destructor panics while its thread unwinds. The process aborts, so this is the last chance to report the
+        // cause.
+        eprintln!("seed {}: a destructor panics while its process is killed", world.seed);
+        return false;
+    }
+
+    if let Some(describe_panic) = world.tasks.describe_panic.get() {
+        // Tokio catches the panic, so the fiber that polls the task does not unwind.
+        world.violate(Violation::PANIC, describe_panic(&message));
+        return true;
+    }
+
+    match world.running.get() {
+        None => current::BODY_PANIC.set(Some(message)),
+        Some(fiber) if world.catching.borrow().contains(&fiber) && world.core.try_borrow_mut().is_ok() => {
+            world.unwinding.borrow_mut().push(fiber);
+        }
+        Some(fiber) => {
+            world.panicking.set(true);
+            // The panic may come from within the simulator, while the core is borrowed.
+            let name =
+                world.core.try_borrow().map(|core| core.threads[fiber as usize].name.clone()).unwrap_or_default();
+            world.violate(Violation::PANIC, format!("thread {fiber} '{name}': {message}"));
+        }
+    }
+    true
+}
+
+/// Runs `work`, whose panic is no violation. The process lives on, so the destructors on the way work as usual. But the
+/// fiber is not preempted in them, since a kill could not unwind it a second time.
+pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> std::thread::Result<T> {
+    let run = || std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
+    let Caller::Fiber(world, me) = caller() else { return run() };
+    world.catching.borrow_mut().push(me);
+    let outcome = run();
+    for fibers in &[&world.catching, &world.unwinding] {
+        fibers.borrow_mut().retain(|fiber| *fiber != me);
+    }
+    if world.killing() { Err(Box::new(fiber::Killed)) } else { outcome }
+}
+
+/// Takes the recorded message of a panic in the body.
+pub(crate) fn take_body_panic() -> Option<String> {
+    current::BODY_PANIC.take()
+}
+
+/// Makes `world` the world of this OS thread until the guard is dropped.
+pub(crate) fn enter(world: &Rc<World>) -> Entered {
+    current::WORLD.with(|current| {
+        let former = current.borrow_mut().replace(Rc::clone(world));
+        assert!(former.is_none(), "a world within a world");
+    });
+    Entered
+}
+
+/// See [`enter`].
+pub(crate) struct Entered;
+
+impl Drop for Entered {
+    fn drop(&mut self) {
+        current::WORLD.with(|current| current.borrow_mut().take());
+    }
+}
+
+impl World {
+    pub(crate) fn new(config: &WorldConfig, nodes: usize) -> World {
+        World {
+            core: RefCell::new(Core::new(config, nodes)),
+            machines: RefCell::new(Machines::new(nodes)),
+            disks: (0..=nodes).map(|_| RefCell::new(DiskState::new(config.faults.grows_in_order))).collect(),
+            planted: config.planted.iter().cloned().collect(),
+            seed: config.seed,
+            pulse: Pulse::of_world(config.seed),
+            ..World::default()
+        }
+    }
+
+    /// Returns the disk of the node that `process` runs on.
+    #[inline]
+    pub(crate) fn disk(&self, process: Process) -> &RefCell<DiskState> {
+        &self.disks[usize::from(process.node)]
+    }
+
+    pub(crate) fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    /// Returns the fiber that runs, also while it is being killed.
+    pub(crate) fn running(&self) -> Option<u32> {
+        self.running.get()
+    }
+
+    /// Returns whether the running fiber unwinds towards a [`catch_panic`].
+    #[inline]
+    pub(crate) fn is_unwinding(&self) -> bool {
+        std::thread::panicking() && self.running().is_some_and(|fiber| self.unwinding.borrow().contains(&fiber))
+    }
+
+    pub(crate) fn killing(&self) -> bool {
+        self.killing.get()
+    }
+
+    #[inline]
+    pub(crate) fn planted(&self, name: &str) -> bool {
+        !self.planted.is_empty() && self.planted.iter().any(|planted| planted == name)
+    }
+
+    /// Records a violation; the first one counts. Fibers stop at their next operation.
+    pub(crate) fn violate(&self, kind: &str, message: String) {
+        let mut violation = self.violation.borrow_mut();
+        let first = violation.is_none();
+        let violation = violation.get_or_insert_with(|| Violation { kind: kind.to_owned(), message });
+        if let Ok(mut core) = self.core.try_borrow_mut() {
+            core.stop = Some(Stop::Violation);
+            if first {
+                core.annotate(Event::Violation, || violation.to_string());
+            }
+        }
+    }
+
+    /// A point at which fiber `me` may be switched out.
+    #[inline]
+    pub(crate) fn switch_point(&self, me: u32) {
+        self.pass(me, false);
+    }
+
+    /// A point at which fiber `me` lets other fibers run first.
+    pub(crate) fn yield_point(&self, me: u32) {
+        self.pass(me, true);
+    }
+
+    /// A place where fiber `me` is often delayed for as long as others take to replace what it reads. It is no switch
+    /// point of its own.
+    pub(crate) fn race_point(&self, me: u32) {
+        let behind = {
+            let mut core = self.core.borrow_mut();
+            let point = core.points;
+            core.faults.race_at(point);
+            core.falls_behind(me)
+        };
+        if let Some((ns, reason)) = behind {
+            self.fall_behind(me, ns, reason);
+        }
+    }
+
+    #[inline]
+    fn pass(&self, me: u32, yields: bool) {
+        if self.is_unwinding() {
+            return;
+        }
+        if let Some(pulse) = &self.pulse {
+            pulse.step();
+        }
+
+        let (switch, stop) = {
+            let mut core = self.core.borrow_mut();
+            if let Some((ns, reason)) = core.falls_behind(me) {
+                drop(core);
+                return self.fall_behind(me, ns, reason);
+            }
+            let switch = core.step(me, yields).is_some();
+            (switch, core.stop.is_some() || core.out_of_steps())
+        };
+        if switch || stop {
+            self.suspend(me, stop);
+        }
+    }
+
+    #[cold]
+    fn fall_behind(&self, me: u32, ns: u64, reason: Reason) {
+        // The caller reads whether its last wait timed out after it has locked again, which may happen here.
+        let timed_out = self.core.borrow().threads[me as usize].timed_out;
+        self.block_for(me, ns, reason);
+        self.core.borrow_mut().threads[me as usize].timed_out = timed_out;
+    }
+
+    fn suspend(&self, me: u32, stop: bool) {
+        if stop && self.core.borrow().out_of_steps() {
+            let alive = self.core.borrow().describe_alive();
+            self.violate(Violation::LIVELOCK, format!("the run does not end; threads: {alive}"));
+        }
+        fiber::suspend(self);
+        debug_assert_eq!(self.running.get(), Some(me), "resumed as somebody else");
+    }
+
+    /// Blocks fiber `me` until it is woken.
+    pub(crate) fn block(&self, me: u32, reason: Reason) {
+        self.core.borrow_mut().threads[me as usize].state = State::Blocked(reason);
+        self.suspend(me, false);
+    }
+
+    /// Blocks fiber `me` for `ns`.
+    pub(crate) fn block_for(&self, me: u32, ns: u64, reason: Reason) {
+        {
+            let mut core = self.core.borrow_mut();
+            core.begin_wait(me);
+            core.set_timer(me, ns);
+        }
+        self.block(me, reason);
+    }
+
+    /// Kills the process at this operation of fiber `me`. Does not return.
+    pub(crate) fn crash_now(&self, at: At, fault: Fault) -> ! {
+        let node = {
+            let mut core = self.core.borrow_mut();
+            core.faults.fire(at, fault);
+            core.trace_faults();
+            core.faults.crashes += 1;
+            let me = core.current.expect("a fiber crashes");
+            core.threads[me as usize].node
+        };
+        self.begin_crash(Crash::of(fault, node));
+        fiber::suspend(self);
+        unreachable!("a crashed fiber is only resumed to be killed");
+    }
+
+    /// Marks processes as crashed. They are killed as soon as the running fiber is switched out.
+    pub(crate) fn begin_crash(&self, crash: Crash) {
+        self.core.borrow_mut().stop = Some(Stop::Crash);
+        self.crash.set(Some(crash));
+    }
+
+    /// Stops the run at this operation of a fiber, after a violation. Does not return.
+    pub(crate) fn halt(&self) -> ! {
+        fiber::suspend(self);
+        unreachable!("a halted fiber is only resumed to be killed");
+    }
+
+    /// Counts an operation of a dying fiber; returns true if there were too many and the fiber must be abandoned.
+    fn count_dying_op(&self) -> bool {
+        self.dying_ops.set(self.dying_ops.get() + 1);
+        self.dying_ops.get() > DYING_OPS_MAX && self.running.get().is_some()
+    }
+
+    /// Starts a fiber on a node.
+    pub(crate) fn spawn(&self, node: u8, name: String, body: Box<dyn FnOnce()>) -> u32 {
+        let hash = aidb::base::hash::hash64(name.as_bytes(), 0);
+        if let Some(pulse) = &self.pulse {
+            pulse.spawned(&name);
+        }
+        let mut core = self.core.borrow_mut();
+        let fiber = core.add_thread(node, name, Fiber::new(body));
+        let note = core.trace.recording.then(|| core.threads[fiber as usize].name.clone());
+        core.event_named(Event::Spawn, u64::from(fiber), hash, || note.unwrap_or_default());
+        fiber
+    }
+
+    /// Runs fibers until the main one and all others have ended, the process has crashed, or the run has met a
+    /// violation.
+    pub(crate) fn run_fibers(&self, main: u32, leak_check: bool) -> Exit {
+        let mut deadline = None;
+        loop {
+            let stop = self.core.borrow().stop;
+            match stop {
+                Some(Stop::Violation) => return Exit::Violated,
+                Some(Stop::Crash) => {
+                    let crash = self.crash.get().expect("a crash says how");
+                    if !self.survives(crash) {
+                        return Exit::Crashed { power: crash.loss.is_some() };
+                    }
+                    self.crash.set(None);
+                    self.crash_nodes(crash);
+                    continue;
+                }
+                None => {}
+            }
+
+            let mut core = self.core.borrow_mut();
+            let main_ended = core.threads[main as usize].state == State::Ended;
+            if main_ended && deadline.is_none() {
+                deadline = Some(core.now_ns + LINGER_NS);
+            }
+
+            let late = deadline.is_some_and(|deadline| core.now_ns > deadline) || core.out_of_steps();
+            let next = if late { None } else { core.next() };
+            if let Some(next) = next {
+                drop(core);
+                self.resume(next);
+                self.drop_orphaned_jobs();
+                continue;
+            }
+
+            let alive = core.live.len();
+            let text = core.describe_alive();
+            let livelock = core.out_of_steps();
+            drop(core);
+            if alive == 0 || (main_ended && !leak_check) {
+                return Exit::Finished;
+            }
+
+            let kind = match (livelock, main_ended) {
+                (true, _) => Violation::LIVELOCK,
+                (false, true) => Violation::LEAK,
+                (false, false) => Violation::DEADLOCK,
+            };
+            self.violate(kind, text);
+        }
+    }
+
+    fn resume(&self, id: u32) {
+        let mut fiber = {
+            let mut core = self.core.borrow_mut();
+            core.current = Some(id);
+            core.event(Event::Switch, u64::from(id), 0);
+            let thread = &mut core.threads[id as usize];
+            thread.state = State::Running;
+            thread.fiber.take().expect("a thread that can run has a fiber")
+        };
+
+        self.running.set(Some(id));
+        if let Some(pulse) = &self.pulse {
+            pulse.runs(id);
+        }
+
+        let came = fiber.resume();
+        self.running.set(None);
+        if came == Came::Suspended && !self.panicking.get() {
+            self.core.borrow_mut().threads[id as usize].fiber = Some(fiber);
+            return;
+        }
+
+        if came == Came::Suspended {
+            self.violate(Violation::DROP_BLOCKS, format!("a destructor of thread {id} waits while its thread unwinds"));
+            fiber.leak();
+        } else {
+            fiber.recycle();
+        }
+
+        self.panicking.set(false);
+        self.dying_ops.set(0);
+        let mut core = self.core.borrow_mut();
+        let panicked = came != Came::Returned;
+        core.event(Event::Exit, u64::from(panicked), 0);
+        core.end(id);
+        core.threads[id as usize].panicked = panicked;
+        if panicked {
+            core.stop = Some(Stop::Violation);
+        }
+
+        core.wake_all(|reason| reason == Reason::Join { fiber: id });
+        let node = core.threads[id as usize].node;
+        if node > 0 && !core.is_alive(node) {
+            core.wake_all(|reason| reason == Reason::Node { node });
+        }
+    }
+
+    /// Kills the fibers of the nodes that `dies` accepts. Their destructors run, but operations in them have no effect.
+    pub(crate) fn kill_fibers(&self, dies: impl Fn(u8) -> bool) {
+        self.killing.set(true);
+        let live = self.core.borrow().live.clone();
+        for id in live.into_iter().map(|id| id as usize) {
+            let mut core = self.core.borrow_mut();
+            let thread = &mut core.threads[id];
+            let fiber = thread.fiber.take_if(|_| dies(thread.node));
+            let name = thread.name.clone();
+            drop(core);
+            if let Some(fiber) = fiber {
+                self.unwind(fiber, id as u32, &name);
+            }
+        }
+
+        self.panicking.set(false);
+        self.killing.set(false);
+        self.core.borrow_mut().forget(dies);
+    }
+
+    /// Drops the jobs that tasks have submitted for a dead process, each on a fiber that is killed before it starts.
+    #[inline]
+    pub(crate) fn drop_orphaned_jobs(&self) {
+        while let Some(job) = self.tasks.take_orphaned_job() {
+            self.killing.set(true);
+            self.unwind(Fiber::new(job), 0, crate::runtime::tasks::JOB_THREAD);
+            self.killing.set(false);
+        }
+    }
+
+    /// Resumes a killed fiber so that its destructors run.
+    fn unwind(&self, mut fiber: Fiber, id: u32, name: &str) {
+        self.dying_ops.set(0);
+        self.running.set(Some(id));
+        let came = fiber.resume();
+        self.running.set(None);
+        if came == Came::Suspended {
+            let message = format!("a destructor of thread {id} '{name}' waits while the process is killed");
+            self.violate(Violation::DROP_BLOCKS, message);
+            fiber.leak();
+        } else {
+            fiber.recycle();
+        }
+    }
+
+    /// Returns and clears the recorded crash.
+    pub(crate) fn take_crash(&self) -> Option<Crash> {
+        self.crash.take()
+    }
+}

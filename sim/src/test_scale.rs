@@ -1,1 +1,0 @@
-../../src/base/test_scale.rs
