@@ -147,47 +147,47 @@ pub(crate) fn need_of_key(key: &[u8]) -> Result<Option<crate::base::release::Nee
 /// Planted bugs in this layer that the simulator must detect, with their effects. Others are covered by
 /// `tests/planted.rs` and saved cases.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
-    ("cmd_count_outside_stripe", "a batch counts its keys where others do, whose lock it does not hold"),
+    ("cmd_count_outside_stripe", "a batch writes key counts to a stripe that it has not locked"),
     ("cmd_due_fields_forgotten", "maintenance that leaves some expired fields of a hash does not come back for them"),
-    ("cmd_elements_outlive_batch", "elements in memory stay changed although their batch was refused"),
+    ("cmd_elements_outlive_batch", "in-place element updates are not rolled back when their batch fails"),
     ("cmd_elements_written_first", "elements are in the store before the rest of their batch"),
-    ("cmd_eviction_unlogged", "an evicted key stays in the log and at replicas"),
-    ("cmd_flush_keeps_range", "what a flush leaves behind is not deleted"),
-    ("cmd_id_before_mark", "ids are given out before the store has a bound above them"),
-    ("cmd_leaver_served", "a client that has left is served until it is out of the queues of its keys"),
+    ("cmd_eviction_unlogged", "evictions are neither logged nor replicated"),
+    ("cmd_flush_keeps_range", "a flushed database's data is not deleted"),
+    ("cmd_id_before_mark", "ids are allocated before their upper bound is stored"),
+    ("cmd_leaver_served", "an unblocked client can still be served until it is dequeued"),
     ("cmd_listing_unlocked", "a script or transaction lists keys without their locks"),
-    ("cmd_lock_jumps_queue", "a session whose turn has come queues again"),
-    ("cmd_refusal_untold", "what was replied stands although the store refused the batch"),
+    ("cmd_lock_jumps_queue", "a session requeues after its locks are granted"),
+    ("cmd_refusal_untold", "success replies are sent although the commit failed"),
     ("cmd_refused_record_cached", "the cache keeps the records of a write that the engine has refused"),
     ("cmd_removed_record_cached", "the cache keeps a record that was deleted"),
-    ("cmd_reply_before_sync", "a write is called durable before it is"),
-    ("cmd_served_wake_nobody", "a key that a served client has filled is served to nobody"),
+    ("cmd_reply_before_sync", "a write is reported durable before it is synced"),
+    ("cmd_served_wake_nobody", "a served client's writes do not wake other blocked clients"),
     ("cmd_snapshot_beside_batch", "a snapshot in memory has elements of a batch that has not committed"),
     ("cmd_snapshot_half_batch", "a snapshot in memory takes its shards one by one"),
-    ("cmd_waiter_jumps_queue", "who waits for a key comes before those that were there"),
+    ("cmd_waiter_jumps_queue", "a newly blocked client jumps the queue"),
     ("cmd_waiter_lost", "a blocked client joins only the queue of its first key"),
-    ("cmd_watch_after_unlock", "a watch is raised when others have had the key already"),
+    ("cmd_watch_after_unlock", "watches are triggered after the key locks are released"),
     ("cmd_watch_ignores_expiry", "EXEC runs although a watched key has expired"),
 ];
 
 /// Like [`PLANTED_BUGS`], for command handlers. Handlers are compiled once for all environments, so these bugs exist
 /// only in builds with debug assertions.
 pub const HANDLER_PLANTED_BUGS: &[(&str, &str)] = &[
-    ("cmd_due_field_shown", "a field whose time has come is seen until it is removed in passing"),
-    ("cmd_epoch_reused", "a flushed database gets an epoch that another one has"),
-    ("cmd_expired_written_to", "a write takes a key whose time has come for alive"),
-    ("cmd_expiry_unlogged", "the command log does not hear that a key has expired"),
-    ("cmd_fence_count_lost", "a page of a sorted set that is split counts one entry less than it has"),
+    ("cmd_due_field_shown", "an expired field stays visible until it is lazily removed"),
+    ("cmd_epoch_reused", "a flushed database reuses another database's epoch"),
+    ("cmd_expired_written_to", "a write treats an expired key as live"),
+    ("cmd_expiry_unlogged", "key expiry is not written to the command log"),
+    ("cmd_fence_count_lost", "a sorted set page split undercounts by one entry"),
     ("cmd_first_expiry_logged", "SET with two expiry times is logged with the first one"),
     ("cmd_getex_relative", "GETEX is logged with its relative time"),
     ("cmd_json_edit_drops_expiry", "an edit of a JSON document drops the expiry of its key"),
-    ("cmd_list_end_stale", "the end of a list that is kept in memory has an element that was replaced"),
-    ("cmd_open_page_stale", "a page of a sorted set that is kept in memory for its end does not get new entries"),
-    ("cmd_page_copied_short", "a worn page of a sorted set is copied without its first entry"),
-    ("cmd_patches_skip_gate", "a collection gets patches without asking the gate, and without its mark"),
+    ("cmd_list_end_stale", "a cached list end keeps a replaced element"),
+    ("cmd_open_page_stale", "a sorted set's cached end page misses new entries"),
+    ("cmd_page_copied_short", "a fragmented sorted set page is copied without its first entry"),
+    ("cmd_patches_skip_gate", "collection patches are written without a feature check or format marker"),
     ("cmd_result_before_expiry", "a stored result is logged before the expiry of the key that it replaces"),
-    ("cmd_sample_stale", "a random draw takes a member that was kept in memory and has left the set since"),
-    ("cmd_stretch_miscounted", "an element that is pushed into an uneven stretch of a list is not counted there"),
+    ("cmd_sample_stale", "random sampling returns a cached member that was removed from the set"),
+    ("cmd_stretch_miscounted", "an element pushed into an unevenly spaced list segment is not counted"),
 ];
 
 /// Whether this build has the [`HANDLER_PLANTED_BUGS`].
@@ -196,7 +196,7 @@ pub const HAS_HANDLER_BUGS: bool = cfg!(any(test, debug_assertions));
 /// Planted bugs in replica databases, with their effects. Simulator scenarios detect them.
 pub const FOLLOW_PLANTED_BUGS: &[(&str, &str)] = &[
     ("repl_maintains", "maintenance removes expired keys before the master does"),
-    ("repl_place_apart", "the position in the stream is written in another batch than the data"),
+    ("repl_place_apart", "the replication position is not written atomically with the data"),
     ("repl_place_in_multi", "a batch ends within a transaction of the master"),
     ("repl_read_expires", "a read removes an expired key before the master does"),
 ];

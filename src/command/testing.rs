@@ -48,7 +48,7 @@ impl Databases<StdEnv> {
         let mut out = Encoder::new(protocol);
         let mut batch = self.begin(plan.only(&[args]), context);
         let _ = execute(&mut batch, db, args, &mut out);
-        batch.commit().expect("a store that works");
+        batch.commit().expect("the test store does not fail");
         out.bytes().to_vec()
     }
 }
@@ -170,7 +170,7 @@ pub(super) struct Counted {
 impl Counted {
     pub(super) fn new() -> Counted {
         let store = Arc::new(TestStore::default());
-        let databases = Databases::open(store.clone(), 2).expect("memory works");
+        let databases = Databases::open(store.clone(), 2).expect("the in-memory store does not fail");
         Counted { store, databases, context: Context { now_ms: 1, seed: 1 } }
     }
 
@@ -199,7 +199,7 @@ impl Counted {
             let _ = batch.execute(0, *run, command(args), args, &mut out);
         }
 
-        batch.commit().expect("memory works");
+        batch.commit().expect("the in-memory store does not fail");
         self.context = self.context.next();
         (out.bytes().to_vec(), self.store.take_cost())
     }
@@ -219,6 +219,6 @@ impl Counted {
 
     /// Panics if the databases are inconsistent.
     pub(super) fn check(&self) {
-        assert_eq!(self.databases.check().expect("memory works"), Vec::<String>::new());
+        assert_eq!(self.databases.check().expect("the in-memory store does not fail"), Vec::<String>::new());
     }
 }

@@ -73,7 +73,7 @@ fn numbered(front: &str, count: usize, item: &str) -> String {
 
 impl Client {
     fn new(store: Arc<dyn Store>) -> Client {
-        let databases = Databases::open(store, DATABASES).expect("a store that works");
+        let databases = Databases::open(store, DATABASES).expect("the test store does not fail");
         Client { databases, plan: Plan::new(), db: 0, context: Context { now_ms: START_MS, seed: 1 } }
     }
 
@@ -97,7 +97,7 @@ impl Client {
             }
             replies.push(out.bytes().to_vec());
         }
-        batch.commit().expect("a store that works");
+        batch.commit().expect("the test store does not fail");
         replies
     }
 
@@ -127,7 +127,9 @@ impl Client {
     }
 
     fn remove_expired(&mut self, limit: usize) -> Maintained {
-        self.databases.remove_expired(&mut self.plan, self.context, limit, &mut |_| {}).expect("a store that works")
+        self.databases
+            .remove_expired(&mut self.plan, self.context, limit, &mut |_| {})
+            .expect("the test store does not fail")
     }
 
     /// Runs a scan to its end, and calls `before` ahead of each request. Returns the pages.
@@ -149,7 +151,7 @@ impl Client {
     }
 
     fn check(&mut self) {
-        assert_eq!(self.databases.check().expect("a store that works"), Vec::<String>::new());
+        assert_eq!(self.databases.check().expect("the test store does not fail"), Vec::<String>::new());
     }
 }
 
@@ -621,7 +623,9 @@ fn a_flush_leaves_nothing_in_the_store() {
     }
     client.run(&["FLUSHALL"]);
     assert_eq!(client.run(&["DBSIZE"]), ":0\n");
-    assert!(client.databases.store().walk(&[1], &[255], false).expect("memory works").key().is_none());
+    assert!(
+        client.databases.store().walk(&[1], &[255], false).expect("the in-memory store does not fail").key().is_none()
+    );
     client.check();
 }
 
@@ -757,7 +761,8 @@ fn a_refused_commit_changes_nothing_and_takes_its_replies_back() {
 
 #[test]
 fn sessions_on_many_threads_lose_no_update() {
-    let databases = Databases::<StdEnv>::open(TestStore::as_on_disk(""), DATABASES).expect("memory works");
+    let databases =
+        Databases::<StdEnv>::open(TestStore::as_on_disk(""), DATABASES).expect("the in-memory store does not fail");
     std::thread::scope(|scope| {
         for thread in 0..4u64 {
             let databases = &databases;
@@ -780,16 +785,18 @@ fn sessions_on_many_threads_lose_no_update() {
                         let _ = execute(&mut batch, 0, args, &mut out);
                     }
 
-                    batch.commit().expect("memory works");
+                    batch.commit().expect("the in-memory store does not fail");
                     if round % 10 == 0 {
-                        databases.remove_expired(&mut plan, context, 20, &mut |_| {}).expect("memory works");
+                        databases
+                            .remove_expired(&mut plan, context, 20, &mut |_| {})
+                            .expect("the in-memory store does not fail");
                     }
                 }
             });
         }
     });
 
-    assert_eq!(databases.check().expect("memory works"), Vec::<String>::new());
+    assert_eq!(databases.check().expect("the in-memory store does not fail"), Vec::<String>::new());
     let mut client = Client { databases, plan: Plan::new(), db: 0, context: Context { now_ms: START_MS, seed: 0 } };
     let expected: String = (0..5).map(|_| "  \"240\"\n").collect();
     let shared = ["MGET", "shared:0", "shared:1", "shared:2", "shared:3", "shared:4"];

@@ -18,13 +18,13 @@ pub mod value;
 
 /// This layer's planted bugs, which the simulator must detect, and their effects. Saved cases cover additional ones.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
-    ("cmdlog_batch_in_pieces", "the commands of a batch are logged as if they had nothing to do with each other"),
-    ("cmdlog_begins_unnamed", "a first log that a crash has cut short looks like one whose manifest is lost"),
-    ("cmdlog_manifest_first", "the manifest names the new base before that has its name"),
-    ("cmdlog_tail_kept", "what a crash has left of a last command is not cut off"),
-    ("cmdlog_tail_not_renewed", "commands behind which a sync has failed are taken for durable by the next process"),
-    ("rdb_dir_not_synced", "a snapshot is called written before its name is durable"),
-    ("rdb_named_before_sync", "a snapshot takes the place of the last one before it is durable"),
+    ("cmdlog_batch_in_pieces", "a batch's commands are not logged atomically"),
+    ("cmdlog_begins_unnamed", "a crash while creating the first log looks like a lost manifest"),
+    ("cmdlog_manifest_first", "the manifest lists the new base before it is renamed into place"),
+    ("cmdlog_tail_kept", "a torn final command is not truncated"),
+    ("cmdlog_tail_not_renewed", "commands whose sync failed are treated as durable after a restart"),
+    ("rdb_dir_not_synced", "a snapshot is reported saved before its rename is durable"),
+    ("rdb_named_before_sync", "a snapshot replaces the previous one before it is durable"),
 ];
 
 pub use append_only::{AofSyncPolicy, AofWriter, load_aof};

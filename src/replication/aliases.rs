@@ -1,5 +1,5 @@
 //! Aliases kept for compatibility with the first release.
-#![allow(missing_docs, reason = "the present names have the documentation")]
+#![allow(missing_docs, reason = "documented under the current names")]
 
 use super::Stream;
 pub use super::{AnnotatedPosition as RemarkedPlace, Annotation as Remark, position as place};

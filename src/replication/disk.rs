@@ -118,7 +118,7 @@ impl Frames {
     fn replay(&mut self, frame: &Frame<'_>) -> Result<()> {
         let offset = get_u64(frame.payload, 0).ok_or_else(|| damaged("a frame without an offset"))?;
         if i64::try_from(offset).is_err() {
-            return Err(damaged("an offset beyond those of the protocol"));
+            return Err(damaged("replication offset out of range"));
         }
         if frame.kind == FrameKind::Meta {
             self.begin_at(offset);
@@ -132,7 +132,7 @@ impl Frames {
         }
 
         if offset > self.end {
-            return Err(damaged("bytes of the stream are missing"));
+            return Err(damaged("gap in the replication stream"));
         }
         self.add(offset, (frame.payload.len() - HEADER_BYTES) as u64, frame.lsn, frame.tag);
         Ok(())
@@ -305,10 +305,10 @@ impl<E: Env> DiskBacklog<E> {
         let beside = SEGMENTS_BESIDE * self.segment_bytes;
         let share = share_of_space(self.log.env(), &self.dir, self.frames.end - self.frames.start + beside);
         if self.bytes_max == 0 {
-            return Err(no_space("its size is set to 0"));
+            return Err(no_space("the backlog size is set to 0"));
         }
         if share < beside + self.segment_bytes {
-            return Err(no_space("the data needs its space"));
+            return Err(no_space("the disk space is needed for data"));
         }
 
         let keep = self.frames.end.saturating_sub(self.bytes_max.min(share - beside));

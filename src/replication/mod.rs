@@ -32,13 +32,13 @@ pub use stream::{CutOff, Reader, Stream, StreamReport, Turn};
 
 /// This layer's planted bugs, which the simulator must detect, and their effects.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
-    ("repl_copy_before_insert", "a copy for a replica lacks a write that has ended its turn and is not visible yet"),
-    ("repl_copy_beside_place", "a copy for a replica is taken while others write, and names another position"),
+    ("repl_copy_before_insert", "a full resync misses a write that is sequenced but not yet visible"),
+    ("repl_copy_beside_place", "a full resync snapshot races with writes and reports the wrong position"),
     ("repl_cut_under_feed", "the backlog drops bytes that a replica has not read yet"),
-    ("repl_id_kept", "a master that starts again goes on under its old id, although replicas may have more than it"),
-    ("repl_log_outlives_copy", "a command log names positions although it lacks the data of the last copy"),
-    ("repl_place_unlogged", "a command log lacks the positions behind bytes without data"),
-    ("repl_reframed", "a replica passes on other bytes than those of its master"),
+    ("repl_id_kept", "a restarted master keeps its replication id although replicas may be ahead"),
+    ("repl_log_outlives_copy", "a command log records positions although it lacks the last full resync's data"),
+    ("repl_place_unlogged", "a command log omits the position after commands that change no data"),
+    ("repl_reframed", "a replica alters the stream that it relays"),
     ("repl_shown_early", "replicas see a command before its data is in the store"),
-    ("repl_stream_db_lost", "a replica forgets which database the stream has selected behind a copy"),
+    ("repl_stream_db_lost", "a replica forgets the selected database after a full resync"),
 ];

@@ -10,7 +10,7 @@
 //! REPLCONF version 9.0.0                     the same
 //! REPLCONF ip-address 10.0.0.7               the same                                      only with an announced address
 //! PSYNC <id> <next offset> [FAILOVER] | PSYNC ? -1
-//!                                            +CONTINUE [<id>]               the stream goes on
+//!                                            +CONTINUE [<id>]               partial resync
 //!                                            +FULLRESYNC <id> <offset>      then empty lines until the snapshot is ready, then one of
 //!                                            $<bytes>                       a snapshot of this length, then the stream
 //!                                            $EOF:<40 bytes>                a snapshot, these 40 bytes, then the stream
@@ -186,8 +186,8 @@ impl Handshake {
             Awaited::Pong => self.read_pong(line)?,
             Awaited::Login if line.starts_with(b"+") => self.awaited = Awaited::Options(self.put_options()),
             Awaited::Login => {
-                let advice = "masteruser and masterauth must name a user of the master with its password";
-                return Err(format!("it refuses the login: {}; {advice}", text(line)));
+                let advice = "set masteruser and masterauth to valid credentials for the master";
+                return Err(format!("authentication failed: {}; {advice}", text(line)));
             }
             Awaited::Options(left) if matches!(line[0], b'+' | b'-') => {
                 self.condition.read(line);
@@ -215,7 +215,10 @@ impl Handshake {
 
         if self.greeting.password.is_empty() {
             if wants_login {
-                return Err("it wants a password: set masterauth, and masteruser unless the user is default".to_owned());
+                return Err(
+                    "the master requires a password: set masterauth, and masteruser unless the user is default"
+                        .to_owned(),
+                );
             }
             self.awaited = Awaited::Options(self.put_options());
             return Ok(());
@@ -296,12 +299,12 @@ fn text(line: &[u8]) -> String {
 }
 
 fn unexpected(line: &[u8]) -> String {
-    format!("it is no master that a replica can copy: it says {:?}", text(line))
+    format!("unexpected handshake reply from the master: {:?}", text(line))
 }
 
 /// Explains an error reply to the handshake.
 fn refusal(line: &[u8]) -> String {
-    if line.starts_with(b"-") { format!("it refuses: {}", text(line)) } else { unexpected(line) }
+    if line.starts_with(b"-") { format!("the master refused to sync: {}", text(line)) } else { unexpected(line) }
 }
 
 #[cfg(test)]
@@ -380,16 +383,16 @@ mod tests {
         let with = |password: &str| Greeting { password: password.to_owned(), ..Greeting::default() };
         let refused = |greeting, lines: &[&str]| talk(greeting, lines).1.unwrap_err();
         assert!(refused(with(""), &["-NOAUTH Authentication required.\r\n"]).contains("set masterauth"));
-        assert!(refused(with("x"), &["+PONG\r\n", "-WRONGPASS no\r\n"]).contains("WRONGPASS no; masteruser"));
-        assert!(refused(with(""), &["-LOADING soon\r\n"]).contains("it refuses: LOADING soon"));
-        assert!(refused(with(""), &["HTTP/1.1 400 Bad Request\r\n"]).contains("no master"));
+        assert!(refused(with("x"), &["+PONG\r\n", "-WRONGPASS no\r\n"]).contains("WRONGPASS no; set masteruser"));
+        assert!(refused(with(""), &["-LOADING soon\r\n"]).contains("refused to sync: LOADING soon"));
+        assert!(refused(with(""), &["HTTP/1.1 400 Bad Request\r\n"]).contains("unexpected handshake reply"));
         let options = "+OK\r\n+OK\r\n+OK\r\n";
         assert!(refused(with(""), &["+PONG\r\n", options, "-NOMASTERLINK no\r\n"]).contains("NOMASTERLINK"));
         assert!(
-            refused(with(""), &["+PONG\r\n", options, "+CONTINUE\r\n"]).contains("no master"),
+            refused(with(""), &["+PONG\r\n", options, "+CONTINUE\r\n"]).contains("unexpected handshake reply"),
             "it asked for a copy"
         );
-        assert!(refused(with(""), &[&"x".repeat(LINE_BYTES_MAX)]).contains("no master"));
+        assert!(refused(with(""), &[&"x".repeat(LINE_BYTES_MAX)]).contains("unexpected handshake reply"));
     }
 
     #[test]

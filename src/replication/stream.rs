@@ -74,14 +74,13 @@ struct OnDisk<E: Env> {
 impl<E: Env> OnDisk<E> {
     /// Deletes the backlog. If it ran out of space, it may be recreated later.
     fn give_up(&mut self, error: &Error) {
-        tracing::warn!(
-            "the backlog on disk is given up, so replicas that were away may need a copy of all data: {error}"
+        tracing::warn!(%error, "disabling the on-disk backlog; disconnected replicas may need a full resync"
         );
         if *error.kind() != ErrorKind::NoSpace {
             self.open = None;
         }
         if let Some(Err(error)) = self.backlog.take().map(DiskBacklog::remove) {
-            tracing::warn!("{error}");
+            tracing::warn!(%error, "failed to remove the on-disk backlog");
         }
     }
 }
@@ -379,8 +378,8 @@ impl Inner {
         if self.shows_synced { self.synced.min(self.position.offset) } else { self.position.offset }
     }
 
-    /// Drops bytes that nobody needs, and cuts off readers that lag too far behind. Readers may get older bytes from
-    /// disk if there are any.
+    /// Trims the in-memory backlog. Without an on-disk backlog to fall back on, it keeps unread bytes and disconnects
+    /// readers that exceed the lag limit.
     fn trim(&mut self, has_disk: bool) {
         let end = self.backlog.end();
         if end - self.backlog.start() <= self.backlog_bytes {
@@ -402,7 +401,7 @@ impl Inner {
         let start = self.backlog.start();
         self.backlog.trim(offset);
         let dropped = start..self.backlog.start();
-        assert!(!self.readers.values().any(|reached| dropped.contains(reached)), "a reader keeps its next bytes");
+        assert!(!self.readers.values().any(|reached| dropped.contains(reached)), "the backlog retains unread bytes");
     }
 }
 
@@ -580,7 +579,7 @@ impl<E: Env> Reader<E> {
         let reader =
             self.stream.disk.lock().backlog.as_ref().and_then(|backlog| backlog.reader(reached)).ok_or(CutOff)?;
         let read = reader.read(reached, to, bytes_max, out);
-        let read = read.inspect_err(|error| tracing::warn!("cannot read the backlog for a replica: {error}"));
+        let read = read.inspect_err(|error| tracing::warn!(%error, "cannot read the backlog for a replica"));
         read.ok().filter(|read| *read > reached).ok_or(CutOff)
     }
 
@@ -785,6 +784,6 @@ mod tests {
         env.set_room(None);
         stream.trim_disk();
         fill();
-        assert!((1 << 20..2 << 20).contains(&kept()), "it has begun anew: {}", kept());
+        assert!((1 << 20..2 << 20).contains(&kept()), "the backlog was recreated: {}", kept());
     }
 }

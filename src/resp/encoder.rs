@@ -70,7 +70,7 @@ impl Encoder {
 
     /// Removes everything written after the first `len` bytes, for a reply that proved to be wrong.
     pub fn truncate(&mut self, len: usize) {
-        assert!(len <= self.out.len(), "cannot take back {len} of {} bytes", self.out.len());
+        assert!(len <= self.out.len(), "cannot truncate to {len} bytes: the buffer has only {}", self.out.len());
         self.out.truncate(len);
     }
 
@@ -152,7 +152,7 @@ impl Encoder {
         self.length(b'$', len);
         let start = self.out.len();
         write(self)?;
-        assert_eq!(self.out.len() - start, len, "parts of a string");
+        assert_eq!(self.out.len() - start, len, "the parts must add up to the declared length");
         self.out.extend_from_slice(b"\r\n");
         Ok(())
     }
@@ -175,7 +175,7 @@ impl Encoder {
         });
     }
 
-    /// Writes the null array (RESP2: the null array).
+    /// Writes a null in place of an array (RESP2: the null array).
     pub fn null_array(&mut self) {
         self.out.extend_from_slice(match self.protocol {
             Protocol::Resp2 => b"*-1\r\n",

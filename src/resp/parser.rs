@@ -102,7 +102,7 @@ pub(super) struct Span {
 impl Span {
     #[inline]
     pub(super) fn new(start: usize, end: usize) -> Span {
-        assert!(start <= end && end <= u32::MAX as usize, "a range of the read buffer: {start}..{end}");
+        assert!(start <= end && end <= u32::MAX as usize, "invalid read buffer range {start}..{end}");
         Span { start: start as u32, end: end as u32 }
     }
 

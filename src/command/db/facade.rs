@@ -159,7 +159,7 @@ impl<E: Env> Databases<E> {
         self.evictor.try_evict(self, context, coming, bytes_max, notify)
     }
 
-    /// Makes `now_ms` the last use of keys created from here on.
+    /// Sets the initial access time of subsequently created keys.
     #[inline]
     pub(in crate::command) fn begin_uses(&self, now_ms: u64) {
         self.evictor.uses().begin(now_ms);

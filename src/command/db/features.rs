@@ -196,9 +196,8 @@ pub(in crate::command) fn need_of_key(key: &[u8], upkeep_of: UpkeepOf) -> Result
 
     let name = name.escape_ascii();
     let version = env!("CARGO_PKG_VERSION");
-    let why = format!(
-        "the data uses features that version {version} lacks: {name}; use the later version that has written it"
-    );
+    let why =
+        format!("the data uses features that version {version} lacks: {name}; use the later version that wrote it");
     Err(Error::new(ErrorKind::InvalidArgument, why))
 }
 

@@ -39,13 +39,13 @@ pub(super) fn copy_key(epoch: u32, id: u64) -> Vec<u8> {
     [COPY_PREFIX, &epoch.to_be_bytes(), &id.to_be_bytes()].concat()
 }
 
-/// Returns the epoch and the id of such a mark.
+/// Parses a copy marker's key into its epoch and id.
 pub(super) fn parse_copy_key(key: &[u8]) -> Option<(u32, u64)> {
     let (epoch, id) = key.strip_prefix(COPY_PREFIX)?.split_first_chunk()?;
     Some((u32::from_be_bytes(*epoch), u64::from_be_bytes(id.try_into().ok()?)))
 }
 
-/// Returns the range of all such marks.
+/// Returns the key range of all copy markers.
 pub(super) fn copy_keys() -> (Vec<u8>, Vec<u8>) {
     (COPY_PREFIX.to_vec(), copy_key(u32::MAX, u64::MAX))
 }
@@ -64,7 +64,7 @@ impl Layout {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![LAYOUT_VERSION];
         put_u32(&mut out, self.next_epoch);
-        put_u32(&mut out, u32::try_from(self.epochs.len()).expect("databases are far fewer"));
+        put_u32(&mut out, u32::try_from(self.epochs.len()).expect("the database count fits in a u32"));
         for &epoch in &self.epochs {
             put_u32(&mut out, epoch);
         }

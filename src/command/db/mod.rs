@@ -720,7 +720,7 @@ impl Stored {
         }
 
         let mut layout = match &stored {
-            Some(bytes) => Layout::decode(bytes).ok_or_else(|| damaged("unknown layout of databases"))?,
+            Some(bytes) => Layout::decode(bytes).ok_or_else(|| damaged("malformed database layout"))?,
             None => Layout::default(),
         };
         while layout.epochs.len() < count {

@@ -30,7 +30,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 fn dbsize(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {
-    out.integer(i64::try_from(ctx.size()).expect("fewer keys than addresses"));
+    out.integer(i64::try_from(ctx.size()).expect("the key count does not overflow"));
     Ok(())
 }
 

@@ -53,7 +53,7 @@ pub(in crate::command) fn parse_option(when: When, text: &[u8], now_ms: u64, com
         return Err(invalid(command));
     }
     let at = when.resolve(value, now_ms).ok_or_else(|| invalid(command))?;
-    Ok(u64::try_from(at).expect("positive plus the time"))
+    Ok(u64::try_from(at).expect("the expiry time is positive"))
 }
 
 /// The options `NX`, `XX`, `GT` and `LT`.

@@ -64,24 +64,23 @@ impl Failure {
     #[doc(hidden)]
     pub const LACKS_SPACE: Failure = Failure::Text(
         "MISCONF Errors writing to storage: No space left on the disk beyond the reserve for compactions. Delete keys or enlarge the \
-         disk; writes then resume by themselves",
+         disk; writes then resume automatically",
     );
     /// A restart would lose the written data.
     pub const UNSAVED: Failure = Failure::Text(
-        "MISCONF a restart would lose what is written now: the server is about to end, or its last snapshot has failed, as its log \
-         says. BGSAVE tries again, and the setting stop-writes-on-bgsave-error lets writes go on",
+        "MISCONF a restart would lose new writes: the server is shutting down or its last snapshot has failed (see the \
+         log). Retry with BGSAVE, or disable stop-writes-on-bgsave-error to allow writes",
     );
     /// The databases are a read-only replica.
     pub const READ_ONLY: Failure = Failure::Text("READONLY You can't write against a read only replica.");
     /// Too few replicas are within the allowed lag (`min-replicas-to-write`).
     pub const LACKS_REPLICAS: Failure = Failure::Text("NOREPLICAS Not enough good replicas to write.");
     /// The command accesses a key that belongs to other databases.
-    pub const CROSS_SLOT: Failure = Failure::Text(
-        "CROSSSLOT Keys in request don't hash to the same slot: those that it reaches without naming them",
-    );
+    pub const CROSS_SLOT: Failure =
+        Failure::Text("CROSSSLOT Keys in request don't hash to the same slot: the command accessed an undeclared key");
     /// The command needs all keys of a node, but these databases have only some of them.
     pub const ALL_SLOTS: Failure =
-        Failure::Text("ERR in a cluster this command is not for scripts: it concerns the keys of all slots");
+        Failure::Text("ERR this command is not allowed from scripts in a cluster, because it accesses all slots");
     /// There is no database with this number.
     pub const DB_RANGE: Failure = Failure::Text("ERR DB index is out of range");
 

@@ -31,7 +31,7 @@ pub enum Limit {
 #[derive(Debug)]
 pub struct Limits([AtomicU64; 9]);
 
-/// The index of a limit that [`Limit`] lacks, since programs may match all its variants.
+/// The index of a limit that cannot be added to [`Limit`], because applications may match on it exhaustively.
 const STREAM_NODE_BYTES: usize = 8;
 
 impl Default for Limits {

@@ -375,7 +375,7 @@ impl Big {
             *digit = (u64::from(*digit) + (borrow << 32) - taken) as u32;
         }
 
-        assert_eq!(borrow, 0, "the larger was the smaller");
+        assert_eq!(borrow, 0, "subtraction underflow");
         self.trim();
         true
     }

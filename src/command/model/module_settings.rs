@@ -19,7 +19,7 @@ struct Foreign {
     name: &'static str,
     /// Its types in files, in any version.
     ids: &'static [ModuleId],
-    /// The beginnings of the names of its commands that write.
+    /// The name prefixes of its write commands.
     commands: &'static [&'static str],
 }
 
@@ -84,7 +84,10 @@ impl FromStr for ForeignTypes {
         let mut types = ForeignTypes::default();
         for name in text.split([' ', ',']).filter(|name| !name.is_empty()) {
             let Some(foreign) = ForeignType::all().find(|foreign| foreign.name().eq_ignore_ascii_case(name)) else {
-                return Err(format!("'{name}' is none of the types that can be left out: {}", ForeignTypes(u32::MAX)));
+                return Err(format!(
+                    "'{name}' is not one of the types that can be left out: {}",
+                    ForeignTypes(u32::MAX)
+                ));
             };
             types.0 |= 1 << foreign.0;
         }
@@ -199,7 +202,7 @@ impl ModuleSettings {
         let name = args[0].escape_ascii();
         if only_defines_index(args) {
             self.index_commands.fetch_add(1, Relaxed);
-            tracing::warn!("'{name}' is left out: this server has no search indexes");
+            tracing::warn!(command = %name, "skipping command: this server has no search indexes");
             return Ok(true);
         }
 
@@ -209,9 +212,7 @@ impl ModuleSettings {
         }
 
         if self.commands[foreign.0].fetch_add(1, Relaxed) == 0 {
-            tracing::warn!(
-                "'{name}' and further commands of the type {} are left out; INFO counts them",
-                foreign.name()
+            tracing::warn!(command = %name, data_type = %foreign.name(), "commands for this type are left out; INFO counts them"
             );
         }
         Ok(true)
@@ -236,10 +237,8 @@ impl ModuleSettings {
     pub(in crate::command) fn count_guessed_filter(&self) {
         if self.guessed_filters.fetch_add(1, Relaxed) == 0 {
             let BloomDefaults { error_rate, capacity, expansion } = self.bloom_defaults();
-            tracing::warn!(
-                "the master or the log creates Bloom filters with its defaults, which this server cannot know; they get bf-error-rate \
-                 {error_rate}, bf-initial-size {capacity} and bf-expansion-factor {expansion}. If the source has other values, set \
-                 them here and copy again"
+            tracing::warn!(bf_error_rate = %error_rate, bf_initial_size = %capacity, bf_expansion_factor = %expansion, "the master or log creates Bloom filters with unknown defaults, so local settings apply; if they \
+                 differ, set bf-error-rate, bf-initial-size and bf-expansion-factor to match and resync"
             );
         }
     }

@@ -89,7 +89,10 @@ impl<F: Copy> Registry<F> {
             let container = container.map(|name| self.commands.iter_mut().find(|command| command.name == name));
             match container {
                 None => self.commands.push(command),
-                Some(container) => container.expect("a container stands before its parts").subcommands.push(command),
+                Some(container) => container
+                    .expect("a container command is registered before its subcommands")
+                    .subcommands
+                    .push(command),
             }
         }
 
@@ -101,17 +104,17 @@ impl<F: Copy> Registry<F> {
         self.index = vec![NOTHING; (self.commands.len() * 2).next_power_of_two()];
         for (number, command) in self.commands.iter().enumerate() {
             let name = command.name.as_bytes();
-            assert!(!name.is_empty() && name.len() <= NAME_BYTES_MAX, "{}: an impossible name", command.name);
+            assert!(!name.is_empty() && name.len() <= NAME_BYTES_MAX, "{}: invalid command name", command.name);
             let mut slot = hash(name) & (self.index.len() - 1);
             while self.index[slot] != NOTHING {
                 assert!(
                     self.commands[self.index[slot] as usize].name != command.name,
-                    "{} is there twice",
+                    "{} is registered twice",
                     command.name
                 );
                 slot = (slot + 1) & (self.index.len() - 1);
             }
-            self.index[slot] = u16::try_from(number).expect("fewer commands than that");
+            self.index[slot] = u16::try_from(number).expect("the command count fits in the index");
         }
         self
     }
@@ -156,7 +159,7 @@ impl<F: Copy> Registered<F> {
         let mut subcommands = Vec::new();
         for sub in row.subcommands {
             let own = sub.spec.name.strip_prefix(spec.name).and_then(|rest| rest.strip_prefix('|'));
-            assert!(own.is_some(), "{} is no subcommand of {}", sub.spec.name, spec.name);
+            assert!(own.is_some(), "{} is not a subcommand of {}", sub.spec.name, spec.name);
             subcommands.push(Registered::new(sub, wrap));
         }
         Registered { run: wrap(row.run), spec, subcommands }

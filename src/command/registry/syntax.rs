@@ -116,7 +116,7 @@ impl Argument {
         if !word.starts_with(|first: char| first.is_ascii_lowercase()) {
             let token = Argument::new(word.to_ascii_lowercase(), Kind::PureToken, Vec::new());
             return if word.is_empty() {
-                Err(Malformed("a bar without a word"))
+                Err(Malformed("empty alternative"))
             } else {
                 Ok(Argument { token: word, ..token })
             };
@@ -189,7 +189,7 @@ pub fn parse(syntax: &'static str) -> Result<Vec<Argument>, Malformed> {
     match (alternatives.len(), closed) {
         (1, None) => Ok(alternatives.remove(0)),
         (_, None) => Err(Malformed("alternatives outside brackets")),
-        _ => Err(Malformed("a bracket closed that was never opened")),
+        _ => Err(Malformed("unexpected closing bracket")),
     }
 }
 
@@ -218,7 +218,7 @@ fn sequences(rest: &mut &'static str) -> Result<(Vec<Vec<Argument>>, Option<char
             }
             _ => {
                 let argument = if matches!(next, '(' | '[') { group(rest)? } else { word(rest)? };
-                alternatives.last_mut().expect("there is a first one").push(argument);
+                alternatives.last_mut().expect("the list is not empty").push(argument);
             }
         }
     }
@@ -236,7 +236,7 @@ fn group(rest: &mut &'static str) -> Result<Argument, Malformed> {
     *rest = &rest[1..];
     let (mut alternatives, closed) = sequences(rest)?;
     if closed != Some(if optional { ']' } else { ')' }) {
-        return Err(Malformed("brackets that do not match"));
+        return Err(Malformed("mismatched brackets"));
     }
 
     let mut argument = if alternatives.len() == 1 {

@@ -75,7 +75,7 @@ fn functions_of_two_types_share_an_index() {
 }
 
 #[test]
-#[should_panic(expected = "hset is there twice")]
+#[should_panic(expected = "hset is registered twice")]
 fn a_name_taken_twice_is_refused() {
     Registry::new(&[FAMILY, FAMILY]);
 }

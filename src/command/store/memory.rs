@@ -195,7 +195,7 @@ fn shards_of(operation: &Operation<'_>) -> Result<RangeInclusive<usize>> {
             Ok(shard..=shard)
         }
         ValueKind::RangeDelete => Ok(partition::shards_between(operation.key, end_of(operation))),
-        other => Err(Error::invalid_argument(format_args!("memory storage takes no operation of kind {other:?}"))),
+        other => Err(Error::invalid_argument(format_args!("memory storage does not support {other:?} operations"))),
     }
 }
 

@@ -10,7 +10,7 @@ fn told(client: &mut Client, request: &str) -> String {
     }
     let (batch, came) = client.begin(request);
     assert_ne!(came, Executed::Unlocked, "{request}");
-    batch.commit().expect("memory works");
+    batch.commit().expect("the in-memory store does not fail");
     let mut text = String::new();
     let mut modified = BTreeSet::new();
 

@@ -73,7 +73,7 @@ fn abandon(client: &mut Client, lines: &[&str], is_dropped: bool) -> DatabaseSna
     assert!(!out.bytes().starts_with(b"-"), "{lines:?}");
     let beside = DatabaseSnapshot::of(client.databases.store().freeze().unwrap(), 0).unwrap();
     if !is_dropped {
-        batch.commit().expect("memory works");
+        batch.commit().expect("the in-memory store does not fail");
     }
     beside
 }

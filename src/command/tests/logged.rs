@@ -95,7 +95,7 @@ pub(super) fn write_anew(client: &Client, has_snapshot: bool) {
     let log = databases.command_log().expect("there is one");
     let prepared = log.prepare().expect("room");
     let frozen = databases.freeze_with_log(now_ms, |_| log.switch(prepared));
-    let (switched, snapshot) = frozen.expect("a store that works");
+    let (switched, snapshot) = frozen.expect("the test store does not fail");
     if has_snapshot {
         dump::save_front(&StdEnv, &snapshot, &switched.base).expect("room");
     } else {
@@ -200,7 +200,7 @@ fn a_reload_logs_what_has_expired() {
     client.run_all("SET k 1 PX 5;HSET h a 1 b 1;HPEXPIRE h 5 FIELDS 1 a;HSET gone a 1;HPEXPIRE gone 5 FIELDS 1 a");
     client.context.now_ms += 5;
     let path = dir.path().join("dump.rdb");
-    let snapshot = client.databases.freeze(client.context.now_ms).expect("a store that works");
+    let snapshot = client.databases.freeze(client.context.now_ms).expect("the test store does not fail");
     dump::save(&StdEnv, &snapshot, &path, &mut |_| Ok(())).expect("room");
     dump::load(&StdEnv, &client.databases, &path, client.context, &mut |_, _| ()).expect("a whole file");
     client.run_all("APPEND k 2;HSETNX h a 2;HSETNX gone b 2");

@@ -8,7 +8,7 @@ use std::ops::{ControlFlow, Range};
 /// Creates a client of databases with these slots.
 fn part(common: &Arc<Common>, slots: Range<u16>) -> Client {
     let store = Arc::new(MemoryStore::<StdEnv>::new());
-    let databases = Databases::open_part(store, 1, common.clone(), slots).expect("memory works");
+    let databases = Databases::open_part(store, 1, common.clone(), slots).expect("the in-memory store does not fail");
     Client { databases, plan: Plan::new(), db: 0, context: Context { now_ms: START_MS, seed: 1 } }
 }
 
@@ -55,6 +55,6 @@ fn the_keys_of_a_slot_are_found() {
         found.insert(String::from_utf8_lossy(key).into_owned());
         ControlFlow::Continue(())
     };
-    client.databases.walk_slot(client.context, 0, slot(b"bar"), visit).expect("memory works");
+    client.databases.walk_slot(client.context, 0, slot(b"bar"), visit).expect("the in-memory store does not fail");
     assert_eq!(found.into_iter().collect::<Vec<_>>(), ["bar", "{bar}2", "{bar}3"]);
 }

@@ -15,7 +15,7 @@ fn is_noticed(bug: &'static str, story: impl Fn(&mut Client, &TestStore) -> bool
         let mut client = Client::new(store.clone());
         let is_right = story(&mut client, &store);
         store.fails.store(0, Ordering::Relaxed);
-        let wrong = client.databases.check().expect("memory works");
+        let wrong = client.databases.check().expect("the in-memory store does not fail");
         assert_eq!(is_right && wrong.is_empty(), planted.is_empty(), "{planted}: {wrong:?}");
     }
 }
@@ -27,7 +27,7 @@ fn is_noticed_in_memory(bug: &'static str, story: impl Fn(&mut Client) -> bool) 
         crate::env::plant(planted);
         let mut client = Client::new(Arc::new(MemoryStore::in_env(StdEnv).in_place()));
         let is_right = story(&mut client);
-        let wrong = client.databases.check().expect("memory works");
+        let wrong = client.databases.check().expect("the in-memory store does not fail");
         assert_eq!(is_right && wrong.is_empty(), planted.is_empty(), "{planted}: {wrong:?}");
     }
 }
@@ -130,7 +130,10 @@ fn an_expired_key_may_be_removed_under_its_watch() {
         client.batch(&[words("SET k v PX 5")]);
         client.context.now_ms += 10;
         let watch = Arc::new(WatchFlag::default());
-        let key = client.databases.watch(&mut Plan::new(), client.context, 0, b"k", &watch).expect("memory works");
+        let key = client
+            .databases
+            .watch(&mut Plan::new(), client.context, 0, b"k", &watch)
+            .expect("the in-memory store does not fail");
         client.run(&["DEL", "k"]);
         client.databases.unwatch(&[key], &watch);
         !watch.is_raised()

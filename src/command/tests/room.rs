@@ -46,7 +46,7 @@ impl Limited {
                 evicted.push(String::from_utf8_lossy(change.key).into_owned());
             }
         };
-        client.databases.evict(client.context, coming, bytes_max, notify).expect("memory works")
+        client.databases.evict(client.context, coming, bytes_max, notify).expect("the in-memory store does not fail")
     }
 
     /// Runs a request as the server does. Returns the reply.

@@ -157,7 +157,10 @@ impl Client {
     /// Returns the header of the only key.
     fn only_header(&self) -> Header {
         let walk = self.databases.store().walk(&[Zone::Record as u8], &[Zone::Record as u8 + 1], false);
-        Header::decode(walk.expect("memory works").value().expect("memory works")).expect("a record")
+        Header::decode(
+            walk.expect("the in-memory store does not fail").value().expect("the in-memory store does not fail"),
+        )
+        .expect("a record")
     }
 }
 
@@ -231,7 +234,9 @@ fn a_set_worn_by_removals_is_written_anew() {
     assert_eq!(second.1, 75);
     assert_ne!(first.0, second.0);
     let (low, high) = element_range(0, first.0);
-    assert!(client.databases.store().walk(&low, &high, false).expect("memory works").key().is_none());
+    assert!(
+        client.databases.store().walk(&low, &high, false).expect("the in-memory store does not fail").key().is_none()
+    );
     client.batch(&[Act::Add(Of::Set, 0..1425, false).request(), Act::Remove(Of::Set, 10..1500).request()]);
     assert_eq!(ids(&client), None, "ten members are packed");
     assert_eq!(client.run(&["SCARD", "s"]), ":10\n");

@@ -112,10 +112,10 @@ fn judge_failure(name: &str, reply: &[u8], is_strict: bool) -> Result<(), String
     }
     if is_strict {
         return Err(format!(
-            "'{name}' does not fit the data: {error}; `aidb import --skip-failed` leaves out such commands"
+            "'{name}' does not fit the data: {error}; `aidb import --skip-failed` skips such commands"
         ));
     }
-    tracing::warn!("'{name}' in the command log does not fit the data, and has no effect: {error}");
+    tracing::warn!(command = %name, %error, "skipping a logged command that does not fit the data");
     Ok(())
 }
 

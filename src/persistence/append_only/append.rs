@@ -43,7 +43,7 @@ impl<E: Env> AppendFile<E> {
             opened => opened.map_err(failed)?,
         };
         if file.len().map_err(failed)? > bytes {
-            cut(env, &file, bytes).map_err(|error| Error::io("cut", path, error))?;
+            cut(env, &file, bytes).map_err(|error| Error::io("truncate", path, error))?;
         }
         Ok(AppendFile::at(env, file, path, bytes))
     }
@@ -90,7 +90,7 @@ impl<E: Env> AppendFile<E> {
 
     /// Removes any partial data left by a failed write.
     fn take_back(&self) -> Result<()> {
-        let failed = |error| Error::io("cut", &self.path, error);
+        let failed = |error| Error::io("truncate", &self.path, error);
         // A full disk usually writes nothing, so there is nothing to remove or sync.
         if self.file.len().map_err(failed)? == self.bytes {
             return Ok(());

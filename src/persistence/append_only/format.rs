@@ -84,13 +84,13 @@ pub fn parse(bytes: &[u8], args: &mut Vec<Range<usize>>) -> Result<Found, Wrong>
         return match bytes.iter().take(ANNOTATION_BYTES_MAX).position(|&byte| byte == b'\n') {
             Some(end) => Ok(Found::Remark(end + 1)),
             None if bytes.len() < ANNOTATION_BYTES_MAX => short(0),
-            None => Err(Wrong { at: 0, expected: "an annotation that ends" }),
+            None => Err(Wrong { at: 0, expected: "the end of an annotation" }),
         };
     }
 
     let Some((count, mut at)) = number(bytes, 0, b'*', ARGS_MAX)? else { return short(0) };
     if count == 0 {
-        return Err(Wrong { at: 1, expected: "a number of arguments" });
+        return Err(Wrong { at: 1, expected: "an argument count" });
     }
 
     for _ in 0..count {
@@ -124,7 +124,7 @@ fn number(bytes: &[u8], at: usize, mark: u8, max: u64) -> Result<Option<(u64, us
         _ if digits > DIGITS_MAX || value > max => Err(Wrong { at: at + 1, expected: "a smaller number" }),
         [] | [b'\r'] if digits > 0 || line.is_empty() => Ok(None),
         [b'\r', b'\n', ..] if digits > 0 => Ok(Some((value, at + digits + 3))),
-        _ => Err(Wrong { at: at + 1 + digits, expected: "a number and the end of its line" }),
+        _ => Err(Wrong { at: at + 1 + digits, expected: "a number followed by CRLF" }),
     }
 }
 

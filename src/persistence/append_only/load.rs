@@ -130,7 +130,7 @@ impl Files {
         let files = Files { manifest, is_old };
         for part in files.paths(paths) {
             if len(disk, &part)?.is_none() {
-                let what = format_args!("it names {}, which is missing", part.display());
+                let what = format_args!("the manifest lists {}, which is missing", part.display());
                 return Err(Error::persistence(&path, 0, what));
             }
         }
@@ -167,15 +167,15 @@ impl Files {
                 loaded.bytes += bytes;
                 continue;
             };
-            let advice = "the last command does not end";
+            let advice = "the last command is truncated";
             if !takes_torn {
-                let what = format_args!("{advice}; aof-load-truncated yes loads what is before it, and cuts it off");
+                let what = format_args!("{advice}; set aof-load-truncated yes to discard it and load the rest");
                 return Err(Error::persistence(path, torn, what));
             }
 
             for behind in &parts[number + 1..] {
                 if len(env.disk(), behind)?.is_some_and(|bytes| bytes > 0) {
-                    let what = format_args!("{advice}, and {} goes on behind it", behind.display());
+                    let what = format_args!("{advice}, but the log continues in {}", behind.display());
                     return Err(Error::persistence(path, torn, what));
                 }
             }
@@ -198,14 +198,16 @@ fn no_strangers<D: Disk>(disk: &D, paths: &LogPaths) -> Result<()> {
     match entries.iter().find(|entry| entry.bytes > 0 && entry.name.to_str().is_some_and(is_part)) {
         None => Ok(()),
         Some(entry) => {
-            let what =
-                format_args!("it is missing, and {} is there; move it away to begin a new log", entry.name.display());
+            let what = format_args!(
+                "the manifest is missing, but {} exists; move it away to start a new log",
+                entry.name.display()
+            );
             Err(Error::persistence(&paths.manifest(), 0, what))
         }
     }
 }
 
-/// A transaction whose end was not read yet.
+/// A transaction whose `EXEC` has not been read yet.
 struct Transaction {
     /// Its offset.
     begins: u64,
@@ -223,7 +225,7 @@ fn load_file<D: Disk>(
 ) -> Result<Option<u64>> {
     let from = match begins_with_snapshot(disk, path, bytes)? {
         true if *commands > 0 => {
-            return Err(Error::persistence(path, 0, "a snapshot behind commands, which it would replace"));
+            return Err(Error::persistence(path, 0, "unexpected snapshot after commands"));
         }
         true => replay.snapshot(path)?,
         false => 0,

@@ -86,7 +86,7 @@ impl fmt::Display for Stopped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "no writes until the append-only file is written anew, which is tried each minute and by BGREWRITEAOF at once: {}",
+            "no writes until the append-only file is rewritten (retried every minute, or run BGREWRITEAOF): {}",
             self.0
         )
     }
@@ -95,7 +95,7 @@ impl fmt::Display for Stopped {
 impl std::error::Error for Stopped {}
 
 /// Why a log refuses writes between a load and its next rewrite.
-pub const LACKS_LOADED_DATA: &str = "it lacks the data that was loaded last";
+pub const LACKS_LOADED_DATA: &str = "the log is missing the most recently loaded data";
 
 /// A new increment, not used yet.
 pub struct Prepared<E: Env> {
@@ -150,7 +150,7 @@ impl<E: Env> CommandLog<E> {
             manifest.increments.push(paths.increment(manifest.base.as_ref().map_or(1, |base| base.number)));
         }
 
-        let path = dir.join(&manifest.increments.last().expect("there is one").name);
+        let path = dir.join(&manifest.increments.last().expect("the manifest has an increment").name);
         let file = match renew_last(&env, &dir, &manifest, &whole) {
             // The disk is full, so start without appends. Reads work.
             Err(error) if *error.kind() == ErrorKind::NoSpace => {
@@ -167,7 +167,7 @@ impl<E: Env> CommandLog<E> {
             let to = dir.join(&paths.file_name);
             let moved = disk.rename(&from, &to).and_then(|()| disk.sync_dir(&paths.data_dir));
             let moved = moved.and_then(|()| disk.sync_dir(&dir));
-            moved.map_err(|error| Error::io("take over", &from, error))?;
+            moved.map_err(|error| Error::io("move", &from, error))?;
         }
 
         let log = CommandLog::new(env.clone(), paths, manifest, file, lock);
@@ -300,7 +300,7 @@ impl<E: Env> CommandLog<E> {
             count += 1;
         }
 
-        assert!(room.len() > begins, "a command has bytes");
+        assert!(room.len() > begins, "a command is never empty");
         if count > 1 {
             put_command(room, &["EXEC"]);
         }
@@ -446,7 +446,7 @@ impl<E: Env> CommandLog<E> {
             write_manifest(&self.env, &self.paths, &Manifest { base: Some(base.clone()), ..manifest.clone() })?;
         });
         self.env.reached("cmdlog.base_written");
-        disk.rename(&switched.base, &to).map_err(|error| Error::io("name", &to, error))?;
+        disk.rename(&switched.base, &to).map_err(|error| Error::io("rename to", &to, error))?;
         let mut next = Manifest { base: Some(base), ..Manifest::default() };
         for part in manifest.base.iter().chain(&manifest.history) {
             next.history.push(part.clone());
@@ -468,7 +468,7 @@ impl<E: Env> CommandLog<E> {
             let from = dir.join(format!("{}{TEMPORARY}", part.name));
             let to = dir.join(&part.name);
             if len(disk, &from)?.is_some() {
-                disk.rename(&from, &to).map_err(|error| Error::io("name", &to, error))?;
+                disk.rename(&from, &to).map_err(|error| Error::io("rename to", &to, error))?;
                 self.writing.lock().file.renamed(&to);
             }
         }
@@ -632,7 +632,7 @@ fn remove<E: Env>(env: &E, path: &Path) -> Result<()> {
     }
 }
 
-/// Writes a manifest that has the files of a first log as its history, so that those of an interrupted start are known.
+/// Writes a placeholder manifest that lists the initial files as obsolete, so that an interrupted start is cleaned up.
 fn name_first_parts<E: Env>(env: &E, paths: &LogPaths) -> Result<()> {
     planted!(env, "cmdlog_begins_unnamed" => return Ok(()));
     write_manifest(env, paths, &Manifest { history: paths.first_parts(), ..Manifest::default() })

@@ -53,47 +53,47 @@ impl Manifest {
         for line in bytes.split_inclusive(|&byte| byte == b'\n') {
             let wrong = |what: &str| Error::persistence(path, offset as u64, format_args!("bad manifest: {what}"));
             if line.len() > LINE_BYTES_MAX {
-                return Err(wrong("a line of more than 1,024 bytes"));
+                return Err(wrong("line exceeds 1,024 bytes"));
             }
-            let text = line.strip_suffix(b"\n").ok_or_else(|| wrong("a line that does not end"))?;
+            let text = line.strip_suffix(b"\n").ok_or_else(|| wrong("unterminated line"))?;
             if !text.starts_with(b"#") {
-                let text = std::str::from_utf8(text).map_err(|_| wrong("a line that is not text"))?;
+                let text = std::str::from_utf8(text).map_err(|_| wrong("line is not valid UTF-8"))?;
                 manifest.add_line(text).map_err(|what| wrong(&what))?;
             }
             offset += line.len();
         }
 
         if manifest == Manifest::default() {
-            return Err(Error::persistence(path, 0, "bad manifest: it names no file"));
+            return Err(Error::persistence(path, 0, "bad manifest: no files listed"));
         }
         Ok(manifest)
     }
 
     fn add_line(&mut self, line: &str) -> Result<(), String> {
-        let words = words(line).ok_or("quotes that do not end")?;
+        let words = words(line).ok_or("unbalanced quotes")?;
         let (pairs, odd) = words.as_chunks::<2>();
         if pairs.is_empty() || !odd.is_empty() {
-            return Err("words that are not in pairs".to_owned());
+            return Err("expected key-value pairs".to_owned());
         }
 
         let find = |name: &str| pairs.iter().find(|[word, _]| word.eq_ignore_ascii_case(name)).map(|[_, value]| value);
-        let name = find("file").ok_or("no file is named")?.clone();
+        let name = find("file").ok_or("missing file name")?.clone();
         if name.is_empty() || name.contains('/') || name == ".." || name == "." {
             return Err(format!("{name:?} is not the name of a file in this directory"));
         }
 
-        let number = find("seq").ok_or("no number is given")?;
+        let number = find("seq").ok_or("missing sequence number")?;
         let number = number.parse().ok().filter(|&number| number > 0);
-        let part = Part { name, number: number.ok_or("the number is no positive number")? };
+        let part = Part { name, number: number.ok_or("sequence number is not a positive integer")? };
         match find("type").map(String::as_str) {
-            Some("b") if self.base.is_some() => return Err("a second base".to_owned()),
+            Some("b") if self.base.is_some() => return Err("more than one base file".to_owned()),
             Some("b") => self.base = Some(part),
             Some("i") if self.increments.last().is_some_and(|last| last.number >= part.number) => {
-                return Err("increments that are not in order".to_owned());
+                return Err("incremental files are out of order".to_owned());
             }
             Some("i") => self.increments.push(part),
             Some("h") => self.history.push(part),
-            _ => return Err("no known type: there are b, i and h".to_owned()),
+            _ => return Err("unknown file type: expected b, i or h".to_owned()),
         }
         Ok(())
     }
@@ -171,7 +171,9 @@ fn quoted(name: &str) -> String {
     for c in name.chars() {
         match c {
             '"' | '\\' => text.extend(['\\', c]),
-            c if c.is_ascii_control() => write!(text, "\\x{:02x}", u32::from(c)).expect("a string takes any text"),
+            c if c.is_ascii_control() => {
+                write!(text, "\\x{:02x}", u32::from(c)).expect("writing to a String cannot fail")
+            }
             c => text.push(c),
         }
     }
@@ -208,20 +210,20 @@ mod tests {
     fn what_is_wrong_is_named_with_its_line() {
         let good = "file a seq 1 type i\n";
         for (line, what) in [
-            ("file b seq x type i\n", "no positive number"),
-            ("file b seq 1 type i\n", "not in order"),
-            ("file b seq 2 type x\n", "no known type"),
+            ("file b seq x type i\n", "not a positive integer"),
+            ("file b seq 1 type i\n", "out of order"),
+            ("file b seq 2 type x\n", "unknown file type: expected b, i or h"),
             ("file ../b seq 2 type i\n", "not the name of a file"),
-            ("file b seq 2 type\n", "not in pairs"),
-            ("seq 2 type i\n", "no file"),
+            ("file b seq 2 type\n", "key-value pairs"),
+            ("seq 2 type i\n", "missing file name"),
             ("file \"b seq 2 type i\n", "quotes"),
-            ("\n", "not in pairs"),
-            ("file b seq 2 type i", "does not end"),
+            ("\n", "key-value pairs"),
+            ("file b seq 2 type i", "unterminated line"),
         ] {
             let error = decode(&format!("{good}{line}")).unwrap_err().to_string();
             assert!(error.contains("offset 20") && error.contains(what), "{line:?}: {error}");
         }
-        assert!(decode("").unwrap_err().to_string().contains("names no file"));
+        assert!(decode("").unwrap_err().to_string().contains("no files listed"));
         assert!(decode("file a seq 1 type b\nfile b seq 2 type b\n").is_err());
     }
 }

@@ -85,7 +85,7 @@ impl<'p, F: DiskFile> Reader<'p, F> {
                 Ok(Found::Part(needs)) if needs > self.file_bytes - self.offset() => return self.torn(),
                 Ok(Found::Part(needs)) => self.fill(needs as usize)?,
                 Err(wrong) => {
-                    let what = format_args!("damaged: {} is expected here", wrong.expected);
+                    let what = format_args!("corrupt log: expected {}", wrong.expected);
                     return Err(Error::persistence(self.path, self.offset() + wrong.at as u64, what));
                 }
             }
@@ -132,8 +132,8 @@ impl<'p, F: DiskFile> Reader<'p, F> {
         let torn = self.offset();
         if let Some(next) = self.find_behind(torn)? {
             let what = format_args!(
-                "damaged: the command that begins here has a wrong length, for another one stands at offset {next}. \
-                 If that is a part of its value, cut the file at offset {torn} to load what is before"
+                "corrupt log: this command has a wrong length, because another one starts at offset {next}. \
+             If that is part of its value, truncate the file at offset {torn} to load the preceding commands"
             );
             return Err(Error::persistence(self.path, torn, what));
         }

@@ -143,10 +143,10 @@ fn damage_is_refused_with_its_position_and_touches_nothing() {
 
     let second = bytes_of("SET a 1").len();
     for (damaged, offset, what) in [
-        (dir(|bytes| bytes[27] = b'!'), second, "expected here"),
-        (dir(|bytes| bytes[32] = b'9'), second, "expected here"),
+        (dir(|bytes| bytes[27] = b'!'), second, "corrupt log: expected"),
+        (dir(|bytes| bytes[32] = b'9'), second, "corrupt log: expected"),
         (dir(|bytes| drop(bytes.splice(32..33, *b"900000"))), second, "wrong length"),
-        (dir(|bytes| bytes.extend([0; 64])), 4 * second + 2, "expected here"),
+        (dir(|bytes| bytes.extend([0; 64])), 4 * second + 2, "corrupt log: expected"),
         (dir(|bytes| bytes[35..38].copy_from_slice(b"SOT")), second, "unknown command"),
     ] {
         let before = snapshot(damaged.path());
@@ -165,7 +165,7 @@ fn files_that_are_missing_or_torn_in_the_middle_are_refused() {
     let first = dir.path().join("appendonlydir/appendonly.aof.1.incr.aof");
     let bytes = fs::read(&first).unwrap();
     fs::write(&first, &bytes[..bytes.len() - 3]).unwrap();
-    assert!(load(dir.path(), true).unwrap_err().to_string().contains("goes on behind it"));
+    assert!(load(dir.path(), true).unwrap_err().to_string().contains("the log continues in"));
     fs::remove_file(&first).unwrap();
     assert!(load(dir.path(), true).unwrap_err().to_string().contains("which is missing"));
     fs::remove_file(dir.path().join("appendonlydir/appendonly.aof.manifest")).unwrap();
@@ -394,7 +394,10 @@ fn no_command_follows_replaced_data_before_the_base_has_it() {
     let earlier = switch();
     log.outdate();
     finish(earlier, "SET old 1");
-    assert!(set("a").unwrap_err().to_string().contains("lacks the data that was loaded"), "that base has the old data");
+    assert!(
+        set("a").unwrap_err().to_string().contains("missing the most recently loaded"),
+        "that base has the old data"
+    );
     log.give_up(&switch());
     assert!(set("b").is_err() && log.try_append().is_err());
 

@@ -167,7 +167,7 @@ impl<E: Env> Drop for AofWriter<E> {
             syncer.join();
         }
         if let Err(error) = self.sync() {
-            tracing::error!("the last commands logged may be lost: {error}");
+            tracing::error!(%error, "the last commands logged may be lost");
         }
     }
 }
@@ -194,15 +194,14 @@ pub fn load_aof_in<E: Env>(env: &E, path: impl AsRef<Path>) -> Result<Vec<Vec<St
     let mut commands = Vec::new();
     let end = walk(env, path, &mut |offset, args| {
         let words = args.iter().map(|arg| std::str::from_utf8(arg).map(str::to_owned)).collect::<Result<Vec<_>, _>>();
-        let words =
-            words.map_err(|_| Error::persistence(path, offset, "a command with a word that is not UTF-8 text"))?;
+        let words = words.map_err(|_| Error::persistence(path, offset, "a command argument is not UTF-8 text"))?;
         commands.push((offset, words));
         Ok(())
     })?;
 
     if len(env.disk(), path)? != Some(end) {
         let name = path.display();
-        tracing::warn!("{name} ends within a command or a transaction, at offset {end}: that is left out");
+        tracing::warn!(file = %name, offset = %end, "ignoring a truncated final command or transaction");
     }
     Ok(commands.into_iter().filter(|(offset, _)| *offset < end).map(|(_, words)| words).collect())
 }
@@ -215,7 +214,11 @@ type Visit<'v> = &'v mut dyn FnMut(u64, &[&[u8]]) -> Result<()>;
 fn walk<E: Env>(env: &E, path: &Path, visit: Visit<'_>) -> Result<u64> {
     let Some(bytes) = len(env.disk(), path)? else { return Ok(0) };
     if begins_with_snapshot(env.disk(), path, bytes)? {
-        return Err(Error::persistence(path, 0, "it begins with a snapshot (RDB), which only the server loads"));
+        return Err(Error::persistence(
+            path,
+            0,
+            "the log begins with a snapshot (RDB), which only the server can load",
+        ));
     }
 
     let mut reader = Reader::open(env.disk(), path, 0)?;

@@ -88,7 +88,7 @@ fn timed(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Result<()> {
             (behind, Some(first)) => first.checked_add(behind - 1).map(Some),
         };
         let expiry = expiry.filter(|expiry| expiry.is_none_or(|time| i64::try_from(time).is_ok()));
-        field(input, expiry.ok_or_else(|| input.wrong(offset, "a field expires at no time"))?, give)?;
+        field(input, expiry.ok_or_else(|| input.wrong(offset, "invalid field expiry time"))?, give)?;
     }
     Ok(())
 }
@@ -101,7 +101,7 @@ fn timed_behind(input: &mut Input<'_>, give: &mut Give<'_>) -> Result<()> {
         let value = input.string()?;
         let expiry = match input.u64()? as i64 {
             -1 => None,
-            time => Some(u64::try_from(time).map_err(|_| input.wrong(offset, "a field expires at no time"))?),
+            time => Some(u64::try_from(time).map_err(|_| input.wrong(offset, "invalid field expiry time"))?),
         };
         input.explain(offset, give(Piece::Field { name: &name, value: &value, expiry }))?;
     }
@@ -147,7 +147,7 @@ fn listpacks(input: &mut Input<'_>, give: &mut Give<'_>) -> Result<()> {
                 input.explain(offset, give(Piece::Item(&item)))?;
             }
             PACKED => packed(input, types::LIST_LISTPACKS, give)?,
-            other => return Err(input.wrong(offset, format_args!("{other} is no form of a part of a list"))),
+            other => return Err(input.wrong(offset, format_args!("unknown list node encoding {other}"))),
         }
     }
     Ok(())
@@ -165,7 +165,7 @@ fn packed(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Result<()> {
         _ => Form::Listpack,
     };
     let items = Items::new(packing, &bytes);
-    let mut items = items.ok_or_else(|| input.wrong(offset, "a packed collection has another length than it says"))?;
+    let mut items = items.ok_or_else(|| input.wrong(offset, "packed collection length mismatch"))?;
     let timed = first.is_some() || form == types::HASH_LISTPACK_TIMED_DRAFT;
     let kind = kind(form);
     let wrong = |what| input.wrong(offset, what);
@@ -190,7 +190,7 @@ fn packed(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Result<()> {
                 let value = other()?.text();
                 let time = if timed { other()?.number() } else { Some(0) };
                 let time = time.and_then(|time| u64::try_from(time).ok());
-                let time = time.ok_or_else(|| input.wrong(offset, "a field expires at no time"))?;
+                let time = time.ok_or_else(|| input.wrong(offset, "invalid field expiry time"))?;
                 give(Piece::Field { name: &item, value: &value, expiry: (time != 0).then_some(time) })
             }
             _ => give(Piece::Item(&item)),

@@ -87,7 +87,7 @@ impl<'i> Input<'i> {
         if count <= self.left() {
             return Ok(());
         }
-        Err(self.wrong(self.offset(), format_args!("{count} bytes should follow, and there are {}", self.left())))
+        Err(self.wrong(self.offset(), format_args!("{count} bytes should follow, but only {} remain", self.left())))
     }
 
     /// Reads more data after the content of the buffer.
@@ -105,7 +105,7 @@ impl<'i> Input<'i> {
             }
         };
         self.buffer.truncate(count);
-        if count == 0 { Err(self.wrong(self.start, "the file has become shorter")) } else { Ok(()) }
+        if count == 0 { Err(self.wrong(self.start, "the file was truncated while being read")) } else { Ok(()) }
     }
 
     /// Reads one byte.
@@ -153,7 +153,7 @@ impl<'i> Input<'i> {
         let offset = self.offset();
         let byte = self.byte()?;
         let first =
-            format::first(byte).ok_or_else(|| self.wrong(offset, format_args!("{byte:#04x} begins no length")))?;
+            format::first(byte).ok_or_else(|| self.wrong(offset, format_args!("invalid length prefix {byte:#04x}")))?;
         Ok(match first {
             First::Byte(high) => First::Len(high | u64::from(self.byte()?)),
             First::Four => First::Len(format::big_endian(&self.array::<4>()?)),
@@ -167,7 +167,7 @@ impl<'i> Input<'i> {
         let offset = self.offset();
         match self.first()? {
             First::Len(len) => Ok(len),
-            _ => Err(self.wrong(offset, "a string where a length should be")),
+            _ => Err(self.wrong(offset, "expected a length, found a string encoding")),
         }
     }
 
@@ -204,7 +204,7 @@ impl<'i> Input<'i> {
         let special = match first {
             First::Len(len) => return self.bytes(len),
             First::Special(special) => special,
-            _ => unreachable!("first reads lengths whole"),
+            _ => unreachable!("`first` decodes complete lengths"),
         };
         let number = match special {
             INT_8 => i64::from(self.byte()? as i8),
@@ -215,9 +215,9 @@ impl<'i> Input<'i> {
                 let real = self.len()?;
                 let stored = self.bytes(stored)?;
                 let expanded = usize::try_from(real).ok().and_then(|real| lzf::expand(&stored, real));
-                return expanded.ok_or_else(|| self.wrong(offset, "a compressed string is damaged"));
+                return expanded.ok_or_else(|| self.wrong(offset, "corrupt compressed string"));
             }
-            _ => return Err(self.wrong(offset, format_args!("a string of the unknown form {special}"))),
+            _ => return Err(self.wrong(offset, format_args!("unknown string encoding {special}"))),
         };
         Ok(number.to_string().into_bytes())
     }

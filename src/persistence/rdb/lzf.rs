@@ -13,7 +13,7 @@
 const COPY_MAX: usize = 264;
 const DISTANCE_MAX: usize = 1 << 13;
 const LITERALS_MAX: usize = 32;
-/// The size of the table for finding copies: as many entries as the input has bytes, within these bounds.
+/// Bounds on the size of the match table, which otherwise has one entry per input byte.
 const TABLE_BITS_MIN: u32 = 6;
 const TABLE_BITS_MAX: u32 = 14;
 

@@ -75,7 +75,7 @@ impl ModuleHead<'_> {
     /// Returns the text of that error.
     pub(crate) fn unreadable(&self) -> String {
         let what = match self.id {
-            ModuleId::ARRAY => "an array of Redis 8".to_owned(),
+            ModuleId::ARRAY => "a Redis 8 array".to_owned(),
             id => format!("a value of the {id}"),
         };
         super::read::unreadable(self.key, &what)
@@ -89,7 +89,7 @@ pub enum Field<'f> {
     Begin(ModuleId),
     /// An integer. Signed values are stored with the same bit pattern.
     Integer(u64),
-    /// A float becomes a double.
+    /// A floating-point value. Single precision is widened.
     Double(f64),
     /// A string, or the next part of a long one.
     Bytes {
@@ -152,7 +152,7 @@ pub(super) fn read(input: &mut Input<'_>, give: &mut dyn FnMut(Field<'_>) -> Pie
                 input.string_in_parts(&mut |len, at, part| give(Field::Bytes { len, at, part }))?;
                 continue;
             }
-            other => return Err(input.wrong(offset, format_args!("data of a module of the unknown form {other}"))),
+            other => return Err(input.wrong(offset, format_args!("unknown module data opcode {other}"))),
         };
         input.explain(offset, give(field))?;
     }

@@ -107,7 +107,7 @@ impl<'a> Items<'a> {
         if is_end {
             let left = self.decoder.rest().len();
             let whole = left <= 1 && self.expected.is_none_or(|expected| expected == self.passed);
-            return if whole { Ok(None) } else { Err("a packed collection has other items than it counts") };
+            return if whole { Ok(None) } else { Err("packed collection item count mismatch") };
         }
 
         self.passed += 1;
@@ -117,7 +117,7 @@ impl<'a> Items<'a> {
             Form::Intset => self.signed(self.width),
             Form::Zipmap => self.zipmap(),
         };
-        item.map(Some).ok_or("a packed collection is damaged")
+        item.map(Some).ok_or("corrupt packed collection")
     }
 
     /// Reads a number of `width` bytes.

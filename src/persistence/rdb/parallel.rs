@@ -255,7 +255,7 @@ pub fn read_beside<E: Env, R: Send + 'static>(
     let taken = take_all(&channel, name, content, tick);
     channel.queue.lock().is_over = true;
     channel.changed.notify_all();
-    assert!(thread.join(), "the thread that reads does not panic");
+    assert!(thread.join(), "the reader thread does not panic");
     taken
 }
 
@@ -272,7 +272,7 @@ fn take_all<E: Env, R>(
         let part = loop {
             match queue.parts.pop_front() {
                 Some(part) => break part,
-                None if queue.result.is_some() => return queue.result.take().expect("it is there"),
+                None if queue.result.is_some() => return queue.result.take().expect("checked by the guard"),
                 None => channel.changed.wait(&mut queue),
             }
         };

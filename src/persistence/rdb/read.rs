@@ -69,7 +69,7 @@ pub(super) fn read_whole(
     match input.left() {
         0 if version < VERSION_WITH_CHECKSUM => Ok(()),
         left if version < VERSION_WITH_CHECKSUM && left != 8 => {
-            Err(input.wrong(input.offset(), "something follows the end"))
+            Err(input.wrong(input.offset(), "trailing data after the EOF marker"))
         }
         _ => read_checksum(input),
     }
@@ -127,11 +127,13 @@ fn read_content(input: &mut Input<'_>, content: &mut dyn Content, progress: &mut
                 input.explain(offset, content.library(&code))?;
             }
             format::LIBRARY_DRAFT => {
-                return Err(input.wrong(offset, "a function as release candidates of Redis 7.0 wrote them"));
+                return Err(input.wrong(offset, "unsupported function format from a Redis 7.0 release candidate"));
             }
             format::MODULE_DATA => skip_module_data(input)?,
             format::KEY_DATA if input.is_valkey => {
-                return Err(input.wrong(offset, "Valkey was importing slots: make the snapshot after that has ended"));
+                return Err(
+                    input.wrong(offset, "Valkey was importing slots: take a new snapshot after the import finishes")
+                );
             }
             format::KEY_DATA => skip_key_data(input)?,
             form => {
@@ -171,7 +173,7 @@ fn read_version(input: &mut Input<'_>) -> Result<u16> {
         .ok_or_else(|| input.wrong(offset, "an RDB file begins with REDIS and four digits, or VALKEY and three"))?;
     let version = digits.iter().fold(0, |number, digit| number * 10 + u16::from(digit - b'0'));
     if version < if input.is_valkey { VALKEY_VERSION } else { format::VERSION } {
-        return Err(input.wrong(offset, format_args!("there is no version {version} of the RDB format")));
+        return Err(input.wrong(offset, format_args!("unknown RDB version {version}")));
     }
     Ok(version)
 }
@@ -183,7 +185,7 @@ fn read_checksum(input: &mut Input<'_>) -> Result<()> {
     if stored == 0 || stored == sum {
         return Ok(());
     }
-    Err(input.wrong(offset, format_args!("the file is damaged: its checksum is {sum:016x}, not {stored:016x}")))
+    Err(input.wrong(offset, format_args!("the file is corrupt: its checksum is {sum:016x}, not {stored:016x}")))
 }
 
 fn read_key(input: &mut Input<'_>, form: u8, next: &mut Next, content: &mut dyn Content) -> Result<()> {
@@ -229,14 +231,14 @@ fn known_kind(input: &Input<'_>, form: u8) -> Option<Kind> {
 /// Returns the error for the key that follows, whose value has the unknown encoding `form`.
 fn unknown_type(input: &mut Input<'_>, form: u8, offset: u64) -> Error {
     let Ok(key) = input.string() else {
-        return input.wrong(offset, format_args!("a section of the unknown type {form}"));
+        return input.wrong(offset, format_args!("section of unknown type {form}"));
     };
     let what = match form {
         format::types::MODULE_OLD => match input.len() {
             Ok(id) => format!("a value of the {}", ModuleId(id)),
             Err(error) => return error,
         },
-        _ => format!("a value of the unknown type {form}"),
+        _ => format!("a value of unknown type {form}"),
     };
     input.wrong(offset, unreadable(&key, &what))
 }
@@ -245,7 +247,7 @@ fn unknown_type(input: &mut Input<'_>, form: u8, offset: u64) -> Error {
 pub(super) fn unreadable(key: &[u8], what: &str) -> String {
     const SHOWN_BYTES_MAX: usize = 256;
     let key = String::from_utf8_lossy(&key[..key.len().min(SHOWN_BYTES_MAX)]);
-    format!("key {key:?} has {what}: remove such keys before the dump is made")
+    format!("key {key:?} has {what}: remove such keys before creating the dump")
 }
 
 /// Skips data that a module has stored outside of the keys: its id, two lengths that state whether it loads before or
@@ -254,7 +256,7 @@ fn skip_module_data(input: &mut Input<'_>) -> Result<()> {
     let module = ModuleId(input.len()?);
     skip_lens(input, 2)?;
     skip_module_values(input)?;
-    tracing::warn!("the RDB file has data of the {module}, which is left out");
+    tracing::warn!(%module, "skipping module data in the RDB file");
     Ok(())
 }
 
@@ -283,7 +285,7 @@ fn skip_array(input: &mut Input<'_>) -> Result<()> {
         match input.len()? {
             STRING | SHORT_STRING => input.string_in_parts(&mut |_, _, _| Ok(()))?,
             INTEGER | DOUBLE => skip_bytes(input, 8)?,
-            tag => return Err(input.wrong(offset, format_args!("an element of an array has the unknown tag {tag}"))),
+            tag => return Err(input.wrong(offset, format_args!("array element has unknown tag {tag}"))),
         }
     }
     Ok(())
@@ -308,7 +310,7 @@ pub(crate) fn payload_module_or_array(payload: &[u8]) -> Option<ModuleId> {
 fn read_module_id(input: &mut Input<'_>) -> Result<ModuleId> {
     match read_encoding(input)? {
         format::types::MODULE => input.len().map(ModuleId),
-        _ => Err(input.wrong(0, "the value belongs to no module")),
+        _ => Err(input.wrong(0, "not a module value")),
     }
 }
 
@@ -325,7 +327,7 @@ pub fn read_module_payload(payload: &[u8], give: &mut dyn FnMut(Field<'_>) -> Pi
 }
 
 fn expect_end(input: &Input<'_>) -> Result<()> {
-    if input.left() == 0 { Ok(()) } else { Err(input.wrong(input.offset(), "something follows the value")) }
+    if input.left() == 0 { Ok(()) } else { Err(input.wrong(input.offset(), "trailing data after the value")) }
 }
 
 /// Reads a payload up to its value.
@@ -344,8 +346,7 @@ pub fn payload_kind(payload: &[u8]) -> Option<Kind> {
 /// Reads a payload up to its value. Returns the encoding and the type.
 fn read_form(input: &mut Input<'_>) -> Result<(u8, Kind)> {
     let form = read_encoding(input)?;
-    let kind =
-        known_kind(input, form).ok_or_else(|| input.wrong(0, format_args!("a value of the unknown type {form}")))?;
+    let kind = known_kind(input, form).ok_or_else(|| input.wrong(0, format_args!("a value of unknown type {form}")))?;
     Ok((form, kind))
 }
 
@@ -372,7 +373,7 @@ pub fn read_libraries(payload: &[u8]) -> Result<Vec<Vec<u8>>> {
         while input.left() > 0 {
             let offset = input.offset();
             if input.byte()? != format::LIBRARY {
-                return Err(input.wrong(offset, "something else than a library of functions"));
+                return Err(input.wrong(offset, "expected a function library"));
             }
             libraries.push(input.string()?.to_vec());
         }

@@ -43,12 +43,12 @@ pub(super) fn read(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Resu
     for _ in 0..input.count()? {
         let offset = input.offset();
         let first = input.string()?;
-        let first = parse_id(&first).ok_or_else(|| input.wrong(offset, "an id of a stream has 16 bytes"))?;
+        let first = parse_id(&first).ok_or_else(|| input.wrong(offset, "a stream ID must be 16 bytes long"))?;
         let pack = input.string()?;
         let mut pack = Pack::new(&pack, first).ok_or_else(|| input.wrong(offset, DAMAGED))?;
         while let Some((id, fields)) = pack.next().map_err(|()| input.wrong(offset, DAMAGED))? {
             if id <= newest && entries > 0 {
-                return Err(input.wrong(offset, "entries of a stream are out of order"));
+                return Err(input.wrong(offset, "stream entries are out of order"));
             }
             if entries == 0 {
                 oldest = id;
@@ -70,7 +70,7 @@ pub(super) fn read(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Resu
     }
 
     if counted != entries || state.last < newest {
-        return Err(input.wrong(offset, "a stream has other entries than it counts"));
+        return Err(input.wrong(offset, "stream entry count mismatch"));
     }
     input.explain(offset, give(Piece::Stream(state)))?;
 
@@ -100,8 +100,7 @@ fn skip_producers(input: &mut Input<'_>) -> Result<()> {
     }
 
     if producers > 0 {
-        tracing::warn!(
-            "a stream has {producers} idempotent producers: its entries are loaded, but this server refuses IDMP from clients"
+        tracing::warn!(%producers, "ignoring a stream's idempotent producers: its entries are loaded, but clients cannot use IDMP"
         );
     }
 
@@ -111,7 +110,7 @@ fn skip_producers(input: &mut Input<'_>) -> Result<()> {
     Ok(())
 }
 
-const DAMAGED: &str = "entries of a stream are damaged";
+const DAMAGED: &str = "corrupt stream entries";
 
 fn id(input: &mut Input<'_>) -> Result<StreamId> {
     Ok(StreamId { ms: input.len()?, seq: input.len()? })
@@ -195,7 +194,7 @@ fn take_pending(input: &mut Input<'_>, pending: &mut BTreeMap<StreamId, (u64, u6
     for _ in 0..input.count()? {
         let offset = input.offset();
         let entry = pending.remove_entry(&parse_id(&input.array::<16>()?).expect("16 bytes"));
-        taken.push(entry.ok_or_else(|| input.wrong(offset, "a consumer has an entry that its group has not"))?);
+        taken.push(entry.ok_or_else(|| input.wrong(offset, "a consumer's pending entry is missing from its group"))?);
     }
     Ok(taken)
 }
@@ -267,8 +266,7 @@ impl<'p> Pack<'p> {
     }
 }
 
-// ---
-// writing ----------------------------------------------------------------------------------------------------------
+// --- writing ---------------------------------------------------------------------------------------------------------
 
 /// Maximum number of entries per listpack.
 const PACK_ENTRIES: u64 = 100;
@@ -326,7 +324,7 @@ impl Packer {
                 }
                 group.pending.insert(id, (delivered_ms, count));
             }
-            other => unreachable!("{other:?} is no piece of a stream"),
+            other => unreachable!("{other:?} is not part of a stream"),
         }
     }
 

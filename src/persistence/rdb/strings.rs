@@ -10,7 +10,7 @@ use bytes::Bytes;
 use std::path::Path;
 
 /// The strings of one database by key, each with its expiry in milliseconds since 1970.
-#[allow(clippy::disallowed_types, reason = "what programs have; its order decides nothing but that of the file")]
+#[allow(clippy::disallowed_types, reason = "applications use this map type, and its order affects only the file")]
 pub type DatabaseData = std::collections::HashMap<String, (Bytes, Option<u64>)>;
 
 /// Writes databases to the file at `path`, which any Redis server can load. The first one has number 0.
@@ -76,7 +76,7 @@ struct Strings {
 
 impl Content for Strings {
     fn library(&mut self, _: &[u8]) -> PieceResult {
-        tracing::warn!("the RDB file has a library of functions, which is left out");
+        tracing::warn!("skipping a function library in the RDB file");
         Ok(())
     }
 
@@ -84,7 +84,9 @@ impl Content for Strings {
         const DATABASES_MAX: usize = 1 << 16;
         let count = usize::try_from(db).unwrap_or(usize::MAX).saturating_add(1);
         if count > DATABASES_MAX {
-            return Err(PieceError::Wrong(format!("database {db}: there are {DATABASES_MAX} at most")));
+            return Err(PieceError::Wrong(format!(
+                "database {db} is out of range: at most {DATABASES_MAX} are supported"
+            )));
         }
         if self.databases.len() < count {
             self.databases.resize_with(count, DatabaseData::new);
@@ -98,7 +100,7 @@ impl Content for Strings {
             key.map_err(|_| PieceError::Wrong(format!("key {:?} is not text", String::from_utf8_lossy(head.key))))?;
         if head.kind != Kind::String {
             return Err(PieceError::Wrong(format!(
-                "key {key:?} is no string: the server and `aidb import` load such files"
+                "key {key:?} is not a string: load this file with the server or `aidb import`"
             )));
         }
         self.database(head.db)?;
@@ -113,7 +115,7 @@ impl Content for Strings {
         }
         let value = (Bytes::copy_from_slice(text), expiry);
         match self.databases[db].insert(key.clone(), value) {
-            Some(_) => Err(PieceError::Wrong(format!("key {key:?} is there twice"))),
+            Some(_) => Err(PieceError::Wrong(format!("duplicate key {key:?}"))),
             None => Ok(()),
         }
     }

@@ -149,7 +149,7 @@ fn string(bytes: &[u8]) -> Vec<u8> {
 #[test]
 fn packed_values() {
     let listpack = string(b"\x0d\0\0\0\x02\0\x81a\x02\x07\x01\xff");
-    assert_eq!(value(20, &listpack).unwrap_err().to_string().matches("another length").count(), 1);
+    assert_eq!(value(20, &listpack).unwrap_err().to_string().matches("length mismatch").count(), 1);
     let listpack = string(b"\x0c\0\0\0\x02\0\x81a\x02\x07\x01\xff");
     assert_eq!(value(20, &listpack).unwrap(), ["a", "7"]);
     assert_eq!(value(16, &listpack).unwrap(), ["a=7"]);
@@ -173,8 +173,8 @@ fn what_is_wrong_is_named_with_its_position() {
     let refusal = |bytes: &[u8]| read(bytes).unwrap_err().to_string();
     assert!(refusal(b"").contains("offset 0: an RDB file begins with REDIS"));
     assert!(refusal(b"REDIS0000\xff").contains("version 0"));
-    assert!(refusal(&file(b"\x08\x01k")).contains("offset 9: key \"k\" has a value of the unknown type 8"));
-    assert!(refusal(b"REDIS0014\x1c\x01k").contains("key \"k\" has an array"));
+    assert!(refusal(&file(b"\x08\x01k")).contains("offset 9: key \"k\" has a value of unknown type 8"));
+    assert!(refusal(b"REDIS0014\x1c\x01k").contains("key \"k\" has a Redis 8 array"));
     assert!(refusal(&file(b"\0\x01k\x3f")).contains("offset 13: 63 bytes should follow"));
     assert!(refusal(&file(b"\x01\x01k\x81\xff\0\0\0\0\0\0\0")).contains("bytes should follow"));
     assert!(refusal(&file(b"\x05\x01k\x01\x01a\0\0\0\0\0\0\xf8\x7f")).contains("not a number"));

@@ -228,7 +228,7 @@ impl ChangedRecords {
     }
 
     fn index_entry(&mut self, at: usize) {
-        let number = u32::try_from(at).expect("a batch touches fewer keys");
+        let number = u32::try_from(at).expect("a batch touches fewer than 2^32 keys");
         if let Some(next) = self.index.insert(self.entries[at].hash, number) {
             self.entries[at].next = next;
         }

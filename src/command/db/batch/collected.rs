@@ -31,7 +31,7 @@ pub(in crate::command) struct Collected {
     /// The limit for changes and their undo; 0 for none.
     pub(in crate::command::db) changed_bytes_max: u64,
     changed_bytes: Cell<u64>,
-    /// How often each element counts.
+    /// How many copies of each element are charged.
     copies: u64,
     /// Whether its arguments ask for several elements.
     is_asked: bool,
@@ -86,7 +86,7 @@ impl Collected {
     #[inline]
     fn check(&self) -> Result<()> {
         match self.exceeded_limit() {
-            Some(_) => Err(Error::invalid_argument("too many elements for the memory")),
+            Some(_) => Err(Error::invalid_argument("the command exceeds its memory limit")),
             None => Ok(()),
         }
     }
@@ -103,7 +103,7 @@ impl Collected {
         None
     }
 
-    /// Returns the size of its reply at which one call of a scan ends, whatever its `COUNT` is.
+    /// Returns the reply size at which a scan call stops, regardless of `COUNT`.
     pub(in crate::command) fn scan_bytes_max(&self) -> usize {
         match self.bytes_max / SCAN_SHARE {
             0 => usize::MAX,
@@ -116,14 +116,14 @@ impl Collected {
     pub(in crate::command) fn explain(&self, command: &str, failure: Failure) -> Failure {
         let (Some(bytes_max), Failure::Store(_)) = (self.exceeded_limit(), &failure) else { return failure };
         Failure::Message(format!(
-            "OOM '{command}' would hold more than {bytes_max} bytes in memory: work on parts, by ranges or a scan, or give the \
+            "OOM '{command}' would hold more than {bytes_max} bytes in memory: use smaller ranges or a scan, or give the \
              server more memory; see maxmemory"
         ))
     }
 }
 
 impl Ctx<'_> {
-    /// Returns the count of the running command.
+    /// Returns the running command's memory accounting.
     pub(in crate::command) fn collected(&self) -> &Collected {
         &self.work.collected
     }

@@ -153,10 +153,10 @@ impl<E: Env> Batch<'_, E> {
             return Ok(Commit::default());
         }
 
-        // A load brings the counts of its own epochs instead.
+        // A load supplies precomputed counts for its epochs.
         debug_assert!(
             self.is_load || self.plan.work.records.deltas_match(),
-            "the counts follow from the changed records"
+            "key count deltas must match the changed records"
         );
         databases.begin_uses(self.context.now_ms);
         let totals = collect(databases, &mut self.plan.work);

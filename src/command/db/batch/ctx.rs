@@ -56,7 +56,7 @@ pub struct Ctx<'c> {
     pub(in crate::command::db) reaches: bool,
     /// The hash slots that belong to these databases.
     pub(in crate::command::db) slots: Range<u16>,
-    /// Updates a key's touch when it is used; and whether the command leaves touches alone.
+    /// How to update a key's access metadata, and whether the command skips that update.
     pub(in crate::command::db) uses: Option<Uses>,
     pub(in crate::command::db) no_touch: bool,
     /// Whether a script called the running command.
@@ -179,7 +179,7 @@ impl<'c> Ctx<'c> {
 
     /// Switches to database `db`, which must exist.
     pub fn select(&mut self, db: usize) {
-        assert!(db < self.db_count(), "database {db} of {}", self.db_count());
+        assert!(db < self.db_count(), "database {db} is out of range for {} databases", self.db_count());
         self.db = db;
         self.epoch = epoch_of(self.state, self.work, db);
     }
@@ -272,7 +272,7 @@ impl<'c> Ctx<'c> {
         let stored = self.state.of_epoch(self.epoch).map_or(0, |db| db.counts().0);
         let delta = self.work.records.deltas.iter().find(|delta| delta.epoch == self.epoch);
         let added = delta.map_or(0, |delta| delta.keys);
-        stored.checked_add_signed(added).expect("a database has no fewer keys than none")
+        stored.checked_add_signed(added).expect("the key count is never negative")
     }
 
     /// Removes all keys of this database.
@@ -287,7 +287,7 @@ impl<'c> Ctx<'c> {
         // The database gets a new, empty epoch. The commit deletes the old one.
         let layout = self.work.layout.get_or_insert_with(|| self.state.layout());
         layout.epochs[self.db] = layout.next_epoch;
-        layout.next_epoch = layout.next_epoch.checked_add(1).expect("four thousand million flushes");
+        layout.next_epoch = layout.next_epoch.checked_add(1).expect("epoch counter overflow");
         planted!(self, "cmd_epoch_reused" => if let Some(layout) = &mut self.work.layout { layout.next_epoch -= 1 });
 
         self.work.changed = true;

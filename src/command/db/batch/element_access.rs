@@ -114,7 +114,7 @@ impl Ctx<'_> {
     /// Elements are not changed [in place](Self::is_in_place).
     pub(in crate::command) fn set_bits_in_place(&mut self, raw: &[u8], at: usize, mask: u8) {
         self.assert_unshared();
-        let trees = self.trees.expect("the caller has asked");
+        let trees = self.trees.expect("the caller checked is_in_place");
         self.work.in_place.change(trees, raw, Edit::SetBits { at, mask });
         self.work.compact_call(self.trees);
         self.work.changed = true;

@@ -382,9 +382,9 @@ mod tests {
     }
 
     fn collect(elements: &Elements, store: &dyn Store, backward: bool) -> Vec<(u8, u8)> {
-        let mut walk = elements.walk(store, &[5], &[35], backward).expect("memory works");
+        let mut walk = elements.walk(store, &[5], &[35], backward).expect("the in-memory store does not fail");
         let mut found = Vec::new();
-        while let Some((key, value)) = walk.next().expect("memory works") {
+        while let Some((key, value)) = walk.next().expect("the in-memory store does not fail") {
             found.push((key[0], value[0]));
         }
         found
@@ -398,7 +398,7 @@ mod tests {
             for (key, value) in &stored {
                 writes.put([*key], [*value]);
             }
-            store.write(&mut writes).expect("memory works");
+            store.write(&mut writes).expect("the in-memory store does not fail");
             let mut elements = Elements::default();
             let mut model = stored;
             let mut kept = model.clone();
@@ -435,7 +435,7 @@ mod tests {
                     }
                 }
                 for key in 0..40u8 {
-                    let stored = store.get(&[key]).expect("memory works");
+                    let stored = store.get(&[key]).expect("the in-memory store does not fail");
                     let found = elements.get(&[key]).unwrap_or(stored.as_deref()).map(|value| value[0]);
                     prop_assert_eq!(found, model.get(&key).copied());
                 }
@@ -445,7 +445,7 @@ mod tests {
                 prop_assert_eq!(collect(&elements, &store, true), expected);
             }
             elements.write_to(&mut writes);
-            store.write(&mut writes).expect("memory works");
+            store.write(&mut writes).expect("the in-memory store does not fail");
             let nothing = Elements::default();
             let expected: Vec<(u8, u8)> = model.range(5..35).map(|(key, value)| (*key, *value)).collect();
             prop_assert_eq!(collect(&nothing, &store, false), expected);

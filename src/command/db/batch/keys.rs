@@ -31,8 +31,7 @@ impl Ctx<'_> {
         })
     }
 
-    /// Returns the position before which one call of a scan for `count` keys has to end, because many tombstones lie
-    /// ahead of `from`.
+    /// Returns the position at which a scan for `count` keys must stop, if many tombstones follow `from`.
     pub(in crate::command) fn scan_end(&self, from: u64, count: i64) -> Result<Option<u64>, Failure> {
         if from >= POSITION_END {
             return Ok(None);
@@ -57,7 +56,7 @@ impl Ctx<'_> {
         }
 
         let mut show = |raw: &[u8], header: &Header| {
-            let (position, key) = format::parse_record_key(raw).ok_or_else(|| damaged("unknown key of a record"))?;
+            let (position, key) = format::parse_record_key(raw).ok_or_else(|| damaged("malformed record key"))?;
             Ok::<_, Failure>(visit(position, key, header))
         };
 

@@ -52,7 +52,7 @@ pub(in crate::command::db) struct Memo {
 /// Why commands that write are refused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::command::db) enum Refusal {
-    /// They are not.
+    /// Writes are allowed.
     #[default]
     None,
     /// A restart would lose their data.
@@ -142,7 +142,7 @@ struct UndoLog {
     states: Vec<(u32, KeyState)>,
     bytes: usize,
     command_start: UndoPoint,
-    /// The memory for an undo after the last compaction: within the running command, and between commands.
+    /// The undo log size after the last compaction, within the running command and between commands.
     compacted_in_command: usize,
     compacted_in_batch: usize,
     /// The bytes of saved elements at the latest mark, or after the last compaction since.
@@ -151,7 +151,7 @@ struct UndoLog {
     marked_steps: Cell<(usize, usize)>,
 }
 
-/// The part of undone commands that takes effect anyway.
+/// The effects that survive a rollback.
 pub(in crate::command::db) struct Lasting {
     /// Entries whose keys may have expired.
     pub(in crate::command::db) expired: Vec<usize>,
@@ -303,7 +303,7 @@ impl BatchOverlay {
     }
 }
 
-/// Returns whether the memory for an undo has grown enough since the last compaction to be worth another one.
+/// Returns whether the undo log has grown enough to be worth compacting again.
 #[inline]
 fn has_doubled(bytes: usize, compacted_bytes: usize) -> bool {
     bytes > 2 * compacted_bytes + COMPACTED_BYTES_MIN

@@ -17,7 +17,7 @@ enum Memory {
     Owned(Vec<u8>),
 }
 
-/// Room for a further member, so that a copy is seldom moved again.
+/// Spare capacity for one more member, which usually avoids a reallocation.
 const SPARE_BYTES: usize = 144;
 
 fn copy_with_room(bytes: &[u8]) -> Vec<u8> {

@@ -304,7 +304,7 @@ impl Ctx<'_> {
     /// Puts the record of `from` at `to` of database `to_db`. With `copies` it gets elements of its own.
     fn put_elsewhere(&mut self, from: &[u8], to: &[u8], to_db: usize, copies: bool) -> Result<(), Failure> {
         let (mut header, mut payload, is_dear) = self.record(from)?;
-        // A copy counts as written whole, so a small one lies in its record.
+        // A copy is treated as a fresh write, so a small value is stored inline again.
         if copies
             && let Some((id, size)) = header.split
             && let Some(whole) = (self.shared.upkeep(header.kind).gather)(self, id, size, &payload)?
@@ -370,8 +370,7 @@ impl Ctx<'_> {
         self.work.records.entries[self.find(&key)?].before
     }
 
-    // ---
-    // inside -------------------------------------------------------------------------------------------------------
+    // --- internals ---------------------------------------------------------------------------------------------------
 
     /// Returns a key with its hash, which is cached for the key used last.
     #[inline]
@@ -408,7 +407,7 @@ impl Ctx<'_> {
             return true;
         }
 
-        assert!(self.reaches, "{} touches a key that was not planned for", self.command);
+        assert!(self.reaches, "{} accessed a key that is not in the plan", self.command);
         locks.reach(hash, &mut self.work.locks.lacked)
     }
 
@@ -482,10 +481,9 @@ impl Ctx<'_> {
         Ok(Some((value, header)))
     }
 
-    /// Takes the record of a key that exists. Returns also whether it has a long value that the batch does not write
-    /// yet.
+    /// Returns an existing key's record, and whether it is expensive to rewrite and not yet modified by the batch.
     fn record(&mut self, key: &[u8]) -> Result<(Header, RecordPayload, bool), Failure> {
-        let object = self.get(key)?.expect("the caller has seen the key");
+        let object = self.get(key)?.expect("the caller checked that the key exists");
         let header = object.header;
         let is_stored = object.is_stored();
         let payload = object.into_payload();
@@ -494,7 +492,7 @@ impl Ctx<'_> {
         Ok((header, payload, is_dear))
     }
 
-    /// Writes an unchanged payload with another header or name. With `is_apart` its type may move it out of the record.
+    /// Rewrites a payload under a new header or name. If `is_apart` is set, the type may move it out of the record.
     fn put_again(&mut self, key: &[u8], header: Header, payload: &[u8], is_apart: bool) -> Result<(), Failure> {
         if is_apart {
             (self.shared.upkeep(header.kind).put_apart)(self, key, header, payload.to_vec())

@@ -50,7 +50,7 @@ pub(in crate::command::db) trait BatchServices: Sync {
     fn is_expiry_paused(&self, _now_ms: u64) -> bool {
         false
     }
-    /// Records that the store may have the mark of a copy.
+    /// Records that the store may contain a copy marker.
     fn note_copy_mark(&self) {}
 }
 

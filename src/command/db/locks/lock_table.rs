@@ -91,7 +91,7 @@ impl Claim {
         if self.is_shared() { 1 } else { WRITER }
     }
 
-    /// Returns whether the claim may join these holders of its lock.
+    /// Returns whether the claim is compatible with the lock's current holders.
     fn fits(self, holders: u64) -> bool {
         if self.is_shared() { holders < WRITER - 1 } else { holders == 0 }
     }
@@ -412,7 +412,10 @@ impl<E: Env> LockTable<E> {
             if mapped.waiting.is_empty() && self.add_holder(mapped, claim) {
                 self.grant(queue, claim.lock());
             } else {
-                debug_assert!(mapped.waiting.back().is_none_or(|(last, _)| *last <= id), "all queues have one order");
+                debug_assert!(
+                    mapped.waiting.back().is_none_or(|(last, _)| *last <= id),
+                    "lock queues must be ordered by request id"
+                );
                 mapped.waiting.push_back((id, claim));
                 missing += 1;
             }

@@ -127,7 +127,7 @@ impl Claims {
         if let Claims::OneKey(claims) = self {
             *self = Claims::Listed(claims.to_vec());
         }
-        let Claims::Listed(claims) = self else { unreachable!("they were listed above") };
+        let Claims::Listed(claims) = self else { unreachable!("converted to a list above") };
         claims
     }
 }
@@ -331,7 +331,7 @@ impl<'d, E: Env> HeldKeys<'d, E> {
     }
 }
 
-/// Gets further locks for a running command, without waiting. Each method adds the keys that it wants to `lacked`, for
+/// Acquires extra locks for a running command without waiting. Each method records the keys it needs in `lacked`, for
 /// the next attempt.
 pub(in crate::command::db) trait Reach {
     fn holds(&self, key_hash: u64) -> bool;
@@ -410,7 +410,7 @@ impl<E: Env> fmt::Debug for Ticket<E> {
 
 /// Owns the key locks, the layout lock, and the watching and blocked clients.
 pub(in crate::command::db) struct LockManager<E: Env> {
-    /// Knows the planted bugs.
+    /// Used only to look up planted bugs.
     store: Arc<dyn Store>,
     table: Arc<LockTable<E>>,
     releases: Releases<E>,
@@ -490,7 +490,7 @@ impl<E: Env> LockManager<E> {
 
     /// Blocks until it has the locks of `plan`.
     pub(in crate::command::db) fn lock(&self, plan: &mut Plan) -> KeyLocks<'_, E> {
-        self.hold_while(plan, &mut || true).expect("it never gives up")
+        self.hold_while(plan, &mut || true).expect("the wait cannot be cancelled")
     }
 
     /// Blocks until it has all keys and the layout.
@@ -534,8 +534,8 @@ impl<E: Env> LockManager<E> {
         self.try_hold(plan)
     }
 
-    /// Adds the locks for blocked clients, and that of the layout. If one is taken, `locks` has it for the next
-    /// attempt.
+    /// Acquires the layout lock and the locks needed to serve blocked clients. On contention, adds the missing key to
+    /// `locks` for the next attempt.
     #[inline]
     fn complete<'d>(&'d self, mut keys: HeldKeys<'d, E>, locks: &mut LockSet) -> Option<KeyLocks<'d, E>> {
         if !keys.try_add_targets(&mut locks.written) {

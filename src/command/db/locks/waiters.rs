@@ -78,7 +78,7 @@ impl<E: Env> Waiters<E> {
 
         self.failing -= usize::from(waiter.fails);
         for target in waiter.targets() {
-            let count = self.targets.get_mut(target).expect("it was counted");
+            let count = self.targets.get_mut(target).expect("the target was counted when the waiter was added");
             *count -= 1;
             if *count == 0 {
                 self.targets.remove(target);

@@ -242,7 +242,7 @@ impl<'d, E: Env> Follower<'d, E> {
             let mut turn = stream.turn();
             if stream.is_on() {
                 let relayed = turn.pass_on(&self.relayed, position.database);
-                assert!(relayed == position, "replicas get the bytes of the master");
+                assert!(relayed == position, "the relayed stream position must match the master's");
             }
 
             let committed = batch.commit_and_notify(|plan| notify(plan)).map_err(|failure| failure.error().clone())?;
@@ -316,7 +316,7 @@ pub(in crate::command) fn selected_database(args: &[&[u8]], count: usize) -> Res
     }
 
     let wanted = String::from_utf8_lossy(wanted);
-    Err(format!("database {wanted} is selected, and there are {count}; the setting databases makes more"))
+    Err(format!("database {wanted} is selected, but only {count} exist; increase the `databases` setting"))
 }
 
 impl<E: Env> Batch<'_, E> {

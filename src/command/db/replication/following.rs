@@ -142,7 +142,7 @@ impl<E: Env> Following<E> {
 
         let before = stream_history(&*self.store)?;
         let is_other_master = before.as_ref().and_then(|history| history.master.as_ref()) != master;
-        // The id does not count until a copy gives the data a position.
+        // The id is a placeholder until a full resync gives the data a position.
         let before = before.unwrap_or(History::new(ReplicationId([0; 20])));
         let history = master.map(|master| History { master: Some(master.clone()), ..before });
 

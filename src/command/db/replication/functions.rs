@@ -18,7 +18,7 @@ pub(in crate::command) fn put_functions(writes: &mut WriteBatch, args: &[&[u8]])
         (b"flush", _) => delete_libraries(writes),
         (b"restore", [payload, policy @ ..]) => {
             if !rdb::is_whole(payload) {
-                return Err("a damaged payload of functions".to_owned());
+                return Err("corrupt function payload".to_owned());
             }
             if policy.first().is_some_and(|policy| policy.eq_ignore_ascii_case(b"flush")) {
                 delete_libraries(writes);
@@ -35,7 +35,7 @@ pub(in crate::command) fn put_functions(writes: &mut WriteBatch, args: &[&[u8]])
 }
 
 fn put_library(writes: &mut WriteBatch, code: &[u8]) -> Result<(), String> {
-    let name = library_name(code).ok_or("a library of functions without a name")?;
+    let name = library_name(code).ok_or("function library has no name")?;
     writes.put(function_key(name), encode_library(code));
     Ok(())
 }

@@ -36,14 +36,14 @@ pub struct Loading<'d, E: Env> {
     /// Function libraries by name.
     libraries: BTreeMap<Vec<u8>, Vec<u8>>,
     context: Context,
-    /// Makes the touches of keys, if the policy evicts by them.
+    /// Builds key access metadata, if the eviction policy uses it.
     uses: Option<Uses>,
     counts: Vec<Delta>,
     /// The earliest expiry time.
     due: u64,
     /// For data from a master, the term and the replication stream that continues from it.
     stream: Option<(u64, StreamPosition, History)>,
-    /// The opening of the databases that the load belongs to.
+    /// The databases' reopen count when the load started.
     opening: u64,
     /// Whether the loaded data may differ from the current one, although it comes from no master.
     differs: bool,
@@ -59,10 +59,11 @@ impl<'d, E: Env> Loading<'d, E> {
 
         let mut alone = databases.locks.lock_exclusive();
         let state = alone.access.state_mut();
-        let count = u32::try_from(state.dbs.len()).expect("databases are far fewer");
+        let count = u32::try_from(state.dbs.len()).expect("the database count fits in a u32");
         let first = state.next_epoch;
-        let next_epoch =
-            first.checked_add(count).ok_or_else(|| Error::invalid_argument("the store has had too many databases"))?;
+        let next_epoch = first
+            .checked_add(count)
+            .ok_or_else(|| Error::invalid_argument("the store has run out of database epochs"))?;
 
         // Record the epochs as taken before any key is written to them.
         let mut writes = WriteBatch::new();

@@ -51,7 +51,7 @@ pub(in crate::command::db) struct Logged {
 }
 
 impl Logged {
-    /// Collects commands that are about no database.
+    /// Collects commands that do not target a database.
     pub(in crate::command::db) fn aside<'a>(commands: &[impl AsRef<[&'a [u8]]>]) -> Logged {
         let mut logged = Logged::default();
         for command in commands {

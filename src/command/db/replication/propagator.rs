@@ -56,7 +56,7 @@ pub struct ReplicaCopy<E: Env> {
 }
 
 /// A stream that is suspended while all data is replaced.
-#[must_use = "replicas wait for it"]
+#[must_use = "replication stays suspended until `end` is called"]
 pub(super) struct SuspendedStream<'p, E: Env> {
     propagator: &'p Propagator<E>,
     /// The stream, if there was one. Nothing else is written meanwhile.
@@ -107,8 +107,7 @@ impl<E: Env> Propagator<E> {
         self.log.is_on() || self.stream.is_on()
     }
 
-    // ---
-    // writes -------------------------------------------------------------------------------------------------------
+    // --- writes ------------------------------------------------------------------------------------------------------
 
     /// Writes a batch, and adds its commands to the stream and the command log, if there are any. If the stream gets
     /// them, it calls `on_stored` once the store has the write.
@@ -164,7 +163,8 @@ impl<E: Env> Propagator<E> {
     ) -> Result<()> {
         // A load that replaces all data holds this lock, and sees the count of changes.
         let _term = databases.following.lock_term();
-        // Take a turn in any case: a stream that begins now copies data with this write, or has its commands.
+        // Always take a turn, so that a stream starting concurrently includes this write in either its snapshot or its
+        // commands.
         let mut turn = self.stream.turn();
         if databases.following.has_master() {
             return Err(Error::read_only());
@@ -237,8 +237,7 @@ impl<E: Env> Propagator<E> {
         Ok(())
     }
 
-    // --- the beginning and the end of the
-    // stream ----------------------------------------------------------------------
+    // --- the beginning and the end of the stream ---------------------------------------------------------------------
 
     /// Begins the stream under a new `id`, unless it is on or the databases follow a master.
     pub(in crate::command::db) fn lead(
@@ -345,8 +344,7 @@ impl<E: Env> Propagator<E> {
         self.stream.is_on() && !following.has_master()
     }
 
-    // --- snapshots at a
-    // position --------------------------------------------------------------------------------------
+    // --- snapshots at a position -------------------------------------------------------------------------------------
 
     /// Takes a snapshot for a replica, with the expired keys.
     pub(in crate::command::db) fn copy_for_replica(&self, databases: &Databases<E>) -> Result<ReplicaCopy<E>> {
@@ -378,7 +376,7 @@ impl<E: Env> Propagator<E> {
         change: impl FnOnce(&mut Option<Arc<CommandLog<E>>>) -> Result<R>,
     ) -> Result<(R, DatabaseSnapshot)> {
         let alone = databases.locks.lock_exclusive();
-        // Bytes without data move the position during a turn alone.
+        // Commands that change no data advance the position while holding only a turn.
         let _turn = self.stream.turn();
         let snapshot = DatabaseSnapshot::take(databases, alone.access.state(), now_ms)?;
         let history = stream_history(&*self.store)?;

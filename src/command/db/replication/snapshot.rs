@@ -32,7 +32,7 @@ pub struct DatabaseSnapshot {
     store: Arc<dyn Store>,
     state: State,
     now_ms: u64,
-    /// Reads the touches of keys, if the policy evicts by them.
+    /// Decodes key access metadata, if the eviction policy uses it.
     uses: Option<Uses>,
     /// Limits the disk space of files that are written from this snapshot.
     pub(in crate::command) export_guard: ExportGuard,
@@ -68,8 +68,8 @@ impl BatchServices for Unwritten {
         None
     }
 
-    /// A reader removes expired fields for itself. It must choose no new form for the rest, since that would mark the
-    /// store.
+    /// A snapshot reader removes expired fields locally. It must not pick a newer encoding for the remaining ones,
+    /// because that would write a format marker.
     fn readers(&self) -> Readers {
         Readers { compatible_with: Some(Release::V0_1_1), ..Readers::default() }
     }
@@ -103,7 +103,7 @@ impl DatabaseSnapshot {
     /// Reads the databases of a store whose features were checked.
     pub(in crate::command) fn read(store: Arc<dyn Store>, now_ms: u64) -> Result<DatabaseSnapshot> {
         let layout = match store.get(LAYOUT_KEY)? {
-            Some(bytes) => Layout::decode(&bytes).ok_or_else(|| damaged("unknown layout of databases"))?,
+            Some(bytes) => Layout::decode(&bytes).ok_or_else(|| damaged("malformed database layout"))?,
             None => Layout { next_epoch: 1, epochs: vec![0] },
         };
 
@@ -163,7 +163,7 @@ impl DatabaseSnapshot {
         let mut walk = self.store.walk(&low, &high, false)?;
         let mut texts = Vec::new();
         while walk.key().is_some() {
-            let text = decode_library(walk.value()?).ok_or_else(|| damaged("unknown library of functions"))?;
+            let text = decode_library(walk.value()?).ok_or_else(|| damaged("unknown function library encoding"))?;
             texts.push(text.to_vec());
             walk.next()?;
         }

@@ -29,7 +29,7 @@ pub(in crate::command::db) fn check<E: Env>(databases: &Databases<E>) -> Result<
         wrong.push(format!("epoch {epoch} has keys and no database"));
     }
     for raw in store.stale_keys()? {
-        wrong.push(format!("the cache has another record at {raw:?}"));
+        wrong.push(format!("stale cached record at {raw:?}"));
     }
 
     let open_logs = databases.element_trees().map_or(0, |trees| trees.0.open_logs());
@@ -43,7 +43,7 @@ pub(in crate::command::db) fn check<E: Env>(databases: &Databases<E>) -> Result<
     Ok(wrong)
 }
 
-/// Lists the epochs with data that neither a database has, nor maintenance is going to delete.
+/// Lists orphaned epochs that are not scheduled for deletion.
 fn forgotten_epochs<E: Env>(databases: &Databases<E>, layout: &Layout) -> Result<Vec<u32>> {
     let mut epochs = strange_epochs(&*databases.store, layout)?;
     let opening = databases.following.openings();
@@ -81,7 +81,7 @@ fn check_db<E: Env>(databases: &Databases<E>, db: &Db, report: &mut Report<'_>) 
         keys += 1;
         expiring += u64::from(header.expiry.is_some());
         if position != records::position(key, records::key_hash(key)) {
-            report(format!("{key:?} lies at position {position}"));
+            report(format!("{key:?} is stored at the wrong position {position}"));
         }
 
         for (zone, time) in [(Zone::Expiry, header.expiry), (Zone::Fields, header.fields)] {
@@ -108,12 +108,12 @@ fn check_db<E: Env>(databases: &Databases<E>, db: &Db, report: &mut Report<'_>) 
     drop(walk);
 
     if (keys, expiring) != db.counts() {
-        report(format!("{keys} keys, {expiring} expire, counted {:?}", db.counts()));
+        report(format!("found {keys} keys ({expiring} expiring), but the in-memory counts are {:?}", db.counts()));
     }
     if store.persistent() {
         let stored = read_counts(store, db.epoch, &mut Vec::new())?;
         if stored != (keys, expiring) {
-            report(format!("{keys} keys, {expiring} expire, stored {stored:?}"));
+            report(format!("found {keys} keys ({expiring} expiring), but the stored counts are {stored:?}"));
         }
     }
 
@@ -130,25 +130,25 @@ fn check_times<E: Env>(databases: &Databases<E>, db: &Db, mut times: Times, repo
             let mut has_record = false;
             if let Some((time, position, key)) = records::parse_time_key(zone, raw) {
                 if time < databases.due.bound() {
-                    report(format!("nobody is to look for what is due behind {raw:?}"));
+                    report(format!("expiry index entry {raw:?} precedes the start of the next expiry scan"));
                 }
                 has_record = times.remove(&(zone as u8, time, position, key.to_vec()));
             }
 
             if !has_record {
-                report(format!("nothing is due behind {raw:?}"));
+                report(format!("expiry index entry {raw:?} has no matching record"));
             }
             walk.next()?;
         }
     }
 
     for left in times {
-        report(format!("time not listed: {left:?}"));
+        report(format!("missing expiry index entry: {left:?}"));
     }
     Ok(())
 }
 
-/// Checks that each element belongs to a record, or to the mark of a copy.
+/// Checks that each element belongs to a record or a copy marker.
 fn check_elements<E: Env>(
     databases: &Databases<E>,
     db: &Db,
@@ -159,7 +159,7 @@ fn check_elements<E: Env>(
     let is_marked = |id: u64| marked.contains(&(db.epoch, id));
     for &id in split {
         if is_marked(id) {
-            report(format!("the complete copy {id} has a mark"));
+            report(format!("completed copy {id} still has its marker"));
         }
     }
 
@@ -168,7 +168,7 @@ fn check_elements<E: Env>(
     while let Some(raw) = walk.key() {
         let has_owner = records::id_of(raw).is_some_and(|id| split.contains(&id) || is_marked(id));
         if !has_owner {
-            report(format!("element of no key: {raw:?}"));
+            report(format!("orphaned element: {raw:?}"));
         }
         walk.next()?;
     }

@@ -108,7 +108,7 @@ struct Idle {
     order: BTreeMap<u64, u64>,
     clock: u64,
     bytes: usize,
-    /// The bytes that the share has of this cache.
+    /// This cache's size as last added to the shared total.
     reported_bytes: usize,
 }
 
@@ -127,7 +127,7 @@ impl Idle {
         self.bytes += companion.bytes();
         self.order.insert(self.clock, id);
         self.companions.insert(id, (self.clock, companion));
-        debug_assert_eq!(self.order.len(), self.companions.len(), "each companion has one place in the order");
+        debug_assert_eq!(self.order.len(), self.companions.len(), "each companion must appear once in the LRU order");
         former
     }
 

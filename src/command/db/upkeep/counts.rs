@@ -103,10 +103,10 @@ pub(in crate::command::db) fn read_counts(
     let mut all_keys = 0;
     let mut all_expires = 0;
     while let Some(key) = walk.key() {
-        let (keys, expires) = format::decode_counts(walk.value()?).ok_or_else(|| damaged("unknown key counters"))?;
+        let (keys, expires) = format::decode_counts(walk.value()?).ok_or_else(|| damaged("malformed key counters"))?;
         if let Some(stripe) = format::stripe_of(key) {
             if stripe >= STRIPES_MAX {
-                return Err(damaged("unknown key counters"));
+                return Err(damaged("malformed key counters"));
             }
             stored.push((stripe, Delta { epoch, keys, expires }));
         }
@@ -118,6 +118,6 @@ pub(in crate::command::db) fn read_counts(
 
     match (u64::try_from(all_keys), u64::try_from(all_expires)) {
         (Ok(keys), Ok(expires)) if expires <= keys => Ok((keys, expires)),
-        _ => Err(damaged("key counters below zero")),
+        _ => Err(damaged("negative or inconsistent key counters")),
     }
 }

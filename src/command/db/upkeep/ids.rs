@@ -25,7 +25,7 @@ impl Numbers {
     /// Reads the bound. Any number below it may be in use.
     fn read(store: &dyn Store) -> Result<Numbers> {
         let bound = match store.get(IDS_KEY)? {
-            Some(bytes) => decode_bound(&bytes).ok_or_else(|| damaged("unknown bound of ids"))?,
+            Some(bytes) => decode_bound(&bytes).ok_or_else(|| damaged("malformed collection id bound"))?,
             None => 0,
         };
         Ok(Numbers { next: bound, bound })

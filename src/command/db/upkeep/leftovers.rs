@@ -23,10 +23,10 @@ struct LeftEpoch {
 
 /// Tracks data from unfinished loads and copies that still has to be deleted.
 pub(in crate::command::db) struct Leftovers<E: Env> {
-    /// The epochs that the store has refused to delete. The flag spares the lock.
+    /// The epochs whose deletion failed. `has_epochs` avoids locking when there are none.
     epochs: Mutex<E, Vec<LeftEpoch>>,
     has_epochs: AtomicBool,
-    /// Whether the store may have marks of copies that maintenance has not seen.
+    /// Whether the store may contain copy markers that maintenance has not seen.
     may_have_copy_marks: AtomicBool,
 }
 
@@ -49,7 +49,7 @@ impl<E: Env> Leftovers<E> {
         if let Err(error) = delete_epochs(databases, opening, epochs.clone()) {
             self.epochs.lock().extend(epochs.map(|epoch| LeftEpoch { opening, epoch }));
             self.has_epochs.store(true, Ordering::Release);
-            tracing::warn!("the data of an unfinished load is deleted later: {error}");
+            tracing::warn!(%error, "failed to delete the data of an unfinished load; will retry");
         }
     }
 
@@ -75,7 +75,7 @@ impl<E: Env> Leftovers<E> {
         }
     }
 
-    /// Records that the store may have the mark of a copy.
+    /// Records that the store may contain a copy marker.
     pub(in crate::command::db) fn note_copy_mark(&self) {
         self.may_have_copy_marks.store(true, Ordering::Release);
     }
@@ -122,14 +122,14 @@ fn delete_epochs<E: Env>(databases: &Databases<E>, opening: u64, epochs: impl It
     }
 }
 
-/// Returns whether a store has the mark of any copy.
+/// Returns whether a store contains any copy marker.
 pub(in crate::command::db) fn has_copy_marks(store: &dyn Store) -> Result<bool> {
     let (low, high) = copy_keys();
     let walk = store.walk(&low, &high, false)?;
     Ok(walk.key().is_some())
 }
 
-/// Lists the marks of copies, each with the key that it is for.
+/// Lists the copy markers with their destination keys.
 pub(super) fn copy_marks(store: &dyn Store) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
     let (low, high) = copy_keys();
     let mut marks = Vec::new();
@@ -153,7 +153,7 @@ fn delete_marked_copies<E: Env>(databases: &Databases<E>, plan: &mut Plan) -> Re
             continue;
         }
 
-        let (epoch, id) = parse_copy_key(&mark).ok_or_else(|| damaged("unknown mark of a copy"))?;
+        let (epoch, id) = parse_copy_key(&mark).ok_or_else(|| damaged("malformed copy marker"))?;
         let (low, high) = records::element_range(epoch, id);
         let mut writes = WriteBatch::new();
         writes.delete_range(low..high);

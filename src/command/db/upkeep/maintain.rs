@@ -137,7 +137,7 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
         let databases = self.databases;
         let due = scan.list(&*databases.store, &databases.due, self.context.now_ms)?;
 
-        // A waiter keeps its free keys from later requests, so remove those first.
+        // Waiting for a locked key would also hold up requests for the unlocked ones, so remove those first.
         let is_free = |raw: &Vec<u8>| {
             records::parse_time_key(scan.zone, raw).is_none_or(|(.., key)| databases.locks.is_free(key))
         };
@@ -180,8 +180,8 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
             let current_time =
                 header.and_then(|header| if scan.zone == Zone::Expiry { header.expiry } else { header.fields });
             if current_time != Some(time) {
-                // No record accounts for this entry, as after a repair that has lost some. It would head each later
-                // search.
+                // The entry is orphaned, for example because a repair lost its record. Every later scan would hit it
+                // first.
                 batch.delete_raw(raw);
             } else if scan.zone == Zone::Fields {
                 fields += ctx.remove_due_fields(&key, scan.limit).map_err(Failure::into_error)?;

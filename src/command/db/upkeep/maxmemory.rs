@@ -144,7 +144,7 @@ impl<E: Env> Evictor<E> {
         &self.uses
     }
 
-    /// Returns how to read and make the touches in an RDB file, which has them only if the policy evicts by them.
+    /// Returns the codec for access metadata in RDB files, which include it only under an LRU or LFU policy.
     pub(in crate::command::db) fn saved_uses(&self, now_ms: u64) -> Option<Uses> {
         let uses = self.uses.at_or_latest(now_ms)?;
         let policy = self.settings.lock().policy;
@@ -198,7 +198,7 @@ impl<E: Env> Evictor<E> {
             let mut plan = plan_of(&chosen);
             let batch = databases.begin(&mut plan, context);
             if !self.fits(coming) {
-                // The keys were used during the wait, and would be each time. So evict them whatever their last use is.
+                // Contended keys are always accessed during the wait, so evict them regardless of recency.
                 let policy = Policy { by: By::Chance, ..settings.policy };
                 evict_chosen(batch, policy, &chosen, notify)?;
             }
@@ -358,7 +358,7 @@ impl<E: Env> Evictor<E> {
     }
 }
 
-/// Returns whether a policy evicts by the touches of keys.
+/// Returns whether a policy is LRU or LFU.
 fn is_by_use(policy: Policy) -> bool {
     matches!(policy.by, By::LastUse | By::Frequency)
 }

@@ -22,7 +22,7 @@ const LOG_FACTOR_MAX: u32 = i32::MAX as u32;
 /// Tracks when or how often keys are accessed.
 pub(in crate::command::db) struct UseTracker {
     store: Arc<dyn Store>,
-    /// The last uses of keys on disk; `None` in memory.
+    /// Access times for on-disk keys; `None` for the in-memory store.
     on_disk: Option<LastUses>,
     /// The packed settings of an LFU policy, which every read needs; 0 for other policies.
     frequency: AtomicU64,
@@ -70,7 +70,7 @@ impl UseTracker {
         self.at(now_ms.max(latest_ms))
     }
 
-    /// Makes `now_ms` the last use of keys created from here on.
+    /// Sets the initial access time of subsequently created keys.
     #[inline]
     pub(in crate::command::db) fn begin(&self, now_ms: u64) {
         let Some(uses) = self.at(now_ms) else { return };
@@ -83,7 +83,7 @@ impl UseTracker {
         }
     }
 
-    /// Gives the written records of a batch the touches that its commands have set.
+    /// Applies the access metadata that a batch's commands set to the records it wrote.
     pub(in crate::command::db) fn apply_touches(&self, work: &mut BatchOverlay) {
         for (raw, touch) in work.records.touches.drain(..) {
             // A lost touch does no harm, and in memory this cannot fail.
@@ -151,7 +151,7 @@ impl Ctx<'_> {
         Ok(())
     }
 
-    /// Returns the use of a key for an RDB file, if the policy evicts by it.
+    /// Returns a key's idle time or frequency for an RDB file, under an LRU or LFU policy.
     pub(in crate::command) fn saved_use(&mut self, key: &[u8]) -> Result<KeyUse, Failure> {
         if self.uses.is_none() {
             return Ok(KeyUse::default());

@@ -114,7 +114,7 @@ impl Walk for MemoryWalk {
 
     #[inline]
     fn value(&self) -> Result<&[u8]> {
-        Ok(self.at.as_ref().expect("the walk stands on an entry").1.value())
+        Ok(self.at.as_ref().expect("the iterator is positioned on an entry").1.value())
     }
 
     fn next(&mut self) -> Result<()> {

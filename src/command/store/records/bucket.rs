@@ -90,7 +90,7 @@ impl Entry {
     #[inline]
     fn encode(key: &[u8], value: &[u8], capacity: usize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(capacity);
-        put_u16(&mut bytes, u16::try_from(key.len()).expect("a batch has no longer key"));
+        put_u16(&mut bytes, u16::try_from(key.len()).expect("write batches limit the key length"));
         bytes.extend_from_slice(name_of(key));
         bytes.extend_from_slice(value);
         bytes
@@ -112,7 +112,7 @@ impl Entry {
         }
 
         let padded_len = allocated(COUNTS_BYTES + len + LENGTH_BYTES) - COUNTS_BYTES;
-        let padding = u16::try_from(padded_len - len).expect("size classes are that close");
+        let padding = u16::try_from(padded_len - len).expect("the gap between size classes is bounded");
         let end = [padding as u8, (padding >> 8) as u8];
         if let Entry::Padded(.., bytes) = self
             && bytes.len() == padded_len

@@ -54,7 +54,7 @@ impl RecordCursor {
     /// There is no current entry.
     #[inline]
     pub(in crate::command::store) fn value(&self) -> &[u8] {
-        self.bucket.entry(self.sorted[self.at.expect("the cursor stands on an entry")].1).value()
+        self.bucket.entry(self.sorted[self.at.expect("the cursor is positioned on an entry")].1).value()
     }
 
     /// Moves to the first entry at or after `key`, if there is one.

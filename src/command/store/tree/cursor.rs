@@ -34,7 +34,7 @@ impl Cursor {
     /// There is no current entry.
     #[inline]
     pub(crate) fn value(&self) -> &[u8] {
-        let (leaf, index) = self.path.last().expect("the cursor stands on an entry");
+        let (leaf, index) = self.path.last().expect("the cursor is positioned on an entry");
         leaf.page.value(*index)
     }
 

@@ -321,15 +321,15 @@ impl Node {
         assert_eq!(self.children.len(), keys.len() + 1, "a separator stands between two children");
         let mut below = Sum::default();
         let depths = self.children.iter().enumerate().map(|(index, Child { node: child, entries })| {
-            assert_eq!(*entries, child.sum().entries, "a child has the number of its entries");
+            assert_eq!(*entries, child.sum().entries, "a child's recorded entry count must be correct");
             below.add(child.sum());
             assert!(child.page.len() + child.children.len() > 0, "no child is empty");
             let from = if index == 0 { from } else { keys[index - 1] };
             child.check(from, keys.get(index).copied().or(to))
         });
         let depths: Vec<usize> = depths.collect();
-        assert!(depths.iter().all(|depth| *depth == depths[0]), "leaves lie at one depth");
-        assert_eq!(below, self.below, "the sum is that of the children");
+        assert!(depths.iter().all(|depth| *depth == depths[0]), "all leaves must have the same depth");
+        assert_eq!(below, self.below, "the total must equal the sum over the children");
         depths[0] + 1
     }
 }

@@ -327,7 +327,7 @@ impl Page {
         let total = self.bytes.len();
         if start + len != end {
             let new_total = total - end + start + len;
-            assert!(new_total <= u16::MAX.into(), "a page of {new_total} bytes");
+            assert!(new_total <= u16::MAX.into(), "page too large: {new_total} bytes");
             reserve(&mut self.bytes, new_total.saturating_sub(total));
             self.bytes.resize(total.max(new_total), 0);
             self.bytes.copy_within(end..total, start + len);
@@ -419,7 +419,7 @@ impl Page {
                 self.bytes.extend_from_slice(added);
                 self.bytes.extend_from_slice(&entry[1 + dropped..]);
             }
-            self.ends.push(self.bytes.len().try_into().expect("nodes limit their pages"));
+            self.ends.push(self.bytes.len().try_into().expect("nodes limit their page size"));
             self.set_apart(self.len() - 1, from.apart(index).cloned());
         }
         self.note_outer_heads();
@@ -448,10 +448,13 @@ impl Page {
     #[cfg(test)]
     pub(super) fn check(&self) {
         assert!((1..self.len()).all(|index| self.suffix(index - 1) < self.suffix(index)), "keys ascend");
-        assert_eq!(self.start(self.len()), self.bytes.len(), "the last entry ends the bytes");
+        assert_eq!(self.start(self.len()), self.bytes.len(), "the last entry must end at the end of the buffer");
         assert!(self.apart.is_empty() || self.apart.len() == self.len());
         assert!((0..self.len()).all(|index| self.apart(index).is_some() == (self.bytes[self.start(index)] == APART)));
-        assert!(self.apart.iter().flatten().all(|apart| apart.key.starts_with(self.prefix())), "keys begin alike");
+        assert!(
+            self.apart.iter().flatten().all(|apart| apart.key.starts_with(self.prefix())),
+            "keys must share the page prefix"
+        );
         assert_eq!(self.apart.iter().flatten().map(|apart| apart.held_bytes()).sum::<usize>(), self.apart_bytes);
     }
 }

@@ -144,7 +144,7 @@ fn only_the_named_types_are_left_out_of_a_snapshot() {
     let mut replica = memory();
     assert!(replica.copy(snapshot(None, &keys)).unwrap_err().contains("`leave-out-types TSDB-TYPE`"));
     replica.leave_out("tsdb-type");
-    assert!(replica.copy(snapshot(None, &keys)).unwrap_err().contains("an array of Redis 8"));
+    assert!(replica.copy(snapshot(None, &keys)).unwrap_err().contains("a Redis 8 array"));
     replica.leave_out("array, TSDB-TYPE");
     replica.copy(snapshot(None, &keys)).unwrap();
 

@@ -108,11 +108,11 @@ pub fn load<E: Env>(
     if let Some(id) = loader.stream {
         let master = databases.stream_history()?.and_then(|history| history.master);
         let position = loader.position;
-        let loading = loader.parts[0].as_mut().expect("the only part stays");
+        let loading = loader.parts[0].as_mut().expect("a single part is never dropped");
         loading.set_stream(databases.term(), position, History { master, ..History::new(id) });
     }
     let loaded = loader.loaded;
-    assert!(loader.finish_if(&|| true)?, "nothing speaks against it");
+    assert!(loader.finish_if(&|| true)?, "an unconditional load must complete");
     Ok(loaded)
 }
 
@@ -151,7 +151,7 @@ pub(crate) fn load_from<'d, E: Env>(
     let mut loader = Loader::begin(groups.into_iter().map(Some), context)?;
     read(&mut loader)?;
     let loaded = loader.loaded;
-    assert!(loader.finish_if(&|| true)?, "nobody else uses them");
+    assert!(loader.finish_if(&|| true)?, "the databases have no other users");
     Ok(loaded)
 }
 
@@ -197,7 +197,7 @@ pub fn reload_if<E: Env>(
     Ok(loader.finish_if(still)?.then_some(loaded))
 }
 
-/// Reads a file beside the current databases.
+/// Loads a file alongside the current databases.
 fn read_whole<E: Env>(env: &E, loader: &mut dyn Content, path: &Path, progress: Progress<'_>) -> Result<()> {
     let (file, end) = open(env, path)?;
     if end < env.limit("rdb.parallel_bytes", PARALLEL_BYTES_MIN) {
@@ -340,7 +340,7 @@ impl<'d, E: Env> Loader<'d, E> {
     fn report_left_out(&self) {
         let Some(settings) = self.settings else { return };
         for (foreign, keys) in &self.left_out {
-            tracing::warn!("{keys} keys of the type {} are left out; see leave-out-types", foreign.name());
+            tracing::warn!(%keys, data_type = %foreign.name(), "keys were left out; see leave-out-types");
             settings.count_left_out(*foreign, *keys);
         }
     }
@@ -399,7 +399,7 @@ impl<'d, E: Env> Loader<'d, E> {
                 keys => format!("{keys} keys"),
             };
             return Err(PieceError::Wrong(format!(
-                "database {db} has {keys}, and a cluster has database 0 alone, unless it has --cluster-groups 1"
+                "database {db} has {keys}, but a cluster supports only database 0 unless it uses --cluster-groups 1"
             )));
         }
 
@@ -411,7 +411,7 @@ impl<'d, E: Env> Loader<'d, E> {
         let seen = self.seen.entry(number).or_insert_with(|| SeenKeys::expecting(0));
         let exists = |loading: &mut Loading<'_, E>| Ok(loading.ctx(db).header(key).map_err(refusal)?.is_some());
         if seen.add(key_hash(key)) && self.with_part(part, exists)? {
-            return Err(PieceError::Wrong(format!("key {:?} is there twice", String::from_utf8_lossy(key))));
+            return Err(PieceError::Wrong(format!("duplicate key {:?}", String::from_utf8_lossy(key))));
         }
 
         self.gathered += key.len() + 16;
@@ -483,7 +483,7 @@ impl<E: Env> Content for Loader<'_, E> {
     }
 
     fn library(&mut self, code: &[u8]) -> PieceResult {
-        let name = library_name(code).ok_or_else(|| PieceError::Wrong("a library of functions has no name".into()))?;
+        let name = library_name(code).ok_or_else(|| PieceError::Wrong("function library has no name".into()))?;
         if self.origin == Origin::Master && self.parts.len() > 1 {
             self.shared_libraries.push(code.to_vec());
             return Ok(());
@@ -491,7 +491,7 @@ impl<E: Env> Content for Loader<'_, E> {
         if self.with_part(0, |loading| Ok(loading.add_library(name, code)))? {
             return Ok(());
         }
-        Err(PieceError::Wrong(format!("the library of functions {:?} is there twice", String::from_utf8_lossy(name))))
+        Err(PieceError::Wrong(format!("duplicate function library {:?}", String::from_utf8_lossy(name))))
     }
 
     fn database(&mut self, db: u64) -> PieceResult {
@@ -500,7 +500,9 @@ impl<E: Env> Content for Loader<'_, E> {
         if db < count as u64 || self.parts.len() > 1 {
             return Ok(());
         }
-        Err(PieceError::Wrong(format!("database {db}, and there are {count}; the setting `databases` makes more")))
+        Err(PieceError::Wrong(format!(
+            "database {db} is out of range because only {count} exist; increase the setting `databases`"
+        )))
     }
 
     fn size(&mut self, db: u64, keys: u64) {

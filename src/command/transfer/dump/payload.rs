@@ -67,7 +67,7 @@ pub fn payload_of(ctx: &mut Ctx<'_>, key: &[u8], compresses: bool) -> Result<Opt
         return Ok(None);
     }
     if payload.body.is_some_and(|body| !body.end(&mut payload.out)) {
-        return Err(damaged("a value has other elements than it counts").into());
+        return Err(damaged("a value's element count does not match its elements").into());
     }
     rdb::end_payload(&mut payload.out);
     Ok(Some(payload.out))

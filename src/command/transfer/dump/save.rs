@@ -362,7 +362,7 @@ fn write_keys<E: Env>(
             return Ok(());
         }
         if writer.body.is_some_and(|body| !body.end(&mut saver.out)) {
-            return Err(damaged("a value has other elements than it counts").into());
+            return Err(damaged("a value's element count does not match its elements").into());
         }
 
         saver.spill()?;

@@ -170,11 +170,11 @@ fn what_is_there_twice_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("dump.rdb");
     for (sections, what) in [
-        (&b"\x00\x01k\x01a\x00\x01k\x01b"[..], "key \"k\" is there twice"),
+        (&b"\x00\x01k\x01a\x00\x01k\x01b"[..], "duplicate key \"k\""),
         (b"\x02\x01k\x02\x01a\x01a", "a set has a member twice"),
         (b"\x04\x01k\x02\x01a\x01b\x01a\x01c", "a hash has a field twice"),
         (b"\x03\x01k\x02\x01a\x011\x01a\x012", "a sorted set has a member twice"),
-        (b"\xfe\x03", "database 3, and there are 3"),
+        (b"\xfe\x03", "database 3 is out of range because only 3 exist"),
     ] {
         write_file_atomic(&StdDisk, &path, &[b"REDIS0001", sections, b"\xff"].concat()).unwrap();
         assert!(client.load(&path).unwrap_err().to_string().contains(what), "{what}");

@@ -32,7 +32,7 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The longest command, and its longest argument.
 const COMMAND_BYTES_MAX: usize = 3 << 30;
 
-const ONE_GROUP: &str = "--cluster-groups 1 makes a cluster that takes it";
+const ONE_GROUP: &str = "create the cluster with --cluster-groups 1";
 
 /// Routes a replication stream to a connection's targets, and applies it in batches.
 pub struct StreamApplier<'d, E: Env> {
@@ -78,7 +78,7 @@ impl<'d, E: Env> StreamApplier<'d, E> {
         let mut router = Router { followers, find, settings, offset: u64::MAX, database: 0, is_in_transaction: false };
         for Target { group, databases, term } in targets {
             let state = databases.stream_state()?;
-            let (position, _) = state.ok_or_else(|| Error::invalid_argument("the data was replaced meanwhile"))?;
+            let (position, _) = state.ok_or_else(|| Error::invalid_argument("the data was replaced concurrently"))?;
             let follower = Follower::new(env.clone(), databases, *term, position.database, find);
             router.followers[*group] = Some((follower, position.offset));
             if position.offset < router.offset {
@@ -116,7 +116,7 @@ impl<'d, E: Env> StreamApplier<'d, E> {
         let stop = ahead.min().and_then(|bytes| usize::try_from(bytes).ok()).filter(|bytes| *bytes <= buffer.len());
         let end = stop.unwrap_or(buffer.len());
         let parsed = parser.parse(&mut buffer[..end], self.commands_max, BATCH_BYTES_MAX);
-        parsed.map_err(|(_, error)| format!("behind offset {offset}: {error}"))?;
+        parsed.map_err(|(_, error)| format!("after offset {offset}: {error}"))?;
         let mut args = Vec::new();
         for number in 0..parser.len() {
             args.clear();
@@ -125,7 +125,7 @@ impl<'d, E: Env> StreamApplier<'d, E> {
                 continue;
             }
             let taken = router.take(&args, other);
-            taken.map_err(|why| format!("a command behind offset {offset} cannot be applied: {why}"))?;
+            taken.map_err(|why| format!("a command after offset {offset} cannot be applied: {why}"))?;
         }
 
         let consumed = parser.consume();
@@ -136,9 +136,11 @@ impl<'d, E: Env> StreamApplier<'d, E> {
         buffer.drain(..consumed);
         router.offset += consumed as u64;
         match consumed {
-            0 if stop.is_some() => Err(format!("no command ends at offset {}, where data stands", offset + end as u64)),
+            0 if stop.is_some() => {
+                Err(format!("the data's replication offset {} is not at a command boundary", offset + end as u64))
+            }
             0 if end > COMMAND_BYTES_MAX => {
-                Err(format!("the command behind offset {offset} is longer than {COMMAND_BYTES_MAX} bytes"))
+                Err(format!("the command after offset {offset} is longer than {COMMAND_BYTES_MAX} bytes"))
             }
             _ => Ok(consumed > 0),
         }
@@ -243,7 +245,7 @@ impl<'d, E: Env> Router<'d, E> {
             }
             ("flushdb", ..) => Ok(()),
             (_, 1.., _) | ("move" | "swapdb", ..) => {
-                Err(format!("'{name}' uses another database than 0, which alone a cluster has; {ONE_GROUP}"))
+                Err(format!("'{name}' uses a database other than 0, which this cluster does not support; {ONE_GROUP}"))
             }
             (_, _, [group]) => self.give(*group, args),
             ("mset" | "msetnx", ..) => {
@@ -264,9 +266,9 @@ impl<'d, E: Env> Router<'d, E> {
                 }
                 Ok(())
             }
-            (_, _, []) => Err(format!("'{name}' names no key, so no slot can take it; {ONE_GROUP}")),
+            (_, _, []) => Err(format!("'{name}' names no key, so it cannot be routed to a slot; {ONE_GROUP}")),
             _ if groups.iter().all(|group| self.follower(*group).is_none()) => Ok(()),
-            _ => Err(format!("'{name}' has keys of several slots; give them one hash tag, or {ONE_GROUP}")),
+            _ => Err(format!("'{name}' has keys in several slots; give them one hash tag, or {ONE_GROUP}")),
         }
     }
 
@@ -276,7 +278,7 @@ impl<'d, E: Env> Router<'d, E> {
         follower.take(args).map(drop)
     }
 
-    /// Passes the command `name` to a group with its own keys. Each key stands first among `step` arguments.
+    /// Routes command `name` to a group with only that group's keys. Each key starts a run of `step` arguments.
     fn give_own(&mut self, group: usize, name: &[u8], items: &[&[u8]], step: usize) -> Result<(), String> {
         let own = items.chunks(step).filter(|item| self.group_of(item[0]) == group).flatten().copied();
         let args: Vec<&[u8]> = std::iter::once(name).chain(own).collect();

@@ -35,7 +35,7 @@ pub struct LoadedCopy {
     pub rest: Vec<u8>,
 }
 
-/// Bytes that have arrived, of which a part was read.
+/// A receive buffer with a read position.
 #[derive(Default)]
 struct Arrived {
     bytes: Vec<u8>,
@@ -100,7 +100,7 @@ pub fn load_copy<E: Env>(
     }
 
     if all != announced {
-        tracing::warn!("the snapshot of the master has {all} keys, but it has announced {announced}");
+        tracing::warn!(keys = %all, %announced, "key count mismatch in the master's snapshot");
     }
     Ok(LoadedCopy { keys, rest })
 }
@@ -121,7 +121,11 @@ fn read_snapshot(
 
     match end {
         SnapshotEnd::After(expected) if bytes != expected => {
-            return Err(Error::persistence(name, bytes, format_args!("it ends here, and not after {expected} bytes")));
+            return Err(Error::persistence(
+                name,
+                bytes,
+                format_args!("the snapshot ends here, but its announced length is {expected} bytes"),
+            ));
         }
         SnapshotEnd::After(_) => {}
         SnapshotEnd::Before(mark) => {
@@ -129,7 +133,7 @@ fn read_snapshot(
                 more(&mut rest).map_err(|error| Error::read(name, error))?;
             }
             if !rest.starts_with(&mark) {
-                return Err(Error::persistence(name, bytes, "the mark of its end is missing"));
+                return Err(Error::persistence(name, bytes, "missing EOF marker"));
             }
             rest.drain(..ID_BYTES);
         }

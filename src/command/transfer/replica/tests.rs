@@ -108,9 +108,9 @@ fn group_that_is_ahead_skips_its_commands() {
 #[test]
 fn commands_that_no_group_can_take_are_named() {
     for (stream, reason) in [
-        ("RENAME a b", "'rename' has keys of several slots"),
-        ("SELECT 1;SET a 1", "'set' uses another database"),
-        ("MOVE a 1", "'move' uses another database"),
+        ("RENAME a b", "'rename' has keys in several slots"),
+        ("SELECT 1;SET a 1", "'set' uses a database other than 0"),
+        ("MOVE a 1", "'move' uses a database other than 0"),
     ] {
         let refusal = apply(&targets(&groups(), &[0, 1]), stream).unwrap_err();
         assert!(refusal.contains(reason), "{refusal}");
