@@ -16,25 +16,25 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-mod details;
-mod edited;
+mod concurrency;
+mod edge_cases;
 #[cfg(feature = "json")]
 mod error_kinds;
 mod events;
 mod footprint;
+mod hashes_and_sets;
 mod in_place;
-mod large;
-mod later;
+mod large_values;
 mod logged;
+mod maxmemory;
 #[cfg(feature = "json")]
 mod modules;
 mod nearly_full;
-mod orders;
-mod overlap;
-mod parts;
+mod newer_commands;
 mod planted;
-mod room;
-mod tables;
+mod reply_order;
+mod slot_groups;
+mod small_collection_edits;
 mod waiters;
 mod watch;
 mod zset;
