@@ -156,7 +156,7 @@ impl Client {
 }
 
 #[test]
-fn a_list_around_the_size_of_small_ones_is_whole() {
+fn lists_stay_intact_around_the_inline_size_limit() {
     let mut client = memory();
     for bytes in 500..520 {
         let key = format!("list:{bytes}");
@@ -579,7 +579,7 @@ proptest! {
 }
 
 #[test]
-fn a_scan_returns_what_stays_whatever_comes_and_goes() {
+fn scan_returns_stable_keys_despite_other_changes() {
     let mut client = memory();
     for number in 0..500 {
         client.run(&["SET", &format!("stays:{number}"), "v"]);
@@ -599,7 +599,7 @@ fn a_scan_returns_what_stays_whatever_comes_and_goes() {
 }
 
 #[test]
-fn everything_is_there_again_after_reopening() {
+fn data_survives_reopening() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut client = engine(&dir);
     client.run_all("MSET a 1 b 2;SET c 3 PX 1000;SWAPDB 0 5;SET d 4;FLUSHDB;SET e 5");
@@ -631,7 +631,7 @@ fn a_flush_leaves_nothing_in_the_store() {
 
 /// Counts the searches of maintenance in the store.
 #[test]
-fn expired_keys_are_removed_once_and_nothing_is_looked_for_until_the_next_is_due() {
+fn active_expiry_removes_keys_once_and_idles_until_the_next_is_due() {
     let store = TestStore::as_on_disk("");
     let mut client = Client::new(store.clone());
     for number in 0..250 {
@@ -658,7 +658,7 @@ fn expired_keys_are_removed_once_and_nothing_is_looked_for_until_the_next_is_due
 /// A repair that loses a table may keep the entries of the indexes by time, and lose their records or bring older ones
 /// back.
 #[test]
-fn entries_of_the_time_indexes_without_their_records_do_not_stop_expiry() {
+fn orphaned_index_entries_do_not_stop_expiry() {
     let store = TestStore::as_on_disk("");
     let mut client = Client::new(store.clone());
     let raw_keys = |zone: Zone| {
@@ -697,7 +697,7 @@ fn entries_of_the_time_indexes_without_their_records_do_not_stop_expiry() {
 }
 
 #[test]
-fn a_failing_command_leaves_nothing_of_itself() {
+fn a_failed_command_is_rolled_back() {
     let mut client = memory();
     let long = "k".repeat(70_000);
     let failed = client.run(&["MSET", "a", "1", &long, "2"]);
@@ -725,7 +725,7 @@ fn maintenance_deletes_an_unfinished_load_once_the_store_takes_writes() {
 }
 
 #[test]
-fn a_refused_commit_changes_nothing_and_takes_its_replies_back() {
+fn a_failed_commit_changes_nothing_and_retracts_its_replies() {
     let store = TestStore::as_on_disk("");
     let mut client = Client::new(store.clone());
     client.run(&["SET", "a", "1", "EX", "100"]);

@@ -56,7 +56,7 @@ impl Backlog {
     }
 
     /// Rolls back the last append, which started at `offset`.
-    pub(super) fn take_back(&mut self, offset: u64) {
+    pub(super) fn roll_back(&mut self, offset: u64) {
         let Some(chunk) = self.chunks.back_mut() else { return };
         assert!((chunk.start..=self.end).contains(&offset), "an append lies in one chunk");
         chunk.bytes.truncate((offset - chunk.start) as usize);
@@ -134,11 +134,11 @@ mod tests {
     }
 
     #[test]
-    fn last_append_can_be_taken_back() {
+    fn last_append_can_be_rolled_back() {
         let mut backlog = Backlog::new(1, 1 << 20);
         backlog.append(|out| out.extend_from_slice(b"SET"));
         backlog.append(|out| out.extend_from_slice(b"refused"));
-        backlog.take_back(4);
+        backlog.roll_back(4);
         backlog.append(|out| out.extend_from_slice(b"DEL"));
         assert_eq!(read(&backlog, 1, 7), Some(b"SETDEL".to_vec()));
     }

@@ -19,8 +19,8 @@
 //! **Invariant:** the backlog and the dataset never disagree about the commands at an offset. A write that failed in
 //! the store may reappear after a restart, or another write may reuse its offsets, so its frame is durably rolled back
 //! and the next frame is appended only after the store has its data. A backlog that fails is deleted, because it may
-//! have missed such a step. **Checked by** `bytes_survive_a_restart_unless_taken_back`,
-//! `a_write_takes_the_offsets_of_a_refused_one` and `a_backlog_that_cannot_take_back_is_removed`.
+//! have missed such a step. **Checked by** `bytes_survive_a_restart_unless_rolled_back`,
+//! `a_write_takes_the_offsets_of_a_refused_one` and `a_backlog_that_cannot_roll_back_is_removed`.
 //!
 //! **Limits:** whole segments are dropped beyond `bytes_max`, even if a reader still needs them. To leave room for
 //! data, the backlog uses at most a quarter of the free space (counting its own files as free), and fails if that
@@ -42,9 +42,9 @@ const SEGMENT_BYTES_TIGHT: u64 = 1 << 20;
 /// The backlog may use the available space divided by this number.
 const SPACE_PARTS: u64 = 4;
 /// Overhead in segments: the partial first and last segments, and the log's spares.
-const SEGMENTS_BESIDE: u64 = 4;
+const OVERHEAD_SEGMENTS: u64 = 4;
 /// A new backlog requires room for this many segments, so that it does not fail again immediately.
-const SEGMENTS_AT_FIRST: u64 = 8;
+const INITIAL_SEGMENTS: u64 = 8;
 /// The smallest segment that a log takes.
 const SEGMENT_BYTES_MIN: u64 = 8 << 10;
 /// The index has an entry for about this many bytes.
@@ -91,7 +91,7 @@ impl Frames {
     /// Adds a frame that begins at `lsn`.
     fn add(&mut self, offset: u64, bytes: u64, lsn: Lsn, tag: u32) {
         if offset != self.end {
-            self.take_back(offset, lsn);
+            self.roll_back(offset, lsn);
         }
         if self.index.back().is_none_or(|last| offset >= last.offset + self.index_step_bytes) {
             self.index.push_back(Indexed { offset, lsn });
@@ -101,7 +101,7 @@ impl Frames {
     }
 
     /// Rolls back everything after `offset` that was logged before `lsn`.
-    fn take_back(&mut self, offset: u64, lsn: Lsn) {
+    fn roll_back(&mut self, offset: u64, lsn: Lsn) {
         while self.index.back().is_some_and(|last| last.offset >= offset) {
             self.index.pop_back();
         }
@@ -116,9 +116,9 @@ impl Frames {
 
     /// Reads a frame of the log.
     fn replay(&mut self, frame: &Frame<'_>) -> Result<()> {
-        let offset = get_u64(frame.payload, 0).ok_or_else(|| damaged("a frame without an offset"))?;
+        let offset = get_u64(frame.payload, 0).ok_or_else(|| corruption_error("a frame without an offset"))?;
         if i64::try_from(offset).is_err() {
-            return Err(damaged("replication offset out of range"));
+            return Err(corruption_error("replication offset out of range"));
         }
         if frame.kind == FrameKind::Meta {
             self.begin_at(offset);
@@ -132,7 +132,7 @@ impl Frames {
         }
 
         if offset > self.end {
-            return Err(damaged("gap in the replication stream"));
+            return Err(corruption_error("gap in the replication stream"));
         }
         self.add(offset, (frame.payload.len() - HEADER_BYTES) as u64, frame.lsn, frame.tag);
         Ok(())
@@ -144,7 +144,7 @@ fn tag_of(id: ReplicationId) -> u32 {
     crc32fast::hash(&id.0)
 }
 
-fn damaged(what: &str) -> Error {
+fn corruption_error(what: &str) -> Error {
     Error::corruption(Path::new("replication/backlog"), 0, what)
 }
 
@@ -180,12 +180,12 @@ impl<E: Env> DiskBacklog<E> {
     pub fn open(env: E, dir: &Path, bytes_max: u64, options: LogOptions) -> Result<DiskBacklog<E>> {
         env.disk().create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
         let share = share_of_space(&env, dir, 0);
-        let is_unwanted = bytes_max == 0 || share < SEGMENTS_AT_FIRST * SEGMENT_BYTES_TIGHT;
+        let is_unwanted = bytes_max == 0 || share < INITIAL_SEGMENTS * SEGMENT_BYTES_TIGHT;
         if is_unwanted && env.disk().list(dir).is_ok_and(|files| files.is_empty()) {
             return Err(no_space("there is no space for a backlog"));
         }
 
-        let fitting = (share.min(bytes_max) / SEGMENTS_AT_FIRST).clamp(SEGMENT_BYTES_TIGHT, SEGMENT_BYTES);
+        let fitting = (share.min(bytes_max) / INITIAL_SEGMENTS).clamp(SEGMENT_BYTES_TIGHT, SEGMENT_BYTES);
         let segment_bytes = env.limit("repl_segment_bytes", 1 << fitting.ilog2()).max(SEGMENT_BYTES_MIN);
         let options = LogOptions { segment_bytes, spare_segments: 0, ..options };
         let mut frames =
@@ -226,7 +226,7 @@ impl<E: Env> DiskBacklog<E> {
             return self.clear(offset);
         }
         if offset < self.frames.end {
-            self.frames.take_back(offset, self.log.end());
+            self.frames.roll_back(offset, self.log.end());
         }
         Ok(())
     }
@@ -238,7 +238,7 @@ impl<E: Env> DiskBacklog<E> {
     ///
     /// # Errors
     /// The disk is full or fails.
-    pub(super) fn take_back(&mut self, offset: u64) -> Result<()> {
+    pub(super) fn roll_back(&mut self, offset: u64) -> Result<()> {
         self.append_tagged(self.frames.tag, offset, &[])?;
         self.log.sync_to(self.log.end())
     }
@@ -302,16 +302,16 @@ impl<E: Env> DiskBacklog<E> {
     /// The disk fails. [`ErrorKind::NoSpace`] if the limits leave no room for a backlog.
     pub(super) fn trim(&mut self) -> Result<()> {
         self.untrimmed_bytes = 0;
-        let beside = SEGMENTS_BESIDE * self.segment_bytes;
-        let share = share_of_space(self.log.env(), &self.dir, self.frames.end - self.frames.start + beside);
+        let overhead = OVERHEAD_SEGMENTS * self.segment_bytes;
+        let share = share_of_space(self.log.env(), &self.dir, self.frames.end - self.frames.start + overhead);
         if self.bytes_max == 0 {
             return Err(no_space("the backlog size is set to 0"));
         }
-        if share < beside + self.segment_bytes {
+        if share < overhead + self.segment_bytes {
             return Err(no_space("the disk space is needed for data"));
         }
 
-        let keep = self.frames.end.saturating_sub(self.bytes_max.min(share - beside));
+        let keep = self.frames.end.saturating_sub(self.bytes_max.min(share - overhead));
         let count = self.frames.index.partition_point(|entry| entry.offset <= keep).saturating_sub(1);
         if count == 0 {
             return Ok(());
@@ -362,7 +362,7 @@ impl<E: Env> DiskReader<E> {
     pub(super) fn read(&self, offset: u64, to: u64, bytes_max: usize, out: &mut Vec<u8>) -> Result<u64> {
         let mut at = offset;
         let read = self.log.tail(self.from)?.replay(&mut |frame| {
-            let start = get_u64(frame.payload, 0).ok_or_else(|| damaged("a frame without an offset"))?;
+            let start = get_u64(frame.payload, 0).ok_or_else(|| corruption_error("a frame without an offset"))?;
             let bytes = &frame.payload[HEADER_BYTES..];
             if frame.kind == FrameKind::Meta || self.frames.is_undone(start, frame.lsn) {
                 return Ok(());
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_survive_a_restart_unless_taken_back() {
+    fn bytes_survive_a_restart_unless_rolled_back() {
         let dir = tempfile::tempdir().unwrap();
         let mut backlog = open(dir.path());
         backlog.resume_at(10).unwrap();

@@ -30,14 +30,14 @@ pub fn put_commands<'a>(
             *selected = Some(command.database);
         }
 
-        let goes_on = commands.peek().is_some_and(|next| next.group == command.group);
-        if goes_on && open.is_none() {
+        let continues = commands.peek().is_some_and(|next| next.group == command.group);
+        if continues && open.is_none() {
             out.extend_from_slice(b"*1\r\n$5\r\nMULTI\r\n");
             open = Some(command.group);
         }
 
         out.extend_from_slice(command.bytes);
-        if !goes_on && open.take().is_some() {
+        if !continues && open.take().is_some() {
             out.extend_from_slice(b"*1\r\n$4\r\nEXEC\r\n");
         }
     }

@@ -14,7 +14,7 @@
 //! refused, and mean that the data belongs to no known stream.
 //!
 //! **Invariant:** data at offset `n` with an id is a prefix of this stream exactly if the id is the newest, or `n` is
-//! at most its end. **Checked by** `former_id_ends_where_the_next_began` and `only_a_known_past_goes_on`.
+//! at most its end. **Checked by** `previous_id_ends_where_next_begins` and `resume_needs_a_known_id`.
 
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use std::fmt;
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn former_id_ends_where_the_next_began() {
+    fn previous_id_ends_where_next_begins() {
         let mut history = History::new(id(1));
         history.succeed(id(2), 100);
         history.succeed(id(3), 300);

@@ -193,7 +193,7 @@ impl Handshake {
                 self.condition.read(line);
                 *left -= 1;
                 if *left == 0 {
-                    self.ask();
+                    self.send_psync();
                 }
             }
             Awaited::Options(_) => return Err(unexpected(line)),
@@ -247,7 +247,7 @@ impl Handshake {
         4
     }
 
-    fn ask(&mut self) {
+    fn send_psync(&mut self) {
         let known = self.greeting.known.as_ref();
         let (id, next) = known.map_or(("?", "-1".to_owned()), |(id, next)| (id, next.to_string()));
         let words = ["PSYNC", id, &next, "FAILOVER"];
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_replica_gets_a_copy() {
+    fn a_new_replica_gets_a_full_resync() {
         let greeting = Greeting { port: 7, ..Greeting::default() };
         let answer = format!("+FULLRESYNC {ID} 14\r\n");
         let mark = format!("$EOF:{ID}\r\n");
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_known_replica_logs_in_and_goes_on() {
+    fn a_known_replica_authenticates_and_partially_resyncs() {
         let greeting = Greeting {
             user: "copier".to_owned(),
             password: "secret".to_owned(),
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_behind_the_handshake_stay() {
+    fn bytes_after_the_handshake_are_not_consumed() {
         let mut handshake = Handshake::new(Greeting::default());
         let answer = format!("+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+FULLRESYNC {ID} 0\r\n$3\r\nREDIS");
         let (consumed, outcome) = handshake.receive(answer.as_bytes()).unwrap();

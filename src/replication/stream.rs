@@ -73,7 +73,7 @@ struct OnDisk<E: Env> {
 
 impl<E: Env> OnDisk<E> {
     /// Deletes the backlog. If it ran out of space, it may be recreated later.
-    fn give_up(&mut self, error: &Error) {
+    fn disable(&mut self, error: &Error) {
         tracing::warn!(%error, "disabling the on-disk backlog; disconnected replicas may need a full resync"
         );
         if *error.kind() != ErrorKind::NoSpace {
@@ -180,7 +180,7 @@ impl<E: Env> Stream<E> {
             match open() {
                 Ok(backlog) => disk.backlog = Some(backlog),
                 Err(error) if *error.kind() == ErrorKind::NoSpace => {}
-                Err(error) => disk.give_up(&error),
+                Err(error) => disk.disable(&error),
             }
         }
 
@@ -196,7 +196,7 @@ impl<E: Env> Stream<E> {
         let start = match change(backlog) {
             Ok(()) => backlog.start(),
             Err(error) => {
-                disk.give_up(&error);
+                disk.disable(&error);
                 u64::MAX
             }
         };
@@ -268,12 +268,12 @@ impl<E: Env> Stream<E> {
     /// new one.
     pub fn begin(&self, history: History, position: StreamPosition) {
         let mut inner = self.inner.lock();
-        let goes_on = self.is_on() && inner.position == position;
-        if !goes_on {
+        let continues = self.is_on() && inner.position == position;
+        if !continues {
             inner.backlog = Backlog::new(position.offset, inner.backlog_bytes);
             inner.synced = position.offset;
         }
-        if !goes_on || inner.history.id != history.id {
+        if !continues || inner.history.id != history.id {
             inner.readers.clear();
         }
 
@@ -283,7 +283,7 @@ impl<E: Env> Stream<E> {
         self.written.store(position.offset, Ordering::Release);
         self.is_on.store(true, Ordering::Release);
         drop(inner);
-        self.tell();
+        self.wake_readers();
     }
 
     /// Ends the stream, and cuts off its readers. The caller makes sure that no write is under way.
@@ -293,7 +293,7 @@ impl<E: Env> Stream<E> {
         inner.backlog = Backlog::new(inner.position.offset, inner.backlog_bytes);
         inner.readers.clear();
         drop(inner);
-        self.tell();
+        self.wake_readers();
     }
 
     /// Returns whether writes are part of the stream.
@@ -318,7 +318,7 @@ impl<E: Env> Stream<E> {
         let shows_synced = inner.shows_synced;
         drop(inner);
         if shows_synced {
-            self.tell();
+            self.wake_readers();
         }
     }
 
@@ -363,7 +363,7 @@ impl<E: Env> Stream<E> {
         Reader { stream: self.clone(), number }
     }
 
-    fn tell(&self) {
+    fn wake_readers(&self) {
         if self.is_awaited.swap(false, Ordering::AcqRel)
             && let Some(wake) = self.wake.get()
         {
@@ -472,7 +472,7 @@ impl<E: Env> Turn<'_, E> {
         planted!(self.stream, "repl_shown_early" => {
             inner.position = next;
             drop(inner);
-            self.stream.tell();
+            self.stream.wake_readers();
         });
         next
     }
@@ -515,7 +515,7 @@ impl<E: Env> Turn<'_, E> {
         });
         self.stream.written.store(next.offset, Ordering::Release);
         drop(inner);
-        self.stream.tell();
+        self.stream.wake_readers();
     }
 }
 
@@ -523,12 +523,12 @@ impl<E: Env> Drop for Turn<'_, E> {
     fn drop(&mut self) {
         let mut inner = self.stream.inner.lock();
         if let Some((selected, position, _)) = self.before.take() {
-            inner.backlog.take_back(position.offset);
+            inner.backlog.roll_back(position.offset);
             inner.selected = selected;
             inner.position = position;
             drop(inner);
             if !self.stream.has_failed_write.swap(true, Ordering::Relaxed) {
-                self.stream.change_disk(&mut self.stream.disk.lock(), |backlog| backlog.take_back(position.offset));
+                self.stream.change_disk(&mut self.stream.disk.lock(), |backlog| backlog.roll_back(position.offset));
             }
             inner = self.stream.inner.lock();
         }
@@ -676,13 +676,13 @@ mod tests {
     }
 
     #[test]
-    fn only_a_known_past_goes_on() {
+    fn resume_needs_a_known_id() {
         let stream = begun();
         write(&stream, b"abc");
         let first = ReplicationId([1; 20]);
         let other = ReplicationId([2; 20]);
-        for (id, offset, goes_on) in [(first, 13, true), (first, 9, false), (first, 14, false), (other, 13, false)] {
-            assert_eq!(stream.resume(id, offset).is_some(), goes_on, "{offset}");
+        for (id, offset, continues) in [(first, 13, true), (first, 9, false), (first, 14, false), (other, 13, false)] {
+            assert_eq!(stream.resume(id, offset).is_some(), continues, "{offset}");
         }
 
         let (mut history, position) = stream.turn().state();
@@ -745,7 +745,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backlog_that_cannot_take_back_is_removed() {
+    fn a_backlog_that_cannot_roll_back_is_removed() {
         let env = TestEnv::below();
         let stream = started(&env, 10);
         let mut turn = stream.turn();

@@ -274,7 +274,7 @@ impl Encoder {
     }
 
     fn line(&mut self, text: &[u8]) {
-        if memchr2(text) {
+        if has_line_break(text) {
             self.out.extend(text.iter().map(|&byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte }));
         } else {
             self.out.extend_from_slice(text);
@@ -341,18 +341,18 @@ pub fn spell(value: f64) -> String {
     format!("{sign}{}{point}{}e{exponent:+}", &digits[..1], &digits[1..])
 }
 
-fn memchr2(text: &[u8]) -> bool {
+fn has_line_break(text: &[u8]) -> bool {
     text.iter().any(|byte| matches!(byte, b'\r' | b'\n'))
 }
 
-/// Writes `value` in decimal to the end of `room` and returns the written part.
+/// Writes `value` in decimal to the end of `scratch` and returns the written part.
 #[inline]
-pub fn decimal(value: i64, room: &mut [u8; 20]) -> &[u8] {
+pub fn decimal(value: i64, scratch: &mut [u8; 20]) -> &[u8] {
     let mut rest = value.unsigned_abs();
-    let mut at = room.len();
+    let mut at = scratch.len();
     loop {
         at -= 1;
-        room[at] = b'0' + (rest % 10) as u8;
+        scratch[at] = b'0' + (rest % 10) as u8;
         rest /= 10;
         if rest == 0 {
             break;
@@ -361,9 +361,9 @@ pub fn decimal(value: i64, room: &mut [u8; 20]) -> &[u8] {
 
     if value < 0 {
         at -= 1;
-        room[at] = b'-';
+        scratch[at] = b'-';
     }
-    &room[at..]
+    &scratch[at..]
 }
 
 #[cfg(test)]
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_can_be_taken_back() {
+    fn a_reply_can_be_rolled_back() {
         let mut encoder = Encoder::new(Protocol::Resp2);
         encoder.ok();
         let mark = encoder.len();

@@ -61,7 +61,7 @@ fn lines_without_end_are_bounded() {
 }
 
 #[test]
-fn strangers_get_tighter_bounds() {
+fn unauthenticated_clients_get_tighter_limits() {
     let limits = Limits { unauthenticated: true, ..Limits::default() };
     let of = |input: &[u8]| requests_of(input, usize::MAX, limits).1.map(|error| error.to_string());
     assert_eq!(of(b"*10\r\n$16384\r\n"), None);
@@ -79,7 +79,7 @@ fn announced_sizes_allocate_nothing() {
 }
 
 #[test]
-fn a_batch_is_bounded_and_goes_on_afterwards() {
+fn a_batch_is_bounded_and_resumes_afterwards() {
     let mut buffer = b"PING\r\nPING\r\nPING\r\n".to_vec();
     let mut parser = Parser::new(Limits::default());
     assert_eq!(parser.parse(&mut buffer, 2, usize::MAX), Ok(2));
@@ -125,7 +125,7 @@ proptest! {
     }
 
     #[test]
-    fn encoded_requests_come_back(requests in prop::collection::vec(prop::collection::vec(prop::collection::vec(any::<u8>(), 0..30), 1..6), 0..6)) {
+    fn encoded_requests_round_trip(requests in prop::collection::vec(prop::collection::vec(prop::collection::vec(any::<u8>(), 0..30), 1..6), 0..6)) {
         let input = requests.iter().flat_map(|request| encoded(request)).collect::<Vec<_>>();
         prop_assert_eq!(requests_of(&input, usize::MAX, Limits::default()), (requests, None));
     }

@@ -103,7 +103,7 @@ fn redis_moves_into_divided_slots_while_a_leader_dies() {
     // The stream stops by name at a command that no slot can take.
     ask(&mut master, &["RENAME", "a", "b"]).expect("one server takes it");
     until(|| {
-        figure(cluster.addresses[0], "master_link_error").filter(|why| why.contains("'rename' has keys of several"))
+        figure(cluster.addresses[0], "master_link_error").filter(|why| why.contains("'rename' has keys in several"))
     });
 
     order(&cluster, "NO", "ONE");

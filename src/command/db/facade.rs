@@ -198,7 +198,7 @@ impl<E: Env> Databases<E> {
     /// Returns false if no key or field has expired at `now_ms`. Never waits.
     #[doc(hidden)]
     pub fn may_have_expired(&self, now_ms: u64) -> bool {
-        self.due.has_come(now_ms)
+        self.due.is_due(now_ms)
     }
 
     /// Rewrites the id upper bound, which after a full resync is the only live record in the older tables.

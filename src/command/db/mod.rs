@@ -20,7 +20,7 @@
 //! - A collection number is allocated only after a higher bound has been stored, so numbers are unique.
 //!
 //! **Tripped by** `cmd_count_outside_stripe` and `cmd_id_before_mark`. **Checked by** `stores_agree`,
-//! `a_refused_commit_changes_nothing_and_takes_its_replies_back` and `sim/src/check/quiescence.rs`.
+//! `a_failed_commit_changes_nothing_and_retracts_its_replies` and `sim/src/check/quiescence.rs`.
 //!
 //! **Commands run concurrently but are serializable.** Each rule that ensures this is an invariant of one module:
 //!
@@ -120,7 +120,7 @@ use self::upkeep::UpkeepOf;
 use self::upkeep::collection_cache::{CollectionCache, CompanionShare};
 use self::upkeep::counts::{Counts, StoredCounts, read_counts};
 use self::upkeep::ids::Ids;
-use self::upkeep::leftovers::{Leftovers, has_copy_marks};
+use self::upkeep::leftovers::{Leftovers, has_copy_markers};
 use self::upkeep::maxmemory::Evictor;
 use self::upkeep::next_expiry::NextExpiry;
 use crate::base::export_guard::ExportGuard;
@@ -426,7 +426,7 @@ impl<E: Env> Databases<E> {
         slots: Range<u16>,
     ) -> Result<Databases<E>> {
         let Stored { state, counts } = Stored::read(&*store, count, upkeep_of)?;
-        let has_copy_marks = has_copy_marks(&*store)?;
+        let has_copy_markers = has_copy_markers(&*store)?;
         let ids = Ids::open(store.clone())?;
         let evictor = Evictor::new(store.clone());
         let companions = CollectionCache::of(&*store, common.companions.clone());
@@ -452,7 +452,7 @@ impl<E: Env> Databases<E> {
             common,
             following: Following::new(store.clone()),
             propagator: Propagator::new(store.clone()),
-            leftovers: Leftovers::new(has_copy_marks),
+            leftovers: Leftovers::new(has_copy_markers),
             observer: OnceLock::new(),
             store,
         })
@@ -469,8 +469,8 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// The store fails or contains unrecognized data. Do not run commands until a later call succeeds.
     pub fn reopen(&self, exchange: impl FnOnce()) -> Result<()> {
-        let mut alone = self.locks.lock_exclusive();
-        let state = alone.access.state_mut();
+        let mut exclusive_lock = self.locks.lock_exclusive();
+        let state = exclusive_lock.access.state_mut();
         self.following.end_opening();
         exchange();
 
@@ -484,8 +484,8 @@ impl<E: Env> Databases<E> {
         self.companions.forget();
 
         // Maintenance has seen nothing of the new content.
-        self.leftovers.note_copy_mark();
-        self.due.sooner(0);
+        self.leftovers.note_copy_marker();
+        self.due.lower_to(0);
 
         *self.sizes.lock() = fresh.dbs.clone();
         *state = fresh;
@@ -729,7 +729,7 @@ impl Stored {
         }
 
         let mut writes = WriteBatch::new();
-        for epoch in strange_epochs(store, &layout)? {
+        for epoch in orphaned_epochs(store, &layout)? {
             delete_epoch(&mut writes, epoch);
         }
 
@@ -758,8 +758,8 @@ impl Stored {
 
 /// Lists orphaned epochs, which have data but no database because the process exited during a flush or load. Excludes
 /// the epoch reserved for [replication](crate::replication::position) records.
-fn strange_epochs(store: &dyn Store, layout: &Layout) -> Result<Vec<u32>> {
-    let mut strange = Vec::new();
+fn orphaned_epochs(store: &dyn Store, layout: &Layout) -> Result<Vec<u32>> {
+    let mut orphaned = Vec::new();
     for zone in [Zone::Record, Zone::Element, Zone::Expiry, Zone::Fields] {
         let low = vec![zone as u8];
         let high = vec![zone as u8 + 1];
@@ -767,8 +767,8 @@ fn strange_epochs(store: &dyn Store, layout: &Layout) -> Result<Vec<u32>> {
         while let Some(key) = walk.key() {
             let epoch = records::epoch_of(key).ok_or_else(|| damaged("unknown store key"))?;
             let is_known = epoch == position::EPOCH || layout.epochs.contains(&epoch);
-            if !is_known && !strange.contains(&epoch) {
-                strange.push(epoch);
+            if !is_known && !orphaned.contains(&epoch) {
+                orphaned.push(epoch);
             }
 
             // One key of each epoch is enough.
@@ -776,5 +776,5 @@ fn strange_epochs(store: &dyn Store, layout: &Layout) -> Result<Vec<u32>> {
             walk.seek(&next)?;
         }
     }
-    Ok(strange)
+    Ok(orphaned)
 }

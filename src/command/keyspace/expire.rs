@@ -15,7 +15,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(GENERIC, "1.0.0", "O(1)", "Sets a key's time to live in seconds."),
     Command::new("expireat", |ctx, args, out| expire(ctx, When::AtSeconds, args, out), "key unix-time-seconds [NX|XX|GT|LT]", Keys::FIRST, WRITE | FAST | SETS_EXPIRY)
         .docs(GENERIC, "1.2.0", "O(1)", "Makes a key expire at a Unix time in seconds."),
-    Command::new("expiretime", |ctx, args, out| answer(ctx, When::AtSeconds, args, out), "key", Keys::FIRST, READONLY | FAST)
+    Command::new("expiretime", |ctx, args, out| reply_ttl(ctx, When::AtSeconds, args, out), "key", Keys::FIRST, READONLY | FAST)
         .docs(GENERIC, "7.0.0", "O(1)", "Returns the Unix time in seconds at which a key expires."),
     Command::new("persist", persist, "key", Keys::FIRST, WRITE | FAST | SETS_EXPIRY)
         .docs(GENERIC, "2.2.0", "O(1)", "Clears a key's time to live."),
@@ -23,12 +23,12 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(GENERIC, "2.6.0", "O(1)", "Sets a key's time to live in milliseconds."),
     Command::new("pexpireat", |ctx, args, out| expire(ctx, When::AtMillis, args, out), "key unix-time-milliseconds [NX|XX|GT|LT]", Keys::FIRST, WRITE | FAST | SETS_EXPIRY)
         .docs(GENERIC, "2.6.0", "O(1)", "Makes a key expire at a Unix time in milliseconds."),
-    Command::new("pexpiretime", |ctx, args, out| answer(ctx, When::AtMillis, args, out), "key", Keys::FIRST, READONLY | FAST)
+    Command::new("pexpiretime", |ctx, args, out| reply_ttl(ctx, When::AtMillis, args, out), "key", Keys::FIRST, READONLY | FAST)
         .docs(GENERIC, "7.0.0", "O(1)", "Returns the Unix time in milliseconds at which a key expires."),
-    Command::new("pttl", |ctx, args, out| answer(ctx, When::InMillis, args, out), "key", Keys::FIRST, READONLY | FAST)
+    Command::new("pttl", |ctx, args, out| reply_ttl(ctx, When::InMillis, args, out), "key", Keys::FIRST, READONLY | FAST)
         .docs(GENERIC, "2.6.0", "O(1)", "Returns a key's remaining time to live in milliseconds.")
         .tips(&["nondeterministic_output"]),
-    Command::new("ttl", |ctx, args, out| answer(ctx, When::InSeconds, args, out), "key", Keys::FIRST, READONLY | FAST)
+    Command::new("ttl", |ctx, args, out| reply_ttl(ctx, When::InSeconds, args, out), "key", Keys::FIRST, READONLY | FAST)
         .docs(GENERIC, "1.0.0", "O(1)",
             "Returns a key's remaining time to live in seconds.").tips(&["nondeterministic_output"]),
 ];
@@ -48,7 +48,7 @@ fn expire(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut Encoder) -> O
 }
 
 /// `TTL`, `PTTL`, `EXPIRETIME` and `PEXPIRETIME`; `when` gives the form of the reply.
-fn answer(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+fn reply_ttl(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     ctx.no_touch();
     let relative = matches!(when, When::InSeconds | When::InMillis);
     out.integer(match ctx.header(args[1])?.map(|header| header.expiry) {

@@ -2,7 +2,7 @@
 //!
 //! Taking the first key after a random position would weight each key by the gap before it, and gaps vary widely. The
 //! command therefore skips a random number of further keys, wrapping around if necessary, which averages each key's
-//! probability over [`KEYS_PASSED`] gaps. With at most [`EXACT_KEYS_MAX`] keys, the choice is uniform.
+//! probability over [`KEYS_SKIPPED`] gaps. With at most [`EXACT_KEYS_MAX`] keys, the choice is uniform.
 //!
 //! Keys that share a hash tag cluster in one slot, surrounded by empty slots, so a slot is picked first by the same
 //! method.
@@ -17,13 +17,13 @@ use std::ops::ControlFlow;
 
 const EXACT_KEYS_MAX: u64 = 32;
 /// Exclusive upper bounds on how many keys, and how many multi-key slots, are skipped.
-const KEYS_PASSED: u64 = 16;
-const SLOTS_PASSED: u64 = 4;
+const KEYS_SKIPPED: u64 = 16;
+const SLOTS_SKIPPED: u64 = 4;
 
 pub(super) fn randomkey(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (from, passed) = match ctx.size() {
         size @ 1..=EXACT_KEYS_MAX => (0, ctx.random() % size),
-        _ => (draw_slot(ctx)? << 32 | ctx.random() >> 32, ctx.random() % KEYS_PASSED),
+        _ => (random_slot(ctx)? << 32 | ctx.random() >> 32, ctx.random() % KEYS_SKIPPED),
     };
     if !reply_nth(ctx, from, passed, out)? {
         out.null();
@@ -32,13 +32,13 @@ pub(super) fn randomkey(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Ou
 }
 
 /// Picks a random non-empty slot, if there is one.
-fn draw_slot(ctx: &mut Ctx<'_>) -> Result<u64, Failure> {
+fn random_slot(ctx: &mut Ctx<'_>) -> Result<u64, Failure> {
     let slots = ctx.slots();
     let drawn = u64::from(slots.start) + ctx.random() % slots.len().max(1) as u64;
     let Some((mut slot, has_several)) = next_slot(ctx, drawn)? else { return Ok(drawn) };
 
     if slot != drawn && has_several {
-        for _ in 0..ctx.random() % SLOTS_PASSED {
+        for _ in 0..ctx.random() % SLOTS_SKIPPED {
             slot = next_slot(ctx, slot + 1)?.map_or(slot, |(next, _)| next);
         }
     }
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn expired_keys_are_not_drawn() {
+    fn expired_keys_are_not_sampled() {
         let mut client = Counted::new();
         for number in 0..40 {
             client.words(&format!("SET old{number} v PX 1"));

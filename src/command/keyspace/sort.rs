@@ -221,7 +221,7 @@ fn weight(text: &[u8]) -> Result<f64, Failure> {
 }
 
 /// Sorts elements, by the values for their pattern or by themselves.
-fn arrange(ctx: &mut Ctx<'_>, elements: Vec<Vec<u8>>, options: &Options<'_>) -> Result<Vec<Vec<u8>>, Failure> {
+fn sort_elements(ctx: &mut Ctx<'_>, elements: Vec<Vec<u8>>, options: &Options<'_>) -> Result<Vec<Vec<u8>>, Failure> {
     let directed = |order: Ordering| if options.descending { order.reverse() } else { order };
     let mut weighted = Vec::with_capacity(elements.len());
     for element in elements {
@@ -270,7 +270,7 @@ fn sort(ctx: &mut Ctx<'_>, args: &[&[u8]], stores: bool, out: &mut Encoder) -> O
     }
 
     if !stays {
-        elements = arrange(ctx, elements, &options)?;
+        elements = sort_elements(ctx, elements, &options)?;
         let (offset, count) = options.window(elements.len());
         elements = elements.split_off(offset);
         elements.truncate(count);

@@ -156,7 +156,7 @@ impl Uses {
     }
 
     /// Returns the rank of a touch for eviction: entries with a greater rank are evicted first.
-    pub(in crate::command) fn dispensable(self, touch: u32) -> u32 {
+    pub(in crate::command) fn eviction_rank(self, touch: u32) -> u32 {
         self.frequency(touch).map_or(!touch, |counter| COUNTER_MAX - counter)
     }
 }
@@ -167,12 +167,12 @@ mod tests {
     use crate::base::hash::scatter;
 
     #[test]
-    fn touches_tell_the_second_of_the_last_use() {
+    fn touches_record_the_last_access_in_seconds() {
         let at = |seconds: u64| Uses::new(seconds * 1000, None);
         let touch = at(1_700_000_000).again(at(5).first(), 7);
         assert_eq!(at(1_700_000_042).idle_seconds(touch), Some(42));
         assert_eq!(at(1_699_999_999).idle_seconds(touch), Some(0), "the clock went back");
-        assert!(at(0).dispensable(at(1).first()) > at(0).dispensable(at(2).first()), "the older one goes first");
+        assert!(at(0).eviction_rank(at(1).first()) > at(0).eviction_rank(at(2).first()), "the older one goes first");
     }
 
     /// The figures come from Redis' documentation of `lfu-log-factor`: the number of hits, and the approximate counter

@@ -408,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_as_the_processor_gives_them() {
+    fn sums_match_x87() {
         let cases = [
             ("10.50", "0.1", "10.6"),
             ("5.0e3", "2.0e2", "5200"),
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number() {
+    fn invalid_numbers_are_rejected() {
         for text in ["", " 1", "1 ", "abc", "1.2.3", "0x", ".", "nan", "1e", "e1", "1e5000", "1e-6000", "--1", "1\0"] {
             assert_eq!(LongDouble::parse(text.as_bytes()), None, "{text:?}");
         }

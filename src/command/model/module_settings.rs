@@ -212,7 +212,10 @@ impl ModuleSettings {
         }
 
         if self.commands[foreign.0].fetch_add(1, Relaxed) == 0 {
-            tracing::warn!(command = %name, data_type = %foreign.name(), "commands for this type are left out; INFO counts them"
+            tracing::warn!(
+                command = %name,
+                data_type = %foreign.name(),
+                "commands for this type are left out; INFO counts them"
             );
         }
         Ok(true)
@@ -237,7 +240,11 @@ impl ModuleSettings {
     pub(in crate::command) fn count_guessed_filter(&self) {
         if self.guessed_filters.fetch_add(1, Relaxed) == 0 {
             let BloomDefaults { error_rate, capacity, expansion } = self.bloom_defaults();
-            tracing::warn!(bf_error_rate = %error_rate, bf_initial_size = %capacity, bf_expansion_factor = %expansion, "the master or log creates Bloom filters with unknown defaults, so local settings apply; if they \
+            tracing::warn!(
+                bf_error_rate = %error_rate,
+                bf_initial_size = %capacity,
+                bf_expansion_factor = %expansion,
+                "the master or log creates Bloom filters with unknown defaults, so local settings apply; if they \
                  differ, set bf-error-rate, bf-initial-size and bf-expansion-factor to match and resync"
             );
         }

@@ -160,7 +160,7 @@ fn data_positions(name: &str, args: &[&[u8]]) -> Option<Range<usize>> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn requests_lose_what_depends_on_the_moment() {
+    fn rewritten_requests_neither_block_nor_depend_on_the_clock() {
         for (request, becomes) in [
             ("set k v EX 5 GET", "set k v PXAT 6000 GET"),
             ("set k v nx px 5", "set k v nx PXAT 1005"),

@@ -200,7 +200,7 @@ fn shown(arguments: &[super::syntax::Argument]) -> String {
 }
 
 #[test]
-fn the_notation_tells_names_types_tokens_and_groups() {
+fn syntax_describes_names_types_tokens_and_groups() {
     for (syntax, expected) in [
         ("", ""),
         ("key (field value)+", "key:key, block(field:string, value:string)+"),

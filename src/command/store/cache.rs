@@ -101,7 +101,7 @@ impl<E: Env> RecordCache<E> {
         let shard = Partition::of(key).shard();
         if let Some(entry) = self.shards[shard].read().get(key) {
             entry.update_touch(&|_| USED);
-            return Ok(Some(entry.kept_value()));
+            return Ok(Some(entry.owned_value()));
         }
         let found = read()?;
         if let Some(record) = found.as_ref().filter(|record| record.len() <= RECORD_BYTES_MAX && self.admits_miss()) {
@@ -111,7 +111,7 @@ impl<E: Env> RecordCache<E> {
     }
 
     pub(super) fn peek(&self, key: &[u8]) -> Option<Value> {
-        Some(self.shards[Partition::of(key).shard()].read().get(key)?.kept_value())
+        Some(self.shards[Partition::of(key).shard()].read().get(key)?.owned_value())
     }
 
     pub(super) fn contains(&self, key: &[u8]) -> bool {
@@ -171,7 +171,7 @@ impl<E: Env> RecordCache<E> {
 
     fn remove_range(&self, from: &[u8], to: Option<&[u8]>) {
         // Element ranges are common, and sort after all records.
-        if Partition::of(from).is_behind_records() || self.held_bytes() == 0 {
+        if Partition::of(from).is_after_records() || self.held_bytes() == 0 {
             return;
         }
         let mut removed = Garbage::default();

@@ -155,7 +155,7 @@ fn an_undo_keeps_each_changed_value_once() {
 }
 
 #[test]
-fn eviction_gives_up_neither_for_locked_keys_nor_the_cache_for_one_value() {
+fn eviction_tolerates_locked_keys_and_oversized_values() {
     let mut client = Client::new(Arc::new(MemoryStore::<StdEnv>::new()));
     client.run(&["SET", "k", &"x".repeat(90_000)]);
     let bytes = client.databases.counted_bytes();
@@ -180,7 +180,7 @@ fn a_slow_request_holds_only_its_own_keys() {
 }
 
 #[test]
-fn a_script_reaches_its_keys_beside_the_use_of_other_ones() {
+fn a_script_can_access_its_keys_while_others_are_in_use() {
     let words = |prefix: &str| (0..3000).map(|number| format!(" {prefix}{number}")).collect::<String>();
     let client = with_bug("");
     let mut script = session(format!("CALL{}", words("INCR_job")).leak());

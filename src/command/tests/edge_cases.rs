@@ -21,7 +21,7 @@ fn the_last_member_of_a_large_collection_may_be_named_twice() {
 }
 
 #[test]
-fn randomkey_draws_from_all_keys_of_a_hash_tag() {
+fn randomkey_samples_from_all_keys_of_a_hash_tag() {
     let dir = tempfile::tempdir().unwrap();
     for mut client in [memory(), engine(&dir)] {
         client.batch(&[words(&numbered("MSET", 200, "{tag}# v"))]);
@@ -49,7 +49,7 @@ fn reads_at_a_replica_do_not_pay_for_expired_data() {
 }
 
 #[test]
-fn a_snapshot_keeps_the_use_of_keys() {
+fn a_snapshot_preserves_key_access_metadata() {
     let dir = tempfile::tempdir().unwrap();
     for (by, figure, expected) in [(By::LastUse, "IDLETIME", ":30\n"), (By::Frequency, "FREQ", ":15\n")] {
         let mut client = memory();
@@ -69,7 +69,7 @@ fn a_snapshot_keeps_the_use_of_keys() {
 }
 
 #[test]
-fn a_digest_has_expiry_times_and_no_contacts_of_consumers() {
+fn a_digest_covers_expiry_but_not_consumer_seen_times() {
     let mut client = memory();
     client.batch(&[words("XGROUP CREATE s g 0 MKSTREAM")]);
     let digests = ["XREADGROUP GROUP g c STREAMS s >", "EXPIRE s 100"].map(|request| {

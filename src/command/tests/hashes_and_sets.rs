@@ -222,7 +222,7 @@ fn fields_that_are_all_due_cost_no_write_each() {
 }
 
 #[test]
-fn a_set_worn_by_removals_is_written_anew() {
+fn a_set_fragmented_by_removals_is_rewritten() {
     let mut client = memory();
     let ids = |client: &Client| client.only_header().split;
     client.batch(&[Act::Add(Of::Set, 0..1500, false).request()]);
@@ -246,7 +246,7 @@ fn a_set_worn_by_removals_is_written_anew() {
 /// Draws 20 times as many members as there are. Each should occur about 20 times.
 #[test]
 #[ignore = "long: run with --ignored"]
-fn every_member_is_as_likely() {
+fn member_sampling_is_uniform() {
     const MEMBERS: u16 = 600;
     let mut client = memory();
     client.batch(&[Act::Add(Of::Set, 0..MEMBERS, false).request()]);

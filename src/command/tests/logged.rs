@@ -106,7 +106,7 @@ pub(super) fn write_anew(client: &Client, has_snapshot: bool) {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn scripts_come_back_from_the_log() {
+fn scripts_round_trip_through_the_log() {
     for (path, script) in scripts() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut client = logged(&dir, START_MS);
@@ -141,7 +141,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: scaled(10, 24) as u32, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_was_done_comes_back_from_the_log(steps in prop::collection::vec(step(), 1..40)) {
+    fn log_replay_reproduces_any_workload(steps in prop::collection::vec(step(), 1..40)) {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut client = logged(&dir, START_MS);
         for (number, step) in steps.iter().enumerate() {
@@ -210,7 +210,7 @@ fn a_reload_logs_what_has_expired() {
 }
 
 #[test]
-fn keys_that_made_room_are_gone_from_the_log() {
+fn evictions_are_logged() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut client = logged(&dir, START_MS);
     let policy = Policy::find("allkeys-random").expect("a policy");

@@ -128,7 +128,7 @@ fn evicted_of(policy: &str) -> (Vec<String>, Limited) {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn keys_in_use_stay_and_the_same_keys_go_each_time() {
+fn eviction_keeps_hot_keys_and_is_deterministic() {
     for (policy, of_thousand) in
         [("allkeys-lru", 990), ("volatile-lru", 990), ("allkeys-lfu", 990), ("volatile-lfu", 990)]
     {
@@ -153,7 +153,7 @@ fn keys_in_use_stay_and_the_same_keys_go_each_time() {
 }
 
 #[test]
-fn keys_tell_of_their_use() {
+fn object_reports_idle_time_and_frequency() {
     let mut limited = Limited::new("allkeys-lru", 1_000_000);
     limited.run("SET k v");
     limited.client.context.now_ms += 9_000;

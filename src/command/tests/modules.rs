@@ -239,7 +239,7 @@ fn fill(client: &mut Client) {
 }
 
 #[test]
-fn both_types_come_back_from_a_log_and_its_rewrites() {
+fn both_types_round_trip_through_a_log_and_its_rewrites() {
     for has_snapshot in [None, Some(false), Some(true)] {
         let dir = tempfile::tempdir().unwrap();
         let mut client = logged(&dir, START_MS);

@@ -83,7 +83,7 @@ fn replay_log(client: &Client, requests: &str) -> Result<(), String> {
 }
 
 #[test]
-fn forms_of_masters_are_applied_and_refused_from_clients() {
+fn replication_only_syntax_is_applied_but_rejected_from_clients() {
     let mut client = memory();
     for request in [
         "XADD x LIMIT 1 MAXLEN = 9 1-1 a 1",

@@ -51,7 +51,7 @@ fn ranges_are_deleted_before_what_the_batch_puts_there() {
 }
 
 #[test]
-fn a_collection_whose_time_has_come_goes_whole_although_the_command_fails() {
+fn an_expired_collection_is_fully_deleted_even_if_the_command_fails() {
     is_noticed("cmd_expired_keeps_elements", |client, _| {
         client.batch(&[add("RPUSH k", 100), words("PEXPIRE k 5")]);
         client.context.now_ms += 10;
@@ -60,7 +60,7 @@ fn a_collection_whose_time_has_come_goes_whole_although_the_command_fails() {
 }
 
 #[test]
-fn fences_in_memory_go_back_with_a_command_that_fails() {
+fn cached_fences_roll_back_with_a_failed_command() {
     is_noticed("cmd_directory_outlives_undo", |client, store| {
         client.batch(&[add("ZADD k", 150)]);
         // The reads of the record and the first member succeed, and that of the second one fails.
@@ -71,7 +71,7 @@ fn fences_in_memory_go_back_with_a_command_that_fails() {
 }
 
 #[test]
-fn elements_go_back_with_a_command_that_fails() {
+fn elements_roll_back_with_a_failed_command() {
     is_noticed("cmd_undo_keeps_elements", |client, store| {
         client.batch(&[add("SADD k", 600)]);
         // The record and the first member are read, the second one is not.
@@ -82,7 +82,7 @@ fn elements_go_back_with_a_command_that_fails() {
 }
 
 #[test]
-fn a_page_in_memory_has_what_is_added_at_its_end() {
+fn a_cached_page_sees_appended_entries() {
     is_noticed("cmd_open_page_stale", |client, _| {
         client.batch(&[add("ZADD k", 150)]);
         // The second time, the page is kept.
@@ -93,7 +93,7 @@ fn a_page_in_memory_has_what_is_added_at_its_end() {
 }
 
 #[test]
-fn the_end_of_a_list_in_memory_has_what_replaces_an_element() {
+fn a_cached_list_end_sees_replaced_elements() {
     is_noticed("cmd_list_end_stale", |client, _| {
         client.batch(&[add("RPUSH k", 600)]);
         client.run(&["LRANGE", "k", "0", "9"]);
@@ -103,7 +103,7 @@ fn the_end_of_a_list_in_memory_has_what_replaces_an_element() {
 }
 
 #[test]
-fn a_random_draw_takes_no_member_that_has_left() {
+fn sampling_never_returns_a_removed_member() {
     is_noticed("cmd_sample_stale", |client, _| {
         client.batch(&[add("SADD k", 600)]);
         client.run(&["SRANDMEMBER", "k"]);
@@ -113,7 +113,7 @@ fn a_random_draw_takes_no_member_that_has_left() {
 }
 
 #[test]
-fn a_consumer_group_that_is_written_anew_keeps_what_is_pending() {
+fn a_rewritten_consumer_group_keeps_its_pending_entries() {
     is_noticed("cmd_group_rewritten_short", |client, _| {
         let entries: Vec<_> = (1..=1_100).map(|id| words(&format!("XADD k {id}-0 f v"))).collect();
         client.batch(&entries);

@@ -10,7 +10,7 @@ fn strings(client: &mut Counted, request: &str) -> Vec<String> {
 }
 
 #[test]
-fn small_sets_are_told_as_redis_tells_them() {
+fn small_sets_are_returned_in_redis_order() {
     let mut client = Counted::new();
     for request in ["SADD ids 30 4 100 7", "SADD one z a m b", "SADD two a m x", "SADD mixed 9 2 b 1"] {
         client.words(request);

@@ -89,14 +89,14 @@ fn first_difference(bug: &'static str, (command, member, size): (&str, &str, u64
 }
 
 #[test]
-fn every_form_has_the_replies_and_the_order_of_a_packed_collection() {
+fn every_encoding_replies_like_a_packed_collection() {
     for collection in COLLECTIONS {
         assert_eq!(first_difference("", collection), None);
     }
 }
 
 #[test]
-fn planted_bugs_of_the_forms_are_found() {
+fn planted_encoding_bugs_are_found() {
     for bug in ["cmd_patch_forgotten", "cmd_older_patches_forgotten"] {
         assert!(first_difference(bug, COLLECTIONS[1]).is_some(), "{bug}");
     }
@@ -167,7 +167,7 @@ fn a_value_that_has_left_its_record_expires_without_a_range() {
 }
 
 #[test]
-fn a_new_expiry_or_name_rewrites_no_kilobytes_again() {
+fn repeated_expire_or_rename_does_not_rewrite_the_value() {
     let text = ("SET", "#text", 1);
     for (command, member, size) in COLLECTIONS.into_iter().chain([text]) {
         let create = whole(command, member, size).replace("0text", &"text".repeat(1000));
@@ -204,7 +204,7 @@ fn a_collection_that_is_written_whole_and_then_expires_needs_one_read() {
 }
 
 #[test]
-fn fields_expire_in_every_form() {
+fn fields_expire_in_every_encoding() {
     for edits in [0, 1, 60] {
         let mut clients = [Client::new(TestStore::as_on_disk("")), in_memory()];
         let replies = clients.each_mut().map(|client| {
@@ -250,7 +250,7 @@ fn an_emptied_collection_leaves_no_base() {
 }
 
 #[test]
-fn beside_an_older_node_no_new_form_is_written() {
+fn no_new_encoding_is_written_while_an_older_node_exists() {
     for (command, member, size) in &COLLECTIONS {
         let common = Arc::new(Common::default());
         common.set_cluster_version(7);

@@ -39,7 +39,7 @@ fn transact(client: &Counted, requests: &[&str]) -> u64 {
 }
 
 #[test]
-fn a_job_costs_the_same_beside_few_and_many_workers() {
+fn serving_cost_is_independent_of_the_waiter_count() {
     for (worker, job) in [
         ("BRPOP urgent jobs 0", "LPUSH jobs one"),
         ("BLMOVE jobs running LEFT RIGHT 0", "LPUSH jobs one"),

@@ -154,7 +154,7 @@ proptest! {
 }
 
 #[test]
-fn a_refused_commit_takes_the_directory_with_it() {
+fn a_failed_commit_drops_the_cached_directory() {
     let store = TestStore::as_on_disk("");
     let mut client = Client::new(store.clone());
     let mut model = Model::default();

@@ -23,7 +23,7 @@ use crate::resp::{Encoder, Protocol};
 use std::path::Path;
 
 /// A time before every expiry.
-const NEVER: Context = Context { now_ms: 0, seed: 0 };
+const BEFORE_ANY_EXPIRY: Context = Context { now_ms: 0, seed: 0 };
 
 /// Replays logged commands without expiring any keys.
 pub struct Replayer<'d, E: Env> {
@@ -104,7 +104,7 @@ fn find<'c>(commands: &'c Registry<CommandFn>, args: &[&[u8]]) -> Result<&'c Reg
 }
 
 /// Classifies a logged command's error `reply`. Returns `Ok` if the load can continue.
-fn judge_failure(name: &str, reply: &[u8], is_strict: bool) -> Result<(), String> {
+fn classify_failure(name: &str, reply: &[u8], is_strict: bool) -> Result<(), String> {
     let reply = String::from_utf8_lossy(reply);
     let error = reply.trim_start_matches('-').trim_end();
     if FailureKind::of(error) != FailureKind::Data {
@@ -121,7 +121,7 @@ fn judge_failure(name: &str, reply: &[u8], is_strict: bool) -> Result<(), String
 
 impl<E: Env> Replay for Replayer<'_, E> {
     fn snapshot(&mut self, path: &Path) -> Result<u64> {
-        let base = dump::load_base(&self.env, self.databases, path, NEVER)?;
+        let base = dump::load_base(&self.env, self.databases, path, BEFORE_ANY_EXPIRY)?;
         if base.is_from_redis_8 {
             self.plan.replay_redis_8();
         }
@@ -155,23 +155,23 @@ impl<E: Env> Replay for Replayer<'_, E> {
             Err(_) if self.databases.module_settings().skips(args)? => return Ok(()),
             Err(unknown) => return Err(unknown),
         };
-        let lasting = propagation::request(named.name, args, self.now_ms);
-        let lasting: Option<Vec<&[u8]>> = lasting.as_ref().map(|args| args.iter().map(|arg| &arg[..]).collect());
-        let args = lasting.as_deref().unwrap_or(args);
+        let rewritten = propagation::request(named.name, args, self.now_ms);
+        let rewritten: Option<Vec<&[u8]>> = rewritten.as_ref().map(|args| args.iter().map(|arg| &arg[..]).collect());
+        let args = rewritten.as_deref().unwrap_or(args);
         let command = find(&self.commands, args)?;
         self.plan.clear();
         self.plan.add(command, args);
 
         loop {
             self.replies.clear(0);
-            let mut batch = self.databases.begin(&mut self.plan, NEVER);
+            let mut batch = self.databases.begin(&mut self.plan, BEFORE_ANY_EXPIRY);
             batch.admit_logged();
-            let came = batch.execute(self.db, command.run, command, args, &mut self.replies);
+            let executed = batch.execute(self.db, command.run, command, args, &mut self.replies);
             if self.replies.bytes().starts_with(b"-") {
                 self.failed += 1;
-                return judge_failure(command.name, self.replies.bytes(), self.is_strict);
+                return classify_failure(command.name, self.replies.bytes(), self.is_strict);
             }
-            if came != Executed::Unlocked {
+            if executed != Executed::Unlocked {
                 return batch.commit().map(drop).map_err(|failure| failure.error().to_string());
             }
             drop(batch);

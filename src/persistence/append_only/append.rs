@@ -4,7 +4,7 @@
 //! survives a process crash. After a failed sync, or a partial command that could not be removed, the on-disk state is
 //! unknown and nothing more is appended. Later syncs must fail too, because the OS reports a failure only once and then
 //! treats the lost data as written. **Tripped by** `cmdlog_cut_before_sync`. **Checked by**
-//! `a_failed_sync_stops_the_log_until_it_was_written_anew` and `after_a_failed_write_appends_go_on_when_there_is_room`.
+//! `a_failed_sync_stops_the_log_until_it_is_rewritten` and `appends_resume_once_disk_space_is_available`.
 //!
 //! **Truncation:** a file system may persist the new length before the data below it, which a power loss then turns
 //! into zeros. The data is therefore synced before truncating, and the truncation before the next append.
@@ -79,7 +79,7 @@ impl<E: Env> AppendFile<E> {
         }
         if let Err(error) = self.file.write_at(commands, self.bytes) {
             let error = Error::io("write", &self.path, error);
-            if self.take_back().is_err() {
+            if self.roll_back().is_err() {
                 self.broken = Some(error.clone());
             }
             return Err(error);
@@ -89,7 +89,7 @@ impl<E: Env> AppendFile<E> {
     }
 
     /// Removes any partial data left by a failed write.
-    fn take_back(&self) -> Result<()> {
+    fn roll_back(&self) -> Result<()> {
         let failed = |error| Error::io("truncate", &self.path, error);
         // A full disk usually writes nothing, so there is nothing to remove or sync.
         if self.file.len().map_err(failed)? == self.bytes {
@@ -101,7 +101,7 @@ impl<E: Env> AppendFile<E> {
     }
 
     /// Returns a function that syncs everything appended so far, without a lock on this file. The caller passes its
-    /// error to [`broke`](Self::broke).
+    /// error to [`poison`](Self::poison).
     pub(super) fn sync(&self) -> impl Fn() -> Result<()> + Send + 'static + use<E> {
         let file = self.file.clone();
         let path = self.path.clone();
@@ -123,7 +123,7 @@ impl<E: Env> AppendFile<E> {
     }
 
     /// Records that a sync has failed.
-    pub(super) fn broke(&mut self, error: &Error) {
+    pub(super) fn poison(&mut self, error: &Error) {
         self.broken.get_or_insert_with(|| error.clone());
     }
 }

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_reads_back_and_each_part_of_it_is_a_part() {
+    fn commands_round_trip_and_their_prefixes_are_incomplete() {
         let mut bytes = Vec::new();
         put_command(&mut bytes, &[&b"SET"[..], b"", b"a\r\n*1\r\n"]);
         assert_eq!(bytes, b"*3\r\n$3\r\nSET\r\n$0\r\n\r\n$7\r\na\r\n*1\r\n\r\n");
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_command_is_told_with_its_position() {
+    fn malformed_commands_report_their_offset() {
         let wrong = |bytes: &[u8]| parse(bytes, &mut Vec::new()).unwrap_err().at;
         assert_eq!(wrong(b"!3\r\n"), 0);
         assert_eq!(wrong(b"\0\0\0"), 0);

@@ -111,7 +111,7 @@ impl Files {
             Ok(bytes) => Manifest::decode(&path, &bytes)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 if old.is_none() {
-                    no_strangers(disk, paths)?;
+                    reject_unlisted_files(disk, paths)?;
                 }
                 Manifest::default()
             }
@@ -167,15 +167,15 @@ impl Files {
                 loaded.bytes += bytes;
                 continue;
             };
-            let advice = "the last command is truncated";
+            let cause = "the last command is truncated";
             if !takes_torn {
-                let what = format_args!("{advice}; set aof-load-truncated yes to discard it and load the rest");
+                let what = format_args!("{cause}; set aof-load-truncated yes to discard it and load the rest");
                 return Err(Error::persistence(path, torn, what));
             }
 
-            for behind in &parts[number + 1..] {
-                if len(env.disk(), behind)?.is_some_and(|bytes| bytes > 0) {
-                    let what = format_args!("{advice}, but the log continues in {}", behind.display());
+            for later_file in &parts[number + 1..] {
+                if len(env.disk(), later_file)?.is_some_and(|bytes| bytes > 0) {
+                    let what = format_args!("{cause}, but the log continues in {}", later_file.display());
                     return Err(Error::persistence(path, torn, what));
                 }
             }
@@ -187,7 +187,7 @@ impl Files {
 }
 
 /// Refuses a directory with log files that no manifest names, since they would be overwritten.
-fn no_strangers<D: Disk>(disk: &D, paths: &LogPaths) -> Result<()> {
+fn reject_unlisted_files<D: Disk>(disk: &D, paths: &LogPaths) -> Result<()> {
     let dir = paths.dir();
     let entries = match disk.list(&dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

@@ -24,7 +24,7 @@
 //! **Invariants:** a file exists before the manifest names it. Appends go to the last file. If the end of an increment
 //! is unknown, nothing is written after it until a new base replaces it. No command follows data that was
 //! [replaced](CommandLog::outdate). **Tripped by** `cmdlog_manifest_first`. **Checked by**
-//! `a_failed_sync_stops_the_log_until_it_was_written_anew` and
+//! `a_failed_sync_stops_the_log_until_it_is_rewritten` and
 //! `no_command_follows_replaced_data_before_the_base_has_it`.
 
 use super::append::AppendFile;
@@ -51,7 +51,7 @@ pub type LoggedCommand<'a> = (u32, &'a [u8]);
 pub struct CommandLog<E: Env> {
     env: E,
     paths: LogPaths,
-    writing: Mutex<E, Writing<E>>,
+    writing: Mutex<E, WriterState<E>>,
     /// The files; locked while they change.
     manifest: Mutex<E, Manifest>,
     /// The total length of all files before the current one.
@@ -59,7 +59,7 @@ pub struct CommandLog<E: Env> {
     _lock: <E::Disk as Disk>::DirLock,
 }
 
-struct Writing<E: Env> {
+struct WriterState<E: Env> {
     file: AppendFile<E>,
     /// The number of the current file.
     number: u64,
@@ -75,7 +75,7 @@ struct Writing<E: Env> {
     /// Annotations that go in front of the next append, and whether there ever were any.
     deferred: Vec<u8>,
     has_deferred: bool,
-    room: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 /// The cause that prevents appends until the log is rewritten.
@@ -127,7 +127,7 @@ impl<E: Env> CommandLog<E> {
     pub fn open(env: E, paths: LogPaths, files: Files, loaded: &Loaded) -> Result<CommandLog<E>> {
         let disk = env.disk();
         let dir = paths.dir();
-        let lock = take_dir(&env, &dir)?;
+        let lock = lock_and_clean_dir(&env, &dir)?;
         let base = if files.manifest.base.is_some() { files.paths(&paths).into_iter().next() } else { None };
         let Files { mut manifest, is_old } = files;
         for part in &manifest.history {
@@ -183,11 +183,11 @@ impl<E: Env> CommandLog<E> {
     pub fn begin(env: E, paths: LogPaths) -> Result<(CommandLog<E>, Switched)> {
         let dir = paths.dir();
         let manifest = paths.manifest();
-        let lock = take_dir(&env, &dir)?;
+        let lock = lock_and_clean_dir(&env, &dir)?;
         let mut manifest = match crate::env::read_file(env.disk(), &manifest) {
             Ok(bytes) => Manifest::decode(&manifest, &bytes)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                name_first_parts(&env, &paths)?;
+                write_placeholder_manifest(&env, &paths)?;
                 Manifest::default()
             }
             Err(error) => return Err(Error::read(&manifest, error)),
@@ -209,7 +209,7 @@ impl<E: Env> CommandLog<E> {
     ) -> CommandLog<E> {
         let number = manifest.increments.last().map_or(0, |part| part.number);
         let stopped = file.broken().map(|error| (number, error.clone()));
-        let writing = Writing {
+        let writing = WriterState {
             file,
             number,
             stopped,
@@ -219,7 +219,7 @@ impl<E: Env> CommandLog<E> {
             dated_seconds: 0,
             deferred: Vec::new(),
             has_deferred: false,
-            room: Vec::new(),
+            buffer: Vec::new(),
         };
 
         CommandLog {
@@ -262,30 +262,30 @@ impl<E: Env> CommandLog<E> {
         let Some(&(first, _)) = entries.peek() else { return Ok(()) };
         let writing = &mut *self.writing.lock();
         writing.check_commands()?;
-        let Writing { selected, room, is_dated, dated_seconds, .. } = writing;
+        let WriterState { selected, buffer, is_dated, dated_seconds, .. } = writing;
         let mut db = *selected;
-        let mut select = |room: &mut Vec<u8>, wanted| {
+        let mut select = |buffer: &mut Vec<u8>, wanted| {
             if db != Some(wanted) {
-                put_command(room, &["SELECT", &wanted.to_string()]);
+                put_command(buffer, &["SELECT", &wanted.to_string()]);
                 db = Some(wanted);
             }
         };
 
-        room.clear();
+        buffer.clear();
         if *is_dated {
             let seconds = self.env.wall().millis() / 1000;
             if std::mem::replace(dated_seconds, seconds) != seconds {
-                put_date(room, seconds);
+                put_date(buffer, seconds);
             }
         }
 
-        select(room, first);
-        annotate(room);
-        let begins = room.len();
+        select(buffer, first);
+        annotate(buffer);
+        let begins = buffer.len();
         planted!(self.env, "cmdlog_batch_in_pieces" => {
             for (wanted, command) in entries {
-                select(room, wanted);
-                room.extend_from_slice(command);
+                select(buffer, wanted);
+                buffer.extend_from_slice(command);
             }
             return writing.write(db);
         });
@@ -293,16 +293,16 @@ impl<E: Env> CommandLog<E> {
         let mut count = 0;
         while let Some((wanted, command)) = entries.next() {
             if count == 0 && entries.peek().is_some() {
-                put_command(room, &["MULTI"]);
+                put_command(buffer, &["MULTI"]);
             }
-            select(room, wanted);
-            room.extend_from_slice(command);
+            select(buffer, wanted);
+            buffer.extend_from_slice(command);
             count += 1;
         }
 
-        assert!(room.len() > begins, "a command is never empty");
+        assert!(buffer.len() > begins, "a command is never empty");
         if count > 1 {
-            put_command(room, &["EXEC"]);
+            put_command(buffer, &["EXEC"]);
         }
         writing.write(db)
     }
@@ -314,8 +314,8 @@ impl<E: Env> CommandLog<E> {
     pub fn append_annotations(&self, annotate: impl FnOnce(&mut Vec<u8>)) -> Result<()> {
         let writing = &mut *self.writing.lock();
         writing.check()?;
-        annotate(&mut writing.room);
-        if writing.room.is_empty() && writing.deferred.is_empty() { Ok(()) } else { writing.write(writing.selected) }
+        annotate(&mut writing.buffer);
+        if writing.buffer.is_empty() && writing.deferred.is_empty() { Ok(()) } else { writing.write(writing.selected) }
     }
 
     /// Queues the lines added by `annotate`, to be written just before the next successful append.
@@ -333,7 +333,7 @@ impl<E: Env> CommandLog<E> {
         let writing = &mut *self.writing.lock();
         writing.check_commands()?;
         let db = writing.selected.unwrap_or(0);
-        put_command(&mut writing.room, &["SELECT", &db.to_string()]);
+        put_command(&mut writing.buffer, &["SELECT", &db.to_string()]);
         writing.write(Some(db))
     }
 
@@ -505,7 +505,7 @@ impl<E: Env> CommandLog<E> {
     }
 }
 
-impl<E: Env> Writing<E> {
+impl<E: Env> WriterState<E> {
     fn check(&self) -> Result<()> {
         match &self.stopped {
             Some((_, error)) => Err(Error::wrap(ErrorKind::Poisoned, Stopped(error.to_string()))),
@@ -519,12 +519,12 @@ impl<E: Env> Writing<E> {
         self.outdated.map_or(Ok(()), |_| Err(Error::wrap(ErrorKind::Poisoned, cause())))
     }
 
-    /// Appends the content of `room`, after which database `db` is selected.
+    /// Appends the content of `buffer`, after which database `db` is selected.
     fn write(&mut self, db: Option<u32>) -> Result<()> {
         if !self.deferred.is_empty() {
-            self.room.splice(..0, self.deferred.iter().copied());
+            self.buffer.splice(..0, self.deferred.iter().copied());
         }
-        let appended = self.file.append(&self.room);
+        let appended = self.file.append(&self.buffer);
         if appended.is_ok() {
             self.deferred.clear();
             self.selected = db;
@@ -533,8 +533,8 @@ impl<E: Env> Writing<E> {
             self.stopped.get_or_insert_with(|| (self.number, error.clone()));
         }
 
-        self.room.clear();
-        self.room.shrink_to(KEPT_BYTES_MAX);
+        self.buffer.clear();
+        self.buffer.shrink_to(KEPT_BYTES_MAX);
         appended
     }
 }
@@ -566,14 +566,14 @@ impl Manifest {
 }
 
 /// Locks the log's directory, and creates it if necessary. Removes unfinished files of an earlier process.
-fn take_dir<E: Env>(env: &E, dir: &Path) -> Result<<E::Disk as Disk>::DirLock> {
+fn lock_and_clean_dir<E: Env>(env: &E, dir: &Path) -> Result<<E::Disk as Disk>::DirLock> {
     let disk = env.disk();
     disk.create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
     let lock = disk.lock_dir(dir).map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => Error::locked_by(dir, &error),
         _ => Error::io("lock", dir, error),
     })?;
-    settle_names(env, dir)?;
+    sync_log_dir(env, dir)?;
     let entries = disk.list(dir).map_err(|error| Error::io("list", dir, error))?;
     let left = entries.iter().filter(|entry| entry.name.to_string_lossy().ends_with(TEMPORARY));
     for path in left.map(|entry| dir.join(&entry.name)) {
@@ -584,7 +584,7 @@ fn take_dir<E: Env>(env: &E, dir: &Path) -> Result<<E::Disk as Disk>::DirLock> {
 
 /// Syncs the log's directory. An earlier process may have died before its last manifest was durable, and files are
 /// removed according to that manifest.
-fn settle_names<E: Env>(env: &E, dir: &Path) -> Result<()> {
+fn sync_log_dir<E: Env>(env: &E, dir: &Path) -> Result<()> {
     planted!(env, "cmdlog_names_unsettled" => return Ok(()));
     env.disk().sync_dir(dir).map_err(|error| Error::io("sync directory", dir, error))
 }
@@ -606,9 +606,9 @@ fn renew_last<E: Env>(env: &E, dir: &Path, manifest: &Manifest, whole: &dyn Fn(&
         let copy = || {
             let from = disk.open(&path, OpenMode::Read)?;
             let to = disk.open(&temporary, OpenMode::CreateNew)?;
-            let mut room = vec![0; CHUNK_BYTES.min(bytes.max(1)) as usize];
-            for at in (0..bytes).step_by(room.len()) {
-                let part = &mut room[..CHUNK_BYTES.min(bytes - at) as usize];
+            let mut buffer = vec![0; CHUNK_BYTES.min(bytes.max(1)) as usize];
+            for at in (0..bytes).step_by(buffer.len()) {
+                let part = &mut buffer[..CHUNK_BYTES.min(bytes - at) as usize];
                 from.read_exact_at(part, at)?;
                 to.write_at(part, at)?;
             }
@@ -633,7 +633,7 @@ fn remove<E: Env>(env: &E, path: &Path) -> Result<()> {
 }
 
 /// Writes a placeholder manifest that lists the initial files as obsolete, so that an interrupted start is cleaned up.
-fn name_first_parts<E: Env>(env: &E, paths: &LogPaths) -> Result<()> {
+fn write_placeholder_manifest<E: Env>(env: &E, paths: &LogPaths) -> Result<()> {
     planted!(env, "cmdlog_begins_unnamed" => return Ok(()));
     write_manifest(env, paths, &Manifest { history: paths.first_parts(), ..Manifest::default() })
 }

@@ -11,7 +11,7 @@
 //!
 //! **Invariants:** there is at most one base. The increments are in the order of their numbers. All files are in the
 //! same directory. The manifest is replaced atomically, so a crash leaves the old or the new one. **Checked by**
-//! `what_is_wrong_is_named_with_its_line` and `writing_anew_keeps_the_data_at_every_step`.
+//! `errors_report_the_malformed_line` and `a_rewrite_keeps_the_data_at_every_step`.
 //!
 //! Source: `aofLoadManifestFromFile` in `aof.c` of Redis 7.0.
 
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_line() {
+    fn errors_report_the_malformed_line() {
         let good = "file a seq 1 type i\n";
         for (line, what) in [
             ("file b seq x type i\n", "not a positive integer"),

@@ -130,7 +130,7 @@ impl<'p, F: DiskFile> Reader<'p, F> {
     /// Distinguishes a torn tail from corruption.
     fn torn(&mut self) -> Result<Step> {
         let torn = self.offset();
-        if let Some(next) = self.find_behind(torn)? {
+        if let Some(next) = self.find_command_after(torn)? {
             let what = format_args!(
                 "corrupt log: this command has a wrong length, because another one starts at offset {next}. \
              If that is part of its value, truncate the file at offset {torn} to load the preceding commands"
@@ -147,7 +147,7 @@ impl<'p, F: DiskFile> Reader<'p, F> {
     }
 
     /// Finds a complete command after `from`. Returns its offset.
-    fn find_behind(&mut self, from: u64) -> Result<Option<u64>> {
+    fn find_command_after(&mut self, from: u64) -> Result<Option<u64>> {
         let mut args = Vec::new();
         self.base = from + 1;
         while self.base < self.file_bytes {

@@ -106,7 +106,7 @@ fn value(data: &Data, key: &str) -> Option<String> {
 }
 
 #[test]
-fn a_torn_end_is_left_out_then_cut_off() {
+fn a_torn_tail_is_skipped_then_truncated() {
     let commands = "SET a 1;MULTI;SET a 2;SET b 2;EXEC";
     let whole = bytes_of(commands).len();
     for cut in 1..whole {
@@ -131,7 +131,7 @@ fn a_torn_end_is_left_out_then_cut_off() {
 }
 
 #[test]
-fn damage_is_refused_with_its_position_and_touches_nothing() {
+fn corruption_reports_its_offset_and_modifies_nothing() {
     let dir = |change: fn(&mut Vec<u8>)| {
         let dir = dir_of(&["SET a 1;SET bb 22;SET c 3;SET d 4"], 0);
         let path = dir.path().join("appendonlydir/appendonly.aof.1.incr.aof");
@@ -180,7 +180,7 @@ fn files_that_are_missing_or_torn_in_the_middle_are_refused() {
 }
 
 #[test]
-fn the_file_of_an_older_server_is_taken_over() {
+fn a_legacy_single_file_log_is_upgraded() {
     let dir = tempfile::tempdir().unwrap();
     let old = dir.path().join("appendonly.aof");
     fs::write(&old, bytes_of("SET a 1")).unwrap();
@@ -218,7 +218,7 @@ fn batches_are_whole_and_find_their_databases() {
 
 /// After a crash at each step, the log loads to the same data.
 #[test]
-fn a_log_with_dates_is_loaded_like_any_other() {
+fn timestamp_annotations_do_not_affect_loading() {
     let dir = tempfile::tempdir().unwrap();
     let (_, log) = open(dir.path());
     log.set_dated(true);
@@ -234,7 +234,7 @@ fn a_log_with_dates_is_loaded_like_any_other() {
 }
 
 #[test]
-fn writing_anew_keeps_the_data_at_every_step() {
+fn a_rewrite_keeps_the_data_at_every_step() {
     let dir = tempfile::tempdir().unwrap();
     let (_, log) = open(dir.path());
     append(&log, 0, "SET a 1;APPEND a 1");
@@ -328,7 +328,7 @@ fn a_first_log_that_was_cut_short_is_begun_again() {
 }
 
 #[test]
-fn after_a_failed_write_appends_go_on_when_there_is_room() {
+fn appends_resume_once_disk_space_is_available() {
     let dir = tempfile::tempdir().unwrap();
     let env = TestEnv::system();
     let log = CommandLog::open(env.clone(), paths(dir.path()), Files::default(), &Loaded::default()).unwrap();
@@ -348,7 +348,7 @@ fn after_a_failed_write_appends_go_on_when_there_is_room() {
 
 /// The log loads with any part of an increment whose sync failed, and continues once the data is in new files.
 #[test]
-fn a_failed_sync_stops_the_log_until_it_was_written_anew() {
+fn a_failed_sync_stops_the_log_until_it_is_rewritten() {
     let dir = tempfile::tempdir().unwrap();
     let env = TestEnv::system();
     let log = CommandLog::open(env.clone(), paths(dir.path()), Files::default(), &Loaded::default()).unwrap();
@@ -409,7 +409,7 @@ fn no_command_follows_replaced_data_before_the_base_has_it() {
 }
 
 #[test]
-fn a_writer_goes_on_behind_whole_commands() {
+fn a_writer_resumes_after_the_last_complete_command() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("own.aof");
     let words = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();

@@ -45,16 +45,16 @@ pub struct AofWriter<E: Env = StdEnv> {
 }
 
 struct Shared<E: Env> {
-    writing: Mutex<E, Writing<E>>,
+    writing: Mutex<E, WriterState<E>>,
     changed: Condvar<E>,
 }
 
-struct Writing<E: Env> {
+struct WriterState<E: Env> {
     file: AppendFile<E>,
-    room: Vec<u8>,
+    buffer: Vec<u8>,
     /// Commands were appended since the last sync.
-    waits: bool,
-    ends: bool,
+    needs_sync: bool,
+    is_closing: bool,
 }
 
 impl<E: Env> std::fmt::Debug for AofWriter<E> {
@@ -82,7 +82,7 @@ impl<E: Env> AofWriter<E> {
         let path = env.disk().absolute(path.as_ref());
         let end = walk(&env, &path, &mut |_, _| Ok(()))?;
         let file = AppendFile::open(&env, &path, end)?;
-        let writing = Writing { file, room: Vec::new(), waits: false, ends: false };
+        let writing = WriterState { file, buffer: Vec::new(), needs_sync: false, is_closing: false };
         let shared = Arc::new(Shared { writing: Mutex::<E, _>::new(writing), changed: Condvar::<E>::default() });
         let syncing = shared.clone();
         let syncer = match policy {
@@ -106,10 +106,10 @@ impl<E: Env> AofWriter<E> {
             return Err(Error::invalid_argument("a command without a name"));
         }
         let writing = &mut *self.shared.writing.lock();
-        writing.room.clear();
-        put_command(&mut writing.room, command);
-        writing.file.append(&writing.room)?;
-        let is_first = !std::mem::replace(&mut writing.waits, true);
+        writing.buffer.clear();
+        put_command(&mut writing.buffer, command);
+        writing.file.append(&writing.buffer)?;
+        let is_first = !std::mem::replace(&mut writing.needs_sync, true);
         match self.policy {
             AofSyncPolicy::Always => return writing.sync(),
             AofSyncPolicy::EverySecond if is_first => self.shared.changed.notify_all(),
@@ -127,25 +127,25 @@ impl<E: Env> AofWriter<E> {
     }
 }
 
-impl<E: Env> Writing<E> {
+impl<E: Env> WriterState<E> {
     fn sync(&mut self) -> Result<()> {
         // Sync even if nothing is pending, since the background thread may not have finished its sync yet.
-        self.waits = false;
-        self.file.sync()().inspect_err(|error| self.file.broke(error))
+        self.needs_sync = false;
+        self.file.sync()().inspect_err(|error| self.file.poison(error))
     }
 }
 
 impl<E: Env> Shared<E> {
     fn sync_each_second(&self) {
         let mut writing = self.writing.lock();
-        while !writing.ends {
-            if !writing.waits {
+        while !writing.is_closing {
+            if !writing.needs_sync {
                 self.changed.wait(&mut writing);
                 continue;
             }
 
             self.changed.wait_for(&mut writing, Duration::from_secs(1));
-            writing.waits = false;
+            writing.needs_sync = false;
             let sync = writing.file.sync();
             // Other threads can append during the sync.
             drop(writing);
@@ -153,7 +153,7 @@ impl<E: Env> Shared<E> {
             writing = self.writing.lock();
             if let Err(error) = synced {
                 // The next call returns the error.
-                writing.file.broke(&error);
+                writing.file.poison(&error);
             }
         }
     }
@@ -161,7 +161,7 @@ impl<E: Env> Shared<E> {
 
 impl<E: Env> Drop for AofWriter<E> {
     fn drop(&mut self) {
-        self.shared.writing.lock().ends = true;
+        self.shared.writing.lock().is_closing = true;
         self.shared.changed.notify_all();
         if let Some(syncer) = self.syncer.take() {
             syncer.join();

@@ -53,7 +53,7 @@ pub(super) fn read(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Resu
             }
             Ok(())
         }
-        types::HASH_TIMED_DRAFT if input.is_valkey => timed_behind(input, give),
+        types::HASH_TIMED_DRAFT if input.is_valkey => valkey_expiring_hash(input, give),
         types::HASH_TIMED | types::HASH_TIMED_DRAFT => timed(input, form, give),
         types::LIST_ZIPLISTS => {
             for _ in 0..input.count()? {
@@ -94,7 +94,7 @@ fn timed(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Result<()> {
 }
 
 /// Reads a hash with field expiry in Valkey's encoding, where each field is followed by its expiry or -1.
-fn timed_behind(input: &mut Input<'_>, give: &mut Give<'_>) -> Result<()> {
+fn valkey_expiring_hash(input: &mut Input<'_>, give: &mut Give<'_>) -> Result<()> {
     for _ in 0..input.count()? {
         let offset = input.offset();
         let name = input.string()?;
@@ -137,12 +137,12 @@ fn parse_score(text: &[u8]) -> f64 {
 
 /// Reads a list of listpacks. Long elements are stored separately.
 fn listpacks(input: &mut Input<'_>, give: &mut Give<'_>) -> Result<()> {
-    const ALONE: u64 = 1;
+    const PLAIN: u64 = 1;
     const PACKED: u64 = 2;
     for _ in 0..input.count()? {
         let offset = input.offset();
         match input.len()? {
-            ALONE => {
+            PLAIN => {
                 let item = input.string()?;
                 input.explain(offset, give(Piece::Item(&item)))?;
             }

@@ -60,7 +60,7 @@ pub(super) const LIBRARY_DRAFT: u8 = 0xf6;
 pub(super) const MODULE_DATA: u8 = 0xf7;
 pub(super) const IDLE: u8 = 0xf8;
 pub(super) const FREQUENCY: u8 = 0xf9;
-pub(super) const ABOUT: u8 = 0xfa;
+pub(super) const AUX: u8 = 0xfa;
 pub(super) const SIZES: u8 = 0xfb;
 pub(super) const EXPIRY_MILLIS: u8 = 0xfc;
 pub(super) const EXPIRY_SECONDS: u8 = 0xfd;
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lengths_have_their_bytes() {
+    fn length_encoding_golden_bytes() {
         let bytes = |len| {
             let mut out = Vec::new();
             put_len(&mut out, len);

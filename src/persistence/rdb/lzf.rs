@@ -124,7 +124,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_compressed_comes_back(input in prop::collection::vec(0u8..3, 0..3000), tail: Vec<u8>) {
+        fn compression_round_trips(input in prop::collection::vec(0u8..3, 0..3000), tail: Vec<u8>) {
             let input = [input, tail].concat();
             if let Some(small) = compress(&input) {
                 prop_assert!(small.len() < input.len());
@@ -133,7 +133,7 @@ mod tests {
         }
 
         #[test]
-        fn anything_is_survived(input: Vec<u8>, len in 0usize..5000) {
+        fn arbitrary_input_does_not_panic(input: Vec<u8>, len in 0usize..5000) {
             if let Some(out) = expand(&input, len) {
                 prop_assert_eq!(out.len(), len);
             }

@@ -157,7 +157,7 @@ impl<'a> Items<'a> {
         };
 
         let mut backwards = Vec::new();
-        put_backwards(&mut backwards, self.decoder.position() - from);
+        put_backlen(&mut backwards, self.decoder.position() - from);
         (self.decoder.take(backwards.len())? == backwards).then_some(item)
     }
 
@@ -208,7 +208,7 @@ impl<'a> Items<'a> {
 }
 
 /// Appends the length of an item in a listpack, in the form that is read backwards.
-fn put_backwards(out: &mut Vec<u8>, len: usize) {
+fn put_backlen(out: &mut Vec<u8>, len: usize) {
     let bytes = (usize::BITS - (len | 1).leading_zeros()).div_ceil(7);
     for at in (0..bytes).rev() {
         out.push((len >> (7 * at)) as u8 & 0x7f | if at + 1 == bytes { 0 } else { 0x80 });
@@ -227,7 +227,7 @@ pub(super) fn put_text(out: &mut Vec<u8>, text: &[u8]) {
         }
     }
     out.extend_from_slice(text);
-    put_backwards(out, out.len() - from);
+    put_backlen(out, out.len() - from);
 }
 
 /// Appends a number to the items of a listpack.
@@ -245,7 +245,7 @@ pub(super) fn put_number(out: &mut Vec<u8>, number: i64) {
             put_u64(out, number as u64);
         }
     }
-    put_backwards(out, out.len() - from);
+    put_backlen(out, out.len() - from);
 }
 
 /// Appends a listpack of `count` items, given in parts, as a string in a file.
@@ -299,7 +299,7 @@ mod tests {
     fn long_items_have_long_lengths_backwards() {
         let bytes = |len| {
             let mut out = Vec::new();
-            put_backwards(&mut out, len);
+            put_backlen(&mut out, len);
             out
         };
         assert_eq!(bytes(127), [127]);
@@ -326,7 +326,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn anything_is_survived(bytes: Vec<u8>) {
+        fn arbitrary_input_does_not_panic(bytes: Vec<u8>) {
             for form in [Form::Listpack, Form::Ziplist, Form::Intset, Form::Zipmap] {
                 read(form, &bytes);
             }

@@ -114,7 +114,7 @@ fn read_content(input: &mut Input<'_>, content: &mut dyn Content, progress: &mut
                 content.size(next.db, keys.min(input.left()));
             }
             format::SLOT => skip_lens(input, 3)?,
-            format::ABOUT => {
+            format::AUX => {
                 let name = input.string()?;
                 let value = input.string()?;
                 input.explain(offset, content.about(&name, &value))?;

@@ -100,7 +100,9 @@ fn skip_producers(input: &mut Input<'_>) -> Result<()> {
     }
 
     if producers > 0 {
-        tracing::warn!(%producers, "ignoring a stream's idempotent producers: its entries are loaded, but clients cannot use IDMP"
+        tracing::warn!(
+            %producers,
+            "ignoring a stream's idempotent producers: its entries are loaded, but clients cannot use IDMP"
         );
     }
 

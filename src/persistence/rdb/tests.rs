@@ -169,7 +169,7 @@ fn packed_values() {
 }
 
 #[test]
-fn what_is_wrong_is_named_with_its_position() {
+fn errors_report_their_cause_and_offset() {
     let refusal = |bytes: &[u8]| read(bytes).unwrap_err().to_string();
     assert!(refusal(b"").contains("offset 0: an RDB file begins with REDIS"));
     assert!(refusal(b"REDIS0000\xff").contains("version 0"));
@@ -184,7 +184,7 @@ fn what_is_wrong_is_named_with_its_position() {
 }
 
 #[test]
-fn modules_are_named_or_passed_over() {
+fn module_data_is_reported_or_skipped() {
     let id = b"\x81\x12\x34\x56\x78\x90\xab\xcc\0";
     let data = [&b"\xf7"[..], id, b"\x02\x02\x02\x07\x05\x01x\x03abcd\0\0\x01k\x01v"].concat();
     assert_eq!(read(&file(&data)).unwrap(), ["String k None", "v"]);
@@ -193,7 +193,7 @@ fn modules_are_named_or_passed_over() {
 }
 
 #[test]
-fn strings_come_back_whatever_their_length() {
+fn strings_of_any_length_round_trip() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("dump.rdb");
     let value = |text: String, expiry| (bytes::Bytes::from(text), expiry);
@@ -211,7 +211,7 @@ fn strings_come_back_whatever_their_length() {
 }
 
 #[test]
-fn no_damage_goes_unnoticed() {
+fn corruption_is_always_detected() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("dump.rdb");
     let database =
@@ -253,7 +253,7 @@ fn through_a_payload(shape: Shape, pieces: &[Piece<'_>]) -> Vec<String> {
 }
 
 #[test]
-fn every_kind_comes_back_from_a_payload() {
+fn every_kind_round_trips_through_a_payload() {
     let id = |ms, seq| StreamId { ms, seq };
     let entries: Vec<[&[u8]; 2]> = (0..250).map(|_| [&b"name"[..], b"value"]).collect();
     let mut stream: Vec<Piece<'_>> =
@@ -307,7 +307,7 @@ fn a_stream_of_redis_8_keeps_its_pending_entries() {
 }
 
 #[test]
-fn entries_without_an_owner_come_back_from_a_payload() {
+fn entries_without_an_owner_round_trip_through_a_payload() {
     let pending = |ms, delivered_ms| Piece::Pending { id: StreamId { ms, seq: 0 }, delivered_ms, count: 1 };
     let consumer = |name| Piece::Consumer { name, seen_ms: 5, active_ms: Some(5) };
     let group = |name| Piece::Group { name, last: StreamId::default(), read: None };
@@ -341,7 +341,7 @@ fn valkey_gets_expiring_fields_in_its_form() {
 
 proptest! {
     #[test]
-    fn anything_is_survived(form in 0u8..28, body: Vec<u8>) {
+    fn arbitrary_input_does_not_panic(form in 0u8..28, body: Vec<u8>) {
         let payload = [&[form][..], &body, &[0; 10]].concat();
         let _ = read_payload(&payload, &mut |_| Ok(()));
         let _ = read(&file(&[&[form, 1, b'k'], &body[..]].concat()));

@@ -52,7 +52,7 @@ pub(super) fn put_front(out: &mut Vec<u8>, version: u16) {
 
 /// Appends metadata of the file, such as the program that wrote it.
 pub fn put_about(out: &mut Vec<u8>, name: &str, value: &str) {
-    out.push(format::ABOUT);
+    out.push(format::AUX);
     put_string(out, name.as_bytes());
     put_string(out, value.as_bytes());
 }

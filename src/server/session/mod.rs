@@ -28,7 +28,7 @@
 //! - Before a session waits for a device, another thread takes over the other sessions; see `storage::blocking`.
 //!
 //! **Checked by** `a_pipeline_is_answered_in_order_across_kinds_of_commands`, `messages_behind_a_reply_wait_for_it`,
-//! `a_batch_is_bounded_and_goes_on_afterwards` and `blocking_or_long_work_does_not_stall_other_tasks`.
+//! `a_batch_is_bounded_and_resumes_afterwards` and `blocking_or_long_work_does_not_stall_other_tasks`.
 
 mod admission;
 mod all_slots;

@@ -87,7 +87,7 @@ pub struct Called {
 }
 
 #[derive(Debug)]
-pub(in crate::command::db) struct Noted {
+pub(in crate::command::db) struct RecordedChange {
     db: u32,
     class: Class,
     event: &'static str,
@@ -98,7 +98,7 @@ pub(in crate::command::db) struct Noted {
 /// A batch's key changes and messages, in command order.
 #[derive(Debug, Default)]
 pub(in crate::command::db) struct Changes {
-    noted: Vec<Noted>,
+    noted: Vec<RecordedChange>,
     keys: Vec<u8>,
     messages: Vec<Message>,
     /// The number of changes before each message.
@@ -129,19 +129,19 @@ impl Changes {
 
     /// Drops all but the first changes and messages. Returns the missed keys among them, which are
     /// [reported](Self::restore) anyway.
-    pub(in crate::command::db) fn undo_to(&mut self, changes: usize, messages: usize) -> Vec<Noted> {
+    pub(in crate::command::db) fn undo_to(&mut self, changes: usize, messages: usize) -> Vec<RecordedChange> {
         self.messages.truncate(messages);
         self.message_places.truncate(messages);
         self.noted.drain(changes..).filter(|noted| noted.class == Class::Missed).collect()
     }
 
-    pub(in crate::command::db) fn restore(&mut self, missed: Vec<Noted>) {
+    pub(in crate::command::db) fn restore(&mut self, missed: Vec<RecordedChange>) {
         self.noted.extend(missed);
     }
 
     /// Returns the memory of the changes.
     pub(in crate::command::db) fn bytes(&self) -> usize {
-        self.noted.len() * size_of::<Noted>() + self.keys.len()
+        self.noted.len() * size_of::<RecordedChange>() + self.keys.len()
     }
 
     /// Drops the repeated changes from number `from` on, if nobody gets their events.
@@ -153,7 +153,7 @@ impl Changes {
 
         let keys = self.keys.split_off(start);
         let mut seen = BTreeSet::new();
-        for Noted { db, class, event, modifies, key } in self.noted.split_off(from) {
+        for RecordedChange { db, class, event, modifies, key } in self.noted.split_off(from) {
             let key = &keys[key.start - start..key.end - start];
             if seen.insert((db, key, class, modifies)) {
                 self.note(db as usize, key, class, event, modifies);
@@ -201,7 +201,7 @@ impl Changes {
     ) {
         let start = self.keys.len();
         self.keys.extend_from_slice(key);
-        self.noted.push(Noted { db: db as u32, class, event, modifies, key: start..self.keys.len() });
+        self.noted.push(RecordedChange { db: db as u32, class, event, modifies, key: start..self.keys.len() });
     }
 
     /// Records that a key is new, before the other changes of the running command to it.
@@ -242,7 +242,7 @@ impl Changes {
         self.noted.iter().map(|noted| self.show(noted))
     }
 
-    fn show<'c>(&'c self, noted: &Noted) -> Change<'c> {
+    fn show<'c>(&'c self, noted: &RecordedChange) -> Change<'c> {
         let key = &self.keys[noted.key.clone()];
         Change { db: noted.db as usize, key, class: noted.class, event: noted.event, modifies: noted.modifies }
     }

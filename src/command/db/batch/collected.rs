@@ -34,7 +34,7 @@ pub(in crate::command) struct Collected {
     /// How many copies of each element are charged.
     copies: u64,
     /// Whether its arguments ask for several elements.
-    is_asked: bool,
+    wants_multiple: bool,
 }
 
 impl Collected {
@@ -44,7 +44,7 @@ impl Collected {
         self.bytes = Cell::new(0);
         self.changed_bytes = Cell::new(0);
         self.copies = if writes { COPIES_OF_WRITES } else { 1 };
-        self.is_asked = false;
+        self.wants_multiple = false;
     }
 
     /// Counts an element.
@@ -116,8 +116,8 @@ impl Collected {
     pub(in crate::command) fn explain(&self, command: &str, failure: Failure) -> Failure {
         let (Some(bytes_max), Failure::Store(_)) = (self.exceeded_limit(), &failure) else { return failure };
         Failure::Message(format!(
-            "OOM '{command}' would hold more than {bytes_max} bytes in memory: use smaller ranges or a scan, or give the \
-             server more memory; see maxmemory"
+            "OOM '{command}' would hold more than {bytes_max} bytes in memory: use smaller ranges or a scan, or \
+             give the server more memory; see maxmemory"
         ))
     }
 }
@@ -130,7 +130,7 @@ impl Ctx<'_> {
 
     /// Declares that the running command pops or samples `count` elements. A single element is always allowed.
     pub(in crate::command) fn will_collect(&mut self, count: u64) {
-        self.work.collected.is_asked = count > 1;
+        self.work.collected.wants_multiple = count > 1;
     }
 
     /// Returns whether the running command holds all elements that it iterates over.
@@ -165,7 +165,7 @@ impl Ctx<'_> {
         if collected.bytes_max == 0 {
             return false;
         }
-        collected.is_asked
+        collected.wants_multiple
             || ALL.contains(&self.command)
             || FAMILIES.iter().any(|family| self.command.starts_with(family))
     }

@@ -6,7 +6,7 @@
 //! 3. After the write, in-memory state is updated and watches are triggered. Blocked clients get their replies last.
 //!
 //! **Invariant:** a failed commit changes nothing. Counts and layout in memory change only after the store has accepted
-//! the write. **Checked by** `a_refused_commit_changes_nothing_and_takes_its_replies_back`.
+//! the write. **Checked by** `a_failed_commit_changes_nothing_and_retracts_its_replies`.
 
 use super::Batch;
 use super::changed_records::{Delta, KeyState};
@@ -208,7 +208,7 @@ impl<E: Env> Batch<'_, E> {
         count(&stats.expired_fields, tally.expired_fields);
         count(&stats.expired_keys, work.records.expired.len() as u64);
 
-        databases.due.sooner(totals.due);
+        databases.due.lower_to(totals.due);
         databases.evictor.uses().apply_touches(work);
         self.raise_watches();
     }
@@ -404,8 +404,8 @@ pub(in crate::command::db) fn collect<E: Env>(databases: &Databases<E>, work: &m
     for entry in &records.entries {
         let key = entry.key(&records.keys);
         let now = entry.header();
-        let has_come_and_gone = entry.before.is_none() && now.is_none();
-        if matches!(entry.now, KeyState::Unchanged) || has_come_and_gone {
+        let is_transient = entry.before.is_none() && now.is_none();
+        if matches!(entry.now, KeyState::Unchanged) || is_transient {
             continue;
         }
 

@@ -197,7 +197,7 @@ impl<'c> Ctx<'c> {
 
     /// Returns whether a payload of this length is too long to be written for each small change.
     #[inline]
-    pub(in crate::command) fn is_dear_to_rewrite(&self, bytes: usize) -> bool {
+    pub(in crate::command) fn is_expensive_to_rewrite(&self, bytes: usize) -> bool {
         !self.is_in_place() && bytes as u64 > self.internal_limit("cmd.rewritten_bytes", REWRITTEN_BYTES_MAX)
     }
 

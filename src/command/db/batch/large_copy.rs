@@ -53,7 +53,7 @@ impl Ctx<'_> {
 
             // Maintenance deletes the parts if the batch does not commit.
             let written = self.store.write(&mut writes);
-            self.shared.note_copy_mark();
+            self.shared.note_copy_marker();
             written?;
             bytes = 0;
             is_marked = true;

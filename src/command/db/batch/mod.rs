@@ -157,7 +157,7 @@ impl<'d, E: Env> Batch<'d, E> {
                 out.error(Failure::OUT_OF_MEMORY.text().as_bytes());
                 return Executed::Done;
             }
-            self.take_room(args);
+            self.charge_memory(args);
         }
 
         let is_full = self.is_limited && spec.has(REACHES) && !self.databases.evictor.fits(0);

@@ -5,7 +5,7 @@
 
 use super::changes::{Called, Message};
 use super::ctx::{Ctx, epoch_of};
-use super::overlay::{Lasting, Memo, UndoPoint};
+use super::overlay::{Memo, SurvivingEffects, UndoPoint};
 use crate::command::db::locks::locking::Scope;
 use crate::command::model::slot::SLOTS;
 use crate::command::registry::{DENYOOM, EXCLUSIVE, READONLY, Spec, WHOLE};
@@ -95,7 +95,7 @@ impl Ctx<'_> {
     /// failure.
     pub fn undo_to(&mut self, mark: UndoPoint) {
         let db = self.db;
-        let Lasting { expired, missed } = self.work.undo_to(self.trees, mark);
+        let SurvivingEffects { expired, missed } = self.work.undo_to(self.trees, mark);
 
         // The rollback may also revert an expiry time or a database swap, so check each key again.
         for at in expired {

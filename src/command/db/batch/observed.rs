@@ -114,9 +114,9 @@ pub(in crate::command::db) fn show<E: Env>(databases: &Databases<E>, occasion: O
     if databases.observer().is_none() {
         return;
     }
-    let alone = databases.locks.lock_exclusive();
+    let exclusive_lock = databases.locks.lock_exclusive();
     let _term = databases.following.lock_term();
-    show_locked(databases, occasion, alone.access.state());
+    show_locked(databases, occasion, exclusive_lock.access.state());
 }
 
 /// As [`show`], for a caller that has the exclusive lock of `state`.

@@ -12,7 +12,7 @@
 //! if the same batch wrote them.
 
 use super::changed_records::{ChangedRecords, KeyState};
-use super::changes::Noted;
+use super::changes::RecordedChange;
 use super::collected::Collected;
 use super::elements::Elements;
 use super::in_place::InPlace;
@@ -23,7 +23,7 @@ use crate::command::db::format::Layout;
 use crate::command::db::locks::locking::LockSet;
 use crate::command::db::locks::planned::PlannedKeys;
 use crate::command::db::replication::logged::Logged;
-use crate::command::db::upkeep::collection_cache::Taken;
+use crate::command::db::upkeep::collection_cache::BatchCompanions;
 use crate::command::model::format::Header;
 use crate::command::store::ElementTrees;
 use crate::lsm::WriteBatch;
@@ -102,7 +102,7 @@ pub(in crate::command::db) struct BatchOverlay {
     pub(in crate::command::db) records: ChangedRecords,
     pub(in crate::command::db) elements: Elements,
     pub(in crate::command::db) in_place: InPlace,
-    pub(in crate::command::db) companions: Taken,
+    pub(in crate::command::db) companions: BatchCompanions,
     pub(in crate::command::db) layout: Option<Layout>,
     pub(in crate::command::db) logged: Logged,
     pub(in crate::command::db) writes: WriteBatch,
@@ -152,10 +152,10 @@ struct UndoLog {
 }
 
 /// The effects that survive a rollback.
-pub(in crate::command::db) struct Lasting {
+pub(in crate::command::db) struct SurvivingEffects {
     /// Entries whose keys may have expired.
     pub(in crate::command::db) expired: Vec<usize>,
-    pub(in crate::command::db) missed: Vec<Noted>,
+    pub(in crate::command::db) missed: Vec<RecordedChange>,
 }
 
 impl BatchOverlay {
@@ -273,7 +273,11 @@ impl BatchOverlay {
     }
 
     /// Reverts every change since `mark`, a position within the running command.
-    pub(in crate::command::db) fn undo_to(&mut self, trees: Option<ElementTrees<'_>>, mark: UndoPoint) -> Lasting {
+    pub(in crate::command::db) fn undo_to(
+        &mut self,
+        trees: Option<ElementTrees<'_>>,
+        mark: UndoPoint,
+    ) -> SurvivingEffects {
         self.memo = Memo::default();
         self.elements.undo_to(mark.elements);
         self.in_place.undo_to(trees, mark.in_place);
@@ -288,7 +292,7 @@ impl BatchOverlay {
             self.records.recycle(undone);
         }
 
-        Lasting {
+        SurvivingEffects {
             expired: self.records.expired.split_off(mark.expired),
             missed: self.output.changes.undo_to(mark.changes, mark.messages),
         }

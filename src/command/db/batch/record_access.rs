@@ -230,9 +230,9 @@ impl Ctx<'_> {
     /// # Panics
     /// The key is absent.
     pub fn set_expiry(&mut self, key: &[u8], expiry: Option<u64>) -> Result<(), Failure> {
-        let (header, payload, is_dear) = self.record(key)?;
+        let (header, payload, is_expensive) = self.record(key)?;
         let may_change_again = header.expiry.is_some() || payload.len() > FIRST_EXPIRY_BYTES_MAX;
-        let is_apart = is_dear && may_change_again && expiry.is_some();
+        let is_apart = is_expensive && may_change_again && expiry.is_some();
         self.put_again(key, Header { expiry, ..header }, &payload, is_apart)
     }
 
@@ -303,7 +303,7 @@ impl Ctx<'_> {
 
     /// Puts the record of `from` at `to` of database `to_db`. With `copies` it gets elements of its own.
     fn put_elsewhere(&mut self, from: &[u8], to: &[u8], to_db: usize, copies: bool) -> Result<(), Failure> {
-        let (mut header, mut payload, is_dear) = self.record(from)?;
+        let (mut header, mut payload, is_expensive) = self.record(from)?;
         // A copy is treated as a fresh write, so a small value is stored inline again.
         if copies
             && let Some((id, size)) = header.split
@@ -322,7 +322,7 @@ impl Ctx<'_> {
         let result = if copies {
             self.put_copy(to, from_epoch, header, &payload)
         } else {
-            self.put_again(to, header, &payload, is_dear)
+            self.put_again(to, header, &payload, is_expensive)
         };
         self.select(from_db);
         result
@@ -488,8 +488,8 @@ impl Ctx<'_> {
         let is_stored = object.is_stored();
         let payload = object.into_payload();
 
-        let is_dear = is_stored && header.split.is_none() && self.is_dear_to_rewrite(payload.len());
-        Ok((header, payload, is_dear))
+        let is_expensive = is_stored && header.split.is_none() && self.is_expensive_to_rewrite(payload.len());
+        Ok((header, payload, is_expensive))
     }
 
     /// Rewrites a payload under a new header or name. If `is_apart` is set, the type may move it out of the record.

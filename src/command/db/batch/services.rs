@@ -51,7 +51,7 @@ pub(in crate::command::db) trait BatchServices: Sync {
         false
     }
     /// Records that the store may contain a copy marker.
-    fn note_copy_mark(&self) {}
+    fn note_copy_marker(&self) {}
 }
 
 impl<E: Env> BatchServices for Databases<E> {
@@ -101,7 +101,7 @@ impl<E: Env> BatchServices for Databases<E> {
         now_ms < self.common.expiry_paused_until_ms.load(Ordering::Relaxed)
     }
 
-    fn note_copy_mark(&self) {
-        self.leftovers.note_copy_mark();
+    fn note_copy_marker(&self) {
+        self.leftovers.note_copy_marker();
     }
 }

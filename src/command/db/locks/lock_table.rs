@@ -14,12 +14,12 @@
 //!   deadlock. **Tripped by** `cmd_lock_jumps_queue`.
 //! - A lock holder never waits for another lock. It tries to acquire it, and restarts on failure.
 //! - The holders of a lock are either all in its word, or all in the map.
-//! - A word has [`CROWDED`] set if and only if one of its locks is in the map. Holders are then added only under the
+//! - A word has [`CONTENDED`] set if and only if one of its locks is in the map. Holders are then added only under the
 //!   mutex.
 //!
 //! **Async tasks** wait without occupying a thread, and their locks stay reserved until they are polled again. The
 //! runtime may have no thread to poll them because that thread is itself blocked here. A blocked thread therefore
-//! revokes locks that a task has left unused for [`PATIENCE`], and the task requeues.
+//! revokes locks that a task has left unused for [`REVOKE_TIMEOUT`], and the task requeues.
 //!
 //! **Limits:** keys with the same name in different databases share a lock. The words use 512 KiB across all groups,
 //! with a minimum of 16 KiB per group.
@@ -48,11 +48,11 @@ const LINES_MIN: usize = 256;
 /// The lower bits of a word count the readers of its lock. A writer sets all of them.
 const WRITER: u64 = 0x7fff;
 /// Marks a word that has one of its locks in the map.
-const CROWDED: u64 = 0x8000;
+const CONTENDED: u64 = 0x8000;
 /// The upper bits of a word name the lock of its holders.
 const LOCK_SHIFT: u32 = 16;
 /// How long a blocked thread sleeps before it looks for tasks that cannot run.
-const PATIENCE: Duration = Duration::from_millis(100);
+const REVOKE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Returns the lock for the hash of a key.
 #[inline]
@@ -100,7 +100,7 @@ impl Claim {
     #[inline]
     fn added_to(self, word: u64) -> Option<u64> {
         if word & WRITER == 0 {
-            return Some(self.lock() << LOCK_SHIFT | word & CROWDED | self.weight());
+            return Some(self.lock() << LOCK_SHIFT | word & CONTENDED | self.weight());
         }
         let may_join = holds(word, self.lock()) && self.fits(word & WRITER);
         if may_join { Some(word + self.weight()) } else { None }
@@ -221,7 +221,7 @@ impl<E: Env> LockTable<E> {
         if claim.is_excluded_by(word) {
             return false;
         }
-        if word & CROWDED == 0 {
+        if word & CONTENDED == 0 {
             return true;
         }
 
@@ -254,7 +254,7 @@ impl<E: Env> LockTable<E> {
     /// Takes a lock without the mutex. The error has the word that prevents that.
     #[inline]
     fn take_in_word(&self, claim: Claim) -> Result<u64, u64> {
-        self.update(claim.lock(), |word| if word & CROWDED == 0 { claim.added_to(word) } else { None })
+        self.update(claim.lock(), |word| if word & CONTENDED == 0 { claim.added_to(word) } else { None })
     }
 
     /// Takes a lock whose word may be crowded or taken, unless its holders or its queue forbid that.
@@ -268,7 +268,7 @@ impl<E: Env> LockTable<E> {
 
     /// Enters a lock into the map. The caller then adds a waiter, or calls [`grant`](Self::grant).
     fn mapped<'q>(&self, queue: &'q mut Queue<E>, lock: LockId) -> &'q mut MappedLock {
-        self.word(lock).fetch_or(CROWDED, Ordering::AcqRel);
+        self.word(lock).fetch_or(CONTENDED, Ordering::AcqRel);
         queue.by_lock.entry(lock).or_default()
     }
 
@@ -315,7 +315,7 @@ impl<E: Env> LockTable<E> {
         let mut queue = None;
         for &claim in claims.iter().rev() {
             match self.leave_word(claim) {
-                Ok(word) if word & CROWDED == 0 => {}
+                Ok(word) if word & CONTENDED == 0 => {}
                 Ok(_) => self.grant(queue.get_or_insert_with(|| self.queue.lock()), claim.lock()),
                 Err(_) => self.leave_map(queue.get_or_insert_with(|| self.queue.lock()), claim),
             }
@@ -336,7 +336,8 @@ impl<E: Env> LockTable<E> {
         self.grant(queue, claim.lock());
     }
 
-    /// Blocks until the locks are acquired. Polls `keeps_waiting` every [`PATIENCE`], and returns false if it does.
+    /// Blocks until the locks are acquired. Polls `keeps_waiting` every [`REVOKE_TIMEOUT`], and returns false if it
+    /// does.
     pub(super) fn acquire(&self, claims: &[Claim], keeps_waiting: &mut dyn FnMut() -> bool) -> bool {
         let granted = Arc::<Condvar<E>>::default();
         let mut queue = self.queue.lock();
@@ -344,7 +345,7 @@ impl<E: Env> LockTable<E> {
 
         let mut woken = None;
         while queue.requests[&id].missing > 0 {
-            let has_timed_out = granted.wait_for(&mut queue, PATIENCE);
+            let has_timed_out = granted.wait_for(&mut queue, REVOKE_TIMEOUT);
             if !has_timed_out {
                 continue;
             }
@@ -467,9 +468,9 @@ impl<E: Env> LockTable<E> {
         queue.by_lock.remove(&lock);
         let neighbours = [queue.by_lock.range(..lock).next_back(), queue.by_lock.range(lock..).next()];
         let shares_word = |other: LockId| self.word_number(other) == self.word_number(lock);
-        let is_crowded = neighbours.into_iter().flatten().any(|(other, _)| shares_word(*other));
-        if !is_crowded {
-            self.word(lock).fetch_and(!CROWDED, Ordering::AcqRel);
+        let is_contended = neighbours.into_iter().flatten().any(|(other, _)| shares_word(*other));
+        if !is_contended {
+            self.word(lock).fetch_and(!CONTENDED, Ordering::AcqRel);
         }
     }
 }
@@ -511,7 +512,7 @@ mod tests {
             for request in open {
                 end(request);
             }
-            prop_assert!((0..5).all(|lock| table.word(lock).load(Ordering::Relaxed) & (CROWDED | WRITER) == 0));
+            prop_assert!((0..5).all(|lock| table.word(lock).load(Ordering::Relaxed) & (CONTENDED | WRITER) == 0));
             prop_assert!(table.queue.lock().by_lock.is_empty());
         }
     }

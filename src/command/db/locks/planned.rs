@@ -18,7 +18,7 @@ use std::ops::Range;
 const KEYS_MIN: usize = 3;
 const KEYS_MAX: usize = 1024;
 /// The keys whose lookups begin together.
-const TOGETHER: usize = 32;
+const PREFETCH_BATCH: usize = 32;
 /// Copying and comparing a longer key takes as long as hashing it.
 const KEY_BYTES_MAX: usize = 128;
 
@@ -107,7 +107,7 @@ impl<E: Env> Batch<'_, E> {
         records::put_record_key(&mut raw, ctx.epoch, Key::of(key).position, key);
         let Some((prefix, _)) = databases.peek_element_prefix(&raw) else { return };
 
-        let keys = elements.take(TOGETHER).map(|element| {
+        let keys = elements.take(PREFETCH_BATCH).map(|element| {
             let mut raw = Vec::with_capacity(ELEMENT_KEY_CAPACITY);
             raw.extend_from_slice(&prefix);
             complete(&mut raw, element);
@@ -125,12 +125,12 @@ impl<E: Env> Batch<'_, E> {
 
         let epoch = self.ctx(db).epoch;
         let PlannedKeys { keys, bytes, .. } = &mut self.plan.work.locks.planned;
-        for keys in keys.chunks(TOGETHER) {
+        for keys in keys.chunks(PREFETCH_BATCH) {
             for key in keys {
                 records::set_epoch(&mut bytes[key.raw.clone()], epoch);
             }
 
-            let mut raw: [&[u8]; TOGETHER] = [&[]; TOGETHER];
+            let mut raw: [&[u8]; PREFETCH_BATCH] = [&[]; PREFETCH_BATCH];
             for (raw, key) in raw.iter_mut().zip(keys) {
                 *raw = &bytes[key.raw.clone()];
             }

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_that_falls_behind_takes_every_lock_for_used() {
+    fn a_lagging_listener_treats_every_lock_as_used() {
         let releases = Releases::<StdEnv>::new(1);
         let mut listener = releases.listen();
         releases.note(&[Claim::exclusive(1)]);

@@ -60,14 +60,14 @@ struct KeyWatch {
 }
 
 /// The clients that watch one key, or are blocked on it.
-struct Interested<E: Env> {
+struct KeyClients<E: Env> {
     db: usize,
     key: Vec<u8>,
     watches: Vec<KeyWatch>,
     waiters: Waiters<E>,
 }
 
-impl<E: Env> Interested<E> {
+impl<E: Env> KeyClients<E> {
     fn is(&self, db: usize, key: &[u8]) -> bool {
         self.db == db && self.key == key
     }
@@ -79,7 +79,7 @@ impl<E: Env> Interested<E> {
 }
 
 struct Shard<E: Env> {
-    by_lock: Mutex<E, BTreeMap<LockId, Vec<Interested<E>>>>,
+    by_lock: Mutex<E, BTreeMap<LockId, Vec<KeyClients<E>>>>,
     /// The number of its keys.
     len: AtomicUsize,
 }
@@ -183,7 +183,7 @@ impl<E: Env> KeyWatchers<E> {
     }
 
     /// Visits the keys of a lock, which the caller holds.
-    fn visit(&self, lock: LockId, visit: &mut dyn FnMut(&Interested<E>)) {
+    fn visit(&self, lock: LockId, visit: &mut dyn FnMut(&KeyClients<E>)) {
         let shard = self.shard(lock);
         if shard.len.load(Ordering::Acquire) == 0 {
             return;
@@ -197,7 +197,7 @@ impl<E: Env> KeyWatchers<E> {
     }
 
     /// Visits the keys of database `db`. The caller holds all locks.
-    fn visit_all(&self, db: usize, visit: &mut dyn FnMut(&Interested<E>)) {
+    fn visit_all(&self, db: usize, visit: &mut dyn FnMut(&KeyClients<E>)) {
         for shard in &self.shards {
             if shard.len.load(Ordering::Acquire) == 0 {
                 continue;
@@ -213,7 +213,7 @@ impl<E: Env> KeyWatchers<E> {
     }
 
     /// Changes the watches and waiters of a key, and updates the counts of such keys.
-    fn change(&self, db: usize, key: &[u8], change: &mut dyn FnMut(&mut Interested<E>)) {
+    fn change(&self, db: usize, key: &[u8], change: &mut dyn FnMut(&mut KeyClients<E>)) {
         let lock = lock_of_key(key);
         let shard = self.shard(lock);
         let mut by_lock = shard.by_lock.lock();
@@ -224,7 +224,7 @@ impl<E: Env> KeyWatchers<E> {
             None => {
                 shard.len.fetch_add(1, Ordering::AcqRel);
                 self.len.fetch_add(1, Ordering::AcqRel);
-                keys.push(Interested { db, key: key.to_vec(), watches: Vec::new(), waiters: Waiters::default() });
+                keys.push(KeyClients { db, key: key.to_vec(), watches: Vec::new(), waiters: Waiters::default() });
                 keys.len() - 1
             }
         };

@@ -38,10 +38,10 @@ impl<E: Env> CurrentLog<E> {
     /// Replaces the log, under the exclusive lock of the databases.
     pub(in crate::command::db) fn change<R>(
         &self,
-        alone: &KeyLocks<'_, E>,
+        exclusive_lock: &KeyLocks<'_, E>,
         change: impl FnOnce(&mut Option<Arc<CommandLog<E>>>) -> R,
     ) -> R {
-        assert!(matches!(alone.access, Access::Exclusive(_)), "the log is replaced only while no batch runs");
+        assert!(matches!(exclusive_lock.access, Access::Exclusive(_)), "the log is replaced only while no batch runs");
         let mut log = self.log.write();
         let changed = change(&mut log);
         self.is_on.store(log.is_some(), Ordering::Relaxed);

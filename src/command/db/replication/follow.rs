@@ -14,7 +14,7 @@
 //! - A batch is written only during the [term](super::following) in which its commands arrived.
 //!
 //! **Tripped by** `repl_place_apart` and `repl_place_in_multi`. **Checked by**
-//! `position_stays_before_a_command_that_fails` and `later_order_stays_in_force`.
+//! `position_stays_before_a_command_that_fails` and `the_latest_directive_wins`.
 
 use super::functions::put_functions;
 use crate::base::{Error, Result};
@@ -35,7 +35,7 @@ use std::ops::Range;
 use std::path::Path;
 
 /// A time before every expiry.
-const NEVER: Context = Context { now_ms: 0, seed: 0 };
+const BEFORE_ANY_EXPIRY: Context = Context { now_ms: 0, seed: 0 };
 /// Memory that is kept for the next batch: its arguments, and the replies, which nobody reads.
 const BYTES_KEPT: usize = 4 << 20;
 
@@ -176,11 +176,11 @@ impl<'d, E: Env> Follower<'d, E> {
 
         // The batch runs at a time before every expiry, so a relative time has to become an absolute one now.
         match propagation::request(spec.name, args, self.env.wall().millis()) {
-            Some(lasting) => {
-                let lasting: Vec<&[u8]> = lasting.iter().map(|arg| &arg[..]).collect();
-                let found = (self.find)(&lasting);
+            Some(rewritten) => {
+                let rewritten: Vec<&[u8]> = rewritten.iter().map(|arg| &arg[..]).collect();
+                let found = (self.find)(&rewritten);
                 (run, spec) = found.ok_or_else(|| format!("malformed command '{}'", spec.name))?;
-                self.keep(&lasting);
+                self.keep(&rewritten);
             }
             None => self.keep(args),
         }
@@ -216,7 +216,7 @@ impl<'d, E: Env> Follower<'d, E> {
         }
 
         loop {
-            let mut batch = databases.begin(&mut self.plan, NEVER);
+            let mut batch = databases.begin(&mut self.plan, BEFORE_ANY_EXPIRY);
             batch.follow(position);
             match run_all(&mut batch, &self.requests, &args, &mut self.replies)? {
                 BatchRun::Complete => {}

@@ -9,7 +9,7 @@
 //!   earlier terms are discarded.
 //! - The term lock is acquired after the key and layout locks, and is held during the write.
 //!
-//! **Checked by** `load_writes_nothing_for_a_later_leader`, `later_order_stays_in_force` and
+//! **Checked by** `load_writes_nothing_for_a_later_leader`, `the_latest_directive_wins` and
 //! `sim/src/check/quiescence.rs`.
 
 use super::propagator::Propagator;

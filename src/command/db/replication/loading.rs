@@ -57,8 +57,8 @@ impl<'d, E: Env> Loading<'d, E> {
     pub(in crate::command::db) fn begin(databases: &'d Databases<E>, context: Context) -> Result<Loading<'d, E>> {
         databases.begin_uses(context.now_ms);
 
-        let mut alone = databases.locks.lock_exclusive();
-        let state = alone.access.state_mut();
+        let mut exclusive_lock = databases.locks.lock_exclusive();
+        let state = exclusive_lock.access.state_mut();
         let count = u32::try_from(state.dbs.len()).expect("the database count fits in a u32");
         let first = state.next_epoch;
         let next_epoch = first
@@ -71,7 +71,7 @@ impl<'d, E: Env> Loading<'d, E> {
         databases.store.write(&mut writes)?;
         state.next_epoch = next_epoch;
         let opening = databases.following.openings();
-        drop(alone);
+        drop(exclusive_lock);
 
         let dbs = (first..next_epoch).map(|epoch| Arc::new(Db::new(epoch, (0, 0)))).collect();
         Ok(Loading {
@@ -258,7 +258,7 @@ impl<'d, E: Env> Loading<'d, E> {
         committed.map_err(|failure| failure.error().clone())?;
 
         self.finished = true;
-        databases.due.sooner(self.due);
+        databases.due.lower_to(self.due);
         Ok(true)
     }
 }

@@ -251,7 +251,7 @@ impl<E: Env> Propagator<E> {
         }
 
         // Batches collect their commands from the beginning, so none may be under way.
-        let _alone = locks.lock_exclusive();
+        let _exclusive_lock = locks.lock_exclusive();
         if self.stream.is_on() || following.has_master() {
             return Ok(());
         }
@@ -269,7 +269,7 @@ impl<E: Env> Propagator<E> {
 
     /// Ends the stream, unless it is that of a master.
     pub(in crate::command::db) fn end_stream(&self, locks: &LockManager<E>, following: &Following<E>) -> Result<()> {
-        let _alone = locks.lock_exclusive();
+        let _exclusive_lock = locks.lock_exclusive();
         let turn = self.stream.turn();
         if !self.has_own_stream(following) {
             return Ok(());
@@ -375,14 +375,14 @@ impl<E: Env> Propagator<E> {
         now_ms: u64,
         change: impl FnOnce(&mut Option<Arc<CommandLog<E>>>) -> Result<R>,
     ) -> Result<(R, DatabaseSnapshot)> {
-        let alone = databases.locks.lock_exclusive();
+        let exclusive_lock = databases.locks.lock_exclusive();
         // Commands that change no data advance the position while holding only a turn.
         let _turn = self.stream.turn();
-        let snapshot = DatabaseSnapshot::take(databases, alone.access.state(), now_ms)?;
+        let snapshot = DatabaseSnapshot::take(databases, exclusive_lock.access.state(), now_ms)?;
         let history = stream_history(&*self.store)?;
         let position = stream_state(&*self.store)?.map(|(position, _)| position);
 
-        let changed = self.log.change(&alone, change)?;
+        let changed = self.log.change(&exclusive_lock, change)?;
         databases.reached("cmd.log_switched");
 
         // The commands after the snapshot begin with its position in the stream.

@@ -42,12 +42,12 @@ pub struct DatabaseSnapshot {
 pub type VisitKeyOf<'v> = dyn FnMut(&mut Ctx<'_>, &[u8]) -> Outcome + 'v;
 
 /// Issues numbers for data that is never written.
-struct Unwritten {
+struct SnapshotServices {
     next_number: AtomicU64,
     limits: Limits,
 }
 
-impl BatchServices for Unwritten {
+impl BatchServices for SnapshotServices {
     fn new_number(&self) -> Result<u64> {
         Ok(self.next_number.fetch_add(1, Ordering::Relaxed))
     }
@@ -179,7 +179,8 @@ impl DatabaseSnapshot {
     fn look_with(&self, work: &mut BatchOverlay, db: usize, key: &[u8], visit: &mut VisitKeyOf<'_>) -> Outcome {
         work.reset();
 
-        let services = Unwritten { next_number: AtomicU64::new(FIRST_UNWRITTEN_NUMBER), limits: Limits::default() };
+        let services =
+            SnapshotServices { next_number: AtomicU64::new(FIRST_UNWRITTEN_NUMBER), limits: Limits::default() };
         let context = Context { now_ms: self.now_ms, seed: 0 };
         let mut ctx = Ctx::unlocked(&*self.store, &services, &self.state, work, context, db);
         ctx.command = "save";

@@ -1,9 +1,9 @@
 //! Consistency checks for tests and tools: verifies counters, expiry indexes, elements and layout against the records.
 
-use super::leftovers::copy_marks;
+use super::leftovers::copy_markers;
 use crate::base::Result;
 use crate::command::db::format::{LAYOUT_KEY, Layout, parse_copy_key};
-use crate::command::db::{Databases, Db, Report, StoredValue, read_counts, records, strange_epochs};
+use crate::command::db::{Databases, Db, Report, StoredValue, orphaned_epochs, read_counts, records};
 use crate::command::model::format::{Header, Zone};
 use crate::env::Env;
 use std::collections::BTreeSet;
@@ -15,37 +15,37 @@ type Times = BTreeSet<(u8, u64, u64, Vec<u8>)>;
 /// Returns the differences.
 pub(in crate::command::db) fn check<E: Env>(databases: &Databases<E>) -> Result<Vec<String>> {
     let store = &*databases.store;
-    let alone = databases.locks.lock_exclusive();
-    let state = alone.access.state();
-    let mut wrong = Vec::new();
+    let exclusive_lock = databases.locks.lock_exclusive();
+    let state = exclusive_lock.access.state();
+    let mut violations = Vec::new();
 
     let layout = state.layout();
     let stored = store.get(LAYOUT_KEY)?.and_then(|bytes| Layout::decode(&bytes));
     if stored.as_ref() != Some(&layout) {
-        wrong.push(format!("stored layout {stored:?} is not {layout:?}"));
+        violations.push(format!("stored layout {stored:?} is not {layout:?}"));
     }
 
-    for epoch in forgotten_epochs(databases, &layout)? {
-        wrong.push(format!("epoch {epoch} has keys and no database"));
+    for epoch in leaked_epochs(databases, &layout)? {
+        violations.push(format!("epoch {epoch} has keys and no database"));
     }
     for raw in store.stale_keys()? {
-        wrong.push(format!("stale cached record at {raw:?}"));
+        violations.push(format!("stale cached record at {raw:?}"));
     }
 
     let open_logs = databases.element_trees().map_or(0, |trees| trees.0.open_logs());
     if open_logs > 0 {
-        wrong.push(format!("{open_logs} undo logs have outlived their batches"));
+        violations.push(format!("{open_logs} undo logs have outlived their batches"));
     }
 
     for (number, db) in state.dbs.iter().enumerate() {
-        check_db(databases, db, &mut |what| wrong.push(format!("database {number}: {what}")))?;
+        check_db(databases, db, &mut |what| violations.push(format!("database {number}: {what}")))?;
     }
-    Ok(wrong)
+    Ok(violations)
 }
 
 /// Lists orphaned epochs that are not scheduled for deletion.
-fn forgotten_epochs<E: Env>(databases: &Databases<E>, layout: &Layout) -> Result<Vec<u32>> {
-    let mut epochs = strange_epochs(&*databases.store, layout)?;
+fn leaked_epochs<E: Env>(databases: &Databases<E>, layout: &Layout) -> Result<Vec<u32>> {
+    let mut epochs = orphaned_epochs(&*databases.store, layout)?;
     let opening = databases.following.openings();
     epochs.retain(|epoch| !databases.leftovers.has_epoch(opening, *epoch));
 
@@ -57,7 +57,7 @@ fn forgotten_epochs<E: Env>(databases: &Databases<E>, layout: &Layout) -> Result
 
 /// Lists the epoch and the id of each unfinished copy.
 fn marked_copies<E: Env>(databases: &Databases<E>) -> Result<Vec<(u32, u64)>> {
-    let marks = copy_marks(&*databases.store)?;
+    let marks = copy_markers(&*databases.store)?;
     Ok(marks.iter().filter_map(|(mark, _)| parse_copy_key(mark)).collect())
 }
 

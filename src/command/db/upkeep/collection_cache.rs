@@ -6,7 +6,7 @@
 //!
 //! **Invariants:** a companion in the cache matches the store. Undoing a command drops the companions that it changed.
 //! A failed or dropped batch drops all that it took. **Tripped by** `cmd_directory_outlives_undo`. **Checked by**
-//! `a_refused_commit_takes_the_directory_with_it`.
+//! `a_failed_commit_drops_the_cached_directory`.
 //!
 //! **Limits:** the cache holds [`BYTES_MAX`], and the caches of all groups share a [`CompanionShare`]. Only the most
 //! recently used companion of each may be larger.
@@ -52,13 +52,13 @@ impl CompanionShare {
 
 /// The companions of one batch, by the id of the collection.
 #[derive(Debug, Default)]
-pub(in crate::command::db) struct Taken {
+pub(in crate::command::db) struct BatchCompanions {
     companions: Map<u64, Box<dyn Companion>>,
     /// The companions changed by the running command.
     changed: Vec<u64>,
 }
 
-impl Taken {
+impl BatchCompanions {
     pub(in crate::command::db) fn begin_command(&mut self) {
         self.changed.clear();
     }
@@ -122,13 +122,13 @@ impl Idle {
 
     /// Adds a companion, and returns the one that it replaces.
     fn put(&mut self, id: u64, companion: Box<dyn Companion>) -> Option<Box<dyn Companion>> {
-        let former = self.take(id);
+        let previous = self.take(id);
         self.clock += 1;
         self.bytes += companion.bytes();
         self.order.insert(self.clock, id);
         self.companions.insert(id, (self.clock, companion));
         debug_assert_eq!(self.order.len(), self.companions.len(), "each companion must appear once in the LRU order");
-        former
+        previous
     }
 
     /// Evicts companions until both limits hold. The caller drops them outside of the lock.
@@ -196,7 +196,7 @@ impl<E: Env> CollectionCache<E> {
     }
 
     /// Returns the companions of a batch. Its changes are in the store, and it still holds its locks.
-    pub(in crate::command::db) fn give_back(&self, taken: &mut Taken) {
+    pub(in crate::command::db) fn give_back(&self, taken: &mut BatchCompanions) {
         for (id, companion) in taken.companions.drain() {
             let mut idle = self.idle.lock();
             let replaced = idle.put(id, companion);
@@ -231,7 +231,7 @@ mod tests {
 
     #[test]
     fn an_undo_forgets_what_the_command_has_changed() {
-        let mut taken = Taken::default();
+        let mut taken = BatchCompanions::default();
         taken.keep(1, of_pages(3), true);
         taken.begin_command();
         taken.keep(2, of_pages(3), true);
@@ -243,7 +243,7 @@ mod tests {
     #[test]
     fn the_cache_keeps_what_was_used_last() {
         let cache = CollectionCache::<StdEnv>::of(&MemoryStore::<StdEnv>::new(), Arc::default());
-        let mut taken = Taken::default();
+        let mut taken = BatchCompanions::default();
         let mut put = |id, pages| {
             taken.keep(id, of_pages(pages), true);
             cache.give_back(&mut taken);
@@ -265,7 +265,7 @@ mod tests {
         let share = Arc::new(CompanionShare::default());
         let caches = [(); 3].map(|()| CollectionCache::<StdEnv>::of(&MemoryStore::<StdEnv>::new(), share.clone()));
         let held_bytes = || share.held_bytes();
-        let mut taken = Taken::default();
+        let mut taken = BatchCompanions::default();
         for id in 0..30 {
             taken.keep(id, of_pages(2), true);
             caches[id as usize % 3].give_back(&mut taken);

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_idle_since_its_use_or_the_first_one_of_any() {
+    fn idle_time_falls_back_to_the_first_access_of_any_key() {
         let uses = LastUses::default();
         uses.note(7, 1_000);
         uses.note(8, 5_000);

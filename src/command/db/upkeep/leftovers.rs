@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// An epoch of an unfinished load.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct LeftEpoch {
+struct LeftoverEpoch {
     opening: u64,
     epoch: u32,
 }
@@ -24,18 +24,18 @@ struct LeftEpoch {
 /// Tracks data from unfinished loads and copies that still has to be deleted.
 pub(in crate::command::db) struct Leftovers<E: Env> {
     /// The epochs whose deletion failed. `has_epochs` avoids locking when there are none.
-    epochs: Mutex<E, Vec<LeftEpoch>>,
+    epochs: Mutex<E, Vec<LeftoverEpoch>>,
     has_epochs: AtomicBool,
     /// Whether the store may contain copy markers that maintenance has not seen.
-    may_have_copy_marks: AtomicBool,
+    may_have_copy_markers: AtomicBool,
 }
 
 impl<E: Env> Leftovers<E> {
-    pub(in crate::command::db) fn new(has_copy_marks: bool) -> Leftovers<E> {
+    pub(in crate::command::db) fn new(has_copy_markers: bool) -> Leftovers<E> {
         Leftovers {
             epochs: Mutex::<E, _>::default(),
             has_epochs: AtomicBool::new(false),
-            may_have_copy_marks: AtomicBool::new(has_copy_marks),
+            may_have_copy_markers: AtomicBool::new(has_copy_markers),
         }
     }
 
@@ -47,7 +47,7 @@ impl<E: Env> Leftovers<E> {
         epochs: impl Iterator<Item = u32> + Clone,
     ) {
         if let Err(error) = delete_epochs(databases, opening, epochs.clone()) {
-            self.epochs.lock().extend(epochs.map(|epoch| LeftEpoch { opening, epoch }));
+            self.epochs.lock().extend(epochs.map(|epoch| LeftoverEpoch { opening, epoch }));
             self.has_epochs.store(true, Ordering::Release);
             tracing::warn!(%error, "failed to delete the data of an unfinished load; will retry");
         }
@@ -55,7 +55,7 @@ impl<E: Env> Leftovers<E> {
 
     /// Returns whether an epoch of this opening waits for its deletion.
     pub(super) fn has_epoch(&self, opening: u64, epoch: u32) -> bool {
-        self.epochs.lock().contains(&LeftEpoch { opening, epoch })
+        self.epochs.lock().contains(&LeftoverEpoch { opening, epoch })
     }
 
     /// Tries again to delete the data of unfinished loads. A failure was logged when the load ended.
@@ -76,20 +76,20 @@ impl<E: Env> Leftovers<E> {
     }
 
     /// Records that the store may contain a copy marker.
-    pub(in crate::command::db) fn note_copy_mark(&self) {
-        self.may_have_copy_marks.store(true, Ordering::Release);
+    pub(in crate::command::db) fn note_copy_marker(&self) {
+        self.may_have_copy_markers.store(true, Ordering::Release);
     }
 
     /// Deletes the elements of copies that no batch has completed. After a failure the next call tries again.
     pub(super) fn delete_copies(&self, databases: &Databases<E>, plan: &mut Plan) -> Result<()> {
-        let may_have_marks = self.may_have_copy_marks.swap(false, Ordering::AcqRel);
+        let may_have_marks = self.may_have_copy_markers.swap(false, Ordering::AcqRel);
         if !may_have_marks {
             return Ok(());
         }
 
         let deleted = delete_marked_copies(databases, plan);
         if deleted.is_err() {
-            self.note_copy_mark();
+            self.note_copy_marker();
         }
         deleted
     }
@@ -123,14 +123,14 @@ fn delete_epochs<E: Env>(databases: &Databases<E>, opening: u64, epochs: impl It
 }
 
 /// Returns whether a store contains any copy marker.
-pub(in crate::command::db) fn has_copy_marks(store: &dyn Store) -> Result<bool> {
+pub(in crate::command::db) fn has_copy_markers(store: &dyn Store) -> Result<bool> {
     let (low, high) = copy_keys();
     let walk = store.walk(&low, &high, false)?;
     Ok(walk.key().is_some())
 }
 
 /// Lists the copy markers with their destination keys.
-pub(super) fn copy_marks(store: &dyn Store) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+pub(super) fn copy_markers(store: &dyn Store) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
     let (low, high) = copy_keys();
     let mut marks = Vec::new();
     let mut walk = store.walk(&low, &high, false)?;
@@ -144,7 +144,7 @@ pub(super) fn copy_marks(store: &dyn Store) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
 /// Deletes each mark that no running copy owns, together with its elements.
 fn delete_marked_copies<E: Env>(databases: &Databases<E>, plan: &mut Plan) -> Result<()> {
     let store = &*databases.store;
-    for (mark, key) in copy_marks(store)? {
+    for (mark, key) in copy_markers(store)? {
         // A running copy holds the lock of its key, and its commit deletes the mark.
         plan.clear();
         plan.add_key(&key);

@@ -50,7 +50,7 @@ impl DueScan {
         while let Some(raw) = walk.key() {
             let time = records::parse_time_key(self.zone, raw).map_or(0, |(time, _, _)| time);
             if time > now_ms || due.len() == self.limit {
-                next.sooner(time);
+                next.lower_to(time);
                 break;
             }
             due.push(raw.to_vec());
@@ -100,11 +100,11 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
             return Ok(Maintained::default());
         }
 
-        let Some(from) = databases.due.begin_look(self.context.now_ms) else { return Ok(Maintained::default()) };
+        let Some(from) = databases.due.begin_scan(self.context.now_ms) else { return Ok(Maintained::default()) };
         let done = self.search_all(from, limit);
         if done.is_err() {
             // The search has raised the bound, and has not seen all entries.
-            databases.due.sooner(from);
+            databases.due.lower_to(from);
         }
         done
     }
@@ -164,7 +164,7 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
         if batch.ctx(scan.db).epoch != scan.epoch {
             // The database was flushed or swapped since the search.
             databases.reached("cmd.expiry_overtaken");
-            databases.due.sooner(scan.from);
+            databases.due.lower_to(scan.from);
             return Ok(0);
         }
 
@@ -196,7 +196,7 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
         planted!(databases, "cmd_due_fields_forgotten" => let has_more = false);
         if has_more {
             // More fields of the hash may have the same time, and no writer reports them again.
-            databases.due.sooner(scan.from);
+            databases.due.lower_to(scan.from);
         }
         Ok(if scan.zone == Zone::Expiry { entries.len() } else { fields })
     }

@@ -12,7 +12,7 @@
 //!
 //! **Tripped by** `cmd_eviction_unlogged` and `server_room_taken_by_others`. **Checked by**
 //! `the_limit_holds_or_the_command_is_refused` and
-//! `eviction_gives_up_neither_for_locked_keys_nor_the_cache_for_one_value`.
+//! `eviction_tolerates_locked_keys_and_oversized_values`.
 //!
 //! **Eviction** picks keys without locking, then rechecks them under their locks. The LRU and LFU policies closely
 //! approximate the exact order by sampling a few random keys and keeping the best candidates in a pool across samples.
@@ -224,7 +224,7 @@ impl<E: Env> Evictor<E> {
         }
 
         let stop_below_bytes = self.counted_bytes().saturating_sub(bytes_max.saturating_add(SPARE_BYTES));
-        let mut rounds_in_vain = 0;
+        let mut failed_rounds = 0;
         while !self.fits(coming) {
             context = context.next();
             let settings = *self.settings.lock();
@@ -244,8 +244,8 @@ impl<E: Env> Evictor<E> {
                 evicted = evict_chosen(batch, settings.policy, &chosen, notify)?;
             }
 
-            rounds_in_vain = if evicted == 0 { rounds_in_vain + 1 } else { 0 };
-            if rounds_in_vain == ROUNDS_MAX {
+            failed_rounds = if evicted == 0 { failed_rounds + 1 } else { 0 };
+            if failed_rounds == ROUNDS_MAX {
                 return Ok(None);
             }
         }
@@ -277,18 +277,18 @@ impl<E: Env> Evictor<E> {
         match settings.policy.by {
             By::Nothing => {}
             By::Expiry => chosen = self.soonest(databases, count)?,
-            By::Chance => self.draw(databases, memory, settings.policy, context, &mut |candidate| {
+            By::Chance => self.sample(databases, memory, settings.policy, context, &mut |candidate| {
                 chosen.push(candidate);
                 chosen.len() < count
             }),
             By::LastUse | By::Frequency => {
                 let mut pool = self.pool.lock();
-                let mut drawn = 0;
-                self.draw(databases, memory, settings.policy, context, &mut |candidate| {
+                let mut sample_count = 0;
+                self.sample(databases, memory, settings.policy, context, &mut |candidate| {
                     pool.offer(candidate);
-                    drawn += 1;
+                    sample_count += 1;
 
-                    let ends_sample = drawn % settings.samples.max(1) == 0;
+                    let ends_sample = sample_count % settings.samples.max(1) == 0;
                     if ends_sample && let Some(best) = pool.0.pop() {
                         chosen.push(best);
                     }
@@ -301,7 +301,7 @@ impl<E: Env> Evictor<E> {
 
     /// Samples random keys while `show` returns true. They come from one random database, weighted by its number of
     /// keys.
-    fn draw(
+    fn sample(
         &self,
         databases: &Databases<E>,
         memory: &dyn InMemory,
@@ -314,7 +314,7 @@ impl<E: Env> Evictor<E> {
             if policy.volatile { expiring } else { keys }
         };
         let dbs: Vec<(u32, u64)> = databases.sizes.lock().iter().map(|db| (db.epoch, evictable(db))).collect();
-        let Some((db, epoch)) = draw_database(&dbs, context.seed) else { return };
+        let Some((db, epoch)) = sample_database(&dbs, context.seed) else { return };
 
         let zone = if policy.volatile { Zone::Expiry } else { Zone::Record };
         let (low, high) = records::epoch_range(zone, epoch);
@@ -333,7 +333,7 @@ impl<E: Env> Evictor<E> {
                 return misses < MISSES_MAX;
             };
 
-            let rank = uses.map_or(0, |uses| uses.dispensable(touch));
+            let rank = uses.map_or(0, |uses| uses.eviction_rank(touch));
             show(Candidate { rank, db, key: key.to_vec(), touch })
         });
     }
@@ -365,7 +365,7 @@ fn is_by_use(policy: Policy) -> bool {
 
 /// Picks one of `dbs`, given as epochs with key counts, at random. Returns its index and epoch, or `None` if there are
 /// no keys.
-fn draw_database(dbs: &[(u32, u64)], seed: u64) -> Option<(usize, u32)> {
+fn sample_database(dbs: &[(u32, u64)], seed: u64) -> Option<(usize, u32)> {
     let total: u64 = dbs.iter().map(|(_, keys)| keys).sum();
     if total == 0 {
         return None;
@@ -453,7 +453,7 @@ impl<E: Env> Batch<'_, E> {
     }
 
     /// Counts the arguments of an admitted request.
-    pub(in crate::command::db) fn take_room(&mut self, args: &[&[u8]]) {
+    pub(in crate::command::db) fn charge_memory(&mut self, args: &[&[u8]]) {
         self.taken += bytes_of(args);
     }
 }

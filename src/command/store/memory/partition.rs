@@ -55,7 +55,7 @@ impl Partition {
         self.0 >> ZONE_SHIFT == Zone::Record as u64
     }
 
-    pub(in crate::command::store) fn is_behind_records(self) -> bool {
+    pub(in crate::command::store) fn is_after_records(self) -> bool {
         self.0 >> ZONE_SHIFT > Zone::Record as u64
     }
 
@@ -92,7 +92,7 @@ impl Partition {
     }
 
     /// Returns whether both partitions are in the same zone and epoch, where the shards follow each other in order.
-    pub(super) fn is_beside(self, other: Partition) -> bool {
+    pub(super) fn shares_zone_and_epoch(self, other: Partition) -> bool {
         self.has_slots() && self.0 | SHARD_MASK == other.0 | SHARD_MASK
     }
 }
@@ -138,7 +138,9 @@ pub(super) fn shards_between(from: &[u8], to: Option<&[u8]>) -> RangeInclusive<u
         if partition > first && partition.first_key() == to { partition.prev() } else { Some(partition) }
     });
     match last {
-        Some(last) if last == first || last.is_beside(first) => first.shard()..=last.shard().max(first.shard()),
+        Some(last) if last == first || last.shares_zone_and_epoch(first) => {
+            first.shard()..=last.shard().max(first.shard())
+        }
         _ => 0..=SHARDS - 1,
     }
 }

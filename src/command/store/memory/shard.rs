@@ -51,7 +51,7 @@ impl Shard {
 
     #[inline]
     pub(super) fn get(&self, key: &[u8]) -> Option<Value> {
-        if is_record(key) { self.records.get(key).map(Entry::kept_value) } else { self.others.get(key) }
+        if is_record(key) { self.records.get(key).map(Entry::owned_value) } else { self.others.get(key) }
     }
 
     /// Reads a value, and updates its touch.
@@ -60,7 +60,7 @@ impl Shard {
         if !is_record(key) {
             return self.others.get(key);
         }
-        self.records.get(key).inspect(|entry| entry.update_touch(touch)).map(Entry::kept_value)
+        self.records.get(key).inspect(|entry| entry.update_touch(touch)).map(Entry::owned_value)
     }
 
     pub(super) fn touch_of(&self, key: &[u8]) -> Option<u32> {

@@ -112,7 +112,7 @@ proptest! {
 }
 
 #[test]
-fn entries_at_random_are_of_the_range_and_each_has_its_chance() {
+fn sampling_stays_in_range_and_covers_every_entry() {
     let store = MemoryStore::<StdEnv>::new();
     store.begin_touch(7);
     let mut writes = WriteBatch::new();
@@ -222,7 +222,7 @@ fn large_deletions_are_freed_by_the_caller_that_takes_them() {
 }
 
 #[test]
-fn a_write_beside_a_snapshot_copies_no_other_record() {
+fn a_write_during_a_snapshot_copies_no_other_record() {
     let store = MemoryStore::<StdEnv>::new();
     let mut writes = WriteBatch::new();
     let key = |number: u8| [1, 0, 0, 0, 0, 7, number];

@@ -57,7 +57,7 @@ impl MemoryWalk {
 
             let next = partition.next()?;
             key = next.first_key();
-            if !next.is_beside(partition) && *key < *self.to {
+            if !next.shares_zone_and_epoch(partition) && *key < *self.to {
                 let nearest = self.cursors().filter_map(|mut cursor| {
                     cursor.seek(&key);
                     cursor.key().map(<[u8]>::to_vec)
@@ -83,7 +83,7 @@ impl MemoryWalk {
 
             key = partition.first_key();
             let prev = partition.prev()?;
-            if prev.is_beside(partition) {
+            if prev.shares_zone_and_epoch(partition) {
                 partition = prev;
             } else {
                 let nearest = self.cursors().filter_map(|mut cursor| {

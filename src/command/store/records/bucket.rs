@@ -198,7 +198,7 @@ impl Entry {
 
     /// Returns an owned value: copied if it is short, shared if it is long.
     #[inline]
-    pub(in crate::command::store) fn kept_value(&self) -> Value {
+    pub(in crate::command::store) fn owned_value(&self) -> Value {
         match (self, self.value()) {
             (Entry::Shared(.., bytes) | Entry::Padded(.., bytes), value)
                 if value.len() >= Value::ZERO_COPY_BYTES_MIN =>

@@ -103,7 +103,7 @@ proptest! {
 }
 
 #[test]
-fn a_write_beside_a_snapshot_copies_one_bucket() {
+fn a_write_during_a_snapshot_copies_one_bucket() {
     let key = |number: u64| [&[1, 0, 0, 0, 0, 0][..], &crate::base::hash::scatter(number).to_be_bytes()].concat();
     let mut table = RecordTable::new(7);
     for number in 0..5000 {
@@ -127,14 +127,14 @@ fn a_long_record_changes_its_length_in_place_unless_it_is_shared() {
     let padded = address(&table);
     for len in [4300, 4300, 4150] {
         table.insert(key, &vec![3; len], 0);
-        assert_eq!(table.get(key).unwrap().kept_value(), vec![3; len]);
+        assert_eq!(table.get(key).unwrap().owned_value(), vec![3; len]);
         assert_eq!((address(&table), table.held_bytes()), (padded, held_bytes));
     }
 
     let clone = table.clone();
     for len in [4160, 9000, 150 << 10, 200 << 10, 1024, 10] {
         table.insert(key, &vec![4; len], 0);
-        assert_eq!(table.get(key).unwrap().kept_value(), vec![4; len]);
+        assert_eq!(table.get(key).unwrap().owned_value(), vec![4; len]);
     }
     assert_eq!(clone.get(key).unwrap().value(), [3; 4150]);
 }

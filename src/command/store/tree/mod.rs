@@ -66,7 +66,7 @@ impl Tree {
     /// Reads one value.
     pub(crate) fn get(&self, key: &[u8]) -> Option<Value> {
         let leaf = self.leaf_of(key);
-        leaf.page.position(key).ok().map(|index| leaf.page.kept_value(index))
+        leaf.page.position(key).ok().map(|index| leaf.page.owned_value(index))
     }
 
     /// Returns a uniformly random key in `from..to`, if there is one.
@@ -153,7 +153,7 @@ impl Tree {
         }
 
         let index = node.page.position(key).ok();
-        let old = index.map(|index| node.page.kept_value(index));
+        let old = index.map(|index| node.page.owned_value(index));
 
         // No size changes in this case, so the totals stay.
         if let Some(index) = index

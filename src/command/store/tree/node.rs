@@ -13,7 +13,7 @@
 //! **Invariants** ([`Node::check`]): keys lie between their separators; no child is empty; `below` is the sum of the
 //! children; each child has the number of its entries. **Checked by** `matches_btreemap_and_clones_never_change`.
 
-use super::page::{Page, copy_with_room, release, reserve};
+use super::page::{Page, clone_with_capacity, release, reserve};
 use crate::lsm::Value;
 use crate::lsm::table::format::common_len;
 use std::ops::Range;
@@ -68,7 +68,7 @@ pub(super) struct Node {
 
 impl Clone for Node {
     fn clone(&self) -> Node {
-        Node { page: self.page.clone(), children: copy_with_room(&self.children), below: self.below }
+        Node { page: self.page.clone(), children: clone_with_capacity(&self.children), below: self.below }
     }
 }
 
@@ -80,7 +80,7 @@ impl Node {
     pub(super) fn above(left: Arc<Node>, separator: &[u8], right: Arc<Node>) -> Node {
         let mut node = Node { below: left.sum(), ..Node::default() };
         node.children.push(Child { entries: node.below.entries, node: left });
-        node.adopt(0, separator, right);
+        node.insert_child(0, separator, right);
         node
     }
 
@@ -117,7 +117,7 @@ impl Node {
 
         let index = node.child_of(key);
         let (separator, right) = node.change(index, |child| Node::insert(child, key, value, old))?;
-        node.adopt(index, &separator, right);
+        node.insert_child(index, &separator, right);
         node.split_if_full(index)
     }
 
@@ -126,7 +126,7 @@ impl Node {
         let page = &mut self.page;
         match page.position(key) {
             Ok(index) => {
-                *old = Some(page.kept_value(index));
+                *old = Some(page.owned_value(index));
                 page.replace(index, key, value);
             }
             Err(index) if index > 0 && index < page.len() => page.insert(index, key, value),
@@ -134,7 +134,7 @@ impl Node {
                 let bytes = page.packed_bytes() + key.len().saturating_sub(page.prefix().len()) + value.len();
                 let is_full =
                     page.len() == RUN_KEYS_MAX || page.packed_bytes() > LEAF_BYTES_MAX / 2 && bytes >= LEAF_BYTES_MAX;
-                if !is_full && page.growth_beside(key) <= LEAF_COST_BYTES {
+                if !is_full && page.growth_with(key) <= LEAF_COST_BYTES {
                     page.insert(index, key, value);
                     return None;
                 }
@@ -161,13 +161,13 @@ impl Node {
         let node = Arc::make_mut(this);
         if node.is_leaf() {
             let index = node.page.position(key).ok()?;
-            let old = node.page.kept_value(index);
+            let old = node.page.owned_value(index);
             node.page.remove(index..index + 1);
             return Some(old);
         }
         let index = node.child_of(key);
         let old = node.change(index, |child| Node::remove(child, key))?;
-        node.mend(index);
+        node.rebalance(index);
         Some(old)
     }
 
@@ -185,21 +185,21 @@ impl Node {
         let last = to.map_or(node.children.len() - 1, |key| node.child_of(key));
         if first == last && from.is_some() && to.is_some() {
             node.change(first, |child| Node::cut(child, from, to, removed));
-            return node.mend(first);
+            return node.rebalance(first);
         }
 
         // Children at the ends of the range lose a part. Those in between are removed whole.
         let between = first + usize::from(from.is_some())..last + usize::from(to.is_none());
         let behind = between.start;
-        removed.extend(node.disown(between));
+        removed.extend(node.remove_children(between));
         if to.is_some() {
             node.change(behind, |child| Node::cut(child, None, to, removed));
         }
         if from.is_some() {
             node.change(first, |child| Node::cut(child, from, None, removed));
         }
-        node.mend(behind);
-        node.mend(first);
+        node.rebalance(behind);
+        node.rebalance(first);
     }
 
     /// Changes a child and updates the totals.
@@ -215,7 +215,7 @@ impl Node {
     }
 
     /// Adds the right half of the child at `index`.
-    fn adopt(&mut self, index: usize, separator: &[u8], right: Arc<Node>) {
+    fn insert_child(&mut self, index: usize, separator: &[u8], right: Arc<Node>) {
         self.page.insert(index, separator, &[]);
         self.below.add(right.sum());
         reserve(&mut self.children, 1);
@@ -223,7 +223,7 @@ impl Node {
     }
 
     /// Removes children and their separators, and returns the children.
-    fn disown(&mut self, range: Range<usize>) -> Vec<Arc<Node>> {
+    fn remove_children(&mut self, range: Range<usize>) -> Vec<Arc<Node>> {
         let separators = range.start.saturating_sub(1)..range.end.saturating_sub(1);
         let separators = if range.start == 0 { 0..range.end.min(self.page.len()) } else { separators };
         if !range.is_empty() {
@@ -260,10 +260,10 @@ impl Node {
     }
 
     /// Removes the child at `index` if it is empty, and merges it with a neighbour if both are small.
-    fn mend(&mut self, index: usize) {
+    fn rebalance(&mut self, index: usize) {
         let Some(Child { node: child, .. }) = self.children.get(index) else { return };
         if child.is_leaf() && child.page.len() == 0 {
-            self.disown(index..index + 1);
+            self.remove_children(index..index + 1);
             return;
         }
 
@@ -276,7 +276,7 @@ impl Node {
         let left = if index + 1 < self.children.len() { index } else { index - 1 };
         if self.children[left].node.has_room_for(&self.children[left + 1].node.page) {
             let separator = self.page.key(left);
-            let right = self.disown(left + 1..left + 2).remove(0);
+            let right = self.remove_children(left + 1..left + 2).remove(0);
             self.change(left, |child| Arc::make_mut(child).append(&separator, &right));
         }
     }
@@ -284,7 +284,7 @@ impl Node {
     /// Returns whether a merge with its neighbour saves memory, and leaves the node a quarter empty.
     fn has_room_for(&self, right: &Page) -> bool {
         let fits_leaf = || {
-            let growth = self.page.growth_beside(right.prefix()) + right.growth_beside(self.page.prefix());
+            let growth = self.page.growth_with(right.prefix()) + right.growth_with(self.page.prefix());
             growth <= LEAF_COST_BYTES && self.page.packed_bytes() + right.packed_bytes() <= LEAF_BYTES_MAX * 3 / 4
         };
         self.page.len() + right.len() < KEYS_MAX * 3 / 4 && (!self.is_leaf() || fits_leaf())

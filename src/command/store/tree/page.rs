@@ -13,7 +13,7 @@
 //! a hash or counter there, so the initial estimate is off by a few entries at most. Skewed heads fall back to binary
 //! search.
 //!
-//! **Invariants** ([`Page::check`]): keys are in ascending order, and `apart` is either empty or has one slot per
+//! **Invariants** ([`Page::check`]): keys are in ascending order, and `out_of_line` is either empty or has one slot per
 //! entry. **Limit:** the node size limits keep `bytes` below 64 KiB. **Checked by**
 //! `matches_btreemap_and_clones_never_change`.
 
@@ -33,22 +33,24 @@ const GROWTH_BYTES_MIN: usize = 64;
 /// half of the rest.
 const SEARCH_STEP: usize = 4;
 /// Length marker for an out-of-line entry. All inline keys are shorter.
-const APART: u8 = u8::MAX;
+const OUT_OF_LINE: u8 = u8::MAX;
 
 /// An entry that clones of its page share.
 #[derive(Debug)]
-struct Apart {
+struct OutOfLine {
     key: Box<[u8]>,
     value: Value,
 }
 
-impl Apart {
+impl OutOfLine {
     fn is_for(key: &[u8], value: &[u8]) -> bool {
-        key.len() >= APART.into() || value.len() >= Value::ZERO_COPY_BYTES_MIN
+        key.len() >= OUT_OF_LINE.into() || value.len() >= Value::ZERO_COPY_BYTES_MIN
     }
 
     fn held_bytes(&self) -> usize {
-        allocated(2 * size_of::<usize>() + size_of::<Apart>()) + allocated(self.key.len()) + allocated(self.value.len())
+        allocated(2 * size_of::<usize>() + size_of::<OutOfLine>())
+            + allocated(self.key.len())
+            + allocated(self.value.len())
     }
 }
 
@@ -57,8 +59,8 @@ impl Apart {
 pub(super) struct Page {
     ends: Vec<u16>,
     bytes: Vec<u8>,
-    apart: Vec<Option<Arc<Apart>>>,
-    apart_bytes: usize,
+    out_of_line: Vec<Option<Arc<OutOfLine>>>,
+    out_of_line_bytes: usize,
     /// A common prefix of all keys, not always the longest.
     prefix: [u8; PREFIX_BYTES_MAX],
     prefix_len: u8,
@@ -75,14 +77,14 @@ impl Default for Page {
 /// A clone keeps the capacity, so that the totals of its parents stay true.
 impl Clone for Page {
     fn clone(&self) -> Page {
-        let ends = copy_with_room(&self.ends);
-        let bytes = copy_with_room(&self.bytes);
-        let apart = copy_with_room(&self.apart);
-        Page { ends, bytes, apart, ..*self }
+        let ends = clone_with_capacity(&self.ends);
+        let bytes = clone_with_capacity(&self.bytes);
+        let out_of_line = clone_with_capacity(&self.out_of_line);
+        Page { ends, bytes, out_of_line, ..*self }
     }
 }
 
-pub(super) fn copy_with_room<T: Clone>(vec: &Vec<T>) -> Vec<T> {
+pub(super) fn clone_with_capacity<T: Clone>(vec: &Vec<T>) -> Vec<T> {
     let mut copy = Vec::with_capacity(vec.capacity());
     copy.extend_from_slice(vec);
     copy
@@ -114,8 +116,8 @@ impl Page {
         let mut prefix = [0; PREFIX_BYTES_MAX];
         let len = common.len().min(PREFIX_BYTES_MAX);
         prefix[..len].copy_from_slice(&common[..len]);
-        let (ends, bytes, apart) = Default::default();
-        Page { ends, bytes, apart, apart_bytes: 0, prefix, prefix_len: len as u8, outer_heads: (0, 0) }
+        let (ends, bytes, out_of_line) = Default::default();
+        Page { ends, bytes, out_of_line, out_of_line_bytes: 0, prefix, prefix_len: len as u8, outer_heads: (0, 0) }
     }
 
     /// Returns the number of entries.
@@ -133,8 +135,8 @@ impl Page {
     /// Returns the page's memory use in bytes, including out-of-line entries.
     #[inline]
     pub(super) fn held_bytes(&self) -> usize {
-        let indexes = self.ends.capacity() * size_of::<u16>() + self.apart.capacity() * size_of::<usize>();
-        indexes + self.bytes.capacity() + self.apart_bytes
+        let indexes = self.ends.capacity() * size_of::<u16>() + self.out_of_line.capacity() * size_of::<usize>();
+        indexes + self.bytes.capacity() + self.out_of_line_bytes
     }
 
     #[inline]
@@ -149,16 +151,16 @@ impl Page {
     }
 
     #[inline]
-    fn apart(&self, index: usize) -> Option<&Arc<Apart>> {
-        self.apart.get(index)?.as_ref()
+    fn out_of_line(&self, index: usize) -> Option<&Arc<OutOfLine>> {
+        self.out_of_line.get(index)?.as_ref()
     }
 
     /// Returns a key without the prefix.
     #[inline]
     pub(super) fn suffix(&self, index: usize) -> &[u8] {
         let start = self.start(index);
-        match self.apart(index) {
-            Some(apart) => &apart.key[self.prefix_len.into()..],
+        match self.out_of_line(index) {
+            Some(out_of_line) => &out_of_line.key[self.prefix_len.into()..],
             None => &self.bytes[start + 1..][..self.bytes[start].into()],
         }
     }
@@ -172,15 +174,15 @@ impl Page {
     #[inline]
     pub(super) fn value(&self, index: usize) -> &[u8] {
         let start = self.start(index);
-        match self.apart(index) {
-            Some(apart) => &apart.value,
+        match self.out_of_line(index) {
+            Some(out_of_line) => &out_of_line.value,
             None => &self.bytes[start + 1 + usize::from(self.bytes[start])..self.ends[index].into()],
         }
     }
 
     /// Returns a mutable value, which is empty for an out-of-line entry.
     pub(super) fn packed_value_mut(&mut self, index: usize) -> &mut [u8] {
-        if self.apart(index).is_some() {
+        if self.out_of_line(index).is_some() {
             return &mut [];
         }
         let start = self.start(index);
@@ -190,15 +192,16 @@ impl Page {
 
     /// Returns an owned value: copied if it is short, shared if it is long.
     #[inline]
-    pub(super) fn kept_value(&self, index: usize) -> Value {
-        self.apart(index).map_or_else(|| Value::copy_from_slice(self.value(index)), |apart| apart.value.clone())
+    pub(super) fn owned_value(&self, index: usize) -> Value {
+        self.out_of_line(index)
+            .map_or_else(|| Value::copy_from_slice(self.value(index)), |out_of_line| out_of_line.value.clone())
     }
 
     #[inline(always)]
     fn head(&self, index: usize) -> u64 {
         let start = self.start(index);
         match self.bytes[start] {
-            APART => head_behind(self.suffix(index), 0),
+            OUT_OF_LINE => head_behind(self.suffix(index), 0),
             len => head_behind(&self.bytes, start + 1) & !u64::MAX.unbounded_shr(8 * u32::from(len)),
         }
     }
@@ -265,7 +268,7 @@ impl Page {
 
     /// Returns the bytes by which the entries grow when they share their page with `key`.
     #[inline]
-    pub(super) fn growth_beside(&self, key: &[u8]) -> usize {
+    pub(super) fn growth_with(&self, key: &[u8]) -> usize {
         if key.starts_with(self.prefix()) {
             return 0;
         }
@@ -295,8 +298,8 @@ impl Page {
         let start = self.start(index) as u16;
         reserve(&mut self.ends, 1);
         self.ends.insert(index, start);
-        if !self.apart.is_empty() {
-            self.apart.insert(index, None);
+        if !self.out_of_line.is_empty() {
+            self.out_of_line.insert(index, None);
         }
 
         self.replace(index, key, value);
@@ -307,16 +310,16 @@ impl Page {
 
     /// Writes the entry at `index`.
     pub(super) fn replace(&mut self, index: usize, key: &[u8], value: &[u8]) {
-        if Apart::is_for(key, value) {
-            self.resize(index, 1)[0] = APART;
-            return self.set_apart(index, Some(Arc::new(Apart { key: key.into(), value: value.into() })));
+        if OutOfLine::is_for(key, value) {
+            self.resize(index, 1)[0] = OUT_OF_LINE;
+            return self.set_out_of_line(index, Some(Arc::new(OutOfLine { key: key.into(), value: value.into() })));
         }
         let suffix = &key[self.prefix().len()..];
         let (front, back) = self.resize(index, 1 + suffix.len() + value.len()).split_at_mut(1 + suffix.len());
         front[0] = suffix.len() as u8;
         front[1..].copy_from_slice(suffix);
         back.copy_from_slice(value);
-        self.set_apart(index, None);
+        self.set_out_of_line(index, None);
     }
 
     /// Moves the later entries so that the one at `index` has `len` bytes. Returns those.
@@ -342,19 +345,24 @@ impl Page {
     }
 
     #[inline]
-    fn set_apart(&mut self, index: usize, new: Option<Arc<Apart>>) {
-        if new.is_some() || !self.apart.is_empty() {
-            self.apart.resize(self.len(), None);
-            self.apart_bytes += new.as_deref().map_or(0, Apart::held_bytes);
-            self.apart_bytes -= std::mem::replace(&mut self.apart[index], new).as_deref().map_or(0, Apart::held_bytes);
+    fn set_out_of_line(&mut self, index: usize, new: Option<Arc<OutOfLine>>) {
+        if new.is_some() || !self.out_of_line.is_empty() {
+            self.out_of_line.resize(self.len(), None);
+            self.out_of_line_bytes += new.as_deref().map_or(0, OutOfLine::held_bytes);
+            self.out_of_line_bytes -=
+                std::mem::replace(&mut self.out_of_line[index], new).as_deref().map_or(0, OutOfLine::held_bytes);
         }
     }
 
     /// Removes entries.
     pub(super) fn remove(&mut self, range: Range<usize>) {
-        if !self.apart.is_empty() {
-            self.apart_bytes -=
-                self.apart.drain(range.clone()).flatten().map(|apart| apart.held_bytes()).sum::<usize>();
+        if !self.out_of_line.is_empty() {
+            self.out_of_line_bytes -= self
+                .out_of_line
+                .drain(range.clone())
+                .flatten()
+                .map(|out_of_line| out_of_line.held_bytes())
+                .sum::<usize>();
         }
 
         let removed = self.bytes.drain(self.start(range.start)..self.start(range.end)).len() as u16;
@@ -405,14 +413,14 @@ impl Page {
     fn extend(&mut self, from: &Page, range: Range<usize>) {
         let added = from.prefix().get(self.prefix().len()..).unwrap_or_default();
         let dropped = self.prefix().len().saturating_sub(from.prefix().len());
-        let inline = range.clone().filter(|index| from.apart(*index).is_none()).count();
+        let inline = range.clone().filter(|index| from.out_of_line(*index).is_none()).count();
         let bytes = from.start(range.end) - from.start(range.start) + inline * added.len() - inline * dropped;
         reserve(&mut self.bytes, bytes);
         reserve(&mut self.ends, range.len());
 
         for index in range {
             let entry = &from.bytes[from.start(index)..from.ends[index].into()];
-            if entry[0] == APART || added.len() == dropped {
+            if entry[0] == OUT_OF_LINE || added.len() == dropped {
                 self.bytes.extend_from_slice(entry);
             } else {
                 self.bytes.push(entry[0] + added.len() as u8 - dropped as u8);
@@ -420,7 +428,7 @@ impl Page {
                 self.bytes.extend_from_slice(&entry[1 + dropped..]);
             }
             self.ends.push(self.bytes.len().try_into().expect("nodes limit their page size"));
-            self.set_apart(self.len() - 1, from.apart(index).cloned());
+            self.set_out_of_line(self.len() - 1, from.out_of_line(index).cloned());
         }
         self.note_outer_heads();
     }
@@ -449,13 +457,19 @@ impl Page {
     pub(super) fn check(&self) {
         assert!((1..self.len()).all(|index| self.suffix(index - 1) < self.suffix(index)), "keys ascend");
         assert_eq!(self.start(self.len()), self.bytes.len(), "the last entry must end at the end of the buffer");
-        assert!(self.apart.is_empty() || self.apart.len() == self.len());
-        assert!((0..self.len()).all(|index| self.apart(index).is_some() == (self.bytes[self.start(index)] == APART)));
+        assert!(self.out_of_line.is_empty() || self.out_of_line.len() == self.len());
         assert!(
-            self.apart.iter().flatten().all(|apart| apart.key.starts_with(self.prefix())),
+            (0..self.len())
+                .all(|index| self.out_of_line(index).is_some() == (self.bytes[self.start(index)] == OUT_OF_LINE))
+        );
+        assert!(
+            self.out_of_line.iter().flatten().all(|out_of_line| out_of_line.key.starts_with(self.prefix())),
             "keys must share the page prefix"
         );
-        assert_eq!(self.apart.iter().flatten().map(|apart| apart.held_bytes()).sum::<usize>(), self.apart_bytes);
+        assert_eq!(
+            self.out_of_line.iter().flatten().map(|out_of_line| out_of_line.held_bytes()).sum::<usize>(),
+            self.out_of_line_bytes
+        );
     }
 }
 

@@ -208,7 +208,7 @@ fn without_clones_nothing_is_copied() {
 }
 
 #[test]
-fn a_range_goes_with_a_few_nodes_written() {
+fn range_deletion_writes_few_nodes() {
     let mut tree = filled(1 << 14);
     let clone = tree.clone();
     let before = nodes(&tree);

@@ -70,7 +70,7 @@ pub(crate) fn export_all(
         }
     }
 
-    let mut told = 0;
+    let mut exported = 0;
     let all = sizes.values().sum();
     for (db, keys) in sizes.into_iter().filter(|(_, keys)| *keys > 0) {
         accepted(content.database(db as u64))?;
@@ -83,9 +83,9 @@ pub(crate) fn export_all(
                 accepted(begun)?;
                 accepted(content.end_key())?;
             }
-            told += 1;
-            if told % PROGRESS_KEYS == 0 {
-                progress(told, all);
+            exported += 1;
+            if exported % PROGRESS_KEYS == 0 {
+                progress(exported, all);
             }
             Ok(())
         };

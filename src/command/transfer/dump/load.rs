@@ -425,11 +425,11 @@ impl<'d, E: Env> Loader<'d, E> {
         self.gathered += builder.gathered();
         self.with_part(part, |loading| builder.put(&mut loading.ctx(db), &key).map_err(refusal))?;
         self.key = self.parts[part].is_some().then_some((part, db, key, builder));
-        self.settle()
+        self.flush_if_full()
     }
 
     /// Writes the collected data once it is large enough.
-    fn settle(&mut self) -> PieceResult {
+    fn flush_if_full(&mut self) -> PieceResult {
         if self.gathered < self.batch_bytes {
             return Ok(());
         }
@@ -544,6 +544,6 @@ impl<E: Env> Content for Loader<'_, E> {
             ctx.set_use(&key, idle_seconds, frequency).and_then(|()| builder.end(ctx, &key)).map_err(refusal)
         })?;
         self.loaded.keys += u64::from(exists);
-        self.settle()
+        self.flush_if_full()
     }
 }

@@ -103,7 +103,7 @@ impl Client {
 }
 
 #[test]
-fn databases_come_back_from_a_file() {
+fn databases_round_trip_through_a_file() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("dump.rdb");
     let client = Client::memory();
@@ -146,7 +146,7 @@ fn a_snapshot_does_not_see_what_comes_later() {
 }
 
 #[test]
-fn a_load_that_fails_leaves_what_was_there() {
+fn a_failed_load_keeps_the_existing_data() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("dump.rdb");
     let client = Client::memory();
@@ -165,7 +165,7 @@ fn a_load_that_fails_leaves_what_was_there() {
 }
 
 #[test]
-fn what_is_there_twice_is_refused() {
+fn duplicates_are_rejected() {
     let client = Client::memory();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("dump.rdb");
@@ -187,7 +187,7 @@ fn what_is_there_twice_is_refused() {
 }
 
 #[test]
-fn values_come_back_from_payloads() {
+fn values_round_trip_through_payloads() {
     let client = Client::memory();
     client.fill();
     let expected = client.all();
@@ -215,7 +215,7 @@ fn values_come_back_from_payloads() {
 }
 
 #[test]
-fn a_payload_that_is_wrong_inside_leaves_the_key() {
+fn a_malformed_payload_leaves_the_key_unchanged() {
     let client = Client::memory();
     client.ask(0, "rpush k a b");
     // A checksum of zero means that there is none.

@@ -152,12 +152,12 @@ impl<'d, E: Env> StreamApplier<'d, E> {
         !router.is_in_transaction && router.followers.iter().flatten().all(|(follower, _)| follower.may_commit())
     }
 
-    /// Writes one batch with the new position to each target. Calls `tell` with its group and its changes, under its
+    /// Writes one batch with the new position to each target. Calls `notify` with its group and its changes, under its
     /// locks. A target whose term is over gets no further commands.
     ///
     /// # Errors
     /// The store fails. Each target has applied either all of its batch or none of it.
-    pub fn commit(&mut self, tell: &mut dyn FnMut(usize, &Plan)) -> Result<Applied> {
+    pub fn commit(&mut self, notify: &mut dyn FnMut(usize, &Plan)) -> Result<Applied> {
         let Router { followers, offset, database, .. } = &mut self.router;
         let is_divided = followers.len() > 1;
         let mut applied = Applied::default();
@@ -167,7 +167,7 @@ impl<'d, E: Env> StreamApplier<'d, E> {
                 follower.select(*database);
             }
             applied.changes_functions |= follower.changes_functions();
-            match follower.commit(*offset, &mut |plan| tell(group, plan)) {
+            match follower.commit(*offset, &mut |plan| notify(group, plan)) {
                 Ok(Some(diverged)) => applied.diverged.extend(diverged),
                 Err(error) if *error.kind() != ErrorKind::NotLeader => return Err(error),
                 _ => *target = None,
@@ -239,7 +239,7 @@ impl<'d, E: Env> Router<'d, E> {
         match (name, self.database, &groups[..]) {
             ("flushall", ..) | ("flushdb", 0, _) => {
                 for to in 0..self.followers.len() {
-                    self.give(to, args)?;
+                    self.route(to, args)?;
                 }
                 Ok(())
             }
@@ -247,22 +247,22 @@ impl<'d, E: Env> Router<'d, E> {
             (_, 1.., _) | ("move" | "swapdb", ..) => {
                 Err(format!("'{name}' uses a database other than 0, which this cluster does not support; {ONE_GROUP}"))
             }
-            (_, _, [group]) => self.give(*group, args),
+            (_, _, [group]) => self.route(*group, args),
             ("mset" | "msetnx", ..) => {
                 for to in &groups {
-                    self.give_own(*to, b"MSET", &args[1..], 2)?;
+                    self.route_own_keys(*to, b"MSET", &args[1..], 2)?;
                 }
                 Ok(())
             }
             ("msetex", _, [_, ..]) => {
                 for to in &groups {
-                    self.give_own_expiring(*to, args)?;
+                    self.route_msetex(*to, args)?;
                 }
                 Ok(())
             }
             ("del" | "unlink", ..) => {
                 for to in &groups {
-                    self.give_own(*to, args[0], &args[1..], 1)?;
+                    self.route_own_keys(*to, args[0], &args[1..], 1)?;
                 }
                 Ok(())
             }
@@ -272,27 +272,27 @@ impl<'d, E: Env> Router<'d, E> {
         }
     }
 
-    fn give(&mut self, group: usize, args: &[&[u8]]) -> Result<(), String> {
+    fn route(&mut self, group: usize, args: &[&[u8]]) -> Result<(), String> {
         let Some(follower) = self.follower(group) else { return Ok(()) };
         follower.select(0);
         follower.take(args).map(drop)
     }
 
     /// Routes command `name` to a group with only that group's keys. Each key starts a run of `step` arguments.
-    fn give_own(&mut self, group: usize, name: &[u8], items: &[&[u8]], step: usize) -> Result<(), String> {
+    fn route_own_keys(&mut self, group: usize, name: &[u8], items: &[&[u8]], step: usize) -> Result<(), String> {
         let own = items.chunks(step).filter(|item| self.group_of(item[0]) == group).flatten().copied();
         let args: Vec<&[u8]> = std::iter::once(name).chain(own).collect();
-        self.give(group, &args)
+        self.route(group, &args)
     }
 
     /// Passes `MSETEX` to a group with its own keys. The master has checked the condition, on all keys.
-    fn give_own_expiring(&mut self, group: usize, args: &[&[u8]]) -> Result<(), String> {
+    fn route_msetex(&mut self, group: usize, args: &[&[u8]]) -> Result<(), String> {
         let (pairs, options) = string::counted_pairs(args).map_err(|failure| failure.text().into_owned())?;
         let own: Vec<_> = pairs.iter().filter(|[key, _]| self.group_of(key) == group).copied().collect();
         let is_condition = |word: &[u8]| word.eq_ignore_ascii_case(b"nx") || word.eq_ignore_ascii_case(b"xx");
         let count = own.len().to_string();
         let mut request = [&[args[0], count.as_bytes()], own.as_flattened()].concat();
         request.extend(options.iter().filter(|word| !is_condition(word)));
-        self.give(group, &request)
+        self.route(group, &request)
     }
 }

@@ -37,12 +37,12 @@ pub struct LoadedCopy {
 
 /// A receive buffer with a read position.
 #[derive(Default)]
-struct Arrived {
+struct ReceiveBuffer {
     bytes: Vec<u8>,
     start: usize,
 }
 
-impl Arrived {
+impl ReceiveBuffer {
     fn rest(&self) -> &[u8] {
         &self.bytes[self.start..]
     }
@@ -112,7 +112,7 @@ fn read_snapshot(
     content: &mut dyn Content,
 ) -> Result<Vec<u8>> {
     let name = Path::new(NAME);
-    let arrived = RefCell::new(Arrived::default());
+    let arrived = RefCell::new(ReceiveBuffer::default());
     let read_at = |bytes: &mut [u8], _: u64| arrived.borrow_mut().read(more, bytes);
     let mut input = Input::streamed(name, &read_at);
     read_front(&mut input, content)?;

@@ -106,7 +106,7 @@ fn group_that_is_ahead_skips_its_commands() {
 }
 
 #[test]
-fn commands_that_no_group_can_take_are_named() {
+fn unroutable_commands_are_reported_by_name() {
     for (stream, reason) in [
         ("RENAME a b", "'rename' has keys in several slots"),
         ("SELECT 1;SET a 1", "'set' uses a database other than 0"),
@@ -134,7 +134,7 @@ fn group_that_is_ahead_asks_for_itself_when_the_id_changes() {
 }
 
 #[test]
-fn later_order_stays_in_force() {
+fn the_latest_directive_wins() {
     let groups = groups();
     let before = targets(&groups, &[0]);
     let group = &groups[0];

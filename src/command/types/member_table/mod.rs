@@ -10,7 +10,7 @@
 //! - A split table stays split until it is rewritten, which happens when removed members far outnumber the remaining
 //!   ones. This limits the tombstones that scans must skip.
 //!
-//! **Checked by** `hashes_and_sets_are_maps` and `a_set_worn_by_removals_is_written_anew`.
+//! **Checked by** `hashes_and_sets_are_maps` and `a_set_fragmented_by_removals_is_rewritten`.
 //!
 //! | file | content |
 //! |---|---|

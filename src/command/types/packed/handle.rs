@@ -92,7 +92,7 @@ pub(in crate::command::types) fn open(
 
     match header.split {
         None => {
-            let is_dear = is_stored && ctx.is_dear_to_rewrite(payload.len());
+            let is_dear = is_stored && ctx.is_expensive_to_rewrite(payload.len());
             let origin = if is_dear { Origin::Record } else { Origin::Cheap };
             Ok(Some((header, Opened::Packed(PackedItems { origin, ..PackedItems::in_record(payload) }))))
         }
@@ -255,9 +255,9 @@ impl PackedItems {
     fn is_patched(&self, ctx: &Ctx<'_>) -> bool {
         let is_long = match self.origin {
             Origin::Cheap => return false,
-            Origin::Record => ctx.is_dear_to_rewrite(self.bytes.len()),
+            Origin::Record => ctx.is_expensive_to_rewrite(self.bytes.len()),
             // Otherwise a collection near the threshold would keep switching encodings.
-            Origin::Detached(..) => ctx.is_dear_to_rewrite(2 * self.bytes.len()),
+            Origin::Detached(..) => ctx.is_expensive_to_rewrite(2 * self.bytes.len()),
         };
         let changed_bytes: usize = self.changes.iter().map(|change| change.stored_bytes()).sum();
         let is_small_change = changed_bytes <= SMALL_CHANGE_BYTES.max(self.bytes.len() / 4);

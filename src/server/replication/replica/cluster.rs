@@ -12,7 +12,7 @@
 //! - One link at a time writes to a group: each link begins a new term of its databases.
 //! - A group never returns to an earlier order, also under a leader whose metadata is behind.
 //!
-//! **Checked by** `later_order_stays_in_force`, `load_writes_nothing_for_a_later_leader` and
+//! **Checked by** `the_latest_directive_wins`, `load_writes_nothing_for_a_later_leader` and
 //! `redis_moves_into_divided_slots_while_a_leader_dies`.
 //!
 //! **Limits:** orders are numbered by the nodes' clocks. If two are issued at the same instant, groups may follow
