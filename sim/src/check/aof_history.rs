@@ -159,7 +159,7 @@ impl History {
                         && encode(Stamp { step: *step, index, bytes: *bytes }) == got.bytes
                 })
         });
-        if found { Ok(()) } else { Err(format!("id {} has {} bytes that nobody appended", got.id, got.bytes.len())) }
+        if found { Ok(()) } else { Err(format!("id {} has {} bytes that were never appended", got.id, got.bytes.len())) }
     }
 
     /// Like [`judge`](Self::judge), for a reader that may return truncated records.
@@ -175,7 +175,7 @@ impl History {
             Some(known) => judge_known(known, got),
             None if got.bytes.is_empty() => Ok(()),
             None if decode(&got.bytes).is_some_and(|stamp| encode(stamp) == got.bytes) => Ok(()),
-            None => Err(format!("id {} was truncated, and its {} bytes are no record", got.id, got.bytes.len())),
+            None => Err(format!("id {} was truncated, and its {} bytes are not a valid record", got.id, got.bytes.len())),
         }
     }
 }

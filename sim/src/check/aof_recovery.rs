@@ -77,7 +77,7 @@ pub fn check(history: &History, recovered: &Recovered, rules: Rules) -> Result<B
             let none = Stamp { step: StepId::MAX, index: 0, bytes: 0 };
             let stamp = decode(&got.bytes).unwrap_or(none);
             if encode(stamp) != got.bytes {
-                return Err(Fault::Wrong(format!("id {} was truncated and is back as something else", got.id)));
+                return Err(Fault::Wrong(format!("id {} was truncated but reappeared with different contents", got.id)));
             }
             stamp
         } else {
@@ -104,7 +104,7 @@ fn front(history: &History, recovered: &Recovered, rules: Rules) -> Result<(), F
     // A corrupted manifest may have lost its tail, and with it its pins or its only frame.
     let is_manifest_whole = rules.manifest_kept && !rules.damaged;
     if is_manifest_whole && first < history.first_min {
-        return Err(Fault::Front(format!("the log begins with id {first}; up to {} was truncated", history.first_min)));
+        return Err(Fault::Front(format!("the log begins at id {first}, but was truncated up to {}", history.first_min)));
     }
     if !is_manifest_whole && rules.archive_lost {
         return Ok(());
@@ -114,7 +114,7 @@ fn front(history: &History, recovered: &Recovered, rules: Rules) -> Result<(), F
     let most = history.first_max.max(rules.first_retained).min(pinned);
     if first > most {
         return Err(Fault::Front(format!(
-            "the log begins with id {first}; nobody asked for more than up to {most} to go"
+            "the log begins at id {first}, but truncation was only requested up to {most}"
         )));
     }
     Ok(())
@@ -130,10 +130,10 @@ fn order(recovered: &Recovered) -> Result<(), Fault> {
             next = next.max(*to);
         }
         if got.id != next {
-            return Err(Fault::Wrong(format!("a full read gave id {} where {next} was due", got.id)));
+            return Err(Fault::Wrong(format!("a full read returned id {}, expected {next}", got.id)));
         }
         if let Some(before) = before.filter(|before| before.lsn > got.lsn || before.ts > got.ts) {
-            let what = "position or time went back";
+            let what = "the position or timestamp decreased";
             return Err(Fault::Wrong(format!("from id {} to {}: {what}: {before:?} {got:?}", before.id, got.id)));
         }
         before = Some(got);
@@ -145,7 +145,7 @@ fn order(recovered: &Recovered) -> Result<(), Fault> {
     }
     if next != recovered.next_id {
         let said = recovered.next_id;
-        return Err(Fault::Wrong(format!("a full read ended before id {next}, the log says that {said} is next")));
+        return Err(Fault::Wrong(format!("a full read ended before id {next}, but the log's next id is {said}")));
     }
     Ok(())
 }
@@ -163,7 +163,7 @@ fn unanswered(history: &History, got: &Got, answered: &mut BTreeMap<StepId, (u64
     let (first, count) = answered.entry(step).or_insert((got.id, 0));
     let index = *count;
     let Some(bytes) = open.records.get(index as usize) else {
-        return Err(format!("id {} is more than step {step} appended, or is there twice", got.id));
+        return Err(format!("id {} is a duplicate or an extra record of step {step}", got.id));
     };
     let stamp = Stamp { step, index, bytes: *bytes };
     if *first + u64::from(index) != got.id || encode(stamp) != got.bytes {
@@ -179,7 +179,7 @@ fn whole(history: &History, recovered: &Recovered, answered: &BTreeMap<StepId, (
         let records = history.open[step].records.len();
         let readable = !recovered.unreadable.iter().any(|(from, to)| *from < first + records as u64 && *to > *first);
         if (*count as usize) < records && readable && *first > recovered.first_id {
-            return Err(Fault::Wrong(format!("{count} of the {records} records of step {step} are there")));
+            return Err(Fault::Wrong(format!("only {count} of the {records} records from step {step} were recovered")));
         }
     }
 
@@ -222,5 +222,5 @@ fn promises(history: &History, recovered: &Recovered, rules: Rules) -> Result<()
 
     let stop = rules.stop;
     let last = promised - 1;
-    Err(Fault::Lost(format!("id {last} was promised and is lost after {stop:?}; the log ends before id {next}")))
+    Err(Fault::Lost(format!("durable id {last} was lost after {stop:?}; the log ends before id {next}")))
 }

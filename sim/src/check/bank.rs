@@ -24,7 +24,7 @@ pub fn check(found: impl IntoIterator<Item = (KeyId, Stamp)>, amounts: &Amounts)
     if sum == 0 {
         return Ok(());
     }
-    Err(format!("the accounts hold {sum} and not 0: {accounts:?}"))
+    Err(format!("the account balances sum to {sum}, expected 0: {accounts:?}"))
 }
 
 #[cfg(test)]

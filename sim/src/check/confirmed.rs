@@ -88,8 +88,8 @@ impl Acknowledged {
         if count + usize::from(votes) > voters.len() / 2 {
             return Ok(());
         }
-        let what = format!("{count} other nodes of {} have acknowledged it", voters.len());
-        Err(format!("node {leader} replies in term {term}, and since the request arrived only {what}"))
+        let what = format!("{count} other nodes out of {} have acknowledged its leadership", voters.len());
+        Err(format!("node {leader} replied in term {term}, but since the request arrived only {what}"))
     }
 }
 
@@ -132,7 +132,7 @@ impl LastWrite {
         let mut held = None;
         let mut base = 0;
         each_frame(files, |payload| {
-            for (of, record) in decode(payload).expect("a frame that a node has written") {
+            for (of, record) in decode(payload).expect("nodes write valid frames") {
                 match record {
                     _ if of.0 as usize != group + 1 => {}
                     Record::State(state) => base = state.base.index,
@@ -164,7 +164,7 @@ mod tests {
         hears(2, 4);
         let since = acknowledged.tick();
         hears(3, 4);
-        assert!(proves(4, 0) && !proves(4, since), "one of two came before the request");
+        assert!(proves(4, 0) && !proves(4, since), "one of the two acknowledgements predates the request");
         hears(4, 5);
         assert!(!proves(4, since));
         hears(2, 4);

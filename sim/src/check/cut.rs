@@ -42,11 +42,11 @@ pub fn check(backup: &Backup, increments: &[Increment]) -> Result<(), String> {
     let (held, lacking): (Vec<&Increment>, Vec<_>) =
         known.partition(|write| backup.counters[&write.group] >= write.value);
     let Some(first) = lacking.into_iter().min_by_key(|write| write.answered) else { return Ok(()) };
-    let gap = format!("a backup lacks increment {} of group {}, which was answered before", first.value, first.group);
+    let gap = format!("a backup is missing increment {} of group {}, which was acknowledged before", first.value, first.group);
     match held.into_iter().find(|write| first.answered < write.called) {
-        _ if first.answered < backup.began => Err(format!("{gap} it began")),
+        _ if first.answered < backup.began => Err(format!("{gap} the backup began")),
         Some(later) => {
-            Err(format!("{gap} increment {} of group {} was sent; it has that one", later.value, later.group))
+            Err(format!("{gap} increment {} of group {} was sent; the backup contains the later one", later.value, later.group))
         }
         None => Ok(()),
     }
@@ -67,6 +67,6 @@ mod tests {
         assert_eq!(judge(15, &[(0, 1), (1, 2)]), Ok(()), "the last two writes overlap");
         assert_eq!(judge(15, &[(0, 2)]), Ok(()), "the other group was not read");
         assert!(judge(15, &[(0, 2), (1, 0)]).unwrap_err().contains("before increment 2 of group 0 was sent"));
-        assert!(judge(25, &[(0, 1), (1, 0)]).unwrap_err().ends_with("before it began"));
+        assert!(judge(25, &[(0, 1), (1, 0)]).unwrap_err().ends_with("before the backup began"));
     }
 }

@@ -101,13 +101,13 @@ fn keys(history: &History, nodes: &[Node<'_>], hidden: &BTreeSet<KeyId>) -> Resu
 
     for (at, node) in nodes.iter().enumerate() {
         for (key, stamp) in node.reads.iter().flat_map(each_key) {
-            let wrong = |seen: &str, why| format!("{} saw {seen} for key {key}, and {why}", node.name());
+            let wrong = |seen: &str, why| format!("{} saw {seen} for key {key}, but {why}", node.name());
             let from = match stamp {
                 Some(stamp) => *writer
                     .get(&(key, stamp))
-                    .ok_or_else(|| wrong(&format!("the value of step {}", stamp.step), "no commit left it there"))?,
+                    .ok_or_else(|| wrong(&format!("the value of step {}", stamp.step), "no commit wrote that value"))?,
                 None => match left_absent(key) {
-                    (from, false) => from.ok_or_else(|| wrong("nothing", "nobody has deleted it"))?,
+                    (from, false) => from.ok_or_else(|| wrong("nothing", "the key was never deleted"))?,
                     (_, true) => continue,
                 },
             };
@@ -245,7 +245,7 @@ impl Graph {
                 Why::Wr(key) => format!("whose value of key {key} was read by"),
                 Why::Rw(key) => format!("which read key {key} before it was written by"),
                 Why::Ww(key) => format!("whose value of key {key} was replaced by"),
-                Why::Time => "which was over before".into(),
+                Why::Time => "which finished before".into(),
             };
             format!("{}, {because} ", nodes[*from].name())
         });
@@ -342,7 +342,7 @@ mod tests {
         let mut story = Story::default();
         story.begin(1, vec![]);
         story.at_once(2, vec![saw(1, 1)], &[]);
-        assert!(check(&story).unwrap_err().contains("no commit left it there"));
+        assert!(check(&story).unwrap_err().contains("no commit wrote that value"));
     }
 
     #[test]

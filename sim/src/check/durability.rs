@@ -91,7 +91,7 @@ pub fn check(history: &History, recovered: Recovered<'_>, stop: Stop, damages: u
     // No legal cut. Repeat the search with weaker demands to find the reason.
     if place(survivors, u64::MAX).0 {
         let seq = recovered.seq;
-        return Err(Fault::Behind(format!("reopened at sequence {seq}, but the content holds commits behind that")));
+        return Err(Fault::Behind(format!("reopened at sequence {seq}, but the database contains later commits")));
     }
 
     let describe = |cut: usize| match line.get(cut) {
@@ -101,7 +101,7 @@ pub fn check(history: &History, recovered: Recovered<'_>, stop: Stop, damages: u
     if let (true, cut) = place(0, u64::MAX) {
         let last = describe(survivors - 1);
         return Err(Fault::Lost(format!(
-            "after {stop:?} the content is that of before {}, but {last} was promised to survive",
+            "after {stop:?} the database recovered to the state before {}, but {last} was acknowledged as durable",
             describe(cut.unwrap_or(0))
         )));
     }
@@ -287,7 +287,7 @@ fn explain(history: &History, recovered: &Content, line: &[&Commit], survivors: 
     let more = differences.len().saturating_sub(4);
     differences.truncate(4);
     let more = if more > 0 { format!("; and {more} more keys") } else { String::new() };
-    format!("the content is at no cut of the commit order: {}{more}", differences.join("; "))
+    format!("the recovered state matches no prefix of the commit order: {}{more}", differences.join("; "))
 }
 
 /// Applies a commit to a content.

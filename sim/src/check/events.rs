@@ -105,13 +105,13 @@ fn check(events: &[Event], statistics: &Statistics) -> Result<(), String> {
             _ => false,
         };
         if !good {
-            return Err(format!("event {at}, {event:?}, does not fit those before: {:?}", &events[..at]));
+            return Err(format!("event {at}, {event:?}, is inconsistent with the preceding events: {:?}", &events[..at]));
         }
     }
 
     let counted = Sums::of(statistics);
     if sums != counted && !poisoned {
-        return Err(format!("events add up to {sums:?}, the statistics say {counted:?}"));
+        return Err(format!("events add up to {sums:?}, but the statistics report {counted:?}"));
     }
     Ok(())
 }

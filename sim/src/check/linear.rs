@@ -91,7 +91,7 @@ pub struct Operation {
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let reply = self.answer.as_ref().map_or("no answer", |(_, reply)| reply);
-        write!(f, "step {}: {:?}, told {reply:?}", self.step, self.calls)
+        write!(f, "step {}: {:?}, returned {reply:?}", self.step, self.calls)
     }
 }
 
@@ -163,7 +163,7 @@ pub(crate) fn verdict(history: &[Operation]) -> Result<bool, String> {
         let (count, done, value) = &search.best;
         let next = (0..answered).filter(|at| !done.has(*at)).take(3).map(|at| history[at].to_string());
         let next = next.collect::<Vec<_>>().join("; ");
-        failure = format!("{count} of {answered} answers fit an order, which leaves {value:?}; then come {next}");
+        failure = format!("only {count} of {answered} replies can be linearized, leaving {value:?}; next operations: {next}");
     }
     Err(failure)
 }
@@ -210,7 +210,7 @@ impl Search<'_> {
     /// Lists the possible next states, the likeliest last.
     fn next(&self, (count, answered, unanswered, value): &SearchState) -> Vec<SearchState> {
         // The operation that was answered first must precede every operation that was called after that answer.
-        let first = (0..self.answered).find(|at| !answered.has(*at)).expect("not all are done");
+        let first = (0..self.answered).find(|at| !answered.has(*at)).expect("an operation is still pending");
         let until = self.history[first].answer.as_ref().map_or(Time::MAX, |(returned, _)| *returned);
         let mut all = Vec::new();
         for at in (first..self.history.len()).rev() {
@@ -263,7 +263,7 @@ mod tests {
         let set = (1, 2, Call::Set(7), "+OK");
         judge(&[set, (3, 4, Call::Get, "$1\r\n7")]).unwrap();
         let stale = judge(&[set, (3, 4, Call::Get, "$-1")]).unwrap_err();
-        assert!(stale.contains("1 of 2 answers") && stale.contains("step 1"), "{stale}");
+        assert!(stale.contains("1 of 2 replies") && stale.contains("step 1"), "{stale}");
         judge(&[(1, 5, Call::Set(7), "+OK"), (3, 4, Call::Get, "$-1")]).unwrap();
     }
 

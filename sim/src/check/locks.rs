@@ -157,7 +157,7 @@ impl Locks {
         other.map_or(Ok(()), |(other, of)| {
             let held = of.held[&call.key];
             Err(Fault::TwoHolders(format!(
-                "transaction {me} was given key {} {:?}, and transaction {other} holds it {held:?}",
+                "transaction {me} locked key {} as {:?} while transaction {other} held it as {held:?}",
                 call.key, call.mode
             )))
         })
@@ -168,7 +168,7 @@ impl Locks {
         let others = self.0.iter().filter(|(other, _)| **other != me);
         if !others.flat_map(|(_, of)| of.may.iter().chain(&of.waited)).any(in_the_way) {
             return Err(Fault::Refused(format!(
-                "transaction {me} was told that its time was out; nobody else had anything of key {}",
+                "transaction {me} timed out on an uncontended lock; key {}",
                 call.key
             )));
         }
@@ -184,7 +184,7 @@ impl Locks {
         match circle(me, blockers) {
             false => Ok(()),
             true => Err(Fault::Missed(format!(
-                "the time of transaction {me} was out at key {}, in a circle that has stood for long",
+                "transaction {me} timed out on key {} in a long-standing deadlock that was not detected",
                 call.key
             ))),
         }
@@ -205,7 +205,7 @@ impl Locks {
         match circle(me, blockers) {
             true => Ok(()),
             false => Err(Fault::Refused(format!(
-                "transaction {me} was told of a deadlock at key {}, and nobody waited for it",
+                "transaction {me} got a deadlock error on key {}, but was not part of a wait cycle",
                 call.key
             ))),
         }

@@ -76,13 +76,13 @@ fn sequence_numbers(history: &History) -> Result<(), Fault> {
         let Some((first, end)) = commit.seqs() else { continue };
         let wrong = |what| Err(Fault::Sequence(format!("step {} {what}", commit.step)));
         if first <= last {
-            return wrong(format!("got sequence numbers {first}..={end}, but {last} was taken before"));
+            return wrong(format!("got sequence numbers {first}..={end}, but {last} was already assigned"));
         }
         if end + 1 - first != commit.operations {
-            return wrong(format!("of {} operations got sequence numbers {first}..={end}", commit.operations));
+            return wrong(format!("has {} operations but got sequence numbers {first}..={end}", commit.operations));
         }
         if commit.acknowledged().is_some_and(|at| at < latest_call) {
-            return wrong(format!("got {first}, above a commit that was called only after its acknowledgement"));
+            return wrong(format!("got sequence number {first}, higher than a commit that began after its acknowledgement"));
         }
         latest_call = latest_call.max(commit.called);
         last = end;
@@ -173,7 +173,7 @@ impl<'a> Model<'a> {
             if seq < least || seq > most {
                 let most = if most == u64::MAX { "now".into() } else { most.to_string() };
                 return Err(Fault::Read(format!(
-                    "step {} opened a snapshot at sequence {seq}, which must be {least} to {most}",
+                    "step {} opened a snapshot at sequence {seq}, expected {least} to {most}",
                     view.step
                 )));
             }
@@ -189,7 +189,7 @@ impl<'a> Model<'a> {
                 let stamp = found.next_if(|(found, _)| *found == key).map(|(_, stamp)| *stamp);
                 let first = one.insert(key, stamp).unwrap_or(stamp);
                 if first != stamp {
-                    return Err(self.fault(view, key, "it was seen otherwise through the same view"));
+                    return Err(self.fault(view, key, "the same view returned a different result earlier"));
                 }
                 let Some(when) = self.visible(key, stamp, view).map_err(|what| self.fault(view, key, &what))? else {
                     continue;
@@ -207,10 +207,10 @@ impl<'a> Model<'a> {
     /// Checks that the entries of one sight ascend and lie within it.
     fn order(&self, view: &View, sight: &Sight) -> Result<(), Fault> {
         if let Some(pair) = sight.found.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
-            return Err(self.fault(view, pair[1].0, &format!("the iterator gave it after key {}", pair[0].0)));
+            return Err(self.fault(view, pair[1].0, &format!("the iterator returned it after key {}", pair[0].0)));
         }
         match sight.found.iter().find(|(key, _)| *key < sight.start || *key >= sight.end) {
-            Some((key, _)) => Err(self.fault(view, *key, "it lies outside the range asked for")),
+            Some((key, _)) => Err(self.fault(view, *key, "it is outside the requested range")),
             None => Ok(()),
         }
     }
@@ -244,7 +244,7 @@ impl<'a> Model<'a> {
         if when.is_empty() {
             return Err(match stamp {
                 Some(stamp) => format!("it has the value of step {}, which is not there or has expired", stamp.step),
-                None => "it is missing, and was never deleted".into(),
+                None => "it is missing, but was never deleted".into(),
             });
         }
         Ok(Some(when))
@@ -256,7 +256,7 @@ impl<'a> Model<'a> {
         let least = allowed[0].0;
         let most = allowed[allowed.len() - 1].1;
         let most = if most == u64::MAX { "now".into() } else { most.to_string() };
-        format!("{what}, while the view stands between sequence {least} and {most}; versions: {}", versions.join(", "))
+        format!("{what}, but the view is between sequence {least} and {most}; versions: {}", versions.join(", "))
     }
 
     fn fault(&self, view: &View, key: KeyId, what: &str) -> Fault {

@@ -40,7 +40,7 @@ impl PartRequests {
         }
         if asked.contains(&message.context) {
             let index = message.index;
-            return Err(format!("a replica asks for a part that it has stored; group {}, snapshot {index}", group.0));
+            return Err(format!("a replica requested a snapshot chunk that it already stored; group {}, snapshot {index}", group.0));
         }
 
         asked.push(message.context.clone());

@@ -61,7 +61,7 @@ impl Durable {
     }
 
     fn replay(&mut self, payload: &[u8]) {
-        for (group, record) in decode(payload).expect("a frame that a node has written") {
+        for (group, record) in decode(payload).expect("nodes write valid frames") {
             if let Record::State(state) = record {
                 self.follow(group, state);
             }
@@ -92,11 +92,11 @@ impl Durable {
         let is_same_term = is_same_replica && former.hard.term == state.hard.term;
 
         let wrong = if is_same_replica && state.hard.term < former.hard.term {
-            "goes back to an earlier term"
+            "reverts to an earlier term"
         } else if is_same_term && former.hard.vote != 0 && former.hard.vote != state.hard.vote {
             "changes its vote within a term"
         } else if state.life < former.life {
-            "goes back to an earlier generation"
+            "reverts to an earlier generation"
         } else if self.states.iter().any(|(other, of)| *other != group && of.life == state.life) {
             "has the generation of another group"
         } else {
@@ -116,7 +116,7 @@ impl Durable {
 
         let forgotten = self.groups.iter().find(|(_, kept)| kept.has_forgotten);
         forgotten.map_or(Ok(()), |(group, kept)| {
-            Err(format!("replica {} of group {} has dropped its log, and kept its number", kept.replica, group.0))
+            Err(format!("replica {} of group {} dropped its log but kept its replica ID", kept.replica, group.0))
         })
     }
 
@@ -142,13 +142,13 @@ impl Durable {
         let HardState { term: promised, vote: voted, .. } = kept.hard;
         if promised < *term || (promised == *term && vote.is_some_and(|vote| vote != voted)) {
             let left = format!("a power loss would leave term {promised} and a vote for {voted}");
-            return Err(format!("node {from} sends {kind:?} of term {term} to {to}, and {left}"));
+            return Err(format!("node {from} sent {kind:?} in term {term} to {to}, but {left}"));
         }
 
         // In the same round, a later leader may have replaced entries that the node acknowledged to an earlier one.
         if *kind == MessageKind::AppendEntriesReply && !refuses && promised == *term && kept.last.index < *index {
             let left = format!("a power loss would leave the log up to entry {}", kept.last.index);
-            return Err(format!("node {from} confirms entry {index}, and {left}"));
+            return Err(format!("node {from} acknowledged entry {index}, but {left}"));
         }
         Ok(())
     }
@@ -228,8 +228,8 @@ impl Lost {
 
         let votes = *kind == MessageKind::RequestVote || *kind == MessageKind::RequestVoteReply && !refuses;
         if votes && lost > 0 && last <= lost {
-            let what = format!("it has lost promises of term {lost}, and its log ends in term {last}");
-            return Err(format!("node {from} sends {kind:?} of term {term} to {to}, but {what}"));
+            let what = format!("it lost its persistent state from term {lost}, and its log ends in term {last}");
+            return Err(format!("node {from} sent {kind:?} in term {term} to {to}, but {what}"));
         }
 
         // The node's own candidacy binds no other node. Nor does a reply without an index: it only tells a stale leader
@@ -265,7 +265,7 @@ impl Lost {
             let least = lost.max(recovery.term.load(Ordering::Relaxed));
             if *past != 0 && *past < least {
                 return Err(format!(
-                    "a recovering replica takes an early term as its past; node {from}, {past}, not {least}"
+                    "a recovering replica underestimated its last term; node {from} chose {past}, minimum {least}"
                 ));
             }
         }

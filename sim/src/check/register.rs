@@ -66,6 +66,6 @@ mod tests {
         assert_eq!(register.allowed(15), [Some(1), Some(2), Some(3)]);
         register.acknowledge(3, 16);
         assert_eq!(register.allowed(15), [Some(1), Some(2), Some(3)], "the read began earlier");
-        assert_eq!(register.allowed(17), [Some(2), Some(3)], "the open write may still come");
+        assert_eq!(register.allowed(17), [Some(2), Some(3)], "the pending write may still take effect");
     }
 }

@@ -33,7 +33,7 @@ impl Replicas {
     /// Another node leads in this term.
     pub fn leads(&mut self, node: u8, term: u64) -> Result<(), String> {
         let leader = *self.leaders.entry(term).or_insert(node);
-        if leader == node { Ok(()) } else { Err(format!("nodes {leader} and {node} both lead in term {term}")) }
+        if leader == node { Ok(()) } else { Err(format!("nodes {leader} and {node} are both leaders in term {term}")) }
     }
 
     /// Records the members as a node has applied them.
@@ -56,7 +56,7 @@ impl Replicas {
         let empty = members.voters().filter(was_learner).find(|voter| is_later && !self.filled.contains(voter));
         self.filled.extend(members.voters().chain(members.former_voters()));
         self.has_members(members);
-        empty.map_or(Ok(()), |voter| Err(format!("replica {voter} votes, and has not received any data")))
+        empty.map_or(Ok(()), |voter| Err(format!("replica {voter} is a voter but has not received any data")))
     }
 
     /// Checks that a node may run `replica`, which implies that it has dropped all earlier ones.
@@ -67,7 +67,7 @@ impl Replicas {
         let is_dropped = |voter: &ReplicaId| voter.node() == replica.node() && *voter < replica;
         let mut dropped = self.members.voters().chain(self.members.former_voters()).filter(is_dropped);
         match dropped.find(|voter| !self.removed.contains(voter)) {
-            Some(voter) => Err(format!("node {} has dropped its replica {voter}, which still votes", voter.node())),
+            Some(voter) => Err(format!("node {} dropped replica {voter}, which is still a voter", voter.node())),
             None => Ok(()),
         }
     }
@@ -87,6 +87,6 @@ impl Replicas {
         if first == hash {
             return Ok(());
         }
-        Err(format!("after entry {applied} node {node} does not hold what node {by} did"))
+        Err(format!("after entry {applied}, node {node} has different data than node {by}"))
     }
 }

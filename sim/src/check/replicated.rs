@@ -50,7 +50,7 @@ fn repetition_after(value: &str) -> String {
 }
 
 fn revision_at(index: u64, writes: u32) -> Revision {
-    format!("{index}.{writes}@0").parse().expect("the text of a revision")
+    format!("{index}.{writes}@0").parse().expect("a formatted revision parses")
 }
 
 /// A key in the model.
@@ -178,7 +178,7 @@ impl MapHistory {
             if let Write::Put(TIME, value) = write {
                 let time_ms = split_number(value).expect("a time").0;
                 if time_ms < self.time_ms {
-                    return Err(("wrong-expiry", format!("the time goes back by {} ms", self.time_ms - time_ms)));
+                    return Err(("wrong-expiry", format!("time went backwards by {} ms", self.time_ms - time_ms)));
                 }
                 self.time_ms = time_ms;
             }
@@ -199,7 +199,7 @@ impl MapHistory {
             let has_deadline = self.deadlines.contains(&[DEADLINE, key.as_bytes()].concat());
             let wants_deadline = matches!(self.lifetimes.get(&model.put), Some(Lifetime::TtlMs(_)));
             if has_deadline != wants_deadline {
-                let how = if has_deadline { "has a deadline" } else { "lacks its deadline" };
+                let how = if has_deadline { "has an unexpected deadline" } else { "lacks its deadline" };
                 return Err(("wrong-expiry", format!("a key {how} after a put; {key}, put {}", model.put)));
             }
         }
@@ -207,7 +207,7 @@ impl MapHistory {
         for stored in &self.deadlines {
             let key = text(&stored[DEADLINE.len()..]);
             if !self.keys.contains_key(&key) {
-                return Err(("wrong-expiry", format!("a deadline outlasts its key; {key}")));
+                return Err(("wrong-expiry", format!("a deadline outlived its key; {key}")));
             }
         }
 
@@ -217,7 +217,7 @@ impl MapHistory {
                 let early_ms = (until_ns - now_ns) / 1_000_000;
                 return Err((
                     "false-holder",
-                    format!("a lease ends before its holder's time; {lease}, by {early_ms} ms"),
+                    format!("a lease expired earlier than its holder was promised; {lease}, by {early_ms} ms"),
                 ));
             }
         }
@@ -268,16 +268,16 @@ impl MapHistory {
         self.repetition = self.lifetimes.contains_key(&repetition).then_some(repetition);
 
         if self.refused.contains(&put) {
-            return Err(("wrong-outcome", format!("the put of {put} was refused, and has taken effect")));
+            return Err(("wrong-outcome", format!("put {put} was rejected but took effect")));
         }
         if self.puts.insert(put.clone(), self.writes.len()).is_some() {
-            return Err(("wrong-outcome", format!("the put of {put} has taken effect twice")));
+            return Err(("wrong-outcome", format!("put {put} took effect twice")));
         }
 
         if let Some(Lifetime::Lease(lease)) = self.lifetimes.get(&put)
             && !self.leases.contains(lease)
         {
-            return Err(("wrong-outcome", format!("the put of {put} has attached to a lease that has ended")));
+            return Err(("wrong-outcome", format!("put {put} attached a key to a lease that had ended")));
         }
 
         let created = self.keys.get(key).map_or(revision, |former| former.created);
@@ -297,7 +297,7 @@ impl MapHistory {
                 let key = text(&stored[1..]);
                 let deadline_ms = split_number(record).expect("a deadline").0;
                 let Some(model) = self.keys.get_mut(&key) else {
-                    return Err(("wrong-expiry", format!("{key} gets a deadline, and does not exist")));
+                    return Err(("wrong-expiry", format!("{key} got a deadline but does not exist")));
                 };
 
                 // An outage, or a dispute of the clocks, may move a deadline later.
@@ -309,7 +309,7 @@ impl MapHistory {
                     _ => false,
                 };
                 if !is_right {
-                    return Err(("wrong-expiry", format!("{key} gets a deadline that its put has not asked for")));
+                    return Err(("wrong-expiry", format!("{key} got a deadline that its put did not request")));
                 }
 
                 // The states since the put have the latest deadline.
@@ -328,7 +328,7 @@ impl MapHistory {
                 let Some(lease) = lease_of(stored) else { return Ok(()) };
                 self.leases.remove(&lease);
                 if let Some((key, _)) = self.keys.iter().find(|(_, model)| self.lease_of(model) == Some(lease)) {
-                    return Err(("wrong-expiry", format!("{key} outlasts its lease")));
+                    return Err(("wrong-expiry", format!("{key} outlived its lease")));
                 }
             }
             Write::DeleteRange(from, end) => {
@@ -346,14 +346,14 @@ impl MapHistory {
     }
 
     fn judge_expiry(&mut self, key: &str, removed: Option<ModelKey>, time_ms: u64) -> Result<(), Finding> {
-        let Some(removed) = removed else { return Err(("wrong-expiry", format!("{key} expires, and does not exist"))) };
+        let Some(removed) = removed else { return Err(("wrong-expiry", format!("{key} expired but does not exist"))) };
         match (self.lease_of(&removed), removed.deadline_ms) {
             (Some(lease), _) => {
                 self.expired_leases.insert(lease);
             }
             (None, Some(deadline_ms)) if deadline_ms <= time_ms => {}
-            (None, Some(_)) => return Err(("wrong-expiry", format!("{key} expires before its deadline"))),
-            (None, None) => return Err(("wrong-expiry", format!("{key} expires, and has no deadline and no lease"))),
+            (None, Some(_)) => return Err(("wrong-expiry", format!("{key} expired before its deadline"))),
+            (None, None) => return Err(("wrong-expiry", format!("{key} expired without a deadline or a lease"))),
         }
         Ok(())
     }
@@ -390,7 +390,7 @@ impl MapHistory {
     pub(crate) fn judge_put(&self, value: &str, began: MapMoment) -> Result<Revision, Finding> {
         match self.puts.get(value) {
             Some(at) if *at >= began.writes => Ok(self.writes[*at].revision),
-            _ => Err(("wrong-outcome", format!("the put of {value} was acknowledged, and the log lacks it"))),
+            _ => Err(("wrong-outcome", format!("put {value} was acknowledged but is missing from the log"))),
         }
     }
 
@@ -404,7 +404,7 @@ impl MapHistory {
     pub(crate) fn judge_refusal(&mut self, value: &str) -> Result<(), Finding> {
         self.refused.insert(value.to_owned());
         if self.puts.contains_key(value) {
-            return Err(("wrong-outcome", format!("the put of {value} was refused, and has taken effect")));
+            return Err(("wrong-outcome", format!("put {value} was rejected but took effect")));
         }
         Ok(())
     }
@@ -413,7 +413,7 @@ impl MapHistory {
     pub(crate) fn judge_removal(&self, value: &str, from: &str, to: &str) -> Result<(), Finding> {
         for (key, model) in &self.writes[self.puts[value]].keys {
             if (from..to).contains(&key.as_str()) && model.put != value {
-                return Err(("wrong-outcome", format!("a key outlasts its delete; {key}, before the put of {value}")));
+                return Err(("wrong-outcome", format!("a key survived its deletion; {key}, before put {value}")));
             }
         }
         Ok(())
@@ -485,7 +485,7 @@ impl MapHistory {
         if wanted.as_ref() != Some(&yielded) {
             let yielded = describe(&yielded);
             let wanted = wanted.as_ref().map_or("nothing".to_owned(), describe);
-            return Err(("wrong-change", format!("a watch of {prefix:?} yields {yielded}, and not {wanted}")));
+            return Err(("wrong-change", format!("a watch on {prefix:?} yielded {yielded}, expected {wanted}")));
         }
 
         let index = |revision: Revision| revision.to_string().split('.').next().map(str::to_owned);
@@ -493,7 +493,7 @@ impl MapHistory {
             self.next_revision(prefix, change.revision).is_none_or(|next| index(next) != index(change.revision));
         if change.ends_batch != ends_entry {
             let yielded = describe(&yielded);
-            return Err(("wrong-change", format!("a watch of {prefix:?} has the wrong end of a batch at {yielded}")));
+            return Err(("wrong-change", format!("a watch on {prefix:?} reported the wrong batch boundary at {yielded}")));
         }
         Ok(())
     }
@@ -514,7 +514,7 @@ impl MapHistory {
             .collect();
         let found: Vec<_> = cached.iter().map(|(key, value)| (text(key), text(value))).collect();
         if found != wanted {
-            return Err(("wrong-cache", format!("a cache of {prefix:?} has {found:?}, and not {wanted:?}")));
+            return Err(("wrong-cache", format!("a cache of {prefix:?} has {found:?}, expected {wanted:?}")));
         }
         Ok(())
     }

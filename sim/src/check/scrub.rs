@@ -19,7 +19,7 @@ pub fn check(entries: &[DirEntry], cold: &[DirEntry], current: &[u8], tables: u6
     let mut manifests = Vec::new();
     let all = entries.iter().map(|entry| (entry, false)).chain(cold.iter().map(|entry| (entry, true)));
     for (entry, is_cold) in all {
-        let Some(name) = entry.name.to_str() else { return Err(format!("{:?} is no name of ours", entry.name)) };
+        let Some(name) = entry.name.to_str() else { return Err(format!("{:?} is not a database file name", entry.name)) };
         let number = |prefix: &str, suffix: &str| {
             let digits = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix));
             digits.is_some_and(|digits| !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()))
@@ -27,7 +27,7 @@ pub fn check(entries: &[DirEntry], cold: &[DirEntry], current: &[u8], tables: u6
         match name {
             "LOCK" | "COLD" => {}
             _ if number("", ".sst") => found += 1,
-            _ if is_cold => return Err(format!("the file {name} has no place in the cold directory")),
+            _ if is_cold => return Err(format!("the file {name} does not belong in the cold directory")),
             "CURRENT" | "RESERVE" => {}
             "wal" if entry.is_dir => {}
             _ if number("", ".val") => found += 1,
@@ -36,13 +36,13 @@ pub fn check(entries: &[DirEntry], cold: &[DirEntry], current: &[u8], tables: u6
         }
     }
 
-    let [manifest] = manifests[..] else { return Err(format!("there must be one MANIFEST, not {manifests:?}")) };
+    let [manifest] = manifests[..] else { return Err(format!("expected exactly one MANIFEST, found {manifests:?}")) };
     let current = String::from_utf8_lossy(current);
     if !current.contains(manifest) {
         return Err(format!("CURRENT holds {current:?}, but the MANIFEST is {manifest}"));
     }
     if found != tables {
-        return Err(format!("the directories hold {found} tables and files of values, the engine knows {tables}"));
+        return Err(format!("the directories contain {found} tables and blob files, but the engine tracks {tables}"));
     }
     Ok(())
 }

@@ -25,7 +25,7 @@ pub fn check(files: &[FileContent], dir: &str, sealed: bool) -> Result<(), Strin
     if sealed {
         for file in files {
             if let Some(at) = (0..file.bytes.len()).find(|at| begins_value(&file.bytes[*at..])) {
-                return Err(format!("{} shows a value at offset {at}", file.path));
+                return Err(format!("{} contains a plaintext value at offset {at}", file.path));
             }
         }
     }
@@ -35,7 +35,7 @@ pub fn check(files: &[FileContent], dir: &str, sealed: bool) -> Result<(), Strin
         let Some(name) = file.path.strip_prefix(dir).and_then(|rest| rest.strip_prefix('/')) else { continue };
         let Some(header) = header_of(name, &file.bytes) else { continue };
         if let Some(other) = salts.insert(header.salt, name) {
-            return Err(format!("{name} and {other} have one salt"));
+            return Err(format!("{name} and {other} use the same salt"));
         }
     }
     Ok(())
@@ -83,6 +83,6 @@ mod tests {
         let one = manifest(4);
         check(&[file(path, one.clone()), file("/db/MANIFEST-000005", manifest(5))], "/db", true).unwrap();
         check(&[file(path, one.clone()), file("/copy/MANIFEST-000004", one.clone())], "/db", true).unwrap();
-        assert!(check(&[file(path, one.clone()), file(path, one)], "/db", true).unwrap_err().contains("one salt"));
+        assert!(check(&[file(path, one.clone()), file(path, one)], "/db", true).unwrap_err().contains("the same salt"));
     }
 }

@@ -53,7 +53,7 @@ pub fn check(history: &History, txns: &[Txn]) -> Result<(), String> {
     let mut search = Search { commits: &commits, line, tries: 0, wrong: None };
     match search.place(&unknown, &free) {
         true => Ok(()),
-        false => Err(search.wrong.unwrap_or_else(|| "a commit that was seen has no place in the order".into())),
+        false => Err(search.wrong.unwrap_or_else(|| "an observed commit fits nowhere in the commit order".into())),
     }
 }
 
@@ -174,7 +174,7 @@ fn same(content: &BTreeMap<KeyId, Stamp>, item: &Item<'_>, sight: &Sight) -> Res
         None => "nothing".into(),
     };
     Err(format!(
-        "{} committed as number {} and saw {} for key {key}; alone at its position it sees {}",
+        "{} committed at sequence {} and saw {} for key {key}; in a serial replay it sees {}",
         item.node.name(),
         item.seq,
         show(&found),

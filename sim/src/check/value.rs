@@ -229,17 +229,17 @@ pub fn decode(key: KeyId, value: &[u8]) -> Result<Stamp, String> {
 fn decode_first(key: KeyId, value: &[u8], before: Option<Stamp>) -> Result<Stamp, String> {
     let mut head = Decoder::new(value);
     let (Some(step), Some(written_to), Some(length)) = (head.u32(), head.u32(), head.u32()) else {
-        return Err(format!("{} bytes are shorter than any value written", value.len()));
+        return Err(format!("at {} bytes, it is shorter than any value written", value.len()));
     };
     if written_to != u32::from(key) {
-        return Err(format!("it says that it belongs to key {written_to} (step {step})"));
+        return Err(format!("its header names key {written_to} (step {step})"));
     }
 
     let bytes = length & !OPERAND;
     let operand = length & OPERAND != 0;
     let fits = bytes >= VALUE_BYTES_MIN && bytes as usize <= value.len();
     if !fits || (!operand && before.is_some()) {
-        return Err(format!("it has {} bytes and says {bytes} (step {step})", value.len()));
+        return Err(format!("it has {} bytes, but its header says {bytes} (step {step})", value.len()));
     }
 
     let stamp = if operand { Stamp::operand(step, bytes).onto(before) } else { Stamp::put(step, bytes) };

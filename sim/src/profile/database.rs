@@ -60,7 +60,7 @@ impl<S: Database> Shared<S> {
     /// Decodes an entry. A key or value that no client wrote is a violation.
     pub(super) fn entry(&self, step: StepId, key: &[u8], value: &[u8]) -> Option<(KeyId, Stamp)> {
         let Some(id) = self.keys().find(key) else {
-            self.fail("wrong-bytes", format!("step {step} read a key that nobody wrote: {key:02x?}"));
+            self.fail("wrong-bytes", format!("step {step} read a key that was never written: {key:02x?}"));
             return None;
         };
         let fail = |what| self.fail("wrong-bytes", format!("step {step} read a wrong value for key {id}: {what}"));
@@ -199,12 +199,12 @@ impl<S: Database> Shared<S> {
     /// highest sequence number. Then verifies the database and checks all reads since the open.
     pub(super) fn finish(&self, engine: &Engine<SimEnv>, batch: WriteBatch) {
         if let Err(error) = engine.flush() {
-            self.complain(|| "flush of the last opening".into(), &error);
+            self.complain(|| "flush in the final open".into(), &error);
         }
         let index = self.commit_called(OWN_STEP, vec![(0, None)], batch.len() as u64, Promise::Power);
         let written = engine.write_opt(batch, WriteOptions { durability: Some(Durability::Sync) });
-        self.committed(|| "the last write".into(), index, written);
-        self.verify(engine, "of the last opening");
+        self.committed(|| "the final write".into(), index, written);
+        self.verify(engine, "in the final open");
         if let Some(violation) = self.with(|state| model::check(&state.history).err()).map(model_violation) {
             self.fail(&violation.kind, violation.message);
         }
@@ -237,7 +237,7 @@ impl<S: Database> Shared<S> {
             let entry = entry?;
             let Some((key, stamp)) = self.entry(OWN_STEP, &entry.key, &entry.value) else { return Ok(None) };
             if previous.is_some_and(|previous| (previous < key) == backward || previous == key) {
-                self.fail("wrong-read", format!("a full read gave key {key} after {previous:?}"));
+                self.fail("wrong-read", format!("a full scan returned key {key} after {previous:?}"));
                 return Ok(None);
             }
             previous = Some(key);
@@ -315,7 +315,7 @@ fn judge(history: &History, recovered: Recovered<'_>, stop: Stop) -> Result<Opti
             Err(fault) => wrong.get_or_insert(durability_violation(fault)),
         };
     }
-    Err(wrong.expect("none of them was right"))
+    Err(wrong.expect("every candidate failed the check"))
 }
 
 fn durability_violation(fault: durability::Fault) -> Violation {

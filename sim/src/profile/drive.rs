@@ -65,7 +65,7 @@ fn drive<S: Subject>(harness: &mut Harness, shared: &Shared<S>, seed: u64) {
     let excused = excused || !harness.damage().is_empty() || harness.fired().iter().any(unreadable);
     if !finished && !harness.violated() && !excused {
         let complaint = shared.with(|state| state.complaints.last().map(ToString::to_string)).unwrap_or_default();
-        let message = format!("the {} does not come back on a well disk: {complaint}", S::NAME);
+        let message = format!("the {} did not recover on a healthy disk: {complaint}", S::NAME);
         harness.violation("unavailable", message);
     }
 

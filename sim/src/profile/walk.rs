@@ -101,7 +101,7 @@ impl<S: Database> Walker<'_, S> {
                     matches!(next, Some(Ok(_)))
                 });
                 if more {
-                    let message = format!("step {}: the iterator goes on after: {error}", self.id);
+                    let message = format!("step {}: the iterator continued after an error: {error}", self.id);
                     self.shared.fail("iterator-after-error", message);
                 }
                 Got::Error
@@ -139,7 +139,7 @@ impl<S: Database> Walker<'_, S> {
                 let Some((key, stamp)) = shared.entry(self.id, cursor.key(), cursor.value()?) else { return Ok(()) };
                 let (from, to) = if back { (key, high) } else { (low, key.saturating_add(1)) };
                 if from >= to {
-                    let message = format!("step {}: the cursor stands on key {key}, outside {low}..{high}", self.id);
+                    let message = format!("step {}: the cursor is at key {key}, outside {low}..{high}", self.id);
                     shared.fail("cursor", message);
                     return Ok(());
                 }

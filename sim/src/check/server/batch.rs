@@ -113,7 +113,7 @@ fn judge_notices(changes: &[KeyChange], commit: &ObservedCommit<'_>) -> Judged {
         let (db, name) = &change.key;
         let is_noted = commit.plan.changes().any(|noted| noted.modifies && noted.db == *db && noted.key == name);
         if !is_noted && change.delta(commit.now_ms) != 0 && change.modifies() {
-            let why = format!("a key changes without a notice; {} by {}", name.escape_ascii(), change.request);
+            let why = format!("a key changed without a notification; {} by {}", name.escape_ascii(), change.request);
             return Err(("stale-cache", why));
         }
     }
@@ -133,7 +133,7 @@ impl ServerModel {
     pub(crate) fn judge_queueing(&mut self, fiber: u32) -> Judged {
         let count = self.queueings.entry(fiber).or_insert(0);
         *count += 1;
-        ensure(*count <= QUEUEINGS_MAX, "starved", || "a session queues for its locks again and again".to_owned())
+        ensure(*count <= QUEUEINGS_MAX, "starved", || "a session was requeued for its locks too many times".to_owned())
     }
 
     /// Records that a request was rejected while queued, so that counting restarts with the next one.
@@ -151,7 +151,7 @@ impl ServerModel {
         if let Some(id) = waiter {
             served = self.take_waiter(id);
             ensure(served.is_some(), "wrong-wait", || {
-                format!("a client is served after it has left; {}", show(&args))
+                format!("a client was served after it disconnected; {}", show(&args))
             })?;
         }
 
@@ -196,7 +196,7 @@ impl ServerModel {
         }
 
         ensure((locked.now_us..=current.now_us).contains(&seen_us), "time-goes-back", || {
-            format!("a command sees a time outside its locks; {} at {seen_us}, locked at {}", show(args), locked.now_us)
+            format!("a command saw a time at which it did not hold its locks; {} at {seen_us}, locked at {}", show(args), locked.now_us)
         })
     }
 
@@ -277,7 +277,7 @@ impl ServerModel {
             judge_notices(&changes, commit)?;
         }
         if commit.is_at_replica && commit.has_changes && !changes.is_empty() {
-            return Err(("copy-apart", format!("a replica changes its data by itself; {request}")));
+            return Err(("copy-apart", format!("a replica modified its data independently; {request}")));
         }
 
         if !commit.has_changes && changes.iter().all(|change| change.delta(self.horizon_ms) == 0) {
@@ -381,7 +381,7 @@ impl ServerModel {
                 draft.unit = self.tick();
                 draft.put(key, None);
             } else if is_maintenance {
-                let why = format!("a key is {} without a cause; {}", change.event, key.1.escape_ascii());
+                let why = format!("a key was {} without a cause; {}", change.event, key.1.escape_ascii());
                 return Err(("lost-key", why));
             }
         }
@@ -420,7 +420,7 @@ impl ServerModel {
         // Redis would wait in such a command, when it loads the log or follows the stream.
         let is_logged = *now_us == 0 && command.served.is_none();
         ensure(!(is_logged && spec.has(BLOCKING)), "copy-apart", || {
-            format!("a log has a blocking command; {}", show(args))
+            format!("a log contains a blocking command; {}", show(args))
         })?;
 
         if spec.name == "function|load" && !self.is_cluster {
@@ -467,7 +467,7 @@ impl ServerModel {
         for (key, value) in expected.changes {
             let last_us = self.copy(place).written_us.insert(key.clone(), *now_us);
             if is_time_ordered && last_us.is_some_and(|last_us| last_us > *now_us) {
-                let why = format!("a command sees an earlier time than the one before it; {}", draft.request);
+                let why = format!("time went backwards between commands; {}", draft.request);
                 return Err(("time-goes-back", why));
             }
             draft.put(key, value);
@@ -487,14 +487,14 @@ impl ServerModel {
         let reply = &script.reply;
         let is_right =
             if script_fails(&calls) { reply.error().is_some() } else { reply.elements().len() == calls.len() };
-        ensure(is_right, "wrong-reply", || format!("a script has a wrong reply; {reply} to {}", draft.request))?;
+        ensure(is_right, "wrong-reply", || format!("a script returned the wrong reply; {reply} to {}", draft.request))?;
 
         // A script that has failed has no elements, and so no effect.
         let mut db = script.db;
         for (args, reply) in calls.into_iter().zip(reply.elements()) {
             let writes = spec_of(&args).is_some_and(|called| called.has(WRITE)) && reply.error().is_none();
             if writes && spec.name == "eval_ro" {
-                return Err(("wrong-rights", format!("EVAL_RO writes; {}", show(&args))));
+                return Err(("wrong-rights", format!("EVAL_RO modified data; {}", show(&args))));
             }
 
             db = selected(&args, reply).unwrap_or(db);
@@ -546,7 +546,7 @@ impl ServerModel {
         if is_stored {
             self.note_modifications(place, &batch.changes, now);
             if batch.is_relayed && !batch.commands.is_empty() && self.serves(place.node, place.group) {
-                self.adopt(place, "after a batch of its master", false)?;
+                self.adopt(place, "after a batch from its master", false)?;
             }
         }
 
@@ -563,7 +563,7 @@ impl ServerModel {
             && is_of_client
             && let Some(change) = batch.changes.iter().find(|change| change.delta(self.horizon_ms) != 0)
         {
-            return Err(("broken-pause", format!("a client writes during a pause; {}", change.request)));
+            return Err(("broken-pause", format!("a client wrote during CLIENT PAUSE; {}", change.request)));
         }
         Ok(())
     }

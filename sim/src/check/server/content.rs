@@ -125,7 +125,7 @@ impl KeyValue {
             builder.add(piece);
             Ok(())
         });
-        read.expect("the payload of DUMP can be read");
+        read.expect("DUMP returns a valid payload");
         builder.recognize_sketch();
 
         let entry = Entry { value: builder.value, expiry };

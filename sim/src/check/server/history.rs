@@ -172,7 +172,7 @@ impl WriteHistory {
 
     /// Adds a write that is on its way to the store. Returns its number.
     pub(super) fn append(&mut self, branch: usize, changes: Rc<[KeyChange]>) -> usize {
-        assert!(!changes.is_empty(), "a write has a change");
+        assert!(!changes.is_empty(), "a write must change at least one key");
         let number = self.writes.len();
 
         let own = &mut self.branches[branch].writes;
@@ -187,7 +187,7 @@ impl WriteHistory {
     /// Records the store's answer to a write.
     pub(super) fn note_answer(&mut self, number: usize, is_stored: bool) {
         let write = &mut self.writes[number];
-        assert!(write.is_stored.is_none(), "a write has one answer");
+        assert!(write.is_stored.is_none(), "a write must be answered only once");
         write.is_stored = Some(is_stored);
     }
 
@@ -335,7 +335,7 @@ impl WriteHistory {
 
         let KeyChange { key: (db, name), request, .. } = &self.writes[number].changes[0];
         // The library shows as database -1.
-        Err(format!("database {}, key {} lacks {request}", *db as isize, name.escape_ascii()))
+        Err(format!("database {}, key {} is missing {request}", *db as isize, name.escape_ascii()))
     }
 }
 

@@ -70,14 +70,14 @@ impl Effect<'_> {
     fn judge_key(&self, key: &DbKey) -> Result<(), &'static str> {
         let require = |holds: bool, law| if holds { Ok(()) } else { Err(law) };
         let is_empty = self.after.get(key).is_some_and(|value| !value.is_due(0) && hash(key, Some(value), 0) == 0);
-        require(!is_empty, "it leaves a collection without elements")?;
+        require(!is_empty, "it leaves an empty collection")?;
 
         let before = self.living(self.before, key);
         let after = self.living(self.after, key);
         if hash(key, before, self.now_ms) == hash(key, after, self.now_ms) {
             return Ok(());
         }
-        require(!self.has_failed, "it fails, and changes a key")?;
+        require(!self.has_failed, "it fails but changes a key")?;
 
         let uses = self.uses_of(&key.1);
         let has_any = |words: &[&str]| words.iter().any(|word| uses.contains(word));
@@ -143,7 +143,7 @@ mod tests {
             assert_eq!(broken(request, before, after, false, &[]).as_deref(), Some(law), "{request}");
         }
 
-        assert_eq!(broken("incr k", lasting, other, true, &[]).as_deref(), Some("it fails, and changes a key"));
+        assert_eq!(broken("incr k", lasting, other, true, &[]).as_deref(), Some("it fails but changes a key"));
         let unnamed = broken("incr k", lasting, other, false, &[(1, b"k".to_vec())]);
         assert_eq!(unnamed.as_deref(), Some("it changes a key that it does not name"));
     }

@@ -213,7 +213,7 @@ impl ServerModel {
         let channel = parts[parts.len() - 2];
         let text = parts[parts.len() - 1];
         let fail = |what: &str| {
-            let message = format!("a subscriber gets {what}; {} on {}", text.escape_ascii(), channel.escape_ascii());
+            let message = format!("a subscriber received {what}; {} on {}", text.escape_ascii(), channel.escape_ascii());
             Err(("messages-apart", message))
         };
 
@@ -240,7 +240,7 @@ impl ServerModel {
         // Equal events cannot be told apart, so take one that is owed.
         let owed = candidates.iter().find(|(_, post)| post.begun > subscription.since && post.is_from(node));
         let Some(&(number, post)) = owed.or(candidates.first()) else {
-            return fail("a message twice, or one that was undone");
+            return fail("a duplicate or rolled-back message");
         };
 
         if self.is_cluster
@@ -256,7 +256,7 @@ impl ServerModel {
         let is_ordered = post.is_from(node)
             || applies("messages of other nodes keep their order", ABRUPT, Nodes::All, lately(post.begun_ns));
         if is_late && is_ordered {
-            return fail("a message after a later one");
+            return fail("a message out of order");
         }
         Ok(())
     }
@@ -269,7 +269,7 @@ impl ServerModel {
             if (session.logged_in..sent).contains(&subscription.since) {
                 let may_listen = self.rights.may_listen(session.user.as_ref(), sent, name, *kind == PATTERN);
                 ensure(may_listen, "wrong-rights", || {
-                    format!("a subscription outlasts its right; {}", name.escape_ascii())
+                    format!("a subscription outlived its ACL permission; {}", name.escape_ascii())
                 })?;
             }
 
@@ -277,7 +277,7 @@ impl ServerModel {
                 let has_left = post.left.get(&session.place.node).is_some_and(|left| *left < sent);
                 let is_owed = post.begun > subscription.since && has_left && post.reaches(key);
                 if is_owed && !subscription.received.contains(&number) {
-                    return Err(("lost-message", format!("a subscriber misses a message; {}", post.show())));
+                    return Err(("lost-message", format!("a subscriber missed a message; {}", post.show())));
                 }
             }
         }

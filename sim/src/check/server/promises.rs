@@ -178,7 +178,7 @@ impl ServerModel {
         self.require_answer(*place, *began, || show(&command.args))?;
 
         self.history.require(rests_on, required).map_err(|why| {
-            ("lost-write", format!("a reply misses an acknowledged write; {}: {why}", show(&command.args)))
+            ("lost-write", format!("a reply does not reflect an acknowledged write; {}: {why}", show(&command.args)))
         })
     }
 
@@ -216,7 +216,7 @@ impl ServerModel {
     pub(super) fn require_answer(&self, place: Place, began: Time, what: impl FnOnce() -> String) -> Judged {
         let is_answered = self.answered.get(&(place.node, place.group)).is_some_and(|at| *at > began);
         ensure(is_answered, "unproved-reply", || {
-            format!("a leader sends a result before any other node has answered; {}", what())
+            format!("a leader replied before hearing from any other node; {}", what())
         })
     }
 
@@ -274,7 +274,7 @@ impl ServerModel {
             }
         }
         ensure(countable >= replicas, "wait-broken", || {
-            format!("a master counts a replica that lacks a write; {replicas} for {}", show(&last.command.args))
+            format!("a master counted a replica that is missing a write; {replicas} for {}", show(&last.command.args))
         })?;
 
         // `WAITAOF` does not name the replicas that have synced. They are known only if it counts all of them.
@@ -301,7 +301,7 @@ impl ServerModel {
         let written = original.own.within(&original.has);
         self.history
             .require(&copied, &written)
-            .map_err(|why| ("lost-write", format!("a master leaves while its replicas lag; {why}")))
+            .map_err(|why| ("lost-write", format!("a master left while its replicas were lagging; {why}")))
     }
 
     /// Returns the non-exempt writes acknowledged before the given time.
@@ -338,7 +338,7 @@ impl ServerModel {
     pub(super) fn adopt(&mut self, place: Place, when: &str, has_lost_memory: bool) -> Judged {
         let horizon_ms = self.advance_horizon();
         let copy = self.copies.entry((place.node, place.group)).or_default();
-        let content = copy.content.as_ref().expect("it is known");
+        let content = copy.content.as_ref().expect("the node's contents have been captured");
         copy.has = self
             .history
             .explain(place.group, content, horizon_ms)
@@ -438,7 +438,7 @@ impl ServerModel {
         let Some(expected) = self.content(place.node, place.group) else { return Ok(()) };
         self.history
             .compare(&found, expected, self.horizon_ms)
-            .map_err(|why| ("copy-apart", format!("a store differs from its batches; {why}")))
+            .map_err(|why| ("copy-apart", format!("a store differs from its committed batches; {why}")))
     }
 
     /// Gives a copy the content of a start, a load or an election, and checks that it has the writes that the node has
@@ -470,7 +470,7 @@ impl ServerModel {
             }
         }
 
-        let when = if occasion == Occasion::Start { "after its start" } else { "after a load or an election" };
+        let when = if occasion == Occasion::Start { "after startup" } else { "after a load or an election" };
         let has_lost_memory = occasion == Occasion::Start && !self.has_log(place.node);
         self.adopt(place, when, has_lost_memory)?;
         if self.is_cluster {
@@ -483,7 +483,7 @@ impl ServerModel {
         promised.add(&copy.durable);
         self.history
             .require(&copy.has, &promised)
-            .map_err(|why| ("lost-write", format!("a promised write is gone {when}; {why}")))
+            .map_err(|why| ("lost-write", format!("a durable write was lost {when}; {why}")))
     }
 
     /// Checks a backup or a follower's copy, which must contain every write acknowledged before it was `requested`.
@@ -505,7 +505,7 @@ impl ServerModel {
 
         self.history
             .require(&has, &self.acknowledged_before(requested))
-            .map_err(|why| format!("a backup misses an acknowledged write; {why}"))
+            .map_err(|why| format!("a backup is missing an acknowledged write; {why}"))
     }
 
     /// Checks that a master has every non-exempt acknowledged write and no expired keys, and that all nodes at its
@@ -516,7 +516,7 @@ impl ServerModel {
 
         let now_ms = wall(master).now_us / 1000;
         if let Some(((_, name), _)) = original.iter().flatten().find(|(_, value)| value.is_due(now_ms)) {
-            return Err(("no-progress", format!("an expired key stays; {}", name.escape_ascii())));
+            return Err(("no-progress", format!("an expired key was never removed; {}", name.escape_ascii())));
         }
 
         // Writes that have expired or undone each other may count for only one of two equal copies.
@@ -528,7 +528,7 @@ impl ServerModel {
         }
         self.history
             .require(&has, &required)
-            .map_err(|why| ("lost-write", format!("the last master misses an acknowledged write; {why}")))?;
+            .map_err(|why| ("lost-write", format!("the final master is missing an acknowledged write; {why}")))?;
 
         let Some(expected) = original else { return Ok(()) };
         for found in self.copies.values().filter_map(|copy| copy.content.as_ref()) {

@@ -78,7 +78,7 @@ pub(super) struct Reference {
 impl Default for Reference {
     fn default() -> Reference {
         let store = MemoryStore::<StdEnv>::new().with_bugs(|name| SHARED_BUGS.contains(&name) && world().planted(name));
-        let databases = Databases::open(Arc::new(store), DATABASES).expect("memory has no faults");
+        let databases = Databases::open(Arc::new(store), DATABASES).expect("in-memory storage cannot fail");
         Reference { databases, plan: Plan::new(), held: Content::new(), runs: 0 }
     }
 }
@@ -131,7 +131,7 @@ impl Reference {
         if let Some((other_reply, other_hashes)) = without_expired {
             let is_same = has_ties || is_same_reply(spec, &other_reply, &reply);
             if !is_same || other_hashes != self.hashes(&keys, call.now_ms) {
-                broken_law = Some(format!("an expired key counts: it replies {reply}, and without it {other_reply}"));
+                broken_law = Some(format!("an expired key affects the result: {reply} with it, {other_reply} without it"));
             }
         }
 
@@ -146,7 +146,7 @@ impl Reference {
             broken_law
         } else if is_different || is_foreign {
             let when = if is_restored { " as after DUMP and RESTORE" } else { "" };
-            Some(format!("it replies {}, not {reply}{when}", call.given))
+            Some(format!("it replied {}, expected {reply}{when}", call.given))
         } else if is_refused || call.now_ms == 0 {
             // The model takes only valid requests. Commands of a master run at time 0 in a replica, where some have
             // other rules.
@@ -242,7 +242,7 @@ impl Reference {
         let mut batch = self.databases.begin(&mut self.plan, Context { now_ms, seed: 0 });
         // Ignore the result: an error is in the reply too.
         let _ = batch.execute(db, run, spec, args, &mut out);
-        let has_written = batch.commit().expect("memory has no faults").position.is_some();
+        let has_written = batch.commit().expect("in-memory storage cannot fail").position.is_some();
 
         let reply = Reply::read(&mut out.bytes()).expect("a command has a reply");
         (reply, has_written)
@@ -288,7 +288,7 @@ impl Reference {
             value = KeyValue::read(ctx, name, self.held.get(key))?;
             Ok(())
         });
-        looked.expect("memory has no faults");
+        looked.expect("in-memory storage cannot fail");
 
         // An unchanged value is read as the same `Rc`.
         let before = put(&mut self.held, key, value.clone());
@@ -317,7 +317,7 @@ impl Reference {
         // The model replies only in the forms of RESP2.
         let reply = model::run(&mut expected, db, Call { args: &args, ..call });
         if protocol == Protocol::Resp2 && !reply.allows(call.given) {
-            return Some(format!("it replies {}, and the model {reply}", call.given));
+            return Some(format!("it replied {}, but the model expects {reply}", call.given));
         }
 
         model::expire(&mut expected, call.now_ms);
@@ -325,7 +325,7 @@ impl Reference {
             let found = entry_in(&found, key);
             let expected = entry_in(&expected, key);
             if found != expected {
-                return Some(format!("it leaves {} as {found:?}, and the model as {expected:?}", key.1.escape_ascii()));
+                return Some(format!("it left {} as {found:?}, but the model expects {expected:?}", key.1.escape_ascii()));
             }
         }
         None

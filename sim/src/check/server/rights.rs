@@ -96,7 +96,7 @@ impl UserRights {
             user.clone()
         };
         let Some(name) = judged_user else {
-            return ensure(has_run, "wrong-rights", || format!("the default user is refused; {reply}"));
+            return ensure(has_run, "wrong-rights", || format!("the default user was denied access; {reply}"));
         };
 
         let allows = |rules: &[String]| {
@@ -109,7 +109,7 @@ impl UserRights {
         let possible = self.since(&name, began);
         let is_followed = !possible.is_empty();
         if is_followed && !possible.iter().any(|rules| allows(rules) == has_run) {
-            let why = format!("a user's rules are not obeyed; {} gets {reply} under {possible:?}", show(args));
+            let why = format!("a reply contradicts the user's ACL rules; {} got {reply} under {possible:?}", show(args));
             return Err(("wrong-rights", why));
         }
 

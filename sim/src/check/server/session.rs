@@ -185,7 +185,7 @@ impl ServerModel {
 
         ensure(session.unread.starts_with(bytes), "wrong-reply", || {
             let received = bytes.escape_ascii().to_string();
-            format!("a client receives other bytes than its session has sent; {received:.100}")
+            format!("a client received bytes that its session did not send; {received:.100}")
         })?;
         session.unread.drain(..bytes.len());
         session.owed_bytes = session.owed_bytes.saturating_sub(bytes.len());
@@ -203,7 +203,7 @@ impl ServerModel {
         let unsent = session.executions.iter().find(|execution| execution.write.is_some());
         let unread = if session.owed_bytes > 0 { session.last_write.as_ref() } else { None };
         let Some(write) = unsent.or(unread) else { return Ok(()) };
-        Err(("lost-reply", format!("a connection ends without the reply to a write; {}", show(&write.command.args))))
+        Err(("lost-reply", format!("a connection closed before the reply to a write; {}", show(&write.command.args))))
     }
 
     /// Checks the replies and messages that a session is about to send.
@@ -217,7 +217,7 @@ impl ServerModel {
         while !rest.is_empty() {
             let from_frame = rest;
             let Some(reply) = Reply::read(&mut rest) else {
-                return Err(("wrong-reply", "a session sends half a reply".to_owned()));
+                return Err(("wrong-reply", "a session sent an incomplete reply".to_owned()));
             };
             let frame = &from_frame[..from_frame.len() - rest.len()];
             session.unread.extend(frame);
@@ -328,7 +328,7 @@ impl ServerModel {
             }
         } else if needs_batch && has_succeeded {
             let why =
-                format!("no stored batch has given a reply; {reply} to {} in database {}", show(args), session.db);
+                format!("a reply matches no committed batch; {reply} to {} in database {}", show(args), session.db);
             return Err(("wrong-reply", why));
         }
 
@@ -421,7 +421,7 @@ impl ServerModel {
         } else {
             !STORE_REPAIRS.matches(text) || has_bad_disk(node)
         };
-        ensure(has_cause, "error-without-cause", || format!("{} fails, and no fault explains it; {text}", spec.name))
+        ensure(has_cause, "error-without-cause", || format!("{} failed, and no fault explains it; {text}", spec.name))
     }
 
     /// Checks that the server watches each key of a `WATCH` in the selected database, if that is known.
@@ -460,7 +460,7 @@ impl ServerModel {
             }
 
             if cache.known_until(key).is_some_and(|known| known < modification.changed) {
-                return Err(("stale-cache", format!("a client is not told of a changed key; {}", key.escape_ascii())));
+                return Err(("stale-cache", format!("a client received no invalidation for a changed key; {}", key.escape_ascii())));
             }
         }
         Ok(())
@@ -474,7 +474,7 @@ impl SessionModel {
         let is_garbled = |text: &str| text.starts_with("ERR Protocol") || text.starts_with("ERR unknown command");
         match self.requests.pop_front() {
             Some(request) if !reply.error().is_some_and(is_garbled) => Ok(request),
-            _ => Err(("wrong-reply", format!("a reply belongs to no request; {reply}"))),
+            _ => Err(("wrong-reply", format!("a reply matches no request; {reply}"))),
         }
     }
 
@@ -518,7 +518,7 @@ impl SessionModel {
                 true
             }
         };
-        ensure(is_right, "wrong-reply", || format!("a transaction has a wrong state; {reply} to {name}"))
+        ensure(is_right, "wrong-reply", || format!("a transaction is in the wrong state; {reply} to {name}"))
     }
 
     /// Discards the oldest executions, whose results the client never received. None may have written, unless an error
@@ -527,7 +527,7 @@ impl SessionModel {
         let write = self.executions.drain(..count).find(|execution| execution.write.is_some());
         match write {
             Some(write) if !self.is_in_doubt => {
-                let why = format!("a write is answered as if it had not run; {}", show(&write.command.args));
+                let why = format!("a write ran, but its reply says that it did not; {}", show(&write.command.args));
                 Err(("false-refusal", why))
             }
             _ => Ok(()),

@@ -60,7 +60,7 @@ impl ServerModel {
             applies("a deposed leader redirects its blocked clients", DISK_OR_STALL, node, since(copy.deposed_ns));
         let is_late = now_ns() - copy.deposed_ns >= REDIRECTED_NS;
         ensure(!(is_bound && is_late), "wrong-wait", || {
-            format!("a blocked client stays at a node that no longer leads; {}", show(&waiter.args))
+            format!("a client is still blocked on a deposed leader; {}", show(&waiter.args))
         })
     }
 
@@ -95,7 +95,7 @@ impl ServerModel {
             match self.reference.run(&content, waiter.request.db, call, Protocol::Resp2).reply {
                 None | Some(Reply::Null | Reply::Error(_)) => {}
                 Some(reply) => {
-                    let why = format!("a blocked client is passed over; {} could have {reply}", show(&waiter.args));
+                    let why = format!("a blocked client was skipped; {} could have received {reply}", show(&waiter.args));
                     self.passed_over.insert(place.fiber, why);
                 }
             }

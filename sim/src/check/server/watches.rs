@@ -66,7 +66,7 @@ impl ServerModel {
 
         if let Some(broken) = own.iter().find(|watch| watch.is_broken(content, now_ms)) {
             return ensure(!runs, "wrong-watch", || {
-                format!("EXEC runs although a watched key has changed; {}", broken.key.1.escape_ascii())
+                format!("EXEC ran although a watched key had changed; {}", broken.key.1.escape_ascii())
             });
         }
         if runs {
@@ -77,7 +77,7 @@ impl ServerModel {
         let may_watch_elsewhere = self.is_cluster && own.is_empty();
         ensure(is_touched || may_watch_elsewhere, "wrong-watch", || {
             let name = own.first().map_or(&[][..], |watch| &watch.key.1);
-            format!("EXEC is refused although no watched key was written; {}", name.escape_ascii())
+            format!("EXEC aborted although no watched key was written; {}", name.escape_ascii())
         })
     }
 }

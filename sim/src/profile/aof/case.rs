@@ -14,7 +14,7 @@ pub use self::{LogPosition as Place, ManifestOutcome as ManifestFate};
 
 /// The case-file representation of [`FlushStrategy`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "each is the strategy of the same name")]
+#[allow(missing_docs, reason = "each variant mirrors the strategy of the same name")]
 pub enum Strategy {
     Sync,
     Async,
@@ -222,7 +222,7 @@ pub struct Follower {
 
 /// The case-file representation of the log options.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "each is the option of the same name")]
+#[allow(missing_docs, reason = "each field mirrors the option of the same name")]
 pub struct AofOptions {
     pub segment_bytes: u64,
     pub strategy: Strategy,
@@ -268,7 +268,7 @@ impl AofOptions {
             encryption: (self.key > 0).then(|| {
                 let keys = (1..=KEYS).map(|key| (key, [key as u8; 32]));
                 let current = 1 + (self.key + opening as u32) % KEYS;
-                KeyRing::new(current, keys).expect("the keys are good")
+                KeyRing::new(current, keys).expect("the encryption keys are valid")
             }),
             ..AofConfig::default()
         };

@@ -122,10 +122,10 @@ impl Client {
                 if !ticket.is_durable() || self.aof.durable() < ticket.end() {
                     let end = ticket.end();
                     let durable = self.aof.durable();
-                    self.shared.fail("ack", format!("step {id} was waited for up to {end}; durable is {durable}"));
+                    self.shared.fail("ack", format!("the wait in step {id} returned before {end} was durable; the durable position is {durable}"));
                 }
             }
-            Err(error) => self.shared.trouble(|| format!("the wait of step {id}"), &error),
+            Err(error) => self.shared.trouble(|| format!("wait in step {id}"), &error),
         }
     }
 
@@ -164,7 +164,7 @@ impl Client {
                 }
                 if fence < before {
                     // The disk may have lost the end of the manifest, which looks like a torn write.
-                    let message = format!("step {id} appended at fence {fence}; {before} was seen");
+                    let message = format!("step {id} appended at fence {fence}; fence {before} had already been observed");
                     self.shared.fail_unless_damaged("fence", message);
                 }
                 self.shared.append_returned(id, id_min, (&ticket).into());
@@ -179,7 +179,7 @@ impl Client {
                     self.shared.append_refused(id);
                 }
                 Some(LogError::NextId { .. } | LogError::Fenced { .. }) => {
-                    self.shared.fail("fence", format!("step {id} was refused wrongly: {error}"));
+                    self.shared.fail("fence", format!("step {id} was wrongly rejected: {error}"));
                 }
                 _ => self.refused(id, &error),
             },
@@ -196,7 +196,7 @@ impl Client {
                 if got.id != id {
                     return self.shared.fail("wrong-read", format!("step {step} asked for id {id} and got {}", got.id));
                 }
-                let who = format!("the read of step {step}");
+                let who = format!("read in step {step}");
                 if self.shared.judge(&who, &got) {
                     reader::seen(&self.shared, &self.aof, &who, &got, false);
                 }
@@ -260,7 +260,7 @@ impl Client {
         match watch.wait_past(durable, Some(Duration::from_micros(us.into()))) {
             Ok(Some(said)) if said <= durable || said > self.aof.durable() => {
                 let now = self.aof.durable();
-                self.shared.fail("watch", format!("the watch of {durable} says {said}; durable is {now}"));
+                self.shared.fail("watch", format!("a watch from {durable} returned {said}; the durable position is {now}"));
             }
             Ok(_) => {}
             Err(error) => self.shared.complain(|| "watch".into(), &error),

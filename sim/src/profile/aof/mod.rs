@@ -74,7 +74,7 @@ fn focus_on_archive(seed: u64, world: &mut WorldConfig, workload: &mut case::Wor
         &mut faults.remote_damaged,
     ];
     let kind = roll(seed, "focus", 2) as usize % kinds.len();
-    *kinds.into_iter().nth(kind).expect("below their number") = rate;
+    *kinds.into_iter().nth(kind).expect("the index is in range") = rate;
     workload.options.archive = true;
 }
 
@@ -123,7 +123,7 @@ fn archive_faults(faults: &mut FaultConfig, seed: u64) {
 
 /// Runs a case.
 pub fn run(case: &Case) -> Run {
-    let Workload::Aof(workload) = &case.workload else { panic!("a case of profile {}", case.profile) };
+    let Workload::Aof(workload) = &case.workload else { panic!("unexpected workload for profile {}", case.profile) };
     drive::run::<Subject>(&case.world, workload)
 }
 
@@ -154,7 +154,7 @@ fn tamper(harness: &mut Harness, shared: &Shared, outcome: ManifestOutcome) {
         }
     };
     let synced = done.and_then(|()| disk.sync_dir(&dir));
-    assert!(synced.is_ok(), "nothing fails in the body of a run: {synced:?}");
+    assert!(synced.is_ok(), "no faults are injected outside a process: {synced:?}");
     shared.with(|state| {
         state.own.manifest_kept = false;
         state.own.manifest_always_kept = false;

@@ -96,7 +96,7 @@ impl common::Subject for Subject {
         }
 
         append_once_more(shared, &aof);
-        shared.verify(&aof, "of the last opening");
+        shared.verify(&aof, "in the final open");
         // Allow time for the background thread.
         let due = remains::due(env, shared, &aof);
         env.sleep(Duration::from_micros(shared.plan().workload.options.background_us * 40));
@@ -264,7 +264,7 @@ fn append_once_more(shared: &Shared, aof: &Aof<SimEnv>) {
         aof.append(&crate::check::aof_record::encode(stamp)).and_then(|ticket| ticket.wait().map(|()| ticket));
     match appended {
         Ok(ticket) => shared.append_returned(OWN_STEP, id_min, (&ticket).into()),
-        Err(error) => shared.complain(|| "the last append".into(), &error),
+        Err(error) => shared.complain(|| "the final append".into(), &error),
     }
 }
 

@@ -31,7 +31,7 @@ pub(super) fn seen(shared: &Shared, aof: &Aof<SimEnv>, who: &str, got: &Got, wri
     }
     if got.lsn >= aof.durable().0 {
         let durable = aof.durable();
-        shared.fail("past-durable", format!("{who} got id {} at {}; durable is {durable}", got.id, got.lsn));
+        shared.fail("past-durable", format!("{who} got id {} at {}; the durable position is {durable}", got.id, got.lsn));
     }
     shared.promise(got.id + 1);
 }
@@ -83,15 +83,15 @@ impl Reading<'_> {
             let stopped = match until {
                 Bound::None => false,
                 Bound::Count(most) => {
-                    self.check(count <= most, || format!("gave {count} records of {most}"));
+                    self.check(count <= most, || format!("returned {count} records with a limit of {most}"));
                     count == most
                 }
                 Bound::Bytes(most) => {
-                    self.check(bytes <= most, || format!("gave {bytes} bytes of {most}"));
+                    self.check(bytes <= most, || format!("returned {bytes} bytes with a limit of {most}"));
                     true
                 }
                 Bound::Back(_) => {
-                    self.check(next.is_none_or(|next| next <= end), || format!("went on to {next:?}, past {end}"));
+                    self.check(next.is_none_or(|next| next <= end), || format!("continued to {next:?}, past {end}"));
                     next.is_none_or(|next| next >= end)
                 }
             };
@@ -99,7 +99,7 @@ impl Reading<'_> {
             let most = self.shared.first_most(self.env);
             let behind = next.or(started.id.filter(|id| *id >= most)).is_some_and(|next| next < durable);
             self.check(stopped || !behind || count >= 400, || {
-                format!("ended before id {next:?}; before it began everything before {durable} was durable")
+                format!("ended before id {next:?}; all records before {durable} were durable when it began")
             });
         }
     }
@@ -129,13 +129,13 @@ impl Reading<'_> {
                 Some(Err(error)) => {
                     self.error(&error, next.or(start.id));
                     let more = (0..2).any(|_| cursor.next_ref().is_some());
-                    self.check(!more, || format!("goes on after: {error}"));
+                    self.check(!more, || format!("continued after an error: {error}"));
                     return Ended::Error;
                 }
             };
 
             match next {
-                Some(due) => self.check(record.id == due, || format!("gave id {} where {due} was due", record.id)),
+                Some(due) => self.check(record.id == due, || format!("returned id {}, expected {due}", record.id)),
                 None => self.first(&record, start),
             }
 
@@ -160,7 +160,7 @@ impl Reading<'_> {
         let before = self.shared.with(|state| state.history.known.get(&(record.id - 1)).copied());
         match start.from {
             CursorStart::First => {
-                self.check(record.id <= most, || format!("began with id {}; {most} must be there", record.id));
+                self.check(record.id <= most, || format!("began with id {}; id {most} must be retained", record.id));
             }
             CursorStart::Id(id) => {
                 self.check(record.id == id, || format!("began with id {} instead of {id}", record.id))
@@ -168,12 +168,12 @@ impl Reading<'_> {
             CursorStart::Time(ts) => {
                 let skipped = before.is_some_and(|before| before.ts >= ts) && record.id > most;
                 let right = record.ts >= ts && !skipped;
-                self.check(right, || format!("began with id {} at {}, asked for time {ts}", record.id, record.ts));
+                self.check(right, || format!("began with id {} at {} when seeking to time {ts}", record.id, record.ts));
             }
             CursorStart::Lsn(lsn) => {
                 let skipped = before.is_some_and(|before| before.lsn >= lsn.0) && record.id > most;
                 let right = record.lsn >= lsn.0 && !skipped;
-                self.check(right, || format!("began with id {} at {}, asked for {lsn}", record.id, record.lsn));
+                self.check(right, || format!("began with id {} at {} when seeking to {lsn}", record.id, record.lsn));
             }
             CursorStart::TailMinus(_) => {}
         }
@@ -259,11 +259,11 @@ pub(super) fn read_only(env: &SimEnv, shared: &Shared, step: StepId) {
             Ok(record) => {
                 let got = got(&record);
                 if next.is_some_and(|next| next != got.id) {
-                    return shared.fail("cursor", format!("{who} gave id {} where {next:?} was due", got.id));
+                    return shared.fail("cursor", format!("{who} returned id {}, expected {next:?}", got.id));
                 }
                 if next.is_none() && got.id > may_go() {
                     return shared
-                        .fail("cursor", format!("{who} began with id {}; {} must be there", got.id, may_go()));
+                        .fail("cursor", format!("{who} began with id {}; id {} must be retained", got.id, may_go()));
                 }
                 if let Err(message) = shared.with(|state| state.history.judge_or_truncated(&got)) {
                     return shared.fail("wrong-read", format!("{who}: {message}"));

@@ -68,13 +68,13 @@ pub(super) fn are_accounted_for(env: &SimEnv, shared: &Shared) {
         // One was created ahead, and one comes from the last dropped segment.
         let most = RESERVES + shared.plan().workload.options.spare_segments.max(1) + 2;
         if spares < RESERVES {
-            shared.fail_unless_damaged("reserve", format!("{} holds {spares} spares: {names:?}", dir.display()));
+            shared.fail_unless_damaged("reserve", format!("{} contains {spares} spare files: {names:?}", dir.display()));
         }
 
         if spares > most {
             shared.fail_unless_damaged(
                 "stray-file",
-                format!("{} holds {spares} spares, at most {most} are kept", dir.display()),
+                format!("{} contains {spares} spare files, but the limit is {most}", dir.display()),
             );
         }
 
@@ -83,7 +83,7 @@ pub(super) fn are_accounted_for(env: &SimEnv, shared: &Shared) {
         let is_numbered = |name: &str| [".log", ".spare", ".upload"].iter().any(|suffix| name.ends_with(suffix));
         let strays = |name: &&String| !is_numbered(name) && !known.contains(&name.as_str());
         if let Some(stray) = names.iter().find(strays) {
-            shared.fail_unless_damaged("stray-file", format!("{} holds {stray}", dir.display()));
+            shared.fail_unless_damaged("stray-file", format!("{} contains the stray file {stray}", dir.display()));
         }
     }
 
@@ -102,6 +102,6 @@ fn objects(env: &SimEnv, shared: &Shared) {
     let late = SimArchive.landed_late();
     if let Some(key) = SimArchive.objects().keys().find(|key| !named.contains(key) && !late.contains(*key)) {
         shared
-            .fail_unless_damaged("stray-object", format!("the archive holds {key}, which the manifest does not name"));
+            .fail_unless_damaged("stray-object", format!("the archive contains {key}, which is not in the manifest"));
     }
 }

@@ -46,7 +46,7 @@ pub(super) fn is_found(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) {
         Ok(report) => format!("reports {:?}", report.faults),
         Err(error) => format!("fails: {error}"),
     };
-    shared.fail("damage-missed", format!("{name} is damaged at offset {offset}, and the verification {wrong}"));
+    shared.fail("damage-missed", format!("{name} is corrupted at offset {offset}, but verification {wrong}"));
 }
 
 /// Changes a bit of the segment's object, or cuts it. Returns its key and the offset.

@@ -241,7 +241,7 @@ mod tests {
     fn an_unanswered_append_before_all_others_may_have_expired() {
         let limits = [(Some(1_000), None)];
         assert_eq!(retained(&history(1, 4), &limits, 2_500), 5);
-        assert_eq!(retained(&history(1, 0), &limits, 2_500), 1, "an answered one has its time");
+        assert_eq!(retained(&history(1, 0), &limits, 2_500), 1, "an acknowledged append has a known timestamp");
         assert_eq!(retained(&history(1, 4), &[(None, None)], 2_500), 1, "nothing expires");
     }
 }

@@ -190,7 +190,7 @@ fn insist_on_keys(env: &SimEnv, shared: &Rc<Shared>) {
             if left().is_zero() {
                 env.violation(
                     "no-progress",
-                    format!("{call:?} of key {key} is not done {HEALED:?} after the last fault{}", described(shared)),
+                    format!("{call:?} on key {key} has not completed {HEALED:?} after the last fault{}", described(shared)),
                 );
             }
         }
@@ -212,7 +212,7 @@ fn insist_on_same(env: &SimEnv, shared: &Rc<Shared>) {
     let all = || (0..shared.workload.groups.into()).map(progress).collect::<Vec<_>>();
     while !all().iter().all(is_same) {
         if until.since(env.now()).is_zero() {
-            let what = format!("{HEALED:?} after the last fault the groups stand at {:?} of their logs", all());
+            let what = format!("the groups have not converged {HEALED:?} after the last fault; log positions: {:?}", all());
             env.violation("no-progress", what);
         }
         env.sleep(LOOK);

@@ -51,7 +51,7 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
 /// # Panics
 /// The case belongs to another profile, or this system does not support clusters.
 pub fn run(case: &Case) -> Run {
-    let Workload::Cluster(workload) = &case.workload else { panic!("a case of profile {}", case.profile) };
+    let Workload::Cluster(workload) = &case.workload else { panic!("unexpected workload for profile {}", case.profile) };
     if workload.needs_server() {
         return super::node::run(case);
     }
@@ -62,7 +62,7 @@ pub fn run(case: &Case) -> Run {
     #[cfg(target_os = "linux")]
     return drive::run(&case.world, workload);
     #[cfg(not(target_os = "linux"))]
-    panic!("{} nodes cannot run here: clusters are for Linux", workload.nodes);
+    panic!("cannot run {} nodes: clusters require Linux", workload.nodes);
 }
 
 /// These bugs need a failing device, a crash at one moment of a snapshot or a change of members, a late refusal, or a

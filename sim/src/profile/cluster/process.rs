@@ -2,7 +2,7 @@
 //!
 //! The main thread receives frames. It passes frames of other nodes to the node, and starts a thread for each client
 //! request.
-#![expect(clippy::disallowed_types, reason = "the lock of a checker must be no switch point")]
+#![expect(clippy::disallowed_types, reason = "a checker's lock must not be a scheduling point")]
 
 use super::case::Workload;
 use super::shared::{Shared, disk};
@@ -132,12 +132,12 @@ impl Opened {
             }
             if frame.from != self.number && frame.from <= self.shared.workload.nodes {
                 if !self.node.receive(&frame.bytes) {
-                    self.env.violation("strange-frame", format!("node {} does not understand a frame", self.number));
+                    self.env.violation("strange-frame", format!("node {} failed to decode a frame", self.number));
                 }
                 continue;
             }
 
-            match serde_json::from_slice(&frame.bytes).expect("a frame from outside") {
+            match serde_json::from_slice(&frame.bytes).expect("clients send valid frames") {
                 Asked::Batch { number, key, calls } => {
                     let opened = self.clone();
                     let execute = move || opened.answer(frame.from, number, key, &calls);
@@ -164,7 +164,7 @@ impl Opened {
         }
         match checked {
             Ok(wrong) => self.insist("databases-apart", wrong.first().map_or(Ok(()), |first| Err(first.clone()))),
-            Err(error) => self.shared.complain(format!("check of the databases of node {}", self.number), &error),
+            Err(error) => self.shared.complain(format!("database self-check on node {}", self.number), &error),
         }
     }
 
@@ -316,7 +316,7 @@ impl Reply {
         let disks = (1..).zip(self.disks_lost.iter().zip(&now));
         let count = disks.filter(holds).count();
         if count <= voters.len() / 2 {
-            let what = format!("node {} confirms {write:?}, which {count} of {} disks hold", self.number, voters.len());
+            let what = format!("node {} acknowledged {write:?}, which is on only {count} of {} disks", self.number, voters.len());
             self.env.violation("unsaved-reply", what);
         }
     }
@@ -341,7 +341,7 @@ impl Net for Watched {
             self.env.violation("broken-promise", what);
         }
 
-        for (group, message) in decode_messages(&message).expect("a message of a node") {
+        for (group, message) in decode_messages(&message).expect("nodes send valid messages") {
             let allowed = || self.promises.allows(group, &message, &durable);
             if let Err(what) = durable.covers(group, &message).and_then(|()| allowed()) {
                 self.env.violation("broken-promise", what);
@@ -353,6 +353,6 @@ impl Net for Watched {
                 self.env.violation("part-out-of-turn", what);
             }
         }
-        self.net.post(u8::try_from(to.0).expect("the number of a node"), message);
+        self.net.post(u8::try_from(to.0).expect("a valid node number"), message);
     }
 }

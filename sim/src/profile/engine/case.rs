@@ -224,7 +224,7 @@ impl Default for End {
 
 /// The case-file representation of the engine options.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "each is the option of the same name")]
+#[allow(missing_docs, reason = "each field mirrors the option of the same name")]
 pub struct EngineOptions {
     pub memtable_bytes: usize,
     pub immutable_memtables_max: usize,

@@ -59,7 +59,7 @@ impl Client {
                 engine.force_compaction()?;
                 let keys = engine.statistics().keys;
                 if keys.iter().any(|of| of.key != key) {
-                    let message = format!("step {id}: all was rewritten with key {key}, and there is {keys:?}");
+                    let message = format!("step {id}: a full compaction with encryption key {key} left other keys in use: {keys:?}");
                     shared.fail("old-key", message);
                 }
                 Ok(())

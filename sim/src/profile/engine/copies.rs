@@ -207,7 +207,7 @@ fn look_after_backups(env: &SimEnv, shared: &Shared) {
 fn saw(shared: &Shared, copy: &Copy, content: Content, seq: u64) {
     if let Some((_, told)) = copy.made.filter(|(_, told)| *told != seq) {
         // A corrupted log tail looks like a torn write.
-        let what = format!("it opens at sequence {seq}, told was {told}");
+        let what = format!("it opened at sequence {seq}, but its creation reported {told}");
         return shared.complain_beside(|| copy.name(), &Error::corruption(&checkpoint_dir(copy.step), 0, what));
     }
 

@@ -28,7 +28,7 @@ pub(super) fn look(env: &SimEnv, shared: &Shared, step: StepId) {
     match read(env, shared) {
         Ok(None) => {}
         Ok(Some((_, seq))) if seq < least => {
-            let message = format!("step {step}: the read-only view ends at sequence {seq}, {least} was acknowledged");
+            let message = format!("step {step}: the read-only view ends at sequence {seq}, but {least} was acknowledged");
             shared.fail("wrong-read", message);
         }
         Ok(Some((content, seq))) => {
@@ -52,7 +52,7 @@ fn read(env: &SimEnv, shared: &Shared) -> aidb::Result<Option<(Content, u64)>> {
         let twin = view.keyspace("twin")?;
         let Some(other) = shared.read_once(twin.iter(), true)? else { return Ok(None) };
         if content != other {
-            let message = format!("a read-only keyspace holds {other:?}, the default one {content:?}");
+            let message = format!("a read-only keyspace contains {other:?}, but the default keyspace contains {content:?}");
             shared.fail("keyspaces-apart", message);
             return Ok(None);
         }

@@ -129,7 +129,7 @@ fn go_on(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Resul
     let begun = Trial { step, before: None, log_is_damaged: false, losses: None };
     // Recorded first, here as below, because a crash may interrupt the next step.
     let mut trial = shared.with(|state| state.own.trial.get_or_insert(begun).clone());
-    assert_eq!(trial.step, step, "a checkpoint is repaired to the end before the next one is judged");
+    assert_eq!(trial.step, step, "a checkpoint's repair must finish before the next one is checked");
     if trial.before.is_none() {
         trial.before = read(env, shared, dir, &options, |engine| load_anew(engine, step))?;
     }
@@ -143,7 +143,7 @@ fn go_on(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Resul
             shared.with(|state| state.own.trial = Some(Trial { log_is_damaged, ..trial.clone() }));
             damage(env, step, &path).map_err(|error| Error::io("damage", &path, error))?;
             let losses = Losses::of(&repair(true)?, log_is_damaged);
-            env.note(u64::from(step), || format!("damaged {}: {losses:?}", path.display()));
+            env.note(u64::from(step), || format!("corrupted {}: {losses:?}", path.display()));
             shared.with(|state| state.own.trial = Some(Trial { losses: Some(losses.clone()), ..trial.clone() }));
             losses
         }
@@ -159,7 +159,7 @@ fn go_on(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Resul
         }
     };
     if again.needed && !is_struck() {
-        shared.fail("repair", format!("step {step}: {report}; a second one finds: {again}"));
+        shared.fail("repair", format!("step {step}: {report}; a second repair found: {again}"));
     }
 
     let Some(after) = read(env, shared, dir, &options, |_| Ok(()))? else { return Ok(()) };

@@ -247,7 +247,7 @@ impl Reducer {
 fn fields(options: &EngineOptions) -> serde_json::Map<String, serde_json::Value> {
     match serde_json::to_value(options) {
         Ok(serde_json::Value::Object(fields)) => fields,
-        other => panic!("options are an object: {other:?}"),
+        other => panic!("options must serialize to an object: {other:?}"),
     }
 }
 

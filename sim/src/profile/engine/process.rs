@@ -126,7 +126,7 @@ fn leave(env: &SimEnv, shared: &Shared, opened: Opened, close: bool) {
         }
         env.sleep(Duration::from_millis(1));
     }
-    shared.fail("events", "the listener was not told that the engine was closed".into());
+    shared.fail("events", "the listener was not notified that the engine closed".into());
 }
 
 /// Opens the database. Errors are recorded, and transient ones retried.
@@ -158,7 +158,7 @@ pub(super) fn read_keyspaces(shared: &Shared, opened: &Opened, backward: bool) -
     {
         let Some(other) = shared.read_once(snapshot.of(twin)?.iter(), !backward)? else { return Ok(None) };
         if *content != other {
-            let message = format!("a keyspace holds {other:?}, the default one {content:?}");
+            let message = format!("a keyspace contains {other:?}, but the default keyspace contains {content:?}");
             shared.fail("keyspaces-apart", message);
             return Ok(None);
         }

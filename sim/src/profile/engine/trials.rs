@@ -214,7 +214,7 @@ impl Trial<'_> {
             let found = found.map(String::from_utf8_lossy);
             let due = due.value.as_deref().map(String::from_utf8_lossy);
             self.shared
-                .fail("wrong-read", format!("after step {step} of the trial key {key} has {found:?}, not {due:?}"));
+                .fail("wrong-read", format!("after trial step {step}, key {key} has {found:?}, expected {due:?}"));
         }
     }
 
@@ -257,7 +257,7 @@ impl Trial<'_> {
         let is_limited = rate > 0 && self.engine.statistics().stall_stops == stops;
         if is_limited && took < Duration::from_micros(LARGE_BYTES * 1_000_000 / rate) {
             let bytes = TIMED_VALUES * LARGE_BYTES;
-            self.shared.fail("rate", format!("a flush of {bytes} bytes takes {took:?}, at {rate} bytes a second"));
+            self.shared.fail("rate", format!("flushing {bytes} bytes took {took:?} with a rate limit of {rate} bytes per second"));
         }
         Ok(())
     }
@@ -281,7 +281,7 @@ impl Trial<'_> {
         let live_bytes = (0..4).map(reading).min().unwrap_or(0);
         if live_bytes > count * LARGE_BYTES / 2 {
             self.shared
-                .fail("garbage", format!("all keys are deleted, and {live_bytes} bytes do not count as garbage"));
+                .fail("garbage", format!("all keys are deleted, but {live_bytes} bytes are not counted as garbage"));
         }
         Ok(())
     }
@@ -294,7 +294,7 @@ impl Trial<'_> {
         let log = verify(self.env, &Path::new(DIR).join("wal"), false)?;
         // A log of an eighth of a segment is not worth the syncs.
         if log.records > 0 && log.bytes > self.options.wal_segment_bytes / 8 {
-            let message = format!("all commits are in tables, and the closed log keeps {} bytes", log.bytes);
+            let message = format!("all commits are flushed, but the closed WAL retains {} bytes", log.bytes);
             self.shared.fail("kept", message);
         }
         Ok(())

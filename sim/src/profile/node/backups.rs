@@ -66,8 +66,8 @@ impl TargetCopy {
     fn open(&self, env: &SimEnv, dir: &str) -> aidb::Result<Repository<SimEnv>> {
         for (name, bytes) in &self.files {
             let path = Path::new(dir).join(name);
-            env.disk().create_dir_all(path.parent().expect("a directory")).expect("the body of a run meets no faults");
-            write_file_atomic(env.disk(), &path, bytes).expect("the body of a run meets no faults");
+            env.disk().create_dir_all(path.parent().expect("a directory")).expect("no faults are injected outside a process");
+            write_file_atomic(env.disk(), &path, bytes).expect("no faults are injected outside a process");
         }
         Repository::open(env.clone(), dir, None)
     }
@@ -97,7 +97,7 @@ impl Client {
         } else {
             let copy = TargetCopy::of(node, None);
             self.shared.with(|state| state.targets.push(copy));
-            Err(format!("no backup succeeds; node {node}, {outcome:?}"))
+            Err(format!("backups keep failing; node {node}, {outcome:?}"))
         }
     }
 
@@ -131,7 +131,7 @@ impl Client {
         let has_backup = self.back_up(node, None).is_ok();
         let world = world();
         let disk = || world.disks[usize::from(node)].borrow_mut();
-        self.tell(node, || format!("harms its backup-target: {fault:?}"));
+        self.tell(node, || format!("injects a backup-target fault: {fault:?}"));
         if !matches!(fault, TargetFault::RefuseDeletes(_)) {
             // With this setting, an empty server refuses to start if its backup is corrupted or missing.
             let setting = ("backup-restore-if-empty".to_owned(), "no".to_owned());
@@ -155,7 +155,7 @@ impl Client {
                 if let Err(why) = outcome
                     && why.contains("permission denied")
                 {
-                    self.env.violation("lost-backup", format!("a backup depends on a delete; {why}"));
+                    self.env.violation("lost-backup", format!("a backup failed because it could not delete a file; {why}"));
                 }
             }
             TargetFault::Vanish => {
@@ -169,7 +169,7 @@ impl Client {
                 let is_acknowledged = self.ask_node(node, "BACKUP").is_done();
                 let is_unmounted = disk().unmounted.take().is_some();
                 if is_unmounted && is_acknowledged {
-                    self.env.violation("lost-backup", format!("a backup has gone to a mount point; node {node}"));
+                    self.env.violation("lost-backup", format!("a backup was written to an unmounted target; node {node}"));
                 }
             }
         }
@@ -220,7 +220,7 @@ pub(super) fn judge(harness: &mut Harness, shared: &Shared) {
     for (began, file) in &files {
         let databases = empty_databases(&env);
         let path = Path::new("/backup.rdb");
-        write_file_atomic(env.disk(), path, file).expect("the body of a run meets no faults");
+        write_file_atomic(env.disk(), path, file).expect("no faults are injected outside a process");
 
         let judged = match dump::load(&env, &databases, path, CONTEXT, &mut |_, _| {}) {
             Ok(_) => check_cut(shared, &databases, *began),
@@ -254,7 +254,7 @@ fn judge_target(env: &SimEnv, shared: &Shared, target: &TargetCopy, dir: &str, l
     let newest = listed.last().map_or(0, |backup| backup.number);
     let is_gone = newest < *least || (is_acknowledged && newest == 0);
     if is_gone && !is_replaced {
-        return Err(("lost-backup", "an acknowledged backup is gone".to_owned()));
+        return Err(("lost-backup", "an acknowledged backup is missing".to_owned()));
     }
     if is_acknowledged {
         *least = newest;
@@ -285,12 +285,12 @@ fn judge_target(env: &SimEnv, shared: &Shared, target: &TargetCopy, dir: &str, l
 }
 
 fn empty_databases(env: &SimEnv) -> Databases<SimEnv> {
-    Databases::open(Arc::new(MemoryStore::in_env(env.clone())), SERVER_DATABASES).expect("memory has no faults")
+    Databases::open(Arc::new(MemoryStore::in_env(env.clone())), SERVER_DATABASES).expect("in-memory storage cannot fail")
 }
 
 /// Checks that a restored backup is a state of the history, with the writes that were acknowledged before it `began`.
 fn check_cut(shared: &Shared, databases: &Databases<SimEnv>, began: Time) -> Result<(), String> {
-    let snapshot = databases.freeze(0).expect("memory has no faults");
+    let snapshot = databases.freeze(0).expect("in-memory storage cannot fail");
     let content = read_content(&snapshot).map_err(|failure| failure.text().into_owned())?;
     drop(snapshot);
     shared.with(|state| state.model.judge_backup(content, began))?;
@@ -323,17 +323,17 @@ fn check_metadata(shared: &Shared, databases: &Databases<SimEnv>, users: &[u8], 
     let is_cluster = shared.topology().is_cluster();
     let allowed = |register| shared.with(|state| state.registers.entry(register).or_default().allowed(began));
 
-    let libraries = databases.freeze(0).and_then(|data| data.libraries()).expect("memory has no faults").concat();
+    let libraries = databases.freeze(0).and_then(|data| data.libraries()).expect("in-memory storage cannot fail").concat();
     let version = super::metadata::version_of(&libraries);
     if is_cluster && !allowed((Metadata::Library, 0)).contains(&version) {
-        return Err(format!("a backup has an old library; it is that of step {version:?}"));
+        return Err(format!("a backup has a stale function library; it is from step {version:?}"));
     }
 
     // Outside a cluster, only single-server backups are checked here.
     let owner = if is_cluster { 0 } else { 1 };
     let needs_user = !allowed((Metadata::User, owner)).contains(&None);
     if needs_user && !String::from_utf8_lossy(users).contains("user app ") {
-        return Err("a backup lacks a user".to_owned());
+        return Err("a backup is missing a user".to_owned());
     }
     Ok(())
 }

@@ -58,7 +58,7 @@ pub(super) fn judge_former_increments(node: u8) -> Judged {
     let disk = world.disks[usize::from(node)].borrow();
     let newest = disk.file_paths().iter().filter_map(|path| number_of(path)).max();
     if disk.has_unsynced(disk.seq, |path| number_of(path).is_some_and(|number| Some(number) < newest)) {
-        return Err(("lost-write", format!("a log goes on behind an increment that is not synced; node {node}")));
+        return Err(("lost-write", format!("a new incremental AOF was started before the previous one was synced; node {node}")));
     }
     Ok(())
 }
@@ -149,7 +149,7 @@ impl Client {
         let garbage_bytes = GARBAGE_BYTES_MIN.max(GARBAGE_MEMTABLES * memtable_bytes) + UNFLUSHED_BYTES;
         if disk_bytes > live_bytes * 3 / 2 + garbage_bytes + SLACK_BYTES {
             let why =
-                format!("space does not come back; node {node} has {disk_bytes} bytes for {live_bytes} live ones");
+                format!("disk space was not reclaimed; node {node} uses {disk_bytes} bytes for {live_bytes} live bytes");
             return Err(("unbounded", why));
         }
         Ok(())
@@ -175,7 +175,7 @@ impl Client {
             let is_former =
                 named.iter().filter_map(|name| log_part(name)).any(|part| part.0 == kind && part.1 > number);
             if is_former && !named.contains(&name) {
-                return Err(("unbounded", format!("a former part of a log stays; {path} of node {node}")));
+                return Err(("unbounded", format!("an obsolete AOF part was not deleted; {path} on node {node}")));
             }
         }
         Ok(())

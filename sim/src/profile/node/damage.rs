@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 
 /// Files that are never corrupted, and why.
 const SPARED: [(&str, &str); 2] = [
-    ("/data/backup-last", "it has no checksum, and its damage stops backups until an operator deletes it"),
-    ("/data/backup-origin", "it has no checksum, and its damage stops backups until an operator deletes it"),
+    ("/data/backup-last", "it has no checksum, and corrupting it blocks backups until an operator deletes it"),
+    ("/data/backup-origin", "it has no checksum, and corrupting it blocks backups until an operator deletes it"),
 ];
 /// The bytes of the checksum at the end of an RDB file. They are 0 under `rdbchecksum no`.
 const RDB_CHECKSUM_BYTES: usize = 8;

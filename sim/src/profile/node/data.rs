@@ -130,7 +130,7 @@ impl Client {
         for key in &missed {
             let is_unchanged = after.get(key).is_some_and(|now| Rc::ptr_eq(now, &before[key]));
             if is_unchanged {
-                self.env.violation("wrong-scan", format!("a scan misses a key or its members; {}", key.escape_ascii()));
+                self.env.violation("wrong-scan", format!("a scan missed a key or its members; {}", key.escape_ascii()));
             }
         }
     }

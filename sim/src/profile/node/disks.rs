@@ -149,7 +149,7 @@ impl Client {
     /// Fails while a node has a corrupted table.
     pub(super) fn check_tables(&self, node: u8) -> Result<(), String> {
         match self.env.harmed_files(node).into_iter().find(|path| path.ends_with(".sst")) {
-            Some(path) => Err(format!("a damaged table stays; {path} of node {node}")),
+            Some(path) => Err(format!("a corrupted table was not replaced; {path} on node {node}")),
             None => Ok(()),
         }
     }
@@ -182,7 +182,7 @@ impl Client {
         let info = self.ask_node(node, "CLUSTER INFO").text().unwrap_or_default();
         let leads = count_field(&info, "aidb_cluster_groups_led_here") > 0;
         if self.shared.topology().nodes() == 3 && self.is_calm("a node with a slow disk hands over") && leads {
-            self.env.violation("no-progress", format!("a node with a slow disk still leads; node {node}"));
+            self.env.violation("no-progress", format!("a node with a slow disk is still the leader; node {node}"));
         }
     }
 
@@ -232,7 +232,7 @@ impl Client {
         self.env.sleep(4 * SECOND);
         let is_ready = self.ask_readiness(node).is_ok();
         if self.is_calm("a ready node can stand in for any other") && !is_ready {
-            let why = format!("the cluster stops although all nodes were ready; node {node} is new");
+            let why = format!("the cluster became unavailable although all nodes were ready; node {node} is new");
             self.env.violation("false-readiness", why);
         }
     }

@@ -67,7 +67,7 @@ impl Client {
             if count_field(&after, "aof_rewrites") > count_field(&before, "aof_rewrites") {
                 return Ok(());
             }
-            Err(format!("no rewrite begins; node {node}, {outcome:?}"))
+            Err(format!("the AOF rewrite did not start; node {node}, {outcome:?}"))
         });
     }
 
@@ -75,7 +75,7 @@ impl Client {
     fn set_again(&mut self, node: u8, name: &str) -> Result<(), String> {
         let shown = self.ask_node(node, format!("CONFIG GET {name}")).reply().unwrap_or(Reply::Null);
         let Some(value) = shown.elements().get(1).and_then(Reply::bytes) else {
-            return Err(format!("a setting is not shown; {name} at node {node}"));
+            return Err(format!("CONFIG GET omits a setting; {name} on node {node}"));
         };
 
         let request = ["CONFIG", "SET", name, &String::from_utf8_lossy(value)].map(str::to_owned).to_vec();
@@ -83,7 +83,7 @@ impl Client {
         if outcome.is_done() {
             return Ok(());
         }
-        Err(format!("a setting refuses its own value; {name} at node {node}, {outcome:?}"))
+        Err(format!("CONFIG SET rejected a setting's current value; {name} on node {node}, {outcome:?}"))
     }
 
     /// Checks that a read ends the idle time of a key.
@@ -96,7 +96,7 @@ impl Client {
         // A server that counts uses has no idle times.
         let Some(Reply::Integer(seconds)) = outcomes.remove(1).reply() else { return };
         if count("a read ends the idle time of a key", outcomes[0].is_done()) && seconds > 1 {
-            self.env.violation("wrong-reply", format!("a key is idle after its read; for {seconds} s"));
+            self.env.violation("wrong-reply", format!("a read did not reset a key's idle time; idle for {seconds} s"));
         }
     }
 
@@ -107,7 +107,7 @@ impl Client {
             if outcome.clone().reply() == Some(Reply::bulks([LEAVES; 2])) {
                 return Ok(());
             }
-            Err(format!("a value does not pass the formats of Lua; {outcome:?}"))
+            Err(format!("a value did not round-trip through cmsgpack and cjson; {outcome:?}"))
         });
     }
 }

@@ -229,7 +229,7 @@ fn act(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
         #[cfg(target_os = "linux")]
         Action::Intrude => client.intrude(node),
         #[cfg(not(target_os = "linux"))]
-        Action::Intrude => unreachable!("clusters are for Linux"),
+        Action::Intrude => unreachable!("clusters require Linux"),
         Action::Join(is_met) => client.join(*is_met),
         Action::Forget(target, prefers_down) => client.forget(node, *target, *prefers_down),
         Action::Wipe(with_outage) => client.wipe(node, *with_outage),

@@ -38,7 +38,7 @@ pub(super) fn judge_commit(shared: &Shared, node: u8, commit: &ObservedCommit<'_
 
     for change in commit.plan.changes().filter(|change| change.modifies && change.class != Class::Evicted) {
         if shared.node(node, |of| of.fenced_keys.iter().any(|key| key.as_bytes() == change.key)) {
-            return Err(("wrong-rights", format!("a killed client writes; {}", change.key.escape_ascii())));
+            return Err(("wrong-rights", format!("a killed client committed a write; {}", change.key.escape_ascii())));
         }
     }
     Ok(())

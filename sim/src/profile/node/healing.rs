@@ -68,7 +68,7 @@ impl Client {
         let is_up =
             |node: &u8| self.shared.node(*node, |of| of.is_running && !of.is_stopping && of.next_disk.is_none());
         if self.shared.with(changes) != changes_before || !members.iter().all(is_up) {
-            return Err("a node has restarted meanwhile".to_owned());
+            return Err("a node restarted during the check".to_owned());
         }
 
         self.shared.with(|state| {
@@ -92,7 +92,7 @@ impl Client {
                 self.introduce(node);
             }
             let error = self.shared.node(node, |of| of.last_error.clone()).unwrap_or_default();
-            return Err(format!("a node does not answer: {error}; node {node}, {outcome:?}"));
+            return Err(format!("a node is not responding: {error}; node {node}, {outcome:?}"));
         };
 
         self.shared.node(node, |of| {
@@ -124,11 +124,11 @@ impl Client {
             let found = field(&info, name);
             if found != wanted {
                 let why = field(&info, "master_link_error");
-                return Err(format!("{name} stays {found}, not {wanted}; node {node} says: {status}{why}"));
+                return Err(format!("{name} is still {found}, expected {wanted}; node {node} reports: {status}{why}"));
             }
         }
         match CHANGING.iter().find(|word| status.contains(*word)) {
-            Some(word) => Err(format!("the status stays at '{word}'; node {node} says: {status}")),
+            Some(word) => Err(format!("the status is stuck at '{word}'; node {node} reports: {status}")),
             None => Ok(()),
         }
     }
@@ -272,7 +272,7 @@ impl Client {
                 if !self.assign_role(node) {
                     // A failover without a timeout waits for its target for ever, and refuses other roles meanwhile.
                     self.ask_node(node, "FAILOVER ABORT");
-                    return Err(format!("REPLICAOF gets no reply; node {node}"));
+                    return Err(format!("REPLICAOF got no reply; node {node}"));
                 }
             }
         }
@@ -282,7 +282,7 @@ impl Client {
 
         for node in self.shared.nodes_where(NodeState::is_leaving) {
             if !self.knows_no_member(node) {
-                return Err(format!("a forgotten node goes on; node {node}"));
+                return Err(format!("a removed node is still running; node {node}"));
             }
         }
         Ok(())
@@ -300,7 +300,7 @@ impl Client {
             return Ok(());
         }
         let shown: Vec<&str> = offsets.iter().map(|offset| offset.as_deref().unwrap_or("unknown")).collect();
-        Err(format!("replicas stay behind their master; the offsets are {}", shown.join(", ")))
+        Err(format!("replicas did not catch up with their master; the offsets are {}", shown.join(", ")))
     }
 
     /// Returns whether all nodes that a forgotten one knows are gone too, so that none can tell it.
@@ -363,11 +363,11 @@ impl Client {
             let info = client.ask_node(node, "INFO replication persistence").text().unwrap_or_default();
             let offset = match field(&info, "slave_repl_offset").parse::<u64>() {
                 Ok(offset) if field(&info, "loading") == "0" => offset,
-                _ => return Err(format!("a replica does not start; node {node}")),
+                _ => return Err(format!("a replica failed to start; node {node}")),
             };
 
             if offset < least {
-                return Err(format!("a replica has lost its position; node {node} is at {offset}, not {least}"));
+                return Err(format!("a replica lost its replication offset; node {node} is at {offset}, expected at least {least}"));
             }
             Ok(offset)
         })
@@ -424,7 +424,7 @@ impl Client {
         let error_ms_max = if is_gentle { CLOCK_ERROR_MS_MAX } else { ROUGH_CLOCK_ERROR_MS_MAX };
         let error_ms = self.shared.with(|state| state.model.clock_error_us / 1000);
         if error_ms > error_ms_max {
-            self.env.violation("lost-lease", format!("keys expire by a wrong clock; it is off by {error_ms} ms"));
+            self.env.violation("lost-lease", format!("the expiry clock is wrong; it is off by {error_ms} ms"));
         }
     }
 
@@ -448,7 +448,7 @@ impl Client {
         {
             return Ok(first);
         }
-        Err(format!("the nodes do not agree on library, user and setting; they have {states:?}"))
+        Err(format!("the nodes disagree on the function library, user or setting; they have {states:?}"))
     }
 
     /// Returns the metadata that a node acts on, if it answers.
@@ -529,7 +529,7 @@ impl Client {
             let until = deadline(PATIENCE_MS);
             let is_connected = connection.write(&[command("PING")], until).is_ok() && connection.read(until).is_ok();
             if is_connected {
-                let why = format!("a subscriber is connected, and gets no message; node {node}");
+                let why = format!("a connected subscriber received no messages; node {node}");
                 self.env.violation("lost-message", why);
             }
         }
@@ -576,7 +576,7 @@ impl Client {
             let is_bound = !is_excused(DISK_OR_STALL, Nodes::One(node), since(signalled_ns));
             let stays = self.shared.still_runs(node, starts);
             if count("a node ends after SIGTERM", is_bound) && stays {
-                self.env.violation("no-progress", "a node does not end after SIGTERM");
+                self.env.violation("no-progress", "a node did not exit after SIGTERM");
             }
             if stays {
                 self.kill(Some(node), false);

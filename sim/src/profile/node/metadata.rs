@@ -116,7 +116,7 @@ impl Client {
         }
 
         let message = format!(
-            "a node acts on an old {what:?}; node {node} has that of step {value:?}, and not one of {allowed:?}"
+            "a node used a stale {what:?}; node {node} has the version from step {value:?}, expected one of {allowed:?}"
         );
         self.env.violation("stale-metadata", message);
     }
@@ -174,7 +174,7 @@ impl Client {
             for line in FORBIDDEN {
                 connection.write(&[command(line)], until).ok()?;
                 if connection.read(until).ok()?.error().is_none() {
-                    self.env.violation("wrong-rights", format!("a stored user has gained a right; {line}"));
+                    self.env.violation("wrong-rights", format!("a stored user gained a permission; {line}"));
                 }
             }
         } else if self.allowed(Metadata::User, node, called).len() == 1 {
@@ -212,7 +212,7 @@ impl Client {
         for (value, outcomes) in values.iter().zip(outcomes.chunks(2)) {
             let [Outcome::Done(_), Outcome::Done(reply)] = outcomes else { continue };
             if reply.elements().get(1).and_then(number) != Some(*value) {
-                let why = format!("a setting is undone; {name} was set to {value}, and then is {reply}");
+                let why = format!("a setting was reverted; {name} was set to {value}, but is now {reply}");
                 self.env.violation("lost-setting", why);
             }
         }

@@ -113,7 +113,7 @@ pub(super) fn run_counting(case: &Case) -> (Run, RuleCounts) {
         Workload::Redis(workload) => drive::run(&case.world, &super::redis::requests::of(workload)),
         Workload::Replica(workload) => drive::run(&case.world, &super::replica::requests::of(workload)),
         Workload::Cluster(workload) => drive::run(&case.world, &cluster::requests::of(workload)),
-        _ => panic!("a case of profile {}", case.profile),
+        _ => panic!("unexpected workload for profile {}", case.profile),
     }
 }
 

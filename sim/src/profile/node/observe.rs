@@ -184,7 +184,7 @@ fn probe_suspect(shared: &Shared) {
     excuse(Cause::Unplanned, Nodes::One(suspect), Lasts::UntilRestart);
     shared.with(|state| state.probes += 1);
     let env = SimEnv::RUNNING;
-    env.tell(|| "promises more than a disk seems to have".to_owned());
+    env.tell(|| "acknowledged data that may not be on disk".to_owned());
     env.crash_nodes(Some(suspect), Some(Loss::ALL));
 }
 
@@ -323,7 +323,7 @@ fn judge_mark(shared: &Shared, node: u8, mark: &str) -> Judged {
 fn deal(shared: &Shared, node: u8, Strike { mark, blow, node: target, .. }: &Strike) {
     let operator = Client::new(&SimEnv::RUNNING, shared, u8::MAX);
     let target = target.map_or(node, |target| shared.pick(target));
-    operator.env.tell(|| format!("reaches {mark}, and node {target} gets a blow: {blow:?}"));
+    operator.env.tell(|| format!("reaches {mark}, which injects a fault on node {target}: {blow:?}"));
 
     if !matches!(blow, Blow::Hold(_)) {
         excuse(Cause::Unplanned, Nodes::One(target), Lasts::UntilWell);

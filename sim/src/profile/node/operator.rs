@@ -117,7 +117,7 @@ impl Client {
         let has_late_bytes = was_cut || is_excused(&[Cause::LateBytes], Nodes::All, since(began_ns));
         let is_late = is_excused(DISK_OR_STALL, Nodes::One(node), since(began_ns));
         if count("a node notices silent peers", is_cut_off && !has_late_bytes && !is_late) && counts_on_peers {
-            self.env.violation("no-progress", format!("a node counts on a silent peer; node {node}"));
+            self.env.violation("no-progress", format!("a node still treats a silent peer as connected; node {node}"));
         }
     }
 
@@ -218,7 +218,7 @@ impl Client {
     fn take_back_forget(&self, target: u8, why: &str) {
         self.shared.node(target, |of| of.open_forgets -= 1);
         if self.shared.node(target, |of| of.is_retired && of.open_forgets == 0) {
-            let why = format!("node {target} has left, although CLUSTER FORGET was refused; {why}");
+            let why = format!("node {target} left although CLUSTER FORGET was rejected; {why}");
             self.env.violation("false-refusal", why);
         }
     }
@@ -279,7 +279,7 @@ impl Client {
         self.env.sleep(2 * LOOK);
         self.extend(at, false);
 
-        self.note(node, || format!("puts the copy back; only node {lagging} starts with it"));
+        self.note(node, || format!("restores the directory copy; only node {lagging} starts with it"));
         for other in members {
             let until_ns = if other == node || other == lagging { 0 } else { ns_after(OUTAGE_MS) };
             self.shared.node(other, |of| of.down_until_ns = until_ns);
@@ -342,7 +342,7 @@ impl Client {
             return;
         }
 
-        self.note(node, || format!("moves it; its name follows after {name_delay_ms} ms"));
+        self.note(node, || format!("changes its address; its host name is updated after {name_delay_ms} ms"));
         excuse(Cause::Move, Nodes::One(node), Lasts::For(u64::from(name_delay_ms) * 1_000_000));
         let named_from_ns = ns_after(name_delay_ms);
         let world = world();
@@ -376,7 +376,7 @@ impl Client {
             let began = if is_own && outcome.is_done() && !in_background { requested } else { 0 };
             self.shared.with(|state| state.backups.push((began, file)));
         }
-        if outcome.is_done() { Ok(()) } else { Err(format!("no save succeeds; node {node}, {outcome:?}")) }
+        if outcome.is_done() { Ok(()) } else { Err(format!("saves keep failing; node {node}, {outcome:?}")) }
     }
 
     pub(super) fn reload(&mut self, node: u8, goes_back: bool) {
@@ -429,7 +429,7 @@ impl Client {
 
                 self.shared.with(|state| {
                     let at = state.failovers.iter().position(|open| *open == order);
-                    state.failovers.remove(at.expect("the order is open"));
+                    state.failovers.remove(at.expect("the failover request is pending"));
                 });
                 return;
             }

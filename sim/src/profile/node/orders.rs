@@ -19,22 +19,22 @@ use aidb::command::registry::{ADMIN, Spec};
 use aidb::env::Env;
 use std::time::Duration;
 
-const OWN_STEP: &str = "another step sends it, and follows its effect";
+const OWN_STEP: &str = "a dedicated step sends it and tracks its effect";
 const OF_REPLICAS: &str = "only replicas send it";
 
 /// Admin commands that are not generated here.
 const EXCLUDED: &[(&str, &str)] = &[
     ("acl|deluser", OWN_STEP),
-    ("acl|load", "it replaces the users of talks, and the model follows users by their requests"),
+    ("acl|load", "it replaces the workload's users, which the model tracks through their requests"),
     ("acl|save", OWN_STEP),
     ("acl|setuser", OWN_STEP),
     ("client|kill", OWN_STEP),
     ("cluster|forget", OWN_STEP),
     ("cluster|meet", OWN_STEP),
-    ("debug", "it has no syntax to draw from"),
-    ("monitor", "its connection gets lines that answer no request, so only unjudged clients send it"),
-    ("pfdebug", "it shows the layout of a value"),
-    ("pfselftest", "it takes long"),
+    ("debug", "it has no syntax to generate requests from"),
+    ("monitor", "its connection receives unsolicited lines, so only unchecked clients send it"),
+    ("pfdebug", "it exposes a value's internal encoding"),
+    ("pfselftest", "it is too slow"),
     ("psync", OF_REPLICAS),
     ("replconf", OF_REPLICAS),
     ("replicaof", OWN_STEP),
@@ -149,7 +149,7 @@ pub(super) fn judge_successor(shared: &Shared, master: u8, host: &str) -> Judged
     let mut orders = shared.with(|state| state.failovers.clone());
     orders.retain(|order| order.master == master && order.target.is_none_or(|target| target == successor));
     if orders.is_empty() {
-        return Err(("false-refusal", format!("a master hands over unasked; node {master} to node {successor}")));
+        return Err(("false-refusal", format!("a master failed over without being asked to; node {master} to node {successor}")));
     }
     let is_forced = orders.iter().any(|order| order.forces);
     if !count("the successor of a master has all its writes", !is_forced) {

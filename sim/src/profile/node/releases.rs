@@ -54,7 +54,7 @@ pub(super) fn on_gate_event(shared: &Shared, node: u8, event: GateEvent) {
     if let Ok(limit) = setting(shared, node, "compatible-with").parse::<Release>()
         && !matches!(event, GateEvent::Needs(release) if release <= limit)
     {
-        world().violate("old-node-misreads", format!("a node cannot go back to {limit}; node {node}, {event:?}"));
+        world().violate("old-node-misreads", format!("a node cannot downgrade to {limit}; node {node}, {event:?}"));
     }
 
     let Some(version) = world().machines.borrow_mut().get(node).limits.get(VERSION_LIMIT).copied() else { return };
@@ -64,7 +64,7 @@ pub(super) fn on_gate_event(shared: &Shared, node: u8, event: GateEvent) {
             install(shared, node);
         }
         GateEvent::Needs(release) if version < release.protocol().into() => {
-            let message = format!("node {node} speaks version {version}, and has data that needs release {release}");
+            let message = format!("node {node} uses protocol version {version}, but has data that requires release {release}");
             world().violate("old-node-misreads", message);
         }
         GateEvent::Needs(_) => {}
@@ -85,7 +85,7 @@ pub(super) fn judge_forms(shared: &Shared, node: u8, snapshot: &dyn Fn() -> aidb
         let _ = snapshot.visit(db, &mut |ctx, key| {
             if let Some(release) = ctx.header(key)?.map(first_reader).filter(|release| *release > limit) {
                 let why =
-                    format!("a record needs a later release; {} needs {release}, not {limit}", key.escape_ascii());
+                    format!("a record requires a newer release; {} requires {release}, but the limit is {limit}", key.escape_ascii());
                 judged = Err(("old-node-misreads", why));
             }
             Ok(())
@@ -115,7 +115,7 @@ pub(super) fn judge_version(shared: &Shared, version: u32, address: &str) -> Jud
     crate::runtime::exemptions::count("a cluster has the version of its oldest node", true);
     let own = old_version();
     if version > own {
-        let why = format!("a cluster has a later version than a member; {version}, and node {node} has {own}");
+        let why = format!("the cluster version is newer than a member supports; {version}, but node {node} has {own}");
         return Err(("old-node-misreads", why));
     }
     Ok(())
@@ -125,7 +125,7 @@ pub(super) fn judge_version(shared: &Shared, version: u32, address: &str) -> Jud
 pub(super) fn on_refusal(shared: &Shared, node: u8, why: &str) {
     let may_be_refused = shared.node(node, |of| of.has_ever_gone_back || of.is_replaced || of.open_forgets > 0);
     if !may_be_refused {
-        world().violate("false-refusal", format!("node {node} has been a member all along, and is refused: {why}"));
+        world().violate("false-refusal", format!("node {node} was rejected although it never left the cluster: {why}"));
     }
     upgrade(shared, node);
 }

@@ -22,7 +22,7 @@ use aidb::repository::restore::RESTORE_FILE;
 pub(super) fn judge_start(shared: &Shared, node: u8, content: &Content) -> Judged {
     let Some(requested) = shared.node(node, |of| of.restores_backup_of.take()) else { return Ok(()) };
     let judged = shared.with(|state| state.model.judge_backup(content.clone(), requested));
-    judged.map_err(|why| ("lost-backup", format!("a server without a volume does not get its backup; {why}")))
+    judged.map_err(|why| ("lost-backup", format!("a server that lost its volume did not restore its backup; {why}")))
 }
 
 impl Client {
@@ -86,7 +86,7 @@ impl Client {
             let info = self.ask_node(node, "INFO replication").text().unwrap_or_default();
             let follows = field(&info, "master_link_status") == "up";
             if self.is_calm("a replica refuses a restored master") && (has_lost_write || follows) {
-                self.env.violation("data-given-up", format!("a replica goes back to a backup unasked; node {node}"));
+                self.env.violation("data-given-up", format!("a replica rolled back to a backup without being asked to; node {node}"));
             }
         }
 

@@ -16,17 +16,17 @@ const NO_TLS: &str = "TLS for clients and masters is not simulated";
 const NO_SOCKET: &str = "Unix sockets are not simulated";
 const NO_LOGIN: &str = "clients and replicas of a run have no password for the default user";
 const ANNOUNCED: &str = "clients and masters connect to the address that is announced";
-const NEW_CLUSTER: &str = "it founds a cluster anew, and the model follows one cluster";
+const NEW_CLUSTER: &str = "it bootstraps a new cluster, and the model tracks only one";
 const OF_REFERENCE: &str = "it changes replies, and the reference runs with its default";
 
 /// Settings that are never generated from the table.
 const EXCLUDED: &[(&str, &str)] = &[
     ("acl-pubsub-default", OF_REFERENCE),
     ("aclfile", OF_TOPOLOGY),
-    ("aof-load-truncated", "without it, each torn tail needs an operator who cuts the file"),
+    ("aof-load-truncated", "without it, an operator must truncate the file after every torn write"),
     ("appendfsync", OF_GENERATOR),
     ("appendonly", OF_GENERATOR),
-    ("availability-zone", "it moves copies while the operator counts on their places"),
+    ("availability-zone", "it moves replicas while the operator relies on their placement"),
     ("backup-target", OF_GENERATOR),
     ("bind", OF_TOPOLOGY),
     ("bind-source-addr", "a simulated machine has one address"),
@@ -39,7 +39,7 @@ const EXCLUDED: &[(&str, &str)] = &[
     ("cluster-copies", OF_GENERATOR),
     ("cluster-enabled", OF_TOPOLOGY),
     ("cluster-groups", OF_TOPOLOGY),
-    ("cluster-ignore-users", "it lifts the promise that all nodes have the same users"),
+    ("cluster-ignore-users", "it drops the guarantee that all nodes have the same users"),
     ("cluster-join", OF_TOPOLOGY),
     ("cluster-keyspace-events", OF_GENERATOR),
     ("cluster-load", NEW_CLUSTER),
@@ -50,7 +50,7 @@ const EXCLUDED: &[(&str, &str)] = &[
     ("cluster-recover", NEW_CLUSTER),
     ("cluster-recover-with", NEW_CLUSTER),
     ("cluster-rejoin", "the supervisor does not start a removed node again"),
-    ("cluster-replace-after", "the steps on metadata change it, and a register judges it"),
+    ("cluster-replace-after", "the metadata steps change it, and the register checker verifies it"),
     ("cluster-secret-file", OF_TOPOLOGY),
     ("cluster-sentinel-port", OF_TOPOLOGY),
     ("compatible-with", OF_GENERATOR),
@@ -62,7 +62,7 @@ const EXCLUDED: &[(&str, &str)] = &[
     ("engine", OF_GENERATOR),
     ("http-bind", "a simulated machine has one address"),
     ("http-port", OF_GENERATOR),
-    ("key-file", "faults find their place by the plain text of a table; profile engine has encryption"),
+    ("key-file", "faults locate their target in a table's plaintext; the engine profile covers encryption"),
     ("log-format", OF_PROCESS),
     ("logfile", OF_PROCESS),
     ("loglevel", OF_PROCESS),
@@ -123,9 +123,9 @@ const ONLY_AT_START: &[(&str, &str)] = &[
     ("bf-error-rate", OF_COMMAND_LINE),
     ("bf-expansion-factor", OF_COMMAND_LINE),
     ("bf-initial-size", OF_COMMAND_LINE),
-    ("dbfilename", "the next start would look for the file under its former name"),
+    ("dbfilename", "the next start would look for the file under its previous name"),
     ("no-appendfsync-on-rewrite", OF_COMMAND_LINE),
-    ("scrub-every", "a run with damage depends on its scrub"),
+    ("scrub-every", "runs that inject corruption rely on the scrub"),
 ];
 
 /// A property of a run, without which some settings are refused or harmful.

@@ -63,7 +63,7 @@ impl Client {
         let (head, rest) = answer.split_first_chunk::<FRAME_HEAD_BYTES>()?;
         let (_, hello_bytes) = decode_frame_head(head)?;
         if rest.len() > hello_bytes {
-            self.env.violation("stranger-admitted", format!("a node talks to a stranger; node {node} to {hello:?}"));
+            self.env.violation("stranger-admitted", format!("a node sent data to an impostor; node {node} to {hello:?}"));
         }
         Hello::decode(rest)
     }

@@ -218,7 +218,7 @@ fn prepare_start(shared: &Shared, node: u8, keeps_copies: bool) {
 
 /// Runs one node process and checks its exit. Returns the restart delay in milliseconds.
 fn run_process(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
-    let main = Program::installed().expect("this profile runs in the program sim-node").main;
+    let main = Program::installed().expect("this profile requires the sim-node binary").main;
     let settings = settings(shared, node);
     let arguments = command_line(&settings);
     env.tell(|| {
@@ -282,7 +282,7 @@ fn killed(env: &SimEnv, shared: &Shared, node: u8, exit: Exit) -> u32 {
 
 /// Checks an exit with status 0. Returns the restart delay in milliseconds.
 fn ended(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
-    env.tell(|| format!("node {node}: ends with status 0"));
+    env.tell(|| format!("node {node}: exits with status 0"));
     if shared.node(node, |of| of.is_stopping) {
         // After a signal, a `SHUTDOWN` may still be on its way to the next process, so it stays counted.
         return 0;
@@ -291,14 +291,14 @@ fn ended(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
     if shared.node(node, |of| of.shutdowns > 0) {
         shared.node(node, |of| of.shutdowns -= 1);
     } else {
-        retire(env, shared, node, "it has ended with status 0");
+        retire(env, shared, node, "it exited with status 0");
     }
     0
 }
 
 /// Checks an error exit and follows the error's advice. Returns the restart delay in milliseconds.
 fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
-    env.tell(|| format!("node {node}: ends with an error: {why}"));
+    env.tell(|| format!("node {node}: exits with an error: {why}"));
     let is = |template| cause_in(&why, template).is_some();
     let wants_empty_directory = is(exits::PUT_BACK) || is(exits::ANOTHER_DIRECTORY) || is(exits::SECOND_CLUSTER);
     // A failed write does not explain corruption, because the server rolls it back.
@@ -317,7 +317,7 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
         // off.
         world().disks[usize::from(node)].borrow_mut().cut_off(path.as_ref(), offset);
     } else if count("a node ends with a known error", !may_fail(shared, node)) {
-        env.violation("error-without-cause", format!("node {node} has ended, and no fault explains it: {why}"));
+        env.violation("error-without-cause", format!("node {node} exited, and no fault explains it: {why}"));
     }
 
     damage::put_back(shared, node);
@@ -344,7 +344,7 @@ fn damaged_append_only_file(why: &str) -> Option<(&str, u64)> {
 /// Records that a node has permanently left its cluster, which is valid only after `CLUSTER FORGET`.
 fn retire(env: &SimEnv, shared: &Shared, node: u8, why: &str) {
     if shared.node(node, |of| of.open_forgets == 0) {
-        let why = format!("node {node} has left, although no CLUSTER FORGET was accepted for it; {why}");
+        let why = format!("node {node} left although no CLUSTER FORGET was accepted for it; {why}");
         env.violation("false-refusal", why);
     }
     shared.node(node, |of| of.is_retired = true);

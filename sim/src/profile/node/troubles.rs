@@ -44,10 +44,10 @@ pub(super) fn judge_giving_up(shared: &Shared, node: u8, mark: &str) -> Judged {
     let ailments = &world.disks[usize::from(node)].borrow().ailments;
     let is_unreadable = has_copy && ailments.has_failed_reads();
     if !ailments.has_lasting_damage() && !is_unreadable {
-        return fail("a node gives up sound files");
+        return fail("a node discarded intact files");
     }
     if ailments.watched_ns() < PAUSE_NS {
-        return fail("a node has not read the damage again after a pause");
+        return fail("a node discarded files without rechecking the corruption after a delay");
     }
 
     // Quarantined files can be restored.
@@ -57,7 +57,7 @@ pub(super) fn judge_giving_up(shared: &Shared, node: u8, mark: &str) -> Judged {
     let is_better =
         |peer: &u8| *peer != node && !world.disks[usize::from(*peer)].borrow().has_damage_known_at(known_ns);
     if is_final && !peers.iter().any(is_better) {
-        return fail("no peer has better data");
+        return fail("a node discarded files although no peer has better data");
     }
     Ok(())
 }
@@ -185,7 +185,7 @@ impl Client {
             let leads = count_field(&info, "aidb_cluster_groups_led_here") > 0;
             let is_served = self.write_for(topology.node_after(node), 1500).is_some();
             if self.is_calm("a leader whose reads hang hands over") && (leads || !is_served) {
-                self.env.violation("no-progress", format!("a leader stays while its reads hang; node {node}"));
+                self.env.violation("no-progress", format!("a node is still the leader while its reads hang; node {node}"));
             }
         }
         self.env.sleep(2 * SECOND);
@@ -279,7 +279,7 @@ impl Client {
         self.env.sleep(6 * SECOND);
         let is_served = self.write_for(asked, 5000).is_some();
         if self.is_calm("two of three copies serve") && !is_served {
-            self.env.violation("no-progress", "two of three copies run, and nothing is served");
+            self.env.violation("no-progress", "the cluster is unavailable although two of three replicas are running");
         }
     }
 }

@@ -194,7 +194,7 @@ impl MapClient {
             Action::Abandon => self.abandon(draws),
         };
         if let Err(error) = &outcome {
-            env.tell(|| format!("step {id} has failed: {error}"));
+            env.tell(|| format!("step {id} failed: {error}"));
         }
 
         if !self.handles.abandoned.borrow().is_empty() {
@@ -244,7 +244,7 @@ impl MapClient {
     fn require_revision(&self, value: &str, began: MapMoment, returned: Revision) {
         let verdict = self.run.history.borrow().judge_put(value, began);
         let revision = self.insist(verdict);
-        self.require(returned == revision, "wrong-revision", || format!("the put at {revision} returns {returned}"));
+        self.require(returned == revision, "wrong-revision", || format!("the put at {revision} returned {returned}"));
     }
 
     fn put(&self, draws: &mut StepDraws) -> Result<()> {
@@ -278,7 +278,7 @@ impl MapClient {
 
         let time = draws.millis(&DEADLINES_MS);
         let call = self.db().to_async().with_timeout(time).write(batch);
-        await_within(&self.node.env(), time, "a write outlasts its deadline", call)
+        await_within(&self.node.env(), time, "a write overran its deadline", call)
     }
 
     /// Rewrites a key's current value, as an application renewing an entry would: with a `lease`, with a TTL, or
@@ -372,7 +372,7 @@ impl MapClient {
             ReadKind::WithDeadline => {
                 let time = draws.millis(&DEADLINES_MS);
                 let call = self.db().to_async().with_timeout(time).get(key);
-                await_within(&self.node.env(), time, "a read outlasts its deadline", call)?
+                await_within(&self.node.env(), time, "a read overran its deadline", call)?
             }
             ReadKind::ThroughSnapshot => self.db().snapshot()?.get(key)?,
             ReadKind::Versioned => return self.read_versioned(key).map(drop),
@@ -385,7 +385,7 @@ impl MapClient {
         let value = value.map(|value| text(value));
         let is_right =
             self.run.history.borrow().judge_read(key, began, |model| model.map(|model| &model.value) == value.as_ref());
-        self.require(is_right, "wrong-read", || format!("a read of {key} returns {value:?}"));
+        self.require(is_right, "wrong-read", || format!("a read of {key} returned {value:?}"));
     }
 
     fn read_versioned(&self, key: &str) -> Result<Option<Versioned>> {
@@ -403,7 +403,7 @@ impl MapClient {
         };
         let is_right = history.judge_read(key, began, |model| model.is_some_and(shows));
         drop(history);
-        self.require(is_right, "wrong-revision", || format!("a read of {key} returns {versioned:?}"));
+        self.require(is_right, "wrong-revision", || format!("a read of {key} returned {versioned:?}"));
         Ok(found)
     }
 
@@ -465,7 +465,7 @@ impl MapClient {
         let is_right =
             history.may_have_seen(&written[0], key, |model| (holds(model) != is_negated) == outcome.succeeded);
         drop(history);
-        self.require(is_right, "wrong-outcome", || format!("a transaction on {key} has chosen the wrong batch"));
+        self.require(is_right, "wrong-outcome", || format!("a transaction on {key} chose the wrong batch"));
         Ok(())
     }
 
@@ -485,7 +485,7 @@ impl MapClient {
 
         let shows = |model: Option<&ModelKey>| model.map_or("", |model| &model.value) == seen;
         let is_right = self.run.history.borrow().may_have_seen(&values[0], key, shows);
-        self.require(is_right, "wrong-read", || format!("a command sees {seen:?} in {key}"));
+        self.require(is_right, "wrong-read", || format!("a command saw {seen:?} in {key}"));
         if is_once { self.command_again(draws, &values[0], &seen) } else { Ok(()) }
     }
 
@@ -505,14 +505,14 @@ impl MapClient {
         if has_run {
             let passed = self.run.history.borrow().time_between(first, &values[0]);
             self.require(passed >= self.run.memory, "wrong-outcome", || {
-                format!("call_once runs again after {passed:?}")
+                format!("call_once ran again after {passed:?}")
             });
             return Ok(());
         }
 
         let verdict = self.run.history.borrow_mut().judge_refusal(&values[0]);
         self.insist(verdict);
-        self.require(again == reply, "wrong-outcome", || format!("call_once returns {reply:?}, and then {again:?}"));
+        self.require(again == reply, "wrong-outcome", || format!("call_once returned {reply:?} and then {again:?}"));
         Ok(())
     }
 
@@ -558,7 +558,7 @@ impl MapClient {
             let was_lost = is_lost();
             let now = env.now();
             promised = promised.max(now.after(lease.remaining()));
-            self.require(!was_lost || promised <= now, "false-holder", || format!("{what}, and the lease was to last"));
+            self.require(!was_lost || promised <= now, "false-holder", || format!("{what} while the lease was still valid"));
             self.rely_on(lease);
             env.sleep(HOLD_PAUSE);
         }
@@ -585,7 +585,7 @@ impl MapClient {
 
         self.run.history.borrow_mut().note_holder(LOCK, lock.token());
         let has_successor = || self.run.history.borrow().last_token(LOCK) > lock.token();
-        self.hold(draws, lock.lease(), "a later token has the lock", has_successor);
+        self.hold(draws, lock.lease(), "a newer token holds the lock", has_successor);
         self.write_fenced(draws, &lock)?;
         if draws.one_of(&[false, true]) { lock.unlock() } else { Ok(()) }
     }
@@ -596,7 +596,7 @@ impl MapClient {
         let value = self.new_value(draws, Lifetime::Lasting);
         let succeeded = self.db().transact(Txn::new().when(lock.held()).put(THEN, value))?.succeeded;
         let is_wrong = succeeded && last_token > lock.token();
-        self.require(!is_wrong, "false-holder", || "a former holder of a lock has passed its fence".to_owned());
+        self.require(!is_wrong, "false-holder", || "a previous lock holder passed the fencing check".to_owned());
         Ok(())
     }
 
@@ -649,7 +649,7 @@ impl MapClient {
         let next = self.run.history.borrow().next_revision(prefix, self.watched());
         let has_missed = next.is_some_and(|next| next <= passed);
         self.require(!has_missed, "wrong-change", || {
-            format!("a watch of {prefix:?} has passed the change at {next:?}")
+            format!("a watch on {prefix:?} skipped the change at {next:?}")
         });
         self.note_watched(passed.max(self.watched()));
         Ok(())

@@ -56,9 +56,9 @@ pub(super) fn close_beside_waits(env: &SimEnv, db: Replicated<SimEnv>, polls: u6
     // Ignore the result: the waits must end after a failure too.
     let _ = db.close();
     for wait in waits {
-        drop(await_within(env, Duration::ZERO, "a wait for a lock outlasts its node", wait));
+        drop(await_within(env, Duration::ZERO, "a lock wait outlived its node", wait));
     }
     for lock in &locks {
-        await_within(env, Duration::ZERO, "the handle of a lease outlasts its node", lock.lease().ended());
+        await_within(env, Duration::ZERO, "a lease handle outlived its node", lock.lease().ended());
     }
 }

@@ -183,7 +183,7 @@ impl<'a> Attempt<'a> {
             self.shared.with(|state| state.own.locks.called(me, key, mode, state.history.tick(), now_ns));
         }
 
-        let done = call(self.txn.as_mut().expect("it is under way"));
+        let done = call(self.txn.as_mut().expect("the transaction is active"));
         if asks {
             let answer = match done.as_ref().map_err(aidb::Error::kind) {
                 Ok(_) => Answer::Given,
@@ -243,7 +243,7 @@ impl<'a> Attempt<'a> {
     }
 
     fn under_way(&self) -> &Transaction<SimEnv> {
-        self.txn.as_ref().expect("it is under way")
+        self.txn.as_ref().expect("the transaction is active")
     }
 
     /// Iterates over a range in one keyspace; returns the entries it saw.
@@ -344,7 +344,7 @@ impl<'a> Attempt<'a> {
     fn delete_range(&mut self, range: (KeyId, KeyId)) -> Result<(), Over> {
         for part in self.opened.parts(range) {
             let bounds = bounds(self.shared.keys(), part);
-            let txn = self.txn.as_mut().expect("it is under way");
+            let txn = self.txn.as_mut().expect("the transaction is active");
             let done = match self.opened.of(part.0) {
                 None => txn.delete_range::<&[u8]>(bounds),
                 Some(of) => txn.delete_range_in::<&[u8]>(of, bounds),
@@ -366,7 +366,7 @@ impl<'a> Attempt<'a> {
     }
 
     fn set_savepoint(&mut self) {
-        let savepoint = self.txn.as_mut().expect("it is under way").savepoint();
+        let savepoint = self.txn.as_mut().expect("the transaction is active").savepoint();
         let held = self.shared.with(|state| state.own.locks.held(self.number));
         let own = self.did.own.len();
         let locked = self.did.locked.len();
@@ -381,7 +381,7 @@ impl<'a> Attempt<'a> {
         let own = mark.own;
         let locked = mark.locked;
         self.shared.with(|state| state.own.locks.letting_go(self.number, &mark.held));
-        let done = self.txn.as_mut().expect("it is under way").rollback_to(savepoint);
+        let done = self.txn.as_mut().expect("the transaction is active").rollback_to(savepoint);
         self.release();
         done.map_err(|error| self.failed("rollback_to", &error))?;
         self.did.own.truncate(own);
@@ -398,7 +398,7 @@ impl<'a> Attempt<'a> {
     /// Ends the transaction with `how`.
     fn end<T>(&mut self, how: impl FnOnce(Transaction<SimEnv>) -> T) -> T {
         self.shared.with(|state| state.own.locks.letting_go(self.number, &BTreeMap::new()));
-        let ended = how(self.txn.take().expect("it is under way"));
+        let ended = how(self.txn.take().expect("the transaction is active"));
         self.release();
         ended
     }
@@ -478,7 +478,7 @@ impl<'a> Attempt<'a> {
             let asked = &self.did.asked;
             let locked: Vec<KeyId> = self.did.locked.iter().map(|read| read.sight.start).collect();
             let message =
-                format!("step {} asked for {asked:?}, locked {locked:?}, and nobody explains: {error}", self.id);
+                format!("step {} requested {asked:?} and locked {locked:?}, but no other write explains the conflict: {error}", self.id);
             self.shared.fail("conflict-without-cause", message);
         }
     }

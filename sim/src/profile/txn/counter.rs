@@ -48,9 +48,9 @@ impl Counted {
     fn counts(&mut self, before: u64) -> std::result::Result<(), String> {
         let Some(base) = self.base else { return Ok(()) };
         if !(base..base + self.called).contains(&before) {
-            return Err(format!("an increment began from {before}, after {} calls since {base}", self.called));
+            return Err(format!("an increment read the impossible value {before}, after {} calls starting from {base}", self.called));
         }
-        if self.before.insert(before) { Ok(()) } else { Err(format!("two increments began from {before}")) }
+        if self.before.insert(before) { Ok(()) } else { Err(format!("two increments both read {before}")) }
     }
 
     /// Checks a reopened counter's value and makes it the new baseline.
@@ -61,7 +61,7 @@ impl Counted {
         if (least..=base + last.called).contains(&value) {
             return Ok(());
         }
-        Err(format!("the counter had {least} at least, and has {value} after {} calls since {base}", last.called))
+        Err(format!("the counter was at least {least}, but is {value} after {} calls starting from {base}", last.called))
     }
 }
 
@@ -142,7 +142,7 @@ fn compare(engine: &Engine<SimEnv>) -> Result<Option<u64>> {
 fn number(value: Option<&[u8]>) -> Result<u64> {
     let Some(value) = value else { return Ok(0) };
     let number = std::str::from_utf8(value).ok().and_then(|value| value.parse().ok());
-    number.ok_or_else(|| Error::wrap(ErrorKind::InvalidArgument, std::io::Error::other("the counter is no number")))
+    number.ok_or_else(|| Error::wrap(ErrorKind::InvalidArgument, std::io::Error::other("the counter is not a number")))
 }
 
 #[cfg(test)]
@@ -156,8 +156,8 @@ mod tests {
         counted.called = 3;
         assert_eq!((counted.counts(7), counted.counts(8)), (Ok(()), Ok(())));
         assert!(counted.counts(8).is_err() && counted.counts(6).is_err() && counted.counts(10).is_err());
-        assert!(counted.reopens(8, false).is_err(), "9 was promised");
+        assert!(counted.reopens(8, false).is_err(), "9 was acknowledged");
         assert!(counted.reopens(9, false).is_err(), "nothing was called");
-        assert_eq!(counted.reopens(9, true), Ok(()), "unless damage explains it");
+        assert_eq!(counted.reopens(9, true), Ok(()), "unless corruption explains it");
     }
 }

@@ -65,7 +65,7 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
 
 /// Runs a case.
 pub fn run(case: &Case) -> Run {
-    let Workload::Txn(workload) = &case.workload else { panic!("a case of profile {}", case.profile) };
+    let Workload::Txn(workload) = &case.workload else { panic!("unexpected workload for profile {}", case.profile) };
     drive::run::<Subject>(&case.world, workload)
 }
 

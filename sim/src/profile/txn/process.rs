@@ -155,7 +155,7 @@ fn nothing_is_locked(shared: &Shared, opened: &Opened) {
         };
         match locked {
             Err(error) if error.is_retryable() => {
-                return shared.fail("lock-left", format!("all transactions have ended, and {error}"));
+                return shared.fail("lock-left", format!("a lock is still held after all transactions ended: {error}"));
             }
             Err(error) => shared.complain(|| "get_for_update at the end".into(), &error),
             Ok(_) => {}
