@@ -57,7 +57,7 @@ pub enum Fault {
     Lost(String),
     /// A record exists that must not, or differs from the one appended.
     Wrong(String),
-    /// A truncated record is back, or a record was truncated that must exist.
+    /// A truncated record reappeared, or a record that must be retained was truncated.
     Front(String),
 }
 
@@ -77,7 +77,10 @@ pub fn check(history: &History, recovered: &Recovered, rules: Rules) -> Result<B
             let none = Stamp { step: StepId::MAX, index: 0, bytes: 0 };
             let stamp = decode(&got.bytes).unwrap_or(none);
             if encode(stamp) != got.bytes {
-                return Err(Fault::Wrong(format!("id {} was truncated but reappeared with different contents", got.id)));
+                return Err(Fault::Wrong(format!(
+                    "id {} was truncated but reappeared with different contents",
+                    got.id
+                )));
             }
             stamp
         } else {
@@ -104,7 +107,10 @@ fn front(history: &History, recovered: &Recovered, rules: Rules) -> Result<(), F
     // A corrupted manifest may have lost its tail, and with it its pins or its only frame.
     let is_manifest_whole = rules.manifest_kept && !rules.damaged;
     if is_manifest_whole && first < history.first_min {
-        return Err(Fault::Front(format!("the log begins at id {first}, but was truncated up to {}", history.first_min)));
+        return Err(Fault::Front(format!(
+            "the log begins at id {first}, but was truncated up to {}",
+            history.first_min
+        )));
     }
     if !is_manifest_whole && rules.archive_lost {
         return Ok(());

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The number of terms for which a node's last acknowledgement is kept.
 const TERMS: u64 = 16;
-/// The bits of a moment, below those of the term.
+/// Width of the logical timestamp, which is packed below the term.
 const TIME_BITS: u32 = 40;
 
 /// When each node last acknowledged a leader, and how many disks it has lost.

@@ -119,7 +119,7 @@ fn keys(history: &History, nodes: &[Node<'_>], hidden: &BTreeSet<KeyId>) -> Resu
     Ok(keys)
 }
 
-/// Returns every key of a sight with the value that it had.
+/// Returns every key that a read covered, with the value it saw.
 fn each_key(sight: &Sight) -> impl Iterator<Item = (KeyId, Option<Stamp>)> {
     let mut found = sight.found.iter().peekable();
     (sight.start..sight.end).map(move |key| {
@@ -128,7 +128,7 @@ fn each_key(sight: &Sight) -> impl Iterator<Item = (KeyId, Option<Stamp>)> {
     })
 }
 
-/// The reason of an edge, in the order in which edges are shown.
+/// The dependency that an edge represents. Variants are in display order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Why {
     Wr(KeyId),

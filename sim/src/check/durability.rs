@@ -142,7 +142,7 @@ struct Search<'a> {
     /// The earliest and latest moment of the read.
     moments: (u64, u64),
     line: &'a [&'a Commit],
-    /// The content contains no larger sequence number.
+    /// Upper bound on the sequence numbers in the recovered database.
     seq_max: u64,
     tried: usize,
     /// Unanswered commits, each with the position in `line` that it precedes.

@@ -39,7 +39,7 @@ impl Complaint {
         let class = match error.kind() {
             ErrorKind::Corruption { file, .. } if !file.as_os_str().is_empty() => Class::Damage,
             ErrorKind::Io | ErrorKind::NoSpace | ErrorKind::Poisoned => Class::Disk,
-            // A file is missing, or begins as another one: encrypted by another key, or naming another directory.
+            // A file is missing or has another file's header, with a different encryption key or directory.
             ErrorKind::NotFound | ErrorKind::Key | ErrorKind::InvalidArgument => Class::Damage,
             ErrorKind::Remote => Class::Archive,
             ErrorKind::WouldBlock => Class::Limit,

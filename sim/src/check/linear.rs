@@ -163,7 +163,8 @@ pub(crate) fn verdict(history: &[Operation]) -> Result<bool, String> {
         let (count, done, value) = &search.best;
         let next = (0..answered).filter(|at| !done.has(*at)).take(3).map(|at| history[at].to_string());
         let next = next.collect::<Vec<_>>().join("; ");
-        failure = format!("only {count} of {answered} replies can be linearized, leaving {value:?}; next operations: {next}");
+        failure =
+            format!("only {count} of {answered} replies can be linearized, leaving {value:?}; next operations: {next}");
     }
     Err(failure)
 }
@@ -223,7 +224,7 @@ impl Search<'_> {
             let reply: String = operation.calls.iter().map(|call| call.execute(&mut after)).collect();
             match &operation.answer {
                 Some((_, told)) if *told != reply => {}
-                // A read that fits can come next without loss.
+                // A read that matches the current value can always be linearized next.
                 Some(_) if operation.calls.iter().all(|call| *call == Call::Get) => {
                     return vec![(count + 1, answered.with(at), unanswered.clone(), after)];
                 }
@@ -235,7 +236,7 @@ impl Search<'_> {
         all
     }
 
-    /// Returns whether an equal earlier operation without an answer has not taken part yet: that one comes first.
+    /// Returns whether an identical, earlier unanswered operation is still unused. That one is tried first.
     fn has_twin(&self, at: usize, unanswered: &Set) -> bool {
         let is_twin =
             |earlier: usize| self.history[earlier].calls == self.history[at].calls && !unanswered.has(earlier);

@@ -167,10 +167,7 @@ impl Locks {
         let in_the_way = |interval: &Interval| interval.key == call.key && interval.reaches(call.since);
         let others = self.0.iter().filter(|(other, _)| **other != me);
         if !others.flat_map(|(_, of)| of.may.iter().chain(&of.waited)).any(in_the_way) {
-            return Err(Fault::Refused(format!(
-                "transaction {me} timed out on an uncontended lock; key {}",
-                call.key
-            )));
+            return Err(Fault::Refused(format!("transaction {me} timed out on an uncontended lock; key {}", call.key)));
         }
 
         let stalled = |of: &Transaction| of.call.filter(|call| now_ns.saturating_sub(call.since_ns) > STALLED_NS);
@@ -229,7 +226,7 @@ fn circle(me: u64, blockers: impl Fn(u64) -> Vec<u64>) -> bool {
     false
 }
 
-/// Names of the first release.
+/// Aliases for the names used in the first release.
 #[doc(hidden)]
 impl Locks {
     pub fn let_go(&mut self, me: u64, now: Time) {

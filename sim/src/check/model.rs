@@ -14,7 +14,7 @@
 //! - shows each key the same on every read.
 //!
 //! Sequence numbers follow real time too. A commit that is called after another one's acknowledgement has the larger
-//! number, no two share one, and none is reused after recovery. Versions of commits without an answer have no number,
+//! number, no two share one, and none is reused after recovery. Versions of unanswered commits have no number,
 //! so seeing one is legal. A key is skipped if such a commit explains its absence, or if it has merges and such a
 //! commit writes it.
 //!
@@ -82,7 +82,9 @@ fn sequence_numbers(history: &History) -> Result<(), Fault> {
             return wrong(format!("has {} operations but got sequence numbers {first}..={end}", commit.operations));
         }
         if commit.acknowledged().is_some_and(|at| at < latest_call) {
-            return wrong(format!("got sequence number {first}, higher than a commit that began after its acknowledgement"));
+            return wrong(format!(
+                "got sequence number {first}, higher than a commit that began after its acknowledgement"
+            ));
         }
         latest_call = latest_call.max(commit.called);
         last = end;
@@ -93,7 +95,7 @@ fn sequence_numbers(history: &History) -> Result<(), Fault> {
 struct Model<'a> {
     history: &'a History,
     versions: BTreeMap<KeyId, Vec<Version>>,
-    /// Writes of commits without an answer: the key, the stamp, the moment of the call.
+    /// Writes of unanswered commits: the key, the stamp, the moment of the call.
     unknown: Vec<(KeyId, Option<Stamp>, Time)>,
     /// (acknowledged at, largest sequence number acknowledged until then), ascending.
     acknowledged: Vec<(Time, u64)>,
@@ -204,7 +206,7 @@ impl<'a> Model<'a> {
         Ok(allowed[0].0)
     }
 
-    /// Checks that the entries of one sight ascend and lie within it.
+    /// Checks that a read's entries are ascending and within its range.
     fn order(&self, view: &View, sight: &Sight) -> Result<(), Fault> {
         if let Some(pair) = sight.found.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
             return Err(self.fault(view, pair[1].0, &format!("the iterator returned it after key {}", pair[0].0)));
@@ -215,7 +217,7 @@ impl<'a> Model<'a> {
         }
     }
 
-    /// Returns the sequence numbers at which `key` had `stamp`; `None` if a commit without an answer may explain it.
+    /// Returns the sequence numbers at which `key` had `stamp`; `None` if an unanswered commit may explain it.
     fn visible(&self, key: KeyId, stamp: Option<Stamp>, view: &View) -> Result<Option<Vec<Interval>>, String> {
         let opened = view.opened;
         let fading = &self.history.fading;

@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Checks that a process never requests a snapshot chunk it has already stored.
 #[derive(Default)]
 pub(crate) struct PartRequests {
-    /// For each group, the places at which the parts of its last snapshot begin, in the order of the requests.
+    /// For each group, the start positions of the chunks requested from its latest snapshot, in request order.
     asked: BTreeMap<GroupId, Vec<Bytes>>,
-    /// The snapshots that the process has offered, by their indexes. It may pass requests for them on, in any order.
+    /// Indexes of the snapshots that the process has offered. It may forward requests for them in any order.
     offered: BTreeSet<(GroupId, u64)>,
 }
 
@@ -28,7 +28,7 @@ impl PartRequests {
             return Ok(());
         }
 
-        // Each copy begins with an empty place, also after an error.
+        // Every transfer starts from an empty position, including a retry after an error.
         let asked = self.asked.entry(group).or_default();
         if message.context.is_empty() {
             asked.clear();
@@ -40,7 +40,10 @@ impl PartRequests {
         }
         if asked.contains(&message.context) {
             let index = message.index;
-            return Err(format!("a replica requested a snapshot chunk that it already stored; group {}, snapshot {index}", group.0));
+            return Err(format!(
+                "a replica requested a snapshot chunk that it already stored; group {}, snapshot {index}",
+                group.0
+            ));
         }
 
         asked.push(message.context.clone());

@@ -35,7 +35,7 @@ pub struct Durable {
     groups: BTreeMap<GroupId, Kept>,
     /// The last state of each group.
     states: BTreeMap<GroupId, State>,
-    /// The first state that must not follow those before it.
+    /// The first illegal state transition.
     wrong_state: Option<String>,
 }
 

@@ -5,7 +5,7 @@
 //! after that one's acknowledgement and was acknowledged before the read began. A write without an acknowledgement may
 //! show at any later time.
 //!
-//! This is weaker than linearizability: while a change is under way, one node may have it and another one not yet.
+//! This is weaker than linearizability: while a change is in flight, one node may have it and another one not yet.
 //!
 //! Source: Lamport: On Interprocess Communication (1986), regular registers.
 

@@ -27,10 +27,10 @@ use aidb::replicated::{Cached, Change, ChangeKind, Revision};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// A broken rule: the kind of the violation, and its description.
+/// A violation's kind and message.
 pub(crate) type Finding = (&'static str, String);
 
-/// The keys of the group for the time, and the first bytes of those for a deadline and for a place in the schedule.
+/// The internal key that stores the cluster time, and the key prefixes for deadlines and the expiry schedule.
 const TIME: &[u8] = b"c";
 const DEADLINE: &[u8] = b"d";
 const SCHEDULE: &[u8] = b"e";
@@ -91,7 +91,7 @@ impl Committed {
     }
 }
 
-/// The way in which a call wants its key to end.
+/// How a call asked for its key to expire.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Lifetime {
     Lasting,
@@ -99,7 +99,7 @@ pub(crate) enum Lifetime {
     Lease(u64),
 }
 
-/// A moment of a run, by the writes that were committed until then.
+/// A point in a run, identified by the writes committed so far.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MapMoment {
     writes: usize,
@@ -300,7 +300,7 @@ impl MapHistory {
                     return Err(("wrong-expiry", format!("{key} got a deadline but does not exist")));
                 };
 
-                // An outage, or a dispute of the clocks, may move a deadline later.
+                // An outage or clock disagreement may extend a deadline.
                 let is_right = match (self.lifetimes.get(&model.put), model.deadline_ms.replace(deadline_ms)) {
                     (Some(Lifetime::TtlMs(_)), Some(former_ms)) => deadline_ms > former_ms,
                     (Some(Lifetime::TtlMs(ttl_ms)), None) => {
@@ -358,7 +358,7 @@ impl MapHistory {
         Ok(())
     }
 
-    /// Lists the states of a key that a caller may see after `writes` writes, at a time between two.
+    /// Lists the states of a key that a caller may see after `writes` writes, within the given time interval.
     fn visible(&self, writes: usize, key: &str, (from_ms, to_ms): (u64, u64)) -> Vec<Option<&ModelKey>> {
         let model = writes.checked_sub(1).and_then(|last| self.writes[last].keys.get(key));
         match model.and_then(|model| model.deadline_ms) {
@@ -375,8 +375,8 @@ impl MapHistory {
         (began.writes..=self.writes.len()).flat_map(|writes| self.visible(writes, key, times)).any(shows)
     }
 
-    /// Returns whether a call shows the revision of a put as `shown`. Puts from before the records have the revision of
-    /// their beginning.
+    /// Returns whether a call reports a put's revision as `shown`. Puts that predate revision tracking report the
+    /// revision at which tracking began.
     pub(crate) fn shows(&self, put: Revision, shown: Revision) -> bool {
         put.max(self.recording) == shown
     }
@@ -493,7 +493,10 @@ impl MapHistory {
             self.next_revision(prefix, change.revision).is_none_or(|next| index(next) != index(change.revision));
         if change.ends_batch != ends_entry {
             let yielded = describe(&yielded);
-            return Err(("wrong-change", format!("a watch on {prefix:?} reported the wrong batch boundary at {yielded}")));
+            return Err((
+                "wrong-change",
+                format!("a watch on {prefix:?} reported the wrong batch boundary at {yielded}"),
+            ));
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ use super::txn_history::{Commits, Node, Txn, TxnEnd};
 use crate::check::value::{KeyId, Stamp};
 use std::collections::BTreeMap;
 
-/// The number of places of unanswered commits to try. After that the checker gives up and lets the run pass.
+/// Maximum number of placements to try for unanswered commits. Beyond that, the checker lets the run pass.
 const ARRANGEMENTS_MAX: u32 = 2_000;
 
 /// Checks `txns`, whose commits are in `history`.

@@ -9,7 +9,7 @@ pub(crate) struct Text<'a>(pub(crate) &'a [u8]);
 
 impl fmt::Debug for Text<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The signature of a violation takes each quote for the end of a text, also an escaped one.
+        // Violation signatures treat every quote as the end of a string, even an escaped one.
         let escaped = self.0.escape_ascii().to_string().replace("\\\"", "\\x22");
         write!(f, "\"{escaped}\"")
     }

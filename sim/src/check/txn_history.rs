@@ -93,7 +93,7 @@ impl<'a> Commits<'a> {
         commits.filter(|(_, commit)| ending(commit.ending)).map(|(at, _)| at).collect()
     }
 
-    /// Returns the commits without an answer that a reader saw, and those that one of these saw in turn.
+    /// Returns the unanswered commits that a reader saw, and those that one of these saw in turn.
     pub(super) fn seen(&self, reads: impl Iterator<Item = &'a Sight>) -> BTreeSet<usize> {
         let unknown = self.ended(|ending| ending == Ending::Unknown);
         let mut writer: BTreeMap<(KeyId, Stamp), usize> = BTreeMap::new();

@@ -67,8 +67,8 @@ impl<S: Database> Shared<S> {
         Some((id, decode(id, value).map_err(fail).ok()?))
     }
 
-    /// Records an error of another directory, such as a copy. If that one refuses writes, the database itself may still
-    /// accept them.
+    /// Records an error from another directory, such as a checkpoint. Write rejections there do not affect the main
+    /// database.
     pub(super) fn complain_beside(&self, what: impl FnOnce() -> String, error: &Error) {
         let poisoned = self.with(|state| S::kept(&mut state.own).poisoned);
         self.complain(what, error);

@@ -93,7 +93,7 @@ impl Profile {
         self == Profile::Node || self.is_part()
     }
 
-    /// Returns whether another profile has all its kinds of runs.
+    /// Returns whether this profile is a subset of another.
     pub(crate) fn is_part(self) -> bool {
         matches!(self, Profile::Redis | Profile::Replica)
     }
@@ -103,7 +103,7 @@ impl Profile {
         !self.runs_server() || node::Program::installed().is_some()
     }
 
-    /// Returns the command that starts a program for the profile.
+    /// Returns the command line that runs this profile.
     pub(crate) fn command(self) -> &'static str {
         if self.runs_server() {
             "cargo run --profile sim -p aidb-sim-node --"

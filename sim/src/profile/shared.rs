@@ -27,15 +27,15 @@ pub(super) type End<S> = <<S as Subject>::Workload as Work>::End;
 /// One operation of a client of `S`.
 pub(super) type Op<S> = <<S as Subject>::Workload as Work>::Op;
 
-/// The part that a profile tests, with its own parts of a run.
+/// The system under test, with its profile-specific run state.
 pub(super) trait Subject: Sized + 'static {
     /// Its workload.
     type Workload: Work;
     /// The calls of its clients and their results.
     type History;
-    /// Its further constant data of a run.
+    /// Profile-specific constant data.
     type Fixed;
-    /// Its further mutable state of a run.
+    /// Profile-specific mutable state.
     type Own;
 
     /// Its name in messages.

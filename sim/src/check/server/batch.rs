@@ -38,7 +38,7 @@ pub(super) struct RanCommand {
     served: Option<Rc<Waiter>>,
 }
 
-/// A batch between its locks and the store's answer.
+/// A batch that has taken its locks and is waiting for the store's result.
 #[derive(Default)]
 pub(super) struct OpenBatch {
     /// When it had its locks: in the order of events, and by its node's clock.
@@ -56,14 +56,14 @@ pub(super) struct OpenBatch {
     number: Option<usize>,
     /// Whether it comes from a master.
     is_relayed: bool,
-    /// The numbers of its posts.
+    /// Indexes of the messages that it publishes.
     messages: Vec<usize>,
 }
 
 /// The place of a command in its batch.
 #[derive(Clone, Copy)]
 struct CommandEnd {
-    /// The moment at which its changes show.
+    /// When its changes become visible.
     unit: Time,
     /// The number of the batch's changes up to its end.
     changes: usize,
@@ -83,7 +83,7 @@ impl OpenBatch {
     }
 }
 
-/// A content that a batch is changing.
+/// A working copy of the database contents, to which a batch's changes are applied.
 struct Draft {
     content: Content,
     changes: Vec<KeyChange>,
@@ -128,7 +128,7 @@ impl ServerModel {
         self.queueings.remove(&place.fiber);
     }
 
-    /// Checks that a session gets its turn. It queues again only for the further locks of blocked clients, or after a
+    /// Checks that a session is not starved. It may requeue only to take extra locks for blocked clients, or after a
     /// stall.
     pub(crate) fn judge_queueing(&mut self, fiber: u32) -> Judged {
         let count = self.queueings.entry(fiber).or_insert(0);
@@ -196,7 +196,11 @@ impl ServerModel {
         }
 
         ensure((locked.now_us..=current.now_us).contains(&seen_us), "time-goes-back", || {
-            format!("a command saw a time at which it did not hold its locks; {} at {seen_us}, locked at {}", show(args), locked.now_us)
+            format!(
+                "a command saw a time at which it did not hold its locks; {} at {seen_us}, locked at {}",
+                show(args),
+                locked.now_us
+            )
         })
     }
 
@@ -234,7 +238,8 @@ impl ServerModel {
         Ok(())
     }
 
-    /// Keeps a batch open whose node has no known content. Its replies still go to their sessions.
+    /// Tracks a batch without checking it, because its node's contents are unknown. Its sessions still get their
+    /// replies.
     fn leave_unjudged(&mut self, place: Place, mut batch: OpenBatch, commit: &ObservedCommit<'_>) {
         batch.ends = vec![CommandEnd { unit: self.clock, changes: 0 }; batch.commands.len()];
         batch.required = WriteSet::default();
@@ -530,7 +535,7 @@ impl ServerModel {
 
         let copy = self.copy(place);
         if !is_stored {
-            // A leader that was deposed meanwhile has no content to take the write back from.
+            // If the leader has been deposed, there are no contents in which to undo the write.
             if let Some(content) = &mut copy.content {
                 undo(content, &batch.changes);
             }
@@ -555,7 +560,7 @@ impl ServerModel {
         Ok(())
     }
 
-    /// Checks that a batch which has written is no client's write during a `CLIENT PAUSE`.
+    /// Checks that no client wrote during `CLIENT PAUSE`.
     fn judge_pause(&self, place: Place, batch: &OpenBatch) -> Judged {
         let is_paused = self.paused_until_ns.get(&place.node).is_some_and(|until_ns| *until_ns > now_ns());
         let is_of_client = !batch.is_relayed && !batch.commands.is_empty();
@@ -603,13 +608,13 @@ impl ServerModel {
 
         let mut first_change = 0;
         for (at, (mut command, end)) in batch.commands.into_iter().zip(batch.ends).enumerate() {
-            // A batch whose changes were all taken back has fewer than its ends count.
+            // If the batch was rolled back, it has fewer changes than `ends` counts.
             let changes = batch.changes.get(first_change..end.changes).unwrap_or_default();
             first_change = end.changes;
 
             let is_write = total_delta(changes, self.horizon_ms) != 0 && blocked != Some(at);
             if is_write && !is_stored {
-                // This reply, and each later one, rests on a refused write.
+                // This reply and all later ones depend on a rejected write.
                 return;
             }
 

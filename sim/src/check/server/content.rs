@@ -20,7 +20,7 @@ pub(super) type DbKey = (usize, Vec<u8>);
 /// All keys, also those that have expired and are not removed yet.
 pub(crate) type Content = BTreeMap<DbKey, Rc<KeyValue>>;
 
-/// Stands for the one library of functions that workloads load.
+/// Stands for the one function library that workloads load.
 pub(super) const LIBRARY: DbKey = (usize::MAX, Vec::new());
 
 /// Bytes of context shown before the first difference between two values.
@@ -33,7 +33,7 @@ pub(crate) struct KeyValue {
     pub(super) payload: Vec<u8>,
     /// Whether `entry` has all that the commands of the model depend on.
     pub(super) is_modelled: bool,
-    /// The pieces that `entry` lacks.
+    /// The parts of the value that `entry` does not represent.
     rest: Vec<String>,
     /// The sum over the hashes of its parts that never expire.
     lasting: u64,
@@ -193,13 +193,13 @@ fn visit_stream(stream: &Stream, visit: &mut VisitPart<'_>) {
     }
 }
 
-/// Builds the model's value from the pieces of a payload.
+/// Builds a model value from the parts of a `DUMP` payload.
 struct ValueBuilder {
     value: Value,
     /// As in [`KeyValue`].
     is_modelled: bool,
     rest: Vec<String>,
-    /// The group and the consumer of a stream to which the next pieces belong.
+    /// The stream group and consumer that the following parts belong to.
     group: Vec<u8>,
     consumer: Vec<u8>,
 }
@@ -294,8 +294,8 @@ pub(super) fn hash((db, name): &DbKey, value: Option<&Rc<KeyValue>>, horizon_ms:
     hash64(name, parts ^ expiry_ms ^ ((*db as u64) << 56))
 }
 
-/// Hashes a whole content at a horizon. The hashes of its keys are combined by XOR, so that a change can be added and
-/// taken back.
+/// Hashes the database contents at an expiry horizon. Key hashes are XORed, so that changes can be applied and undone
+/// incrementally.
 pub(super) fn hash_content(content: &Content, horizon_ms: u64) -> u64 {
     content.iter().fold(0, |all, (key, value)| all ^ hash(key, Some(value), horizon_ms))
 }

@@ -19,7 +19,7 @@ const STATE_TEXTS: [Template; 7] = [
 ];
 /// Errors that only a server with `compatible-with` may give.
 const COMPATIBILITY_TEXTS: [Template; 2] = [refusals::FEATURE_RULED_OUT, refusals::FORM_RULED_OUT];
-/// Errors that only a node of a cluster may give.
+/// Errors that only a cluster node may give.
 const CLUSTER_TEXTS: [Template; 2] = [refusals::FEATURE_LACKING_AT_NODE, refusals::FEATURE_UNKNOWN_AT_NODES];
 
 /// Returns the code of an error, which is its first word.
@@ -43,8 +43,7 @@ pub(crate) fn is_whole(text: &str, template: Template) -> bool {
     template.matches(text) || template.matches(as_raised(text))
 }
 
-/// Returns the values of a template that is the cause of an error. The layers above put their contexts before it, each
-/// with a colon.
+/// Matches an error's root cause against a template and returns its values. Callers prepend colon-separated context.
 pub(crate) fn cause_in(text: &str, template: Template) -> Option<Vec<&str>> {
     let text = as_raised(text);
     let after_contexts = text.match_indices(": ").map(|(at, colon)| &text[at + colon.len()..]);

@@ -81,7 +81,7 @@ pub(super) struct KeyChange {
     pub(super) after: Option<Rc<KeyValue>>,
     /// The request that has made it.
     pub(super) request: Rc<str>,
-    /// Consecutive changes with the same number show at once: those of a command, a script or a transaction.
+    /// Consecutive changes with the same number become visible atomically, as one command, script or transaction.
     pub(super) unit: u64,
 }
 
@@ -133,7 +133,7 @@ impl BatchWrite {
     }
 }
 
-/// All attempted writes, from which the valid replica states are derived.
+/// The writes that one node made on top of the contents it took over.
 struct Branch {
     group: usize,
     /// The content that the node took over, and the writes in it.
@@ -143,10 +143,10 @@ struct Branch {
     writes: Vec<usize>,
 }
 
-/// A state that a copy may have, beside the content that is to be explained.
+/// A legal replica state, compared with the observed contents.
 #[derive(Clone)]
 struct Candidate {
-    /// The XOR of the hashes of both; 0 if they are equal.
+    /// The XOR of the two hashes, which is 0 if they match.
     gap: u64,
     /// The writes that the state has in full.
     has: WriteSet,
@@ -157,7 +157,7 @@ struct Candidate {
 pub(super) struct WriteHistory {
     writes: Vec<BatchWrite>,
     branches: Vec<Branch>,
-    /// Whether a copy may end between two commands of a pipeline, as that of a replica does.
+    /// Whether a replica's state may fall between two commands in a pipeline.
     pub(super) splits_batches: bool,
     /// Groups in which a node has written on top of corrupted data, so that replica states can no longer be explained.
     pub(super) incomplete: Vec<usize>,

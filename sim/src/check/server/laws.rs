@@ -51,7 +51,7 @@ impl Effect<'_> {
         self.keys.iter().find_map(|key| Some(broken(key, self.judge_key(key).err()?)))
     }
 
-    /// Returns the words that say how the request uses a key, in all places where it names that.
+    /// Returns the key-spec flags for every position at which the request names a key.
     fn uses_of(&self, name: &[u8]) -> Vec<&'static str> {
         let mut words = Vec::new();
         self.spec.key_uses(&views(self.args), &mut |at, uses| {
@@ -96,7 +96,7 @@ impl Effect<'_> {
                 require(payload_kind(&before.payload) == payload_kind(&after.payload), "it changes the type of a key")?;
                 require(before.entry.expiry == after.entry.expiry, "it changes the expiry of a key")
             }
-            // A hash whose fields have all expired may have gone, or may go on with its expiry.
+            // A hash whose fields have all expired may have been deleted, or may live on with its TTL.
             None if self.before.get(key).is_some_and(|value| !value.is_due(self.now_ms)) => Ok(()),
             _ => require(after.entry.expiry.is_none(), "it gives a new value an expiry"),
         }

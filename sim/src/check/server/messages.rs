@@ -59,7 +59,7 @@ pub(super) struct Subscriber(BTreeMap<SubscriptionKey, Subscription>);
 #[derive(Default)]
 struct Subscription {
     since: Time,
-    /// The numbers of its posts.
+    /// Indexes of the messages that it received.
     received: BTreeSet<usize>,
 }
 
@@ -156,7 +156,7 @@ impl ServerModel {
         }
     }
 
-    /// Gives the messages and events of a batch their place. Returns their numbers.
+    /// Assigns a batch's messages and events their position in the delivery order, and returns their indexes.
     pub(super) fn place_messages(&mut self, place: Place, commit: &ObservedCommit<'_>, began: Time) -> Vec<usize> {
         let number_of = |text: &Vec<u8>| self.posts.iter().rposition(|post| post.text == *text);
         let messages = commit.plan.messages();
@@ -186,7 +186,7 @@ impl ServerModel {
         numbers
     }
 
-    /// Records the store's answer to the batch of these posts.
+    /// Records the commit result of the batch that published these messages.
     pub(super) fn commit_messages(&mut self, place: Place, numbers: &[usize], is_stored: bool) {
         for number in numbers {
             let post = &mut self.posts[*number];
@@ -213,7 +213,8 @@ impl ServerModel {
         let channel = parts[parts.len() - 2];
         let text = parts[parts.len() - 1];
         let fail = |what: &str| {
-            let message = format!("a subscriber received {what}; {} on {}", text.escape_ascii(), channel.escape_ascii());
+            let message =
+                format!("a subscriber received {what}; {} on {}", text.escape_ascii(), channel.escape_ascii());
             Err(("messages-apart", message))
         };
 
@@ -225,7 +226,7 @@ impl ServerModel {
         let is_equal = |(_, post): &(usize, &Post)| post.text == text && post.channel == channel;
         let mut candidates: Vec<(usize, &Post)> = self.posts.iter().enumerate().filter(is_equal).collect();
         if candidates.is_empty() {
-            // Its publisher is not followed.
+            // The model does not track its publisher.
             return Ok(());
         }
         let is_unique = candidates.len() == 1;
@@ -237,7 +238,7 @@ impl ServerModel {
             !post.is_undone && post.reaches(&key) && (is_new || may_repeat)
         });
 
-        // Equal events cannot be told apart, so take one that is owed.
+        // Identical events are indistinguishable, so match one that must be delivered.
         let owed = candidates.iter().find(|(_, post)| post.begun > subscription.since && post.is_from(node));
         let Some(&(number, post)) = owed.or(candidates.first()) else {
             return fail("a duplicate or rolled-back message");

@@ -50,7 +50,7 @@ use history::WriteSet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-/// Runs its arguments as commands, whose words are separated by blanks. The command `fail` ends it with an error, and
+/// Runs its arguments as commands, whose words are separated by spaces. The command `fail` ends it with an error, and
 /// `spin` is a long `EXISTS`.
 pub(crate) const SCRIPT: &str = "local replies = {} for at, line in ipairs(ARGV) do local words = {} \
     for word in string.gmatch(line, '%S+') do table.insert(words, word) end \
@@ -64,7 +64,7 @@ const SHOWN_BYTES_MAX: usize = 60;
 
 /// The words of a request.
 pub(crate) type Words = Vec<Vec<u8>>;
-/// The error is the kind of a violation, and its message.
+/// The result of a check. An error holds the violation's kind and message.
 pub(crate) type Judged = Result<(), (&'static str, String)>;
 
 /// The origin of an event. A session is one fiber.
@@ -86,7 +86,7 @@ struct WallReading {
 /// The last change of a key that client caches must learn of.
 struct Modification {
     changed: Time,
-    /// The end of its batch; `Time::MAX` while a load is under way.
+    /// The end of its batch; `Time::MAX` while a load is in flight.
     ended: Time,
     /// The fiber of its batch.
     author: u32,
@@ -106,7 +106,7 @@ pub(crate) struct ServerModel {
     horizon_ms: u64,
     /// The largest distance between the time of a command in a cluster and the true one.
     pub(crate) clock_error_us: u64,
-    /// The nodes that seem to have promised more than their disks have.
+    /// Nodes suspected of acknowledging data that is not on disk.
     pub(crate) suspects: Vec<u8>,
     pub(crate) counts: Counts,
     /// Counts the loads that have begun.
@@ -122,13 +122,13 @@ pub(crate) struct ServerModel {
     acknowledged: BTreeMap<usize, WriteSet>,
     /// The same writes, with the moments of their replies.
     acknowledgements: Vec<(Time, WriteSet)>,
-    /// The writes that any node has ever had the right to discard.
+    /// Writes that some node was allowed to discard.
     excused: WriteSet,
 
     /// The open batch of each fiber.
     batches: BTreeMap<u32, batch::OpenBatch>,
-    /// By fiber: the violation of a batch that has passed over a blocked client. It counts only once that batch has
-    /// written, since a deposed leader serves nobody.
+    /// By fiber: the pending violation for a batch that skipped a blocked client. It is reported only if the batch
+    /// commits, because a deposed leader serves no clients.
     passed_over: BTreeMap<u32, String>,
     /// By fiber: how often its request has queued for locks.
     queueings: BTreeMap<u32, u32>,
@@ -144,7 +144,7 @@ pub(crate) struct ServerModel {
     ever_watched: BTreeSet<(u32, content::DbKey)>,
     /// By node and name of the key.
     modified: BTreeMap<(u8, Vec<u8>), Modification>,
-    /// By node: the end of its `CLIENT PAUSE`. No pause counts while a `CLIENT UNPAUSE` is under way, or if one has
+    /// By node: the end of its `CLIENT PAUSE`. No pause counts while a `CLIENT UNPAUSE` is in flight, or if one has
     /// overlapped it.
     paused_until_ns: BTreeMap<u8, u64>,
     open_unpauses: u32,
@@ -210,7 +210,7 @@ impl ServerModel {
         self.copies.get(&(node, group))?.content.as_ref()
     }
 
-    /// Returns a setting on a node's command line; an empty text if it is not there.
+    /// Returns a setting on a node's command line; an empty string if it is not there.
     fn setting(&self, node: u8, name: &str) -> &str {
         self.settings.get(&node).and_then(|settings| settings.get(name)).map_or("", |value| value)
     }

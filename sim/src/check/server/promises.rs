@@ -182,7 +182,7 @@ impl ServerModel {
         })
     }
 
-    /// Records the promise about `writes` in the reply of a server with a log.
+    /// Records the durability that a reply guarantees for `writes` on a server with a log.
     fn promise_by_log(&mut self, execution: &Execution, writes: &WriteSet) {
         let place = execution.place;
         self.copy(place).kept.add(writes);
@@ -194,7 +194,7 @@ impl ServerModel {
         }
     }
 
-    /// Records the promise about `writes` in the reply of a server without a log.
+    /// Records the durability that a reply guarantees for `writes` on a server without a log.
     fn promise_by_snapshots(&mut self, execution: &Execution, writes: &WriteSet) {
         let place = execution.place;
         if self.setting(place.node, "save") != "1 1" {
@@ -220,7 +220,7 @@ impl ServerModel {
         })
     }
 
-    /// Records that a node has got a message of a group from another one.
+    /// Records that a node has received a message of a group from another one.
     pub(crate) fn note_answer(&mut self, node: u8, group: usize) {
         let now = self.tick();
         self.answered.insert((node, group), now);
@@ -424,7 +424,7 @@ impl ServerModel {
             content.remove(&LIBRARY);
         }
 
-        // A node of a cluster takes over a content when it is elected, and not when it starts.
+        // A cluster node takes over a content when it is elected, and not when it starts.
         let is_taken_over = match occasion {
             Occasion::Start => !self.is_cluster,
             Occasion::Replacement => true,
@@ -441,8 +441,7 @@ impl ServerModel {
             .map_err(|why| ("copy-apart", format!("a store differs from its committed batches; {why}")))
     }
 
-    /// Gives a copy the content of a start, a load or an election, and checks that it has the writes that the node has
-    /// promised.
+    /// Adopts a node's contents after a start, load or election, and checks that they include its durable writes.
     fn take_over(&mut self, place: Place, occasion: Occasion, content: Option<Content>) -> Judged {
         self.touch_watches(|watch| watch.place.node == place.node);
 

@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 /// The databases that workloads use.
 pub(crate) const DATABASES: usize = 3;
-/// The beginnings of the names of commands whose replies depend on chance, on the layout, or on the last use of a key.
+/// Name prefixes of commands whose replies depend on randomness, the encoding or a key's last access.
 const UNPREDICTABLE: [&str; 13] = [
     "dump",
     "hrandfield",
@@ -52,7 +52,7 @@ const UNORDERED: [&str; 8] = ["hgetall", "hkeys", "hvals", "keys", "sdiff", "sin
 
 /// Inverse probability that a command's keys first round-trip through `DUMP` and `RESTORE`, in the reference only.
 const RESTORED_ONE_IN: u64 = 8;
-/// The planted bugs that the reference has too, as it would have a real bug of a handler. Only a law can find them.
+/// Planted bugs that also affect the reference, as a real handler bug would. Only the command laws can detect them.
 const SHARED_BUGS: [&str; 1] = ["cmd_json_edit_drops_expiry"];
 
 /// The result of a command.
@@ -131,7 +131,8 @@ impl Reference {
         if let Some((other_reply, other_hashes)) = without_expired {
             let is_same = has_ties || is_same_reply(spec, &other_reply, &reply);
             if !is_same || other_hashes != self.hashes(&keys, call.now_ms) {
-                broken_law = Some(format!("an expired key affects the result: {reply} with it, {other_reply} without it"));
+                broken_law =
+                    Some(format!("an expired key affects the result: {reply} with it, {other_reply} without it"));
             }
         }
 
@@ -271,7 +272,7 @@ impl Reference {
     fn restore(&mut self, (db, name): &DbKey, value: &KeyValue, payload: &[u8]) {
         let expiry = value.entry.expiry.unwrap_or(0).to_string();
         let request: [&[u8]; 6] = [b"restore", name, expiry.as_bytes(), payload, b"replace", b"absttl"];
-        // At time 0 nothing has expired, so the reference gets due keys too.
+        // Nothing has expired at time 0, so expired keys are restored too.
         let (reply, _) = self.execute(*db, 0, &request, Protocol::Resp2);
         assert!(reply.error().is_none(), "RESTORE refuses a payload of DUMP: {reply}; {:?}", value.entry);
     }
@@ -314,7 +315,7 @@ impl Reference {
         };
         count("a command agrees with the independent model", true);
 
-        // The model replies only in the forms of RESP2.
+        // The model only produces RESP2 replies.
         let reply = model::run(&mut expected, db, Call { args: &args, ..call });
         if protocol == Protocol::Resp2 && !reply.allows(call.given) {
             return Some(format!("it replied {}, but the model expects {reply}", call.given));
@@ -325,7 +326,10 @@ impl Reference {
             let found = entry_in(&found, key);
             let expected = entry_in(&expected, key);
             if found != expected {
-                return Some(format!("it left {} as {found:?}, but the model expects {expected:?}", key.1.escape_ascii()));
+                return Some(format!(
+                    "it left {} as {found:?}, but the model expects {expected:?}",
+                    key.1.escape_ascii()
+                ));
             }
         }
         None

@@ -3,7 +3,7 @@
 //! A user is tracked if its first change starts with `reset`. A single client makes all changes to it, on the node
 //! where it logs in.
 //!
-//! **Invariant.** A command runs exactly if the user's rules allow it. While a change is under way, the old or the new
+//! **Invariant.** A command runs exactly if the user's rules allow it. While a change is in flight, the old or the new
 //! rules apply.
 
 use super::errors::{code, is_whole};
@@ -25,7 +25,7 @@ struct UserVersions {
     answered: u32,
 }
 
-/// The users that are followed, by name.
+/// The tracked ACL users, by name.
 #[derive(Default)]
 pub(super) struct UserRights(BTreeMap<Vec<u8>, UserVersions>);
 
@@ -109,7 +109,8 @@ impl UserRights {
         let possible = self.since(&name, began);
         let is_followed = !possible.is_empty();
         if is_followed && !possible.iter().any(|rules| allows(rules) == has_run) {
-            let why = format!("a reply contradicts the user's ACL rules; {} got {reply} under {possible:?}", show(args));
+            let why =
+                format!("a reply contradicts the user's ACL rules; {} got {reply} under {possible:?}", show(args));
             return Err(("wrong-rights", why));
         }
 

@@ -109,7 +109,7 @@ pub(super) struct SessionModel {
     unread: Vec<u8>,
     /// How many of them the client needs for the reply to the last write.
     owed_bytes: usize,
-    /// Whether an error has left the outcome of a write open.
+    /// Whether an error has left a write's outcome unknown.
     is_in_doubt: bool,
     db: usize,
     /// The databases that a transaction has selected before the storage refused it.
@@ -460,7 +460,10 @@ impl ServerModel {
             }
 
             if cache.known_until(key).is_some_and(|known| known < modification.changed) {
-                return Err(("stale-cache", format!("a client received no invalidation for a changed key; {}", key.escape_ascii())));
+                return Err((
+                    "stale-cache",
+                    format!("a client received no invalidation for a changed key; {}", key.escape_ascii()),
+                ));
             }
         }
         Ok(())

@@ -13,7 +13,7 @@ use crate::runtime::exemptions::{DISK_OR_STALL, Nodes, applies, count, since};
 use aidb::resp::Protocol;
 use std::rc::Rc;
 
-/// The time in which a deposed leader sends its blocked clients away.
+/// Time limit for a deposed leader to redirect its blocked clients.
 const REDIRECTED_NS: u64 = 1_500_000_000;
 
 /// A blocked client.
@@ -95,7 +95,8 @@ impl ServerModel {
             match self.reference.run(&content, waiter.request.db, call, Protocol::Resp2).reply {
                 None | Some(Reply::Null | Reply::Error(_)) => {}
                 Some(reply) => {
-                    let why = format!("a blocked client was skipped; {} could have received {reply}", show(&waiter.args));
+                    let why =
+                        format!("a blocked client was skipped; {} could have received {reply}", show(&waiter.args));
                     self.passed_over.insert(place.fiber, why);
                 }
             }

@@ -13,9 +13,9 @@ pub(super) struct KeyWatch {
     pub(super) key: DbKey,
     /// The value at the `WATCH`; `None` if the key was absent or had expired.
     pub(super) value: Option<Rc<KeyValue>>,
-    /// Whether the transaction must be refused.
+    /// Whether the transaction must abort.
     pub(super) is_changed: bool,
-    /// Whether the transaction may be refused.
+    /// Whether the transaction may abort.
     pub(super) is_touched: bool,
 }
 

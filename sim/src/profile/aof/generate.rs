@@ -48,10 +48,10 @@ const OPS: [(OpKind, u64); 15] = [
 /// The number of rows with appends.
 const APPEND_KINDS: usize = 3;
 
-/// The weights of the uses of a ticket.
+/// Weights for what a client does with a ticket.
 type Waits = &'static [(Wait, u64)];
 
-/// The weights of the mixes of those. A seed takes one mix.
+/// The weighted mixes, of which each seed picks one.
 const WAIT_MIXES: [(Waits, u64); 4] = [
     (&[(Wait::Drop, 1)], 1),
     (&[(Wait::Wait, 1), (Wait::Sync, 1)], 1),

@@ -31,7 +31,8 @@ pub(super) fn seen(shared: &Shared, aof: &Aof<SimEnv>, who: &str, got: &Got, wri
     }
     if got.lsn >= aof.durable().0 {
         let durable = aof.durable();
-        shared.fail("past-durable", format!("{who} got id {} at {}; the durable position is {durable}", got.id, got.lsn));
+        shared
+            .fail("past-durable", format!("{who} got id {} at {}; the durable position is {durable}", got.id, got.lsn));
     }
     shared.promise(got.id + 1);
 }
@@ -104,7 +105,7 @@ impl Reading<'_> {
         }
     }
 
-    /// Returns the known facts about the start of a cursor at `position`.
+    /// Returns what is known about where a cursor at `position` must start.
     fn start(&self, position_: LogPosition) -> Start {
         let (from, id) = position(self.shared, position_);
         let id_min = self.shared.with(|state| state.history.first_min);

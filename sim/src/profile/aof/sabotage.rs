@@ -49,7 +49,7 @@ pub(super) fn is_found(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) {
     shared.fail("damage-missed", format!("{name} is corrupted at offset {offset}, but verification {wrong}"));
 }
 
-/// Changes a bit of the segment's object, or cuts it. Returns its key and the offset.
+/// Flips a bit in the segment's archived object, or truncates it. Returns its key and the offset.
 fn damage_object(segment: &SegmentEntry, random: &mut Salted) -> Option<(String, u64)> {
     let key = &segment.archived_key;
     let mut bytes = SimArchive.objects().remove(key)?;
@@ -63,7 +63,7 @@ fn damage_object(segment: &SegmentEntry, random: &mut Salted) -> Option<(String,
     Some((key.clone(), offset))
 }
 
-/// Changes a bit of the segment's file. Returns its name and the offset.
+/// Flips a bit in the segment file. Returns its name and the offset.
 fn damage_file(env: &SimEnv, segment: &SegmentEntry, random: &mut Salted) -> std::io::Result<(String, u64)> {
     let name = segment_name(segment.number);
     let offset = place(random, HEADER_BYTES as u64 + segment.end_lsn.0 - segment.base_lsn.0);

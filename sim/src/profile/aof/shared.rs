@@ -14,7 +14,7 @@ use aidb::log::format::FRAME_BYTES;
 use aidb::{Error, ErrorKind};
 use std::ops::Range;
 
-/// The position of an append, from its answer.
+/// Where an acknowledged append was written.
 pub(super) struct Went {
     pub(super) ids: Range<u64>,
     pub(super) lsn: u64,
@@ -37,7 +37,7 @@ pub(super) type State = shared::State<Subject>;
 /// A retention: age in microseconds, and bytes.
 pub(super) type Limits = (Option<u64>, Option<u64>);
 
-/// The mutable state of the log's runs only.
+/// Mutable run state specific to the log profile.
 #[derive(Default)]
 pub(super) struct Own {
     /// A violation, unless data was corrupted at rest since the last open.
@@ -171,7 +171,7 @@ impl Shared {
     }
 }
 
-/// Returns the latest time that the log may have reached: its own clock goes on when the wall clock jumps back.
+/// Returns an upper bound on the log's clock, which keeps advancing when the wall clock jumps back.
 pub(super) fn latest(env: &SimEnv) -> u64 {
     let has_stepped = env.fired().iter().any(|event| matches!(event.fault, Fault::WallStep { .. }));
     env.wall_peak_us() + if has_stepped { env.now().0 / 2_000 } else { 0 }

@@ -23,11 +23,11 @@ use std::time::Duration;
 
 /// The address of the fiber that starts the nodes; clients have higher ones.
 const OUTSIDE: u8 = 100;
-/// How long a healed cluster may take until it replies, and until all nodes have the same content.
+/// Time limit for a cluster to respond and converge after the last fault.
 const HEALED: Duration = Duration::from_secs(10);
-/// How long a client waits for a reply then.
+/// Client request timeout after the last fault.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// The interval of the checks whether all nodes have the same content.
+/// How often to poll for convergence.
 const LOOK: Duration = Duration::from_millis(100);
 /// Maximum number of nodes killed during snapshots in one run.
 const KILLS_MAX: u32 = 6;
@@ -190,7 +190,10 @@ fn insist_on_keys(env: &SimEnv, shared: &Rc<Shared>) {
             if left().is_zero() {
                 env.violation(
                     "no-progress",
-                    format!("{call:?} on key {key} has not completed {HEALED:?} after the last fault{}", described(shared)),
+                    format!(
+                        "{call:?} on key {key} has not completed {HEALED:?} after the last fault{}",
+                        described(shared)
+                    ),
                 );
             }
         }
@@ -212,14 +215,15 @@ fn insist_on_same(env: &SimEnv, shared: &Rc<Shared>) {
     let all = || (0..shared.workload.groups.into()).map(progress).collect::<Vec<_>>();
     while !all().iter().all(is_same) {
         if until.since(env.now()).is_zero() {
-            let what = format!("the groups have not converged {HEALED:?} after the last fault; log positions: {:?}", all());
+            let what =
+                format!("the groups have not converged {HEALED:?} after the last fault; log positions: {:?}", all());
             env.violation("no-progress", what);
         }
         env.sleep(LOOK);
     }
 }
 
-/// Lists the nodes that run. Call it only once the faults have ended: the last owner of a crashed node waits for ever.
+/// Lists the nodes that run. Call it only once the faults have ended: the last owner of a crashed node waits forever.
 fn running(shared: &Rc<Shared>) -> Vec<(u8, Arc<Node<SimEnv>>)> {
     shared.with(|state| state.running.iter().filter_map(|(number, node)| Some((*number, node.upgrade()?))).collect())
 }

@@ -79,7 +79,7 @@ pub(super) fn workload(seed: u64) -> Workload {
     }
 }
 
-/// Returns whether the run of `seed` cuts snapshots into small parts.
+/// Returns whether `seed` uses small snapshot chunks.
 pub(super) fn has_small_parts(seed: u64) -> bool {
     roll(seed, "copies", 0).is_multiple_of(3)
 }
@@ -87,7 +87,7 @@ pub(super) fn has_small_parts(seed: u64) -> bool {
 /// Builds the world of `seed`, with these planted bugs.
 pub(super) fn world(seed: u64, planted: &BTreeSet<String>) -> WorldConfig {
     let mut faults = FaultConfig::survivable_by_nodes(seed);
-    // Parts of snapshots are a small share of all frames, so few would arrive twice otherwise.
+    // Snapshot chunks are a small share of all frames, so few would be duplicated otherwise.
     if has_small_parts(seed) && faults.frame_twice != Rate(0) {
         faults.frame_twice = Rate::one_in(5);
     }

@@ -295,7 +295,7 @@ impl Reply {
         }
     }
 
-    /// Checks that a majority stands behind the reply.
+    /// Checks that the reply is backed by a quorum.
     fn judge(&self) {
         // If the node has lost its leadership, a later leader has committed the entry that the reply waited for.
         let Some(node) = self.node.upgrade() else { return };
@@ -316,7 +316,11 @@ impl Reply {
         let disks = (1..).zip(self.disks_lost.iter().zip(&now));
         let count = disks.filter(holds).count();
         if count <= voters.len() / 2 {
-            let what = format!("node {} acknowledged {write:?}, which is on only {count} of {} disks", self.number, voters.len());
+            let what = format!(
+                "node {} acknowledged {write:?}, which is on only {count} of {} disks",
+                self.number,
+                voters.len()
+            );
             self.env.violation("unsaved-reply", what);
         }
     }

@@ -59,7 +59,9 @@ impl Client {
                 engine.force_compaction()?;
                 let keys = engine.statistics().keys;
                 if keys.iter().any(|of| of.key != key) {
-                    let message = format!("step {id}: a full compaction with encryption key {key} left other keys in use: {keys:?}");
+                    let message = format!(
+                        "step {id}: a full compaction with encryption key {key} left other keys in use: {keys:?}"
+                    );
                     shared.fail("old-key", message);
                 }
                 Ok(())
@@ -209,7 +211,7 @@ pub(super) fn note_ttls_committed(shared: &Shared, id: StepId, writes: &[Write])
     }
 }
 
-/// Decodes the results of point reads. Returns `None` if one of them is a value that nobody wrote.
+/// Decodes the results of point reads. Returns `None` if any value was never written.
 pub(super) fn sights_of(
     shared: &Shared,
     id: StepId,

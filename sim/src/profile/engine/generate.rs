@@ -327,7 +327,7 @@ pub(super) fn stay_in_log(workload: &mut Workload, seed: u64) {
     workload.steps.push(Step::Reopen(End::default()));
 }
 
-/// Clients write to the system without waiting for the disk, while short segments of the log follow each other.
+/// Makes clients write to the OS without syncing, while the WAL rolls through small segments.
 pub(super) fn hand_over(workload: &mut Workload) {
     workload.options.wal_segment_bytes = 8 << 10;
     for step in &mut workload.steps {

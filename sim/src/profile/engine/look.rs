@@ -28,14 +28,16 @@ pub(super) fn look(env: &SimEnv, shared: &Shared, step: StepId) {
     match read(env, shared) {
         Ok(None) => {}
         Ok(Some((_, seq))) if seq < least => {
-            let message = format!("step {step}: the read-only view ends at sequence {seq}, but {least} was acknowledged");
+            let message =
+                format!("step {step}: the read-only view ends at sequence {seq}, but {least} was acknowledged");
             shared.fail("wrong-read", message);
         }
         Ok(Some((content, seq))) => {
             let end = shared.keys().count();
             let sights = vec![Sight { start: 0, end, found: content.into_iter().collect() }];
             shared.with(|state| {
-                // The opening skips the numbers of a failed ingest. On a full disk it cannot tell readers so.
+                // Opening skips a failed ingest's sequence numbers, but on a full disk it cannot record that for
+                // readers.
                 let seq = Some(seq.max(state.history.base_seq));
                 state.history.views.push(View { step, called: 0, opened: Time::MAX, seq, late: true, sights });
             });
@@ -52,7 +54,8 @@ fn read(env: &SimEnv, shared: &Shared) -> aidb::Result<Option<(Content, u64)>> {
         let twin = view.keyspace("twin")?;
         let Some(other) = shared.read_once(twin.iter(), true)? else { return Ok(None) };
         if content != other {
-            let message = format!("a read-only keyspace contains {other:?}, but the default keyspace contains {content:?}");
+            let message =
+                format!("a read-only keyspace contains {other:?}, but the default keyspace contains {content:?}");
             shared.fail("keyspaces-apart", message);
             return Ok(None);
         }

@@ -49,7 +49,7 @@ type Shared = common::Shared<Subject>;
 /// The mutable state of a run.
 type State = common::State<Subject>;
 
-/// The mutable state of the engine's runs only.
+/// Mutable run state specific to the engine profile.
 #[derive(Default)]
 struct Own {
     /// The state that every database has.

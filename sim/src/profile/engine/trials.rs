@@ -68,7 +68,7 @@ const ACTIONS: [(Action, u64); 9] = [
     (Action::Release, 1),
 ];
 
-/// The earliest and the latest time of a moment, by the engine's clock.
+/// Lower and upper bounds on an instant, by the engine's clock.
 type Span = (u64, u64);
 
 /// The model of one key.
@@ -122,7 +122,7 @@ pub(super) fn run(env: &SimEnv, shared: &Shared) {
     }
 }
 
-/// Returns whether the disk is small or has been full. An engine gives up some promises then, without an error.
+/// Returns whether the disk is small or has been full, in which case the engine silently relaxes some guarantees.
 fn may_lack_space(env: &SimEnv) -> bool {
     let was_full = env.fired().iter().any(|event| matches!(event.fault, Fault::NoSpace { .. }));
     was_full || env.disk().free_space(Path::new("/")).unwrap_or(0) < FREE_BYTES_MIN
@@ -235,7 +235,7 @@ impl Trial<'_> {
         self.weigh_garbage(count)
     }
 
-    /// Commits one batch of large values that no compression shortens.
+    /// Commits one batch of large, incompressible values.
     fn write_large(&mut self, numbers: Range<u64>) -> Result<()> {
         let mut batch = WriteBatch::new();
         for number in numbers {
@@ -257,7 +257,10 @@ impl Trial<'_> {
         let is_limited = rate > 0 && self.engine.statistics().stall_stops == stops;
         if is_limited && took < Duration::from_micros(LARGE_BYTES * 1_000_000 / rate) {
             let bytes = TIMED_VALUES * LARGE_BYTES;
-            self.shared.fail("rate", format!("flushing {bytes} bytes took {took:?} with a rate limit of {rate} bytes per second"));
+            self.shared.fail(
+                "rate",
+                format!("flushing {bytes} bytes took {took:?} with a rate limit of {rate} bytes per second"),
+            );
         }
         Ok(())
     }

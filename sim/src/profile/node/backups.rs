@@ -66,7 +66,9 @@ impl TargetCopy {
     fn open(&self, env: &SimEnv, dir: &str) -> aidb::Result<Repository<SimEnv>> {
         for (name, bytes) in &self.files {
             let path = Path::new(dir).join(name);
-            env.disk().create_dir_all(path.parent().expect("a directory")).expect("no faults are injected outside a process");
+            env.disk()
+                .create_dir_all(path.parent().expect("a directory"))
+                .expect("no faults are injected outside a process");
             write_file_atomic(env.disk(), &path, bytes).expect("no faults are injected outside a process");
         }
         Repository::open(env.clone(), dir, None)
@@ -155,7 +157,8 @@ impl Client {
                 if let Err(why) = outcome
                     && why.contains("permission denied")
                 {
-                    self.env.violation("lost-backup", format!("a backup failed because it could not delete a file; {why}"));
+                    self.env
+                        .violation("lost-backup", format!("a backup failed because it could not delete a file; {why}"));
                 }
             }
             TargetFault::Vanish => {
@@ -169,7 +172,8 @@ impl Client {
                 let is_acknowledged = self.ask_node(node, "BACKUP").is_done();
                 let is_unmounted = disk().unmounted.take().is_some();
                 if is_unmounted && is_acknowledged {
-                    self.env.violation("lost-backup", format!("a backup was written to an unmounted target; node {node}"));
+                    self.env
+                        .violation("lost-backup", format!("a backup was written to an unmounted target; node {node}"));
                 }
             }
         }
@@ -211,7 +215,7 @@ impl Client {
 /// Checks the saved files and backup targets.
 pub(super) fn judge(harness: &mut Harness, shared: &Shared) {
     let env = harness.env();
-    // The body of a run cannot start the thread that reads a large file.
+    // Outside a simulated process, the thread that reads large files cannot be spawned.
     world().machines.borrow_mut().get(env.process().node).limits.insert("rdb.parallel_bytes", u64::MAX);
 
     let files = shared.with(|state| std::mem::take(&mut state.backups));
@@ -248,7 +252,7 @@ fn judge_target(env: &SimEnv, shared: &Shared, target: &TargetCopy, dir: &str, l
     let repository = target.open(env, dir).map_err(broken)?;
     let listed = repository.catalog().map_err(broken)?;
 
-    // The target goes with a node's disk.
+    // Replacing a node's disk also loses its backup target.
     let is_replaced = shared.node(target.node, |of| of.is_replaced);
     let is_acknowledged = target.requested.is_some();
     let newest = listed.last().map_or(0, |backup| backup.number);
@@ -285,7 +289,8 @@ fn judge_target(env: &SimEnv, shared: &Shared, target: &TargetCopy, dir: &str, l
 }
 
 fn empty_databases(env: &SimEnv) -> Databases<SimEnv> {
-    Databases::open(Arc::new(MemoryStore::in_env(env.clone())), SERVER_DATABASES).expect("in-memory storage cannot fail")
+    Databases::open(Arc::new(MemoryStore::in_env(env.clone())), SERVER_DATABASES)
+        .expect("in-memory storage cannot fail")
 }
 
 /// Checks that a restored backup is a state of the history, with the writes that were acknowledged before it `began`.
@@ -323,7 +328,8 @@ fn check_metadata(shared: &Shared, databases: &Databases<SimEnv>, users: &[u8], 
     let is_cluster = shared.topology().is_cluster();
     let allowed = |register| shared.with(|state| state.registers.entry(register).or_default().allowed(began));
 
-    let libraries = databases.freeze(0).and_then(|data| data.libraries()).expect("in-memory storage cannot fail").concat();
+    let libraries =
+        databases.freeze(0).and_then(|data| data.libraries()).expect("in-memory storage cannot fail").concat();
     let version = super::metadata::version_of(&libraries);
     if is_cluster && !allowed((Metadata::Library, 0)).contains(&version) {
         return Err(format!("a backup has a stale function library; it is from step {version:?}"));

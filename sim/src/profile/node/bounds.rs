@@ -23,7 +23,7 @@ use std::time::Duration;
 
 /// The pause between two writes to a server that is never idle.
 const PULSE: Duration = Duration::from_millis(50);
-/// The least budget of a server with data on disk, and its setting.
+/// The minimum memory budget for an on-disk server, and the flag that sets it.
 pub(super) const BUDGET_FLAG: &str = "maxmemory 4mb";
 const BUDGET_BYTES: u64 = 4 << 20;
 /// Permitted garbage is the larger of this many memtables and the minimum below.
@@ -35,11 +35,11 @@ const UNFLUSHED_BYTES: u64 = 1 << 20;
 const SLACK_BYTES: u64 = 256 << 10;
 /// The size of a memtable if no flag sets it.
 const MEMTABLE_BYTES: u64 = 64 << 20;
-/// The time in which the caches keep to their budget again, and that in which space comes back.
+/// Time limits for the caches to shrink to their budget and for disk space to be reclaimed.
 const MEMORY_SECONDS_MAX: u32 = 5;
 const SPACE_SECONDS_MAX: u32 = 30;
 
-/// Returns the kind and the number in the name of a part of an append-only file, such as `appendonly.aof.3.incr.aof`.
+/// Parses the type and sequence number from an AOF part name such as `appendonly.aof.3.incr.aof`.
 fn log_part(name: &str) -> Option<(&str, u64)> {
     let mut pieces = name.rsplit('.').skip(1);
     let kind = pieces.next().filter(|kind| ["base", "incr"].contains(kind))?;
@@ -58,7 +58,10 @@ pub(super) fn judge_former_increments(node: u8) -> Judged {
     let disk = world.disks[usize::from(node)].borrow();
     let newest = disk.file_paths().iter().filter_map(|path| number_of(path)).max();
     if disk.has_unsynced(disk.seq, |path| number_of(path).is_some_and(|number| Some(number) < newest)) {
-        return Err(("lost-write", format!("a new incremental AOF was started before the previous one was synced; node {node}")));
+        return Err((
+            "lost-write",
+            format!("a new incremental AOF was started before the previous one was synced; node {node}"),
+        ));
     }
     Ok(())
 }
@@ -148,8 +151,9 @@ impl Client {
         let memtable_bytes = setting(&self.shared, node, "memtable-bytes").parse().unwrap_or(MEMTABLE_BYTES);
         let garbage_bytes = GARBAGE_BYTES_MIN.max(GARBAGE_MEMTABLES * memtable_bytes) + UNFLUSHED_BYTES;
         if disk_bytes > live_bytes * 3 / 2 + garbage_bytes + SLACK_BYTES {
-            let why =
-                format!("disk space was not reclaimed; node {node} uses {disk_bytes} bytes for {live_bytes} live bytes");
+            let why = format!(
+                "disk space was not reclaimed; node {node} uses {disk_bytes} bytes for {live_bytes} live bytes"
+            );
             return Err(("unbounded", why));
         }
         Ok(())

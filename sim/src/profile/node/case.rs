@@ -39,7 +39,7 @@ impl Topology {
         }
     }
 
-    /// Returns the next one of the initial nodes, counted round.
+    /// Returns the next initial node, wrapping around.
     pub(super) fn node_after(self, node: u8) -> u8 {
         node % self.nodes() + 1
     }
@@ -83,7 +83,7 @@ pub enum Form {
 /// Cluster-wide state other than keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Metadata {
-    /// A library of functions.
+    /// A function library.
     Library,
     /// The password of a user.
     User,
@@ -300,7 +300,7 @@ pub enum DiskFault {
     Table(Harm, u16, bool),
     /// Corrupts the start of the named file and kills the node.
     File(String, Harm),
-    /// Syncs crawl.
+    /// Syncs are very slow.
     Slow,
     /// Syncs hang.
     Hang,

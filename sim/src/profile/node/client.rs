@@ -24,7 +24,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-/// The port where a node of a cluster with one group answers for itself.
+/// The port where a cluster node with one group answers for itself.
 const NODE_PORT: u16 = PORT + 20_000;
 /// Maximum number of redirects per request.
 const REDIRECTS_MAX: usize = 5;
@@ -47,13 +47,13 @@ const REFUSALS: [&str; 11] = [
 const INLINE_ONE_IN: u64 = 16;
 const INLINE_BYTES_MAX: usize = 4000;
 
-/// The beginning of the outcome of a request that has found no connection.
+/// Message prefix for a request that failed to connect.
 pub(super) const NO_CONNECTION: &str = "no connection";
 
 /// The words of one command. Each character stands for one byte.
 pub(super) type Command = Vec<String>;
 
-/// Splits a line at its blanks.
+/// Splits a line on spaces.
 pub(super) fn command(line: impl AsRef<str>) -> Command {
     line.as_ref().split(' ').map(str::to_owned).collect()
 }
@@ -76,7 +76,7 @@ pub(super) fn encode(commands: &[Command]) -> Vec<u8> {
     out.bytes().to_vec()
 }
 
-/// Writes a command as a line, as one types it, unless it needs quotes or is long.
+/// Encodes an inline command, unless it needs quoting or is too long.
 fn encode_inline(words: &Command) -> Vec<u8> {
     let is_plain =
         |word: &String| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"'".contains(&byte));
@@ -183,7 +183,7 @@ impl Connection {
         if error.kind() == io::ErrorKind::TimedOut {
             return false;
         }
-        // A node of a cluster needs the others for its replies.
+        // A cluster node needs the others for its replies.
         let is_excused = if shared.topology().is_cluster() {
             is_excused(ABRUPT, Nodes::All, lately(self.opened_ns))
         } else {
@@ -293,9 +293,9 @@ pub(super) struct Client {
     pub(super) last_node: u8,
     /// Whether its requests stay out of the trace.
     pub(super) is_quiet: bool,
-    /// The time at which it last saw that all nodes were well.
+    /// When it last saw all nodes healthy.
     pub(super) well_ns: u64,
-    /// The nodes at which its change of a setting has no reply.
+    /// Nodes on which its `CONFIG SET` is still unanswered.
     pub(super) open_tunings: BTreeSet<u8>,
     connections: BTreeMap<(u8, u16), Connection>,
 }
@@ -442,7 +442,7 @@ impl Client {
     }
 }
 
-/// Returns a field of `INFO` or `CLUSTER INFO`; an empty text if there is none.
+/// Returns a field of `INFO` or `CLUSTER INFO`; an empty string if there is none.
 pub(super) fn field<'i>(info: &'i str, name: &str) -> &'i str {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default()
 }

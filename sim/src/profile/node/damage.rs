@@ -33,7 +33,7 @@ enum Source {
     None,
 }
 
-/// Returns the name of a file's kind. Numbered files of one directory with one ending are one kind.
+/// Returns a file's type. Numbered files with the same directory and extension share a type.
 fn kind_of(path: &str) -> String {
     let (dir, name) = path.rsplit_once('/').expect("a path has a directory");
     match name.rsplit_once('.') {
@@ -117,7 +117,7 @@ impl Client {
             self.shared.node(node, |of| of.damaged_file = Some(damaged_file));
         }
         if source == Source::Master {
-            // It may set its files aside, and start empty.
+            // The node may quarantine its files and start empty.
             self.shared.with(|state| state.model.excuse_disk(node));
         }
         self.kill(Some(node), false);

@@ -95,7 +95,7 @@ impl Client {
 
     pub(super) fn pop(&mut self, node: u8, wait_ms: u32, moves: bool) {
         let line = if moves { "blmove {jobs}waiting {jobs}taken RIGHT LEFT" } else { "brpop {jobs}waiting" };
-        // A timeout of 0 would block for ever.
+        // A timeout of 0 would block forever.
         let timeout_seconds = f64::from(wait_ms.max(1)) / 1000.0;
 
         self.patience_ms += wait_ms;

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 const TABLE: &str = "/data/*.sst";
-/// A third repair in a row would wait for longer than the nodes have to become well.
+/// A third consecutive repair would back off for longer than the recovery timeout.
 const FAULTS_MAX: usize = 2;
 /// With these settings little data reaches tables, and a scrub soon reads them.
 pub(super) const SMALL_ENGINE: [&str; 3] = ["scrub-every 2s", "memtable-bytes 65536", "block-cache-bytes 65536"];
@@ -53,7 +53,7 @@ const FAULTS: [(FaultKind, [u64; 3]); 5] = [
     (FaultKind::Replaced, [0, 0, 2]),
 ];
 
-/// Puts faults of disks in place of the operators' steps.
+/// Replaces the operator steps with disk faults.
 pub(super) fn add_faults(workload: &mut Workload, random: &mut Salted) {
     workload.flags.extend(SMALL_ENGINE.map(Flag::for_all));
     workload.flags.push(Flag::for_all(HTTP_FLAG));
@@ -74,7 +74,7 @@ pub(super) fn add_faults(workload: &mut Workload, random: &mut Salted) {
                 production::add_flags(workload, trouble, random);
                 *action = Action::Trouble(trouble);
             }
-            // One operator deals all faults, so that they do not overlap.
+            // One operator injects all faults, so that they do not overlap.
             *client = *first_operator.get_or_insert(*client);
             *node = random.pick(&[MASTER, 2, 3]);
 
@@ -141,7 +141,7 @@ impl Client {
         if self.shared.topology().is_cluster() {
             self.env.harm(node, TABLE, harm, thousandths);
         } else if self.shared.node(node, |of| of.master.is_some()) {
-            // The model lets only a node of a cluster start without its tables, so a replica keeps their ends.
+            // The model lets only a cluster node start without its tables, so a replica keeps their ends.
             self.env.harm(node, TABLE, Harm::Flip, 200 + thousandths / 2);
         }
     }
@@ -174,7 +174,7 @@ impl Client {
         acknowledged_ns
     }
 
-    /// Checks that a node with slow syncs hands its groups over.
+    /// Checks that a node with slow syncs transfers leadership of its groups.
     fn crawl(&mut self, node: u8) {
         self.env.delay_syncs(node, SECOND / 4, 12 * SECOND);
         self.write_for(node, 12_000);
@@ -186,7 +186,7 @@ impl Client {
         }
     }
 
-    /// Checks that a single server stops acknowledging writes while its syncs hang, and that a node of a cluster
+    /// Checks that a single server stops acknowledging writes while its syncs hang, and that a cluster node
     /// becomes unready.
     fn hang(&mut self, node: u8) {
         let topology = self.shared.topology();

@@ -11,17 +11,17 @@ use aidb::command::registry::{ADMIN, BLOCKING, DENYOOM, READONLY, Spec, WHOLE, W
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// Commands that show the layout of a value, or take long.
+/// Commands that expose a value's encoding or are slow.
 const INTERNAL: [&str; 2] = ["pfdebug", "pfselftest"];
 /// The groups of commands that take keys of any type.
 const UNTYPED_GROUPS: [&str; 2] = ["generic", "server"];
-/// The words that an odd request may have in place of any argument.
+/// Unusual values that may replace any argument in a malformed request.
 const ODD_WORDS: [&str; 9] = ["x", "0", "-1", "-7", "nan", "inf", "1e400", "(1", "1.5"];
 /// Number of requests after which stream IDs advance by a millisecond.
 const SERIALS_PER_MS: u64 = 50;
 /// The time of `LCS` grows with the square of its values.
 const LCS_BYTES_MAX: u64 = 100;
-/// The names of arguments, and the words for them.
+/// Candidate values for each argument name.
 const WORDS: [(&[&str], &[&str]); 23] = [
     (&["seconds"], &["1", "100", "5000"]),
     (&["milliseconds", "ttl"], &["1", "3", "10", "40", "200", "900000", "900000"]),
@@ -48,7 +48,7 @@ const WORDS: [(&[&str], &[&str]); 23] = [
     (&["threshold"], &["0", "2", "5", "40"]),
 ];
 
-/// The choices of a seed about requests.
+/// Generates random requests from a per-seed selection of commands.
 pub(super) struct Draw {
     pub(super) random: Salted,
     /// The commands, each as often as its weight.
@@ -124,7 +124,7 @@ impl Draw {
             all.iter().copied().filter(|spec| spec.has(WRITE) && !spec.has(WHOLE)).collect();
         let leading = self.random.pick(&writes);
 
-        // A type is as likely as it has commands.
+        // Types are weighted by their number of commands.
         let types: Vec<&str> = all.iter().filter(|spec| is_typed(spec)).map(|spec| spec.group.name).collect();
         let count = self.random.pick(&[1, 1, 2, 5]);
         let mut chosen_types: Vec<&str> = (0..count).map(|_| self.random.pick(&types)).collect();
@@ -244,7 +244,7 @@ impl Draw {
 
     /// Generates a request from a command's syntax.
     fn request_of(&mut self, spec: &Spec) -> String {
-        // An odd request has its name in capitals, which tells the model that it is none of its forms.
+        // An uppercase command name tells the model that the request may be malformed.
         self.is_odd = self.random.one_in(8);
         let name = if self.is_odd { spec.name.to_uppercase() } else { spec.name.to_owned() };
         let mut words = vec![name.replace('|', " ")];
@@ -262,7 +262,7 @@ impl Draw {
 
     /// Appends words for a sequence of `arguments`.
     fn sequence(&mut self, spec: &Spec, arguments: &[Argument], words: &mut Vec<String>) {
-        // Lists after the first one have its length, and so has an argument that counts them.
+        // Later lists, and any count argument, match the length of the first list.
         let mut length = None;
         let mut count_at = None;
         for argument in arguments {

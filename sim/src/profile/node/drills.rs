@@ -14,7 +14,7 @@ use crate::roll;
 use crate::runtime::exemptions::count;
 use aidb::env::Env;
 
-/// A function that an operator tries.
+/// An operation that must succeed once faults have stopped.
 #[derive(Clone, Copy)]
 enum Drill {
     Save,
@@ -26,7 +26,7 @@ enum Drill {
 
 const DRILLS: [Drill; 5] = [Drill::Save, Drill::Rewrite, Drill::Setting, Drill::IdleTime, Drill::LuaLibraries];
 
-/// Passes a nested value through each format of Lua, and returns its leaves from each.
+/// Round-trips a nested value through cmsgpack and cjson, and returns the leaves of each result.
 const ROUND_TRIPS: &str = "local value = {1, 'a', {2, 3}, {name = -4.5}} \
     local function leaves(copy) return copy[1] .. copy[2] .. copy[3][2] .. copy[4].name end \
     return {leaves(cmsgpack.unpack(cmsgpack.pack(value))), leaves(cjson.decode(cjson.encode(value)))}";
@@ -86,14 +86,14 @@ impl Client {
         Err(format!("CONFIG SET rejected a setting's current value; {name} on node {node}, {outcome:?}"))
     }
 
-    /// Checks that a read ends the idle time of a key.
+    /// Checks that a read resets a key's idle time.
     fn check_idle_time(&mut self) {
         let master = self.shared.pick(MASTER);
         self.route_one(master, command("SET drill 1"));
         self.env.sleep(3 * SECOND);
 
         let mut outcomes = self.route(master, &["GET drill", "OBJECT IDLETIME drill"].map(command));
-        // A server that counts uses has no idle times.
+        // LFU policies do not track idle time.
         let Some(Reply::Integer(seconds)) = outcomes.remove(1).reply() else { return };
         if count("a read ends the idle time of a key", outcomes[0].is_done()) && seconds > 1 {
             self.env.violation("wrong-reply", format!("a read did not reset a key's idle time; idle for {seconds} s"));

@@ -19,16 +19,16 @@ use std::time::Duration;
 
 /// Maximum head start of clients over the operator that woke them, in network latencies.
 const LEAD_TRIPS_MAX: u64 = 4;
-/// How often and how long a client looks for a node that serves, before one step.
+/// Attempt limit and interval for finding an available node before each step.
 const SERVICE_LOOKS_MAX: u32 = 40;
 const SERVICE_LOOK: Duration = Duration::from_millis(20);
 /// One in this many steps does not wait for the servers to be ready.
 const HASTY_STEP_ONE_IN: u32 = 4;
 
-/// Keeps the clients in step with the operators, so that requests are under way when an operator acts, and after it.
+/// Keeps the clients in step with the operators, so that requests are in flight when an operator acts, and after it.
 #[derive(Default)]
 struct Pace {
-    /// The steps of operators that have begun.
+    /// The operator steps that have begun.
     begun: Mutex<SimEnv, BTreeSet<StepId>>,
     changed: Condvar<SimEnv>,
     /// For each step of a client, the last step of an operator before it in the list.
@@ -54,19 +54,19 @@ impl Pace {
         pace
     }
 
-    /// Waits until a step of an operator is due, and wakes the clients.
+    /// Waits until an operator step is due, and wakes the clients.
     fn await_operation(&self, env: &SimEnv, id: StepId, pause: Duration) {
         env.sleep(pause);
         self.begun.lock().insert(id);
         self.changed.notify_all();
 
-        // The clients get a lead, so that their requests are under way.
+        // Give the clients a head start, so that their requests are in flight.
         let latency_ns = world().core.borrow().faults.config.frame_latency_ns_max + 100_000;
         let lead_ns = roll(world().seed(), "lead", id.into()) % (LEAD_TRIPS_MAX * latency_ns);
         env.sleep(Duration::from_nanos(lead_ns));
     }
 
-    /// Waits until a step of a client is due. Its pause ends early when an operator acts.
+    /// Waits until a client step is due. Its pause ends early when an operator acts.
     fn await_request(&self, id: StepId, pause: Duration) {
         let mut begun = self.begun.lock();
         let is_early = |begun: &BTreeSet<StepId>| self.gates.get(&id).is_some_and(|gate| !begun.contains(gate));
@@ -80,7 +80,7 @@ impl Pace {
     }
 }
 
-/// Runs `workload` in `world`. Returns also how often each rule was applied.
+/// Runs `workload` in `world`. Also returns how often each rule was applied.
 pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> (Run, RuleCounts) {
     let shared = Shared::new(workload);
     let mut rules = RuleCounts::new();
@@ -137,7 +137,7 @@ fn outside(env: &SimEnv, shared: &Shared) {
         }
         state.is_over = true;
     });
-    // A client that never rests has a write under way.
+    // The background writer has a write in flight.
     excuse(Cause::Crash, Nodes::All, Lasts::ToTheEnd);
     env.crash_nodes(None, None);
 }

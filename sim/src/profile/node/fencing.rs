@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// The time in which a request reaches its server.
 const ARRIVAL: Duration = Duration::from_millis(30);
-/// The writes of a pipeline, which are more than a server takes at once.
+/// Pipeline length, chosen to exceed one server batch.
 const PIPELINED: usize = 100;
 
 /// Generates the step. Client IDs overlap between cluster nodes, so a different leader would kill the wrong client.

@@ -40,7 +40,7 @@ pub(super) struct Focus {
     pub(super) interrupts_copy: bool,
     /// Whether the servers always have a target for backups.
     pub(super) has_backups: bool,
-    /// Whether the data is on disk under `compatible-with`. Low limits make small values candidates for later forms.
+    /// Whether the data is on disk under `compatible-with`. Low limits make small values eligible for newer encodings.
     pub(super) keeps_way_back: bool,
 }
 
@@ -101,11 +101,11 @@ const DEPARTURES: Focus = Focus { nodes: &[4, 5], operations: &[(Forget, 1)], ..
 const MOVES: Focus =
     Focus { groups: MOSTLY_ONE_GROUP, operations: &[(Forget, 1)], role: Some(FOLLOWER), overlaps: false, ..ANY };
 
-/// Copies for new nodes, whose leader fails meanwhile.
+/// Snapshot transfers to new nodes, during which the leader fails.
 const COPIES: Focus =
     Focus { groups: ONE_GROUP, requests: &[(Talk, 1)], operations: &[(Join, 1)], interrupts_copy: true, ..ANY };
 
-/// Handovers of a master whose replicas lag.
+/// Failovers while replicas lag.
 const FAILOVERS: Focus =
     Focus { requests: &[(Extend, 2), (Calls, 1)], operations: &[(Failover, 1)], role: Some(MASTER), ..ANY };
 
@@ -130,7 +130,7 @@ const RESTARTS: Focus = Focus { operations: &[(Save, 2), (Stop, 2), (Crash, 1)],
 const FENCES: Focus =
     Focus { is_gentle: true, requests: &[(Fence, 2), (Push, 1), (Pop, 1)], operations: &[(SavingOrder, 1)], ..ANY };
 
-/// Edits of all types between restarts, at a server that may have to go back.
+/// Writes to all data types between restarts, on a server that may be downgraded.
 const WAY_BACK: Focus = Focus { requests: &[(Talk, 1)], operations: &[(Stop, 1)], keeps_way_back: true, ..ANY };
 
 pub(super) const OF_ONE_SERVER: [&Focus; 5] = [&SAVES, &RESTARTS, &SAVES, &FENCES, &WAY_BACK];

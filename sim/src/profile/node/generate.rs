@@ -37,7 +37,7 @@ const TRIPS_OF_A_CHANGE: u64 = 8;
 /// time.
 const CLUSTER_ONE_IN: u64 = 16;
 const REPLICAS_ONE_IN: u64 = 3;
-/// So seldom another seed than those of production is never idle.
+/// Inverse probability that a non-production seed has a background writer.
 const PULSE_ONE_IN: u64 = 24;
 /// One in this many clusters starts mid-upgrade. They are chosen in rotation and have no focus.
 const UPGRADE_ONE_IN: u64 = 4;
@@ -67,7 +67,7 @@ enum TopologyKind {
     Cluster,
 }
 
-/// The topologies of the seeds of production.
+/// Topologies for the production-scenario seeds.
 const IN_PRODUCTION: &[TopologyKind] = &[
     TopologyKind::Single,
     TopologyKind::Replicas,
@@ -128,7 +128,7 @@ struct Generator {
     focus: Option<&'static Focus>,
     /// The nodes that begin with an earlier release.
     old_nodes: Vec<u8>,
-    /// The longest time of a segment on its way.
+    /// Maximum network latency.
     latency_ns_max: u64,
     draw: Draw,
     topics: Vec<Topic>,
@@ -423,7 +423,7 @@ impl Generator {
         Blow::Disk(self.one_of(&faults))
     }
 
-    /// Gives the servers a target and an HTTP port. Backups run beside the steps of operators, or in place of
+    /// Gives the servers a target and an HTTP port. Backups run beside the operator steps, or in place of
     /// snapshots.
     fn add_backups(&mut self, workload: &mut Workload) {
         workload.flags.extend([backups::TARGET_FLAG, backups::HTTP_FLAG].map(Flag::for_all));
@@ -621,7 +621,7 @@ impl Generator {
         ops
     }
 
-    /// Returns the restarts by which an `operator` upgrades some old nodes, or all. New forms come into use after the
+    /// Returns the restarts with which an `operator` upgrades some or all old nodes. New formats are enabled after the
     /// last one.
     fn further_upgrades(&mut self, operator: u8) -> Vec<(u8, Op)> {
         let mut nodes = self.old_nodes.clone();
@@ -719,7 +719,7 @@ impl Generator {
     fn with_fault(&mut self, operation: &Action) -> Option<Vec<Action>> {
         match operation {
             Action::Save(_) => {
-                // A slow link delays the question of the backup to one leader.
+                // A slow link delays the backup's request to one leader.
                 let slow = Action::Cut(vec![self.node()], self.one_of(&[30, 100]), false);
                 Some(vec![beside(slow, 0, Action::Save(false))])
             }

@@ -40,7 +40,7 @@ pub(super) enum Word {
     Offset,
     /// A string of up to this many bytes.
     Filler(u64),
-    /// These words, without blanks.
+    /// These words, without spaces.
     Joined(&'static [Word]),
     /// One of two consumers of a stream.
     Consumer,

@@ -15,7 +15,7 @@ use aidb::env::Env;
 use std::io::ErrorKind;
 use std::time::Duration;
 
-/// The milliseconds after the last fault in which the nodes must serve, have all their copies, and agree.
+/// Time limit after the last fault, in milliseconds, for the nodes to be available, fully replicated and in agreement.
 pub(super) const HEALED: u32 = 30_000;
 /// How long the checks wait for one reply.
 const PATIENCE_MS: u32 = 3_000;
@@ -23,11 +23,11 @@ const PATIENCE_MS: u32 = 3_000;
 const SUBSCRIBE_MS: u32 = 500;
 /// The attempts to reach a subscriber after the last fault.
 const PUBLICATIONS: usize = 3;
-/// Words of `aidb_cluster_status` while copies move.
+/// Words that appear in `aidb_cluster_status` while replicas are moving.
 const CHANGING: [&str; 6] = ["first time", "copying", "leaves", "spreading", "finishing", "is new"];
 /// The keys that get a last write. Steps use lower numbers.
 const LAST_KEYS: [u8; 6] = [250, 251, 252, 253, 254, 255];
-/// How far the time of a cluster may be from the true one: in a gentle run, and in a rough one.
+/// Maximum cluster clock error in gentle and in rough runs.
 const CLOCK_ERROR_MS_MAX: u64 = 1000;
 const ROUGH_CLOCK_ERROR_MS_MAX: u64 = 1_800_000;
 
@@ -35,7 +35,7 @@ const ROUGH_CLOCK_ERROR_MS_MAX: u64 = 1_800_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct MetadataState {
     library: Option<u32>,
-    /// Only the nodes of a cluster share these two.
+    /// Only cluster nodes share these two.
     user: Option<u32>,
     setting: Option<u32>,
 }
@@ -44,7 +44,7 @@ impl Client {
     /// Asks all nodes whether they serve, are connected, and have their copies.
     ///
     /// # Errors
-    /// The text names a node that is not well, and its state.
+    /// The text names a node that is unhealthy, and its state.
     pub(super) fn health(&mut self) -> Result<(), String> {
         let changes = |state: &mut State| (state.removals, state.nodes.iter().map(|of| of.starts).sum::<u64>());
         let members = self.shared.members();
@@ -150,7 +150,7 @@ impl Client {
         }
     }
 
-    /// Repeats a request at one running node after the other, until it has an answer.
+    /// Retries a request on each running node in turn until it is served.
     fn insist(&mut self, what: &str, mut is_served: impl FnMut(&mut Client, u8) -> bool) {
         let mut attempts = 0;
         self.persist(|client| {
@@ -207,7 +207,7 @@ impl Client {
 
         let has_outage = !self.shared.nodes_where(|of| !of.is_running).is_empty();
         if has_outage && self.shared.topology().has_replicas() {
-            // The outage outlasts the short timers of the master, which goes on writing.
+            // The outage outlasts the master's short timeouts while it keeps writing.
             self.env.sleep(Duration::from_secs(3));
             self.ask_node(self.shared.pick(MASTER), "INCR last");
         }
@@ -270,7 +270,7 @@ impl Client {
         if self.shared.topology().has_replicas() && may_lack_roles {
             for node in self.shared.members() {
                 if !self.assign_role(node) {
-                    // A failover without a timeout waits for its target for ever, and refuses other roles meanwhile.
+                    // A failover without a timeout waits for its target forever, and refuses other roles meanwhile.
                     self.ask_node(node, "FAILOVER ABORT");
                     return Err(format!("REPLICAOF got no reply; node {node}"));
                 }
@@ -314,8 +314,8 @@ impl Client {
         known.contains("myself") && names.iter().all(|name| !known.contains(name))
     }
 
-    /// Counts on a forgotten node again if it has joined under another name. A node without any entry does that, as an
-    /// empty directory does.
+    /// Treats a forgotten node as a member again if it has rejoined under a new name. A node with no log entries does
+    /// so, just like one with an empty directory.
     fn welcome_back(&mut self) {
         for node in self.shared.nodes_where(NodeState::is_leaving) {
             let name = self.ask_node(node, "CLUSTER MYID").text();
@@ -367,13 +367,15 @@ impl Client {
             };
 
             if offset < least {
-                return Err(format!("a replica lost its replication offset; node {node} is at {offset}, expected at least {least}"));
+                return Err(format!(
+                    "a replica lost its replication offset; node {node} is at {offset}, expected at least {least}"
+                ));
             }
             Ok(offset)
         })
     }
 
-    /// Checks that no request waits for ever at a process that still runs, and that its client has all invalidations.
+    /// Checks that no request waits forever at a process that still runs, and that its client has all invalidations.
     fn check_unanswered(&mut self) {
         self.shared.with(|state| state.model.end_loads());
         let unanswered = self.shared.with(|state| std::mem::take(&mut state.unanswered));
@@ -558,7 +560,7 @@ impl Client {
         true
     }
 
-    /// Sends SIGTERM to all nodes, and waits until they have ended. They start again then.
+    /// Sends SIGTERM to all nodes and waits for them to exit. They are then restarted.
     pub(super) fn terminate_all(&mut self) {
         let signalled_ns = now_ns();
         let running = self.shared.nodes_where(|of| of.is_running);

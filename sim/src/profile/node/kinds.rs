@@ -67,7 +67,7 @@ pub(super) const APPLICATIONS: [&[(RequestKind, u64)]; 8] = {
     ]
 };
 
-/// The kinds of steps of operators.
+/// The kinds of operator steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OperationKind {
     /// SIGTERM or `SHUTDOWN`.
@@ -112,7 +112,7 @@ const OPERATIONS: [(OperationKind, [u64; 3]); 14] = [
 ];
 
 impl OperationKind {
-    /// Returns whether it may cost a reply, so that gentle runs do without it.
+    /// Returns whether the operation may lose a reply, which excludes it from gentle runs.
     fn is_rough(self) -> bool {
         use OperationKind::{Arrange, Crash, Cut, Move, Restore, Wipe};
         matches!(self, Crash | Cut | Wipe | Restore | Move | Arrange)

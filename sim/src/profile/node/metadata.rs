@@ -178,7 +178,7 @@ impl Client {
                 }
             }
         } else if self.allowed(Metadata::User, node, called).len() == 1 {
-            // No change is under way. During one, each attempt may meet the other password.
+            // No change is in flight. During one, each attempt may meet the other password.
             self.judge(Metadata::User, (node, called), None);
         }
         Some(working)

@@ -106,7 +106,7 @@ pub fn run(case: &Case) -> Run {
     run_counting(case).0
 }
 
-/// As [`run`]; returns also how often each rule was applied.
+/// As [`run`]; also returns how often each rule was applied.
 pub(super) fn run_counting(case: &Case) -> (Run, RuleCounts) {
     match &case.workload {
         Workload::Node(workload) => drive::run(&case.world, workload),

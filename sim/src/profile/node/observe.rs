@@ -29,7 +29,7 @@ use std::time::Duration;
 const PROBES_MAX: u32 = 3;
 /// Read attempts before a failing disk is treated as corrupted.
 const READS_MAX: usize = 200;
-/// How seldom a thread hesitates, or a snapshot is taken, in a seed that has them.
+/// Inverse probability of a random delay or concurrent snapshot, in seeds that enable them.
 const DRAWN_ONE_IN: u64 = 8;
 /// Substrings that identify coverage points in full syncs, rewrites and role changes.
 const BULK_WORK: [&str; 8] = [
@@ -55,7 +55,7 @@ pub(super) fn current() -> Option<Shared> {
     lookup.0.take()
 }
 
-/// Records a violation. The fiber goes on to its next operation, since it may be in a destructor.
+/// Records a violation. The fiber runs on until its next operation, because it may be in a destructor.
 pub(super) fn report(judged: Judged) {
     if let Err((kind, message)) = judged {
         world().violate(kind, message);
@@ -172,7 +172,7 @@ fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
     probe_suspect(&shared);
 }
 
-/// Cuts the power of the last node that seems to have promised more than its disk has, so that its recovery decides.
+/// Cuts power to the last node suspected of acknowledging unsynced data, so that recovery reveals any loss.
 fn probe_suspect(shared: &Shared) {
     let suspects = shared.with(|state| std::mem::take(&mut state.model.suspects));
     let Some(&suspect) = suspects.last() else { return };
@@ -232,7 +232,7 @@ pub(super) fn write_beside(shared: &Shared, outside: &SimEnv) {
         client.shared.with(|state| state.has_burst = false);
     });
 
-    // The client gets a lead, so that its writes are under way.
+    // Give the client a head start, so that its writes are in flight.
     sleep_trips(6, roll(bits, "lead", now_ns()));
 }
 
@@ -343,8 +343,8 @@ fn deal(shared: &Shared, node: u8, Strike { mark, blow, node: target, .. }: &Str
 }
 
 impl Client {
-    /// Lets a node show the data of all its groups to the model. Returns the first finding of its own check, which
-    /// holds only at rest.
+    /// Compares all of a node's groups with the model. Returns the first self-check failure, which is only meaningful
+    /// when the node is idle.
     pub(super) fn inspect(&self, node: u8) -> Judged {
         if !world().core.borrow().is_alive(node) {
             return Ok(());

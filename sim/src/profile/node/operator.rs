@@ -20,13 +20,13 @@ use aidb::env::Env;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How long an operator waits for the cluster to be well, or for a failover.
+/// How long an operator waits for a healthy cluster or a failover.
 const PATIENCE_MS: u32 = 10_000;
-/// The interval of its checks.
+/// How often an operator polls while waiting.
 pub(super) const LOOK: Duration = Duration::from_millis(250);
 /// How long the other nodes stay down after a copy was put back.
 const OUTAGE_MS: u32 = 5_000;
-/// The time in which a node notices that its peers are silent.
+/// Time limit for a node to detect silent peers.
 const NOTICED_MS: u32 = 3_300;
 /// The file in which a newcomer records that it has joined.
 const ADMISSION: &str = "/data/cluster/MEMBER";
@@ -100,7 +100,7 @@ impl Client {
         }
     }
 
-    /// Cuts a node off, so that its peers neither read nor send. It must stop counting on them.
+    /// Isolates a node and checks that it stops treating its peers as connected.
     pub(super) fn mute(&mut self, node: u8) {
         let began_ns = now_ns();
         let was_cut = world().tcp.borrow().cuts.values().any(|end| *end > now_ns());
@@ -121,7 +121,7 @@ impl Client {
         }
     }
 
-    /// Returns whether a node of a cluster reports a peer as connected, or a master that needs a replica takes a write.
+    /// Returns whether a cluster node reports a peer as connected, or a master that needs a replica takes a write.
     fn counts_on_peers(&mut self, node: u8) -> bool {
         if self.shared.topology().is_cluster() {
             let info = self.ask_node(node, "CLUSTER INFO").text().unwrap_or_default();
@@ -198,7 +198,7 @@ impl Client {
         }
     }
 
-    /// Returns the first running node from `node` on, counted round; `node` if none runs.
+    /// Returns the first running node starting at `node` and wrapping around, or `node` if none is running.
     fn running_node_from(&self, node: u8) -> u8 {
         let running = self.shared.nodes_where(|of| of.is_running);
         let later = running.iter().find(|other| **other >= node);
@@ -476,7 +476,8 @@ impl Client {
         let mut are_all_told = true;
         for node in order {
             are_all_told &= self.assign_role(*node);
-            // Until the last node is told there may be two masters. Both take writes, and the new one takes more.
+            // Until every node has its new role there may be two masters. Both accept writes, and the new one gets
+            // more.
             for writer in order.iter().chain(&order[..1]) {
                 self.ask_node(*writer, format!("INCR written-at-{writer}"));
             }
@@ -488,7 +489,7 @@ impl Client {
         excuse(Cause::Roles, Nodes::All, if is_sure { Lasts::UntilWell } else { Lasts::ToTheEnd });
     }
 
-    /// Tells a server whom it is to follow. Returns whether it has replied.
+    /// Sends a server its replication role. Returns whether it replied.
     pub(super) fn assign_role(&mut self, node: u8) -> bool {
         let request = match self.shared.node(node, |of| of.master) {
             Some(master) => format!("REPLICAOF {} {PORT}", host_of(&self.shared, master)),

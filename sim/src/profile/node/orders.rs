@@ -44,20 +44,20 @@ const EXCLUDED: &[(&str, &str)] = &[
 /// The commands that write a copy of the data, or change how it is kept.
 pub(super) const SAVING: [&str; 7] =
     ["backup", "bgrewriteaof", "bgsave", "bgsave", "compact", "config|set", "config|set"];
-/// The options that take an earlier request of the same command back.
+/// Options that cancel an earlier invocation of the same command.
 const UNDOING: [&str; 2] = ["ABORT", "CANCEL"];
-/// The settings that the promises about writes depend on. Talks change the other ones.
+/// Settings that affect durability guarantees. Conversations change the others.
 const DURABILITY: [&str; 5] =
     ["appendonly yes", "appendonly no", "appendfsync always", "appendfsync everysec", "appendfsync no"];
-/// The value of each of them that promises least.
+/// The least durable value of each.
 const WEAKEST: &str = "no";
 /// Stands for the address of a replica. A number follows.
 const REPLICA: &str = "@replica";
-/// The time in which an operator sees the end of a forced failover, or else gives up.
+/// How long an operator waits for a forced failover.
 const FORCED_NS: u64 = 20_000_000_000;
-/// How often an operator looks whether a new append-only file is complete.
+/// Maximum number of polls for a new append-only file to be complete.
 const LOG_LOOKS_MAX: u32 = 20;
-/// After this time, the replies to requests from before a change of a setting have left.
+/// Time after which all requests sent before a setting changed have been answered.
 const REPLIED: Duration = Duration::from_millis(500);
 
 /// A `FAILOVER` that a master may still carry out.
@@ -92,7 +92,7 @@ pub(super) fn draw_of(name: &str, random: &mut Salted) -> Action {
     let mut words = vec![head.clone()];
     append_arguments(&spec.arguments(), random, &mut words);
 
-    // Beside other options, one that undoes is an error.
+    // A cancelling option cannot be combined with other options.
     if !random.one_in(8) {
         words.retain(|word| !UNDOING.contains(&word.as_str()));
     }
@@ -109,7 +109,7 @@ pub(super) fn draw_of(name: &str, random: &mut Salted) -> Action {
 
 fn append_arguments(arguments: &[Argument], random: &mut Salted, words: &mut Vec<String>) {
     for argument in arguments {
-        // A bare option mostly lifts a promise, as `FORCE` does.
+        // An option without a value usually waives a guarantee, as `FORCE` does.
         let thirds = if argument.kind == Kind::PureToken { 1 } else { 2 };
         if argument.optional && random.below(3) >= thirds {
             continue;
@@ -149,7 +149,10 @@ pub(super) fn judge_successor(shared: &Shared, master: u8, host: &str) -> Judged
     let mut orders = shared.with(|state| state.failovers.clone());
     orders.retain(|order| order.master == master && order.target.is_none_or(|target| target == successor));
     if orders.is_empty() {
-        return Err(("false-refusal", format!("a master failed over without being asked to; node {master} to node {successor}")));
+        return Err((
+            "false-refusal",
+            format!("a master failed over without being asked to; node {master} to node {successor}"),
+        ));
     }
     let is_forced = orders.iter().any(|order| order.forces);
     if !count("the successor of a master has all its writes", !is_forced) {
@@ -242,7 +245,7 @@ impl Client {
             // The request might end the wait after any later signal.
             self.kill(Some(node), false);
         } else if outcome.is_done() {
-            // The process may have got a signal. It now ends, or goes on.
+            // The process may have received a signal, so it may either exit or keep running.
             self.shared.node(node, |of| of.shutdowns += u32::from(std::mem::take(&mut of.is_stopping)));
         }
     }

@@ -19,7 +19,7 @@ use super::disks::{self, SMALL_ENGINE};
 use crate::base::chooser::Salted;
 use crate::profile::steps::StepId;
 
-/// The seeds of production have this remainder.
+/// The modulus and remainder that select the production-scenario seeds.
 const SEEDS_PER_TURN: u64 = 10;
 const REMAINDER: u64 = 4;
 /// The number of pages in a turnover: more than the garbage that may stay, and more than the least budget of memory.
@@ -108,7 +108,7 @@ fn kinds(topology: Topology) -> &'static [TroubleKind] {
     }
 }
 
-/// Returns the number of a seed among those of production, if it is one of them.
+/// Returns a seed's index among the production-scenario seeds, if it is one.
 pub(super) fn turn_of(seed: u64) -> Option<u64> {
     (seed % SEEDS_PER_TURN == REMAINDER).then_some(seed / SEEDS_PER_TURN)
 }
@@ -190,7 +190,7 @@ pub(super) fn add_flags(workload: &mut Workload, trouble: Trouble, random: &mut 
     }
 }
 
-/// Makes the servers of a run never idle.
+/// Adds a background writer, so that the servers are never idle.
 pub(super) fn add_pulse(workload: &mut Workload) {
     insert(workload, 0, Op { pause_ms: 0, node: MASTER, action: Action::Pulse });
 }

@@ -24,9 +24,9 @@ use aidb::lsm::GateEvent;
 
 /// The protocol versions from which a cluster starts its upgrade.
 const OLD_VERSIONS: [u32; 4] = [5, Release::V0_1_0.protocol(), Release::V0_1_1.protocol(), Release::V0_2_0.protocol()];
-/// The release to which an operator goes back, unless the settings name one. It lacks most features.
+/// The downgrade target unless the settings name one. It lacks most features.
 const FORMER: Release = Release::V0_1_0;
-/// The limit by which a node learns the version to pose with.
+/// The limit that tells a node which protocol version to emulate.
 const VERSION_LIMIT: &str = "cluster_version";
 
 fn old_version() -> u32 {
@@ -64,7 +64,8 @@ pub(super) fn on_gate_event(shared: &Shared, node: u8, event: GateEvent) {
             install(shared, node);
         }
         GateEvent::Needs(release) if version < release.protocol().into() => {
-            let message = format!("node {node} uses protocol version {version}, but has data that requires release {release}");
+            let message =
+                format!("node {node} uses protocol version {version}, but has data that requires release {release}");
             world().violate("old-node-misreads", message);
         }
         GateEvent::Needs(_) => {}
@@ -84,8 +85,10 @@ pub(super) fn judge_forms(shared: &Shared, node: u8, snapshot: &dyn Fn() -> aidb
     for db in 0..snapshot.sizes().count() {
         let _ = snapshot.visit(db, &mut |ctx, key| {
             if let Some(release) = ctx.header(key)?.map(first_reader).filter(|release| *release > limit) {
-                let why =
-                    format!("a record requires a newer release; {} requires {release}, but the limit is {limit}", key.escape_ascii());
+                let why = format!(
+                    "a record requires a newer release; {} requires {release}, but the limit is {limit}",
+                    key.escape_ascii()
+                );
                 judged = Err(("old-node-misreads", why));
             }
             Ok(())

@@ -132,7 +132,7 @@ const ONLY_AT_START: &[(&str, &str)] = &[
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
     BackupTarget,
-    /// A node of a cluster cannot save while the others stop, and would go on.
+    /// A cluster node cannot save while its peers are stopping, so it would never exit.
     NoCluster,
 }
 

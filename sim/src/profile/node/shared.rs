@@ -47,13 +47,13 @@ pub(super) struct NodeState {
     pub(super) has_gone_back: bool,
     pub(super) has_ever_gone_back: bool,
     pub(super) is_running: bool,
-    /// Whether its process has got a signal to end.
+    /// Whether its process has received a signal to end.
     pub(super) is_stopping: bool,
     /// The simulated time until which it stays down.
     pub(super) down_until_ns: u64,
     /// The number of its `SHUTDOWN` requests that no exit has followed yet.
     pub(super) shutdowns: u32,
-    /// The number of its `SHUTDOWN NOSAVE` requests that are under way, and whether its process may have accepted one.
+    /// The number of its `SHUTDOWN NOSAVE` requests that are in flight, and whether its process may have accepted one.
     pub(super) open_nosaves: u32,
     pub(super) skips_last_save: bool,
     /// The settings that an operator has changed, also for its next starts.
@@ -96,7 +96,7 @@ pub(super) struct NodeState {
 type AppliedData = dyn Fn() -> Option<Arc<dyn Store>>;
 
 impl NodeState {
-    /// Returns whether the operator counts on it.
+    /// Returns whether the operator considers it a member.
     pub(super) fn is_member(&self) -> bool {
         !self.is_retired && !self.is_forgotten
     }
@@ -119,7 +119,7 @@ pub(super) struct State {
     pub(super) nodes: Vec<NodeState>,
     /// A disk with the operator's files, and without data.
     pub(super) blank_disk: Option<DiskState>,
-    /// Whether all nodes were seen to be well since an operator last stopped, forgot or replaced one.
+    /// Whether all nodes have been seen healthy since an operator last stopped, forgot or replaced one.
     pub(super) is_well: bool,
     /// The time at which an operator last finished a change of masters and replicas.
     pub(super) roles_changed_ns: u64,
@@ -129,7 +129,7 @@ pub(super) struct State {
     pub(super) removals: u64,
     /// The nodes whose wall clocks were set, each with the number of its starts at that time.
     pub(super) stepped: BTreeMap<u8, u64>,
-    /// The moment at which all nodes were first seen to be well without an old one.
+    /// When all nodes were first seen healthy and upgraded.
     pub(super) upgraded: Option<Time>,
     pub(super) is_over: bool,
     /// Whether the faults have ended.
@@ -156,7 +156,7 @@ pub(super) struct State {
     /// Number of `BACKUP ANEW` requests that may still arrive.
     pub(super) open_anews: u32,
     pub(super) failovers: Vec<FailoverOrder>,
-    /// Counts the nodes of a cluster that have begun to lead a group.
+    /// Counts cluster nodes that have begun to lead a group.
     pub(super) elections: u64,
     /// By kind and node; node 0 if all nodes share it.
     pub(super) registers: BTreeMap<(Metadata, u8), Register>,
@@ -192,7 +192,7 @@ impl State {
         others.into_iter().min_by_key(doubts).expect("a cluster has another node")
     }
 
-    /// Lists the nodes that the operator counts on.
+    /// Lists the nodes that the operator considers members.
     pub(super) fn members(&self) -> Vec<u8> {
         self.nodes_where(NodeState::is_member)
     }
@@ -241,7 +241,7 @@ impl Shared {
         self.with(|state| state.nodes_where(holds))
     }
 
-    /// Lists the nodes that the operator counts on.
+    /// Lists the nodes that the operator considers members.
     pub(super) fn members(&self) -> Vec<u8> {
         self.with(|state| state.members())
     }

@@ -24,7 +24,7 @@ const SECRET: &str = "/etc/secret";
 const USERS: &str = "/etc/users";
 /// The settings of every node. The trace leaves them out.
 const COMMON_FLAGS: [&str; 4] = ["dir /data", "bind *", "protected-mode no", "enable-debug-command yes"];
-/// The interval of the checks whether a node is to start.
+/// How often the supervisor checks whether a node should start.
 const LOOK: Duration = Duration::from_millis(20);
 /// The pause after an exit with an error.
 const RESTART_MS: u32 = 500;
@@ -41,7 +41,7 @@ const LOW_LIMITS: [(&str, u64); 5] = [
 /// A lower bound on the memory of a Lua state. The real size depends on addresses and would make eviction
 /// nondeterministic.
 const LUA_BYTES: (&str, u64) = ("server.lua_bytes", 16 << 10);
-/// With these limits, the copy of a group has many parts, which are sent one by one.
+/// With these limits, a group's snapshot has many chunks, which are sent one at a time.
 const SMALL_PARTS: [(&str, u64); 2] = [("cluster.part_bytes", 300), ("cluster.parts_at_once", 1)];
 
 /// Prepares the disk that each new node gets. Call it in the body of the run, where disks have no faults.
@@ -146,7 +146,7 @@ fn settings(shared: &Shared, node: u8) -> Vec<(String, String)> {
     settings
 }
 
-/// Returns the value of a setting for the next start of a node; an empty text if it has none.
+/// Returns the value of a setting for the next start of a node; an empty string if it has none.
 pub(super) fn setting(shared: &Shared, node: u8, name: &str) -> String {
     let last = settings(shared, node).into_iter().rfind(|(given, _)| given == name);
     last.map(|(_, value)| value).unwrap_or_default()
@@ -156,7 +156,7 @@ fn command_line(settings: &[(String, String)]) -> Vec<String> {
     settings.iter().flat_map(|(name, value)| [format!("--{name}"), value.clone()]).collect()
 }
 
-/// Returns whether a step of the run has this action, also beside another one.
+/// Returns whether any step has this action, including as half of a concurrent pair.
 fn has_action(shared: &Shared, wanted: &Action) -> bool {
     let has = |action: &Action| match action {
         Action::Beside(first, _, second) => **first == *wanted || **second == *wanted,
@@ -195,7 +195,7 @@ fn prepare_start(shared: &Shared, node: u8, keeps_copies: bool) {
     let disk = &world.disks[usize::from(node)];
     if let Some(mut next) = shared.node(node, |of| of.next_disk.take()) {
         shared.with(|state| state.model.excuse_disk(node));
-        // A copy has the files, and not the passing faults of its backup-target.
+        // A disk copy keeps the files, but not transient backup-target faults.
         next.unmounted = None;
         next.undeletable = None;
         *disk.borrow_mut() = next;
@@ -328,7 +328,7 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
 /// Returns whether a cause explains any error of the process that has just ended.
 fn may_fail(shared: &Shared, node: u8) -> bool {
     let process = since(shared.node(node, |of| of.started_ns));
-    // A server that joins may find the cluster away.
+    // A joining server may find the cluster unavailable.
     let is_joining = shared.node(node, |of| (of.origin != Origin::Initial || of.is_replaced) && !of.has_served);
     (is_joining && shared.topology().is_cluster())
         || is_excused(DISK, Nodes::One(node), process.clone())

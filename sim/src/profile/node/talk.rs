@@ -37,7 +37,7 @@ pub(super) enum Topic {
 }
 
 const CONNECTIONS: u64 = 4;
-/// A talk waits so much longer than its client, so that the longest of [`WAITS`] can time out.
+/// Added to the client's timeout during a conversation, so that the longest of [`WAITS`] can expire.
 const EXTRA_PATIENCE_MS: u32 = 1200;
 const CHANNELS: [&str; 4] = ["news", "news", "night", "day"];
 const PATTERNS: [&str; 3] = ["n*", "n?ws", "__keyevent*"];
@@ -151,7 +151,8 @@ pub(super) fn draw(draw: &mut Draw, topics: &[Topic], id: u32) -> Talk {
     Talk { key, rounds: talk.rounds }
 }
 
-/// Returns writes to database `db` that show if they are lost, repeated or torn, with the promises about them.
+/// Returns writes to database `db` whose loss, duplication or tearing is detectable, along with their durability
+/// requests.
 pub(super) fn burst(db: u64) -> Talk {
     const WRITES: [&[&str]; 4] = [
         &["incr {b}one"],
@@ -468,7 +469,7 @@ impl Talker<'_> {
 
 /// Expands the notations of [`Round::requests`].
 fn expand(request: &str) -> Command {
-    // A script splits its calls at blanks, so it cannot take binary words.
+    // A script splits its calls at spaces, so it cannot take binary words.
     let takes_payloads = !request.starts_with("LUA");
     let words_of = |line: &str| -> Command {
         line.split_ascii_whitespace().map(|word| expand_word(word, takes_payloads)).collect()

@@ -25,7 +25,7 @@ const GOSSIP_NS: u64 = 2_000_000_000;
 /// Attempt limit and timeout for writing a scenario's table.
 const FILLS_MAX: u32 = 3;
 const FILL_PATIENCE_MS: u32 = 5000;
-/// The time in which writes resume once a disk has space.
+/// Time limit for writes to resume once disk space is available.
 const RESUMED_SECONDS: u32 = 15;
 /// The start of each value in the table that rots.
 const VALUE_START: &str = "THIS-MAY-ROT:";
@@ -185,7 +185,8 @@ impl Client {
             let leads = count_field(&info, "aidb_cluster_groups_led_here") > 0;
             let is_served = self.write_for(topology.node_after(node), 1500).is_some();
             if self.is_calm("a leader whose reads hang hands over") && (leads || !is_served) {
-                self.env.violation("no-progress", format!("a node is still the leader while its reads hang; node {node}"));
+                self.env
+                    .violation("no-progress", format!("a node is still the leader while its reads hang; node {node}"));
             }
         }
         self.env.sleep(2 * SECOND);
@@ -262,7 +263,7 @@ impl Client {
         }
     }
 
-    /// Checks that two of three copies serve without the other nodes.
+    /// Checks that two of three replicas stay available without the other nodes.
     fn scale_down(&mut self) {
         let spares = self.shared.nodes_where(|of| !of.has_copies);
         let holders = self.shared.nodes_where(|of| of.has_copies);

@@ -22,7 +22,7 @@ pub enum Storage {
     /// The engine, with everything on disk.
     #[default]
     Engine,
-    /// Memory, with a log of commands that is loaded at the start.
+    /// Memory, with a command log that is loaded at the start.
     Log {
         /// Whether the log begins with a snapshot instead of commands after a rewrite.
         snapshot: bool,
@@ -67,7 +67,7 @@ pub enum Op {
     Save,
     /// Writes a snapshot and loads it, replacing all databases.
     Reload,
-    /// Rewrites the log of commands, if there is one.
+    /// Rewrites the command log, if there is one.
     Rewrite,
     /// Removes expired keys.
     Maintain {

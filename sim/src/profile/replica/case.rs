@@ -33,7 +33,7 @@ pub enum Action {
         /// Whether they are a transaction.
         is_transaction: bool,
     },
-    /// Loads a version of a library of functions.
+    /// Loads a version of a function library.
     Library(u32),
     /// Publishes a message.
     Publish,

@@ -25,7 +25,7 @@ const THEN: &str = "then";
 const OTHERWISE: &str = "otherwise";
 const REPEATED: &str = "repeated";
 pub(super) const LOCK: &str = "lock";
-/// The pause between two looks of a holder at its lease.
+/// How often a holder checks its lease.
 const HOLD_PAUSE: Duration = Duration::from_millis(40);
 
 /// The deadlines of calls, in milliseconds.
@@ -289,7 +289,7 @@ impl MapClient {
         let drawn = draws.one_of(&[Lifetime::Lasting, Lifetime::Lasting, Lifetime::TtlMs(300), Lifetime::TtlMs(2000)]);
         let lifetime = leased.unwrap_or(drawn);
 
-        // A put of a new value comes first, by which the model knows the call.
+        // Put a unique value first, so that the model can identify the call.
         let values = [self.new_value(draws, leased.unwrap_or(Lifetime::Lasting))];
         self.run.history.borrow_mut().announce_repetition(&values[0], lifetime);
 
@@ -534,7 +534,7 @@ impl MapClient {
         }
     }
 
-    /// Tells the model how long a lease must last by the word of its handle.
+    /// Tells the model how long the lease's handle guarantees it to last.
     fn rely_on(&self, lease: &Lease<SimEnv>) {
         // The clock is read first, since the process may be paused in between.
         let now_ns = world().core.borrow().now_ns;
@@ -558,7 +558,9 @@ impl MapClient {
             let was_lost = is_lost();
             let now = env.now();
             promised = promised.max(now.after(lease.remaining()));
-            self.require(!was_lost || promised <= now, "false-holder", || format!("{what} while the lease was still valid"));
+            self.require(!was_lost || promised <= now, "false-holder", || {
+                format!("{what} while the lease was still valid")
+            });
             self.rely_on(lease);
             env.sleep(HOLD_PAUSE);
         }
@@ -648,9 +650,7 @@ impl MapClient {
         let passed = watch.revision();
         let next = self.run.history.borrow().next_revision(prefix, self.watched());
         let has_missed = next.is_some_and(|next| next <= passed);
-        self.require(!has_missed, "wrong-change", || {
-            format!("a watch on {prefix:?} skipped the change at {next:?}")
-        });
+        self.require(!has_missed, "wrong-change", || format!("a watch on {prefix:?} skipped the change at {next:?}"));
         self.note_watched(passed.max(self.watched()));
         Ok(())
     }
@@ -671,7 +671,7 @@ impl MapClient {
         Ok(self.run.history.borrow().next_revision(prefix, cached.revision()).is_none())
     }
 
-    /// Reads on in the node's watch, and looks at its cache. Returns whether both have all changes.
+    /// Advances the node's watch and checks its cache. Returns whether both have seen all changes.
     pub(super) fn has_caught_up(&self) -> bool {
         let has_watched = self.watch(u64::MAX, false).is_ok()
             && self.run.history.borrow().next_revision(self.handles.prefix, self.watched()).is_none();

@@ -23,7 +23,7 @@ use std::time::Duration;
 /// Polling interval at the end of a run. With leader churn enabled, leadership is transferred after each poll.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// The times for which a map remembers calls. A run waits for the end of the short one.
+/// Retention periods for call deduplication records. A run waits for the short one to expire.
 const SHORT_MEMORY: Duration = Duration::from_secs(2);
 const LONG_MEMORY: Duration = Duration::from_secs(24 * 3600);
 
@@ -192,7 +192,7 @@ fn finish(node: &SimNode, run: &Rc<MapRun>, handles: &Rc<NodeHandles>) -> Result
         // No leader lasts as long as a lease then.
         if is_restless && !run.has_open_steps() && run.history.borrow().has_leases() {
             env.sleep(2 * LOOK);
-            // Ignore the result: the next look tries again.
+            // Ignore the result: the next poll retries.
             let _ = handles.db.hand_over();
         }
     }

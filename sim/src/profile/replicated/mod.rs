@@ -79,7 +79,7 @@ pub enum Action {
     Watch,
     /// Looks at the node's cache.
     Cache,
-    /// Lets another node lead.
+    /// Transfers leadership to another node.
     HandOver,
     /// Takes a lease, and ends the node without revoking it.
     Abandon,

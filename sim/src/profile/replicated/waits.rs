@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// The sleep between two polls.
 const POLL_PAUSE: Duration = Duration::from_millis(10);
-/// A wait may end so much too late.
+/// How far a wait may overrun its deadline.
 const DELAY_MAX: Duration = Duration::from_secs(2);
 /// The time to live of the locks that a closing node waits for.
 const LOCK_TTL: Duration = Duration::from_secs(1);

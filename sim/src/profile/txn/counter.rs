@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 const DIR: &str = "/counter";
 const KEY: &str = "count";
-/// How often a client compares before it gives up.
+/// Maximum number of compare-and-set attempts.
 const TRIES: u32 = 20;
 
 /// How a client increments the counter.
@@ -39,7 +39,7 @@ pub(super) struct Counted {
     /// The value at open, or `None` if it could not be read.
     base: Option<u64>,
     called: u64,
-    /// The values from which increments began that succeeded.
+    /// The values read by successful increments.
     before: BTreeSet<u64>,
 }
 
@@ -48,7 +48,10 @@ impl Counted {
     fn counts(&mut self, before: u64) -> std::result::Result<(), String> {
         let Some(base) = self.base else { return Ok(()) };
         if !(base..base + self.called).contains(&before) {
-            return Err(format!("an increment read the impossible value {before}, after {} calls starting from {base}", self.called));
+            return Err(format!(
+                "an increment read the impossible value {before}, after {} calls starting from {base}",
+                self.called
+            ));
         }
         if self.before.insert(before) { Ok(()) } else { Err(format!("two increments both read {before}")) }
     }
@@ -61,7 +64,10 @@ impl Counted {
         if (least..=base + last.called).contains(&value) {
             return Ok(());
         }
-        Err(format!("the counter was at least {least}, but is {value} after {} calls starting from {base}", last.called))
+        Err(format!(
+            "the counter was at least {least}, but is {value} after {} calls starting from {base}",
+            last.called
+        ))
     }
 }
 

@@ -38,7 +38,7 @@ type Shared = common::Shared<Subject>;
 /// The mutable state of a run.
 type State = common::State<Subject>;
 
-/// The mutable state of this profile's runs only.
+/// Mutable run state specific to the transaction profile.
 #[derive(Default)]
 struct Own {
     kept: Kept,
