@@ -150,7 +150,7 @@ impl History {
     /// The record differs from the one appended under its id.
     pub fn judge(&self, got: &Got) -> Result<(), String> {
         if let Some(known) = self.known.get(&got.id) {
-            return judge_known(known, got);
+            return check_known(known, got);
         }
         let found = self.open.iter().any(|(step, open)| {
             open.tag == got.tag
@@ -159,7 +159,11 @@ impl History {
                         && encode(Stamp { step: *step, index, bytes: *bytes }) == got.bytes
                 })
         });
-        if found { Ok(()) } else { Err(format!("id {} has {} bytes that were never appended", got.id, got.bytes.len())) }
+        if found {
+            Ok(())
+        } else {
+            Err(format!("id {} has {} bytes that were never appended", got.id, got.bytes.len()))
+        }
     }
 
     /// Like [`judge`](Self::judge), for a reader that may return truncated records.
@@ -172,15 +176,17 @@ impl History {
             return self.judge(got);
         }
         match self.truncated.get(&got.id) {
-            Some(known) => judge_known(known, got),
+            Some(known) => check_known(known, got),
             None if got.bytes.is_empty() => Ok(()),
             None if decode(&got.bytes).is_some_and(|stamp| encode(stamp) == got.bytes) => Ok(()),
-            None => Err(format!("id {} was truncated, and its {} bytes are not a valid record", got.id, got.bytes.len())),
+            None => {
+                Err(format!("id {} was truncated, and its {} bytes are not a valid record", got.id, got.bytes.len()))
+            }
         }
     }
 }
 
-fn judge_known(known: &Known, got: &Got) -> Result<(), String> {
+fn check_known(known: &Known, got: &Got) -> Result<(), String> {
     let expected = encode(known.stamp);
     if expected != got.bytes {
         let at = expected.iter().zip(&got.bytes).position(|(a, b)| a != b);

@@ -130,7 +130,7 @@ fn each_key(sight: &Sight) -> impl Iterator<Item = (KeyId, Option<Stamp>)> {
 
 /// The dependency that an edge represents. Variants are in display order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Why {
+enum Dependency {
     Wr(KeyId),
     Rw(KeyId),
     Ww(KeyId),
@@ -138,7 +138,7 @@ enum Why {
 }
 
 struct Graph {
-    edges: Vec<BTreeMap<usize, Why>>,
+    edges: Vec<BTreeMap<usize, Dependency>>,
     /// For each node, a bitmap of the nodes that are reachable from it.
     reach: Vec<Vec<u64>>,
 }
@@ -150,7 +150,7 @@ impl Graph {
     }
 
     /// Adds an edge; returns whether it is new.
-    fn add(&mut self, from: usize, to: usize, why: Why) -> bool {
+    fn add(&mut self, from: usize, to: usize, why: Dependency) -> bool {
         let is_new = from != to && !self.edges[from].contains_key(&to);
         if is_new {
             self.edges[from].insert(to, why);
@@ -162,7 +162,7 @@ impl Graph {
         for (from, earlier) in nodes.iter().enumerate() {
             for (to, later) in nodes.iter().enumerate() {
                 if earlier.returned.is_some_and(|returned| returned < later.called) {
-                    self.add(from, to, Why::Time);
+                    self.add(from, to, Dependency::Time);
                 }
             }
         }
@@ -172,7 +172,7 @@ impl Graph {
     fn data(&mut self, keys: &BTreeMap<KeyId, Key>) {
         for (key, of) in keys {
             for (writer, reader) in &of.reads {
-                self.add(*writer, *reader, Why::Wr(*key));
+                self.add(*writer, *reader, Dependency::Wr(*key));
             }
         }
 
@@ -183,10 +183,10 @@ impl Graph {
                 for (writer, reader) in &of.reads {
                     for other in of.writers.iter().filter(|other| **other != *writer && **other != *reader) {
                         if self.reaches(*writer, *other) {
-                            more |= self.add(*reader, *other, Why::Rw(*key));
+                            more |= self.add(*reader, *other, Dependency::Rw(*key));
                         }
                         if self.reaches(*other, *reader) {
-                            more |= self.add(*other, *writer, Why::Ww(*key));
+                            more |= self.add(*other, *writer, Dependency::Ww(*key));
                         }
                     }
                 }
@@ -239,13 +239,14 @@ impl Graph {
         if self.order().is_some() {
             return Ok(());
         }
-        let shortest = (0..nodes.len()).filter_map(|from| self.way_back(from)).min_by_key(Vec::len).unwrap_or_default();
+        let shortest =
+            (0..nodes.len()).filter_map(|from| self.shortest_cycle(from)).min_by_key(Vec::len).unwrap_or_default();
         let shown = shortest.iter().map(|(from, why)| {
             let because = match why {
-                Why::Wr(key) => format!("whose value of key {key} was read by"),
-                Why::Rw(key) => format!("which read key {key} before it was written by"),
-                Why::Ww(key) => format!("whose value of key {key} was replaced by"),
-                Why::Time => "which finished before".into(),
+                Dependency::Wr(key) => format!("whose value of key {key} was read by"),
+                Dependency::Rw(key) => format!("which read key {key} before it was written by"),
+                Dependency::Ww(key) => format!("whose value of key {key} was replaced by"),
+                Dependency::Time => "which finished before".into(),
             };
             format!("{}, {because} ", nodes[*from].name())
         });
@@ -254,7 +255,7 @@ impl Graph {
     }
 
     /// Returns the shortest cycle through a node.
-    fn way_back(&self, from: usize) -> Option<Vec<(usize, Why)>> {
+    fn shortest_cycle(&self, from: usize) -> Option<Vec<(usize, Dependency)>> {
         let mut came: BTreeMap<usize, usize> = BTreeMap::new();
         let mut next = VecDeque::from([from]);
         while let Some(at) = next.pop_front() {
@@ -338,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_back_cannot_be_read() {
+    fn rolled_back_writes_cannot_be_read() {
         let mut story = Story::default();
         story.begin(1, vec![]);
         story.at_once(2, vec![saw(1, 1)], &[]);

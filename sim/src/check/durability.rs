@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_persist_promises_what_came_before_it() {
+    fn persist_makes_earlier_commits_durable() {
         let mut history = three_writes();
         let called = history.tick();
         history.persists.push((called, Promise::Power));

@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_answer_may_happen_late_or_never_but_not_twice() {
+    fn unanswered_operations_take_effect_at_most_once() {
         let open = (1, 0, Call::Incr, "");
         judge(&[open, (2, 3, Call::Get, "$-1"), (4, 5, Call::Get, "$1\r\n1")]).unwrap();
         judge(&[open, (2, 3, Call::Incr, ":1"), (4, 5, Call::Get, "$1\r\n1")]).unwrap();

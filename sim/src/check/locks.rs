@@ -178,7 +178,7 @@ impl Locks {
             self.0.iter().filter(|(other, of)| **other != waiter && holds(of)).map(|(other, _)| *other).collect()
         };
 
-        match circle(me, blockers) {
+        match in_wait_cycle(me, blockers) {
             false => Ok(()),
             true => Err(Fault::Missed(format!(
                 "transaction {me} timed out on key {} in a long-standing deadlock that was not detected",
@@ -199,7 +199,7 @@ impl Locks {
             self.0.iter().filter(|(other, of)| **other != waiter && has(of)).map(|(other, _)| *other).collect()
         };
 
-        match circle(me, blockers) {
+        match in_wait_cycle(me, blockers) {
             true => Ok(()),
             false => Err(Fault::Refused(format!(
                 "transaction {me} got a deadlock error on key {}, but was not part of a wait cycle",
@@ -210,7 +210,7 @@ impl Locks {
 }
 
 /// Returns whether `me` waits for itself through others.
-fn circle(me: u64, blockers: impl Fn(u64) -> Vec<u64>) -> bool {
+fn in_wait_cycle(me: u64, blockers: impl Fn(u64) -> Vec<u64>) -> bool {
     let mut seen = BTreeSet::new();
     let mut next = vec![me];
     while let Some(waiter) = next.pop() {
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn two_may_share_a_key_and_only_one_may_have_it_alone() {
+    fn shared_locks_coexist_and_exclusive_locks_do_not() {
         let mut locks = Locks::default();
         assert_eq!(given(&mut locks, 1, 7, Mode::Shared, 1), Ok(()));
         assert_eq!(given(&mut locks, 2, 7, Mode::Shared, 2), Ok(()));
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_needs_somebody_in_the_way() {
+    fn a_lock_failure_requires_contention() {
         let mut locks = Locks::default();
         locks.called(1, 7, Mode::Exclusive, 1, 0);
         assert!(matches!(locks.answered(1, Answer::TimedOut, 2, 0), Err(Fault::Refused(_))));
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_circle_explains_a_deadlock_and_may_not_stand() {
+    fn a_wait_cycle_must_be_reported_as_a_deadlock() {
         let mut locks = Locks::default();
         assert_eq!(given(&mut locks, 1, 7, Mode::Exclusive, 1), Ok(()));
         assert_eq!(given(&mut locks, 2, 8, Mode::Exclusive, 2), Ok(()));

@@ -1,4 +1,4 @@
-//! [`PartRequests`]: checks the order in which a process requests snapshot chunks.
+//! [`ChunkRequests`]: checks the order in which a process requests snapshot chunks.
 //!
 //! A replica must store only the chunk it requested last. Accepting a delayed chunk from another snapshot would mix two
 //! states, but few runs produce one. Duplicate chunks are common, however, and a replica that accepts one goes on to
@@ -11,14 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Checks that a process never requests a snapshot chunk it has already stored.
 #[derive(Default)]
-pub(crate) struct PartRequests {
+pub(crate) struct ChunkRequests {
     /// For each group, the start positions of the chunks requested from its latest snapshot, in request order.
     asked: BTreeMap<GroupId, Vec<Bytes>>,
     /// Indexes of the snapshots that the process has offered. It may forward requests for them in any order.
     offered: BTreeSet<(GroupId, u64)>,
 }
 
-impl PartRequests {
+impl ChunkRequests {
     /// Checks an outgoing message.
     pub(crate) fn sends(&mut self, group: GroupId, message: &Message) -> Result<(), String> {
         if message.kind == MessageKind::InstallSnapshot {
@@ -61,8 +61,8 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_repeats_its_last_request_or_begins_anew() {
-        let mut requests = PartRequests::default();
+    fn a_transfer_may_repeat_its_last_request_or_restart() {
+        let mut requests = ChunkRequests::default();
         for place in ["", "a", "a", "b", "", "a", "b"] {
             requests.sends(GroupId(1), &request(place)).unwrap();
         }

@@ -224,7 +224,7 @@ impl Lost {
         let [given, lost] = &self.terms[self.first_of(*from) + group.0 as usize - 1];
         let last = durable.groups.get(&group).map_or(0, |kept| kept.last.term);
         let lost = lost.load(Ordering::Relaxed);
-        self.judge_past(group, message, lost)?;
+        self.check_recovery_term(group, message, lost)?;
 
         let votes = *kind == MessageKind::RequestVote || *kind == MessageKind::RequestVoteReply && !refuses;
         if votes && lost > 0 && last <= lost {
@@ -243,7 +243,7 @@ impl Lost {
 
     /// Tracks a replica's recovery and checks the past term in its requests. The sender has lost promises up to term
     /// `lost`.
-    fn judge_past(&self, group: GroupId, message: &Message, lost: u64) -> Result<(), String> {
+    fn check_recovery_term(&self, group: GroupId, message: &Message, lost: u64) -> Result<(), String> {
         let Message { kind, from, to, term, index: past, context, .. } = message;
         let recovery_of = |node: &NodeId| &self.recoveries[self.first_of(*node) + group.0 as usize - 1];
 
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_is_compared_with_what_is_kept() {
+    fn messages_are_checked_against_durable_state() {
         let kept = Kept {
             hard: HardState { term: 4, vote: 2, commit: 0 },
             last: EntryId { index: 9, term: 4 },

@@ -189,12 +189,12 @@ impl MapHistory {
             let previous = at.checked_sub(1).map(|at| all[at]);
             self.apply_write(*write, previous, revision, (before_ms, self.time_ms))?;
         }
-        self.judge_lifetimes(now_ns)
+        self.check_lifetimes(now_ns)
     }
 
     /// Checks deadlines and leases right after an entry, because a client would notice an error only by reading at the
     /// right time later.
-    fn judge_lifetimes(&self, now_ns: u64) -> Result<(), Finding> {
+    fn check_lifetimes(&self, now_ns: u64) -> Result<(), Finding> {
         for (key, model) in &self.keys {
             let has_deadline = self.deadlines.contains(&[DEADLINE, key.as_bytes()].concat());
             let wants_deadline = matches!(self.lifetimes.get(&model.put), Some(Lifetime::TtlMs(_)));
@@ -246,7 +246,7 @@ impl MapHistory {
                 };
                 let removed = self.keys.remove(&key);
                 if matches!(previous, Some(Write::Delete(record)) if announces(record)) {
-                    self.judge_expiry(&key, removed, time_ms.1)?;
+                    self.check_expiry(&key, removed, time_ms.1)?;
                     ChangeKind::Expire
                 } else {
                     ChangeKind::Delete
@@ -345,7 +345,7 @@ impl MapHistory {
         }
     }
 
-    fn judge_expiry(&mut self, key: &str, removed: Option<ModelKey>, time_ms: u64) -> Result<(), Finding> {
+    fn check_expiry(&mut self, key: &str, removed: Option<ModelKey>, time_ms: u64) -> Result<(), Finding> {
         let Some(removed) = removed else { return Err(("wrong-expiry", format!("{key} expired but does not exist"))) };
         match (self.lease_of(&removed), removed.deadline_ms) {
             (Some(lease), _) => {
@@ -370,7 +370,7 @@ impl MapHistory {
 
     /// Checks a read of `key` that started at `began` and ends now. `shows` tests whether its result matches a given
     /// state.
-    pub(crate) fn judge_read(&self, key: &str, began: MapMoment, shows: impl Fn(Option<&ModelKey>) -> bool) -> bool {
+    pub(crate) fn check_read(&self, key: &str, began: MapMoment, shows: impl Fn(Option<&ModelKey>) -> bool) -> bool {
         let times = (began.time_ms, self.time_ms);
         (began.writes..=self.writes.len()).flat_map(|writes| self.visible(writes, key, times)).any(shows)
     }
@@ -387,7 +387,7 @@ impl MapHistory {
     }
 
     /// Checks an acknowledged put of `value` that was called at `began`, and returns its revision.
-    pub(crate) fn judge_put(&self, value: &str, began: MapMoment) -> Result<Revision, Finding> {
+    pub(crate) fn check_put(&self, value: &str, began: MapMoment) -> Result<Revision, Finding> {
         match self.puts.get(value) {
             Some(at) if *at >= began.writes => Ok(self.writes[*at].revision),
             _ => Err(("wrong-outcome", format!("put {value} was acknowledged but is missing from the log"))),
@@ -396,12 +396,12 @@ impl MapHistory {
 
     /// Checks an acknowledged put that rewrote an existing value after the put of `value`. It counts as an ordinary
     /// write.
-    pub(crate) fn judge_repetition(&self, value: &str, began: MapMoment) -> Result<Revision, Finding> {
-        self.judge_put(&repetition_after(value), began)
+    pub(crate) fn check_repetition(&self, value: &str, began: MapMoment) -> Result<Revision, Finding> {
+        self.check_put(&repetition_after(value), began)
     }
 
     /// Checks a put that must never take effect.
-    pub(crate) fn judge_refusal(&mut self, value: &str) -> Result<(), Finding> {
+    pub(crate) fn check_refusal(&mut self, value: &str) -> Result<(), Finding> {
         self.refused.insert(value.to_owned());
         if self.puts.contains_key(value) {
             return Err(("wrong-outcome", format!("put {value} was rejected but took effect")));
@@ -410,7 +410,7 @@ impl MapHistory {
     }
 
     /// Checks a call that deleted the keys from `from` up to but excluding `to`, and then put `value`.
-    pub(crate) fn judge_removal(&self, value: &str, from: &str, to: &str) -> Result<(), Finding> {
+    pub(crate) fn check_removal(&self, value: &str, from: &str, to: &str) -> Result<(), Finding> {
         for (key, model) in &self.writes[self.puts[value]].keys {
             if (from..to).contains(&key.as_str()) && model.put != value {
                 return Err(("wrong-outcome", format!("a key survived its deletion; {key}, before put {value}")));
@@ -477,7 +477,7 @@ impl MapHistory {
     }
 
     /// Checks the change that a watch on `prefix` yields after a revision.
-    pub(crate) fn judge_change(&self, prefix: &str, after: Revision, change: &Change) -> Result<(), Finding> {
+    pub(crate) fn check_change(&self, prefix: &str, after: Revision, change: &Change) -> Result<(), Finding> {
         let yielded = (change.revision, text(&change.key), change.kind.clone(), change.value.as_deref().map(text));
         let wanted = self
             .next_change(prefix, after)
@@ -502,7 +502,7 @@ impl MapHistory {
     }
 
     /// Checks the keys cached under `prefix`. Expired keys may be missing.
-    pub(crate) fn judge_cache(&self, prefix: &str, cached: &Cached) -> Result<(), Finding> {
+    pub(crate) fn check_cache(&self, prefix: &str, cached: &Cached) -> Result<(), Finding> {
         let writes = self.writes.partition_point(|write| write.revision <= cached.revision());
         let model = writes.checked_sub(1).map(|last| self.writes[last].keys.clone()).unwrap_or_default();
         let is_wanted = |key: &str, model: &ModelKey| {

@@ -19,7 +19,9 @@ pub fn check(entries: &[DirEntry], cold: &[DirEntry], current: &[u8], tables: u6
     let mut manifests = Vec::new();
     let all = entries.iter().map(|entry| (entry, false)).chain(cold.iter().map(|entry| (entry, true)));
     for (entry, is_cold) in all {
-        let Some(name) = entry.name.to_str() else { return Err(format!("{:?} is not a database file name", entry.name)) };
+        let Some(name) = entry.name.to_str() else {
+            return Err(format!("{:?} is not a database file name", entry.name));
+        };
         let number = |prefix: &str, suffix: &str| {
             let digits = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix));
             digits.is_some_and(|digits| !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()))
@@ -57,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_orphans_and_missing_tables_are_found() {
+    fn stray_orphaned_and_missing_files_are_detected() {
         let sound = ["000003.sst", "CURRENT", "LOCK", "MANIFEST-000002", "RESERVE", "wal"];
         let check =
             |names: &[&str], cold: &[&str], current, tables| check(&entries(names), &entries(cold), current, tables);

@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_anywhere_and_a_salt_twice_are_found() {
+    fn plaintext_and_reused_salts_are_detected() {
         let hidden = [&[9; 77][..], &encode(3, Stamp::put(8, 40))].concat();
         check(&[file("/db/wal/x", hidden.clone())], "/db", false).unwrap();
         assert!(check(&[file("/backups/x", hidden)], "/db", true).unwrap_err().contains("offset 77"));

@@ -69,7 +69,7 @@ impl<S: Database> Shared<S> {
 
     /// Records an error from another directory, such as a checkpoint. Write rejections there do not affect the main
     /// database.
-    pub(super) fn complain_beside(&self, what: impl FnOnce() -> String, error: &Error) {
+    pub(super) fn record_side_error(&self, what: impl FnOnce() -> String, error: &Error) {
         let poisoned = self.with(|state| S::kept(&mut state.own).poisoned);
         self.complain(what, error);
         self.with(|state| S::kept(&mut state.own).poisoned = poisoned);
@@ -147,7 +147,7 @@ impl<S: Database> Shared<S> {
             Ok(()) => self.with(|state| state.history.persists.push((called, promise))),
             Err(error) => {
                 self.complain(|| format!("{name} in step {id}"), &error);
-                self.in_trouble();
+                self.note_write_failure();
             }
         }
     }
@@ -247,7 +247,7 @@ impl<S: Database> Shared<S> {
     }
 
     /// Checks the engine's expiry clock.
-    pub(super) fn look_at_clock(&self, engine: &Engine<SimEnv>) {
+    pub(super) fn check_expiry_clock(&self, engine: &Engine<SimEnv>) {
         if let Err(message) = clock_seen(engine.clock()) {
             self.fail("clock", message);
         }
@@ -265,7 +265,7 @@ impl<S: Database> Shared<S> {
         close: impl FnOnce(&Engine<SimEnv>) -> Option<aidb::Result<()>>,
     ) -> Statistics {
         // The next opening continues from a reading during the close, so a later one would promise too much.
-        self.look_at_clock(&engine);
+        self.check_expiry_clock(&engine);
         let closed = close(&engine);
         self.left(closed, |state| {
             let now = state.history.tick();

@@ -70,7 +70,7 @@ fn drive<S: Subject>(harness: &mut Harness, shared: &Shared<S>, seed: u64) {
     }
 
     if alive && finished {
-        S::look_at_files(harness, shared);
+        S::check_files(harness, shared);
     }
     let hash = shared.with(|state| S::state_hash(state));
     harness.mix_state(hash);

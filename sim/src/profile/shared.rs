@@ -18,7 +18,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// The number of steps that a client still tries after a failed write.
-const STEPS_AFTER_TROUBLE: u32 = 2;
+const STEPS_AFTER_WRITE_FAILURE: u32 = 2;
 /// The number of attempts at an operation with transient errors.
 pub(super) const ATTEMPTS: u32 = 6;
 
@@ -82,7 +82,7 @@ pub(super) trait Subject: Sized + 'static {
     }
 
     /// Checks the files after the last incarnation, if that could read all data.
-    fn look_at_files(_harness: &mut Harness, _shared: &Shared<Self>) {}
+    fn check_files(_harness: &mut Harness, _shared: &Shared<Self>) {}
 
     /// Returns a hash of the content.
     fn state_hash(state: &State<Self>) -> u64;
@@ -185,7 +185,7 @@ impl<S: Subject> Shared<S> {
     }
 
     /// Records that a write failed: the clients stop soon.
-    pub(super) fn in_trouble(&self) {
+    pub(super) fn note_write_failure(&self) {
         self.with(|state| {
             let at = S::tick(&mut state.history);
             state.trouble.get_or_insert(at);
@@ -231,7 +231,7 @@ impl<S: Subject> Shared<S> {
         let mut troubled = 0;
         loop {
             let next = self.with(|state| {
-                if state.violation.is_some() || troubled > STEPS_AFTER_TROUBLE {
+                if state.violation.is_some() || troubled > STEPS_AFTER_WRITE_FAILURE {
                     return None;
                 }
                 troubled += u32::from(state.trouble.is_some());

@@ -36,7 +36,7 @@ pub(super) struct Walker<'a, S: Database> {
 }
 
 /// The result of one move of an iterator.
-enum Got {
+enum MoveResult {
     Entry(KeyId, Stamp),
     End,
     Error,
@@ -57,20 +57,20 @@ impl<S: Database> Walker<'_, S> {
         for at in 0..self.scan.limit {
             self.pause(at);
             match self.next(&mut iterator, forward) {
-                Got::Entry(key, stamp) if forward => {
+                MoveResult::Entry(key, stamp) if forward => {
                     front.1.push((key, stamp));
                     front.0 = key.saturating_add(1);
                 }
-                Got::Entry(key, stamp) => {
+                MoveResult::Entry(key, stamp) => {
                     back.1.push((key, stamp));
                     back.0 = key;
                 }
-                Got::End => {
+                MoveResult::End => {
                     // Both ends have met: all other keys between them are absent.
                     front.1.extend(back.1.into_iter().rev());
                     return vec![Sight { start, end, found: front.1 }];
                 }
-                Got::Error => break,
+                MoveResult::Error => break,
             }
             forward ^= self.scan.walk == Walk::Inward;
         }
@@ -87,12 +87,12 @@ impl<S: Database> Walker<'_, S> {
         }
     }
 
-    fn next(&self, iterator: &mut DbIterator, forward: bool) -> Got {
+    fn next(&self, iterator: &mut DbIterator, forward: bool) -> MoveResult {
         match if forward { iterator.next() } else { iterator.next_back() } {
-            None => Got::End,
+            None => MoveResult::End,
             Some(Ok(entry)) => match self.shared.entry(self.id, &entry.key, &entry.value) {
-                Some((key, stamp)) => Got::Entry(key, stamp),
-                None => Got::Error,
+                Some((key, stamp)) => MoveResult::Entry(key, stamp),
+                None => MoveResult::Error,
             },
             Some(Err(error)) => {
                 self.shared.complain(|| format!("iterator in step {}", self.id), &error);
@@ -104,7 +104,7 @@ impl<S: Database> Walker<'_, S> {
                     let message = format!("step {}: the iterator continued after an error: {error}", self.id);
                     self.shared.fail("iterator-after-error", message);
                 }
-                Got::Error
+                MoveResult::Error
             }
         }
     }

@@ -10,7 +10,7 @@ use super::reference::Expected;
 use super::session::Execution;
 use super::waiters::Waiter;
 use super::{
-    Judged, Modification, Place, ServerModel, WallReading, Words, disk, ensure, keys_of, now_ns, script_calls,
+    CheckResult, Modification, Place, ServerModel, WallReading, Words, disk, ensure, keys_of, now_ns, script_calls,
     script_fails, selected, show, spec_of, wall,
 };
 use crate::check::evidence::Time;
@@ -108,7 +108,7 @@ fn undo(content: &mut Content, changes: &[KeyChange]) {
 }
 
 /// Checks that a batch reports each key that it changes. Watches, client caches and keyspace events depend on that.
-fn judge_notices(changes: &[KeyChange], commit: &ObservedCommit<'_>) -> Judged {
+fn check_notifications(changes: &[KeyChange], commit: &ObservedCommit<'_>) -> CheckResult {
     for change in changes.iter().filter(|change| change.key != LIBRARY) {
         let (db, name) = &change.key;
         let is_noted = commit.plan.changes().any(|noted| noted.modifies && noted.db == *db && noted.key == name);
@@ -130,7 +130,7 @@ impl ServerModel {
 
     /// Checks that a session is not starved. It may requeue only to take extra locks for blocked clients, or after a
     /// stall.
-    pub(crate) fn judge_queueing(&mut self, fiber: u32) -> Judged {
+    pub(crate) fn check_queueing(&mut self, fiber: u32) -> CheckResult {
         let count = self.queueings.entry(fiber).or_insert(0);
         *count += 1;
         ensure(*count <= QUEUEINGS_MAX, "starved", || "a session was requeued for its locks too many times".to_owned())
@@ -142,7 +142,7 @@ impl ServerModel {
     }
 
     /// Adds a command to its fiber's open batch. The reply is checked along with the batch.
-    pub(super) fn note_command(&mut self, place: Place, ran: ObservedCommand<'_>) -> Judged {
+    pub(super) fn note_command(&mut self, place: Place, ran: ObservedCommand<'_>) -> CheckResult {
         let ObservedCommand { db, now_us, args, mut reply, protocol, waiter } = ran;
         let args: Words = args.iter().map(|arg| arg.to_vec()).collect();
         let reply = Reply::read(&mut reply).unwrap_or(Reply::Null);
@@ -163,7 +163,7 @@ impl ServerModel {
             if self.is_cluster {
                 self.measure_clock_error(place, locked, now_us);
             } else {
-                self.judge_time(place, locked, now_us, &args)?;
+                self.check_time(place, locked, now_us, &args)?;
             }
         }
 
@@ -184,7 +184,7 @@ impl ServerModel {
     }
 
     /// Checks that a command has seen a time between the moment at which its batch was `locked` and now.
-    fn judge_time(&self, place: Place, locked: WallReading, seen_us: u64, args: &Words) -> Judged {
+    fn check_time(&self, place: Place, locked: WallReading, seen_us: u64, args: &Words) -> CheckResult {
         let current = wall(place.node);
         if current.ahead_us != locked.ahead_us {
             // The clock has stepped since the locks.
@@ -205,17 +205,17 @@ impl ServerModel {
     }
 
     /// Runs a batch on the node's content, and adds its write to the history.
-    pub(super) fn judge_batch(&mut self, place: Place, commit: &ObservedCommit<'_>) -> Judged {
+    pub(super) fn check_batch(&mut self, place: Place, commit: &ObservedCommit<'_>) -> CheckResult {
         let mut batch = self.batches.remove(&place.fiber).unwrap_or_default();
         if commit.is_transaction
             && let Some(first) = batch.commands.first()
         {
-            self.judge_watches(place, first.now_us / 1000, true)?;
+            self.check_watches(place, first.now_us / 1000, true)?;
         }
 
         self.horizon_ms = self.horizon_ms.max(commit.now_ms);
         let Some(content) = self.copy(place).content.take() else {
-            self.leave_unjudged(place, batch, commit);
+            self.leave_unchecked(place, batch, commit);
             return Ok(());
         };
 
@@ -240,7 +240,7 @@ impl ServerModel {
 
     /// Tracks a batch without checking it, because its node's contents are unknown. Its sessions still get their
     /// replies.
-    fn leave_unjudged(&mut self, place: Place, mut batch: OpenBatch, commit: &ObservedCommit<'_>) {
+    fn leave_unchecked(&mut self, place: Place, mut batch: OpenBatch, commit: &ObservedCommit<'_>) {
         batch.ends = vec![CommandEnd { unit: self.clock, changes: 0 }; batch.commands.len()];
         batch.required = WriteSet::default();
 
@@ -274,12 +274,12 @@ impl ServerModel {
         if batch.last_own_command().is_none() {
             self.remove_keys(place, &mut draft, commit, true)?;
         }
-        self.judge_commands(place, &mut draft, batch, commit)?;
+        self.check_commands(place, &mut draft, batch, commit)?;
         self.remove_keys(place, &mut draft, commit, false)?;
 
         let Draft { mut content, mut changes, request, has_exchange, .. } = draft;
         if !has_exchange {
-            judge_notices(&changes, commit)?;
+            check_notifications(&changes, commit)?;
         }
         if commit.is_at_replica && commit.has_changes && !changes.is_empty() {
             return Err(("copy-apart", format!("a replica modified its data independently; {request}")));
@@ -310,13 +310,13 @@ impl ServerModel {
     }
 
     /// Runs the commands of a batch, and checks that each serves the clients that wait for it.
-    fn judge_commands(
+    fn check_commands(
         &mut self,
         place: Place,
         draft: &mut Draft,
         batch: &mut OpenBatch,
         commit: &ObservedCommit<'_>,
-    ) -> Judged {
+    ) -> CheckResult {
         // Number of changes already offered to blocked clients.
         let mut offered = 0;
         for command in &batch.commands {
@@ -327,7 +327,7 @@ impl ServerModel {
                 self.note_passed_over(place, &draft.content, &is_its_key, waiter.since, commit.now_ms);
             } else if !commit.is_transaction {
                 // A pipeline serves blocked clients after each command, and a transaction only at its end.
-                self.judge_offer(place, draft, offered, batch.began, commit.now_ms);
+                self.check_offer(place, draft, offered, batch.began, commit.now_ms);
                 offered = draft.changes.len();
             }
 
@@ -335,11 +335,11 @@ impl ServerModel {
                 draft.unit = self.tick();
             }
             draft.request = format!("`{}` at node {}", show(&command.args), place.node).into();
-            self.judge_command(place, draft, command, commit.is_transaction)?;
+            self.check_command(place, draft, command, commit.is_transaction)?;
             batch.ends.push(CommandEnd { unit: draft.unit, changes: draft.changes.len() });
         }
 
-        self.judge_offer(place, draft, offered, batch.began, commit.now_ms);
+        self.check_offer(place, draft, offered, batch.began, commit.now_ms);
         Ok(())
     }
 
@@ -352,7 +352,7 @@ impl ServerModel {
         draft: &mut Draft,
         commit: &ObservedCommit<'_>,
         is_maintenance: bool,
-    ) -> Judged {
+    ) -> CheckResult {
         for (at, change) in commit.plan.changes().enumerate() {
             let key = (change.db, change.key.to_vec());
             let has_expired_fields = change.event == "hexpired";
@@ -409,17 +409,23 @@ impl ServerModel {
 
     /// Checks a command's reply and adds its changes to the draft. `is_isolated` is true inside a script or
     /// transaction.
-    fn judge_command(&mut self, place: Place, draft: &mut Draft, command: &RanCommand, is_isolated: bool) -> Judged {
+    fn check_command(
+        &mut self,
+        place: Place,
+        draft: &mut Draft,
+        command: &RanCommand,
+        is_isolated: bool,
+    ) -> CheckResult {
         let RanCommand { db, now_us, args, reply, protocol, .. } = command;
-        let keeps_way_back = !self.setting(place.node, "compatible-with").is_empty();
-        let is_refusal = |text| is_refused_by_state(text, self.is_cluster) || (keeps_way_back && is_ruled_out(text));
+        let allows_downgrade = !self.setting(place.node, "compatible-with").is_empty();
+        let is_refusal = |text| is_refused_by_state(text, self.is_cluster) || (allows_downgrade && is_ruled_out(text));
         let is_refused = reply.error().is_some_and(is_refusal);
         if !count("a command has the reply of the reference", !is_refused) {
             return Ok(());
         }
         let Some(spec) = spec_of(args) else { return Ok(()) };
         if let Some(calls) = script_calls(args) {
-            return self.judge_script(place, draft, command, spec, calls);
+            return self.check_script(place, draft, command, spec, calls);
         }
 
         // Redis would wait in such a command, when it loads the log or follows the stream.
@@ -452,7 +458,7 @@ impl ServerModel {
         let is_relayed_removal = is_logged && spec.name == "hdel" && !self.copy(place).own.is_empty();
         let has_removed_more =
             matches!((reply, &expected.reply), (Reply::Integer(given), Some(Reply::Integer(own))) if given > own);
-        if let Some(why) = expected.objection
+        if let Some(why) = expected.mismatch
             && !(is_relayed_removal && has_removed_more)
         {
             return Err(("wrong-reply", format!("{} is wrong; {}: {why}", spec.name, show(args))));
@@ -481,14 +487,14 @@ impl ServerModel {
     }
 
     /// Checks the reply to a `script`, matching each of its `calls` with the corresponding element.
-    fn judge_script(
+    fn check_script(
         &mut self,
         place: Place,
         draft: &mut Draft,
         script: &RanCommand,
         spec: &Spec,
         calls: Vec<Words>,
-    ) -> Judged {
+    ) -> CheckResult {
         let reply = &script.reply;
         let is_right =
             if script_fails(&calls) { reply.error().is_some() } else { reply.elements().len() == calls.len() };
@@ -505,27 +511,27 @@ impl ServerModel {
             db = selected(&args, reply).unwrap_or(db);
             let reply = reply.clone();
             let call = RanCommand { db, now_us: script.now_us, args, reply, protocol: Protocol::Resp2, served: None };
-            self.judge_command(place, draft, &call, true)?;
+            self.check_command(place, draft, &call, true)?;
         }
         Ok(())
     }
 
     /// Checks that the changes from number `from` on have left no blocked client with something to take.
-    fn judge_offer(&mut self, place: Place, draft: &Draft, from: usize, began: Time, now_ms: u64) {
+    fn check_offer(&mut self, place: Place, draft: &Draft, from: usize, began: Time, now_ms: u64) {
         let offered = &draft.changes[from..];
         let is_filled = |key: &DbKey| offered.iter().any(|change| change.key == *key && change.modifies());
         self.note_passed_over(place, &draft.content, &is_filled, began, now_ms);
     }
 
     /// Records the store's answer to a batch, and passes its replies to their sessions.
-    pub(super) fn end_batch(&mut self, place: Place, is_stored: bool, has_written: bool) -> Judged {
+    pub(super) fn end_batch(&mut self, place: Place, is_stored: bool, has_written: bool) -> CheckResult {
         let Some(batch) = self.batches.remove(&place.fiber) else { return Ok(()) };
         let passed_over = self.passed_over.remove(&place.fiber);
         if has_written {
             if let Some(why) = passed_over {
                 return Err(("wrong-wait", why));
             }
-            self.judge_pause(place, &batch)?;
+            self.check_pause(place, &batch)?;
         }
 
         let now = self.tick();
@@ -556,12 +562,12 @@ impl ServerModel {
         }
 
         self.commit_messages(place, &batch.messages, is_stored);
-        self.hand_over(place, batch, is_stored, has_written);
+        self.release_replies(place, batch, is_stored, has_written);
         Ok(())
     }
 
     /// Checks that no client wrote during `CLIENT PAUSE`.
-    fn judge_pause(&self, place: Place, batch: &OpenBatch) -> Judged {
+    fn check_pause(&self, place: Place, batch: &OpenBatch) -> CheckResult {
         let is_paused = self.paused_until_ns.get(&place.node).is_some_and(|until_ns| *until_ns > now_ns());
         let is_of_client = !batch.is_relayed && !batch.commands.is_empty();
         if is_paused
@@ -600,9 +606,9 @@ impl ServerModel {
     }
 
     /// Passes the commands of a batch to their sessions, which may send these replies from now on.
-    fn hand_over(&mut self, place: Place, batch: OpenBatch, is_stored: bool, has_written: bool) {
+    fn release_replies(&mut self, place: Place, batch: OpenBatch, is_stored: bool, has_written: bool) {
         let copy = self.copy(place);
-        let rests_on = copy.has.clone();
+        let depends_on = copy.has.clone();
         let disk_seq = copy.disk_seq;
         let blocked = if batch.blocks { batch.last_own_command() } else { None };
 
@@ -630,7 +636,7 @@ impl ServerModel {
                 began: batch.began,
                 unit: end.unit,
                 write: if is_write && has_written { batch.number } else { None },
-                rests_on: rests_on.clone(),
+                depends_on: depends_on.clone(),
                 required: batch.required.clone(),
                 disk_seq,
             };

@@ -48,7 +48,7 @@ impl Effect<'_> {
         if let Some(key) = self.reported.iter().find(|key| !self.keys.contains(key)) {
             return Some(broken(key, "it changes a key that it does not name"));
         }
-        self.keys.iter().find_map(|key| Some(broken(key, self.judge_key(key).err()?)))
+        self.keys.iter().find_map(|key| Some(broken(key, self.check_key(key).err()?)))
     }
 
     /// Returns the key-spec flags for every position at which the request names a key.
@@ -67,7 +67,7 @@ impl Effect<'_> {
         content.get(key).filter(|value| hash(key, Some(value), self.now_ms) != 0)
     }
 
-    fn judge_key(&self, key: &DbKey) -> Result<(), &'static str> {
+    fn check_key(&self, key: &DbKey) -> Result<(), &'static str> {
         let require = |holds: bool, law| if holds { Ok(()) } else { Err(law) };
         let is_empty = self.after.get(key).is_some_and(|value| !value.is_due(0) && hash(key, Some(value), 0) == 0);
         require(!is_empty, "it leaves an empty collection")?;
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn each_law_objects_to_its_own_breach() {
+    fn each_law_detects_its_violation() {
         let lasting = Some(("a", None));
         let expiring = Some(("a", Some(99)));
         let other = Some(("b", None));
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_allows_what_its_command_does() {
+    fn registry_entries_allow_their_commands_effects() {
         let expiring = Some(("a", Some(99)));
         let allowed = [
             ("append k b", expiring, Some(("ab", Some(99)))),

@@ -6,7 +6,7 @@
 //! before its batch is committed.
 
 use super::session::SessionModel;
-use super::{Judged, Place, ServerModel, Words, ensure, now_ns, script_calls, script_fails};
+use super::{CheckResult, Place, ServerModel, Words, ensure, now_ns, script_calls, script_fails};
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
 use crate::runtime::exemptions::{ABRUPT, Nodes, applies, lately};
@@ -33,7 +33,7 @@ struct BatchSpan {
 
 /// A message or a keyspace event.
 #[derive(Default)]
-pub(super) struct Post {
+pub(super) struct Publication {
     channel: Vec<u8>,
     text: Vec<u8>,
     is_shard: bool,
@@ -84,7 +84,7 @@ impl Subscriber {
     }
 }
 
-impl Post {
+impl Publication {
     fn reaches(&self, (kind, name): &SubscriptionKey) -> bool {
         if self.is_shard != (*kind == SHARD_CHANNEL) {
             return false;
@@ -101,7 +101,7 @@ impl Post {
     }
 
     /// Returns whether subscribers must get it before another one. Keyspace events have no order here.
-    fn precedes(&self, other: &Post) -> bool {
+    fn precedes(&self, other: &Publication) -> bool {
         if self.author.is_none() || other.author.is_none() {
             return false;
         }
@@ -128,7 +128,7 @@ impl ServerModel {
                 continue;
             }
 
-            let post = Post {
+            let post = Publication {
                 channel: channel.clone(),
                 text: text.clone(),
                 is_shard: name.starts_with(b"s"),
@@ -136,7 +136,7 @@ impl ServerModel {
                 is_undone: script_fails(&calls),
                 begun: self.tick(),
                 begun_ns: now_ns(),
-                ..Post::default()
+                ..Publication::default()
             };
             self.posts.push(post);
         }
@@ -146,7 +146,7 @@ impl ServerModel {
     pub(super) fn note_published(&mut self, place: Place, text: &[u8]) {
         // The messages of a batch follow earlier ones, which may wait for another group. Later ones of its client wait
         // with them.
-        let is_in_own_batch = |post: &Post| post.batch.is_some_and(|batch| batch.place.fiber == place.fiber);
+        let is_in_own_batch = |post: &Publication| post.batch.is_some_and(|batch| batch.place.fiber == place.fiber);
         if self.groups > 1 && self.posts.iter().any(is_in_own_batch) {
             return;
         }
@@ -166,12 +166,12 @@ impl ServerModel {
             for change in commit.plan.changes().filter(|change| !change.event.is_empty()) {
                 let channel = format!("__keyevent@{}__:{}", change.db, change.event).into();
                 numbers.push(self.posts.len());
-                self.posts.push(Post {
+                self.posts.push(Publication {
                     channel,
                     text: change.key.to_vec(),
                     begun: began,
                     begun_ns: now_ns(),
-                    ..Post::default()
+                    ..Publication::default()
                 });
             }
         }
@@ -207,7 +207,7 @@ impl ServerModel {
     }
 
     /// Checks an outgoing message, whose `parts` are its kind, an optional pattern, its channel and its payload.
-    pub(super) fn judge_message(&self, session: &mut SessionModel, parts: &[Reply]) -> Judged {
+    pub(super) fn check_message(&self, session: &mut SessionModel, parts: &[Reply]) -> CheckResult {
         let parts: Vec<&[u8]> = parts.iter().filter_map(Reply::bytes).collect();
         let key = (parts[0][0], parts[1].to_vec());
         let channel = parts[parts.len() - 2];
@@ -223,8 +223,8 @@ impl ServerModel {
             return fail("a message without a subscription");
         };
 
-        let is_equal = |(_, post): &(usize, &Post)| post.text == text && post.channel == channel;
-        let mut candidates: Vec<(usize, &Post)> = self.posts.iter().enumerate().filter(is_equal).collect();
+        let is_equal = |(_, post): &(usize, &Publication)| post.text == text && post.channel == channel;
+        let mut candidates: Vec<(usize, &Publication)> = self.posts.iter().enumerate().filter(is_equal).collect();
         if candidates.is_empty() {
             // The model does not track its publisher.
             return Ok(());
@@ -264,7 +264,7 @@ impl ServerModel {
 
     /// Checks that a subscriber received the messages published before it `sent` a request, and is still permitted to
     /// receive them.
-    pub(super) fn judge_subscriber(&self, session: &SessionModel, sent: Time) -> Judged {
+    pub(super) fn check_subscriber(&self, session: &SessionModel, sent: Time) -> CheckResult {
         for (key @ (kind, name), subscription) in &session.subscriber.0 {
             // A login keeps earlier subscriptions, as in Redis.
             if (session.logged_in..sent).contains(&subscription.since) {

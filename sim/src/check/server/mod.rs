@@ -65,7 +65,7 @@ const SHOWN_BYTES_MAX: usize = 60;
 /// The words of a request.
 pub(crate) type Words = Vec<Vec<u8>>;
 /// The result of a check. An error holds the violation's kind and message.
-pub(crate) type Judged = Result<(), (&'static str, String)>;
+pub(crate) type CheckResult = Result<(), (&'static str, String)>;
 
 /// The origin of an event. A session is one fiber.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -150,8 +150,8 @@ pub(crate) struct ServerModel {
     open_unpauses: u32,
     /// The moment of the last reply to a `CLIENT UNPAUSE`.
     unpaused: Time,
-    posts: Vec<messages::Post>,
-    rights: rights::UserRights,
+    posts: Vec<messages::Publication>,
+    rights: rights::AclUsers,
 }
 
 impl ServerModel {
@@ -180,22 +180,22 @@ impl ServerModel {
     }
 
     /// Checks an event. The caller handles events that need the environment.
-    pub(crate) fn judge(&mut self, place: Place, event: Observed<'_>) -> Judged {
+    pub(crate) fn judge(&mut self, place: Place, event: Observed<'_>) -> CheckResult {
         self.has_clock_stepped |= wall(place.node).ahead_us != 0;
 
         match event {
             Observed::Began => self.begin_batch(place),
             Observed::Ran(command) => self.note_command(place, command)?,
             Observed::Blocked { waiter, args, keys } => self.note_blocked(place, waiter, args, keys),
-            Observed::Left { waiter } => self.judge_leaving(waiter)?,
+            Observed::Left { waiter } => self.check_leaving(waiter)?,
             Observed::Watched { db, key, now_ms } => self.note_watch(place, (db, key.to_vec()), now_ms),
-            Observed::Aborted { now_ms } => self.judge_watches(place, now_ms, false)?,
-            Observed::Committing(commit) => self.judge_batch(place, &commit)?,
+            Observed::Aborted { now_ms } => self.check_watches(place, now_ms, false)?,
+            Observed::Committing(commit) => self.check_batch(place, &commit)?,
             Observed::Committed { has_written } => self.end_batch(place, true, has_written)?,
             Observed::Refused => self.end_batch(place, false, false)?,
             Observed::Replacing { may_differ } => self.begin_replacement(place, may_differ),
             Observed::Connected { peer } => self.note_connected(place, peer),
-            Observed::Sent(bytes) => self.judge_sent(place, bytes)?,
+            Observed::Sent(bytes) => self.check_sent(place, bytes)?,
             Observed::Shown(..) | Observed::Reached(_) => {}
         }
         Ok(())
@@ -226,7 +226,7 @@ impl ServerModel {
     }
 }
 
-fn ensure(holds: bool, kind: &'static str, why: impl FnOnce() -> String) -> Judged {
+fn ensure(holds: bool, kind: &'static str, why: impl FnOnce() -> String) -> CheckResult {
     if holds { Ok(()) } else { Err((kind, why())) }
 }
 

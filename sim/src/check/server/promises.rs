@@ -15,7 +15,7 @@
 use super::content::{Content, DbKey, KeyValue, LIBRARY, differing};
 use super::history::WriteSet;
 use super::session::Execution;
-use super::{Judged, Modification, Place, ServerModel, disk, ensure, has_bad_disk, now_ns, show, spec_of, wall};
+use super::{CheckResult, Modification, Place, ServerModel, disk, ensure, has_bad_disk, now_ns, show, spec_of, wall};
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
 use crate::host::world;
@@ -113,7 +113,7 @@ impl ServerModel {
     }
 
     /// Exempts the writes on a node's replaced or corrupted disk. A cluster must still retain them.
-    pub(crate) fn excuse_disk(&mut self, node: u8) {
+    pub(crate) fn exempt_disk(&mut self, node: u8) {
         self.copies.entry((node, 0)).or_default().forget_promises();
     }
 
@@ -149,13 +149,13 @@ impl ServerModel {
     }
 
     /// Checks the durability guarantee implied by an outgoing reply.
-    pub(super) fn acknowledge(&mut self, execution: &Execution) -> Judged {
+    pub(super) fn acknowledge(&mut self, execution: &Execution) -> CheckResult {
         let place = execution.place;
         let promised = if self.is_cluster {
-            self.judge_reply_in_cluster(execution)?;
-            execution.rests_on.clone()
+            self.check_reply_in_cluster(execution)?;
+            execution.depends_on.clone()
         } else if is_reply_to_write(execution) {
-            let own = execution.rests_on.within(&self.copy(place).own);
+            let own = execution.depends_on.within(&self.copy(place).own);
             if self.has_log(place.node) {
                 self.promise_by_log(execution, &own);
             } else {
@@ -173,11 +173,11 @@ impl ServerModel {
     }
 
     /// Checks that a leader has heard from another node since the batch began, and had all writes acknowledged by then.
-    fn judge_reply_in_cluster(&self, execution: &Execution) -> Judged {
-        let Execution { command, place, began, rests_on, required, .. } = execution;
+    fn check_reply_in_cluster(&self, execution: &Execution) -> CheckResult {
+        let Execution { command, place, began, depends_on, required, .. } = execution;
         self.require_answer(*place, *began, || show(&command.args))?;
 
-        self.history.require(rests_on, required).map_err(|why| {
+        self.history.require(depends_on, required).map_err(|why| {
             ("lost-write", format!("a reply does not reflect an acknowledged write; {}: {why}", show(&command.args)))
         })
     }
@@ -213,7 +213,7 @@ impl ServerModel {
 
     /// Checks that another node has answered the leader of a group since a batch `began`. Profile `cluster` counts the
     /// majority.
-    pub(super) fn require_answer(&self, place: Place, began: Time, what: impl FnOnce() -> String) -> Judged {
+    pub(super) fn require_answer(&self, place: Place, began: Time, what: impl FnOnce() -> String) -> CheckResult {
         let is_answered = self.answered.get(&(place.node, place.group)).is_some_and(|at| *at > began);
         ensure(is_answered, "unproved-reply", || {
             format!("a leader replied before hearing from any other node; {}", what())
@@ -250,7 +250,7 @@ impl ServerModel {
     }
 
     /// Checks the reply to `WAIT`, or to `WAITAOF` if `is_local` is given. `last` is the session's last write.
-    pub(super) fn judge_wait(&mut self, last: &Execution, is_local: Option<bool>, replicas: usize) -> Judged {
+    pub(super) fn check_wait(&mut self, last: &Execution, is_local: Option<bool>, replicas: usize) -> CheckResult {
         let place = last.place;
         let Some(number) = last.write else { return Ok(()) };
         if self.is_cluster || !self.copy(place).own.has(number) {
@@ -288,7 +288,7 @@ impl ServerModel {
 
     /// Checks that replicas have all writes from a master that is failing over or that waited for them before shutdown.
     /// A `successor` must have every write itself.
-    pub(crate) fn judge_handover(&self, master: u8, successor: Option<u8>) -> Judged {
+    pub(crate) fn check_handover(&self, master: u8, successor: Option<u8>) -> CheckResult {
         let original = &self.copies[&(master, 0)];
         let mut copied = WriteSet::default();
         for (&(node, _), copy) in &self.copies {
@@ -335,7 +335,7 @@ impl ServerModel {
     }
 
     /// Finds the writes in a node's content, which is new. A node that starts without a log `has_lost_memory`.
-    pub(super) fn adopt(&mut self, place: Place, when: &str, has_lost_memory: bool) -> Judged {
+    pub(super) fn adopt(&mut self, place: Place, when: &str, has_lost_memory: bool) -> CheckResult {
         let horizon_ms = self.advance_horizon();
         let copy = self.copies.entry((place.node, place.group)).or_default();
         let content = copy.content.as_ref().expect("the node's contents have been captured");
@@ -348,14 +348,14 @@ impl ServerModel {
         copy.branch = None;
 
         if !self.is_cluster {
-            self.excuse_discards(place, has_lost_memory);
+            self.exempt_discards(place, has_lost_memory);
         }
         Ok(())
     }
 
     /// Exempts the writes a node has dropped since its contents were last checked, if a qualifying fault hit it in that
     /// interval.
-    fn excuse_discards(&mut self, place: Place, has_lost_memory: bool) {
+    fn exempt_discards(&mut self, place: Place, has_lost_memory: bool) {
         let mut at_authors = WriteSet::default();
         for (&(node, _), other) in &self.copies {
             if node != place.node {
@@ -402,12 +402,12 @@ impl ServerModel {
     }
 
     /// Checks a node's database contents, captured under all locks. `None` means that it is not serving them.
-    pub(crate) fn judge_content(
+    pub(crate) fn check_content(
         &mut self,
         place: Place,
         occasion: Occasion,
         read: Result<Option<Content>, String>,
-    ) -> Judged {
+    ) -> CheckResult {
         if let Err(why) = &read {
             ensure(has_bad_disk(place.node), "error-without-cause", || format!("a node cannot read its data; {why}"))?;
         }
@@ -442,7 +442,7 @@ impl ServerModel {
     }
 
     /// Adopts a node's contents after a start, load or election, and checks that they include its durable writes.
-    fn take_over(&mut self, place: Place, occasion: Occasion, content: Option<Content>) -> Judged {
+    fn take_over(&mut self, place: Place, occasion: Occasion, content: Option<Content>) -> CheckResult {
         self.touch_watches(|watch| watch.place.node == place.node);
 
         let copy = self.copies.entry((place.node, place.group)).or_default();
@@ -486,7 +486,7 @@ impl ServerModel {
     }
 
     /// Checks a backup or a follower's copy, which must contain every write acknowledged before it was `requested`.
-    pub(crate) fn judge_backup(&mut self, mut content: Content, requested: Time) -> Result<(), String> {
+    pub(crate) fn check_backup(&mut self, mut content: Content, requested: Time) -> Result<(), String> {
         let horizon_ms = self.advance_horizon();
         if self.is_cluster {
             content.remove(&LIBRARY);
@@ -509,7 +509,7 @@ impl ServerModel {
 
     /// Checks that a master has every non-exempt acknowledged write and no expired keys, and that all nodes at its
     /// offset have the same contents.
-    pub(crate) fn judge_settled(&mut self, master: u8) -> Judged {
+    pub(crate) fn check_settled(&mut self, master: u8) -> CheckResult {
         let horizon_ms = self.advance_horizon();
         let original = &self.copies[&(master, 0)].content;
 

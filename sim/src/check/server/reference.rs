@@ -62,7 +62,7 @@ pub(super) struct Expected {
     /// The handler's reply, if the server's reply can be checked against it.
     pub(super) reply: Option<Reply>,
     /// Why the given reply or the effect is wrong.
-    pub(super) objection: Option<String>,
+    pub(super) mismatch: Option<String>,
 }
 
 /// Computes expected replies and effects using an in-memory handler and the independent model.
@@ -143,7 +143,7 @@ impl Reference {
         let is_foreign = sampled.as_ref().is_some_and(|whole| !is_sample_of(whole, spec, call.given));
 
         let is_refused = reply.error().is_some_and(|text| code(text) == "ERR");
-        let objection = if broken_law.is_some() {
+        let mismatch = if broken_law.is_some() {
             broken_law
         } else if is_different || is_foreign {
             let when = if is_restored { " as after DUMP and RESTORE" } else { "" };
@@ -157,7 +157,7 @@ impl Reference {
         };
 
         let is_judged = is_predictable || sampled.is_some() || removal.is_some();
-        Expected { changes, reply: is_judged.then_some(reply), objection }
+        Expected { changes, reply: is_judged.then_some(reply), mismatch }
     }
 
     /// Runs a command as if its expired keys had been removed before. Returns its reply, and the hashes of its keys

@@ -7,7 +7,7 @@
 //! rules apply.
 
 use super::errors::{code, is_whole};
-use super::{Judged, Words, ensure, show, views};
+use super::{CheckResult, Words, ensure, show, views};
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
 use crate::check::register::Register;
@@ -27,9 +27,9 @@ struct UserVersions {
 
 /// The tracked ACL users, by name.
 #[derive(Default)]
-pub(super) struct UserRights(BTreeMap<Vec<u8>, UserVersions>);
+pub(super) struct AclUsers(BTreeMap<Vec<u8>, UserVersions>);
 
-impl UserRights {
+impl AclUsers {
     /// Records a request, if it is `ACL SETUSER name reset ..` or `ACL DELUSER name`.
     pub(super) fn note_request(&mut self, args: &Words, now: Time) {
         let [command, _, name, rules @ ..] = &args[..] else { return };
@@ -76,7 +76,7 @@ impl UserRights {
         (began, now): (Time, Time),
         (spec, args): (&Spec, &Words),
         reply: &Reply,
-    ) -> Judged {
+    ) -> CheckResult {
         self.note_reply(args, reply, now);
 
         let has_run = match reply.error() {

@@ -9,8 +9,8 @@ use super::errors::code;
 use super::history::WriteSet;
 use super::messages::Subscriber;
 use super::{
-    Judged, Place, ServerModel, Words, ensure, has_bad_disk, keys_of, now_ns, script_calls, selected, show, spec_of,
-    views,
+    CheckResult, Place, ServerModel, Words, ensure, has_bad_disk, keys_of, now_ns, script_calls, selected, show,
+    spec_of, views,
 };
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
@@ -35,7 +35,7 @@ pub(super) struct Execution {
     /// The number of its write.
     pub(super) write: Option<usize>,
     /// The writes that the node had after its batch.
-    pub(super) rests_on: WriteSet,
+    pub(super) depends_on: WriteSet,
     /// The writes that were acknowledged before its batch.
     pub(super) required: WriteSet,
     /// The last operation of the disk at the node's last write.
@@ -176,7 +176,7 @@ impl ServerModel {
     }
 
     /// Checks the bytes received by the client on `port`.
-    pub(crate) fn judge_received(&mut self, port: u16, bytes: &[u8]) -> Judged {
+    pub(crate) fn check_received(&mut self, port: u16, bytes: &[u8]) -> CheckResult {
         let Some(session) = self.sessions.get_mut(&port) else { return Ok(()) };
         if session.place.node == 0 {
             // No session has sent anything yet. A node may refuse a connection without a session.
@@ -193,7 +193,7 @@ impl ServerModel {
     }
 
     /// Checks a connection that the server closed gracefully.
-    pub(crate) fn judge_closed(&self, port: u16) -> Judged {
+    pub(crate) fn check_closed(&self, port: u16) -> CheckResult {
         let Some(session) = self.sessions.get(&port) else { return Ok(()) };
         if session.user.is_some() {
             // A change of its user may end a connection at any time.
@@ -207,7 +207,7 @@ impl ServerModel {
     }
 
     /// Checks the replies and messages that a session is about to send.
-    pub(super) fn judge_sent(&mut self, place: Place, bytes: &[u8]) -> Judged {
+    pub(super) fn check_sent(&mut self, place: Place, bytes: &[u8]) -> CheckResult {
         self.queueings.remove(&place.fiber);
         let Some(&port) = self.ports.get(&place.fiber) else { return Ok(()) };
         let Some(mut session) = self.sessions.remove(&port) else { return Ok(()) };
@@ -228,10 +228,10 @@ impl ServerModel {
             let push_kind = if may_be_push { reply.elements().first().and_then(Reply::bytes) } else { None };
             match push_kind {
                 Some(b"invalidate") => self.invalidate(&mut session, &reply.elements()[1]),
-                Some(b"message" | b"pmessage" | b"smessage") => self.judge_message(&mut session, reply.elements())?,
+                Some(b"message" | b"pmessage" | b"smessage") => self.check_message(&mut session, reply.elements())?,
                 // A node ends the subscriptions of slots that it has lost.
                 Some(b"sunsubscribe") => session.subscriber.confirm(&reply, self.clock),
-                _ => self.judge_reply(&mut session, &reply)?,
+                _ => self.check_reply(&mut session, &reply)?,
             }
         }
 
@@ -240,10 +240,10 @@ impl ServerModel {
     }
 
     /// Checks the reply to a session's oldest pending request.
-    fn judge_reply(&mut self, session: &mut SessionModel, reply: &Reply) -> Judged {
+    fn check_reply(&mut self, session: &mut SessionModel, reply: &Reply) -> CheckResult {
         let (sent, args) = session.take_request(reply)?;
-        self.judge_cache(session, sent)?;
-        self.judge_subscriber(session, sent)?;
+        self.check_cache(session, sent)?;
+        self.check_subscriber(session, sent)?;
 
         if let Some(text) = reply.error() {
             // A change of the libraries has an error of its own after a failed sync.
@@ -253,13 +253,13 @@ impl ServerModel {
 
         let name = spec_of(&args).map_or("", |spec| spec.name);
         let is_queued = matches!(reply, Reply::Simple(text) if text == "QUEUED");
-        session.judge_queueing(name, is_queued, reply)?;
+        session.check_queueing(name, is_queued, reply)?;
         if is_queued {
             session.queue.get_or_insert_default().push(args);
             return Ok(());
         }
 
-        self.judge_result(session, sent, &args, reply)?;
+        self.check_result(session, sent, &args, reply)?;
         let has_succeeded = reply.error().is_none();
         if has_succeeded && name.ends_with("subscribe") && args.len() > 2 {
             // Each channel has a reply of its own, so the request stays open for the other ones.
@@ -270,7 +270,7 @@ impl ServerModel {
         let is_aborted = reply.error().is_some_and(|text| code(text) == "EXECABORT");
         let ends_transaction = matches!(name, "exec" | "discard") && (session.queue.is_some() || is_aborted);
         if ends_transaction {
-            self.judge_transaction(session, sent, reply)?;
+            self.check_transaction(session, sent, reply)?;
         }
         if ends_transaction || (has_succeeded && matches!(name, "unwatch" | "reset")) {
             self.watches.retain(|watch| watch.place.fiber != session.place.fiber);
@@ -291,20 +291,20 @@ impl ServerModel {
     }
 
     /// Ends a transaction and checks each request against the corresponding reply element.
-    fn judge_transaction(&mut self, session: &mut SessionModel, sent: Time, reply: &Reply) -> Judged {
+    fn check_transaction(&mut self, session: &mut SessionModel, sent: Time, reply: &Reply) -> CheckResult {
         let queue = session.queue.take().unwrap_or_default();
         if session.is_in_doubt && reply.error().is_some() {
             session.doubtful_dbs.extend(queue.iter().filter_map(|args| selected(args, &Reply::Null)));
         }
 
         for (args, reply) in queue.iter().zip(reply.elements()) {
-            self.judge_result(session, sent, args, reply)?;
+            self.check_result(session, sent, args, reply)?;
         }
         Ok(())
     }
 
     /// Checks the reply to a request that ran directly or through `EXEC`.
-    fn judge_result(&mut self, session: &mut SessionModel, sent: Time, args: &Words, reply: &Reply) -> Judged {
+    fn check_result(&mut self, session: &mut SessionModel, sent: Time, args: &Words, reply: &Reply) -> CheckResult {
         let Some(spec) = spec_of(args) else { return Ok(()) };
         let mut answered = Answered { spec, args, reply, began: sent, unit: sent };
         let has_succeeded = reply.error().is_none();
@@ -364,28 +364,28 @@ impl ServerModel {
     }
 
     /// Checks a command's permissions and applies its effect to the session.
-    fn follow(&mut self, session: &mut SessionModel, answered: Answered<'_>) -> Judged {
+    fn follow(&mut self, session: &mut SessionModel, answered: Answered<'_>) -> CheckResult {
         let Answered { spec, args, reply, began, .. } = answered;
         let now = self.tick();
         self.rights.judge(&mut session.user, (began, now), (spec, args), reply)?;
         if let Some(text) = reply.error() {
-            return self.judge_error(session.place.node, spec, text);
+            return self.check_error(session.place.node, spec, text);
         }
 
         match spec.name {
             "wait" => {
                 if let Some(last) = &session.last_write {
-                    self.judge_wait(last, None, count_in(reply))?;
+                    self.check_wait(last, None, count_in(reply))?;
                 }
             }
             "waitaof" => {
                 if let Some(last) = &session.last_write
                     && let [local, replicas] = reply.elements()
                 {
-                    self.judge_wait(last, Some(count_in(local) == 1), count_in(replicas))?;
+                    self.check_wait(last, Some(count_in(local) == 1), count_in(replicas))?;
                 }
             }
-            "watch" => self.judge_watched(session, args)?,
+            "watch" => self.check_watched(session, args)?,
             "client|unpause" => {
                 self.open_unpauses -= 1;
                 self.unpaused = now;
@@ -411,7 +411,7 @@ impl ServerModel {
     }
 
     /// Checks that an error of memory or of the storage has a cause.
-    fn judge_error(&self, node: u8, spec: &Spec, text: &str) -> Judged {
+    fn check_error(&self, node: u8, spec: &Spec, text: &str) -> CheckResult {
         let has_cause = if code(text) == "OOM" {
             !self.setting(node, "maxmemory").is_empty()
         } else if let Some(values) = STORE_FAILED.values(text) {
@@ -425,7 +425,7 @@ impl ServerModel {
     }
 
     /// Checks that the server watches each key of a `WATCH` in the selected database, if that is known.
-    fn judge_watched(&self, session: &SessionModel, args: &Words) -> Judged {
+    fn check_watched(&self, session: &SessionModel, args: &Words) -> CheckResult {
         if !session.doubtful_dbs.is_empty() {
             return Ok(());
         }
@@ -449,7 +449,7 @@ impl ServerModel {
     }
 
     /// Checks that a client knows of all changes that were complete when it `sent` a request.
-    fn judge_cache(&self, session: &SessionModel, sent: Time) -> Judged {
+    fn check_cache(&self, session: &SessionModel, sent: Time) -> CheckResult {
         let Some(cache) = &session.cache else { return Ok(()) };
         for ((node, key), modification) in &self.modified {
             if *node != session.place.node || modification.ended >= sent {
@@ -504,7 +504,7 @@ impl SessionModel {
     }
 
     /// Checks that requests are queued exactly between `MULTI` and its end, and that `EXEC` runs all of them or none.
-    fn judge_queueing(&mut self, name: &str, is_queued: bool, reply: &Reply) -> Judged {
+    fn check_queueing(&mut self, name: &str, is_queued: bool, reply: &Reply) -> CheckResult {
         let is_open = self.queue.is_some();
         let is_right = match (name, reply.error()) {
             ("multi", None) => {
@@ -526,7 +526,7 @@ impl SessionModel {
 
     /// Discards the oldest executions, whose results the client never received. None may have written, unless an error
     /// left the outcome unknown.
-    fn skip(&mut self, count: usize) -> Judged {
+    fn skip(&mut self, count: usize) -> CheckResult {
         let write = self.executions.drain(..count).find(|execution| execution.write.is_some());
         match write {
             Some(write) if !self.is_in_doubt => {

@@ -5,7 +5,7 @@
 
 use super::batch::RanCommand;
 use super::content::{Content, DbKey};
-use super::{Judged, Place, ServerModel, Words, ensure, has_bad_disk, now_ns, show};
+use super::{CheckResult, Place, ServerModel, Words, ensure, has_bad_disk, now_ns, show};
 use crate::check::evidence::Time;
 use crate::check::redis::model::Call;
 use crate::check::redis::reply::Reply;
@@ -47,7 +47,7 @@ impl ServerModel {
     }
 
     /// Checks that a blocked client has not stayed at a node that no longer leads.
-    pub(super) fn judge_leaving(&mut self, id: usize) -> Judged {
+    pub(super) fn check_leaving(&mut self, id: usize) -> CheckResult {
         let Some(waiter) = self.take_waiter(id) else { return Ok(()) };
         let is_cluster = self.is_cluster;
         let copy = self.copy(waiter.place);

@@ -4,7 +4,7 @@
 //! written, possibly with the same value.
 
 use super::content::{Content, DbKey, KeyValue, is_modified};
-use super::{Judged, Place, ServerModel, ensure};
+use super::{CheckResult, Place, ServerModel, ensure};
 use std::rc::Rc;
 
 /// A key that a session watches.
@@ -60,7 +60,7 @@ impl ServerModel {
     }
 
     /// Checks the decision to execute or abort a transaction.
-    pub(super) fn judge_watches(&self, place: Place, now_ms: u64, runs: bool) -> Judged {
+    pub(super) fn check_watches(&self, place: Place, now_ms: u64, runs: bool) -> CheckResult {
         let Some(content) = self.content(place.node, place.group) else { return Ok(()) };
         let own: Vec<&KeyWatch> = self.watches.iter().filter(|watch| watch.place == place).collect();
 

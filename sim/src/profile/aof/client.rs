@@ -6,7 +6,7 @@
 use super::case::{LogPosition, Op, Wait, retention};
 use super::process::{self, DIR};
 use super::reader::{self, Reading};
-use super::shared::{Shared, Went};
+use super::shared::{AppendPosition, Shared};
 use crate::SimEnv;
 use crate::check::aof_record::{Stamp, StepId, encode};
 use aidb::aof::{Aof, CursorStart};
@@ -122,7 +122,12 @@ impl Client {
                 if !ticket.is_durable() || self.aof.durable() < ticket.end() {
                     let end = ticket.end();
                     let durable = self.aof.durable();
-                    self.shared.fail("ack", format!("the wait in step {id} returned before {end} was durable; the durable position is {durable}"));
+                    self.shared.fail(
+                        "ack",
+                        format!(
+                            "the wait in step {id} returned before {end} was durable; the durable position is {durable}"
+                        ),
+                    );
                 }
             }
             Err(error) => self.shared.trouble(|| format!("wait in step {id}"), &error),
@@ -141,7 +146,7 @@ impl Client {
         self.shared.promise(ids.end);
         // Learn its position and time from a read.
         match self.aof.read(ids.start).map(|record| (record.lsn.0, record.ts)) {
-            Ok((lsn, ts)) => self.shared.append_returned(id, id_min, Went { ids, lsn, end: lsn, ts }),
+            Ok((lsn, ts)) => self.shared.append_returned(id, id_min, AppendPosition { ids, lsn, end: lsn, ts }),
             // It was truncated before its position and time were known, with all records before it.
             Err(error) if self.truncated(&error, ids.start) => {
                 self.shared.with(|state| state.history.first_max = state.history.first_max.max(ids.end));
@@ -164,7 +169,8 @@ impl Client {
                 }
                 if fence < before {
                     // The disk may have lost the end of the manifest, which looks like a torn write.
-                    let message = format!("step {id} appended at fence {fence}; fence {before} had already been observed");
+                    let message =
+                        format!("step {id} appended at fence {fence}; fence {before} had already been observed");
                     self.shared.fail_unless_damaged("fence", message);
                 }
                 self.shared.append_returned(id, id_min, (&ticket).into());
@@ -213,7 +219,8 @@ impl Client {
 
     /// Returns whether `error` reports that `id` was truncated, and that is legal.
     fn truncated(&self, error: &Error, id: u64) -> bool {
-        matches!(LogError::of(error), Some(LogError::Truncated { .. })) && id < self.shared.first_most(&self.env)
+        matches!(LogError::of(error), Some(LogError::Truncated { .. }))
+            && id < self.shared.oldest_required_id(&self.env)
     }
 
     fn truncate(&self, step: StepId, keep: u64) {
@@ -260,7 +267,8 @@ impl Client {
         match watch.wait_past(durable, Some(Duration::from_micros(us.into()))) {
             Ok(Some(said)) if said <= durable || said > self.aof.durable() => {
                 let now = self.aof.durable();
-                self.shared.fail("watch", format!("a watch from {durable} returned {said}; the durable position is {now}"));
+                self.shared
+                    .fail("watch", format!("a watch from {durable} returned {said}; the durable position is {now}"));
             }
             Ok(_) => {}
             Err(error) => self.shared.complain(|| "watch".into(), &error),

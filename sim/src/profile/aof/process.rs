@@ -100,11 +100,11 @@ impl common::Subject for Subject {
         // Allow time for the background thread.
         let due = remains::due(env, shared, &aof);
         env.sleep(Duration::from_micros(shared.plan().workload.options.background_us * 40));
-        remains::is_gone(env, shared, &aof, due);
+        remains::check_truncated(env, shared, &aof, due);
         shared.with(|state| state.finished = true);
         if leave(shared, &aof, true) {
-            remains::are_accounted_for(env, shared);
-            sabotage::is_found(env, shared, &aof);
+            remains::check_no_strays(env, shared);
+            sabotage::check_detected(env, shared, &aof);
         }
     }
 

@@ -97,7 +97,7 @@ impl Reading<'_> {
                 }
             };
 
-            let most = self.shared.first_most(self.env);
+            let most = self.shared.oldest_required_id(self.env);
             let behind = next.or(started.id.filter(|id| *id >= most)).is_some_and(|next| next < durable);
             self.check(stopped || !behind || count >= 400, || {
                 format!("ended before id {next:?}; all records before {durable} were durable when it began")
@@ -157,7 +157,7 @@ impl Reading<'_> {
     /// Checks a cursor's first record.
     fn first(&self, record: &Got, start: &Start) {
         self.check(record.id >= start.id_min, || format!("began with id {}, which was truncated", record.id));
-        let most = self.shared.first_most(self.env);
+        let most = self.shared.oldest_required_id(self.env);
         let before = self.shared.with(|state| state.history.known.get(&(record.id - 1)).copied());
         match start.from {
             CursorStart::First => {
@@ -183,7 +183,7 @@ impl Reading<'_> {
     fn error(&self, error: &Error, next: Option<u64>) {
         let truncated = matches!(LogError::of(error), Some(LogError::Truncated { .. }));
         let gone = truncated || *error.kind() == ErrorKind::NotFound;
-        if gone && next.is_none_or(|next| next < self.shared.first_most(self.env)) {
+        if gone && next.is_none_or(|next| next < self.shared.oldest_required_id(self.env)) {
             return;
         }
         if !matches!(error.kind(), ErrorKind::Closed) {
@@ -252,7 +252,7 @@ pub(super) fn read_only(env: &SimEnv, shared: &Shared, step: StepId) {
         Ok(cursor) => cursor,
         Err(error) => return shared.complain(|| who, &error),
     };
-    let may_go = || if shared.plan().workload.options.archive { u64::MAX } else { shared.first_most(env) };
+    let may_go = || if shared.plan().workload.options.archive { u64::MAX } else { shared.oldest_required_id(env) };
     let mut next = None;
 
     for record in cursor {

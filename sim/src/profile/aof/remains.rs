@@ -36,7 +36,7 @@ pub(super) fn due(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> u64 {
 }
 
 /// Checks that the expired records are truncated soon: a round of the background thread may upload a lot.
-pub(super) fn is_gone(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>, due: u64) {
+pub(super) fn check_truncated(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>, due: u64) {
     let pinned = aof.pins().into_values().min().unwrap_or(u64::MAX);
     let due = due.min(pinned);
     for _ in 0..ROUND_SECONDS_MAX {
@@ -57,7 +57,7 @@ pub(super) fn is_gone(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>, due: u64
 }
 
 /// Checks the directories and the archive after the log was closed.
-pub(super) fn are_accounted_for(env: &SimEnv, shared: &Shared) {
+pub(super) fn check_no_strays(env: &SimEnv, shared: &Shared) {
     let manifest = Path::new(DIR).join("manifest");
     for dir in [Path::new(DIR), &manifest] {
         let Ok(entries) = env.disk().list(dir) else { return };
@@ -68,7 +68,8 @@ pub(super) fn are_accounted_for(env: &SimEnv, shared: &Shared) {
         // One was created ahead, and one comes from the last dropped segment.
         let most = RESERVES + shared.plan().workload.options.spare_segments.max(1) + 2;
         if spares < RESERVES {
-            shared.fail_unless_damaged("reserve", format!("{} contains {spares} spare files: {names:?}", dir.display()));
+            shared
+                .fail_unless_damaged("reserve", format!("{} contains {spares} spare files: {names:?}", dir.display()));
         }
 
         if spares > most {
@@ -101,7 +102,6 @@ fn objects(env: &SimEnv, shared: &Shared) {
     let named: BTreeSet<&String> = archived.chain(state.attempts.keys()).collect();
     let late = SimArchive.landed_late();
     if let Some(key) = SimArchive.objects().keys().find(|key| !named.contains(key) && !late.contains(*key)) {
-        shared
-            .fail_unless_damaged("stray-object", format!("the archive contains {key}, which is not in the manifest"));
+        shared.fail_unless_damaged("stray-object", format!("the archive contains {key}, which is not in the manifest"));
     }
 }

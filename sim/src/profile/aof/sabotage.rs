@@ -19,7 +19,7 @@ use std::path::Path;
 const EDGE_BYTES: u64 = 256;
 
 /// Corrupts a segment of the closed log and checks that verification detects it.
-pub(super) fn is_found(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) {
+pub(super) fn check_detected(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) {
     let mut random = Salted::new(shared.with(|state| state.history.next_known() ^ (state.own.openings << 32)));
     // Earlier corruption may hide a segment from verification.
     let is_sound = shared.with(|state| state.own.manifest_always_kept && !state.own.archive_lost);
@@ -36,8 +36,8 @@ pub(super) fn is_found(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) {
 
     let segment = &segments[random.below(segments.len() as u64) as usize];
     let damaged = match segment.status {
-        SegmentStatus::Archived | SegmentStatus::LocalDeleted => damage_object(segment, &mut random),
-        _ => damage_file(env, segment, &mut random).ok(),
+        SegmentStatus::Archived | SegmentStatus::LocalDeleted => corrupt_object(segment, &mut random),
+        _ => corrupt_file(env, segment, &mut random).ok(),
     };
     let Some((name, offset)) = damaged else { return };
 
@@ -50,7 +50,7 @@ pub(super) fn is_found(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) {
 }
 
 /// Flips a bit in the segment's archived object, or truncates it. Returns its key and the offset.
-fn damage_object(segment: &SegmentEntry, random: &mut Salted) -> Option<(String, u64)> {
+fn corrupt_object(segment: &SegmentEntry, random: &mut Salted) -> Option<(String, u64)> {
     let key = &segment.archived_key;
     let mut bytes = SimArchive.objects().remove(key)?;
     let offset = place(random, bytes.len() as u64);
@@ -64,7 +64,7 @@ fn damage_object(segment: &SegmentEntry, random: &mut Salted) -> Option<(String,
 }
 
 /// Flips a bit in the segment file. Returns its name and the offset.
-fn damage_file(env: &SimEnv, segment: &SegmentEntry, random: &mut Salted) -> std::io::Result<(String, u64)> {
+fn corrupt_file(env: &SimEnv, segment: &SegmentEntry, random: &mut Salted) -> std::io::Result<(String, u64)> {
     let name = segment_name(segment.number);
     let offset = place(random, HEADER_BYTES as u64 + segment.end_lsn.0 - segment.base_lsn.0);
     let file = env.disk().open(&Path::new(DIR).join(&name), OpenMode::ReadWrite)?;

@@ -15,7 +15,7 @@ use aidb::{Error, ErrorKind};
 use std::ops::Range;
 
 /// Where an acknowledged append was written.
-pub(super) struct Went {
+pub(super) struct AppendPosition {
     pub(super) ids: Range<u64>,
     pub(super) lsn: u64,
     /// The earliest position of the next append.
@@ -23,9 +23,9 @@ pub(super) struct Went {
     pub(super) ts: u64,
 }
 
-impl From<&Ticket<SimEnv>> for Went {
-    fn from(ticket: &Ticket<SimEnv>) -> Went {
-        Went { ids: ticket.ids(), lsn: ticket.lsn().0, end: ticket.end().0, ts: ticket.ts() }
+impl From<&Ticket<SimEnv>> for AppendPosition {
+    fn from(ticket: &Ticket<SimEnv>) -> AppendPosition {
+        AppendPosition { ids: ticket.ids(), lsn: ticket.lsn().0, end: ticket.end().0, ts: ticket.ts() }
     }
 }
 
@@ -75,7 +75,7 @@ impl Shared {
     pub(super) fn trouble(&self, what: impl FnOnce() -> String, error: &Error) {
         self.complain(what, error);
         if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Remote) {
-            self.in_trouble();
+            self.note_write_failure();
         }
     }
 
@@ -89,8 +89,8 @@ impl Shared {
     }
 
     /// Records that an append returned.
-    pub(super) fn append_returned(&self, step: StepId, id_min: u64, went: Went) {
-        let Went { ids, lsn, end, ts } = went;
+    pub(super) fn append_returned(&self, step: StepId, id_min: u64, went: AppendPosition) {
+        let AppendPosition { ids, lsn, end, ts } = went;
         let fault = self.with(|state| {
             let history = &mut state.history;
             history.tick();
@@ -161,7 +161,7 @@ impl Shared {
     }
 
     /// Returns the oldest id that must still exist.
-    pub(super) fn first_most(&self, env: &SimEnv) -> u64 {
+    pub(super) fn oldest_required_id(&self, env: &SimEnv) -> u64 {
         let peak = latest(env);
         self.with(|state| {
             let first = state.history.first_max.max(retained(&state.history, &state.own.limits, peak));

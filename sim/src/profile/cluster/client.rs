@@ -1,7 +1,7 @@
 //! A client of the cluster: it finds the leader, sends its commands, and gets a reply or times out.
 
 use super::case::Op;
-use super::process::{Asked, Told, encode};
+use super::process::{Request, Response, encode};
 use super::shared::Shared;
 use crate::SimEnv;
 use crate::check::linear::{Call, Operation};
@@ -47,14 +47,14 @@ impl Client {
         let until = self.env.now().after(search);
         while !until.since(self.env.now()).is_zero() {
             let told = self.request(key, calls, patience);
-            if let Some(Told::Elsewhere(leader)) = told {
+            if let Some(Response::Elsewhere(leader)) = told {
                 self.node = leader.map_or_else(|| self.shared.next_node(self.node), |leader| leader as u8);
                 self.env.sleep(PAUSE);
                 continue;
             }
 
             let (executed, answer) = match told {
-                Some(Told::Done(replies)) => {
+                Some(Response::Done(replies)) => {
                     let (executed, replies) = without_failed(calls, &replies);
                     (executed, Some((self.shared.tick(), replies)))
                 }
@@ -73,9 +73,9 @@ impl Client {
     }
 
     /// Sends one request to one node. `None` if there is no reply in time.
-    fn request(&mut self, key: u8, calls: &[Call], patience: Duration) -> Option<Told> {
+    fn request(&mut self, key: u8, calls: &[Call], patience: Duration) -> Option<Response> {
         let sent = self.shared.tick();
-        let request = Asked::Batch { number: sent, key, calls: calls.to_vec() };
+        let request = Request::Batch { number: sent, key, calls: calls.to_vec() };
         self.net.post(self.node, encode(&request));
         let until = self.env.now().after(patience);
         loop {
@@ -84,7 +84,7 @@ impl Client {
                 self.node = self.shared.next_node(self.node);
                 return None;
             };
-            let (number, told): (u64, Told) = serde_json::from_slice(&frame.bytes).expect("an answer");
+            let (number, told): (u64, Response) = serde_json::from_slice(&frame.bytes).expect("an answer");
             if number == sent {
                 return Some(told);
             }

@@ -3,8 +3,8 @@
 
 use super::case::{Op, Workload};
 use super::client::Client;
-use super::generate::has_small_parts;
-use super::process::{self, Asked, encode};
+use super::generate::has_small_chunks;
+use super::process::{self, Request, encode};
 use super::shared::Shared;
 use crate::check::linear::Call;
 use crate::check::{errors, linear};
@@ -24,11 +24,11 @@ use std::time::Duration;
 /// The address of the fiber that starts the nodes; clients have higher ones.
 const OUTSIDE: u8 = 100;
 /// Time limit for a cluster to respond and converge after the last fault.
-const HEALED: Duration = Duration::from_secs(10);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Client request timeout after the last fault.
-const PATIENCE: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often to poll for convergence.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of nodes killed during snapshots in one run.
 const KILLS_MAX: u32 = 6;
 
@@ -61,14 +61,14 @@ pub(super) fn run(world: &WorldConfig, workload: &Workload) -> Run {
 fn outside(env: &SimEnv, shared: &Rc<Shared>, seed: u64) {
     let nodes = 1..=shared.workload.nodes;
     let net = SimNet::new(OUTSIDE, shared.workload.nodes);
-    if has_small_parts(seed) {
+    if has_small_chunks(seed) {
         interrupt_copies(shared.clone(), seed);
     }
 
     let supervisor = |node| {
         let mine = env.clone();
         let shared = shared.clone();
-        env.spawn_local(format!("keeper of node {node}"), move || keep_up(&mine, &shared, node))
+        env.spawn_local(format!("keeper of node {node}"), move || supervise(&mine, &shared, node))
     };
     let supervisors: Vec<SimJoin> = nodes.map(supervisor).collect();
 
@@ -133,10 +133,10 @@ fn interrupt_copies(shared: Rc<Shared>, seed: u64) {
 }
 
 /// Starts a node, and restarts it whenever it ends, until the run is over.
-fn keep_up(env: &SimEnv, shared: &Rc<Shared>, node: u8) {
+fn supervise(env: &SimEnv, shared: &Rc<Shared>, node: u8) {
     for starts in 0.. {
         while shared.with(|state| state.dead.contains(&node)) {
-            env.sleep(LOOK);
+            env.sleep(POLL_INTERVAL);
         }
         let mine = shared.clone();
         let dir = shared.dir(node, starts << 8 | u64::from(node));
@@ -151,7 +151,7 @@ fn keep_up(env: &SimEnv, shared: &Rc<Shared>, node: u8) {
 /// Sends all nodes the request to close their data and end.
 fn close(net: &SimNet, shared: &Rc<Shared>) {
     for node in 1..=shared.workload.nodes {
-        net.post(node, encode(&Asked::Close));
+        net.post(node, encode(&Request::Close));
     }
 }
 
@@ -171,27 +171,27 @@ fn heal(env: &SimEnv, shared: &Rc<Shared>) {
         env.crash_nodes(Some(*node), Some(env.loss((*node).into())));
     }
 
-    insist_on_keys(env, shared);
+    await_available_keys(env, shared);
     env.end_left();
     shared.with(|state| state.dead.clear());
-    insist_on_same(env, shared);
+    await_convergence(env, shared);
 }
 
 /// Checks that every key can soon be read and written.
-fn insist_on_keys(env: &SimEnv, shared: &Rc<Shared>) {
-    let until = env.now().after(HEALED);
+fn await_available_keys(env: &SimEnv, shared: &Rc<Shared>) {
+    let until = env.now().after(RECOVERY_TIMEOUT);
     let left = || until.since(env.now());
     let keys: Vec<u8> = shared.with(|state| state.histories.keys().copied().collect());
     let mut client = Client::new(env, shared, OUTSIDE);
     for (key, call) in
         keys.into_iter().chain([u8::MAX]).flat_map(|key| [(key, Call::Get), (key, Call::Set(StepId::MAX))])
     {
-        while !client.ask(StepId::MAX, key, &[call], left(), PATIENCE) {
+        while !client.ask(StepId::MAX, key, &[call], left(), REPLY_TIMEOUT) {
             if left().is_zero() {
                 env.violation(
                     "no-progress",
                     format!(
-                        "{call:?} on key {key} has not completed {HEALED:?} after the last fault{}",
+                        "{call:?} on key {key} has not completed {RECOVERY_TIMEOUT:?} after the last fault{}",
                         described(shared)
                     ),
                 );
@@ -201,8 +201,8 @@ fn insist_on_keys(env: &SimEnv, shared: &Rc<Shared>) {
 }
 
 /// Checks that all members of each group soon have the same content.
-fn insist_on_same(env: &SimEnv, shared: &Rc<Shared>) {
-    let until = env.now().after(HEALED);
+fn await_convergence(env: &SimEnv, shared: &Rc<Shared>) {
+    let until = env.now().after(RECOVERY_TIMEOUT);
     // For each member: its last applied index, and the end of its log.
     let progress = |group| -> Vec<Option<(u64, u64)>> {
         let running = running(shared);
@@ -215,11 +215,13 @@ fn insist_on_same(env: &SimEnv, shared: &Rc<Shared>) {
     let all = || (0..shared.workload.groups.into()).map(progress).collect::<Vec<_>>();
     while !all().iter().all(is_same) {
         if until.since(env.now()).is_zero() {
-            let what =
-                format!("the groups have not converged {HEALED:?} after the last fault; log positions: {:?}", all());
+            let what = format!(
+                "the groups have not converged {RECOVERY_TIMEOUT:?} after the last fault; log positions: {:?}",
+                all()
+            );
             env.violation("no-progress", what);
         }
-        env.sleep(LOOK);
+        env.sleep(POLL_INTERVAL);
     }
 }
 

@@ -80,7 +80,7 @@ pub(super) fn workload(seed: u64) -> Workload {
 }
 
 /// Returns whether `seed` uses small snapshot chunks.
-pub(super) fn has_small_parts(seed: u64) -> bool {
+pub(super) fn has_small_chunks(seed: u64) -> bool {
     roll(seed, "copies", 0).is_multiple_of(3)
 }
 
@@ -88,7 +88,7 @@ pub(super) fn has_small_parts(seed: u64) -> bool {
 pub(super) fn world(seed: u64, planted: &BTreeSet<String>) -> WorldConfig {
     let mut faults = FaultConfig::survivable_by_nodes(seed);
     // Snapshot chunks are a small share of all frames, so few would be duplicated otherwise.
-    if has_small_parts(seed) && faults.frame_twice != Rate(0) {
+    if has_small_chunks(seed) && faults.frame_twice != Rate(0) {
         faults.frame_twice = Rate::one_in(5);
     }
     WorldConfig { seed, faults, planted: planted.clone(), steps_max: STEPS_MAX, ..WorldConfig::default() }

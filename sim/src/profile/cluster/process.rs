@@ -9,7 +9,7 @@ use super::shared::{Shared, disk};
 use crate::SimEnv;
 use crate::check::confirmed::{Acknowledged, LastWrite};
 use crate::check::linear::Call;
-use crate::check::parts::PartRequests;
+use crate::check::parts::ChunkRequests;
 use crate::check::promise::{Durable, Lost};
 use crate::check::replicas::Replicas;
 use crate::runtime::net::SimNet;
@@ -36,7 +36,7 @@ static COMMANDS: LazyLock<Registry<CommandFn>> = LazyLock::new(|| Registry::new(
 
 /// A request from outside.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Asked {
+pub(super) enum Request {
     /// Execute commands on a key, as one batch. The answer repeats the number.
     Batch { number: u64, key: u8, calls: Vec<Call> },
     /// Close the data and end.
@@ -47,7 +47,7 @@ pub(super) enum Asked {
 
 /// The answer to a batch.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Told {
+pub(super) enum Response {
     /// It was executed, with these replies.
     Done(String),
     /// It had no effect: this node does not lead. The leader's number, if known.
@@ -85,7 +85,7 @@ pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>, number: u8, dir: &Path) {
     });
     opened.compare_all();
     let net = opened.net;
-    let look = encode(&Asked::Look);
+    let look = encode(&Request::Look);
     let started = opened.node.start(opened.databases.clone(), move || net.post(number, look.clone()));
     if let Err(error) = started {
         let error = Error::io("start threads of", dir, error);
@@ -111,8 +111,14 @@ fn open(env: &SimEnv, shared: &Rc<Shared>, number: u8, dir: &Path) -> Result<Ope
     let member = NodeConfig { number: NodeId(number.into()), nodes: nodes.into(), lanes: WORKERS, log_bytes };
     let promises = shared.promises.clone();
     let acknowledged = shared.acknowledged.clone();
-    let watched =
-        Watched { env: env.clone(), promises, acknowledged, parts: Mutex::default(), net, log: dir.join("raft") };
+    let watched = CheckedTransport {
+        env: env.clone(),
+        promises,
+        acknowledged,
+        parts: Mutex::default(),
+        net,
+        log: dir.join("raft"),
+    };
     let node = Arc::new(Node::open(env.clone(), dir, options, groups, member, Arc::new(watched))?);
 
     // These nodes have no metadata that would tell their version.
@@ -138,18 +144,18 @@ impl Opened {
             }
 
             match serde_json::from_slice(&frame.bytes).expect("clients send valid frames") {
-                Asked::Batch { number, key, calls } => {
+                Request::Batch { number, key, calls } => {
                     let opened = self.clone();
                     let execute = move || opened.answer(frame.from, number, key, &calls);
                     self.env.spawn_local("session", execute);
                 }
-                Asked::Look if self.node.has_ended() => return,
-                Asked::Look => {
+                Request::Look if self.node.has_ended() => return,
+                Request::Look => {
                     for group in 0..self.node.groups() {
                         self.look(group);
                     }
                 }
-                Asked::Close => return self.compare_all(),
+                Request::Close => return self.compare_all(),
             }
         }
     }
@@ -157,18 +163,18 @@ impl Opened {
     /// Records that the node leads a group, and has the databases compare their derived state with the records.
     fn look(&self, group: usize) {
         let Some(lead) = self.node.lead(group) else { return };
-        self.insist("two-leaders", self.replicas(group, |replicas| replicas.leads(self.number, lead.0)));
+        self.enforce("two-leaders", self.replicas(group, |replicas| replicas.leads(self.number, lead.0)));
         let checked = self.databases[group].check();
         if self.node.lead(group) != Some(lead) {
             return;
         }
         match checked {
-            Ok(wrong) => self.insist("databases-apart", wrong.first().map_or(Ok(()), |first| Err(first.clone()))),
+            Ok(wrong) => self.enforce("databases-apart", wrong.first().map_or(Ok(()), |first| Err(first.clone()))),
             Err(error) => self.shared.complain(format!("database self-check on node {}", self.number), &error),
         }
     }
 
-    fn insist(&self, kind: &str, good: std::result::Result<(), String>) {
+    fn enforce(&self, kind: &str, good: std::result::Result<(), String>) {
         if let Err(message) = good {
             self.env.violation(kind, message);
         }
@@ -197,7 +203,7 @@ impl Opened {
         let applied = content.iter().find(|entry| entry.key == format::applied_key(generation));
         let Some((last, _)) = applied.and_then(|entry| format::decode_applied(&entry.value)) else { return };
         let entries = content.iter().map(|entry| (&entry.key[format::GENERATION_BYTES..], &entry.value[..]));
-        self.insist(
+        self.enforce(
             "replicas-apart",
             self.replicas(group, |replicas| replicas.holds(self.number, last.index, entries)),
         );
@@ -207,11 +213,11 @@ impl Opened {
     fn answer(&self, client: u8, number: u64, key: u8, calls: &[Call]) {
         let net = self.net;
         let group = usize::from(key) % self.node.groups();
-        let tell = move |told: Told| net.post(client, encode(&(number, told)));
-        let elsewhere = || Told::Elsewhere(self.node.leader(group).map(|node| node.0));
+        let tell = move |told: Response| net.post(client, encode(&(number, told)));
+        let elsewhere = || Response::Elsewhere(self.node.leader(group).map(|node| node.0));
         let mut reply = Reply::to(self, group);
         let Some(lead) = self.node.lead(group) else { return tell(elsewhere()) };
-        self.insist("two-leaders", self.replicas(group, |replicas| replicas.leads(self.number, lead.0)));
+        self.enforce("two-leaders", self.replicas(group, |replicas| replicas.leads(self.number, lead.0)));
         let key = format!("key{key}");
         reply.term = lead.0;
         let Some(replies) = self.execute(group, &key, calls) else { return tell(elsewhere()) };
@@ -222,9 +228,9 @@ impl Opened {
         let answer = move |outcome| match outcome {
             Confirmation::Reached => {
                 reply.judge();
-                tell(Told::Done(replies));
+                tell(Response::Done(replies));
             }
-            Confirmation::Lost => tell(Told::Unknown),
+            Confirmation::Lost => tell(Response::Unknown),
         };
         self.node.ask(group, lead, Box::new(answer));
     }
@@ -327,17 +333,17 @@ impl Reply {
 }
 
 /// The transport of a node's messages. Each message is compared with the durable state of the disk.
-struct Watched {
+struct CheckedTransport {
     env: SimEnv,
     promises: Arc<Lost>,
     acknowledged: Arc<Acknowledged>,
     /// It is never locked across an operation of the environment.
-    parts: Mutex<PartRequests>,
+    parts: Mutex<ChunkRequests>,
     net: SimNet,
     log: PathBuf,
 }
 
-impl Net for Watched {
+impl Net for CheckedTransport {
     fn send(&self, to: NodeId, message: Bytes) {
         let node = self.env.process().node;
         let durable = self.env.durable_log_of(node, &self.log, |files| Durable::read(files.iter().copied()));

@@ -33,7 +33,7 @@ impl Client {
     pub(super) fn step(&mut self, id: StepId, op: &Op) {
         let shared = &self.shared;
         let engine = &self.opened.engine;
-        shared.look_at_clock(engine);
+        shared.check_expiry_clock(engine);
         if let Some(step) = AsyncStep::new(shared, &self.opened, id)
             && step.run(op, &mut self.async_snapshot)
         {

@@ -78,7 +78,7 @@ pub(super) fn checkpoint(engine: &Engine<SimEnv>, shared: &Shared, step: StepId)
     begin(shared, step, Kind::Checkpoint);
     match engine.checkpoint(checkpoint_dir(step)) {
         Ok(report) => made(shared, step, report.seq.0, Kind::Checkpoint),
-        Err(error) => shared.complain_beside(|| format!("checkpoint in step {step}"), &error),
+        Err(error) => shared.record_side_error(|| format!("checkpoint in step {step}"), &error),
     }
 }
 
@@ -88,7 +88,7 @@ pub(super) fn backup(env: &SimEnv, engine: &Engine<SimEnv>, shared: &Shared, ste
     match engine.backup(BACKUPS) {
         Ok(report) => made(shared, step, report.seq.0, Kind::Backup(Some(report.number))),
         Err(error) if *error.kind() == ErrorKind::Locked => {}
-        Err(error) => shared.complain_beside(|| format!("backup in step {step}"), &error),
+        Err(error) => shared.record_side_error(|| format!("backup in step {step}"), &error),
     }
     if !step.is_multiple_of(4) {
         purge(env, shared);
@@ -101,7 +101,7 @@ fn purge(env: &SimEnv, shared: &Shared) {
     shared.with(|state| state.own.purged = true);
     match purge_in(env, BACKUPS, 1) {
         Err(error) if *error.kind() != ErrorKind::Locked => {
-            shared.complain_beside(|| "purging the backups".into(), &error)
+            shared.record_side_error(|| "purging the backups".into(), &error)
         }
         _ => {}
     }
@@ -111,9 +111,9 @@ fn purge(env: &SimEnv, shared: &Shared) {
 pub(super) fn judge(env: &SimEnv, shared: &Shared) {
     while let Some(copy) = shared.with(|state| state.own.copies.last().cloned()) {
         match copy.kind {
-            Kind::Checkpoint => judge_checkpoint(env, shared, &copy),
+            Kind::Checkpoint => check_checkpoint(env, shared, &copy),
             Kind::Backup(number) if copy.made.is_none() || !is_kept(env, shared, number) => {}
-            Kind::Backup(number) => judge_backup(env, shared, &copy, number),
+            Kind::Backup(number) => check_backup(env, shared, &copy, number),
         }
         // Remove it from the list only here, because a crash may interrupt the removal of its files.
         shared.with(|state| state.own.copies.pop());
@@ -123,7 +123,7 @@ pub(super) fn judge(env: &SimEnv, shared: &Shared) {
     }
 
     if shared.with(|state| state.own.backups) {
-        look_after_backups(env, shared);
+        verify_and_purge_backups(env, shared);
     }
 }
 
@@ -139,7 +139,7 @@ fn is_kept(env: &SimEnv, shared: &Shared, number: Option<u64>) -> bool {
 }
 
 /// Repeats `read` until it succeeds, and adds the result to the history.
-fn judge_one(
+fn check_one(
     env: &SimEnv,
     shared: &Shared,
     copy: &Copy,
@@ -150,7 +150,7 @@ fn judge_one(
             Ok(Some((content, seq))) => return saw(shared, copy, content, seq),
             Ok(None) => return,
             Err(error) => {
-                shared.complain_beside(|| copy.name(), &error);
+                shared.record_side_error(|| copy.name(), &error);
                 if lasting(&error) {
                     return;
                 }
@@ -160,7 +160,7 @@ fn judge_one(
     }
 }
 
-fn judge_checkpoint(env: &SimEnv, shared: &Shared, copy: &Copy) {
+fn check_checkpoint(env: &SimEnv, shared: &Shared, copy: &Copy) {
     let dir = checkpoint_dir(copy.step);
     let entries = env.disk().list(&dir).unwrap_or_default();
     let has = |name: &str| entries.iter().any(|entry| entry.name == name);
@@ -168,16 +168,16 @@ fn judge_checkpoint(env: &SimEnv, shared: &Shared, copy: &Copy) {
     let is_changed = mend::is_changed(shared, copy.step);
     let is_whole = is_changed || copy.made.is_some() || (has("CURRENT") && !has("INCOMPLETE"));
     if is_whole && !is_changed {
-        judge_one(env, shared, copy, |_| read(env, shared, copy, &dir));
+        check_one(env, shared, copy, |_| read(env, shared, copy, &dir));
     }
     if is_whole && !shared.failed() {
         mend::judge(env, shared, copy.step, &dir);
     }
 }
 
-fn judge_backup(env: &SimEnv, shared: &Shared, copy: &Copy, number: Option<u64>) {
+fn check_backup(env: &SimEnv, shared: &Shared, copy: &Copy, number: Option<u64>) {
     let keys = shared.plan().workload.options.keys(env.incarnation());
-    judge_one(env, shared, copy, |attempt| {
+    check_one(env, shared, copy, |attempt| {
         let dir = PathBuf::from(format!("/restored-{}-{}-{attempt}", copy.step, env.rand_u64()));
         let content = restore_in(env, BACKUPS, number, &dir, keys.as_ref()).and_then(|_| read(env, shared, copy, &dir));
         remove_all(env, &dir);
@@ -186,7 +186,7 @@ fn judge_backup(env: &SimEnv, shared: &Shared, copy: &Copy, number: Option<u64>)
 }
 
 /// Checks every existing backup, and keeps the newest.
-fn look_after_backups(env: &SimEnv, shared: &Shared) {
+fn verify_and_purge_backups(env: &SimEnv, shared: &Shared) {
     let nothing = |error: &Error| {
         // No backup got far enough to create the directory.
         *error.kind() == ErrorKind::Io && env.disk().list(Path::new(BACKUPS)).is_err()
@@ -195,11 +195,11 @@ fn look_after_backups(env: &SimEnv, shared: &Shared) {
     match verify_in(env, BACKUPS, keys.as_ref()) {
         Ok(report) => {
             for problem in list_in(env, BACKUPS).iter().flat_map(|list| &list.problems).chain(&report.problems) {
-                shared.complain_beside(|| "verifying the backups".into(), problem);
+                shared.record_side_error(|| "verifying the backups".into(), problem);
             }
         }
         Err(error) if nothing(&error) => return,
-        Err(error) => shared.complain_beside(|| "verifying the backups".into(), &error),
+        Err(error) => shared.record_side_error(|| "verifying the backups".into(), &error),
     }
     purge(env, shared);
 }
@@ -208,7 +208,7 @@ fn saw(shared: &Shared, copy: &Copy, content: Content, seq: u64) {
     if let Some((_, told)) = copy.made.filter(|(_, told)| *told != seq) {
         // A corrupted log tail looks like a torn write.
         let what = format!("it opened at sequence {seq}, but its creation reported {told}");
-        return shared.complain_beside(|| copy.name(), &Error::corruption(&checkpoint_dir(copy.step), 0, what));
+        return shared.record_side_error(|| copy.name(), &Error::corruption(&checkpoint_dir(copy.step), 0, what));
     }
 
     // Without an acknowledgement, there is no way to tell whether corruption truncated its log.
@@ -231,7 +231,7 @@ fn read(env: &SimEnv, shared: &Shared, copy: &Copy, dir: &Path) -> aidb::Result<
     let seq = opened.engine.visible_seq().0;
     let content = read_keyspaces(shared, &opened, false)?;
     for problem in &opened.engine.validate_integrity()?.problems {
-        shared.complain_beside(|| copy.name(), problem);
+        shared.record_side_error(|| copy.name(), problem);
     }
     opened.engine.close()?;
     Ok(content.map(|content| (content, seq)))

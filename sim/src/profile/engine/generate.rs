@@ -120,7 +120,7 @@ pub(super) fn workload(seed: u64, steps_max: u64) -> Workload {
     let mut workload = Workload { options, key_shape, keys: keys as KeyId, steps };
     make_merges(&mut workload, seed);
     delete_ranges(&mut workload.steps, &mix, seed);
-    get_together(&mut workload.steps, &mix, seed);
+    make_multi_gets(&mut workload.steps, &mix, seed);
     workload
 }
 
@@ -130,7 +130,7 @@ fn writes_mut(steps: &mut [Step]) -> impl Iterator<Item = &mut Write> {
 }
 
 /// Turns gets and scans into gets of many keys, in half of the workloads.
-fn get_together(steps: &mut [Step], mix: &Mix, seed: u64) {
+fn make_multi_gets(steps: &mut [Step], mix: &Mix, seed: u64) {
     let mut random = Salted::new(seed ^ 0x6d61_6e79);
     let percent = [0, 0, 40, 100][random.below(4) as usize];
     for op in steps::ops_mut(steps) {
@@ -228,7 +228,7 @@ pub(super) fn make_ingests(workload: &mut Workload, seed: u64, stacked: bool) {
         }
     });
     let ops: Vec<Op> = ops.collect();
-    strew(workload, &mut random, ops);
+    scatter(workload, &mut random, ops);
 }
 
 /// One client ingests repeatedly, while two others take one snapshot after another and read through each at once.
@@ -254,12 +254,12 @@ pub(super) fn watch_ingests(workload: &mut Workload) {
 }
 
 /// Assigns each of `ops` to a random client and place in the workload, as a step with a new number.
-fn strew(workload: &mut Workload, random: &mut Salted, ops: impl IntoIterator<Item = Op>) {
-    strew_as(StepMode::Blocking, workload, random, ops);
+fn scatter(workload: &mut Workload, random: &mut Salted, ops: impl IntoIterator<Item = Op>) {
+    scatter_as(StepMode::Blocking, workload, random, ops);
 }
 
-/// Like [`strew`], for steps of the given `mode`.
-pub(super) fn strew_as(
+/// Like [`scatter`], for steps of the given `mode`.
+pub(super) fn scatter_as(
     mode: StepMode,
     workload: &mut Workload,
     random: &mut Salted,
@@ -293,7 +293,7 @@ pub(super) fn make_copies(workload: &mut Workload, seed: u64) {
         let count = 1 + random.below(6);
         (0..count).map(|_| random.pick(&[&Op::Checkpoint, &Op::Backup, &Op::Look]).clone()).collect()
     };
-    strew(workload, &mut random, ops);
+    scatter(workload, &mut random, ops);
 }
 
 /// Adds verifications to half of the workloads, to catch files left by failed work before the next open removes them.
@@ -301,7 +301,7 @@ pub(super) fn verify_often(workload: &mut Workload, seed: u64) {
     let mut random = Salted::new(seed ^ 0x7665_7269_6679);
     if random.one_in(2) {
         let count = 4 + random.below(12);
-        strew(workload, &mut random, vec![Op::Verify; count as usize]);
+        scatter(workload, &mut random, vec![Op::Verify; count as usize]);
     }
 }
 
@@ -328,7 +328,7 @@ pub(super) fn stay_in_log(workload: &mut Workload, seed: u64) {
 }
 
 /// Makes clients write to the OS without syncing, while the WAL rolls through small segments.
-pub(super) fn hand_over(workload: &mut Workload) {
+pub(super) fn use_unsynced_writes(workload: &mut Workload) {
     workload.options.wal_segment_bytes = 8 << 10;
     for step in &mut workload.steps {
         if let Step::Client { op: Op::Write { level, .. }, .. } = step {
@@ -342,7 +342,7 @@ pub(super) fn hand_over(workload: &mut Workload) {
 ///
 /// Returns whether the clock matters. The moment at which values expire or are compacted depends on more than the
 /// workload, so two runs with different options may give different answers.
-pub(super) fn make_fading(workload: &mut Workload, seed: u64) -> bool {
+pub(super) fn add_expiry_or_filter(workload: &mut Workload, seed: u64) -> bool {
     let mut random = Salted::new(seed ^ 0x6661_6465);
     let expire = random.below(3) == 0;
     let filter = random.below(6) == 0;
@@ -361,13 +361,13 @@ pub(super) fn make_fading(workload: &mut Workload, seed: u64) -> bool {
         // Two keyspaces are compacted, and so filtered, at different times.
         workload.options.filter = true;
         workload.options.twin_memtable_bytes = 0;
-        look_again(workload, &mut random);
+        read_through_snapshots(workload, &mut random);
     }
     expire
 }
 
 /// Turns some steps into snapshots and compactions, and all other reads into reads through the snapshots.
-fn look_again(workload: &mut Workload, random: &mut Salted) {
+fn read_through_snapshots(workload: &mut Workload, random: &mut Salted) {
     for op in steps::ops_mut(&mut workload.steps) {
         match random.choose(&REWRITES) {
             Rewrite::Compact => *op = Op::Compact,

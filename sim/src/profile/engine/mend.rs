@@ -82,17 +82,17 @@ pub(super) fn is_changed(shared: &Shared, step: StepId) -> bool {
 
 /// Corrupts, repairs and checks the checkpoint of `step` in `dir`, or resumes an interrupted trial.
 pub(super) fn judge(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) {
-    if fades(shared) {
+    if values_can_vanish(shared) {
         return;
     }
     for _ in 0..ATTEMPTS {
         if is_struck() || shared.failed() {
             break;
         }
-        match go_on(env, shared, step, dir) {
+        match resume(env, shared, step, dir) {
             Ok(()) => break,
             Err(error) if matches!(error.kind(), ErrorKind::Io | ErrorKind::NoSpace | ErrorKind::Poisoned) => {
-                shared.complain_beside(|| format!("repair of the checkpoint of step {step}"), &error);
+                shared.record_side_error(|| format!("repair of the checkpoint of step {step}"), &error);
             }
             Err(_) if is_struck() => break,
             Err(error) => shared.fail("repair", format!("the checkpoint of step {step}: {error}")),
@@ -114,7 +114,7 @@ fn failed_reads(env: &SimEnv) -> usize {
 }
 
 /// Returns whether values expire or are filtered, so that two reads differ.
-fn fades(shared: &Shared) -> bool {
+fn values_can_vanish(shared: &Shared) -> bool {
     let workload = &shared.plan().workload;
     let expires = |step: &super::case::Step| match step {
         Step::Client { op: Op::Write { writes, .. }, .. } => writes.iter().any(|write| write.ttl_us.is_some()),
@@ -123,7 +123,7 @@ fn fades(shared: &Shared) -> bool {
     workload.options.filter || workload.steps.iter().any(expires)
 }
 
-fn go_on(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Result<()> {
+fn resume(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Result<()> {
     let options = shared.plan().workload.options.options(env.incarnation());
     let repair = |dry_run| repair_in(env, dir, RepairOptions { dry_run, options: options.clone() });
     let begun = Trial { step, before: None, log_is_damaged: false, losses: None };
@@ -131,7 +131,7 @@ fn go_on(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Resul
     let mut trial = shared.with(|state| state.own.trial.get_or_insert(begun).clone());
     assert_eq!(trial.step, step, "a checkpoint's repair must finish before the next one is checked");
     if trial.before.is_none() {
-        trial.before = read(env, shared, dir, &options, |engine| load_anew(engine, step))?;
+        trial.before = read(env, shared, dir, &options, |engine| rewrite_contents(engine, step))?;
     }
     let Some(before) = trial.before.clone() else { return Ok(()) };
     shared.with(|state| state.own.trial = Some(trial.clone()));
@@ -180,7 +180,7 @@ fn go_on(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Resul
 
 /// Gives the MANIFEST a history that can be lost. In most steps all entries are written again in order, one range after
 /// another, and their tables move down the levels unchanged. Otherwise the whole database is compacted.
-fn load_anew(engine: &Engine<SimEnv>, step: StepId) -> aidb::Result<()> {
+fn rewrite_contents(engine: &Engine<SimEnv>, step: StepId) -> aidb::Result<()> {
     engine.force_compaction()?;
     let entries = engine.iter().collect::<aidb::Result<Vec<_>>>()?;
     let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return Ok(()) };

@@ -92,13 +92,13 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
             world.faults.crash = one_of(seed, [20, 60]);
             world.faults.crashes_max = 16;
             world.faults.crash_power_percent = 0;
-            generate::hand_over(&mut workload);
+            generate::use_unsynced_writes(&mut workload);
         }
         _ => generate::make_ingests(&mut workload, seed, false),
     }
 
     generate::make_copies(&mut workload, seed);
-    if generate::make_fading(&mut workload, seed) && roll(seed, "fading", 0).is_multiple_of(2) {
+    if generate::add_expiry_or_filter(&mut workload, seed) && roll(seed, "fading", 0).is_multiple_of(2) {
         world.faults.wall_step = Rate::one_in([2, 5, 20][roll(seed, "fading", 1) as usize % 3]);
         world.faults.wall_step_us_max = [20_000, 1_000_000, 60_000_000][roll(seed, "fading", 2) as usize % 3];
     }

@@ -3,7 +3,7 @@
 //! The versioned model checks these scans like any other read, because a filter must never change a result.
 
 use super::case::{Op, Scan, Workload};
-use super::generate::{strew_as, walk};
+use super::generate::{scatter_as, walk};
 use super::mode::StepMode;
 use crate::base::chooser::Salted;
 use crate::check::value::{KeyId, KeyShape};
@@ -34,7 +34,7 @@ pub(super) fn add_scans(workload: &mut Workload, seed: u64) {
         };
         ops.push(Op::Scan { scan, snapshot: random.one_in(4) });
     }
-    strew_as(StepMode::PrefixFiltered, workload, &mut random, ops);
+    scatter_as(StepMode::PrefixFiltered, workload, &mut random, ops);
 }
 
 /// Returns the filter for the given `opening`, so that a database accumulates tables with different rules and with

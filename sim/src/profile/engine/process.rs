@@ -16,7 +16,7 @@ use aidb::env::Env;
 use std::time::Duration;
 
 /// Longest wait for a listener, in milliseconds.
-const LOOKS_MAX: u32 = 10_000;
+const POLLS_MAX: u32 = 10_000;
 
 impl common::Subject for Subject {
     type Workload = Workload;
@@ -82,7 +82,7 @@ impl common::Subject for Subject {
         state.own.kept.survived(harness)
     }
 
-    fn look_at_files(harness: &mut Harness, shared: &Shared) {
+    fn check_files(harness: &mut Harness, shared: &Shared) {
         shared.scrub(harness);
         let options = &shared.plan().workload.options;
         if let Err(message) = secrets::check(&harness.files(), DIR, matches!(options.encryption, 1 | 2)) {
@@ -117,7 +117,7 @@ fn leave(env: &SimEnv, shared: &Shared, opened: Opened, close: bool) {
     }
 
     let Some(told) = told else { return };
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..POLLS_MAX {
         if told.is_closed() {
             if let Err(message) = told.check(&statistics) {
                 shared.fail("events", message);

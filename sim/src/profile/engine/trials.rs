@@ -118,7 +118,7 @@ pub(super) fn run(env: &SimEnv, shared: &Shared) {
         trial.close()
     });
     if let Err(error) = tried {
-        shared.complain_beside(|| "the trial in a new database".into(), &error);
+        shared.record_side_error(|| "the trial in a new database".into(), &error);
     }
 }
 
@@ -232,7 +232,7 @@ impl Trial<'_> {
         if self.options.tiered == 1 {
             return Ok(());
         }
-        self.weigh_garbage(count)
+        self.check_garbage_estimate(count)
     }
 
     /// Commits one batch of large, incompressible values.
@@ -266,7 +266,7 @@ impl Trial<'_> {
     }
 
     /// Deletes all `count` large values. At least half of their space is then free or counted as garbage.
-    fn weigh_garbage(&self, count: u64) -> Result<()> {
+    fn check_garbage_estimate(&self, count: u64) -> Result<()> {
         // With all values in one level, the estimate meets no other table.
         self.engine.force_compaction()?;
         let mut batch = WriteBatch::new();

@@ -16,7 +16,7 @@ use super::data::{COUNTERS, counter_key};
 use super::shared::{Shared, State, world};
 use crate::check::cut::{self, Backup};
 use crate::check::evidence::Time;
-use crate::check::server::{Judged, read_content};
+use crate::check::server::{CheckResult, read_content};
 use crate::runtime::exemptions::{Cause, Lasts, Nodes, excuse};
 use crate::{Harness, SimEnv};
 use aidb::command::db::find_command;
@@ -129,7 +129,7 @@ impl Client {
     }
 
     /// Asks a node for a backup, and for another one after a fault of its target.
-    pub(super) fn harm_target(&mut self, node: u8, fault: TargetFault) {
+    pub(super) fn inject_target_fault(&mut self, node: u8, fault: TargetFault) {
         let has_backup = self.back_up(node, None).is_ok();
         let world = world();
         let disk = || world.disks[usize::from(node)].borrow_mut();
@@ -239,14 +239,14 @@ pub(super) fn judge(harness: &mut Harness, shared: &Shared) {
     let mut acknowledged = BTreeMap::new();
     for (at, target) in targets.iter().enumerate() {
         let least = acknowledged.entry(target.node).or_insert(0);
-        if let Err((kind, why)) = judge_target(&env, shared, target, &format!("/target{at}"), least) {
+        if let Err((kind, why)) = check_target(&env, shared, target, &format!("/target{at}"), least) {
             harness.violation(kind, format!("{why}; node {}", target.node));
         }
     }
 }
 
 /// Restores each backup of a target, by way of `dir`. `least` is the number of the last acknowledged one.
-fn judge_target(env: &SimEnv, shared: &Shared, target: &TargetCopy, dir: &str, least: &mut u64) -> Judged {
+fn check_target(env: &SimEnv, shared: &Shared, target: &TargetCopy, dir: &str, least: &mut u64) -> CheckResult {
     let broken = |error: aidb::Error| ("lost-backup", format!("a backup cannot be restored; {error}"));
     let gap = |why: String| ("backup-gap", why);
     let repository = target.open(env, dir).map_err(broken)?;
@@ -298,7 +298,7 @@ fn check_cut(shared: &Shared, databases: &Databases<SimEnv>, began: Time) -> Res
     let snapshot = databases.freeze(0).expect("in-memory storage cannot fail");
     let content = read_content(&snapshot).map_err(|failure| failure.text().into_owned())?;
     drop(snapshot);
-    shared.with(|state| state.model.judge_backup(content, began))?;
+    shared.with(|state| state.model.check_backup(content, began))?;
 
     // The model checks each group separately, and the counters check consistency across groups.
     if shared.with(|state| state.model.groups) == 1 {

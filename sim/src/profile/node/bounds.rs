@@ -11,10 +11,10 @@
 use super::case::{MASTER, Removal};
 use super::client::{Client, command, count_field};
 use super::data::noise;
-use super::disks::{BALLAST_BYTES, SECOND, SHORT_PATIENCE_MS};
+use super::disks::{BALLAST_BYTES, SECOND, SHORT_TIMEOUT_MS};
 use super::shared::world;
 use super::supervisor::setting;
-use crate::check::server::Judged;
+use crate::check::server::CheckResult;
 use crate::profile::steps::StepId;
 use crate::runtime::disk::DATA_DIR;
 use crate::runtime::exemptions::{DISK, Nodes, applies, since};
@@ -48,7 +48,7 @@ fn log_part(name: &str) -> Option<(&str, u64)> {
 
 /// Checks that earlier increments are synced when the log starts a new one, because a power loss would otherwise leave
 /// a hole.
-pub(super) fn judge_former_increments(node: u8) -> Judged {
+pub(super) fn check_previous_increments(node: u8) -> CheckResult {
     if !applies("an increment is synced before the next one", DISK, Nodes::One(node), since(0)) {
         return Ok(());
     }
@@ -71,7 +71,7 @@ impl Client {
     pub(super) fn pulse(&self) {
         let mut client = Client::new(&self.env, &self.shared, self.number);
         client.is_quiet = true;
-        client.patience_ms = SHORT_PATIENCE_MS;
+        client.patience_ms = SHORT_TIMEOUT_MS;
 
         self.env.spawn_local("client that never rests", move || {
             while !client.shared.with(|state| state.is_over) {
@@ -82,7 +82,7 @@ impl Client {
     }
 
     /// Writes, reads and removes the given number of `pages`.
-    pub(super) fn turn_over(&mut self, step: StepId, pages: u8, keys_per_page: u8, removal: Removal) {
+    pub(super) fn churn(&mut self, step: StepId, pages: u8, keys_per_page: u8, removal: Removal) {
         let master = self.shared.pick(MASTER);
         let count = u32::from(pages) * u32::from(keys_per_page);
         let bytes = BALLAST_BYTES / u32::from(keys_per_page);
@@ -114,7 +114,7 @@ impl Client {
     }
 
     /// Checks that a bound is met within `seconds`.
-    fn await_bound(&mut self, rule: &'static str, seconds: u32, check: impl Fn(&mut Client) -> Judged) {
+    fn await_bound(&mut self, rule: &'static str, seconds: u32, check: impl Fn(&mut Client) -> CheckResult) {
         for _ in 0..seconds {
             if check(self).is_ok() {
                 break;
@@ -137,13 +137,13 @@ impl Client {
     }
 
     /// Fails while a node takes more space or memory than its live data explains.
-    pub(super) fn check_bounds(&mut self, node: u8) -> Judged {
+    pub(super) fn check_bounds(&mut self, node: u8) -> CheckResult {
         self.check_table_bytes(node)?;
         self.check_log_parts(node)?;
         self.check_memory(node)
     }
 
-    fn check_table_bytes(&self, node: u8) -> Judged {
+    fn check_table_bytes(&self, node: u8) -> CheckResult {
         let is_table = |path: &str| path.starts_with(DATA_DIR) && (path.ends_with(".sst") || path.ends_with(".val"));
         let disk_bytes = world().disks[usize::from(node)].borrow().bytes_of(is_table);
 
@@ -159,7 +159,7 @@ impl Client {
         Ok(())
     }
 
-    fn check_log_parts(&self, node: u8) -> Judged {
+    fn check_log_parts(&self, node: u8) -> CheckResult {
         let world = world();
         let disk = world.disks[usize::from(node)].borrow();
         let paths = disk.file_paths();
@@ -185,7 +185,7 @@ impl Client {
         Ok(())
     }
 
-    fn check_memory(&mut self, node: u8) -> Judged {
+    fn check_memory(&mut self, node: u8) -> CheckResult {
         let bytes_max = if setting(&self.shared, node, "engine") == "memory" {
             2 * self.shared.with(|state| state.model.live_bytes())
         } else if setting(&self.shared, node, "maxmemory") == "4mb" {

@@ -179,7 +179,7 @@ impl Connection {
     }
 
     /// Returns whether a connection that failed with `error` was closed gracefully, after all its writes were answered.
-    fn has_ended_orderly(&self, shared: &Shared, error: &io::Error) -> bool {
+    fn closed_gracefully(&self, shared: &Shared, error: &io::Error) -> bool {
         if error.kind() == io::ErrorKind::TimedOut {
             return false;
         }
@@ -243,9 +243,9 @@ impl Connection {
 
         if let Some(shared) = current() {
             match &read {
-                Ok(bytes) => report(shared.with(|state| state.model.judge_received(self.port(), bytes))),
-                Err(error) if self.has_ended_orderly(&shared, error) => {
-                    report(shared.with(|state| state.model.judge_closed(self.port())));
+                Ok(bytes) => report(shared.with(|state| state.model.check_received(self.port(), bytes))),
+                Err(error) if self.closed_gracefully(&shared, error) => {
+                    report(shared.with(|state| state.model.check_closed(self.port())));
                 }
                 Err(_) => {}
             }
@@ -294,7 +294,7 @@ pub(super) struct Client {
     /// Whether its requests stay out of the trace.
     pub(super) is_quiet: bool,
     /// When it last saw all nodes healthy.
-    pub(super) well_ns: u64,
+    pub(super) healthy_at_ns: u64,
     /// Nodes on which its `CONFIG SET` is still unanswered.
     pub(super) open_tunings: BTreeSet<u8>,
     connections: BTreeMap<(u8, u16), Connection>,
@@ -309,7 +309,7 @@ impl Client {
             patience_ms: shared.workload().patience_ms,
             last_node: 1,
             is_quiet: false,
-            well_ns: 0,
+            healthy_at_ns: 0,
             open_tunings: BTreeSet::new(),
             connections: BTreeMap::new(),
         }
@@ -318,7 +318,7 @@ impl Client {
     /// Returns whether a `rule` about this operator's own fault applies, which requires that no other fault has
     /// occurred since all nodes were healthy.
     pub(super) fn is_calm(&self, rule: &'static str) -> bool {
-        applies(rule, &[Cause::Unplanned], Nodes::All, lately(self.well_ns))
+        applies(rule, &[Cause::Unplanned], Nodes::All, lately(self.healthy_at_ns))
     }
 
     /// Returns the port where a node answers for itself.
@@ -359,7 +359,7 @@ impl Client {
                 self.connections.insert(to, connection);
             }
             // A graceful shutdown replies to every committed command.
-            Err(error) if connection.has_ended_orderly(&self.shared, &error) => {
+            Err(error) if connection.closed_gracefully(&self.shared, &error) => {
                 outcomes.resize(commands.len(), Outcome::Refused(error.to_string()));
             }
             Err(_) => outcomes.resize(commands.len(), Outcome::Open),

@@ -69,7 +69,7 @@ fn fit(file: &FileContent, source: Source, harm: Harm, thousandths: u16) -> Opti
 }
 
 /// Restores the intact file after a server exits with an error, unless the file has changed since.
-pub(super) fn put_back(shared: &Shared, node: u8) {
+pub(super) fn restore_intact_file(shared: &Shared, node: u8) {
     let Some(DamagedFile { path, sound, damaged }) = shared.node(node, |of| of.damaged_file.take()) else { return };
     let world = world();
     let mut disk = world.disks[usize::from(node)].borrow_mut();
@@ -84,7 +84,7 @@ pub(super) fn put_back(shared: &Shared, node: u8) {
 
 impl Client {
     /// Corrupts the file selected by `number` and kills the node. All file types are equally likely.
-    pub(super) fn damage_file(&mut self, node: u8, number: u32, harm: Harm, thousandths: u16) {
+    pub(super) fn corrupt_file(&mut self, node: u8, number: u32, harm: Harm, thousandths: u16) {
         let source = if self.shared.topology().is_cluster() {
             Source::Peers
         } else if self.shared.node(node, |of| of.master.is_some()) {
@@ -118,7 +118,7 @@ impl Client {
         }
         if source == Source::Master {
             // The node may quarantine its files and start empty.
-            self.shared.with(|state| state.model.excuse_disk(node));
+            self.shared.with(|state| state.model.exempt_disk(node));
         }
         self.kill(Some(node), false);
     }

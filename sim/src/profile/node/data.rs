@@ -2,7 +2,7 @@
 
 use super::case::Form;
 use super::client::{Client, Command, Connection, command, deadline, encode, transaction};
-use super::operator::LOOK;
+use super::operator::POLL_INTERVAL;
 use super::supervisor::PORT;
 use crate::check::cut::Increment;
 use crate::check::linear::Call;
@@ -125,7 +125,7 @@ impl Client {
         }
 
         // A node that has just lost a group drops its content a moment later.
-        self.env.sleep(if missed.is_empty() { Duration::ZERO } else { LOOK });
+        self.env.sleep(if missed.is_empty() { Duration::ZERO } else { POLL_INTERVAL });
         let after = self.shared.with(|state| state.model.lasting_keys(node));
         for key in &missed {
             let is_unchanged = after.get(key).is_some_and(|now| Rc::ptr_eq(now, &before[key]));
@@ -168,7 +168,7 @@ impl Client {
     }
 
     /// Sends requests whose replies may have any content, and checks that each gets one whole reply.
-    pub(super) fn send_unjudged(&mut self, node: u8, requests: &[String]) {
+    pub(super) fn send_unchecked(&mut self, node: u8, requests: &[String]) {
         const LAST: &str = "the-last-request";
         let until = deadline(self.patience_ms);
         let Ok(mut connection) = Connection::open((node, PORT), until) else { return };

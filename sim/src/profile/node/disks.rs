@@ -8,7 +8,7 @@ use super::backups::HTTP_FLAG;
 use super::case::{Action, DiskFault, Flag, MASTER, Op, Step, Stop, Topology, Trouble, Workload};
 use super::client::{Client, command, count_field};
 use super::kinds::weights_in;
-use super::operator::LOOK;
+use super::operator::POLL_INTERVAL;
 use super::production;
 use super::shared::{now_ns, ns_after};
 use crate::Harm;
@@ -27,7 +27,7 @@ pub(super) const SMALL_ENGINE: [&str; 3] = ["scrub-every 2s", "memtable-bytes 65
 /// Two values of this size fill such a memtable.
 pub(super) const BALLAST_BYTES: u32 = 40_000;
 /// Timeout for a client that keeps writing while a disk is slow.
-pub(super) const SHORT_PATIENCE_MS: u32 = 500;
+pub(super) const SHORT_TIMEOUT_MS: u32 = 500;
 
 /// How long a server may go on acknowledging writes after one that it cannot sync.
 const UNSYNCED_NS_MAX: u64 = 3_000_000_000;
@@ -105,13 +105,13 @@ pub(super) fn draw_damaged_file(random: &mut Salted) -> Trouble {
 
 impl Client {
     /// Waits until all nodes are healthy, then injects a disk fault.
-    pub(super) fn ail(&mut self, (step, node): (StepId, u8), fault: &DiskFault) {
+    pub(super) fn inject_disk_fault(&mut self, (step, node): (StepId, u8), fault: &DiskFault) {
         if !matches!(fault, DiskFault::Slow | DiskFault::Hang) {
             // Tables fill, and logs are truncated.
             for more in 0..4 {
                 self.ballast((step + more, self.shared.pick(MASTER)), BALLAST_BYTES);
             }
-            self.env.sleep(LOOK);
+            self.env.sleep(POLL_INTERVAL);
         }
         if !self.await_health() {
             return;
@@ -121,23 +121,23 @@ impl Client {
         let next = self.shared.topology().node_after(node);
         match fault {
             DiskFault::Table(harm, thousandths, has_second) => {
-                self.harm_table(node, *harm, *thousandths);
+                self.corrupt_table(node, *harm, *thousandths);
                 if *has_second {
-                    self.harm_table(next, *harm, *thousandths);
+                    self.corrupt_table(next, *harm, *thousandths);
                 }
             }
             DiskFault::File(name, harm) => {
                 self.env.harm(node, &format!("/data/cluster/{name}"), *harm, 0);
                 self.kill(Some(node), false);
             }
-            DiskFault::Slow => self.crawl(node),
+            DiskFault::Slow => self.slow_syncs(node),
             DiskFault::Hang => self.hang(node),
             DiskFault::Replaced => self.replace_then_stop(node, next),
         }
     }
 
     /// Corrupts a table on a cluster node or replica.
-    fn harm_table(&self, node: u8, harm: Harm, thousandths: u16) {
+    fn corrupt_table(&self, node: u8, harm: Harm, thousandths: u16) {
         if self.shared.topology().is_cluster() {
             self.env.harm(node, TABLE, harm, thousandths);
         } else if self.shared.node(node, |of| of.master.is_some()) {
@@ -158,7 +158,7 @@ impl Client {
     /// acknowledgement.
     pub(super) fn write_for(&mut self, node: u8, ms: u32) -> Option<u64> {
         let until_ns = ns_after(ms);
-        let patience_ms = std::mem::replace(&mut self.patience_ms, SHORT_PATIENCE_MS);
+        let patience_ms = std::mem::replace(&mut self.patience_ms, SHORT_TIMEOUT_MS);
 
         let mut acknowledged_ns = None;
         let mut key = 0;
@@ -167,7 +167,7 @@ impl Client {
                 acknowledged_ns = Some(now_ns());
             }
             key = (key + 1) % 8;
-            self.env.sleep(LOOK / 2);
+            self.env.sleep(POLL_INTERVAL / 2);
         }
 
         self.patience_ms = patience_ms;
@@ -175,7 +175,7 @@ impl Client {
     }
 
     /// Checks that a node with slow syncs transfers leadership of its groups.
-    fn crawl(&mut self, node: u8) {
+    fn slow_syncs(&mut self, node: u8) {
         self.env.delay_syncs(node, SECOND / 4, 12 * SECOND);
         self.write_for(node, 12_000);
 
@@ -225,7 +225,7 @@ impl Client {
                 return;
             }
             self.env.delay_syncs(node, SECOND / 50, SECOND);
-            self.env.sleep(LOOK / 5);
+            self.env.sleep(POLL_INTERVAL / 5);
         }
 
         self.stop(next, Stop::Kill, ns_after(6000));

@@ -3,7 +3,7 @@
 //! Each seed uses only a few commands, keys and arguments, so that requests collide and repeat the same pattern for a
 //! long time. Half of the seeds switch to other commands after a few conversations.
 
-use super::habits::{self, HABITS, Habit};
+use super::habits::{self, AGING_WORKLOADS, AgingWorkload};
 use crate::base::chooser::Salted;
 use crate::runtime::server_program::specs;
 use aidb::command::registry::syntax::{Argument, Kind};
@@ -49,14 +49,14 @@ const WORDS: [(&[&str], &[&str]); 23] = [
 ];
 
 /// Generates random requests from a per-seed selection of commands.
-pub(super) struct Draw {
+pub(super) struct RequestGenerator {
     pub(super) random: Salted,
     /// The commands, each as often as its weight.
     commands: Vec<&'static Spec>,
     /// The parsed syntax of each command generated so far.
     arguments: BTreeMap<&'static str, Rc<[Argument]>>,
     may_flush: bool,
-    habit: Option<Habit>,
+    aging_workload: Option<AgingWorkload>,
     /// The keys of each type.
     keys: u64,
     pub(super) databases: u64,
@@ -82,20 +82,20 @@ fn fills(spec: &Spec) -> bool {
     spec.has(DENYOOM) && ["add", "push", "set", "create"].iter().any(|end| spec.name.ends_with(end))
 }
 
-impl Draw {
+impl RequestGenerator {
     /// Without `may_flush` no command removes the keys of other steps.
-    pub(super) fn new(seed: u64, databases: u64, may_flush: bool) -> Draw {
+    pub(super) fn new(seed: u64, databases: u64, may_flush: bool) -> RequestGenerator {
         let mut random = Salted::new(seed);
         let keys = random.pick(&[1, 2, 2, 4]);
         let elements_max = random.pick(&[2, 2, 3, 3, 10, 120, 120, 190]);
         let bytes_max = random.pick(&[10, 10, 10, 100, 100, 1500, 9000, 20_000]);
 
-        let mut draw = Draw {
+        let mut draw = RequestGenerator {
             random,
             commands: Vec::new(),
             arguments: BTreeMap::new(),
             may_flush,
-            habit: None,
+            aging_workload: None,
             keys,
             databases,
             elements_max,
@@ -144,7 +144,7 @@ impl Draw {
         commands.push(specs()["set"]);
 
         self.commands = commands;
-        self.habit = if self.random.one_in(3) { Some(self.random.pick(&HABITS)) } else { None };
+        self.aging_workload = if self.random.one_in(3) { Some(self.random.pick(&AGING_WORKLOADS)) } else { None };
     }
 
     /// Picks a command's weight. One in `rarity` of the commands on the `chosen_types` is enabled.
@@ -193,10 +193,10 @@ impl Draw {
     /// Generates one of this seed's data commands, preferring one with these `flags`.
     pub(super) fn request(&mut self, flags: u32) -> String {
         if flags == 0
-            && let Some(habit) = self.habit
+            && let Some(aging_workload) = self.aging_workload
             && !self.random.one_in(8)
         {
-            return habits::draw(habit, self.tag, &mut self.random);
+            return habits::draw(aging_workload, self.tag, &mut self.random);
         }
 
         let spec = self.find_command(50, |spec| spec.has(flags)).unwrap_or(self.commands[0]);

@@ -41,12 +41,12 @@ impl Client {
 
         for drill in drills {
             match drill {
-                Drill::Save => self.persist(|client| client.save(node, false)),
+                Drill::Save => self.retry_until_ok(|client| client.save(node, false)),
                 Drill::Rewrite => self.rewrite_log(node),
                 Drill::Setting => {
                     let drawn = settings::draw(&mut random, true);
                     let name = drawn.split(' ').next().unwrap_or_default();
-                    self.persist(|client| client.set_again(node, name));
+                    self.retry_until_ok(|client| client.set_again(node, name));
                 }
                 Drill::IdleTime => self.check_idle_time(),
                 Drill::LuaLibraries => self.check_round_trips(),
@@ -61,7 +61,7 @@ impl Client {
             return;
         }
 
-        self.persist(|client| {
+        self.retry_until_ok(|client| {
             let outcome = client.ask_node(node, "BGREWRITEAOF");
             let after = client.ask_node(node, "INFO persistence").text().unwrap_or_default();
             if count_field(&after, "aof_rewrites") > count_field(&before, "aof_rewrites") {
@@ -102,7 +102,7 @@ impl Client {
 
     fn check_round_trips(&mut self) {
         let request = ["EVAL", ROUND_TRIPS, "1", "drill"].map(str::to_owned).to_vec();
-        self.persist(|client| {
+        self.retry_until_ok(|client| {
             let outcome = client.route_one(client.shared.pick(MASTER), request.clone());
             if outcome.clone().reply() == Some(Reply::bulks([LEAVES; 2])) {
                 return Ok(());

@@ -3,7 +3,7 @@
 use super::backups::{self, TargetCopy};
 use super::case::{Action, Op, Step, Workload};
 use super::client::Client;
-use super::observe::write_beside;
+use super::observe::write_concurrently;
 use super::operator::saved_file;
 use super::shared::{Origin, Shared, State, ns_after, world};
 use super::supervisor::{add_node, prepare_disk};
@@ -20,8 +20,8 @@ use std::time::Duration;
 /// Maximum head start of clients over the operator that woke them, in network latencies.
 const LEAD_TRIPS_MAX: u64 = 4;
 /// Attempt limit and interval for finding an available node before each step.
-const SERVICE_LOOKS_MAX: u32 = 40;
-const SERVICE_LOOK: Duration = Duration::from_millis(20);
+const SERVICE_POLLS_MAX: u32 = 40;
+const SERVICE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// One in this many steps does not wait for the servers to be ready.
 const HASTY_STEP_ONE_IN: u32 = 4;
 
@@ -165,7 +165,7 @@ fn step(client: &mut Client, pace: &Pace, id: StepId, op: &Op) {
     let pause = Duration::from_millis(op.pause_ms.into());
     if op.action.is_of_operator() {
         pace.await_operation(&client.env, id, pause);
-        write_beside(&client.shared, &client.env);
+        write_concurrently(&client.shared, &client.env);
     } else {
         pace.await_request(id, pause);
         if !id.is_multiple_of(HASTY_STEP_ONE_IN) {
@@ -183,11 +183,11 @@ fn await_service(client: &Client) {
         let masters = state.nodes_where(|of| of.master.is_none());
         masters.iter().any(|node| state.model.serves(*node, 0))
     };
-    for _ in 0..SERVICE_LOOKS_MAX {
+    for _ in 0..SERVICE_POLLS_MAX {
         if client.shared.with(is_served) {
             return;
         }
-        client.env.sleep(SERVICE_LOOK);
+        client.env.sleep(SERVICE_POLL_INTERVAL);
     }
 }
 
@@ -207,7 +207,7 @@ fn act(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
         Action::Lease(is_short) => client.lease(at, *is_short),
         Action::Listen(ms) => client.listen(node, *ms),
         Action::Ballast(bytes) => client.ballast(at, *bytes),
-        Action::Send(requests) => client.send_unjudged(node, requests),
+        Action::Send(requests) => client.send_unchecked(node, requests),
         Action::Talk(talk) => client.talk(node, talk),
         Action::Inspect => {
             let _ = client.inspect(node);
@@ -243,8 +243,8 @@ fn act(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
         Action::Backup(free_bytes) => {
             let _ = client.back_up(node, *free_bytes);
         }
-        Action::HarmTarget(fault) => client.harm_target(node, *fault),
-        Action::Ail(fault) => client.ail(at, fault),
+        Action::HarmTarget(fault) => client.inject_target_fault(node, *fault),
+        Action::Ail(fault) => client.inject_disk_fault(at, fault),
         Action::Trouble(trouble) => client.trouble(at, *trouble),
         Action::AskReadiness => {
             let _ = client.ask_readiness(node);

@@ -9,7 +9,7 @@ use super::shared::Shared;
 use super::supervisor::PORT;
 use crate::base::chooser::Salted;
 use crate::check::redis::reply::Reply;
-use crate::check::server::Judged;
+use crate::check::server::CheckResult;
 use crate::profile::steps::StepId;
 use aidb::command::db::{Class, ObservedCommit};
 use aidb::env::Env;
@@ -29,7 +29,7 @@ pub(super) fn draw(random: &mut Salted, is_cluster: bool) -> Action {
 }
 
 /// Checks a batch submitted to the store on `node`.
-pub(super) fn judge_commit(shared: &Shared, node: u8, commit: &ObservedCommit<'_>) -> Judged {
+pub(super) fn check_commit(shared: &Shared, node: u8, commit: &ObservedCommit<'_>) -> CheckResult {
     // A start replays the append-only file at the time 0, with the writes from before the kill.
     let is_replayed = commit.now_ms == 0;
     if commit.is_relayed || is_replayed || !commit.has_changes {

@@ -41,7 +41,7 @@ pub(super) struct Focus {
     /// Whether the servers always have a target for backups.
     pub(super) has_backups: bool,
     /// Whether the data is on disk under `compatible-with`. Low limits make small values eligible for newer encodings.
-    pub(super) keeps_way_back: bool,
+    pub(super) allows_downgrade: bool,
 }
 
 const ANY: Focus = Focus {
@@ -54,7 +54,7 @@ const ANY: Focus = Focus {
     overlaps: true,
     interrupts_copy: false,
     has_backups: false,
-    keeps_way_back: false,
+    allows_downgrade: false,
 };
 
 /// Upgrades and node removals while workers wait for jobs.
@@ -131,9 +131,9 @@ const FENCES: Focus =
     Focus { is_gentle: true, requests: &[(Fence, 2), (Push, 1), (Pop, 1)], operations: &[(SavingOrder, 1)], ..ANY };
 
 /// Writes to all data types between restarts, on a server that may be downgraded.
-const WAY_BACK: Focus = Focus { requests: &[(Talk, 1)], operations: &[(Stop, 1)], keeps_way_back: true, ..ANY };
+const DOWNGRADES: Focus = Focus { requests: &[(Talk, 1)], operations: &[(Stop, 1)], allows_downgrade: true, ..ANY };
 
-pub(super) const OF_ONE_SERVER: [&Focus; 5] = [&SAVES, &RESTARTS, &SAVES, &FENCES, &WAY_BACK];
+pub(super) const OF_ONE_SERVER: [&Focus; 5] = [&SAVES, &RESTARTS, &SAVES, &FENCES, &DOWNGRADES];
 pub(super) const OF_REPLICAS: [&Focus; 2] = [&FAILOVERS, &RESYNCS];
 pub(super) const OF_CLUSTERS: [&Focus; 10] =
     [&COPIES, &HANDOVERS, &FORWARDERS, &BACKUPS, &CUT_LEADERS, &METADATA, &CLOCKS, &LOST_DISKS, &DEPARTURES, &MOVES];

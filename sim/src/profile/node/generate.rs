@@ -13,7 +13,7 @@ use super::case::{
 };
 use super::commands::{ANYWHERE, IN_CLUSTER, OUTSIDE_CLUSTER};
 use super::data::COUNTERS;
-use super::draw::Draw;
+use super::draw::RequestGenerator;
 use super::focus::{self, ANY_GROUPS, Focus, Groups};
 use super::kinds::{self, APPLICATIONS, OperationKind, REQUESTS, RequestKind};
 use super::settings::{self, Need};
@@ -32,7 +32,7 @@ const STEPS_MAX: u64 = 100_000_000;
 /// The longest stall of a disk: longer than an election.
 const STALL_NS_MAX: u64 = 3_000_000_000;
 /// Duration of a membership change, in multiples of the maximum latency.
-const TRIPS_OF_A_CHANGE: u64 = 8;
+const MEMBERSHIP_CHANGE_TRIPS: u64 = 8;
 /// Seeds cycle through the topologies, so that a few seeds cover them all. These shares give each about a third of the
 /// time.
 const CLUSTER_ONE_IN: u64 = 16;
@@ -130,7 +130,7 @@ struct Generator {
     old_nodes: Vec<u8>,
     /// Maximum network latency.
     latency_ns_max: u64,
-    draw: Draw,
+    draw: RequestGenerator,
     topics: Vec<Topic>,
     /// Whether its talks move on to other commands and topics.
     is_touring: bool,
@@ -242,7 +242,7 @@ impl Generator {
         let databases = if is_divided { 1 } else { random.pick(&[1, 1, 2, DATABASES as u64]) };
         // Preserve the counters that check multi-group backups, and the tables that a scenario targets.
         let may_flush = !is_divided && !is_production;
-        let draw = Draw::new(draw_seed, databases, may_flush);
+        let draw = RequestGenerator::new(draw_seed, databases, may_flush);
 
         let latency_ns_max = random.pick(&[1_000, 100_000, 2_000_000, 10_000_000]);
         let mut topics = topics(&mut random, topology);
@@ -270,8 +270,8 @@ impl Generator {
         self.random.below(count.max(1).into()) as u32
     }
 
-    fn keeps_way_back(&self) -> bool {
-        self.focus.is_some_and(|focus| focus.keeps_way_back)
+    fn allows_downgrade(&self) -> bool {
+        self.focus.is_some_and(|focus| focus.allows_downgrade)
     }
 
     fn node(&mut self) -> u8 {
@@ -538,7 +538,7 @@ impl Generator {
             RequestKind::Lease => Action::Lease(self.one_in(3)),
             RequestKind::Listen => Action::Listen(self.one_of(&[300, 2000])),
             RequestKind::Ballast => Action::Ballast(self.one_of(&[2_000, 40_000])),
-            RequestKind::Send => Action::Send(self.unjudged_requests(id)),
+            RequestKind::Send => Action::Send(self.unchecked_requests(id)),
             RequestKind::Change => Action::Change(self.one_of(&metadata)),
             RequestKind::Probe => Action::Probe(self.one_of(&metadata)),
             RequestKind::Tune => Action::Tune(self.one_of(&[1, 8])),
@@ -557,7 +557,7 @@ impl Generator {
         Action::Calls(key, calls, form)
     }
 
-    fn unjudged_requests(&mut self, id: u32) -> Vec<String> {
+    fn unchecked_requests(&mut self, id: u32) -> Vec<String> {
         if self.one_in(3) {
             return vec![self.draw.inquiry(), self.draw.inquiry()];
         }
@@ -658,10 +658,10 @@ impl Generator {
         }
 
         if kind == OperationKind::Failover || matches!(operation, Action::Stop(Stop::Shutdown, _)) {
-            return self.hand_over(kind, operation);
+            return self.failover_or_shutdown(kind, operation);
         }
         if operation == Action::Reload(true) {
-            return self.go_back_to_saved_file(operation);
+            return self.reload_saved_file(operation);
         }
 
         let may_overlap = is_rough_cluster && self.focus.is_none_or(|focus| focus.overlaps);
@@ -679,7 +679,7 @@ impl Generator {
     }
 
     /// Returns a failover or shutdown, usually with random options.
-    fn hand_over(&mut self, kind: OperationKind, plain: Action) -> Vec<Action> {
+    fn failover_or_shutdown(&mut self, kind: OperationKind, plain: Action) -> Vec<Action> {
         let operation = if kind == OperationKind::Failover && !self.one_in(8) {
             orders::draw_of("failover", &mut self.random)
         } else if kind == OperationKind::Stop && self.focus.is_none() && self.one_in(2) {
@@ -706,7 +706,7 @@ impl Generator {
     }
 
     /// Saves, and loads the saved file. The server may die before its log has the loaded data.
-    fn go_back_to_saved_file(&mut self, reload: Action) -> Vec<Action> {
+    fn reload_saved_file(&mut self, reload: Action) -> Vec<Action> {
         let delay_ms_max = self.one_of(&[2, 10, 50, 200]);
         let delay_ms = self.below(delay_ms_max);
         if self.is_gentle || self.one_in(2) {
@@ -730,7 +730,7 @@ impl Generator {
                     Action::Cut(ALL_NODES.collect(), self.one_of(&[2000, 8000, 8000]), true)
                 };
                 // Inject the fault while the request is in flight or being committed.
-                let delay_ms = self.random.below(TRIPS_OF_A_CHANGE * self.latency_ns_max) / 1_000_000;
+                let delay_ms = self.random.below(MEMBERSHIP_CHANGE_TRIPS * self.latency_ns_max) / 1_000_000;
                 Some(vec![beside(operation.clone(), delay_ms as u32, failure)])
             }
             Action::Wipe(_) => Some(vec![Action::Join(false), Action::AwaitHealth, Action::Wipe(true)]),
@@ -801,7 +801,7 @@ impl Generator {
             flags.push(Flag::for_all(&settings::draw(&mut self.random, false)));
         }
         flags.extend(self.one_of(&[None, None, None, Some("tracking-table-max-keys 1")]).map(Flag::for_all));
-        if self.one_in(COMPATIBLE_ONE_IN) || self.keeps_way_back() {
+        if self.one_in(COMPATIBLE_ONE_IN) || self.allows_downgrade() {
             flags.push(Flag::for_all(self.one_of(&COMPATIBLE_FLAGS)));
         }
 
@@ -859,8 +859,8 @@ impl Generator {
 
     /// Generates the settings for one standalone server.
     fn own_flags(&mut self) -> Vec<String> {
-        let is_cache = self.topics.contains(&Topic::Ballast) && !self.one_in(4) && !self.keeps_way_back();
-        let storage = if self.keeps_way_back() {
+        let is_cache = self.topics.contains(&Topic::Ballast) && !self.one_in(4) && !self.allows_downgrade();
+        let storage = if self.allows_downgrade() {
             ON_DISK
         } else if is_cache {
             self.one_of(&[IN_MEMORY_WITH_LOG, IN_MEMORY_WITH_BOTH])
@@ -890,7 +890,7 @@ impl Generator {
 
         // An append-only file has no checksums, so its disk keeps a prefix of the appended bytes.
         let grows_in_order = !self.topology.is_cluster();
-        let low_limits = faults.low_limits || self.keeps_way_back();
+        let low_limits = faults.low_limits || self.allows_downgrade();
         FaultConfig { frame_latency_ns_max: self.latency_ns_max, grows_in_order, low_limits, ..faults }
     }
 

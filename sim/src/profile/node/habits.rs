@@ -17,7 +17,7 @@ const FIELDS: u64 = 60;
 const OFFSET_MAX: u64 = 80_000;
 
 /// The request templates for an aging workload, all equally likely.
-pub(super) type Habit = &'static [&'static [Word]];
+pub(super) type AgingWorkload = &'static [&'static [Word]];
 
 /// A part of a request.
 #[derive(Clone, Copy)]
@@ -59,7 +59,7 @@ const COUNT: Word = Count("");
 const SHORT_TEXT: Word = Filler(60);
 const JSON_TEXT: Word = Joined(&[Text("\""), Filler(400), Text("\"")]);
 
-pub(super) const HABITS: [Habit; 12] = [
+pub(super) const AGING_WORKLOADS: [AgingWorkload; 12] = [
     SORTED_SETS,
     SETS,
     LISTS,
@@ -74,7 +74,7 @@ pub(super) const HABITS: [Habit; 12] = [
     FILTERS,
 ];
 
-const SORTED_SETS: Habit = &[
+const SORTED_SETS: AgingWorkload = &[
     &[Text("zadd"), OneOfTwoKeys("sort"), Repeated(&[NUMBER, MEMBER])],
     &[Text("zadd"), OneOfTwoKeys("sort"), NUMBER, MEMBER],
     &[Text("zpopmin"), OneOfTwoKeys("sort"), COUNT],
@@ -86,7 +86,7 @@ const SORTED_SETS: Habit = &[
     &[Text("zremrangebyrank"), OneOfTwoKeys("sort"), COUNT, NUMBER],
 ];
 
-const SETS: Habit = &[
+const SETS: AgingWorkload = &[
     &[Text("sadd"), OneOfTwoKeys("set"), Repeated(&[MEMBER])],
     &[Text("spop"), OneOfTwoKeys("set")],
     &[Text("spop"), OneOfTwoKeys("set")],
@@ -96,7 +96,7 @@ const SETS: Habit = &[
     &[Text("spop"), OneOfTwoKeys("set"), COUNT],
 ];
 
-const LISTS: Habit = &[
+const LISTS: AgingWorkload = &[
     &[Text("rpush"), OneOfTwoKeys("list"), Repeated(&[MEMBER])],
     &[Text("lrange"), OneOfTwoKeys("list"), Text("0"), COUNT],
     &[Text("lrange"), OneOfTwoKeys("list"), Count("-"), Text("-1")],
@@ -109,7 +109,7 @@ const LISTS: Habit = &[
     &[Text("linsert"), OneOfTwoKeys("list"), Text("BEFORE"), MEMBER, Text("x")],
 ];
 
-const HASHES: Habit = &[
+const HASHES: AgingWorkload = &[
     &[Text("hset"), OneOfTwoKeys("hash"), Repeated(&[MEMBER, COUNT])],
     &[Text("hpexpire"), OneOfTwoKeys("hash"), NUMBER, Text("FIELDS"), RepeatCount, Repeated(&[MEMBER])],
     &[Text("hlen"), OneOfTwoKeys("hash")],
@@ -118,7 +118,7 @@ const HASHES: Habit = &[
     &[Text("hdel"), OneOfTwoKeys("hash"), MEMBER],
 ];
 
-const STREAMS: Habit = &[
+const STREAMS: AgingWorkload = &[
     &[Text("xgroup create"), OneOfTwoKeys("stre"), Text("g 0 MKSTREAM")],
     &[Text("xadd"), OneOfTwoKeys("stre"), Text("9-* f"), NUMBER],
     &[Text("xadd"), OneOfTwoKeys("stre"), Text("9-* f"), NUMBER],
@@ -130,7 +130,7 @@ const STREAMS: Habit = &[
     &[Text("xautoclaim"), OneOfTwoKeys("stre"), Text("g"), Consumer, Text("0 0")],
 ];
 
-const STRINGS: Habit = &[
+const STRINGS: AgingWorkload = &[
     &[Text("set"), OneOfTwoKeys("stri"), NUMBER],
     &[Text("set"), OneOfTwoKeys("stri"), LargeValue, Text("keepttl")],
     &[Text("get"), OneOfTwoKeys("stri")],
@@ -142,7 +142,7 @@ const STRINGS: Habit = &[
     &[Text("del"), OneOfManyKeys("big"), OneOfTwoKeys("stri")],
 ];
 
-const QUEUES: Habit = &[
+const QUEUES: AgingWorkload = &[
     &[Text("rpush"), OneOfTwoKeys("list"), MEMBER],
     &[Text("blmove"), Key("list0"), Key("list1"), Text("LEFT RIGHT 0.02")],
     &[Text("blmove"), Key("list1"), Key("list2"), Text("RIGHT LEFT 0.02")],
@@ -150,7 +150,7 @@ const QUEUES: Habit = &[
 ];
 
 /// Hashes that stay packed, and are too large to be rewritten at each change.
-const PACKED_HASHES: Habit = &[
+const PACKED_HASHES: AgingWorkload = &[
     &[Text("hset"), OneOfTwoKeys("hash"), Repeated(&[Field, SHORT_TEXT])],
     &[Text("hset"), OneOfTwoKeys("hash"), Field, SHORT_TEXT],
     &[Text("hset"), OneOfTwoKeys("hash"), Field, SHORT_TEXT],
@@ -164,7 +164,7 @@ const PACKED_HASHES: Habit = &[
 ];
 
 /// The same for a list and a sorted set.
-const PACKED_ORDERS: Habit = &[
+const PACKED_ORDERS: AgingWorkload = &[
     &[Text("rpush"), Key("list0"), Repeated(&[SHORT_TEXT])],
     &[Text("ltrim"), Key("list0"), COUNT, Text("90")],
     &[Text("lset"), Key("list0"), COUNT, SHORT_TEXT],
@@ -178,7 +178,7 @@ const PACKED_ORDERS: Habit = &[
     &[Text("zrange"), Key("sort0"), Text("0"), COUNT],
 ];
 
-const WIDE_STRINGS: Habit = &[
+const WIDE_STRINGS: AgingWorkload = &[
     &[Text("set"), OneOfTwoKeys("stri"), Filler(OFFSET_MAX)],
     &[Text("setrange"), OneOfTwoKeys("stri"), Offset, SHORT_TEXT],
     &[Text("setrange"), OneOfTwoKeys("stri"), Offset, LargeValue],
@@ -191,7 +191,7 @@ const WIDE_STRINGS: Habit = &[
 ];
 
 /// Documents of several leaves.
-const DOCUMENTS: Habit = &[
+const DOCUMENTS: AgingWorkload = &[
     &[Text("json.set"), OneOfTwoKeys("json"), Text(r#"$ {"o":{},"a":[],"n":1,"s":"s*17000"} NX"#)],
     &[Text("json.set"), OneOfTwoKeys("json"), Text(r#"$ {"s":"","n":1,"a":["a*9000","b*9000"],"o":{}} NX"#)],
     &[Text("json.arrappend"), OneOfTwoKeys("json"), Text("$.a"), Repeated(&[JSON_TEXT])],
@@ -206,7 +206,7 @@ const DOCUMENTS: Habit = &[
 ];
 
 /// Bloom filters with multiple chunks and layers.
-const FILTERS: Habit = &[
+const FILTERS: AgingWorkload = &[
     &[Text("bf.reserve"), OneOfManyKeys("bloo"), Text("0.001 1000")],
     &[Text("bf.reserve"), OneOfManyKeys("bloo"), Text("0.0001 40 EXPANSION 4")],
     &[Text("bf.madd"), OneOfManyKeys("bloo"), Repeated(&[Joined(&[MEMBER, COUNT])])],
@@ -217,8 +217,8 @@ const FILTERS: Habit = &[
 ];
 
 /// Generates a request for an aging workload. Its keys start with the hash `tag`.
-pub(super) fn draw(habit: Habit, tag: &str, random: &mut Salted) -> String {
-    let form = random.pick(habit);
+pub(super) fn draw(aging_workload: AgingWorkload, tag: &str, random: &mut Salted) -> String {
+    let form = random.pick(aging_workload);
     draw_words(form, tag, random)
 }
 

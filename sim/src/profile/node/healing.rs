@@ -4,7 +4,7 @@ use super::backups::{HTTP_FLAG, RESTORE_FLAG, TARGET_FLAG};
 use super::case::{MASTER, Metadata, Stop, Topology};
 use super::client::{Client, Connection, Outcome, command, count_field, deadline, field};
 use super::metadata::version_of;
-use super::operator::LOOK;
+use super::operator::POLL_INTERVAL;
 use super::shared::{NodeState, State, now_ns, ns_after, world};
 use super::supervisor::PORT;
 use crate::check::server::errors::code;
@@ -16,9 +16,9 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 /// Time limit after the last fault, in milliseconds, for the nodes to be available, fully replicated and in agreement.
-pub(super) const HEALED: u32 = 30_000;
+pub(super) const RECOVERY_TIMEOUT_MS: u32 = 30_000;
 /// How long the checks wait for one reply.
-const PATIENCE_MS: u32 = 3_000;
+const TIMEOUT_MS: u32 = 3_000;
 /// How long a subscriber waits for its confirmation.
 const SUBSCRIBE_MS: u32 = 500;
 /// The attempts to reach a subscriber after the last fault.
@@ -72,14 +72,14 @@ impl Client {
         }
 
         self.shared.with(|state| {
-            state.is_well = true;
+            state.is_healthy = true;
             state.is_replacing = false;
             if state.upgraded.is_none() && state.nodes_where(|of| of.is_old && of.is_member()).is_empty() {
                 state.upgraded = Some(state.tick());
             }
         });
-        self.well_ns = now_ns();
-        world().core.borrow_mut().excuses.note_well(asked_ns, self.well_ns);
+        self.healthy_at_ns = now_ns();
+        world().core.borrow_mut().excuses.note_well(asked_ns, self.healthy_at_ns);
         Ok(())
     }
 
@@ -133,27 +133,27 @@ impl Client {
         }
     }
 
-    /// Repeats `attempt` until it succeeds; a violation if that takes longer than [`HEALED`].
-    pub(super) fn persist<T>(&mut self, mut attempt: impl FnMut(&mut Client) -> Result<T, String>) -> T {
-        self.persist_as(|client| attempt(client).map_err(|why| ("no-progress", why)))
+    /// Repeats `attempt` until it succeeds; a violation if that takes longer than [`RECOVERY_TIMEOUT_MS`].
+    pub(super) fn retry_until_ok<T>(&mut self, mut attempt: impl FnMut(&mut Client) -> Result<T, String>) -> T {
+        self.retry_until_ok_as(|client| attempt(client).map_err(|why| ("no-progress", why)))
     }
 
-    /// As [`persist`](Self::persist), for an attempt that names the kind of its violation.
-    fn persist_as<T>(&mut self, mut attempt: impl FnMut(&mut Client) -> Result<T, (&'static str, String)>) -> T {
-        let until_ns = ns_after(HEALED);
+    /// As [`retry_until_ok`](Self::retry_until_ok), for an attempt that names the kind of its violation.
+    fn retry_until_ok_as<T>(&mut self, mut attempt: impl FnMut(&mut Client) -> Result<T, (&'static str, String)>) -> T {
+        let until_ns = ns_after(RECOVERY_TIMEOUT_MS);
         loop {
             match attempt(self) {
                 Ok(done) => return done,
                 Err((kind, why)) if now_ns() > until_ns => self.env.violation(kind, why),
-                Err(_) => self.env.sleep(LOOK),
+                Err(_) => self.env.sleep(POLL_INTERVAL),
             }
         }
     }
 
     /// Retries a request on each running node in turn until it is served.
-    fn insist(&mut self, what: &str, mut is_served: impl FnMut(&mut Client, u8) -> bool) {
+    fn await_served(&mut self, what: &str, mut is_served: impl FnMut(&mut Client, u8) -> bool) {
         let mut attempts = 0;
-        self.persist(|client| {
+        self.retry_until_ok(|client| {
             let nodes = client.shared.nodes_where(|of| of.is_running && !of.is_forgotten);
             attempts += 1;
             if !nodes.is_empty() && is_served(client, nodes[attempts % nodes.len()]) {
@@ -180,7 +180,7 @@ impl Client {
         self.check_backups();
         self.drill();
         for node in self.shared.members() {
-            self.persist_as(|client| client.check_bounds(node));
+            self.retry_until_ok_as(|client| client.check_bounds(node));
         }
 
         let Some(node) = self.shared.workload().last_blow else { return };
@@ -201,9 +201,9 @@ impl Client {
         self.env.end_faults(1);
         self.shared.with(|state| state.is_healing = true);
         while self.shared.with(|state| state.has_burst) {
-            self.env.sleep(LOOK);
+            self.env.sleep(POLL_INTERVAL);
         }
-        self.patience_ms = PATIENCE_MS;
+        self.patience_ms = TIMEOUT_MS;
 
         let has_outage = !self.shared.nodes_where(|of| !of.is_running).is_empty();
         if has_outage && self.shared.topology().has_replicas() {
@@ -235,7 +235,7 @@ impl Client {
         if let Some(copy) = copies[roll(world().seed(), "rest", 1) as usize % copies.len()] {
             self.send((1, PORT), &[copy, "INCR last"].map(command));
         }
-        self.env.sleep(Duration::from_nanos(2 * SYNCED_NS) + LOOK);
+        self.env.sleep(Duration::from_nanos(2 * SYNCED_NS) + POLL_INTERVAL);
         self.kill(None, true);
     }
 
@@ -252,13 +252,13 @@ impl Client {
 
     /// Waits until all nodes are healthy, forgotten nodes have exited, and replicas have caught up.
     fn settle(&mut self) {
-        self.persist(Client::check_members);
+        self.retry_until_ok(Client::check_members);
         if self.shared.topology().has_replicas() {
-            self.persist(Client::check_offsets);
+            self.retry_until_ok(Client::check_offsets);
         }
         if !self.shared.topology().is_cluster() {
             let master = self.shared.pick(MASTER);
-            self.persist_as(|client| client.shared.with(|state| state.model.judge_settled(master)));
+            self.retry_until_ok_as(|client| client.shared.with(|state| state.model.check_settled(master)));
         }
     }
 
@@ -277,7 +277,7 @@ impl Client {
             }
         }
 
-        self.welcome_back();
+        self.readmit_rejoined();
         self.health()?;
 
         for node in self.shared.nodes_where(NodeState::is_leaving) {
@@ -316,7 +316,7 @@ impl Client {
 
     /// Treats a forgotten node as a member again if it has rejoined under a new name. A node with no log entries does
     /// so, just like one with an empty directory.
-    fn welcome_back(&mut self) {
+    fn readmit_rejoined(&mut self) {
         for node in self.shared.nodes_where(NodeState::is_leaving) {
             let name = self.ask_node(node, "CLUSTER MYID").text();
             let is_served = self.ask_node(node, "ACL WHOAMI").is_done();
@@ -338,7 +338,7 @@ impl Client {
 
         // A message moves the offset without a write.
         self.ask_node(master, "PUBLISH standing last");
-        self.env.sleep(LOOK);
+        self.env.sleep(POLL_INTERVAL);
         let taken_ns = now_ns();
         let offsets: Vec<u64> = replicas.iter().map(|node| self.await_offset(*node, 0)).collect();
 
@@ -359,7 +359,7 @@ impl Client {
     /// Waits until a replica shows an offset of `least` or more. It shows 0 until its link has read the stored
     /// position.
     fn await_offset(&mut self, node: u8, least: u64) -> u64 {
-        self.persist(|client| {
+        self.retry_until_ok(|client| {
             let info = client.ask_node(node, "INFO replication persistence").text().unwrap_or_default();
             let offset = match field(&info, "slave_repl_offset").parse::<u64>() {
                 Ok(offset) if field(&info, "loading") == "0" => offset,
@@ -384,11 +384,11 @@ impl Client {
             if !self.shared.still_runs(node, starts) {
                 continue;
             }
-            if connection.write(&[command("ping")], deadline(PATIENCE_MS)).is_err() {
+            if connection.write(&[command("ping")], deadline(TIMEOUT_MS)).is_err() {
                 continue;
             }
 
-            let has_timed_out = is_timeout(connection.await_replies(deadline(HEALED)));
+            let has_timed_out = is_timeout(connection.await_replies(deadline(RECOVERY_TIMEOUT_MS)));
             if has_timed_out && self.shared.still_runs(node, starts) {
                 let why = format!("a connection stays open without a reply; port {}, node {node}", connection.port());
                 self.env.violation("lost-reply", why);
@@ -400,7 +400,7 @@ impl Client {
     fn check_data(&mut self) {
         let keys = if self.shared.topology().is_cluster() { &LAST_KEYS[..] } else { &LAST_KEYS[..1] };
         for key in keys {
-            self.insist("a key", |client, node| match client.ask(node, &[command(format!("INCR key{key}"))]) {
+            self.await_served("a key", |client, node| match client.ask(node, &[command(format!("INCR key{key}"))]) {
                 Outcome::Done(_) => true,
                 Outcome::Refused(text) => code(&text) == "OOM",
                 Outcome::Failed(_) | Outcome::Open => false,
@@ -408,7 +408,7 @@ impl Client {
         }
 
         for node in self.shared.members() {
-            self.persist_as(|client| client.inspect(node));
+            self.retry_until_ok_as(|client| client.inspect(node));
         }
         self.check_clock();
     }
@@ -434,7 +434,7 @@ impl Client {
     fn check_metadata(&mut self) {
         let members = self.shared.members();
         let called = self.shared.with(|state| state.tick());
-        let agreed = self.persist(|client| client.agreed_metadata(&members));
+        let agreed = self.retry_until_ok(|client| client.agreed_metadata(&members));
         self.judge(Metadata::Library, (members[0], called), agreed.library);
         self.judge(Metadata::Setting, (members[0], called), agreed.setting);
     }
@@ -468,7 +468,7 @@ impl Client {
     /// Checks that all nodes are ready, and that a backup succeeds.
     fn check_backups(&mut self) {
         if self.shared.workload().has_flag(HTTP_FLAG) {
-            self.persist(|client| {
+            self.retry_until_ok(|client| {
                 for node in client.shared.members() {
                     client.ask_readiness(node)?;
                 }
@@ -478,14 +478,14 @@ impl Client {
 
         if self.shared.workload().has_flag(TARGET_FLAG) {
             // With tiny chunks on a slow disk, a backup takes longer than the backup interval.
-            self.patience_ms = HEALED;
-            self.persist(|client| {
+            self.patience_ms = RECOVERY_TIMEOUT_MS;
+            self.retry_until_ok(|client| {
                 client.health()?;
                 let node = client.shared.pick(MASTER);
                 client.ask_node(node, "CONFIG SET backup-every 0");
                 client.back_up(node, None)
             });
-            self.patience_ms = PATIENCE_MS;
+            self.patience_ms = TIMEOUT_MS;
         }
     }
 
@@ -528,7 +528,7 @@ impl Client {
                 continue;
             }
 
-            let until = deadline(PATIENCE_MS);
+            let until = deadline(TIMEOUT_MS);
             let is_connected = connection.write(&[command("PING")], until).is_ok() && connection.read(until).is_ok();
             if is_connected {
                 let why = format!("a connected subscriber received no messages; node {node}");
@@ -549,11 +549,11 @@ impl Client {
 
         // A link that breaks just now loses its messages.
         for _ in 0..PUBLICATIONS {
-            self.insist("a message", |client, node| {
+            self.await_served("a message", |client, node| {
                 let node = if client.shared.topology().is_cluster() { node } else { client.shared.pick(MASTER) };
                 client.route_one(node, publish.clone()).is_done()
             });
-            if !is_timeout(subscriber.read(deadline(PATIENCE_MS))) {
+            if !is_timeout(subscriber.read(deadline(TIMEOUT_MS))) {
                 return false;
             }
         }
@@ -569,9 +569,9 @@ impl Client {
             self.stop(node, Stop::Terminate, 0);
         }
 
-        let until_ns = ns_after(HEALED);
+        let until_ns = ns_after(RECOVERY_TIMEOUT_MS);
         while now_ns() <= until_ns && processes.iter().any(|(node, starts)| self.shared.still_runs(*node, *starts)) {
-            self.env.sleep(LOOK);
+            self.env.sleep(POLL_INTERVAL);
         }
 
         for (node, starts) in processes {

@@ -6,9 +6,9 @@ use super::case::{ALL_NODES, Blow, MASTER, Strike};
 use super::client::Client;
 use super::shared::{Shared, now_ns, world};
 use super::talk;
-use super::troubles::judge_giving_up;
+use super::troubles::check_discard;
 use super::{bounds, fencing, orders, releases, restores};
-use crate::check::server::{Content, Judged, Place, read_content};
+use crate::check::server::{CheckResult, Content, Place, read_content};
 use crate::runtime::exemptions::{Cause, Lasts, Nodes, excuse};
 use crate::runtime::scheduler::Process;
 use crate::runtime::world::{Caller, caller};
@@ -56,7 +56,7 @@ pub(super) fn current() -> Option<Shared> {
 }
 
 /// Records a violation. The fiber runs on until its next operation, because it may be in a destructor.
-pub(super) fn report(judged: Judged) {
+pub(super) fn report(judged: CheckResult) {
     if let Err((kind, message)) = judged {
         world().violate(kind, message);
     }
@@ -75,7 +75,7 @@ pub(super) fn install(shared: Shared, outside: SimEnv) {
         } else if let Some(event) = event.downcast_ref::<GateEvent>() {
             releases::on_gate_event(&shared, node, *event);
         } else if let Some((host, _)) = event.downcast_ref::<(String, u16)>() {
-            report(orders::judge_successor(&shared, node, host));
+            report(orders::check_successor(&shared, node, host));
         } else if let Some(databases) = event.downcast_ref::<Arc<Databases<SimEnv>>>() {
             databases.set_observer(on_event);
             shared.node(node, |of| of.databases.push(Arc::downgrade(databases)));
@@ -122,7 +122,7 @@ fn on_metadata_event(shared: &Shared, node: u8, event: &dyn Any) {
     if let Some(metadata) = event.downcast_ref::<Arc<ClusterMetadata>>() {
         shared.with(|state| state.leases.note_adopted(node, metadata.cluster, metadata.revision));
         for (_, member) in metadata.present() {
-            report(releases::judge_version(shared, metadata.version, &member.address));
+            report(releases::check_version(shared, metadata.version, &member.address));
         }
     } else if let Some(event) = event.downcast_ref::<LeaseEvent>() {
         let is_upgrading = shared.was_upgrading(shared.with(|state| state.tick()));
@@ -147,24 +147,24 @@ fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
     let place = Place { node: host::process(&world).node, group, fiber };
 
     if let Observed::Committing(commit) = &event {
-        hesitate(&shared);
+        maybe_delay(&shared);
         if commit.has_changes && !shared.topology().is_cluster() && draw(&shared, "snapshot").is_some() {
-            take_snapshot_beside(&shared, place.node);
+            snapshot_concurrently(&shared, place.node);
         }
-        report(fencing::judge_commit(&shared, place.node, commit));
+        report(fencing::check_commit(&shared, place.node, commit));
     }
 
     match event {
         Observed::Reached(mark) => SimEnv::RUNNING.reached(mark),
         Observed::Shown(occasion, snapshot) => {
-            report(releases::judge_forms(&shared, place.node, snapshot));
+            report(releases::check_formats(&shared, place.node, snapshot));
             let content = read(snapshot);
             match (occasion, &content) {
-                (Occasion::Start, Ok(Some(content))) => report(restores::judge_start(&shared, place.node, content)),
+                (Occasion::Start, Ok(Some(content))) => report(restores::check_start(&shared, place.node, content)),
                 (Occasion::Replacement, Ok(Some(_))) => shared.with(|state| state.elections += 1),
                 _ => {}
             }
-            report(shared.with(|state| state.model.judge_content(place, occasion, content)));
+            report(shared.with(|state| state.model.check_content(place, occasion, content)));
         }
         event => report(shared.with(|state| state.model.judge(place, event))),
     }
@@ -203,7 +203,7 @@ fn draw(shared: &Shared, site: &'static str) -> Option<u64> {
 
 /// Occasionally delays a thread long enough for a request to arrive, so that other clients can interleave around
 /// commits and coverage points.
-fn hesitate(shared: &Shared) {
+fn maybe_delay(shared: &Shared) {
     if let Some(bits) = draw(shared, "hesitation") {
         sleep_trips(1, bits);
     }
@@ -217,7 +217,7 @@ fn sleep_trips(trips: u64, bits: u64) {
 
 /// In half of the seeds, starts a writer in the `outside` process when an operator acts or a thread reaches a coverage
 /// point. Ordinary steps rarely overlap a full sync or rewrite.
-pub(super) fn write_beside(shared: &Shared, outside: &SimEnv) {
+pub(super) fn write_concurrently(shared: &Shared, outside: &SimEnv) {
     let bits = roll(world().seed(), "burst", 0);
     if bits.is_multiple_of(2) || shared.with(|state| state.has_burst) {
         return;
@@ -237,7 +237,7 @@ pub(super) fn write_beside(shared: &Shared, outside: &SimEnv) {
 }
 
 /// Takes and checks a snapshot on another thread, as a save or backup would.
-fn take_snapshot_beside(shared: &Shared, node: u8) {
+fn snapshot_concurrently(shared: &Shared, node: u8) {
     let shared = shared.clone();
     SimEnv::new(host::process(&world())).spawn_local("inspector", move || {
         let Some(databases) = shared.node(node, |of| of.databases.first()?.upgrade()) else { return };
@@ -251,7 +251,7 @@ fn take_snapshot_beside(shared: &Shared, node: u8) {
         let Ok(Some(content)) = read(&|| databases.freeze(0)) else { return };
         // A load that has begun meanwhile may have replaced a part of the data.
         if is_serving() && loads() == loads_before {
-            let judged = shared.with(|state| state.model.judge_backup(content, 0));
+            let judged = shared.with(|state| state.model.check_backup(content, 0));
             report(judged.map_err(|why| ("backup-gap", why)));
         }
     });
@@ -277,10 +277,10 @@ fn read(snapshot: &dyn Fn() -> aidb::Result<DatabaseSnapshot>) -> Result<Option<
 
 /// Counts a hit of a coverage point and injects any faults scheduled for it.
 fn reach(shared: &Shared, outside: &SimEnv, node: u8, mark: &'static str) {
-    report(judge_giving_up(shared, node, mark));
-    report(judge_mark(shared, node, mark));
+    report(check_discard(shared, node, mark));
+    report(check_coverage_point(shared, node, mark));
     if mark == "cmd.log_switched" {
-        report(bounds::judge_former_increments(node));
+        report(bounds::check_previous_increments(node));
     }
 
     let visit = shared.with(|state| {
@@ -293,34 +293,34 @@ fn reach(shared: &Shared, outside: &SimEnv, node: u8, mark: &'static str) {
     }
 
     if mark.starts_with("server.") || mark.starts_with("cmd") {
-        hesitate(shared);
+        maybe_delay(shared);
     }
     if visit <= BURSTS_MAX && BULK_WORK.iter().any(|word| mark.contains(word)) {
-        write_beside(shared, outside);
+        write_concurrently(shared, outside);
     }
     for strike in &shared.workload().strikes {
         if strike.mark == mark && strike.visit == visit {
-            deal(shared, node, strike);
+            inject_fault(shared, node, strike);
         }
     }
 }
 
 /// Forwards the relevant coverage points to the model.
-fn judge_mark(shared: &Shared, node: u8, mark: &str) -> Judged {
+fn check_coverage_point(shared: &Shared, node: u8, mark: &str) -> CheckResult {
     let fiber = world().running().unwrap_or(0);
     shared.with(|state| match mark {
-        "server.queued_for_locks" => state.model.judge_queueing(fiber),
+        "server.queued_for_locks" => state.model.check_queueing(fiber),
         "server.busy" => {
             state.model.end_queueing(fiber);
             Ok(())
         }
-        "server.replicas_caught_up" => state.model.judge_handover(node, None),
+        "server.replicas_caught_up" => state.model.check_handover(node, None),
         _ => Ok(()),
     })
 }
 
 /// Injects the fault for a coverage point that `node` has reached.
-fn deal(shared: &Shared, node: u8, Strike { mark, blow, node: target, .. }: &Strike) {
+fn inject_fault(shared: &Shared, node: u8, Strike { mark, blow, node: target, .. }: &Strike) {
     let operator = Client::new(&SimEnv::RUNNING, shared, u8::MAX);
     let target = target.map_or(node, |target| shared.pick(target));
     operator.env.tell(|| format!("reaches {mark}, which injects a fault on node {target}: {blow:?}"));
@@ -345,7 +345,7 @@ fn deal(shared: &Shared, node: u8, Strike { mark, blow, node: target, .. }: &Str
 impl Client {
     /// Compares all of a node's groups with the model. Returns the first self-check failure, which is only meaningful
     /// when the node is idle.
-    pub(super) fn inspect(&self, node: u8) -> Judged {
+    pub(super) fn inspect(&self, node: u8) -> CheckResult {
         if !world().core.borrow().is_alive(node) {
             return Ok(());
         }
@@ -381,7 +381,7 @@ fn inspect_within(shared: &Shared, node: u8, findings: &RefCell<Vec<String>>) {
 
     for store in applied.iter().filter_map(|data| data()) {
         let judged = match read(&|| DatabaseSnapshot::of(store.clone(), 0)) {
-            Ok(content) => shared.with(|state| state.model.judge_backup(content.unwrap_or_default(), 0)),
+            Ok(content) => shared.with(|state| state.model.check_backup(content.unwrap_or_default(), 0)),
             Err(why) => Err(why),
         };
         if let Err(why) = judged {

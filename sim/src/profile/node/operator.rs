@@ -21,9 +21,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long an operator waits for a healthy cluster or a failover.
-const PATIENCE_MS: u32 = 10_000;
+const TIMEOUT_MS: u32 = 10_000;
 /// How often an operator polls while waiting.
-pub(super) const LOOK: Duration = Duration::from_millis(250);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the other nodes stay down after a copy was put back.
 const OUTAGE_MS: u32 = 5_000;
 /// Time limit for a node to detect silent peers.
@@ -38,12 +38,12 @@ impl Client {
 
     /// Waits until all nodes are healthy. Returns false on timeout.
     pub(super) fn await_health(&mut self) -> bool {
-        let until_ns = ns_after(PATIENCE_MS);
+        let until_ns = ns_after(TIMEOUT_MS);
         while self.health().is_err() {
             if now_ns() > until_ns {
                 return false;
             }
-            self.env.sleep(LOOK);
+            self.env.sleep(POLL_INTERVAL);
         }
         true
     }
@@ -65,7 +65,7 @@ impl Client {
             of.down_until_ns = until_ns;
             // Its next process is of the current release.
             of.is_old = false;
-            of.has_gone_back = false;
+            of.is_downgraded = false;
             of.is_stopping |= how != Stop::Shutdown;
         });
 
@@ -108,7 +108,7 @@ impl Client {
         let cuts = world().tcp.borrow().cuts.clone();
 
         self.env.sleep(Duration::from_millis(NOTICED_MS.into()));
-        let counts_on_peers = self.counts_on_peers(node);
+        let sees_peers = self.sees_peers(node);
 
         // Another operator may have added a node, or shortened a cut.
         let is_cut = |other: u8| other == node || cuts.get(&(other, node)).is_some_and(|end| *end > now_ns());
@@ -116,13 +116,13 @@ impl Client {
         // Bytes that were held up earlier may arrive during the cut.
         let has_late_bytes = was_cut || is_excused(&[Cause::LateBytes], Nodes::All, since(began_ns));
         let is_late = is_excused(DISK_OR_STALL, Nodes::One(node), since(began_ns));
-        if count("a node notices silent peers", is_cut_off && !has_late_bytes && !is_late) && counts_on_peers {
+        if count("a node notices silent peers", is_cut_off && !has_late_bytes && !is_late) && sees_peers {
             self.env.violation("no-progress", format!("a node still treats a silent peer as connected; node {node}"));
         }
     }
 
     /// Returns whether a cluster node reports a peer as connected, or a master that needs a replica takes a write.
-    fn counts_on_peers(&mut self, node: u8) -> bool {
+    fn sees_peers(&mut self, node: u8) -> bool {
         if self.shared.topology().is_cluster() {
             let info = self.ask_node(node, "CLUSTER INFO").text().unwrap_or_default();
             // The node counts itself.
@@ -144,7 +144,7 @@ impl Client {
         let newcomer = nodes as u8 + 1;
         self.note(newcomer, || "adds it".to_owned());
         add_node(&self.env, &self.shared, if is_met { Origin::Met } else { Origin::JoinedByFlag });
-        self.env.sleep(LOOK);
+        self.env.sleep(POLL_INTERVAL);
         self.introduce(newcomer);
     }
 
@@ -176,7 +176,7 @@ impl Client {
         }
 
         self.shared.with(|state| {
-            state.is_well = false;
+            state.is_healthy = false;
             state.removals += 1;
         });
         self.shared.node(target, |of| {
@@ -185,14 +185,14 @@ impl Client {
         });
 
         self.note(target, || format!("asks node {node} to forget it"));
-        self.patience_ms += PATIENCE_MS;
+        self.patience_ms += TIMEOUT_MS;
         let outcome = self.ask_node(node, format!("CLUSTER FORGET {name}"));
-        self.patience_ms -= PATIENCE_MS;
+        self.patience_ms -= TIMEOUT_MS;
 
         match outcome {
             Outcome::Done(_) => self.shared.node(target, |of| of.is_forgotten = true),
-            Outcome::Failed(text) if !UNKNOWN_OUTCOME.matches(&text) => self.take_back_forget(target, &text),
-            Outcome::Refused(text) if text.starts_with(NO_CONNECTION) => self.take_back_forget(target, &text),
+            Outcome::Failed(text) if !UNKNOWN_OUTCOME.matches(&text) => self.note_forget_rejected(target, &text),
+            Outcome::Refused(text) if text.starts_with(NO_CONNECTION) => self.note_forget_rejected(target, &text),
             // The request may have been carried out.
             _ => {}
         }
@@ -215,7 +215,7 @@ impl Client {
 
     /// Records that a `CLUSTER FORGET` was refused. Its target must not have left, unless another request explains
     /// that.
-    fn take_back_forget(&self, target: u8, why: &str) {
+    fn note_forget_rejected(&self, target: u8, why: &str) {
         self.shared.node(target, |of| of.open_forgets -= 1);
         if self.shared.node(target, |of| of.is_retired && of.open_forgets == 0) {
             let why = format!("node {target} left although CLUSTER FORGET was rejected; {why}");
@@ -246,7 +246,7 @@ impl Client {
     /// writes, and the rest is down. The manual promises that this one refuses the copy, if it has met the node long
     /// enough after the copy was made.
     pub(super) fn roll_back(&mut self, at @ (_, node): (StepId, u8)) {
-        let has_old_nodes = !self.shared.nodes_where(|of| of.is_old || of.has_gone_back).is_empty();
+        let has_old_nodes = !self.shared.nodes_where(|of| of.is_old || of.is_downgraded).is_empty();
         if has_old_nodes || !self.await_health() {
             return;
         }
@@ -258,7 +258,7 @@ impl Client {
 
         // The node renews its start, reports it, and the others record it.
         for _ in 0..3 {
-            self.env.sleep(Duration::from_millis(RENEWAL_MS) + LOOK);
+            self.env.sleep(Duration::from_millis(RENEWAL_MS) + POLL_INTERVAL);
             if !self.await_health() {
                 return;
             }
@@ -276,7 +276,7 @@ impl Client {
 
         // The lagging node misses a write.
         self.stop(lagging, Stop::Kill, u64::MAX);
-        self.env.sleep(2 * LOOK);
+        self.env.sleep(2 * POLL_INTERVAL);
         self.extend(at, false);
 
         self.note(node, || format!("restores the directory copy; only node {lagging} starts with it"));
@@ -308,7 +308,7 @@ impl Client {
         excuse(Cause::Outage, Nodes::One(node), Lasts::UntilWell);
         self.shared.with(|state| {
             state.is_replacing = true;
-            state.is_well = false;
+            state.is_healthy = false;
             state.removals += 1;
             // The file of its users is on that disk.
             state.registers.remove(&(Metadata::User, node));
@@ -327,7 +327,7 @@ impl Client {
 
     fn may_replace_disk(&self, node: u8) -> bool {
         let has_other_copies = self.shared.topology() != Topology::Single;
-        let are_copies_complete = self.shared.with(|state| state.is_well && !state.is_replacing);
+        let are_copies_complete = self.shared.with(|state| state.is_healthy && !state.is_replacing);
         // A request to forget a node may still arrive.
         let is_forgetting = !self.shared.nodes_where(|of| of.is_member() && of.open_forgets > 0).is_empty();
         has_other_copies && are_copies_complete && !is_forgetting && self.shared.members().contains(&node)
@@ -355,7 +355,7 @@ impl Client {
         self.note(node, || format!("sets its clock ahead by {seconds} s"));
         self.shared.with(|state| {
             // Only a node that has compared its clock with the others can tell that it is wrong.
-            let starts = if state.is_well { state.node(node).starts } else { 0 };
+            let starts = if state.is_healthy { state.node(node).starts } else { 0 };
             state.stepped.entry(node).or_insert(starts);
         });
         world().core.borrow_mut().faults.clocks[usize::from(node)].ahead_us += i64::from(seconds) * 1_000_000;
@@ -407,7 +407,7 @@ impl Client {
         self.shared.with(|state| state.failovers.push(order));
         let outcomes = self.send((master, PORT), &["INCR last", request].map(command));
 
-        let until_ns = ns_after(PATIENCE_MS);
+        let until_ns = ns_after(TIMEOUT_MS);
         while let Some(info) = self.ask_node(master, "INFO replication").text()
             && now_ns() < until_ns
         {
@@ -433,7 +433,7 @@ impl Client {
                 });
                 return;
             }
-            self.env.sleep(LOOK);
+            self.env.sleep(POLL_INTERVAL);
         }
         // The roles are unknown now.
         excuse(Cause::Roles, Nodes::All, Lasts::ToTheEnd);

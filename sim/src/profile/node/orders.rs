@@ -7,11 +7,11 @@
 
 use super::case::Action;
 use super::client::{Client, Outcome, field};
-use super::operator::LOOK;
+use super::operator::POLL_INTERVAL;
 use super::shared::{Shared, world};
 use super::supervisor::{PORT, setting};
 use crate::base::chooser::Salted;
-use crate::check::server::Judged;
+use crate::check::server::CheckResult;
 use crate::runtime::exemptions::{Cause, Lasts, Nodes, count, excuse};
 use crate::runtime::server_program::specs;
 use aidb::command::registry::syntax::{Argument, Kind};
@@ -56,7 +56,7 @@ const REPLICA: &str = "@replica";
 /// How long an operator waits for a forced failover.
 const FORCED_NS: u64 = 20_000_000_000;
 /// Maximum number of polls for a new append-only file to be complete.
-const LOG_LOOKS_MAX: u32 = 20;
+const LOG_POLLS_MAX: u32 = 20;
 /// Time after which all requests sent before a setting changed have been answered.
 const REPLIED: Duration = Duration::from_millis(500);
 
@@ -141,7 +141,7 @@ fn draw_value(argument: &Argument, random: &mut Salted) -> String {
 }
 
 /// Checks a `master` that is starting to fail over to the replica at `host`.
-pub(super) fn judge_successor(shared: &Shared, master: u8, host: &str) -> Judged {
+pub(super) fn check_successor(shared: &Shared, master: u8, host: &str) -> CheckResult {
     let successor = host.parse().ok().and_then(|ip| world().machines.borrow().owner(ip, master));
     // A replica that has moved has left its address.
     let Some(successor) = successor else { return Ok(()) };
@@ -158,7 +158,7 @@ pub(super) fn judge_successor(shared: &Shared, master: u8, host: &str) -> Judged
     if !count("the successor of a master has all its writes", !is_forced) {
         return Ok(());
     }
-    shared.with(|state| state.model.judge_handover(master, Some(successor)))
+    shared.with(|state| state.model.check_handover(master, Some(successor)))
 }
 
 impl Client {
@@ -259,7 +259,7 @@ impl Client {
         }
         if setting(&self.shared, node, name) != value {
             self.note_setting(node, name, WEAKEST);
-            self.shared.with(|state| state.model.excuse_disk(node));
+            self.shared.with(|state| state.model.exempt_disk(node));
         }
 
         let starts = self.shared.starts(node);
@@ -275,7 +275,7 @@ impl Client {
         if is_in_force && self.shared.still_runs(node, starts) {
             if begins_log && !self.shared.with(|state| state.model.has_log(node)) {
                 // The next start reads the log, so snapshots no longer keep the writes of the meantime.
-                self.shared.with(|state| state.model.excuse_disk(node));
+                self.shared.with(|state| state.model.exempt_disk(node));
             }
             self.note_setting(node, name, value);
         }
@@ -297,12 +297,12 @@ impl Client {
             ("aof_rewrite_scheduled", "0"),
             ("aof_last_bgrewrite_status", "ok"),
         ];
-        for _ in 0..LOG_LOOKS_MAX {
+        for _ in 0..LOG_POLLS_MAX {
             let info = self.ask_node(node, "INFO persistence").text().unwrap_or_default();
             if complete.iter().all(|(name, wanted)| field(&info, name) == *wanted) {
                 return true;
             }
-            self.env.sleep(LOOK);
+            self.env.sleep(POLL_INTERVAL);
         }
         false
     }

@@ -13,7 +13,7 @@ use super::case::Stop;
 use super::client::Client;
 use super::shared::{Origin, Shared, world};
 use super::supervisor::{add_node, setting};
-use crate::check::server::Judged;
+use crate::check::server::CheckResult;
 use crate::roll;
 use crate::runtime::exemptions::{Cause, Lasts, Nodes, excuse};
 use crate::runtime::scheduler::NODES_MAX;
@@ -25,7 +25,7 @@ use aidb::lsm::GateEvent;
 /// The protocol versions from which a cluster starts its upgrade.
 const OLD_VERSIONS: [u32; 4] = [5, Release::V0_1_0.protocol(), Release::V0_1_1.protocol(), Release::V0_2_0.protocol()];
 /// The downgrade target unless the settings name one. It lacks most features.
-const FORMER: Release = Release::V0_1_0;
+const DOWNGRADE_TARGET: Release = Release::V0_1_0;
 /// The limit that tells a node which protocol version to emulate.
 const VERSION_LIMIT: &str = "cluster_version";
 
@@ -36,11 +36,11 @@ fn old_version() -> u32 {
 /// Gives the next process of `node` the version of its release.
 pub(super) fn install(shared: &Shared, node: u8) {
     // Under `compatible-with`, no format marker would stop a release older than the named one.
-    let former = setting(shared, node, "compatible-with").parse().unwrap_or(FORMER);
+    let former = setting(shared, node, "compatible-with").parse().unwrap_or(DOWNGRADE_TARGET);
     let version = shared.node(node, |of| {
         if of.is_old {
             old_version()
-        } else if of.has_gone_back {
+        } else if of.is_downgraded {
             former.protocol()
         } else {
             Release::CURRENT.protocol()
@@ -73,7 +73,11 @@ pub(super) fn on_gate_event(shared: &Shared, node: u8, event: GateEvent) {
 }
 
 /// Checks a node's record formats under `compatible-with`, because a command that bypasses the gate emits no event.
-pub(super) fn judge_forms(shared: &Shared, node: u8, snapshot: &dyn Fn() -> aidb::Result<DatabaseSnapshot>) -> Judged {
+pub(super) fn check_formats(
+    shared: &Shared,
+    node: u8,
+    snapshot: &dyn Fn() -> aidb::Result<DatabaseSnapshot>,
+) -> CheckResult {
     let Ok(limit) = setting(shared, node, "compatible-with").parse::<Release>() else { return Ok(()) };
     if setting(shared, node, "engine") == "memory" {
         return Ok(());
@@ -110,7 +114,7 @@ fn first_reader(header: Header) -> Release {
 /// Checks the `version` of a cluster with a member at `address`. A wrong version would otherwise surface only on a
 /// write in a newer format.
 #[cfg(target_os = "linux")]
-pub(super) fn judge_version(shared: &Shared, version: u32, address: &str) -> Judged {
+pub(super) fn check_version(shared: &Shared, version: u32, address: &str) -> CheckResult {
     let host = address.split(':').next().unwrap_or(address);
     let mut old_nodes = shared.nodes_where(|of| of.is_old && !of.is_replaced).into_iter();
     let Some(node) = old_nodes.find(|node| super::supervisor::host_of(shared, *node) == host) else { return Ok(()) };
@@ -136,13 +140,13 @@ pub(super) fn on_refusal(shared: &Shared, node: u8, why: &str) {
 fn upgrade(shared: &Shared, node: u8) {
     shared.node(node, |of| {
         of.is_old = false;
-        of.has_gone_back = false;
+        of.is_downgraded = false;
     });
 }
 
 impl Client {
     /// Downgrades a node to the previous release or, if `joins` is set, starts a new node on it.
-    pub(super) fn bring_former_release(&mut self, node: u8, joins: bool) {
+    pub(super) fn start_previous_release(&mut self, node: u8, joins: bool) {
         let count = self.shared.with(|state| state.nodes.len());
         if joins && count < NODES_MAX {
             add_node(&self.env, &self.shared, Origin::JoinedByFlag);
@@ -159,7 +163,7 @@ impl Client {
         excuse(Cause::Outage, Nodes::One(node), Lasts::ToTheEnd);
         self.stop(node, how, u64::MAX);
         self.shared.node(node, |of| {
-            of.has_gone_back = true;
+            of.is_downgraded = true;
             of.has_ever_gone_back = true;
             of.down_until_ns = 0;
         });

@@ -9,19 +9,19 @@ use super::backups::TARGET;
 use super::case::{MASTER, Stop};
 use super::client::{Client, Outcome, field};
 use super::disks::SECOND;
-use super::operator::LOOK;
+use super::operator::POLL_INTERVAL;
 use super::shared::{Shared, State, ns_after, world};
 use crate::check::redis::reply::Reply;
-use crate::check::server::{Content, Judged};
+use crate::check::server::{CheckResult, Content};
 use crate::profile::steps::StepId;
 use crate::roll;
 use aidb::env::Env;
 use aidb::repository::restore::RESTORE_FILE;
 
 /// Checks a node's initial `content` if it was expected to restore a backup.
-pub(super) fn judge_start(shared: &Shared, node: u8, content: &Content) -> Judged {
+pub(super) fn check_start(shared: &Shared, node: u8, content: &Content) -> CheckResult {
     let Some(requested) = shared.node(node, |of| of.restores_backup_of.take()) else { return Ok(()) };
-    let judged = shared.with(|state| state.model.judge_backup(content.clone(), requested));
+    let judged = shared.with(|state| state.model.check_backup(content.clone(), requested));
     judged.map_err(|why| ("lost-backup", format!("a server that lost its volume did not restore its backup; {why}")))
 }
 
@@ -35,7 +35,7 @@ impl Client {
 
         self.write_later(step, master);
         if self.replace_disk(master, Some(backup)) {
-            self.restart_beside_replicas(step, master);
+            self.restart_behind_replicas(step, master);
         }
     }
 
@@ -58,7 +58,7 @@ impl Client {
 
         self.give_disk(master, Some(disk));
         self.shared.node(master, |of| of.restores_backup_of = Some(requested));
-        self.restart_beside_replicas(step, master);
+        self.restart_behind_replicas(step, master);
     }
 
     /// Makes a write that the backup lacks, and gives it the time to reach the replicas.
@@ -69,9 +69,9 @@ impl Client {
 
     /// Restarts a master on its next disk, and checks that its replicas keep the later write until they are told
     /// otherwise.
-    fn restart_beside_replicas(&mut self, step: StepId, master: u8) {
+    fn restart_behind_replicas(&mut self, step: StepId, master: u8) {
         self.stop(master, Stop::Kill, ns_after(1000));
-        self.env.sleep(LOOK);
+        self.env.sleep(POLL_INTERVAL);
 
         let mut newer_replicas = Vec::new();
         for node in self.shared.nodes_where(|of| of.master == Some(master)) {
@@ -86,7 +86,10 @@ impl Client {
             let info = self.ask_node(node, "INFO replication").text().unwrap_or_default();
             let follows = field(&info, "master_link_status") == "up";
             if self.is_calm("a replica refuses a restored master") && (has_lost_write || follows) {
-                self.env.violation("data-given-up", format!("a replica rolled back to a backup without being asked to; node {node}"));
+                self.env.violation(
+                    "data-given-up",
+                    format!("a replica rolled back to a backup without being asked to; node {node}"),
+                );
             }
         }
 

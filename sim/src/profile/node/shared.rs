@@ -44,7 +44,7 @@ pub(super) struct NodeState {
     /// Whether its next process uses the protocol of an earlier release.
     pub(super) is_old: bool,
     /// Whether an operator has downgraded the node, for its current process and for any process.
-    pub(super) has_gone_back: bool,
+    pub(super) is_downgraded: bool,
     pub(super) has_ever_gone_back: bool,
     pub(super) is_running: bool,
     /// Whether its process has received a signal to end.
@@ -120,7 +120,7 @@ pub(super) struct State {
     /// A disk with the operator's files, and without data.
     pub(super) blank_disk: Option<DiskState>,
     /// Whether all nodes have been seen healthy since an operator last stopped, forgot or replaced one.
-    pub(super) is_well: bool,
+    pub(super) is_healthy: bool,
     /// The time at which an operator last finished a change of masters and replicas.
     pub(super) roles_changed_ns: u64,
     /// Whether a replaced directory may still lack data.
@@ -200,10 +200,10 @@ impl State {
     /// Records that an operator is taking a node out of service. This counts as an outage unless all nodes are healthy,
     /// because a second missing node may cost quorum.
     pub(super) fn note_interruption(&mut self) {
-        if !self.is_well {
+        if !self.is_healthy {
             excuse(Cause::Outage, Nodes::All, Lasts::UntilWell);
         }
-        self.is_well = false;
+        self.is_healthy = false;
     }
 }
 

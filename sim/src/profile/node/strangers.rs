@@ -13,14 +13,14 @@ impl Client {
     /// Connects to a node as each kind of impostor.
     pub(super) fn intrude(&mut self, node: u8) {
         let other = NodeId(self.shared.topology().node_after(node).into());
-        let is_well = self.await_health();
+        let is_healthy = self.await_health();
 
         // The node's answer to a first hello shows its own identity, and that of the other node.
         let nobody =
             Hello { version: VERSION, node: other, list: 0, identity: 0, is_new: false, receiver: 0, clock_ms: 0 };
         let Some(known) = self.greet(node, Some(nobody)) else { return };
         // A node without data takes any peer's word for their identities.
-        if !is_well || known.is_new || known.receiver == 0 {
+        if !is_healthy || known.is_new || known.receiver == 0 {
             return;
         }
 
@@ -63,7 +63,8 @@ impl Client {
         let (head, rest) = answer.split_first_chunk::<FRAME_HEAD_BYTES>()?;
         let (_, hello_bytes) = decode_frame_head(head)?;
         if rest.len() > hello_bytes {
-            self.env.violation("stranger-admitted", format!("a node sent data to an impostor; node {node} to {hello:?}"));
+            self.env
+                .violation("stranger-admitted", format!("a node sent data to an impostor; node {node} to {hello:?}"));
         }
         Hello::decode(rest)
     }

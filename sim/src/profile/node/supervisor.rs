@@ -25,7 +25,7 @@ const USERS: &str = "/etc/users";
 /// The settings of every node. The trace leaves them out.
 const COMMON_FLAGS: [&str; 4] = ["dir /data", "bind *", "protected-mode no", "enable-debug-command yes"];
 /// How often the supervisor checks whether a node should start.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause after an exit with an error.
 const RESTART_MS: u32 = 500;
 /// The interval at which nodes renew their starts, in a run that copies a running one.
@@ -42,7 +42,7 @@ const LOW_LIMITS: [(&str, u64); 5] = [
 /// nondeterministic.
 const LUA_BYTES: (&str, u64) = ("server.lua_bytes", 16 << 10);
 /// With these limits, a group's snapshot has many chunks, which are sent one at a time.
-const SMALL_PARTS: [(&str, u64); 2] = [("cluster.part_bytes", 300), ("cluster.parts_at_once", 1)];
+const SMALL_CHUNKS: [(&str, u64); 2] = [("cluster.part_bytes", 300), ("cluster.parts_at_once", 1)];
 
 /// Prepares the disk that each new node gets. Call it in the body of the run, where disks have no faults.
 pub(super) fn prepare_disk(shared: &Shared) {
@@ -101,7 +101,7 @@ fn set_limits(shared: &Shared, node: u8) {
         limits.extend(LOW_LIMITS);
     }
     if shared.workload().strikes.iter().any(|strike| strike.mark == "raft.snapshot_part_stored") {
-        limits.extend(SMALL_PARTS);
+        limits.extend(SMALL_CHUNKS);
     }
 }
 
@@ -174,7 +174,7 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
 
     while !shared.with(|state| state.is_over || state.node(node).is_retired) {
         if shared.node(node, |of| of.down_until_ns) > now_ns() {
-            env.sleep(LOOK);
+            env.sleep(POLL_INTERVAL);
             continue;
         }
 
@@ -194,7 +194,7 @@ fn prepare_start(shared: &Shared, node: u8, keeps_copies: bool) {
     let world = world();
     let disk = &world.disks[usize::from(node)];
     if let Some(mut next) = shared.node(node, |of| of.next_disk.take()) {
-        shared.with(|state| state.model.excuse_disk(node));
+        shared.with(|state| state.model.exempt_disk(node));
         // A disk copy keeps the files, but not transient backup-target faults.
         next.unmounted = None;
         next.undeletable = None;
@@ -320,7 +320,7 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
         env.violation("error-without-cause", format!("node {node} exited, and no fault explains it: {why}"));
     }
 
-    damage::put_back(shared, node);
+    damage::restore_intact_file(shared, node);
     shared.node(node, |of| of.last_error = Some(why));
     RESTART_MS
 }

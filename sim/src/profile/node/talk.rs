@@ -6,7 +6,7 @@
 
 use super::case::{Round, Talk};
 use super::client::{Client, Command, Connection, command, deadline};
-use super::draw::Draw;
+use super::draw::RequestGenerator;
 use super::settings;
 use super::supervisor::PORT;
 use crate::check::server::SCRIPT;
@@ -38,7 +38,7 @@ pub(super) enum Topic {
 
 const CONNECTIONS: u64 = 4;
 /// Added to the client's timeout during a conversation, so that the longest of [`WAITS`] can expire.
-const EXTRA_PATIENCE_MS: u32 = 1200;
+const EXTRA_TIMEOUT_MS: u32 = 1200;
 const CHANNELS: [&str; 4] = ["news", "news", "night", "day"];
 const PATTERNS: [&str; 3] = ["n*", "n?ws", "__keyevent*"];
 const WAITS: [&str; 7] =
@@ -127,7 +127,7 @@ fn crowds(stem: &str) -> [Crowd; 3] {
 }
 
 /// Generates a conversation for step `id`, weighting each topic by how often it is listed.
-pub(super) fn draw(draw: &mut Draw, topics: &[Topic], id: u32) -> Talk {
+pub(super) fn draw(draw: &mut RequestGenerator, topics: &[Topic], id: u32) -> Talk {
     let mut talk = Talker { draw, topics, id, rounds: Vec::new() };
     if topics.contains(&Topic::User) {
         talk.change_user();
@@ -176,7 +176,7 @@ pub(super) fn burst(db: u64) -> Talk {
 }
 
 struct Talker<'t> {
-    draw: &'t mut Draw,
+    draw: &'t mut RequestGenerator,
     topics: &'t [Topic],
     id: u32,
     rounds: Vec<Round>,
@@ -516,7 +516,7 @@ impl Client {
             self.route(node, &[command(format!("DEL {key}"))]);
         }
         let node = self.last_node;
-        let patience_ms = self.patience_ms + EXTRA_PATIENCE_MS;
+        let patience_ms = self.patience_ms + EXTRA_TIMEOUT_MS;
 
         // All connections reach the same process, which has the talk's user.
         let process = (node, self.shared.starts(node));

@@ -2,16 +2,16 @@
 //! without operator help.
 //!
 //! **Invariant:** a node discards data only after confirming the corruption with two reads separated by a pause, and
-//! only while a peer holds better data. [`judge_giving_up`] checks this in every run against the actual disk contents.
+//! only while a peer holds better data. [`check_discard`] checks this in every run against the actual disk contents.
 
 use super::backups::HTTP_FLAG;
 use super::case::{ALL_NODES, MASTER, Stop, Trouble};
 use super::client::{Client, command, count_field};
-use super::disks::{BALLAST_BYTES, SECOND, SHORT_PATIENCE_MS};
-use super::operator::LOOK;
+use super::disks::{BALLAST_BYTES, SECOND, SHORT_TIMEOUT_MS};
+use super::operator::POLL_INTERVAL;
 use super::shared::{Shared, now_ns, ns_after, world};
 use super::supervisor::setting;
-use crate::check::server::Judged;
+use crate::check::server::CheckResult;
 use crate::profile::steps::StepId;
 use crate::runtime::disk::DATA_DIR;
 use crate::runtime::exemptions::{Cause, Lasts, Nodes, count, excuse};
@@ -24,14 +24,14 @@ const PAUSE_NS: u64 = 100_000_000;
 const GOSSIP_NS: u64 = 2_000_000_000;
 /// Attempt limit and timeout for writing a scenario's table.
 const FILLS_MAX: u32 = 3;
-const FILL_PATIENCE_MS: u32 = 5000;
+const FILL_TIMEOUT_MS: u32 = 5000;
 /// Time limit for writes to resume once disk space is available.
 const RESUMED_SECONDS: u32 = 15;
 /// The start of each value in the table that rots.
 const VALUE_START: &str = "THIS-MAY-ROT:";
 
 /// Checks a coverage point at which a node automatically discards data.
-pub(super) fn judge_giving_up(shared: &Shared, node: u8, mark: &str) -> Judged {
+pub(super) fn check_discard(shared: &Shared, node: u8, mark: &str) -> CheckResult {
     // Without a complete copy in the same directory, the corruption must be confirmed.
     let has_copy = match mark {
         "raft.repaired" | "server.replica_repairs" => true,
@@ -68,28 +68,28 @@ impl Client {
         // A fault or a handover may refuse the write.
         let has_table = (0..FILLS_MAX).any(|_| self.await_health() && self.fill_table(step));
         self.env.sleep(SECOND);
-        let is_well = has_table && self.await_health();
-        if !count("a trouble begins", is_well) {
+        let is_healthy = has_table && self.await_health();
+        if !count("a trouble begins", is_healthy) {
             return;
         }
 
         excuse(Cause::Outage, Nodes::All, Lasts::UntilWell);
         match trouble {
-            Trouble::ReadErrors(restarts) => self.cast_on_all(Spell::ReadsFail, restarts),
-            Trouble::GarbledReads(restarts) => self.cast_on_all(Spell::OneReadGarbled, restarts),
+            Trouble::ReadErrors(restarts) => self.inject_on_all(Spell::ReadsFail, restarts),
+            Trouble::GarbledReads(restarts) => self.inject_on_all(Spell::OneReadGarbled, restarts),
             Trouble::HangingReads => self.hang_reads(node),
             Trouble::Rot(is_empty) => self.rot(is_empty.then_some(node)),
             Trouble::Import => self.import(step),
             Trouble::ScaleDown => self.scale_down(),
             Trouble::RestoredMaster => self.restore_master(step),
             Trouble::LostVolume => self.lose_volume(step),
-            Trouble::Unreadable => self.cast_on_all(Spell::AllReadsFail, true),
+            Trouble::Unreadable => self.inject_on_all(Spell::AllReadsFail, true),
             Trouble::FullDisks => self.fill_disks(step),
             Trouble::HangingSyncs => self.hang_syncs(),
-            Trouble::TwoDamaged(loses_manifests) => self.damage_two((step, node), loses_manifests),
-            Trouble::DamagedFile(number, harm, thousandths) => self.damage_file(node, number, harm, thousandths),
-            Trouble::Turnover(pages, keys, removal) => self.turn_over(step, pages, keys, removal),
-            Trouble::FormerRelease(joins) => self.bring_former_release(node, joins),
+            Trouble::TwoDamaged(loses_manifests) => self.corrupt_two((step, node), loses_manifests),
+            Trouble::DamagedFile(number, harm, thousandths) => self.corrupt_file(node, number, harm, thousandths),
+            Trouble::Turnover(pages, keys, removal) => self.churn(step, pages, keys, removal),
+            Trouble::FormerRelease(joins) => self.start_previous_release(node, joins),
         }
     }
 
@@ -102,7 +102,7 @@ impl Client {
         }
 
         let master = self.shared.pick(MASTER);
-        let patience_ms = std::mem::replace(&mut self.patience_ms, FILL_PATIENCE_MS);
+        let patience_ms = std::mem::replace(&mut self.patience_ms, FILL_TIMEOUT_MS);
         let is_written = self.ask(master, &[request]).is_done();
         // More writes fill the memtable, so that it is flushed.
         for more in 0..2 {
@@ -112,7 +112,7 @@ impl Client {
         is_written
     }
 
-    fn cast_on_all(&mut self, spell: Spell, restarts: bool) {
+    fn inject_on_all(&mut self, spell: Spell, restarts: bool) {
         for node in self.shared.members() {
             self.env.cast(node, spell, 5 * SECOND);
         }
@@ -193,7 +193,7 @@ impl Client {
     }
 
     /// Makes the `lagging` node miss writes and corrupts the other two, leaving those writes intact only in their logs.
-    fn damage_two(&mut self, (step, lagging): (StepId, u8), loses_manifests: bool) {
+    fn corrupt_two(&mut self, (step, lagging): (StepId, u8), loses_manifests: bool) {
         let writer = self.shared.topology().node_after(lagging);
         self.stop(lagging, Stop::Kill, u64::MAX);
         self.write_for(writer, 3000);
@@ -235,7 +235,7 @@ impl Client {
         }
         let leader = self.shared.pick(MASTER);
         let until_ns = ns_after(12_000);
-        let patience_ms = std::mem::replace(&mut self.patience_ms, SHORT_PATIENCE_MS);
+        let patience_ms = std::mem::replace(&mut self.patience_ms, SHORT_TIMEOUT_MS);
 
         let elections_before = self.shared.with(|state| state.elections);
         let mut rounds = 0;
@@ -247,7 +247,7 @@ impl Client {
                 unready_rounds += 1;
             }
             rounds += 1;
-            self.env.sleep(LOOK);
+            self.env.sleep(POLL_INTERVAL);
         }
         self.patience_ms = patience_ms;
 

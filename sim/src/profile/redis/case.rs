@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_stand_for_more() {
+    fn shorthand_arguments_expand() {
         let text =
             |line| words(line).into_iter().map(|word| String::from_utf8(word).unwrap()).collect::<Vec<_>>().join(" ");
         assert_eq!(text("rpush l1 e9..11 ab*5 * 1..2"), "rpush l1 e9 e10 e11 ababa * 1 2");

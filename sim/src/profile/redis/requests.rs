@@ -6,7 +6,7 @@ use crate::profile::node::case::{self as node, Action, Round, Talk};
 /// The lower limit of the server for the size of a memtable.
 const MEMTABLE_BYTES_MIN: usize = 64 << 10;
 /// A client that waits for a key disconnects after this time.
-const PATIENCE_MS: u32 = 1000;
+const TIMEOUT_MS: u32 = 1000;
 
 pub(in crate::profile) fn of(workload: &Workload) -> node::Workload {
     let step = |step: &Step| match step {
@@ -15,7 +15,7 @@ pub(in crate::profile) fn of(workload: &Workload) -> node::Workload {
     };
     node::Workload {
         flags: flags(workload).into_iter().map(|text| node::Flag { node: None, text }).collect(),
-        patience_ms: PATIENCE_MS,
+        patience_ms: TIMEOUT_MS,
         last_blow: Some(1),
         steps: workload.steps.iter().map(step).collect(),
         ..node::Workload::plain(node::Topology::Single)

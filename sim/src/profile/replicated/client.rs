@@ -156,13 +156,13 @@ pub(super) struct MapClient {
 }
 
 /// The random choices for one step.
-struct StepDraws {
+struct StepChoices {
     id: StepId,
     random: Salted,
     values: u32,
 }
 
-impl StepDraws {
+impl StepChoices {
     fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
         self.random.pick(choices)
     }
@@ -177,7 +177,7 @@ impl MapClient {
     pub(super) fn step(&self, id: StepId, action: Action) -> Result<()> {
         let env = self.node.env();
         env.tell(|| format!("step {id} begins: {action:?}"));
-        let draws = &mut StepDraws { id, random: Salted::new(roll(self.run.seed, "step", id.into())), values: 0 };
+        let draws = &mut StepChoices { id, random: Salted::new(roll(self.run.seed, "step", id.into())), values: 0 };
 
         let outcome = match action {
             Action::Put => self.put(draws),
@@ -189,7 +189,7 @@ impl MapClient {
             Action::Register => self.register(draws),
             Action::Lock => self.lock(draws),
             Action::Watch => self.watch(draws.random.below(6), draws.one_of(&[false, false, true])),
-            Action::Cache => self.look_at_cache().map(drop),
+            Action::Cache => self.inspect_cache().map(drop),
             Action::HandOver => self.db().hand_over(),
             Action::Abandon => self.abandon(draws),
         };
@@ -211,16 +211,16 @@ impl MapClient {
         self.run.history.borrow().now()
     }
 
-    fn insist<T>(&self, verdict: std::result::Result<T, Finding>) -> T {
-        self.run.insist(&self.node.env(), verdict)
+    fn enforce<T>(&self, verdict: std::result::Result<T, Finding>) -> T {
+        self.run.enforce(&self.node.env(), verdict)
     }
 
     fn require(&self, holds: bool, kind: &'static str, message: impl FnOnce() -> String) {
-        self.insist(if holds { Ok(()) } else { Err((kind, message())) });
+        self.enforce(if holds { Ok(()) } else { Err((kind, message())) });
     }
 
     /// Returns a value that no other put has.
-    fn new_value(&self, draws: &mut StepDraws, lifetime: Lifetime) -> String {
+    fn new_value(&self, draws: &mut StepChoices, lifetime: Lifetime) -> String {
         draws.values += 1;
         let value = format!("{}.{}", draws.id, draws.values);
         self.run.history.borrow_mut().announce(&value, lifetime);
@@ -231,23 +231,23 @@ impl MapClient {
     fn settle<T>(&self, values: &[String], began: MapMoment, outcome: Result<T>) -> Result<T> {
         for value in values {
             let verdict = match &outcome {
-                Ok(_) => self.run.history.borrow().judge_put(value, began).map(drop),
+                Ok(_) => self.run.history.borrow().check_put(value, began).map(drop),
                 Err(error) if *error.kind() == ErrorKind::Unknown => Ok(()),
-                Err(_) => self.run.history.borrow_mut().judge_refusal(value),
+                Err(_) => self.run.history.borrow_mut().check_refusal(value),
             };
-            self.insist(verdict);
+            self.enforce(verdict);
         }
         outcome
     }
 
     /// Checks the revision returned by the put of `value`.
     fn require_revision(&self, value: &str, began: MapMoment, returned: Revision) {
-        let verdict = self.run.history.borrow().judge_put(value, began);
-        let revision = self.insist(verdict);
+        let verdict = self.run.history.borrow().check_put(value, began);
+        let revision = self.enforce(verdict);
         self.require(returned == revision, "wrong-revision", || format!("the put at {revision} returned {returned}"));
     }
 
-    fn put(&self, draws: &mut StepDraws) -> Result<()> {
+    fn put(&self, draws: &mut StepChoices) -> Result<()> {
         let key = draws.one_of(&KEYS);
         if draws.random.one_in(3) {
             return self.put_again(draws, key, None);
@@ -271,7 +271,7 @@ impl MapClient {
     }
 
     /// Writes a batch, sometimes with a deadline.
-    fn write(&self, draws: &mut StepDraws, batch: WriteBatch) -> Result<()> {
+    fn write(&self, draws: &mut StepChoices, batch: WriteBatch) -> Result<()> {
         if !draws.random.one_in(4) {
             return self.db().write(batch);
         }
@@ -283,7 +283,7 @@ impl MapClient {
 
     /// Rewrites a key's current value, as an application renewing an entry would: with a `lease`, with a TTL, or
     /// permanently.
-    fn put_again(&self, draws: &mut StepDraws, key: &str, lease: Option<&Lease<SimEnv>>) -> Result<()> {
+    fn put_again(&self, draws: &mut StepChoices, key: &str, lease: Option<&Lease<SimEnv>>) -> Result<()> {
         let Some(value) = self.db().get(key)? else { return Ok(()) };
         let leased = lease.map(|lease| Lifetime::Lease(lease.id().0));
         let drawn = draws.one_of(&[Lifetime::Lasting, Lifetime::Lasting, Lifetime::TtlMs(300), Lifetime::TtlMs(2000)]);
@@ -308,12 +308,12 @@ impl MapClient {
         };
         self.settle(&values, began, outcome)?;
 
-        let verdict = self.run.history.borrow().judge_repetition(&values[0], began);
-        self.insist(verdict);
+        let verdict = self.run.history.borrow().check_repetition(&values[0], began);
+        self.enforce(verdict);
         self.read_versioned(key).map(drop)
     }
 
-    fn put_expiring(&self, draws: &mut StepDraws) -> Result<()> {
+    fn put_expiring(&self, draws: &mut StepChoices) -> Result<()> {
         let ttl_ms = draws.one_of(&[0, 50, 300, 2000]);
         let mut batch = WriteBatch::new();
         let mut values = Vec::new();
@@ -332,7 +332,7 @@ impl MapClient {
         if draws.one_of(&[false, true]) { self.command(draws) } else { self.read(draws) }
     }
 
-    fn delete(&self, draws: &mut StepDraws) -> Result<()> {
+    fn delete(&self, draws: &mut StepChoices) -> Result<()> {
         let is_range = draws.one_of(&[false, true]);
         let key = draws.one_of(&KEYS);
         let end = end_of(key);
@@ -360,11 +360,11 @@ impl MapClient {
     }
 
     fn require_removal(&self, value: &str, from: &str, to: &str) {
-        let verdict = self.run.history.borrow().judge_removal(value, from, to);
-        self.insist(verdict);
+        let verdict = self.run.history.borrow().check_removal(value, from, to);
+        self.enforce(verdict);
     }
 
-    fn read(&self, draws: &mut StepDraws) -> Result<()> {
+    fn read(&self, draws: &mut StepChoices) -> Result<()> {
         let key = draws.one_of(&KEYS);
         let began = self.now();
         let value = match draws.random.choose(&READS) {
@@ -384,7 +384,7 @@ impl MapClient {
     fn require_value(&self, key: &str, began: MapMoment, value: Option<&Value>) {
         let value = value.map(|value| text(value));
         let is_right =
-            self.run.history.borrow().judge_read(key, began, |model| model.map(|model| &model.value) == value.as_ref());
+            self.run.history.borrow().check_read(key, began, |model| model.map(|model| &model.value) == value.as_ref());
         self.require(is_right, "wrong-read", || format!("a read of {key} returned {value:?}"));
     }
 
@@ -401,13 +401,13 @@ impl MapClient {
                 history.shows(model.created, versioned.created) && history.shows(model.modified, versioned.modified);
             model.value == text(&versioned.value) && has_revisions && history.has_lease(model, lease)
         };
-        let is_right = history.judge_read(key, began, |model| model.is_some_and(shows));
+        let is_right = history.check_read(key, began, |model| model.is_some_and(shows));
         drop(history);
         self.require(is_right, "wrong-revision", || format!("a read of {key} returned {versioned:?}"));
         Ok(found)
     }
 
-    fn transact(&self, draws: &mut StepDraws) -> Result<()> {
+    fn transact(&self, draws: &mut StepChoices) -> Result<()> {
         let key = draws.one_of(&KEYS);
         let seen = self.read_versioned(key)?;
         self.node.env().sleep(draws.millis(&[0, 0, 200]));
@@ -469,7 +469,7 @@ impl MapClient {
         Ok(())
     }
 
-    fn command(&self, draws: &mut StepDraws) -> Result<()> {
+    fn command(&self, draws: &mut StepChoices) -> Result<()> {
         let key = draws.one_of(&KEYS);
         let values = [self.new_value(draws, Lifetime::Lasting)];
         let argument = format!("{key} {}", values[0]);
@@ -490,7 +490,7 @@ impl MapClient {
     }
 
     /// Uses the key of the step's `call_once` again. That call has put `first`, and returned `reply`.
-    fn command_again(&self, draws: &mut StepDraws, first: &str, reply: &str) -> Result<()> {
+    fn command_again(&self, draws: &mut StepChoices, first: &str, reply: &str) -> Result<()> {
         self.node.env().sleep(draws.millis(&[0, 200, 1500]));
         let values = [self.new_value(draws, Lifetime::Lasting)];
         let argument = format!("{} {}", draws.one_of(&KEYS), values[0]);
@@ -510,14 +510,14 @@ impl MapClient {
             return Ok(());
         }
 
-        let verdict = self.run.history.borrow_mut().judge_refusal(&values[0]);
-        self.insist(verdict);
+        let verdict = self.run.history.borrow_mut().check_refusal(&values[0]);
+        self.enforce(verdict);
         self.require(again == reply, "wrong-outcome", || format!("call_once returned {reply:?} and then {again:?}"));
         Ok(())
     }
 
     /// Attaches one of the usual keys to a lease, and one that nobody else writes.
-    fn attach(&self, draws: &mut StepDraws, lease: &Lease<SimEnv>) -> Result<()> {
+    fn attach(&self, draws: &mut StepChoices, lease: &Lease<SimEnv>) -> Result<()> {
         let values = [(); 2].map(|()| self.new_value(draws, Lifetime::Lease(lease.id().0)));
         let key = draws.one_of(&KEYS);
         let txn = Txn::new().put(key, &values[0]).put(format!("service/{}", draws.id), &values[1]);
@@ -542,7 +542,7 @@ impl MapClient {
         self.run.history.borrow_mut().note_promise(lease.id().0, now_ns + remaining_ns * TRUE_TIME_PERCENT / 100);
     }
 
-    fn register(&self, draws: &mut StepDraws) -> Result<()> {
+    fn register(&self, draws: &mut StepChoices) -> Result<()> {
         let lease = self.db().grant(draws.millis(&[500, 1000, 2000]))?;
         self.attach(draws, &lease)?;
         self.hold(draws, &lease, "a key has expired", || self.run.history.borrow().has_expired(lease.id().0));
@@ -550,7 +550,7 @@ impl MapClient {
     }
 
     /// Holds a lease for a random duration. `is_lost` must not detect `what` while the lease is guaranteed to be valid.
-    fn hold(&self, draws: &mut StepDraws, lease: &Lease<SimEnv>, what: &str, is_lost: impl Fn() -> bool) {
+    fn hold(&self, draws: &mut StepChoices, lease: &Lease<SimEnv>, what: &str, is_lost: impl Fn() -> bool) {
         let env = self.node.env();
         let mut promised = Mono(0);
         for _ in 0..draws.one_of(&[2, 4, 10, 50]) {
@@ -567,7 +567,7 @@ impl MapClient {
         self.run.history.borrow_mut().release(lease.id().0);
     }
 
-    fn abandon(&self, draws: &mut StepDraws) -> Result<()> {
+    fn abandon(&self, draws: &mut StepChoices) -> Result<()> {
         let lease = self.db().grant(draws.millis(&[1000, 2000]))?;
         self.attach(draws, &lease)?;
         self.rely_on(&lease);
@@ -575,7 +575,7 @@ impl MapClient {
         Ok(())
     }
 
-    fn lock(&self, draws: &mut StepDraws) -> Result<()> {
+    fn lock(&self, draws: &mut StepChoices) -> Result<()> {
         let ttl = draws.millis(&[500, 1000, 2000]);
         let calls = self.db().to_async().with_timeout(draws.millis(&[100, 500, 4000]));
         let lock = match draws.random.choose(&LOCKS) {
@@ -593,7 +593,7 @@ impl MapClient {
     }
 
     /// Writes under the condition of a lock. That must fail once a later token has had the lock.
-    fn write_fenced(&self, draws: &mut StepDraws, lock: &Lock<SimEnv>) -> Result<()> {
+    fn write_fenced(&self, draws: &mut StepChoices, lock: &Lock<SimEnv>) -> Result<()> {
         let last_token = self.run.history.borrow().last_token(LOCK);
         let value = self.new_value(draws, Lifetime::Lasting);
         let succeeded = self.db().transact(Txn::new().when(lock.held()).put(THEN, value))?.succeeded;
@@ -602,16 +602,16 @@ impl MapClient {
         Ok(())
     }
 
-    /// Takes up to `count` changes from the node's watch, unless another client uses that. With `is_anew`, a new watch
+    /// Takes up to `count` changes from the node's watch, unless another client uses that. With `restarts_watch`, a new watch
     /// goes on from the revision of the last one.
-    fn watch(&self, count: u64, is_anew: bool) -> Result<()> {
+    fn watch(&self, count: u64, restarts_watch: bool) -> Result<()> {
         let handles = &self.handles;
         if handles.is_watching.replace(true) {
             return Ok(());
         }
 
         let mut former = handles.watch.take();
-        if is_anew {
+        if restarts_watch {
             former = None;
         }
         let mut watch = former.unwrap_or_else(|| self.db().watch(handles.prefix, self.watched()));
@@ -642,8 +642,8 @@ impl MapClient {
         let prefix = self.handles.prefix;
         for _ in 0..count {
             let Some(change) = watch.next_timeout(Duration::from_millis(100))? else { break };
-            let verdict = self.run.history.borrow().judge_change(prefix, self.watched(), &change);
-            self.insist(verdict);
+            let verdict = self.run.history.borrow().check_change(prefix, self.watched(), &change);
+            self.enforce(verdict);
             self.note_watched(change.revision);
         }
 
@@ -656,7 +656,7 @@ impl MapClient {
     }
 
     /// Checks the node's cache and returns whether it has caught up.
-    fn look_at_cache(&self) -> Result<bool> {
+    fn inspect_cache(&self) -> Result<bool> {
         let prefix = self.handles.prefix;
         let known = self.handles.cache.borrow().clone();
         let cache = match known {
@@ -666,8 +666,8 @@ impl MapClient {
         drop(self.handles.cache.replace(Some(cache.clone())));
 
         let cached = cache.current();
-        let verdict = self.run.history.borrow().judge_cache(prefix, &cached);
-        self.insist(verdict);
+        let verdict = self.run.history.borrow().check_cache(prefix, &cached);
+        self.enforce(verdict);
         Ok(self.run.history.borrow().next_revision(prefix, cached.revision()).is_none())
     }
 
@@ -675,6 +675,6 @@ impl MapClient {
     pub(super) fn has_caught_up(&self) -> bool {
         let has_watched = self.watch(u64::MAX, false).is_ok()
             && self.run.history.borrow().next_revision(self.handles.prefix, self.watched()).is_none();
-        has_watched && self.look_at_cache().unwrap_or(false)
+        has_watched && self.inspect_cache().unwrap_or(false)
     }
 }

@@ -2,7 +2,7 @@
 
 use super::Action;
 use super::client::{MapClient, NodeHandles, PREFIXES, copy_key, remove_keys};
-use super::waits::close_beside_waits;
+use super::waits::close_during_waits;
 use crate::api::test::run_until_done;
 use crate::check::replicated::{Finding, MapHistory};
 use crate::host::world;
@@ -21,11 +21,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// Polling interval at the end of a run. With leader churn enabled, leadership is transferred after each poll.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Retention periods for call deduplication records. A run waits for the short one to expire.
-const SHORT_MEMORY: Duration = Duration::from_secs(2);
-const LONG_MEMORY: Duration = Duration::from_secs(24 * 3600);
+const SHORT_RETENTION: Duration = Duration::from_secs(2);
+const LONG_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// A step that a client has not begun: its number, its pause and its action.
 type OpenStep = (StepId, Duration, Action);
@@ -58,7 +58,7 @@ impl MapRun {
         MapRun {
             seed,
             workload: workload.clone(),
-            memory: if roll(seed, "memory", 0).is_multiple_of(4) { SHORT_MEMORY } else { LONG_MEMORY },
+            memory: if roll(seed, "memory", 0).is_multiple_of(4) { SHORT_RETENTION } else { LONG_RETENTION },
             history: RefCell::default(),
             finding: RefCell::default(),
             open_steps: RefCell::new(open_steps),
@@ -68,7 +68,7 @@ impl MapRun {
     }
 
     /// Ends the run if a rule is broken, by this verdict or by an earlier entry.
-    pub(super) fn insist<T>(&self, env: &SimEnv, verdict: std::result::Result<T, Finding>) -> T {
+    pub(super) fn enforce<T>(&self, env: &SimEnv, verdict: std::result::Result<T, Finding>) -> T {
         match self.finding.take().map_or(verdict, Err) {
             Ok(value) => value,
             Err((kind, message)) => env.violation(kind, message),
@@ -88,7 +88,7 @@ impl MapRun {
     /// Returns whether the map has data that must expire before the run ends.
     fn has_transient_data(&self) -> bool {
         let history = self.history.borrow();
-        history.has_transient_data() || (self.memory == SHORT_MEMORY && history.remembers_calls())
+        history.has_transient_data() || (self.memory == SHORT_RETENTION && history.remembers_calls())
     }
 }
 
@@ -110,7 +110,7 @@ pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> Run 
         let of_nodes = own.clone();
         let program = move |node: &SimNode| process(node, &of_nodes).map_err(|error| error.to_string());
         run_until_done(&env, own.seed, own.workload.nodes, program);
-        own.insist(&env, Ok(()));
+        own.enforce(&env, Ok(()));
     };
     let outcome = crate::run(config, |harness| {
         harness.run_process(outside);
@@ -146,7 +146,7 @@ fn process(node: &SimNode, run: &Rc<MapRun>) -> Result<()> {
     if roll(run.seed, "close beside waits", 0).is_multiple_of(4)
         && let Some(handles) = Rc::into_inner(handles)
     {
-        close_beside_waits(&env, handles.db, roll(run.seed, "polls", node.number().into()) % 50);
+        close_during_waits(&env, handles.db, roll(run.seed, "polls", node.number().into()) % 50);
     }
     Ok(())
 }
@@ -186,12 +186,12 @@ fn finish(node: &SimNode, run: &Rc<MapRun>, handles: &Rc<NodeHandles>) -> Result
     let is_restless = roll(run.seed, "restless", 0).is_multiple_of(4);
 
     while run.has_open_steps() || run.has_transient_data() {
-        run.insist(&env, Ok(()));
+        run.enforce(&env, Ok(()));
         handles.check_alive()?;
-        env.sleep(LOOK);
+        env.sleep(POLL_INTERVAL);
         // No leader lasts as long as a lease then.
         if is_restless && !run.has_open_steps() && run.history.borrow().has_leases() {
-            env.sleep(2 * LOOK);
+            env.sleep(2 * POLL_INTERVAL);
             // Ignore the result: the next poll retries.
             let _ = handles.db.hand_over();
         }
@@ -199,7 +199,7 @@ fn finish(node: &SimNode, run: &Rc<MapRun>, handles: &Rc<NodeHandles>) -> Result
 
     while !client.has_caught_up() {
         handles.check_alive()?;
-        env.sleep(LOOK);
+        env.sleep(POLL_INTERVAL);
     }
     Ok(())
 }

@@ -37,7 +37,7 @@ pub(super) fn await_within<F: Future>(env: &SimEnv, time: Duration, complaint: &
 
 /// Starts two lock waits and closes the node after the given number of `polls`, which must end both the waits and their
 /// leases.
-pub(super) fn close_beside_waits(env: &SimEnv, db: Replicated<SimEnv>, polls: u64) {
+pub(super) fn close_during_waits(env: &SimEnv, db: Replicated<SimEnv>, polls: u64) {
     let calls = db.to_async();
     let mut waits = vec![calls.lock(LOCK, LOCK_TTL), calls.lock(LOCK, LOCK_TTL)];
     let mut locks = Vec::new();

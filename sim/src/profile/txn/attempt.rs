@@ -26,7 +26,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// Why an attempt ended early.
-pub(super) enum Over {
+pub(super) enum Aborted {
     /// A conflict with another transaction.
     Conflict,
     /// An error.
@@ -107,7 +107,7 @@ impl<'a> Attempt<'a> {
         Attempt { env, opened, shared, id, number, pessimistic, txn: Some(txn), begun, view, did, written }
     }
 
-    pub(super) fn act(&mut self, act: &Act) -> Result<(), Over> {
+    pub(super) fn act(&mut self, act: &Act) -> Result<(), Aborted> {
         let count = self.shared.keys().count();
         match act {
             Act::Get { key, lock } => {
@@ -160,12 +160,12 @@ impl<'a> Attempt<'a> {
     }
 
     /// Records an error of a call.
-    fn failed(&self, what: &str, error: &aidb::Error) -> Over {
+    fn failed(&self, what: &str, error: &aidb::Error) -> Aborted {
         if error.is_retryable() {
-            return Over::Conflict;
+            return Aborted::Conflict;
         }
         self.shared.complain(|| format!("{what} in step {}", self.id), error);
-        Over::Failed
+        Aborted::Failed
     }
 
     /// Makes a call that locks `key`, and reports the result to the checker of locks.
@@ -206,7 +206,7 @@ impl<'a> Attempt<'a> {
         done
     }
 
-    fn get(&mut self, key: KeyId, lock: Lock) -> Result<Option<Stamp>, Over> {
+    fn get(&mut self, key: KeyId, lock: Lock) -> Result<Option<Stamp>, Aborted> {
         let shared = self.shared;
         let of = self.opened.of(key).cloned();
         let bytes = shared.keys().bytes(key);
@@ -225,7 +225,7 @@ impl<'a> Attempt<'a> {
         };
         let value = value.map_err(|error| self.failed("get", &error))?;
         let found = match value {
-            Some(value) => vec![shared.entry(self.id, bytes, &value).ok_or(Over::Failed)?],
+            Some(value) => vec![shared.entry(self.id, bytes, &value).ok_or(Aborted::Failed)?],
             None => Vec::new(),
         };
         let stamp = found.first().map(|(_, stamp)| *stamp);
@@ -258,11 +258,11 @@ impl<'a> Attempt<'a> {
     }
 
     /// Reads a whole range; fails if that was impossible.
-    fn all(&mut self, range: (KeyId, KeyId), back: bool) -> Result<Vec<(KeyId, Stamp)>, Over> {
+    fn all(&mut self, range: (KeyId, KeyId), back: bool) -> Result<Vec<(KeyId, Stamp)>, Aborted> {
         let mut all = Vec::new();
         for part in self.opened.parts(range) {
             let sights = self.walk(&whole(part, back), part);
-            let sight = sights.into_iter().find(|sight| (sight.start, sight.end) == part).ok_or(Over::Failed)?;
+            let sight = sights.into_iter().find(|sight| (sight.start, sight.end) == part).ok_or(Aborted::Failed)?;
             all.extend(sight.found);
         }
 
@@ -301,7 +301,7 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    fn amount(&mut self, key: KeyId) -> Result<i64, Over> {
+    fn amount(&mut self, key: KeyId) -> Result<i64, Aborted> {
         let stamp = self.get(key, Lock::Update)?;
         Ok(stamp.map_or(0, |stamp| self.amount_of(key, stamp)))
     }
@@ -311,7 +311,7 @@ impl<'a> Attempt<'a> {
     }
 
     /// Sets an account.
-    fn set(&mut self, key: KeyId, amount: i64) -> Result<(), Over> {
+    fn set(&mut self, key: KeyId, amount: i64) -> Result<(), Aborted> {
         if amount == 0 {
             return self.write(key, None);
         }
@@ -323,7 +323,7 @@ impl<'a> Attempt<'a> {
     }
 
     /// Puts a value of about `bytes` bytes, or deletes the key.
-    fn write(&mut self, key: KeyId, bytes: Option<u32>) -> Result<(), Over> {
+    fn write(&mut self, key: KeyId, bytes: Option<u32>) -> Result<(), Aborted> {
         *self.written += 1;
         // Values of one step differ in length.
         let stamp = bytes.map(|bytes| Stamp::put(self.id, bytes + *self.written));
@@ -341,7 +341,7 @@ impl<'a> Attempt<'a> {
     }
 
     /// Deletes a range of keys, in each keyspace at once.
-    fn delete_range(&mut self, range: (KeyId, KeyId)) -> Result<(), Over> {
+    fn delete_range(&mut self, range: (KeyId, KeyId)) -> Result<(), Aborted> {
         for part in self.opened.parts(range) {
             let bounds = bounds(self.shared.keys(), part);
             let txn = self.txn.as_mut().expect("the transaction is active");
@@ -373,7 +373,7 @@ impl<'a> Attempt<'a> {
         self.did.savepoints.push(Mark { savepoint, own, locked, held });
     }
 
-    fn roll_back(&mut self, to: u8) -> Result<(), Over> {
+    fn roll_back(&mut self, to: u8) -> Result<(), Aborted> {
         let Some(at) = self.did.savepoints.len().checked_sub(1 + usize::from(to)) else { return Ok(()) };
         self.did.savepoints.truncate(at + 1);
         let mark = &self.did.savepoints[at];
@@ -409,7 +409,7 @@ impl<'a> Attempt<'a> {
     }
 
     /// Commits.
-    pub(super) fn commit(mut self, level: Level) -> Result<(), Over> {
+    pub(super) fn commit(mut self, level: Level) -> Result<(), Aborted> {
         let shared = self.shared;
         let id = self.id;
         let begun = self.begun;
@@ -444,14 +444,14 @@ impl<'a> Attempt<'a> {
                     shared.with(|state| state.history.commits[index].ending = Ending::Refused);
                 }
                 self.explain(&error);
-                return Err(Over::Conflict);
+                return Err(Aborted::Conflict);
             }
             (Err(error), index) => {
                 shared.complain(|| format!("commit in step {id}"), &error);
                 if let Some(index) = index {
                     shared.commit_failed(index, &error);
                 }
-                return Err(Over::Failed);
+                return Err(Aborted::Failed);
             }
         }
 
@@ -477,8 +477,10 @@ impl<'a> Attempt<'a> {
         if !has_cause {
             let asked = &self.did.asked;
             let locked: Vec<KeyId> = self.did.locked.iter().map(|read| read.sight.start).collect();
-            let message =
-                format!("step {} requested {asked:?} and locked {locked:?}, but no other write explains the conflict: {error}", self.id);
+            let message = format!(
+                "step {} requested {asked:?} and locked {locked:?}, but no other write explains the conflict: {error}",
+                self.id
+            );
             self.shared.fail("conflict-without-cause", message);
         }
     }

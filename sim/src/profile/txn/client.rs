@@ -1,6 +1,6 @@
 //! A client: runs its steps against the open engine and records its calls and their results.
 
-use super::attempt::{Attempt, Over, whole};
+use super::attempt::{Aborted, Attempt, whole};
 use super::case::{Act, Close, Manner, Op, is_account};
 use super::opened::Opened;
 use super::{Shared, counter};
@@ -67,7 +67,7 @@ impl Client {
                     Ok(())
                 }
             });
-            if !matches!(done, Err(Over::Conflict)) {
+            if !matches!(done, Err(Aborted::Conflict)) {
                 return;
             }
         }

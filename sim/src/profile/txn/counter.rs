@@ -88,7 +88,7 @@ pub(super) fn open(env: &SimEnv, shared: &Shared) -> Option<Engine<SimEnv>> {
             Some(engine)
         }
         Err(error) => {
-            shared.complain_beside(|| "opening the counter".into(), &error);
+            shared.record_side_error(|| "opening the counter".into(), &error);
             shared.with(|state| state.own.counted = Counted::default());
             None
         }
@@ -109,7 +109,7 @@ pub(super) fn increment(shared: &Shared, engine: &Engine<SimEnv>, id: StepId, wa
 
     match done {
         Ok(Some(before)) => judge(shared, |counted| counted.counts(before)),
-        Err(error) if !error.is_retryable() => shared.complain_beside(|| format!("{way:?} in step {id}"), &error),
+        Err(error) if !error.is_retryable() => shared.record_side_error(|| format!("{way:?} in step {id}"), &error),
         Ok(None) | Err(_) => {}
     }
 }

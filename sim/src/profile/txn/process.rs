@@ -78,7 +78,7 @@ impl common::Subject for Subject {
         state.own.kept.survived(harness)
     }
 
-    fn look_at_files(harness: &mut Harness, shared: &Shared) {
+    fn check_files(harness: &mut Harness, shared: &Shared) {
         shared.scrub(harness);
     }
 
