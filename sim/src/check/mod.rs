@@ -7,7 +7,7 @@
 //! | expiry clock | `env.rs` | `clock` |
 //! | keyspaces | `profile/engine/process.rs` | `keyspaces-apart` |
 //! | async ordering | `profile/engine/async_client/write.rs` | `async-order` |
-//! | repairs | `profile/engine/mend.rs` | `repair` |
+//! | repairs | `profile/engine/repair.rs` | `repair` |
 //! | structure scrub | `scrub.rs` | `scrub` |
 //! | encryption | `secrets.rs`, `profile/engine/client.rs` | `secrets`, `old-key` |
 //! | quiescence | `quiescence.rs` | `deadlock`, `livelock`, `leak`, `drop-blocks` |
@@ -22,7 +22,7 @@
 //! | recovery oracle | `aof_recovery.rs` | `lost-record`, `wrong-record`, `front` |
 //! | readers | `profile/aof/reader.rs`, `client.rs` | `wrong-read`, `cursor`, `past-durable` |
 //! | answers | `profile/aof/client.rs` | `ids`, `ack`, `fence`, `watch`, `two-opens` |
-//! | leftover files | `profile/aof/remains.rs` | `kept`, `reserve`, `stray-file`, `stray-object` |
+//! | leftover files | `profile/aof/leftover_files.rs` | `kept`, `reserve`, `stray-file`, `stray-object` |
 //!
 //! Profile `txn`, in addition to the engine checkers:
 //!
@@ -43,7 +43,7 @@
 //! | promises | `promise.rs` | `broken-promise` |
 //! | replies | `confirmed.rs` | `unproved-reply`, `unsaved-reply` |
 //! | replicas | `replicas.rs` | `two-leaders`, `replicas-apart` |
-//! | snapshot chunks | `parts.rs` | `part-out-of-turn` |
+//! | snapshot chunks | `snapshot_chunks.rs` | `part-out-of-turn` |
 //! | liveness | `profile/cluster/drive.rs` | `no-progress` |
 //! | database self-checks | `profile/cluster/process.rs` | `databases-apart` |
 //!
@@ -69,9 +69,9 @@ pub mod locks;
 pub(crate) mod metadata;
 pub mod model;
 #[cfg(target_os = "linux")]
-pub(crate) mod parts;
-#[cfg(target_os = "linux")]
 pub mod promise;
+#[cfg(target_os = "linux")]
+pub(crate) mod snapshot_chunks;
 
 pub mod aof_record;
 pub mod quiescence;

@@ -11,29 +11,29 @@
 //! | `watches.rs` | `WATCH` | `wrong-watch` |
 //! | `waiters.rs` | blocked clients | `wrong-wait` |
 //! | `history.rs`, `content.rs` | the content of a restart, replica, leader or backup | `copy-apart` |
-//! | `promises.rs` | acknowledgements, `WAIT`, `WAITAOF`, reads in a cluster | `lost-write`, `wait-broken`, `unproved-reply` |
+//! | `durability.rs` | acknowledgements, `WAIT`, `WAITAOF`, reads in a cluster | `lost-write`, `wait-broken`, `unproved-reply` |
 //! | `session.rs` | connections, client caches | `false-refusal`, `lost-reply`, `stale-cache` |
 //! | `messages.rs` | subscriptions | `messages-apart`, `lost-message` |
-//! | `rights.rs` | ACL permissions | `wrong-rights` |
+//! | `acl.rs` | ACL permissions | `wrong-rights` |
 //! | `errors.rs` | the kind of an error | |
 //!
 //! **Limits:** the only script that may write is [`SCRIPT`]. The names of keyspace events are taken from the server.
 
+mod acl;
 mod batch;
 mod content;
+mod durability;
 pub(crate) mod errors;
 mod history;
 mod laws;
 mod messages;
-mod promises;
 mod reference;
-mod rights;
 mod session;
 mod waiters;
 mod watches;
 
 pub(crate) use content::{Content, read_content};
-pub(crate) use promises::SYNCED_NS;
+pub(crate) use durability::SYNCED_NS;
 pub(crate) use reference::DATABASES;
 
 use super::evidence::Time;
@@ -115,7 +115,7 @@ pub(crate) struct ServerModel {
     reference: reference::Reference,
     history: history::WriteHistory,
     /// The data, by node and group.
-    copies: BTreeMap<(u8, usize), promises::DataCopy>,
+    copies: BTreeMap<(u8, usize), durability::DataCopy>,
     /// The moment of the last message from another node, by node and group.
     answered: BTreeMap<(u8, usize), Time>,
     /// The acknowledged writes, by group.
@@ -151,7 +151,7 @@ pub(crate) struct ServerModel {
     /// The moment of the last reply to a `CLIENT UNPAUSE`.
     unpaused: Time,
     posts: Vec<messages::Publication>,
-    rights: rights::AclUsers,
+    rights: acl::AclUsers,
 }
 
 impl ServerModel {
@@ -201,7 +201,7 @@ impl ServerModel {
         Ok(())
     }
 
-    fn copy(&mut self, place: Place) -> &mut promises::DataCopy {
+    fn copy(&mut self, place: Place) -> &mut durability::DataCopy {
         self.copies.entry((place.node, place.group)).or_default()
     }
 

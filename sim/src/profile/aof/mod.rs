@@ -12,17 +12,17 @@
 //! | `process.rs` | one incarnation |
 //! | `client.rs` | one client |
 //! | `reader.rs` | cursors, followers, read-only openings |
-//! | `remains.rs` | the remaining files after the last close |
-//! | `sabotage.rs` | deliberate corruption that verification must detect |
+//! | `leftover_files.rs` | the remaining files after the last close |
+//! | `corruption.rs` | deliberate corruption that verification must detect |
 //! | `shared.rs` | profile-specific state that survives restarts |
 
 pub mod case;
 mod client;
+mod corruption;
 mod generate;
+mod leftover_files;
 mod process;
 mod reader;
-mod remains;
-mod sabotage;
 mod shared;
 
 /// The path of earlier releases.

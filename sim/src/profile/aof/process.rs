@@ -4,7 +4,7 @@ use super::case::{End, Follower, Workload};
 use super::client::Client;
 use super::reader::{self, Reading};
 use super::shared::{Own, Shared, State, latest, retained};
-use super::{Subject, remains, sabotage};
+use super::{Subject, corruption, leftover_files};
 use crate::check::aof_history::{History, Stop, Time};
 use crate::check::aof_record::Stamp;
 use crate::check::aof_recovery::{self, Fault, Recovered, Rules};
@@ -98,13 +98,13 @@ impl common::Subject for Subject {
         append_once_more(shared, &aof);
         shared.verify(&aof, "in the final open");
         // Allow time for the background thread.
-        let due = remains::due(env, shared, &aof);
+        let due = leftover_files::due(env, shared, &aof);
         env.sleep(Duration::from_micros(shared.plan().workload.options.background_us * 40));
-        remains::check_truncated(env, shared, &aof, due);
+        leftover_files::check_truncated(env, shared, &aof, due);
         shared.with(|state| state.finished = true);
         if leave(shared, &aof, true) {
-            remains::check_no_strays(env, shared);
-            sabotage::check_detected(env, shared, &aof);
+            leftover_files::check_no_strays(env, shared);
+            corruption::check_detected(env, shared, &aof);
         }
     }
 

@@ -5,8 +5,8 @@
 
 use super::async_client::{AsyncStep, HeldSnapshot};
 use super::case::{Level, Op, Scan, Write};
-use super::twin::{Change, Opened};
-use super::{Shared, copies, look};
+use super::mirrored_db::{Change, Opened};
+use super::{Shared, backups, read_only};
 use crate::SimEnv;
 use crate::check::history::{Promise, Sight};
 use crate::check::value::{KeyId, Keys, Stamp, StepId, encode};
@@ -78,9 +78,9 @@ impl Client {
                 shared.safe_point(id, "persist", level.promise(), || engine.persist(level.durability()))
             }
             Op::Verify => shared.verify(engine, &format!("in step {id}")),
-            Op::Checkpoint => copies::checkpoint(engine, shared, id),
-            Op::Backup => copies::backup(&self.env, engine, shared, id),
-            Op::Look => look::look(&self.env, shared, id),
+            Op::Checkpoint => backups::checkpoint(engine, shared, id),
+            Op::Backup => backups::backup(&self.env, engine, shared, id),
+            Op::Look => read_only::look(&self.env, shared, id),
             Op::Sleep { us } => self.env.sleep(Duration::from_micros((*us).into())),
         }
     }

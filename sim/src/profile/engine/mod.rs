@@ -11,24 +11,24 @@
 //! | `process.rs` | one incarnation |
 //! | `client.rs` | one client |
 //! | `async_client/` | its steps through `AsyncDb`, with cancellation |
-//! | `copies.rs`, `look.rs` | checkpoints and backups; reading beside the writer |
-//! | `mend.rs` | repair of corrupted checkpoints |
+//! | `backups.rs`, `read_only.rs` | checkpoints and backups; reading beside the writer |
+//! | `repair.rs` | repair of corrupted checkpoints |
 //! | `trials.rs` | expiry under merges, the rate of flushes, and space, in a new database |
 //! | `meta.rs` | one log under many options |
 
 mod async_client;
+mod backups;
 pub mod case;
 mod client;
-mod copies;
 pub(super) mod generate;
-mod look;
-mod mend;
 pub mod meta;
+mod mirrored_db;
 mod mode;
 mod prefixes;
 mod process;
+mod read_only;
+mod repair;
 mod trials;
-mod twin;
 
 /// The path of earlier releases.
 #[doc(hidden)]
@@ -55,9 +55,9 @@ struct Own {
     /// The state that every database has.
     kept: Kept,
     /// Checkpoints and backups that have not been checked yet.
-    copies: Vec<copies::Copy>,
+    copies: Vec<backups::Copy>,
     /// The repair being checked.
-    trial: Option<mend::Trial>,
+    trial: Option<repair::Trial>,
     /// Whether a backup was ever begun.
     backups: bool,
     /// Whether backups before the newest may have been removed.

@@ -4,8 +4,8 @@
 
 use super::case::Workload;
 use super::client::Client;
-use super::twin::{Change, Opened};
-use super::{Own, Shared, State, Subject, async_client, common, copies, meta, trials};
+use super::mirrored_db::{Change, Opened};
+use super::{Own, Shared, State, Subject, async_client, backups, common, meta, trials};
 use crate::check::durability::Content;
 use crate::check::history::{History, Time};
 use crate::check::secrets;
@@ -139,7 +139,7 @@ fn open(env: &SimEnv, shared: &Shared) -> Option<Opened> {
 /// reading fails.
 fn establish(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
     let Some(content) = shared.read_all(env, |backward| read_keyspaces(shared, opened, backward)) else { return false };
-    copies::judge(env, shared);
+    backups::judge(env, shared);
     if shared.failed() {
         return false;
     }

@@ -1,7 +1,7 @@
 //! Corrupted, slow and hung disks. The model keeps checking all replies, and nodes count as healthy only once no
 //! corrupted table remains.
 //!
-//! A fault starts only while all nodes are healthy, so every group retains a healthy replica. `troubles.rs` covers the
+//! A fault starts only while all nodes are healthy, so every group retains a healthy replica. `fault_scenarios.rs` covers the
 //! cases where it does not.
 
 use super::backups::HTTP_FLAG;

@@ -12,13 +12,13 @@ use super::case::{
     Workload,
 };
 use super::commands::{ANYWHERE, IN_CLUSTER, OUTSIDE_CLUSTER};
+use super::conversation::{self, Topic};
 use super::data::COUNTERS;
-use super::draw::RequestGenerator;
 use super::focus::{self, ANY_GROUPS, Focus, Groups};
 use super::kinds::{self, APPLICATIONS, OperationKind, REQUESTS, RequestKind};
+use super::request_generator::RequestGenerator;
 use super::settings::{self, Need};
-use super::talk::{self, Topic};
-use super::{backups, fencing, orders, production};
+use super::{admin_requests, backups, fencing, production};
 use crate::base::chooser::Salted;
 use crate::check::linear::Call;
 use crate::check::server::DATABASES;
@@ -577,7 +577,7 @@ impl Generator {
         if self.topology.is_cluster() && !self.topology.has_one_group() {
             self.draw.tag = self.one_of(&["{a}", "{b}"]);
         }
-        Action::Talk(talk::draw(&mut self.draw, &self.topics, id))
+        Action::Talk(conversation::draw(&mut self.draw, &self.topics, id))
     }
 
     /// Returns the weights of this seed's operations.
@@ -681,9 +681,9 @@ impl Generator {
     /// Returns a failover or shutdown, usually with random options.
     fn failover_or_shutdown(&mut self, kind: OperationKind, plain: Action) -> Vec<Action> {
         let operation = if kind == OperationKind::Failover && !self.one_in(8) {
-            orders::draw_of("failover", &mut self.random)
+            admin_requests::draw_of("failover", &mut self.random)
         } else if kind == OperationKind::Stop && self.focus.is_none() && self.one_in(2) {
-            orders::draw_of("shutdown", &mut self.random)
+            admin_requests::draw_of("shutdown", &mut self.random)
         } else {
             plain
         };
@@ -786,8 +786,10 @@ impl Generator {
                 Action::Arrange(order, self.one_in(2))
             }
             OperationKind::StepClock => Action::StepClock(self.one_of(&[7200, 7200, -7200])),
-            OperationKind::SavingOrder => orders::draw_of(self.one_of(&orders::SAVING), &mut self.random),
-            OperationKind::Orders => orders::draw(&mut self.random),
+            OperationKind::SavingOrder => {
+                admin_requests::draw_of(self.one_of(&admin_requests::SAVING), &mut self.random)
+            }
+            OperationKind::Orders => admin_requests::draw(&mut self.random),
         }
     }
 

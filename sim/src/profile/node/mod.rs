@@ -13,21 +13,21 @@
 //! | `releases.rs` | nodes of earlier releases, and their checker |
 //! | `generate.rs`, `kinds.rs`, `focus.rs` | case generation; step weights for mixed and focused seeds |
 //! | `production.rs` | seeds that reproduce production conditions |
-//! | `draw.rs`, `habits.rs`, `settings.rs` | random requests; aging workloads; random settings |
-//! | `talk.rs`, `commands.rs` | rounds of generated requests; requests with unchecked replies |
+//! | `request_generator.rs`, `aging.rs`, `settings.rs` | random requests; aging workloads; random settings |
+//! | `conversation.rs`, `commands.rs` | rounds of generated requests; requests with unchecked replies |
 //! | `observe.rs` | events for the model, and faults at coverage points |
 //! | `shared.rs` | node state and recorded history |
 //! | `supervisor.rs` | node starts and exits |
 //! | `client.rs` | connections, redirects, and the outcome of a request |
 //! | `data.rs`, `metadata.rs` | application steps on keys; on libraries, users and settings |
-//! | `operator.rs`, `orders.rs` | operator steps; generated admin requests |
+//! | `operator.rs`, `admin_requests.rs` | operator steps; generated admin requests |
 //! | `fencing.rs` | clients that are killed while they write |
 //! | `backups.rs`, `restores.rs` | backups and health checks; restoring a master from backup |
 //! | `disks.rs` | corrupted, slow and hung disks; stopping each node as soon as the previous one is ready |
-//! | `damage.rs` | corruption of arbitrary files |
+//! | `corruption.rs` | corruption of arbitrary files |
 //! | `bounds.rs` | continuous load and data churn |
-//! | `troubles.rs` | correlated and transient faults |
-//! | `strangers.rs` | impostors on cluster links |
+//! | `fault_scenarios.rs` | correlated and transient faults |
+//! | `impostors.rs` | impostors on cluster links |
 //! | `healing.rs`, `drills.rs` | checks and operator drills after the last fault |
 //! | `drive.rs` | the run |
 //!
@@ -35,9 +35,9 @@
 //! |---|---|---|
 //! | backup consistency | `check/cut.rs` | `backup-gap` |
 //! | probes, the bound of `everysec` | `disks.rs` | `false-readiness`, `unsynced-too-long` |
-//! | automatic repairs | `troubles.rs`, `restores.rs` | `data-given-up` |
+//! | automatic repairs | `fault_scenarios.rs`, `restores.rs` | `data-given-up` |
 //! | space and memory | `bounds.rs` | `unbounded` |
-//! | links | `strangers.rs` | `stranger-admitted` |
+//! | links | `impostors.rs` | `stranger-admitted` |
 //! | restores | `backups.rs` | `lost-backup` |
 //! | registers | `check/register.rs`, `metadata.rs` | `stale-metadata`, `lost-setting` |
 //! | leases on the metadata, its version | `check/metadata.rs`, `releases.rs` | `stale-metadata`, `old-node-misreads` |
@@ -47,37 +47,37 @@
 //! **Limits:** the worker threads of tokio, the kernel's TCP, Unix sockets and the TLS port are left to
 //! `tests/it`.
 
+mod admin_requests;
+mod aging;
 mod backups;
 mod bounds;
 pub mod case;
 mod client;
 mod commands;
-mod damage;
+mod conversation;
+mod corruption;
 mod data;
 mod disks;
-mod draw;
 mod drills;
 mod drive;
+mod fault_scenarios;
 mod fencing;
 mod focus;
 mod generate;
-mod habits;
 mod healing;
+#[cfg(target_os = "linux")]
+mod impostors;
 mod kinds;
 mod metadata;
 mod observe;
 mod operator;
-mod orders;
 mod production;
 mod releases;
+mod request_generator;
 mod restores;
 mod settings;
 mod shared;
-#[cfg(target_os = "linux")]
-mod strangers;
 mod supervisor;
-mod talk;
-mod troubles;
 
 #[doc(hidden)]
 pub use crate::runtime::server_program::Program;

@@ -4,10 +4,10 @@
 
 use super::case::{ALL_NODES, Blow, MASTER, Strike};
 use super::client::Client;
+use super::conversation;
+use super::fault_scenarios::check_discard;
 use super::shared::{Shared, now_ns, world};
-use super::talk;
-use super::troubles::check_discard;
-use super::{bounds, fencing, orders, releases, restores};
+use super::{admin_requests, bounds, fencing, releases, restores};
 use crate::check::server::{CheckResult, Content, Place, read_content};
 use crate::runtime::exemptions::{Cause, Lasts, Nodes, excuse};
 use crate::runtime::scheduler::Process;
@@ -75,7 +75,7 @@ pub(super) fn install(shared: Shared, outside: SimEnv) {
         } else if let Some(event) = event.downcast_ref::<GateEvent>() {
             releases::on_gate_event(&shared, node, *event);
         } else if let Some((host, _)) = event.downcast_ref::<(String, u16)>() {
-            report(orders::check_successor(&shared, node, host));
+            report(admin_requests::check_successor(&shared, node, host));
         } else if let Some(databases) = event.downcast_ref::<Arc<Databases<SimEnv>>>() {
             databases.set_observer(on_event);
             shared.node(node, |of| of.databases.push(Arc::downgrade(databases)));
@@ -228,7 +228,7 @@ pub(super) fn write_concurrently(shared: &Shared, outside: &SimEnv) {
     let db = if shared.with(|state| state.model.groups) == 1 { bits / 2 % 2 } else { 0 };
     let mut client = Client::new(outside, shared, u8::MAX - 1);
     outside.spawn_local("client at a mark", move || {
-        client.talk(client.shared.pick(MASTER), &talk::burst(db));
+        client.talk(client.shared.pick(MASTER), &conversation::burst(db));
         client.shared.with(|state| state.has_burst = false);
     });
 

@@ -3,9 +3,9 @@
 //! Operators follow one rule that any cluster needs to avoid data loss: they destroy a directory only while all
 //! replicas are complete, and remove no other node until that is true again.
 
+use super::admin_requests::FailoverOrder;
 use super::case::{ALL_NODES, Metadata, Stop, Topology};
 use super::client::{Client, NO_CONNECTION, Outcome, command, count_field, field};
-use super::orders::FailoverOrder;
 use super::shared::{Origin, now_ns, ns_after, world};
 use super::supervisor::{DUMPS, PORT, RENEWAL_MS, add_node, host_of};
 use crate::profile::steps::StepId;

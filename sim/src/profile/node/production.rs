@@ -6,9 +6,9 @@
 //! | state | [`Trouble`] | checked in |
 //! |---|---|---|
 //! | never idle | `Turnover`; any other one in a third of the runs | `bounds.rs` |
-//! | one fault at all nodes at once | `ReadErrors`, `Unreadable`, `Rot`, `Import`, `HangingSyncs`, `FullDisks`, `TwoDamaged` | `troubles.rs` |
-//! | a transient fault | `ReadErrors`, `Unreadable`, `GarbledReads`, `HangingSyncs`, `FullDisks` | `troubles.rs` |
-//! | reads hang while syncs work | `HangingReads` | `troubles.rs` |
+//! | one fault at all nodes at once | `ReadErrors`, `Unreadable`, `Rot`, `Import`, `HangingSyncs`, `FullDisks`, `TwoDamaged` | `fault_scenarios.rs` |
+//! | a transient fault | `ReadErrors`, `Unreadable`, `GarbledReads`, `HangingSyncs`, `FullDisks` | `fault_scenarios.rs` |
+//! | reads hang while syncs work | `HangingReads` | `fault_scenarios.rs` |
 //! | an older release returns or joins | `FormerRelease` | `releases.rs` |
 //! | a master restores a backup beside a newer replica | `RestoredMaster`, `LostVolume` | `restores.rs` |
 

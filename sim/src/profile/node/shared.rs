@@ -2,10 +2,10 @@
 //!
 //! The state is confined to the world's OS thread and is never borrowed across an environment call.
 
+use super::admin_requests::FailoverOrder;
 use super::backups::TargetCopy;
 use super::case::{FOLLOWER, MASTER, Metadata, Topology, Workload};
-use super::damage::DamagedFile;
-use super::orders::FailoverOrder;
+use super::corruption::DamagedFile;
 use crate::SimEnv;
 use crate::check::cut::Increment;
 use crate::check::evidence::Time;

@@ -3,7 +3,7 @@
 use super::Program;
 use super::case::{Action, Step, Topology};
 use super::shared::{NodeState, Origin, Shared, now_ns, ns_after, world};
-use super::{damage, releases};
+use super::{corruption, releases};
 use crate::check::server::errors::cause_in;
 use crate::host::name_of;
 use crate::runtime::exemptions::{Cause, DISK, Nodes, count, is_excused, since};
@@ -320,7 +320,7 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
         env.violation("error-without-cause", format!("node {node} exited, and no fault explains it: {why}"));
     }
 
-    damage::restore_intact_file(shared, node);
+    corruption::restore_intact_file(shared, node);
     shared.node(node, |of| of.last_error = Some(why));
     RESTART_MS
 }

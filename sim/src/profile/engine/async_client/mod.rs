@@ -13,8 +13,8 @@ pub(super) use write::{cancel_close, close};
 
 use super::Shared;
 use super::case::{Op, Step, Workload};
+use super::mirrored_db::Opened;
 use super::mode::StepMode;
-use super::twin::Opened;
 use crate::SimEnv;
 use crate::base::chooser::Salted;
 use crate::check::history::Promise;

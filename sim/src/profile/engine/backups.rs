@@ -8,9 +8,9 @@
 //! **Tripped by** `checkpoint_without_log`, `checkpoint_current_first`, `checkpoint_copy_not_synced`,
 //! `backup_manifest_first`, `backup_table_not_synced`.
 
+use super::mirrored_db::Opened;
 use super::process::read_keyspaces;
-use super::twin::Opened;
-use super::{Shared, mend};
+use super::{Shared, repair};
 use crate::SimEnv;
 use crate::check::durability::Content;
 use crate::check::history::{Sight, Time, View};
@@ -165,13 +165,13 @@ fn check_checkpoint(env: &SimEnv, shared: &Shared, copy: &Copy) {
     let entries = env.disk().list(&dir).unwrap_or_default();
     let has = |name: &str| entries.iter().any(|entry| entry.name == name);
     // A checkpoint under repair was whole before, and may lack its CURRENT since.
-    let is_changed = mend::is_changed(shared, copy.step);
+    let is_changed = repair::is_changed(shared, copy.step);
     let is_whole = is_changed || copy.made.is_some() || (has("CURRENT") && !has("INCOMPLETE"));
     if is_whole && !is_changed {
         check_one(env, shared, copy, |_| read(env, shared, copy, &dir));
     }
     if is_whole && !shared.failed() {
-        mend::judge(env, shared, copy.step, &dir);
+        repair::judge(env, shared, copy.step, &dir);
     }
 }
 

@@ -3,7 +3,7 @@
 //! Each seed uses only a few commands, keys and arguments, so that requests collide and repeat the same pattern for a
 //! long time. Half of the seeds switch to other commands after a few conversations.
 
-use super::habits::{self, AGING_WORKLOADS, AgingWorkload};
+use super::aging::{self, AGING_WORKLOADS, AgingWorkload};
 use crate::base::chooser::Salted;
 use crate::runtime::server_program::specs;
 use aidb::command::registry::syntax::{Argument, Kind};
@@ -196,7 +196,7 @@ impl RequestGenerator {
             && let Some(aging_workload) = self.aging_workload
             && !self.random.one_in(8)
         {
-            return habits::draw(aging_workload, self.tag, &mut self.random);
+            return aging::draw(aging_workload, self.tag, &mut self.random);
         }
 
         let spec = self.find_command(50, |spec| spec.has(flags)).unwrap_or(self.commands[0]);

@@ -6,7 +6,7 @@
 
 use super::case::{Round, Talk};
 use super::client::{Client, Command, Connection, command, deadline};
-use super::draw::RequestGenerator;
+use super::request_generator::RequestGenerator;
 use super::settings;
 use super::supervisor::PORT;
 use crate::check::server::SCRIPT;
