@@ -16,7 +16,7 @@
 //! operating system before it is acknowledged, and under `always` it also reaches the disk. [`Server::stop`] lets
 //! sessions send their pending replies, then syncs and closes the storage. **Tripped by** `cmd_reply_before_sync`.
 //! **Checked by** `blocking_or_long_work_does_not_stall_other_tasks`, `acknowledged_writes_survive_under_everysec` and
-//! `sim/src/check/server/promises.rs`.
+//! `sim/src/check/server/durability.rs`.
 //!
 //! **API boundary:** the server reaches tasks, timers and sockets only through `host.rs`.
 

@@ -42,12 +42,16 @@ pub fn check(backup: &Backup, increments: &[Increment]) -> Result<(), String> {
     let (held, lacking): (Vec<&Increment>, Vec<_>) =
         known.partition(|write| backup.counters[&write.group] >= write.value);
     let Some(first) = lacking.into_iter().min_by_key(|write| write.answered) else { return Ok(()) };
-    let gap = format!("a backup is missing increment {} of group {}, which was acknowledged before", first.value, first.group);
+    let gap = format!(
+        "a backup is missing increment {} of group {}, which was acknowledged before",
+        first.value, first.group
+    );
     match held.into_iter().find(|write| first.answered < write.called) {
         _ if first.answered < backup.began => Err(format!("{gap} the backup began")),
-        Some(later) => {
-            Err(format!("{gap} increment {} of group {} was sent; the backup contains the later one", later.value, later.group))
-        }
+        Some(later) => Err(format!(
+            "{gap} increment {} of group {} was sent; the backup contains the later one",
+            later.value, later.group
+        )),
         None => Ok(()),
     }
 }

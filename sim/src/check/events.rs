@@ -105,7 +105,10 @@ fn check(events: &[Event], statistics: &Statistics) -> Result<(), String> {
             _ => false,
         };
         if !good {
-            return Err(format!("event {at}, {event:?}, is inconsistent with the preceding events: {:?}", &events[..at]));
+            return Err(format!(
+                "event {at}, {event:?}, is inconsistent with the preceding events: {:?}",
+                &events[..at]
+            ));
         }
     }
 

@@ -54,7 +54,7 @@ impl MetadataLeases {
             let acknowledged = self.acknowledged.get(cluster).copied().unwrap_or(0);
             if *revision < acknowledged && clock_ns(*node) < *until_ns {
                 return Err(format!(
-                    "a lease holder is missing an acknowledged change; node {node} has revision {revision}, not {acknowledged}"
+                    "a lease holder missed an acknowledged change; node {node} is at {revision}, not {acknowledged}"
                 ));
             }
         }

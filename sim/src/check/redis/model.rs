@@ -217,7 +217,8 @@ pub fn run(model: &mut Model, db: usize, call: Call<'_>) -> Reply {
         .or_else(|| geo::run(&mut model[db], &name, call))
         .or_else(|| sketch::run(&mut model[db], &name, call))
         .or_else(|| keys::run(model, db, &name, call));
-    done.unwrap_or_else(|| panic!("the model does not implement {name}")).unwrap_or_else(|code| Reply::Error(code.into()))
+    done.unwrap_or_else(|| panic!("the model does not implement {name}"))
+        .unwrap_or_else(|code| Reply::Error(code.into()))
 }
 
 /// Removes the keys and hash fields that have expired by `now_ms`. A hash without fields stays until a command reads

@@ -51,7 +51,9 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
 /// # Panics
 /// The case belongs to another profile, or this system does not support clusters.
 pub fn run(case: &Case) -> Run {
-    let Workload::Cluster(workload) = &case.workload else { panic!("unexpected workload for profile {}", case.profile) };
+    let Workload::Cluster(workload) = &case.workload else {
+        panic!("unexpected workload for profile {}", case.profile)
+    };
     if workload.needs_server() {
         return super::node::run(case);
     }

@@ -1,8 +1,8 @@
 //! Corrupted, slow and hung disks. The model keeps checking all replies, and nodes count as healthy only once no
 //! corrupted table remains.
 //!
-//! A fault starts only while all nodes are healthy, so every group retains a healthy replica. `fault_scenarios.rs` covers the
-//! cases where it does not.
+//! A fault starts only while all nodes are healthy, so every group retains a healthy replica. `fault_scenarios.rs`
+//! covers the cases where it does not.
 
 use super::backups::HTTP_FLAG;
 use super::case::{Action, DiskFault, Flag, MASTER, Op, Step, Stop, Topology, Trouble, Workload};

@@ -602,8 +602,8 @@ impl MapClient {
         Ok(())
     }
 
-    /// Takes up to `count` changes from the node's watch, unless another client uses that. With `restarts_watch`, a new watch
-    /// goes on from the revision of the last one.
+    /// Takes up to `count` changes from the node's watch, unless another client uses that. With `restarts_watch`, a new
+    /// watch goes on from the revision of the last one.
     fn watch(&self, count: u64, restarts_watch: bool) -> Result<()> {
         let handles = &self.handles;
         if handles.is_watching.replace(true) {
