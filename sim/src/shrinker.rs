@@ -112,19 +112,19 @@ impl<T: Trial> Shrinker<T> {
         loop {
             let before = self.best.clone();
             round(&mut self);
-            if self.best == before || self.is_spent() {
+            if self.best == before || self.is_out_of_budget() {
                 return (self.best, self.runs);
             }
         }
     }
 
-    fn is_spent(&self) -> bool {
+    fn is_out_of_budget(&self) -> bool {
         self.runs >= self.bounds.runs_max || self.start.elapsed() >= self.bounds.time_max
     }
 
     /// Runs a candidate and keeps it if it fails in the same way.
     pub(crate) fn keep(&mut self, candidate: &T) -> bool {
-        if self.is_spent() || *candidate == self.best {
+        if self.is_out_of_budget() || *candidate == self.best {
             return false;
         }
         self.runs += 1;
@@ -145,30 +145,30 @@ impl<T: Trial> Shrinker<T> {
 
     /// Removes parts of a list of the best trial, large ones first; `length` returns its length, `drain` removes a
     /// range.
-    pub(crate) fn remove(&mut self, length: fn(&T) -> usize, drain: fn(&mut T, Range<usize>), aimed: bool) {
+    pub(crate) fn remove(&mut self, length: fn(&T) -> usize, drain: fn(&mut T, Range<usize>), retargeted: bool) {
         parts(length(&self.best), |part| {
             let mut candidate = self.best.clone();
             drain(&mut candidate, part);
-            self.keep(&candidate) || (aimed && self.aim(&candidate))
+            self.keep(&candidate) || (retargeted && self.retarget_crash(&candidate))
         });
     }
 
     /// Tries a candidate with its only crash at each disk operation.
-    fn aim(&mut self, candidate: &T) -> bool {
+    fn retarget_crash(&mut self, candidate: &T) -> bool {
         let FaultPlan::Explicit(events) = &candidate.world().plan else { return false };
         let is_crash = |event: &&FaultEvent| matches!(event.fault, Fault::Crash { .. });
         let (crashes, others): (Vec<&FaultEvent>, Vec<&FaultEvent>) = events.iter().partition(is_crash);
-        let [FaultEvent { at: At::Io(struck), fault: Fault::Crash { power, loss, .. } }] = crashes[..] else {
+        let [FaultEvent { at: At::Io(crash_io), fault: Fault::Crash { power, loss, .. } }] = crashes[..] else {
             return false;
         };
 
-        for io in (0..*struck + 1).rev().take(200) {
+        for io in (0..*crash_io + 1).rev().take(200) {
             for after in [false, true] {
-                let mut aimed = candidate.clone();
+                let mut retargeted = candidate.clone();
                 let crash = FaultEvent { at: At::Io(io), fault: Fault::Crash { power: *power, after, loss: *loss } };
                 let events = others.iter().map(|event| **event).chain([crash]).collect();
-                aimed.world_mut().plan = FaultPlan::Explicit(events);
-                if self.keep(&aimed) {
+                retargeted.world_mut().plan = FaultPlan::Explicit(events);
+                if self.keep(&retargeted) {
                     return true;
                 }
             }

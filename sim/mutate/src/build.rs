@@ -4,7 +4,7 @@
 //! code, and cargo keeps the crates that have succeeded. So the rounds cost no more than checks, and each crate is optimised once.
 
 use crate::copy::Sources;
-use crate::places::Place;
+use crate::places::Site;
 use crate::store::{Draw, Mutant, Store};
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
@@ -115,7 +115,7 @@ fn drop_suspects(mutants: &mut Vec<Mutant>, errors: &[Diagnostic]) -> Result<()>
 
 /// Returns the mutants in the lines of an error. If there are none, returns those in the functions around these lines.
 fn suspects(mutants: &[Mutant], error: &Diagnostic) -> Vec<usize> {
-    let within = |lines: fn(&Place) -> &RangeInclusive<usize>| -> Vec<usize> {
+    let within = |lines: fn(&Site) -> &RangeInclusive<usize>| -> Vec<usize> {
         let named = mutants.iter().filter(|mutant| error.points_to(&mutant.place.file, lines(&mutant.place)));
         named.map(|mutant| mutant.number).collect()
     };

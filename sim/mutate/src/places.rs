@@ -62,7 +62,7 @@ pub enum Change {
 
 /// One possible change of the product.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Place {
+pub struct Site {
     /// The path from the root of the repository.
     pub file: String,
     pub bytes: Range<usize>,
@@ -76,13 +76,13 @@ pub struct Place {
     pub twins_before: usize,
 }
 
-impl Place {
+impl Site {
     /// Returns whether both are the same place, in versions of a file whose other lines may differ.
-    pub fn is_same_as(&self, other: &Place) -> bool {
+    pub fn is_same_as(&self, other: &Site) -> bool {
         self.is_twin_of(other) && self.twins_before == other.twins_before
     }
 
-    fn is_twin_of(&self, other: &Place) -> bool {
+    fn is_twin_of(&self, other: &Site) -> bool {
         self.code == other.code
             && self.change == other.change
             && self.function == other.function
@@ -95,7 +95,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Site {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let change = match self.change {
             Change::NeverTrue | Change::NeverMatches => "never true",
@@ -109,7 +109,7 @@ impl fmt::Display for Place {
 }
 
 /// Returns the places of the library, and perhaps those of the server, in a fixed order.
-pub fn of_product(root: &Path, has_server: bool) -> Result<Vec<Place>> {
+pub fn of_product(root: &Path, has_server: bool) -> Result<Vec<Site>> {
     // Each file comes with the directory of its modules.
     let mut files = vec![("src/lib.rs".to_owned(), "src".to_owned())];
     if has_server {
@@ -139,7 +139,7 @@ pub fn of_product(root: &Path, has_server: bool) -> Result<Vec<Place>> {
 /// The findings in one file.
 #[derive(Default)]
 pub struct Found {
-    pub places: Vec<Place>,
+    pub places: Vec<Site>,
     /// The modules that have files of their own, as paths from the directory of this file's modules.
     modules: Vec<String>,
 }
@@ -177,7 +177,7 @@ impl Search<'_> {
         let bytes = span.byte_range();
         let words: Vec<&str> = self.source[bytes.clone()].split_whitespace().collect();
 
-        let mut place = Place {
+        let mut place = Site {
             file: self.file.to_owned(),
             bytes,
             lines: span.start().line..=span.end().line,

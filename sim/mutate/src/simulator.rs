@@ -12,9 +12,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
 /// How often the limits of a run are checked.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A run hangs if it gets no processor time in so many checks: a minute. A suspended command loses one check only.
-const IDLE_LOOKS_MAX: u32 = 3000;
+const IDLE_POLLS_MAX: u32 = 3000;
 /// A mutant can allocate without end, and must not exhaust the machine.
 const RESIDENT_KIB_MAX: u64 = 3 << 20;
 /// The unit of processor times in `/proc`.
@@ -25,7 +25,7 @@ const STOP_SIGNALS: [i32; 3] = [1, 2, 15];
 const WHY_CHARS_MAX: usize = 160;
 
 /// The end of a run.
-pub enum Ending {
+pub enum RunOutcome {
     Passed {
         hash: String,
     },
@@ -64,7 +64,7 @@ impl Simulator {
     }
 
     /// Runs a seed for at most `limit`. Returns its end and its processor time.
-    pub fn run(&mut self, profile: &str, seed: u64, limit: Duration) -> Result<(Ending, Duration)> {
+    pub fn run(&mut self, profile: &str, seed: u64, limit: Duration) -> Result<(RunOutcome, Duration)> {
         let before = self.cost;
         // If the process has died, the end of its output shows that.
         let _ = self.requests.write_all(format!("{profile} {seed}\n").as_bytes());
@@ -72,18 +72,18 @@ impl Simulator {
         Ok((ending, self.cost - before))
     }
 
-    fn await_ending(&mut self, cost_max: Duration) -> Result<Ending> {
-        let failed = |why: &str| Ok(Ending::Failed { why: why.chars().take(WHY_CHARS_MAX).collect() });
+    fn await_ending(&mut self, cost_max: Duration) -> Result<RunOutcome> {
+        let failed = |why: &str| Ok(RunOutcome::Failed { why: why.chars().take(WHY_CHARS_MAX).collect() });
         let mut idle_looks = 0;
         loop {
-            let answer = self.answers.recv_timeout(LOOK);
+            let answer = self.answers.recv_timeout(POLL_INTERVAL);
             let cost = self.read_cost()?;
             idle_looks = if cost == self.cost { idle_looks + 1 } else { 0 };
             self.cost = cost;
 
             match answer {
                 Ok(line) => match line.split_once(' ') {
-                    Some(("passed", hash)) => return Ok(Ending::Passed { hash: hash.to_owned() }),
+                    Some(("passed", hash)) => return Ok(RunOutcome::Passed { hash: hash.to_owned() }),
                     Some(("failed", why)) => return failed(why),
                     // Other lines are output of the product.
                     _ => {}
@@ -92,7 +92,7 @@ impl Simulator {
                 Err(RecvTimeoutError::Timeout) => {}
             }
 
-            if cost > cost_max || idle_looks > IDLE_LOOKS_MAX {
+            if cost > cost_max || idle_looks > IDLE_POLLS_MAX {
                 return failed("hangs");
             }
             if self.read_resident_kib()? > RESIDENT_KIB_MAX {

@@ -8,7 +8,7 @@
 //! | `surveys/PROFILE.json` | the seeds of a profile, and the mutants that each reaches |
 //! | `verdicts/NUMBER.json` | the last verdict of a mutant |
 
-use crate::places::Place;
+use crate::places::Site;
 use anyhow::{Context, Result, ensure};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -49,7 +49,7 @@ impl Draw {
 #[derive(Serialize, Deserialize)]
 pub struct Mutant {
     pub number: usize,
-    pub place: Place,
+    pub place: Site,
 }
 
 /// The runs of one profile with no switch on.

@@ -5,7 +5,7 @@
 //!
 //! **Limit:** code that runs once in a process, such as the building of a table, counts as reached by one seed of each profile.
 
-use crate::simulator::{Ending, Simulator};
+use crate::simulator::{RunOutcome, Simulator};
 use crate::store::{Draw, PROFILES, Store, Survey, SurveyedSeed, Verdict};
 use anyhow::{Context, Result, ensure};
 use std::collections::VecDeque;
@@ -19,7 +19,7 @@ const SURVEY_RUN_MAX: Duration = Duration::from_secs(180);
 /// The survey gives up on a profile if so many seeds fail before one passes.
 const FIRST_FAILURES_MAX: usize = 20;
 /// Profile `node` has the runs of `redis` and `replica` among its own. So each profile gets a range of seeds of this length.
-const SEEDS_OF_PROFILE: u64 = 1_000_000;
+const SEEDS_PER_PROFILE: u64 = 1_000_000;
 /// A mutant hangs if a run takes so many times as long as in the survey, and the time for the whole mutant on top.
 const SLOWDOWN_MAX: u32 = 10;
 
@@ -67,19 +67,19 @@ fn survey(store: &Store, draw: &Draw, profile: &str, budget: Duration) -> Result
     let mut simulator = start()?;
     let mut survey =
         Survey { profile: profile.to_owned(), passed: Vec::new(), failed: Vec::new(), cost: Duration::ZERO };
-    let first_seed = PROFILES.iter().take_while(|name| **name != profile).count() as u64 * SEEDS_OF_PROFILE;
+    let first_seed = PROFILES.iter().take_while(|name| **name != profile).count() as u64 * SEEDS_PER_PROFILE;
 
-    for seed in first_seed..first_seed + SEEDS_OF_PROFILE {
+    for seed in first_seed..first_seed + SEEDS_PER_PROFILE {
         let (ending, cost) = simulator.run(profile, seed, SURVEY_RUN_MAX)?;
         match ending {
-            Ending::Passed { hash } => {
+            RunOutcome::Passed { hash } => {
                 hits_file.read_exact_at(&mut hits, 0)?;
                 let reached = (0..hits.len()).filter(|number| hits[*number] != 0).collect();
                 survey.passed.push(SurveyedSeed { seed, hash, cost, reached });
             }
-            Ending::Failed { why } => {
-                let has_hope = !survey.passed.is_empty() || survey.failed.len() < FIRST_FAILURES_MAX;
-                ensure!(has_hope, "all seeds of {profile} fail without a mutant; mend that first. Seed {seed}: {why}");
+            RunOutcome::Failed { why } => {
+                let may_continue = !survey.passed.is_empty() || survey.failed.len() < FIRST_FAILURES_MAX;
+                ensure!(may_continue, "all seeds of {profile} fail without a mutant; mend that first. Seed {seed}: {why}");
                 survey.failed.push((seed, why));
                 simulator = start()?;
             }
@@ -132,8 +132,8 @@ pub fn try_mutant(store: &Store, draw: &Draw, surveys: &[Survey], number: usize,
         queue.cost += run_cost;
 
         match ending {
-            Ending::Passed { hash } => changed_runs += usize::from(hash != surveyed.hash),
-            Ending::Failed { why } => {
+            RunOutcome::Passed { hash } => changed_runs += usize::from(hash != surveyed.hash),
+            RunOutcome::Failed { why } => {
                 return Ok(Verdict::Killed { profile: queue.profile.to_owned(), seed: surveyed.seed, why, cost });
             }
         }

@@ -99,7 +99,7 @@ fn assert_has(text: &str, parts: &[&str]) {
 }
 
 #[test]
-fn each_mutant_meets_its_fate_and_a_new_checker_kills_the_survivor() {
+fn each_mutant_gets_a_verdict_and_a_new_checker_kills_the_survivor() {
     let toy = toy();
     let root = toy.path();
     let drawn = mutate(root, "draw --profile engine").unwrap();
@@ -147,7 +147,7 @@ fn an_error_outside_the_switches_is_shown_and_the_draw_continues_once_it_is_mend
 }
 
 #[test]
-fn wrong_usage_names_the_way_out() {
+fn usage_errors_suggest_a_fix() {
     let toy = toy();
     let cases = [
         ("run", "cargo mutate draw"),

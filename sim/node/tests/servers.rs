@@ -284,7 +284,7 @@ fn step_shows(bug: &str, topology: Topology, more_flags: &[&str], action: &Actio
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn faults_of_disks_show_planted_bugs() {
+fn disk_faults_expose_planted_bugs() {
     let cluster = Topology::Cluster { nodes: 3, groups: 1 };
     let mut missed = vec![
         ("server_everysec_unbounded", Topology::Single, DiskFault::Hang),

@@ -61,10 +61,10 @@ const FAULTS_PART: u64 = 10;
 ///
 /// # Panics
 /// As [`told`].
-pub fn at_each(fault: impl Fn(u64) -> FaultEvent, story: impl Fn(&mut Harness)) -> u64 {
-    let ios = told(Vec::new(), &story).mutating_ios;
+pub fn at_each(fault: impl Fn(u64) -> FaultEvent, scenario: impl Fn(&mut Harness)) -> u64 {
+    let ios = told(Vec::new(), &scenario).mutating_ios;
     for io in sampled(0..ios, FAULTS_PART) {
-        told(vec![fault(io)], &story);
+        told(vec![fault(io)], &scenario);
     }
     ios
 }
@@ -75,8 +75,8 @@ pub fn at_each(fault: impl Fn(u64) -> FaultEvent, story: impl Fn(&mut Harness)) 
 ///
 /// # Panics
 /// As [`told`].
-pub fn crash_at_each(story: impl Fn(&mut Harness)) {
-    let ios = told(Vec::new(), &story).mutating_ios;
+pub fn crash_at_each(scenario: impl Fn(&mut Harness)) {
+    let ios = told(Vec::new(), &scenario).mutating_ios;
     assert!(ios > 5, "the story is too short: {ios} operations");
     for crash in sampled(0..4 * ios, FAULTS_PART) {
         let io = crash / 4;
@@ -86,17 +86,17 @@ pub fn crash_at_each(story: impl Fn(&mut Harness)) {
             0 => FaultEvent::process_crash(io, after),
             _ => FaultEvent::power_loss(io, after, Loss { mode, salt: io }),
         };
-        told(vec![event], &story);
+        told(vec![event], &scenario);
     }
 }
 
 /// Runs one incarnation of the process; returns how it ended and its result, if it returned one.
-pub fn process<T: 'static>(harness: &mut Harness, story: impl FnOnce(&SimEnv) -> T + 'static) -> (Exit, Option<T>) {
-    let given = Rc::new(RefCell::new(None));
-    let mine = Rc::clone(&given);
-    let exit = harness.run_process(move |env| *mine.borrow_mut() = Some(story(&env)));
-    let given = given.borrow_mut().take();
-    (exit, given)
+pub fn process<T: 'static>(harness: &mut Harness, scenario: impl FnOnce(&SimEnv) -> T + 'static) -> (Exit, Option<T>) {
+    let result = Rc::new(RefCell::new(None));
+    let mine = Rc::clone(&result);
+    let exit = harness.run_process(move |env| *mine.borrow_mut() = Some(scenario(&env)));
+    let result = result.borrow_mut().take();
+    (exit, result)
 }
 
 /// Disables all faults, runs the process once and returns its result. Use this to inspect a scenario's final state on a
@@ -104,11 +104,11 @@ pub fn process<T: 'static>(harness: &mut Harness, story: impl FnOnce(&SimEnv) ->
 ///
 /// # Panics
 /// If the closure fails or does not finish.
-pub fn healed<T: 'static>(harness: &mut Harness, story: impl FnOnce(&SimEnv) -> aidb::Result<T> + 'static) -> T {
+pub fn healed<T: 'static>(harness: &mut Harness, scenario: impl FnOnce(&SimEnv) -> aidb::Result<T> + 'static) -> T {
     harness.set_faults(false);
     harness.set_crashes(false);
-    let (exit, given) = process(harness, story);
-    given
+    let (exit, result) = process(harness, scenario);
+    result
         .unwrap_or_else(|| panic!("nothing kills it, and it ended so: {exit:?}"))
         .unwrap_or_else(|error| panic!("it does not open: {error}"))
 }

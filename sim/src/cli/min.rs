@@ -45,7 +45,7 @@ impl Command {
             "{} runs: {} steps of {} clients became {} of {}",
             runs, before.steps, before.clients, after.steps, after.clients
         );
-        tell(&small, "  ", usize::MAX);
+        print_details(&small, "  ", usize::MAX);
         match &small.violation {
             Some(violation) => println!("{violation}\n  case:    {}", path.display()),
             None => report(&small),
@@ -55,7 +55,7 @@ impl Command {
 }
 
 /// Prints the faults, steps and schedule of a case, unless they are more than `lines_max`.
-pub(super) fn tell(case: &Case, indent: &str, lines_max: usize) {
+pub(super) fn print_details(case: &Case, indent: &str, lines_max: usize) {
     let mut lines = case.workload.lines();
     if let FaultPlan::Explicit(events) = &case.world.plan {
         lines.splice(0..0, events.iter().map(ToString::to_string));

@@ -144,7 +144,7 @@ fn duration(text: &str) -> Result<Duration, String> {
 
 /// Runs the command line.
 pub fn main() -> ExitCode {
-    end_quietly_with_the_reader();
+    exit_on_broken_pipe();
     let command = Cli::parse().command;
     let result = delegate::if_needed().and_then(|()| match command {
         Command::Run(command) => command.run(),
@@ -173,7 +173,7 @@ pub fn main() -> ExitCode {
 }
 
 /// Ends the program silently when its output is closed, as in `sim trace 1 | head`.
-fn end_quietly_with_the_reader() {
+fn exit_on_broken_pipe() {
     let before = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         let message = panic.payload().downcast_ref::<String>();

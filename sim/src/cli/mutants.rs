@@ -7,9 +7,9 @@ use crate::profile::Profile;
 use clap::Args;
 
 /// A profile, and the planted bugs that only it can reach.
-type Beside = (Profile, &'static [(&'static str, &'static str)]);
+type ProfileBugs = (Profile, &'static [(&'static str, &'static str)]);
 
-const BESIDE: &[Beside] = &[(Profile::Aof, aidb::aof::STORE_PLANTED_BUGS), (Profile::Txn, aidb::lsm::TXN_PLANTED_BUGS)];
+const OTHER_PROFILES: &[ProfileBugs] = &[(Profile::Aof, aidb::aof::STORE_PLANTED_BUGS), (Profile::Txn, aidb::lsm::TXN_PLANTED_BUGS)];
 
 /// Switch each planted bug on and count the seeds until a checker notices
 ///
@@ -34,8 +34,8 @@ impl Command {
     pub(crate) fn run(self) -> Result<bool, String> {
         let mut bugs = self.common.profile.planted_bugs();
         // Bugs that only another profile reaches are planted there.
-        let beside: &[Beside] = if self.common.profile == Profile::Engine { BESIDE } else { &[] };
-        bugs.extend(beside.iter().flat_map(|(_, bugs)| *bugs));
+        let other_profiles: &[ProfileBugs] = if self.common.profile == Profile::Engine { OTHER_PROFILES } else { &[] };
+        bugs.extend(other_profiles.iter().flat_map(|(_, bugs)| *bugs));
         if let Some(name) = self.names.iter().find(|name| !bugs.iter().any(|(known, _)| known == name)) {
             return Err(format!("there is no planted bug '{name}'; `sim mutants --list` names them"));
         }
@@ -48,12 +48,12 @@ impl Command {
         }
 
         let campaign = self.effort.campaign(std::collections::BTreeSet::new());
-        let mut found = mutants(&campaign, self.common.profile, &self.names, self.seeds, &tell);
+        let mut found = mutants(&campaign, self.common.profile, &self.names, self.seeds, &print_details);
         let wanted = |name: &&str| self.names.is_empty() || self.names.iter().any(|wanted| wanted == name);
-        for (profile, bugs) in beside {
+        for (profile, bugs) in other_profiles {
             let names: Vec<String> = bugs.iter().map(|(name, _)| *name).filter(wanted).map(str::to_owned).collect();
             if !names.is_empty() {
-                found.extend(mutants(&campaign, *profile, &names, self.seeds, &tell));
+                found.extend(mutants(&campaign, *profile, &names, self.seeds, &print_details));
             }
         }
 
@@ -63,7 +63,7 @@ impl Command {
     }
 }
 
-fn tell(mutant: &Mutant) {
+fn print_details(mutant: &Mutant) {
     match mutant.found.as_ref().and_then(|case| case.violation.as_ref()) {
         Some(violation) => {
             let checker = checker(&violation.kind);

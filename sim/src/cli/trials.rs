@@ -3,7 +3,7 @@
 //! Each input line is `PROFILE SEED`, with the same profile names as `sweep`. Each response is one line, either
 //! `passed HASH` or `failed VIOLATION`.
 
-use super::sweep::Turn;
+use super::sweep::ProfileSeeds;
 use clap::Args;
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ impl Command {
             let (name, seed) = line.split_once(' ').ok_or_else(malformed)?;
             let seed: u64 = seed.parse().map_err(|_| malformed())?;
 
-            let (profile, seeds) = name.parse::<Turn>()?.share(&(seed..seed));
+            let (profile, seeds) = name.parse::<ProfileSeeds>()?.share(&(seed..seed));
             if !profile.can_run() {
                 return Err(format!("profile {profile} needs the program sim-node"));
             }

@@ -59,7 +59,7 @@ impl Faults {
         let ahead_us = if far & 1 == 0 { ahead_us } else { -ahead_us };
         let node = 1 + bits as u8 % nodes;
         let clock =
-            self.strike(at, Fault::Clock { node, drift_ppm, ahead_us }, self.hits(self.config.clock, site, second));
+            self.inject(at, Fault::Clock { node, drift_ppm, ahead_us }, self.hits(self.config.clock, site, second));
         if let Some(Fault::Clock { node, drift_ppm, ahead_us }) = clock {
             self.clocks[usize::from(node)].change(now_ns, drift_ppm, ahead_us);
         }
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_changes_its_speed_goes_on_from_where_it_is() {
+    fn a_clock_is_continuous_across_drift_changes() {
         let mut clock = Clock::default();
         assert_eq!((clock.shows(5_000_000), clock.passes(7)), (5_000_000, 7));
         clock.change(5_000_000, 10_000, 3);

@@ -23,7 +23,7 @@ use aidb::base::hash::hash64;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::mem::discriminant;
-use thread_delay::Behind;
+use thread_delay::ThreadDelays;
 
 /// A probability in parts per million; 0 switches the fault off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -272,7 +272,7 @@ pub enum Fault {
 
 impl Fault {
     /// Returns whether this is a crash that lets the operation take effect.
-    pub(crate) fn strikes_behind(self) -> bool {
+    pub(crate) fn crashes_after_operation(self) -> bool {
         matches!(self, Fault::Crash { after: true, .. } | Fault::Outage { after: true, .. })
     }
 }
@@ -526,9 +526,9 @@ pub(crate) struct Faults {
     remote_ops: u64,
     waits: u64,
     notifications: u64,
-    behind: Behind,
+    thread_delays: ThreadDelays,
     links: network::Links,
-    pause: Option<pause::Coming>,
+    pause: Option<pause::PendingPause>,
     /// By node.
     pub(crate) clocks: Vec<clock::Clock>,
     no_space_until: u64,
@@ -576,20 +576,20 @@ impl Faults {
                 second: site("second"),
                 left: site("left"),
             },
-            behind: Behind::new(config, plan, roll(seed, "behind", 0), explicit.iter().chain(also)),
+            thread_delays: ThreadDelays::new(config, plan, roll(seed, "behind", 0), explicit.iter().chain(also)),
             ..Faults::default()
         }
     }
 
     /// Records that the thread at switch point `point` reads shared state that others may replace meanwhile.
     pub(crate) fn race_at(&mut self, point: u64) {
-        self.behind.race_at(point);
+        self.thread_delays.race_at(point);
     }
 
     /// Returns the delay of a thread at switch point `point`.
     #[inline]
-    pub(crate) fn falls_behind(&mut self, point: u64) -> Option<u64> {
-        let ns = self.behind.at(point)?;
+    pub(crate) fn injected_delay(&mut self, point: u64) -> Option<u64> {
+        let ns = self.thread_delays.at(point)?;
         if !self.faults_on {
             return None;
         }
@@ -611,12 +611,12 @@ impl Faults {
         fault
     }
 
-    /// Fires the fault of the kind of `drawn` that is listed at `at`, or ordered. Without one, it fires `drawn` if the
+    /// Fires the fault of the kind of `generated` that is listed at `at`, or ordered. Without one, it fires `generated` if the
     /// seed `hits`.
-    fn strike(&mut self, at: At, drawn: Fault, hits: bool) -> Option<Fault> {
-        let is_it = |fault: &Fault| discriminant(fault) == discriminant(&drawn);
-        let ordered = self.ordered.take_if(|fault| self.faults_on && is_it(fault));
-        self.listed(at, is_it).or(ordered).or(hits.then_some(drawn)).map(|fault| self.fire(at, fault))
+    fn inject(&mut self, at: At, generated: Fault, hits: bool) -> Option<Fault> {
+        let is_match = |fault: &Fault| discriminant(fault) == discriminant(&generated);
+        let ordered = self.ordered.take_if(|fault| self.faults_on && is_match(fault));
+        self.listed(at, is_match).or(ordered).or(hits.then_some(generated)).map(|fault| self.fire(at, fault))
     }
 
     /// Counts a mutating operation; returns its number, and the crash at it, if any. The caller fires the crash.
@@ -673,14 +673,14 @@ impl Faults {
     pub(crate) fn sync_fail(&mut self, io: u64) -> Option<Fault> {
         let salt = roll_at(self.sites.sync_fail ^ 1, io);
         let hits = self.hits(self.config.sync_fail, self.sites.sync_fail, io);
-        self.strike(At::Io(io), Fault::SyncFail { no_space: salt.is_multiple_of(4), salt }, hits)
+        self.inject(At::Io(io), Fault::SyncFail { no_space: salt.is_multiple_of(4), salt }, hits)
     }
 
     /// Returns the salt of the failure of a write; `io` is its mutating operation.
     pub(crate) fn write_fail(&mut self, io: u64) -> Option<u64> {
-        let drawn = Fault::WriteFail { salt: roll_at(self.sites.write_fail ^ 1, io) };
+        let generated = Fault::WriteFail { salt: roll_at(self.sites.write_fail ^ 1, io) };
         let hits = self.hits(self.config.write_fail, self.sites.write_fail, io);
-        if let Fault::WriteFail { salt } = self.strike(At::Io(io), drawn, hits)? { Some(salt) } else { None }
+        if let Fault::WriteFail { salt } = self.inject(At::Io(io), generated, hits)? { Some(salt) } else { None }
     }
 
     /// Returns the salt of the full-disk episode that contains mutating operation `io`.
@@ -689,9 +689,9 @@ impl Faults {
             return Some(self.no_space_salt.wrapping_add(io));
         }
         let salt = roll_at(self.sites.no_space ^ 1, io);
-        let drawn = Fault::NoSpace { ios: 1 + salt % self.config.no_space_ios_max.max(1), salt };
+        let generated = Fault::NoSpace { ios: 1 + salt % self.config.no_space_ios_max.max(1), salt };
         let hits = self.hits(self.config.no_space, self.sites.no_space, io);
-        let Fault::NoSpace { ios, salt } = self.strike(At::Io(io), drawn, hits)? else { return None };
+        let Fault::NoSpace { ios, salt } = self.inject(At::Io(io), generated, hits)? else { return None };
         self.no_space_until = io + ios;
         self.no_space_salt = salt;
         Some(salt.wrapping_add(io))
@@ -717,7 +717,7 @@ impl Faults {
     pub(crate) fn delay_ns(&mut self, op: u64) -> u64 {
         let ns = 1 + roll_at(self.sites.stall ^ 1, op) % self.config.stall_ns_max.max(1);
         let latency = roll_at(self.sites.latency, op) % self.config.latency_ns_max.max(1);
-        match self.strike(At::Op(op), Fault::Stall { ns }, self.hits(self.config.stall, self.sites.stall, op)) {
+        match self.inject(At::Op(op), Fault::Stall { ns }, self.hits(self.config.stall, self.sites.stall, op)) {
             Some(Fault::Stall { ns }) => latency.saturating_add(ns),
             _ => latency,
         }
@@ -756,7 +756,7 @@ impl Faults {
         let magnitude = 1 + (bits >> 1) % self.config.wall_step_us_max.max(1);
         let micros = if bits & 1 == 0 { magnitude as i64 } else { -(magnitude as i64) };
         let hits = self.hits(self.config.wall_step, self.sites.wall_step, index);
-        let fault = self.strike(At::WallRead(index), Fault::WallStep { micros }, hits)?;
+        let fault = self.inject(At::WallRead(index), Fault::WallStep { micros }, hits)?;
         if let Fault::WallStep { micros } = fault { Some(micros) } else { None }
     }
 
@@ -767,7 +767,7 @@ impl Faults {
         let ns = 1 + roll_at(self.sites.remote[7] ^ 1, op) % self.config.stall_ns_max.max(1);
         let hits = self.hits(self.config.remote_stall, self.sites.remote[7], op);
         let latency = roll_at(self.sites.remote_latency, op) % self.config.remote_latency_ns_max.max(1);
-        match self.strike(At::Remote(op), Fault::RemoteStall { ns }, hits) {
+        match self.inject(At::Remote(op), Fault::RemoteStall { ns }, hits) {
             Some(Fault::RemoteStall { ns }) => (op, latency.saturating_add(ns)),
             _ => (op, latency),
         }

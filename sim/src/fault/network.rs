@@ -31,7 +31,7 @@ pub enum Cut {
 
 impl Cut {
     /// Returns whether frames from `from` to `to` are blocked, in a cluster of `nodes` nodes.
-    fn parts(self, from: u8, to: u8, nodes: u8) -> bool {
+    fn blocks(self, from: u8, to: u8, nodes: u8) -> bool {
         match self {
             Cut::Alone(node) => from == node || to == node,
             Cut::Mute(node) => from == node,
@@ -42,7 +42,7 @@ impl Cut {
         }
     }
 
-    fn drawn(bits: u64, nodes: u8) -> Cut {
+    fn generated(bits: u64, nodes: u8) -> Cut {
         let node = 1 + (bits >> 8) as u8 % nodes;
         let cuts = [
             (Cut::Alone(node), 3),
@@ -124,7 +124,7 @@ impl Faults {
     }
 
     /// Returns the crash of a sender at its next frame on a link, if any. The caller fires it.
-    pub(crate) fn crash_of_sender(&self, link @ (from, to): (u8, u8)) -> Option<(At, Fault)> {
+    pub(crate) fn sender_crash(&self, link @ (from, to): (u8, u8)) -> Option<(At, Fault)> {
         let n = self.links.sent.get(&link).copied().unwrap_or(0);
         let at = At::Frame { from, to, n };
         Some((at, self.crash_at(at, self.sites.crash ^ (u64::from(from) << 8 | u64::from(to)) << 40, n)?))
@@ -158,13 +158,13 @@ impl Faults {
         }
 
         if let Some((end, _)) =
-            self.links.cut.filter(|(end, cut)| between_nodes && second < *end && cut.parts(from, to, nodes))
+            self.links.cut.filter(|(end, cut)| between_nodes && second < *end && cut.blocks(from, to, nodes))
         {
             return held(end * 1_000_000_000 - now_ns + ns).into_iter().collect();
         }
 
         let at = At::Frame { from, to, n };
-        let is_one = |fault: &Fault| match fault {
+        let is_applicable = |fault: &Fault| match fault {
             Fault::FrameLost | Fault::FrameLate { .. } => true,
             Fault::FrameTwice { .. } => between_nodes,
             _ => false,
@@ -175,9 +175,9 @@ impl Faults {
             (self.config.frame_twice, Fault::FrameTwice { ns: late }),
             (self.config.frame_late, Fault::FrameLate { ns: late }),
         ];
-        let fault = self.listed(at, is_one).or_else(|| {
+        let fault = self.listed(at, is_applicable).or_else(|| {
             let hit = |(which, (rate, fault)): (u64, &(_, Fault))| {
-                (is_one(fault) && self.hits(*rate, site ^ (2 + which), n)).then_some(*fault)
+                (is_applicable(fault) && self.hits(*rate, site ^ (2 + which), n)).then_some(*fault)
             };
             (0..).zip(&seeded).find_map(hit)
         });
@@ -194,8 +194,8 @@ impl Faults {
     /// those of them that the caller must kill.
     pub(crate) fn end(&mut self, nodes: u8) -> Vec<u8> {
         let left_max = u32::from(nodes - 1) / 2;
-        let is_one = |fault: &Fault| matches!(fault, Fault::Left { nodes, .. } if nodes.count_ones() <= left_max);
-        let left = self.listed(At::End, is_one).or_else(|| {
+        let is_applicable = |fault: &Fault| matches!(fault, Fault::Left { nodes, .. } if nodes.count_ones() <= left_max);
+        let left = self.listed(At::End, is_applicable).or_else(|| {
             let mut random = Salted::new(self.sites.left);
             let dead = random.below(2) == 0;
             let mut left: u8 = 0;
@@ -227,16 +227,16 @@ impl Faults {
             let at = At::Second(index);
             let bits = roll_at(self.sites.second ^ 1, index);
             let seconds = 1 + (bits >> 32) % self.config.cut_seconds_max.max(1);
-            let cut = Cut::drawn(bits, nodes);
+            let cut = Cut::generated(bits, nodes);
             let hits = self.hits(self.config.cut, self.sites.second, index);
-            if let Some(Fault::Cut { cut, seconds }) = self.strike(at, Fault::Cut { cut, seconds }, hits) {
+            if let Some(Fault::Cut { cut, seconds }) = self.inject(at, Fault::Cut { cut, seconds }, hits) {
                 self.links.cut = Some((index + seconds, cut));
             }
 
             let node = 1 + (bits >> 16) as u8 % nodes;
             let ns = 1 + (bits >> 24) % self.config.frame_late_ns_max.max(1);
             let hits = self.hits(self.config.slow, self.sites.second ^ 2, index);
-            if let Some(Fault::Slow { node, ns, seconds }) = self.strike(at, Fault::Slow { node, ns, seconds }, hits) {
+            if let Some(Fault::Slow { node, ns, seconds }) = self.inject(at, Fault::Slow { node, ns, seconds }, hits) {
                 self.links.slow = Some((index + seconds, node, ns));
             }
             self.begin_pause(index, nodes);
@@ -251,11 +251,11 @@ mod tests {
     use crate::FaultPlan;
 
     #[test]
-    fn a_cut_parts_whom_it_says() {
+    fn each_partition_blocks_the_expected_links() {
         let reached = |cut: Cut, nodes: u8| -> String {
             let pairs =
                 (1..=nodes).flat_map(|from| (1..=nodes).map(move |to| (from, to))).filter(|(from, to)| from != to);
-            let whole = pairs.filter(|(from, to)| !cut.parts(*from, *to, nodes));
+            let whole = pairs.filter(|(from, to)| !cut.blocks(*from, *to, nodes));
             whole.map(|(from, to)| format!("{from}{to}")).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(reached(Cut::Alone(2), 3), "13 31");

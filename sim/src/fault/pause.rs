@@ -11,7 +11,7 @@ const NS_MIN: u64 = 10_000_000;
 
 /// A pause that has not begun.
 #[derive(Debug)]
-pub(super) struct Coming {
+pub(super) struct PendingPause {
     at: At,
     fault: Fault,
     node: u8,
@@ -32,19 +32,19 @@ impl Faults {
             self.hits(self.config.pause, site, second).then_some(Fault::Pause { node, steps, ns: NS_MIN + ns })
         });
         if let Some(fault @ Fault::Pause { node, steps, .. }) = pause {
-            self.pause = Some(Coming { at, fault, node, steps_left: steps });
+            self.pause = Some(PendingPause { at, fault, node, steps_left: steps });
         }
     }
 
     /// Counts a step of `node`; returns the length of the pause that begins there.
     #[inline]
-    pub(crate) fn stands_still(&mut self, node: u8) -> Option<u64> {
-        let coming = self.pause.as_mut().filter(|coming| coming.node == node && self.faults_on)?;
-        if coming.steps_left > 0 {
-            coming.steps_left -= 1;
+    pub(crate) fn pause_at_step(&mut self, node: u8) -> Option<u64> {
+        let pending = self.pause.as_mut().filter(|pending| pending.node == node && self.faults_on)?;
+        if pending.steps_left > 0 {
+            pending.steps_left -= 1;
             return None;
         }
-        let Coming { at, fault, .. } = self.pause.take()?;
+        let PendingPause { at, fault, .. } = self.pause.take()?;
         let Fault::Pause { ns, .. } = self.fire(at, fault) else { unreachable!("made above") };
         Some(ns)
     }

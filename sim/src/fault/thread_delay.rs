@@ -1,4 +1,4 @@
-//! [`Behind`]: stalls a thread between two operations for the duration of a flush or longer.
+//! [`ThreadDelays`]: stalls a thread between two operations for the duration of a flush or longer.
 //!
 //! Random scheduling almost never starves a thread for that long, so some switch points are selected in advance and a
 //! thread that reaches one sleeps there. Stalls are more likely in the middle of a multi-step read of shared state.
@@ -12,25 +12,25 @@ const RACES_ONE_IN: u64 = 4;
 
 /// The switch points that delay a thread, and the delays in nanoseconds.
 #[derive(Debug, Default)]
-pub(crate) struct Behind {
+pub(crate) struct ThreadDelays {
     /// The points listed in the fault plan, the next one last.
     listed: Vec<(u64, u64)>,
     /// The next seeded stall point, or the maximum value if there is none.
     next: u64,
     /// Mean distance between seeded stall points.
-    apart: u64,
+    mean_distance: u64,
     ns_max: u64,
     site: u64,
 }
 
-impl Behind {
+impl ThreadDelays {
     /// Uses the points of the seed, if the world has them, and those of `listed` events.
     pub(crate) fn new<'a>(
         config: &FaultConfig,
         plan: &FaultPlan,
         site: u64,
         listed: impl Iterator<Item = &'a FaultEvent>,
-    ) -> Behind {
+    ) -> ThreadDelays {
         let mut listed: Vec<(u64, u64)> = listed
             .filter_map(|event| match (event.at, event.fault) {
                 (At::Point(at), Fault::Behind { ns }) => Some((at, ns)),
@@ -38,10 +38,10 @@ impl Behind {
             })
             .collect();
         listed.sort_unstable_by_key(|point| Reverse(*point));
-        let has_own = *plan == FaultPlan::Seeded && config.behind.0 > 0;
-        let apart = 1_000_000 / u64::from(config.behind.0.max(1));
-        let mut behind = Behind { listed, next: u64::MAX, apart, ns_max: config.behind_ns_max.max(1), site };
-        if has_own {
+        let is_seeded = *plan == FaultPlan::Seeded && config.behind.0 > 0;
+        let mean_distance = 1_000_000 / u64::from(config.behind.0.max(1));
+        let mut behind = ThreadDelays { listed, next: u64::MAX, mean_distance, ns_max: config.behind_ns_max.max(1), site };
+        if is_seeded {
             behind.next = behind.distance(0);
         }
         behind
@@ -49,7 +49,7 @@ impl Behind {
 
     /// Returns the distance from `point` to the next point of the seed.
     fn distance(&self, point: u64) -> u64 {
-        1 + roll_at(self.site, 2 * point) % (2 * self.apart)
+        1 + roll_at(self.site, 2 * point) % (2 * self.mean_distance)
     }
 
     /// The thread at `point` reads shared state that others may replace meanwhile.

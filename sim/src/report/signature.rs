@@ -13,7 +13,7 @@
 use crate::Violation;
 
 /// Replaces every part that differs from run to run.
-const SOMETHING: &str = "..";
+const PLACEHOLDER: &str = "..";
 
 impl Violation {
     /// Returns a deduplication key: the violation's kind and message without run-specific details.
@@ -51,21 +51,21 @@ fn threads(message: &str) -> String {
 /// Returns the first clause of a text, without the parts that differ.
 fn clause(text: &str) -> String {
     let mut words: Vec<String> = Vec::new();
-    for word in outside(text).split_whitespace() {
+    for word in mask_literals(text).split_whitespace() {
         let bare = word.trim_end_matches([',', ':', '.']);
         let end = if word.ends_with(':') { ":" } else { "" };
         let name = bare.rsplit('/').next().unwrap_or(bare);
         let plain = if bare.contains('/') {
-            name.split(|c: char| c.is_ascii_digit()).filter(|part| !part.is_empty()).collect::<Vec<_>>().join(SOMETHING)
+            name.split(|c: char| c.is_ascii_digit()).filter(|part| !part.is_empty()).collect::<Vec<_>>().join(PLACEHOLDER)
         } else if bare.contains(|c: char| c.is_ascii_digit()) || matches!(bare, "" | "None" | "Some" | "nothing") {
-            SOMETHING.to_owned()
+            PLACEHOLDER.to_owned()
         } else {
             bare.to_owned()
         };
         let word = plain + end;
 
         // A list of values is one value.
-        if !(word.starts_with(SOMETHING) && words.last().is_some_and(|last| last == SOMETHING)) {
+        if !(word.starts_with(PLACEHOLDER) && words.last().is_some_and(|last| last == PLACEHOLDER)) {
             words.push(word);
         } else if !end.is_empty() {
             words.pop();
@@ -76,7 +76,7 @@ fn clause(text: &str) -> String {
 }
 
 /// Returns the first clause with a placeholder for each quoted text and each pair of brackets.
-fn outside(text: &str) -> String {
+fn mask_literals(text: &str) -> String {
     let mut out = String::new();
     let mut depth = 0_u32;
     let mut quoted = false;
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn other_causes_have_others() {
+    fn different_causes_have_different_signatures() {
         let damage = |what| signature("error-without-cause", &format!("open failed, and no fault explains it: {what}"));
         assert_ne!(damage("corruption in /db/000006.sst at offset 0: the table is missing"), damage("no space"));
         assert_ne!(signature("panic", "boom at src/a.rs:1"), signature("panic", "boom at src/a.rs:2"));

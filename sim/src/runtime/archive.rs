@@ -29,7 +29,7 @@ use std::ops::Range;
 
 /// A request that was reported as failed and still has its effect later.
 #[derive(Clone, Debug)]
-enum Late {
+enum DelayedRequest {
     Put(String, Vec<u8>),
     Delete(String),
 }
@@ -39,14 +39,14 @@ enum Late {
 pub(crate) struct ArchiveState {
     objects: BTreeMap<String, Vec<u8>>,
     /// Each with the operation before which it lands.
-    late: Vec<(u64, Late)>,
+    late: Vec<(u64, DelayedRequest)>,
     /// Objects of puts that landed after they were reported as failed.
     landed_late: BTreeSet<String>,
 }
 
 impl ArchiveState {
     /// Applies every late request that is due at operation `op`; returns how many had an effect.
-    fn land(&mut self, op: u64) -> u64 {
+    fn apply_delayed(&mut self, op: u64) -> u64 {
         let due: Vec<_> = self.late.extract_if(.., |(at, _)| *at <= op).collect();
         let count = due.len() as u64;
         for (_, late) in due {
@@ -55,20 +55,20 @@ impl ArchiveState {
         count
     }
 
-    fn apply(&mut self, late: Late) {
+    fn apply(&mut self, late: DelayedRequest) {
         match late {
-            Late::Put(key, bytes) => {
+            DelayedRequest::Put(key, bytes) => {
                 self.landed_late.insert(key.clone());
                 self.objects.entry(key).or_insert(bytes);
             }
-            Late::Delete(key) => {
+            DelayedRequest::Delete(key) => {
                 self.objects.remove(&key);
             }
         }
     }
 
     /// Applies the permanent effect of a fault on an object.
-    fn meet(&mut self, key: &str, fault: Option<Fault>) {
+    fn apply_fault(&mut self, key: &str, fault: Option<Fault>) {
         match fault {
             Some(Fault::RemoteGone) => {
                 self.objects.remove(key);
@@ -114,7 +114,7 @@ fn operate<S, T>(
     key: &str,
     prepare: impl FnOnce() -> Result<S>,
     effect: impl FnOnce(&mut ArchiveState, &S, Option<Fault>) -> Result<T>,
-    late: impl FnOnce(S) -> Option<Late>,
+    late: impl FnOnce(S) -> Option<DelayedRequest>,
 ) -> Result<T> {
     let (world, me) = match caller() {
         Caller::Outside | Caller::Dying => return Err(failed(kind, key, "the process is gone")),
@@ -136,7 +136,7 @@ fn operate<S, T>(
         world.block_for(me, delay, Reason::Archive);
     }
 
-    world.land(op);
+    world.apply_delayed(op);
     let exists = world.archive.borrow().objects.contains_key(key);
     let fault = world.core.borrow_mut().faults.remote(op, kind, exists);
     world.core.borrow_mut().trace_faults();
@@ -149,7 +149,7 @@ fn operate<S, T>(
         return Err(failed(kind, key, "no answer"));
     }
 
-    crash_if(&world, crash, |fault| !fault.strikes_behind());
+    crash_if(&world, crash, |fault| !fault.crashes_after_operation());
     let result = match fault {
         Some(Fault::RemoteFail) => Err(failed(kind, key, "service unavailable")),
         _ => effect(&mut world.archive.borrow_mut(), &sent, fault),
@@ -185,8 +185,8 @@ fn damage(bytes: &mut Vec<u8>, salt: u64) {
 
 impl World {
     /// Applies the late requests that are due at operation `op` of the archive.
-    fn land(&self, op: u64) {
-        let landed = self.archive.borrow_mut().land(op);
+    fn apply_delayed(&self, op: u64) {
+        let landed = self.archive.borrow_mut().apply_delayed(op);
         if landed > 0 {
             self.core.borrow_mut().event_named(Event::Remote, 0, landed, || format!("{landed} land late"));
         }
@@ -206,7 +206,7 @@ impl SimArchive {
 
     /// Applies all late requests.
     pub fn land_all(self) {
-        self.with(|state| state.land(u64::MAX));
+        self.with(|state| state.apply_delayed(u64::MAX));
     }
 
     /// Stores an object out of band, replacing any existing one.
@@ -265,12 +265,12 @@ impl ArchiveStorage for SimArchive {
             state.objects.insert(key.to_owned(), stored);
             Ok(PutOutcome::Created)
         };
-        operate(RemoteOp::Put, key, read, put, |bytes| Some(Late::Put(key.to_owned(), bytes)))
+        operate(RemoteOp::Put, key, read, put, |bytes| Some(DelayedRequest::Put(key.to_owned(), bytes)))
     }
 
     fn head(&self, key: &str) -> Result<Option<u64>> {
         let head = |state: &mut ArchiveState, (): &(), fault: Option<Fault>| {
-            state.meet(key, fault);
+            state.apply_fault(key, fault);
             Ok(state.objects.get(key).map(|bytes| bytes.len() as u64))
         };
         operate(RemoteOp::Head, key, || Ok(()), head, |()| None)
@@ -278,7 +278,7 @@ impl ArchiveStorage for SimArchive {
 
     fn read(&self, key: &str, range: Range<u64>) -> Result<Vec<u8>> {
         let read = |state: &mut ArchiveState, (): &(), fault: Option<Fault>| {
-            state.meet(key, fault);
+            state.apply_fault(key, fault);
             let bytes = state.objects.get(key).ok_or_else(|| absent(key))?;
             let part = bytes.get(range.start as usize..range.end as usize);
             part.map(<[u8]>::to_vec).ok_or_else(|| failed(RemoteOp::Read, key, "range not satisfiable"))
@@ -299,7 +299,7 @@ impl ArchiveStorage for SimArchive {
             state.objects.remove(key);
             Ok(())
         };
-        operate(RemoteOp::Delete, key, || Ok(()), delete, |()| Some(Late::Delete(key.to_owned())))
+        operate(RemoteOp::Delete, key, || Ok(()), delete, |()| Some(DelayedRequest::Delete(key.to_owned())))
     }
 }
 
@@ -308,7 +308,7 @@ mod tests {
     use super::*;
     use crate::{Exit, FaultEvent, FaultPlan, Harness, Schedule, WorldConfig, run};
 
-    fn told(events: Vec<FaultEvent>, body: impl FnOnce(&mut Harness)) {
+    fn run_with_faults(events: Vec<FaultEvent>, body: impl FnOnce(&mut Harness)) {
         let plan = FaultPlan::Explicit(events);
         let outcome = run(&WorldConfig { plan, schedule: Schedule::Calm, ..WorldConfig::calm(1) }, body);
         assert_eq!(outcome.violation, None);
@@ -320,7 +320,7 @@ mod tests {
 
     #[test]
     fn objects_outlive_processes_and_are_never_replaced() {
-        told(vec![FaultEvent::process_crash(1, true)], |harness| {
+        run_with_faults(vec![FaultEvent::process_crash(1, true)], |harness| {
             let exit = harness.run_process(|_| {
                 assert_eq!(put("a", b"one").unwrap(), PutOutcome::Created);
                 put("b", b"two").unwrap();
@@ -351,7 +351,7 @@ mod tests {
             at(7, Fault::RemoteGone),
         ];
 
-        told(plan, |harness| {
+        run_with_faults(plan, |harness| {
             harness.run_process(|_| {
                 put("failed", b"x").unwrap_err();
                 put("lost", b"x").unwrap_err();

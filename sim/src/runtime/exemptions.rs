@@ -241,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_excuse_covers_its_cause_its_node_and_its_interval() {
+    fn an_exemption_covers_its_cause_node_and_interval() {
         let mut excuses = Excuses::default();
         excuses.add_fault(Fault::Stall { ns: 50 }, 2, &[1, 2], 100);
         assert!(excuses.overlap(DISK_OR_STALL, Nodes::One(2), &(149..200)));
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_disk_excuses_only_the_process_that_met_it() {
+    fn a_disk_error_exempts_only_the_affected_process() {
         let mut excuses = Excuses::default();
         excuses.add_fault(Fault::WriteFail { salt: 0 }, 2, &[1, 2], 100);
         excuses.note_start(1, 200);
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_of_health_ends_only_the_outages_from_before_its_first_question() {
+    fn a_health_check_ends_only_earlier_outages() {
         let mut excuses = Excuses::default();
         excuses.add(Cause::Outage, Nodes::All, Lasts::UntilWell, 100);
         excuses.note_well(90, 110);

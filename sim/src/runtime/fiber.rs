@@ -31,7 +31,7 @@ pub(crate) struct Killed;
 
 /// Why a fiber returned control.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Came {
+pub(crate) enum FiberStatus {
     /// It suspended itself.
     Suspended,
     /// Its body returned.
@@ -42,7 +42,7 @@ pub(crate) enum Came {
 
 /// A fiber, started or not.
 pub(crate) struct Fiber {
-    coroutine: Coroutine<(), (), Came, DefaultStack>,
+    coroutine: Coroutine<(), (), FiberStatus, DefaultStack>,
     yielder: YielderPointer,
 }
 
@@ -63,23 +63,23 @@ impl Fiber {
             };
 
             match catch_unwind(AssertUnwindSafe(run)) {
-                Ok(()) => Came::Returned,
-                Err(payload) if payload.is::<Killed>() => Came::Returned,
-                Err(_) => Came::Panicked,
+                Ok(()) => FiberStatus::Returned,
+                Err(payload) if payload.is::<Killed>() => FiberStatus::Returned,
+                Err(_) => FiberStatus::Panicked,
             }
         });
         Fiber { coroutine, yielder: std::ptr::null() }
     }
 
     /// Runs the fiber until it suspends itself or ends.
-    pub(crate) fn resume(&mut self) -> Came {
+    pub(crate) fn resume(&mut self) -> FiberStatus {
         pool::YIELDER.set(self.yielder);
-        let came = match self.coroutine.resume(()) {
-            CoroutineResult::Yield(()) => Came::Suspended,
-            CoroutineResult::Return(came) => came,
+        let status = match self.coroutine.resume(()) {
+            CoroutineResult::Yield(()) => FiberStatus::Suspended,
+            CoroutineResult::Return(status) => status,
         };
         self.yielder = pool::YIELDER.get();
-        came
+        status
     }
 
     /// Returns the stack of an ended fiber to the pool.
@@ -119,7 +119,7 @@ pub(crate) fn suspend(world: &World) {
 
 /// Suspends a fiber that is being killed, permanently. The world leaks it.
 #[expect(unsafe_code, reason = "see `suspend`")]
-pub(crate) fn suspend_for_good() -> ! {
+pub(crate) fn suspend_forever() -> ! {
     // SAFETY: as in `suspend`.
     unsafe { (*pool::YIELDER.get()).suspend(()) };
     unreachable!("a leaked fiber is never resumed");
@@ -129,12 +129,12 @@ pub(crate) fn suspend_for_good() -> ! {
 pub(crate) fn install_panic_hook() {
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| {
-        let former = std::panic::take_hook();
+        let previous = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
             let text = info.payload_as_str().unwrap_or("a panic without a message");
             let location = info.location().map(|at| format!(" at {}:{}", at.file(), at.line())).unwrap_or_default();
             if !world::note_panic(format!("{text}{location}")) {
-                former(info);
+                previous(info);
             }
         }));
     });

@@ -70,8 +70,8 @@ impl SimNet {
         let message: Bytes = message.into();
         let nodes = world.network.borrow().nodes;
         assert!((1..=nodes).contains(&to), "a message to node {to}, and the nodes are 1 to {nodes}");
-        let crash = world.core.borrow().faults.crash_of_sender((self.address, to));
-        if crash.is_none_or(|(_, fault)| fault.strikes_behind()) {
+        let crash = world.core.borrow().faults.sender_crash((self.address, to));
+        if crash.is_none_or(|(_, fault)| fault.crashes_after_operation()) {
             tell(|| format!("node {}: sends to {to}: {}", self.address, shown(&message)));
             self.post(to, message);
         }

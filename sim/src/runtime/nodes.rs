@@ -27,7 +27,7 @@ impl World {
             core.excuses.note_start(node, now_ns);
             process
         };
-        if self.disks[usize::from(node)].borrow().has_wounded_file() {
+        if self.disks[usize::from(node)].borrow().has_corrupted_file() {
             excuse(Cause::Damage, Nodes::One(node), Lasts::UntilRestart);
         }
         self.disks[usize::from(node)].borrow_mut().begin_incarnation(process.incarnation);

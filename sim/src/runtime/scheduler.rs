@@ -148,7 +148,7 @@ pub(crate) struct Core {
     policy: Policy,
     record_switches: bool,
     pub(crate) switches: Vec<Switch>,
-    pub(crate) names_given: u32,
+    pub(crate) lock_ids_assigned: u32,
     queue_count: u64,
     /// The number of fibers that block on a lock.
     pub(crate) waiting_on_locks: u32,
@@ -297,20 +297,20 @@ impl Core {
     /// Returns the delay of the running fiber `me` at this switch point, alone or with its whole node. A fiber that is
     /// about to wait for a condition variable is not delayed, because its timer already runs.
     #[inline]
-    pub(crate) fn falls_behind(&mut self, me: u32) -> Option<(u64, Reason)> {
+    pub(crate) fn injected_delay(&mut self, me: u32) -> Option<(u64, Reason)> {
         let Thread { node, queued: None, .. } = self.threads[me as usize] else { return None };
-        if let Some(ns) = self.faults.stands_still(node) {
+        if let Some(ns) = self.faults.pause_at_step(node) {
             self.trace_faults();
-            self.stand_still(node);
+            self.pause_node(node);
             return Some((ns, Reason::Pause));
         }
-        let ns = self.faults.falls_behind(self.points)?;
+        let ns = self.faults.injected_delay(self.points)?;
         self.trace_faults();
         Some((ns, Reason::Behind))
     }
 
     /// Holds the fibers of `node` until the fiber that waits for [`Reason::Pause`] wakes.
-    fn stand_still(&mut self, node: u8) {
+    fn pause_node(&mut self, node: u8) {
         let threads = &self.threads;
         let held = self.runnable.extract_if(.., |fiber| threads[*fiber as usize].node == node).collect();
         self.held[usize::from(node)] = Some(held);
@@ -459,12 +459,12 @@ impl Core {
         }
     }
 
-    /// Wakes every fiber with a blocking reason that `is_it` accepts.
-    pub(crate) fn wake_all(&mut self, is_it: impl Fn(Reason) -> bool) {
+    /// Wakes every fiber with a blocking reason that `is_match` accepts.
+    pub(crate) fn wake_all(&mut self, is_match: impl Fn(Reason) -> bool) {
         for at in 0..self.live.len() {
             let fiber = self.live[at];
             if let State::Blocked(reason) = self.threads[fiber as usize].state
-                && is_it(reason)
+                && is_match(reason)
             {
                 self.wake(fiber);
             }

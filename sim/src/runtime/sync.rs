@@ -29,9 +29,9 @@ fn number(cell: &AtomicU32, world: &World) -> u32 {
         return number;
     }
     let mut core = world.core.borrow_mut();
-    core.names_given += 1;
-    cell.store(core.names_given, Relaxed);
-    core.names_given
+    core.lock_ids_assigned += 1;
+    cell.store(core.lock_ids_assigned, Relaxed);
+    core.lock_ids_assigned
 }
 
 /// The way in which a thread holds a [`Lock`].

@@ -2,7 +2,7 @@
 //!
 //! All threads of a world share one OS thread. If one of them waits for a `std::sync::Mutex` that another one holds,
 //! the other can never run to release it. The world itself cannot resolve this, so a separate thread watches it. When
-//! the OS thread has slept for [`PATIENCE`] and the world has made no step, the watcher reports the cause and ends the
+//! the OS thread has slept for [`IDLE_POLLS_MAX`] and the world has made no step, the watcher reports the cause and ends the
 //! process, as a stack overflow does.
 //!
 //! Long computations do not trigger it, because the thread is not asleep. The watchdog is active only on Linux.
@@ -16,19 +16,19 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of checks: ten seconds.
-const PATIENCE: u32 = 40;
+const IDLE_POLLS_MAX: u32 = 40;
 /// The exit code of a test program in which a test has failed.
 const FAILED: i32 = 101;
 
 thread_local! {
-    static PULSE: RefCell<Option<Arc<Pulse>>> = const { RefCell::new(None) };
+    static HEARTBEAT: RefCell<Option<Arc<Heartbeat>>> = const { RefCell::new(None) };
 }
 
 /// The progress of the world on an OS thread.
 #[derive(Debug, Default)]
-pub(crate) struct Pulse {
+pub(crate) struct Heartbeat {
     seed: AtomicU64,
     steps: AtomicU64,
     running: AtomicU32,
@@ -36,13 +36,13 @@ pub(crate) struct Pulse {
     names: Mutex<Vec<String>>,
 }
 
-impl Pulse {
+impl Heartbeat {
     /// Returns the pulse of this OS thread, if it is watched, for a new world.
-    pub(crate) fn of_world(seed: u64) -> Option<Arc<Pulse>> {
-        let pulse = PULSE.with(|pulse| pulse.borrow().clone())?;
-        pulse.seed.store(seed, Relaxed);
-        pulse.names.lock().expect("no thread panics with the lock").clear();
-        Some(pulse)
+    pub(crate) fn of_world(seed: u64) -> Option<Arc<Heartbeat>> {
+        let heartbeat = HEARTBEAT.with(|heartbeat| heartbeat.borrow().clone())?;
+        heartbeat.seed.store(seed, Relaxed);
+        heartbeat.names.lock().expect("no thread panics with the lock").clear();
+        Some(heartbeat)
     }
 
     pub(crate) fn spawned(&self, name: &str) {
@@ -59,7 +59,7 @@ impl Pulse {
         self.steps.store(self.steps.load(Relaxed).wrapping_add(1), Relaxed);
     }
 
-    fn complain(&self, test: &str) {
+    fn report_hang(&self, test: &str) {
         let seed = self.seed.load(Relaxed);
         let names = self.names.lock().expect("no thread panics with the lock");
         let name = names.get(self.running.load(Relaxed) as usize).map_or("main", String::as_str);
@@ -78,40 +78,40 @@ impl Pulse {
 }
 
 /// Watches the worlds of this OS thread until it is dropped.
-pub(crate) struct Watch {
+pub(crate) struct Watchdog {
     _end: Sender<()>,
 }
 
-impl Watch {
-    pub(crate) fn begin(test: &str) -> Option<Watch> {
+impl Watchdog {
+    pub(crate) fn begin(test: &str) -> Option<Watchdog> {
         // `PID/task/TID` of the calling thread.
         let thread = std::fs::read_link("/proc/thread-self").ok()?;
         let state = PathBuf::from("/proc").join(thread).join("stat");
-        let pulse = Arc::new(Pulse::default());
+        let heartbeat = Arc::new(Heartbeat::default());
         let test = test.to_owned();
-        PULSE.with(|mine| *mine.borrow_mut() = Some(Arc::clone(&pulse)));
+        HEARTBEAT.with(|mine| *mine.borrow_mut() = Some(Arc::clone(&heartbeat)));
         let (end, ended) = channel();
         std::thread::spawn(move || {
             let mut asleep = 0;
             let mut before = 0;
-            while ended.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
-                let steps = pulse.steps.load(Relaxed);
+            while ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                let steps = heartbeat.steps.load(Relaxed);
                 let sleeps = std::fs::read_to_string(&state).is_ok_and(|stat| sleeps(&stat));
                 asleep = if sleeps && steps == before { asleep + 1 } else { 0 };
                 before = steps;
-                if asleep >= PATIENCE {
-                    pulse.complain(&test);
+                if asleep >= IDLE_POLLS_MAX {
+                    heartbeat.report_hang(&test);
                     std::process::exit(FAILED);
                 }
             }
         });
-        Some(Watch { _end: end })
+        Some(Watchdog { _end: end })
     }
 }
 
-impl Drop for Watch {
+impl Drop for Watchdog {
     fn drop(&mut self) {
-        PULSE.with(|mine| mine.borrow_mut().take());
+        HEARTBEAT.with(|mine| mine.borrow_mut().take());
     }
 }
 

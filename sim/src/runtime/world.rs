@@ -16,12 +16,12 @@ use crate::host::{Machines, Tcp};
 use crate::runtime::archive::ArchiveState;
 use crate::runtime::config::{Violation, WorldConfig};
 use crate::runtime::disk::DiskState;
-use crate::runtime::fiber::{self, Came, Fiber};
+use crate::runtime::fiber::{self, FiberStatus, Fiber};
 use crate::runtime::harness::Exit;
 use crate::runtime::net::Network;
 use crate::runtime::scheduler::{Core, Process, Reason, State, Stop};
 use crate::runtime::tasks::{TaskMode, Tasks};
-use crate::runtime::watchdog::Pulse;
+use crate::runtime::watchdog::Heartbeat;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
 use std::rc::Rc;
@@ -63,7 +63,7 @@ pub(crate) struct World {
     crash: Cell<Option<Crash>>,
     planted: Vec<String>,
     seed: u64,
-    pulse: Option<Arc<Pulse>>,
+    heartbeat: Option<Arc<Heartbeat>>,
 }
 
 /// A checker that gets the events of [`Env::observe`](aidb::env::Env::observe).
@@ -142,7 +142,7 @@ pub(crate) fn caller() -> Caller {
     });
 
     if give_up {
-        fiber::suspend_for_good();
+        fiber::suspend_forever();
     }
     caller
 }
@@ -205,8 +205,8 @@ pub(crate) fn take_body_panic() -> Option<String> {
 /// Makes `world` the world of this OS thread until the guard is dropped.
 pub(crate) fn enter(world: &Rc<World>) -> Entered {
     current::WORLD.with(|current| {
-        let former = current.borrow_mut().replace(Rc::clone(world));
-        assert!(former.is_none(), "a world within a world");
+        let previous = current.borrow_mut().replace(Rc::clone(world));
+        assert!(previous.is_none(), "a world within a world");
     });
     Entered
 }
@@ -228,7 +228,7 @@ impl World {
             disks: (0..=nodes).map(|_| RefCell::new(DiskState::new(config.faults.grows_in_order))).collect(),
             planted: config.planted.iter().cloned().collect(),
             seed: config.seed,
-            pulse: Pulse::of_world(config.seed),
+            heartbeat: Heartbeat::of_world(config.seed),
             ..World::default()
         }
     }
@@ -294,10 +294,10 @@ impl World {
             let mut core = self.core.borrow_mut();
             let point = core.points;
             core.faults.race_at(point);
-            core.falls_behind(me)
+            core.injected_delay(me)
         };
         if let Some((ns, reason)) = behind {
-            self.fall_behind(me, ns, reason);
+            self.delay_fiber(me, ns, reason);
         }
     }
 
@@ -306,15 +306,15 @@ impl World {
         if self.is_unwinding() {
             return;
         }
-        if let Some(pulse) = &self.pulse {
-            pulse.step();
+        if let Some(heartbeat) = &self.heartbeat {
+            heartbeat.step();
         }
 
         let (switch, stop) = {
             let mut core = self.core.borrow_mut();
-            if let Some((ns, reason)) = core.falls_behind(me) {
+            if let Some((ns, reason)) = core.injected_delay(me) {
                 drop(core);
-                return self.fall_behind(me, ns, reason);
+                return self.delay_fiber(me, ns, reason);
             }
             let switch = core.step(me, yields).is_some();
             (switch, core.stop.is_some() || core.out_of_steps())
@@ -325,7 +325,7 @@ impl World {
     }
 
     #[cold]
-    fn fall_behind(&self, me: u32, ns: u64, reason: Reason) {
+    fn delay_fiber(&self, me: u32, ns: u64, reason: Reason) {
         // The caller reads whether its last wait timed out after it has locked again, which may happen here.
         let timed_out = self.core.borrow().threads[me as usize].timed_out;
         self.block_for(me, ns, reason);
@@ -393,8 +393,8 @@ impl World {
     /// Starts a fiber on a node.
     pub(crate) fn spawn(&self, node: u8, name: String, body: Box<dyn FnOnce()>) -> u32 {
         let hash = aidb::base::hash::hash64(name.as_bytes(), 0);
-        if let Some(pulse) = &self.pulse {
-            pulse.spawned(&name);
+        if let Some(heartbeat) = &self.heartbeat {
+            heartbeat.spawned(&name);
         }
         let mut core = self.core.borrow_mut();
         let fiber = core.add_thread(node, name, Fiber::new(body));
@@ -466,18 +466,18 @@ impl World {
         };
 
         self.running.set(Some(id));
-        if let Some(pulse) = &self.pulse {
-            pulse.runs(id);
+        if let Some(heartbeat) = &self.heartbeat {
+            heartbeat.runs(id);
         }
 
-        let came = fiber.resume();
+        let status = fiber.resume();
         self.running.set(None);
-        if came == Came::Suspended && !self.panicking.get() {
+        if status == FiberStatus::Suspended && !self.panicking.get() {
             self.core.borrow_mut().threads[id as usize].fiber = Some(fiber);
             return;
         }
 
-        if came == Came::Suspended {
+        if status == FiberStatus::Suspended {
             self.violate(Violation::DROP_BLOCKS, format!("a destructor of thread {id} waits while its thread unwinds"));
             fiber.leak();
         } else {
@@ -487,7 +487,7 @@ impl World {
         self.panicking.set(false);
         self.dying_ops.set(0);
         let mut core = self.core.borrow_mut();
-        let panicked = came != Came::Returned;
+        let panicked = status != FiberStatus::Returned;
         core.event(Event::Exit, u64::from(panicked), 0);
         core.end(id);
         core.threads[id as usize].panicked = panicked;
@@ -536,9 +536,9 @@ impl World {
     fn unwind(&self, mut fiber: Fiber, id: u32, name: &str) {
         self.dying_ops.set(0);
         self.running.set(Some(id));
-        let came = fiber.resume();
+        let status = fiber.resume();
         self.running.set(None);
-        if came == Came::Suspended {
+        if status == FiberStatus::Suspended {
             let message = format!("a destructor of thread {id} '{name}' waits while the process is killed");
             self.violate(Violation::DROP_BLOCKS, message);
             fiber.leak();

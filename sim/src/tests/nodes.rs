@@ -67,7 +67,7 @@ fn two_nodes(event: FaultEvent) -> (Outcome, [Seen; 2]) {
 }
 
 #[test]
-fn who_stands_still_gets_its_frames_when_it_goes_on() {
+fn a_paused_node_receives_its_frames_on_resume() {
     let still = Duration::from_secs(2);
     let pause = Fault::Pause { node: 1, steps: 7, ns: still.as_nanos() as u64 };
     let (_, [stopped, other]) = two_nodes(FaultEvent { at: At::Second(1), fault: pause });
@@ -78,7 +78,7 @@ fn who_stands_still_gets_its_frames_when_it_goes_on() {
 }
 
 #[test]
-fn a_clock_that_leaps_ahead_is_that_of_one_node() {
+fn a_clock_jump_affects_only_one_node() {
     let hour = Duration::from_secs(3600);
     let clock = Fault::Clock { node: 1, drift_ppm: 10_000, ahead_us: hour.as_micros() as i64 };
     let (_, [ahead, other]) = two_nodes(FaultEvent { at: At::Second(1), fault: clock });

@@ -597,7 +597,7 @@ fn two_processes_never_write_one_log_and_a_reader_beside_changes_nothing() {
 }
 
 #[test]
-fn segments_go_their_way_from_active_to_gone() {
+fn segments_pass_through_their_whole_lifecycle() {
     calmly(|env| {
         let log = open(env, archived())?;
         log.append_sync(b"one")?;

@@ -12,7 +12,7 @@ fn sim(dir: &Path, arguments: &[&str]) -> (Output, String) {
 }
 
 #[test]
-fn wrong_arguments_name_the_way_out() {
+fn usage_errors_suggest_a_fix() {
     let dir = tempfile::tempdir().unwrap();
     for (arguments, hint) in [
         (&["run", "--seed", "1", "--profile", "raft"][..], "available: engine"),
@@ -80,7 +80,7 @@ fn a_sweep_goes_on_after_violations_and_prints_one_case_of_each() {
 }
 
 #[test]
-fn a_sweep_that_is_stopped_says_how_to_go_on() {
+fn a_stopped_sweep_prints_its_resume_command() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_sim"));
     command.args(["sweep", "--profile", "txn", "--seeds", "7.."]).current_dir(dir.path());

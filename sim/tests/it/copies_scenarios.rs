@@ -71,7 +71,7 @@ fn opened_or_refused(harness: &mut Harness) -> std::result::Result<[Content; 2],
 /// RocksDB, Pebble: a checkpoint whose log is not synced, or reaches past the snapshot. Here it is complete and shows the moment of the
 /// call, or it does not open. The original database loses nothing.
 #[test]
-fn whatever_happens_in_a_checkpoint_it_is_whole_or_it_is_none() {
+fn a_checkpoint_is_atomic_under_any_fault() {
     for fault in faults() {
         at_each(fault, |harness| {
             let seen = noting(harness, |env, seen: &RefCell<(Option<[Content; 2]>, bool)>| {

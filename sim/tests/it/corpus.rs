@@ -18,7 +18,7 @@ fn cases() -> Vec<PathBuf> {
 }
 
 #[test]
-fn every_case_passes_and_still_bites() {
+fn every_case_passes_and_still_detects_its_bugs() {
     let cases = cases();
     assert!(cases.len() >= 3, "the corpus is missing");
     for path in cases {

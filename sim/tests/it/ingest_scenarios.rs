@@ -95,7 +95,7 @@ fn wrong(planted: Option<&str>) -> Option<String> {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn an_ingest_cut_short_anywhere_is_there_wholly_or_not_at_all() {
+fn an_interrupted_ingest_is_atomic() {
     assert_eq!(wrong(None), None);
 }
 
@@ -213,7 +213,7 @@ fn ingest_on_a_slow_disk(planted: Option<&str>) -> Option<String> {
 }
 
 #[test]
-fn ingests_wait_in_peace_for_a_slow_disk() {
+fn ingests_wait_for_a_slow_disk() {
     assert_eq!(ingest_on_a_slow_disk(None), None);
 }
 

@@ -29,14 +29,14 @@ fn level_0_searched_oldest_first_answers_differently() {
 
 #[test]
 #[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
-fn tombstones_that_go_early_answer_differently() {
+fn dropping_tombstones_early_changes_results() {
     let small = found("compaction_drops_tombstone_early");
     assert!(small.log.steps.len() <= 20 && small.changed().len() <= 8, "{small}");
 }
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn versions_that_a_snapshot_sees_and_that_go_answer_differently() {
+fn dropping_versions_visible_to_a_snapshot_changes_results() {
     let small = found("compaction_ignores_snapshots");
     assert!(small.log.steps.len() <= 20 && small.changed().len() <= 8, "{small}");
 }

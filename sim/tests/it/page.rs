@@ -71,7 +71,7 @@ setTimeout(() => {
 
 #[test]
 #[ignore = "needs chromium"]
-fn keys_filter_and_clicks_lead_through_it() {
+fn keyboard_filter_and_mouse_navigate_the_page() {
     let seen = browse(&(page("a run", &failing()) + HANDS));
     let notes = seen.split("<pre id=\"notes\">").nth(1).unwrap().split("</pre>").next().unwrap();
     let wanted =

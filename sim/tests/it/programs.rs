@@ -88,7 +88,7 @@ fn what_the_program_repairs_or_has_not_promised_is_no_bug() {
 }
 
 #[test]
-fn a_program_that_differs_from_run_to_run_is_told_so() {
+fn nondeterminism_is_reported() {
     let runs = AtomicU32::new(0);
     let said = said(move || {
         aidb_sim::test(0..100).run(
@@ -106,7 +106,7 @@ fn a_program_that_differs_from_run_to_run_is_told_so() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_thread_of_the_system_is_named() {
+fn an_os_thread_is_reported() {
     let said = said(|| {
         aidb_sim::test(0..1).run(
             |env, _: &()| {

@@ -346,7 +346,7 @@ fn a_second_opening_is_refused_by_name() {
 
 /// Pebble 79b311b81, LevelDB 189: every file that a MANIFEST or CURRENT names is durable before the name is.
 #[test]
-fn power_lost_anywhere_in_a_life_leaves_no_name_without_its_file() {
+fn a_power_loss_leaves_no_dangling_file_reference() {
     for mode in [LossMode::All, LossMode::Sectors] {
         let fault = |io| FaultEvent::power_loss(io, io % 2 == 0, Loss { mode, salt: io });
         let ios = at_each(fault, |harness| {
@@ -359,7 +359,7 @@ fn power_lost_anywhere_in_a_life_leaves_no_name_without_its_file() {
 
 /// Pebble, RocksDB: a reused log file contains older records after the new ones. They must not return.
 #[test]
-fn records_of_a_log_file_used_again_do_not_come_back() {
+fn records_in_a_recycled_log_file_do_not_reappear() {
     for salt in 0..scaled(8, 20) {
         told(Vec::new(), |harness| {
             let known = Rc::new(Known::default());

@@ -171,7 +171,7 @@ fn open(env: &SimEnv) -> Result<Engine<SimEnv>> {
 }
 
 #[test]
-fn writers_who_go_on_do_not_keep_a_full_disk_full() {
+fn ongoing_writes_do_not_keep_a_disk_full() {
     let mut config = story::world(Vec::new());
     config.faults.capacity_bytes = Some(CAPACITY);
     let outcome = run_once(&config, |env| {
@@ -304,7 +304,7 @@ fn compacted(compaction_style: CompactionStyle, mib: std::ops::Range<u64>) {
 
 #[test]
 #[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
-fn outputs_that_end_where_tables_behind_them_end_are_rewritten_less() {
+fn aligned_compaction_outputs_are_rewritten_less() {
     // 129 MiB if tables end by their size alone.
     compacted(CompactionStyle::Leveled, 90..120);
 }

@@ -112,7 +112,7 @@ impl Network {
 
         if is_host
             && crash.is_none()
-            && let Some((at, mut fault)) = core.faults.crash_of_sender(link)
+            && let Some((at, mut fault)) = core.faults.sender_crash(link)
         {
             if let Fault::Crash { after, .. } | Fault::Outage { after, .. } = &mut fault {
                 *after = true;

@@ -11,7 +11,7 @@
 //! 3. the check still fails after the program has started there once more, with no work left: it does not recover by
 //!    itself.
 
-use super::{Part, part};
+use super::{Phase, part};
 use crate::runtime::disk::DiskState;
 use crate::{Exit, Harness};
 use std::rc::Rc;
@@ -32,8 +32,8 @@ impl Crashes {
         }
     }
 
-    /// Reports a violation if one of them is broken. `known` is the test's state at the end.
-    pub(super) fn judge<K>(self, harness: &mut Harness, program: &Part<K>, check: &Part<K>, known: &Rc<K>)
+    /// Reports a violation if one of them is broken. `state` is the test's state at the end.
+    pub(super) fn verify<K>(self, harness: &mut Harness, program: &Phase<K>, check: &Phase<K>, state: &Rc<K>)
     where
         K: Default + 'static,
     {
@@ -43,7 +43,7 @@ impl Crashes {
         let holds = |harness: &mut Harness, disk: &DiskState| {
             let traced = harness.traced();
             harness.replace_disk(disk.clone());
-            let holds = is_well(&part(harness, check, &Rc::default()));
+            let holds = succeeded(&part(harness, check, &Rc::default()));
             harness.forget(traced);
             holds
         };
@@ -63,10 +63,10 @@ impl Crashes {
             });
 
             // If the program fails because the test's state does not match this disk, the disk is not at fault.
-            if is_well(&part(harness, program, known)) {
+            if succeeded(&part(harness, program, state)) {
                 harness.annotate(|| "the check, as if nothing was promised".into());
                 let checked = part(harness, check, &Rc::default());
-                if !is_well(&checked) {
+                if !succeeded(&checked) {
                     if let (_, Some(Err(error))) = checked {
                         harness.violation("check", error);
                     }
@@ -83,6 +83,6 @@ impl Crashes {
     }
 }
 
-fn is_well((exit, given): &(Exit, Option<Result<(), String>>)) -> bool {
-    matches!((exit, given), (Exit::Finished, Some(Ok(()))))
+fn succeeded((exit, result): &(Exit, Option<Result<(), String>>)) -> bool {
+    matches!((exit, result), (Exit::Finished, Some(Ok(()))))
 }

@@ -13,7 +13,7 @@ pub use nodes::{NodesTest, SimNode};
 
 use crate::report::page::{self, View};
 use crate::report::write;
-use crate::runtime::watchdog::Watch;
+use crate::runtime::watchdog::Watchdog;
 use crate::runtime::world::was_called_from_outside;
 use crate::shrinker::{Bounds, Shrinker, Trial};
 use crate::story::process;
@@ -85,7 +85,7 @@ pub fn test(seeds: Range<u64>) -> Test {
         seeds,
         faults: None,
         planted: BTreeSet::new(),
-        looks_at_crashes: true,
+        checks_each_crash: true,
         shrink_runs: SHRINK_RUNS,
         is_service_test: false,
     }
@@ -97,14 +97,14 @@ pub struct Test {
     seeds: Range<u64>,
     pub(crate) faults: Option<Box<dyn Fn(u64) -> FaultConfig>>,
     planted: BTreeSet<String>,
-    looks_at_crashes: bool,
+    checks_each_crash: bool,
     shrink_runs: u64,
     /// A service test must use the simulated disk, and its faults may be moved while shrinking.
     pub(crate) is_service_test: bool,
 }
 
 /// A program or its check. Errors are returned as text, because their values may belong to killed fibers.
-type Part<K> = Rc<dyn Fn(&SimEnv, &K) -> Result<(), String>>;
+type Phase<K> = Rc<dyn Fn(&SimEnv, &K) -> Result<(), String>>;
 
 impl Test {
     /// Replaces the faults of [`FaultConfig::survivable`]; `faults` returns those of a seed.
@@ -131,7 +131,7 @@ impl Test {
     ///
     /// For programs that may leave partial data if their caller repeats the request after a crash.
     pub fn only_at_the_end(mut self) -> Test {
-        self.looks_at_crashes = false;
+        self.checks_each_crash = false;
         self
     }
 
@@ -153,9 +153,9 @@ impl Test {
         K: Default + 'static,
         E: Display + 'static,
     {
-        let program: Part<K> = Rc::new(move |env, known| program(env, known).map_err(|error| error.to_string()));
-        let check: Part<K> = Rc::new(move |env, known| check(env, known).map_err(|error| error.to_string()));
-        let crashes = self.looks_at_crashes;
+        let program: Phase<K> = Rc::new(move |env, state| program(env, state).map_err(|error| error.to_string()));
+        let check: Phase<K> = Rc::new(move |env, state| check(env, state).map_err(|error| error.to_string()));
+        let crashes = self.checks_each_crash;
         let run =
             |world: &WorldConfig| crate::run(world, |harness| drive(harness, world.seed, &program, &check, crashes));
         self.search(&run, page::VIEW);
@@ -165,7 +165,7 @@ impl Test {
     #[track_caller]
     pub(crate) fn search(&self, run: &dyn Fn(&WorldConfig) -> Outcome, view: View) {
         let name = std::thread::current().name().unwrap_or("test").to_owned();
-        let _watch = Watch::begin(&name);
+        let _watchdog = Watchdog::begin(&name);
         if let Some(failure) = self.failure(&name, run, view) {
             panic!("{failure}");
         }
@@ -183,12 +183,12 @@ impl Test {
             None => self.seeds.clone(),
             Some((_, Ok(seed))) => seed..seed + 1,
             Some((file, Err(_))) => {
-                let kept = Kept::read(Path::new(file)).unwrap_or_else(|message| panic!("{REPLAY}: {message}"));
-                let trial = Tried { world: kept.world, run, violation: None };
+                let saved = SavedFailure::read(Path::new(file)).unwrap_or_else(|message| panic!("{REPLAY}: {message}"));
+                let trial = TestTrial { world: saved.world, run, violation: None };
                 let outcome = trial.run();
                 if outcome.violation.is_none() {
                     if trial.run().hash != outcome.hash {
-                        return Some(format!("{file} cannot be replayed\n{DIFFERS}"));
+                        return Some(format!("{file} cannot be replayed\n{NONDETERMINISM_HINT}"));
                     }
                     eprintln!(
                         "{file} no longer fails. Changed code can shift the faults, so run all seeds to confirm a fix."
@@ -217,15 +217,15 @@ impl Test {
 
         // Shrinking a long run takes minutes; `--nocapture` shows this meanwhile.
         eprintln!("seed {seed} fails, and is being shrunk: {violation}");
-        Some(match smaller(&Tried { world, run, violation: None }, self) {
+        Some(match shrink(&TestTrial { world, run, violation: None }, self) {
             Ok((small, runs)) => report(name, &small, Some((faults, runs)), view),
-            Err(_) => format!("seed {seed}: {violation}\n{DIFFERS}\n  replay:  {REPLAY}={seed} cargo test {name}"),
+            Err(_) => format!("seed {seed}: {violation}\n{NONDETERMINISM_HINT}\n  replay:  {REPLAY}={seed} cargo test {name}"),
         })
     }
 }
 
 /// The message for a failure that does not recur.
-const DIFFERS: &str = "  The program differs from run to run with the same seed. The likely causes are:
+const NONDETERMINISM_HINT: &str = "  The program differs from run to run with the same seed. The likely causes are:
     - tokio::select! or tokio::sync::watch, which are randomized: add `biased;`, or build with --cfg tokio_unstable
     - iterating over a std HashMap or HashSet: use a BTreeMap, or aidb::base::hash::Map
     - real clocks, random numbers or UUIDs: take them from the Env, or from tokio::time in a service
@@ -233,20 +233,20 @@ const DIFFERS: &str = "  The program differs from run to run with the same seed.
     - state that outlives a run, such as a static";
 
 /// Drives one run of a program; see [`test`](test()).
-fn drive<K: Default + 'static>(harness: &mut Harness, seed: u64, program: &Part<K>, check: &Part<K>, each_crash: bool) {
-    let known = Rc::new(K::default());
+fn drive<K: Default + 'static>(harness: &mut Harness, seed: u64, program: &Phase<K>, check: &Phase<K>, each_crash: bool) {
+    let state = Rc::new(K::default());
     let mut crashes = Crashes::default();
     for start in 0.. {
-        let is_well = start >= STARTS_MAX;
-        if is_well {
+        let is_fault_free = start >= STARTS_MAX;
+        if is_fault_free {
             harness.set_crashes(false);
             harness.set_faults(false);
         }
 
-        match part(harness, program, &known) {
+        match part(harness, program, &state) {
             (Exit::Violated, _) => return,
             (Exit::Finished, Some(Ok(()))) => break,
-            (Exit::Finished, Some(Err(error))) if is_well => {
+            (Exit::Finished, Some(Err(error))) if is_fault_free => {
                 return harness
                     .violation("gives-up", format!("the program ends with an error on a disk that is well: {error}"));
             }
@@ -266,36 +266,36 @@ fn drive<K: Default + 'static>(harness: &mut Harness, seed: u64, program: &Part<
     harness.set_crashes(false);
     harness.set_faults(false);
     harness.annotate(|| "the check".into());
-    if let (Exit::Finished, Some(Err(error))) = part(harness, check, &known) {
+    if let (Exit::Finished, Some(Err(error))) = part(harness, check, &state) {
         harness.violation("check", error);
     }
     if !harness.violated() {
-        crashes.judge(harness, program, check, &known);
+        crashes.verify(harness, program, check, &state);
     }
 }
 
 /// Runs one part as a process.
-fn part<K: 'static>(harness: &mut Harness, part: &Part<K>, known: &Rc<K>) -> (Exit, Option<Result<(), String>>) {
+fn part<K: 'static>(harness: &mut Harness, part: &Phase<K>, state: &Rc<K>) -> (Exit, Option<Result<(), String>>) {
     let part = Rc::clone(part);
-    let known = Rc::clone(known);
-    process(harness, move |env| part(env, &known))
+    let state = Rc::clone(state);
+    process(harness, move |env| part(env, &state))
 }
 
 /// A world and its program.
 #[derive(Clone)]
-struct Tried<'a> {
+struct TestTrial<'a> {
     world: WorldConfig,
     run: &'a dyn Fn(&WorldConfig) -> Outcome,
     violation: Option<Violation>,
 }
 
-impl PartialEq for Tried<'_> {
+impl PartialEq for TestTrial<'_> {
     fn eq(&self, other: &Self) -> bool {
         self.world == other.world
     }
 }
 
-impl Trial for Tried<'_> {
+impl Trial for TestTrial<'_> {
     fn world(&self) -> &WorldConfig {
         &self.world
     }
@@ -309,12 +309,12 @@ impl Trial for Tried<'_> {
     }
 
     fn finished(&self, outcome: &Outcome) -> Self {
-        Tried { violation: outcome.violation.clone(), ..self.clone() }
+        TestTrial { violation: outcome.violation.clone(), ..self.clone() }
     }
 }
 
 /// Returns the smallest failing run, and the number of runs to find it.
-fn smaller<'a>(trial: &Tried<'a>, test: &Test) -> Result<(Tried<'a>, u64), String> {
+fn shrink<'a>(trial: &TestTrial<'a>, test: &Test) -> Result<(TestTrial<'a>, u64), String> {
     Ok(Shrinker::new(trial, Bounds::runs(test.shrink_runs))?.exhaust(|shrinker| {
         let before = shrinker.best.clone();
         shrinker.conditions();
@@ -329,7 +329,7 @@ fn smaller<'a>(trial: &Tried<'a>, test: &Test) -> Result<(Tried<'a>, u64), Strin
 
 /// Describes a failure: its cause, its faults and how to run it again. `found` has the number of faults at first, and
 /// the number of runs that reduced them.
-fn report(name: &str, trial: &Tried<'_>, found: Option<(usize, u64)>, view: View) -> String {
+fn report(name: &str, trial: &TestTrial<'_>, found: Option<(usize, u64)>, view: View) -> String {
     let seed = trial.world.seed;
     let mut text = format!("seed {seed}: {}\n", trial.violation.as_ref().map(ToString::to_string).unwrap_or_default());
     let events = crate::shrinker::events(&trial.world);
@@ -357,7 +357,7 @@ fn report(name: &str, trial: &Tried<'_>, found: Option<(usize, u64)>, view: View
     let file = |suffix: &str| PathBuf::from("failures").join(format!("{short}-{seed}.{suffix}"));
     text.push_str(&(view.summary)(&traced));
     if traced.hash != (trial.run)(&trial.world).hash {
-        let _ = writeln!(text, "{DIFFERS}");
+        let _ = writeln!(text, "{NONDETERMINISM_HINT}");
     }
 
     if was_called_from_outside() {
@@ -367,8 +367,8 @@ fn report(name: &str, trial: &Tried<'_>, found: Option<(usize, u64)>, view: View
         );
     }
 
-    let kept = Kept { format: FORMAT, test: name.to_owned(), world: trial.world.clone() };
-    match kept.write(&file("json")).and_then(|()| write(&file("html"), &(view.page)(name, &traced))) {
+    let saved = SavedFailure { format: FORMAT, test: name.to_owned(), world: trial.world.clone() };
+    match saved.write(&file("json")).and_then(|()| write(&file("html"), &(view.page)(name, &traced))) {
         Ok(()) => {
             let _ = writeln!(text, "  look:    {}", file("html").display());
             let _ = writeln!(text, "  replay:  {REPLAY}={} cargo test {name}", file("json").display());
@@ -384,21 +384,21 @@ fn report(name: &str, trial: &Tried<'_>, found: Option<(usize, u64)>, view: View
 /// as soon as the program draws differently.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Kept {
+struct SavedFailure {
     format: u32,
     test: String,
     world: WorldConfig,
 }
 
-impl Kept {
+impl SavedFailure {
     #[expect(clippy::disallowed_methods, reason = "a file of the test, outside the simulated world")]
-    fn read(path: &Path) -> Result<Kept, String> {
+    fn read(path: &Path) -> Result<SavedFailure, String> {
         let fail =
             |error: &dyn Display| format!("{} is neither a seed nor the file of a failure: {error}", path.display());
         let text = std::fs::read_to_string(path).map_err(|error| fail(&error))?;
-        let kept: Kept = serde_json::from_str(&text).map_err(|error| fail(&error))?;
-        match kept.format {
-            FORMAT => Ok(kept),
+        let saved: SavedFailure = serde_json::from_str(&text).map_err(|error| fail(&error))?;
+        match saved.format {
+            FORMAT => Ok(saved),
             other => Err(format!("{} has format {other}, this version reads {FORMAT}", path.display())),
         }
     }

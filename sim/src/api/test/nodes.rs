@@ -14,11 +14,11 @@ use std::time::Duration;
 /// The simulated time after which the faults end.
 const FAULT_TIME: Duration = Duration::from_secs(30);
 /// Default simulated time allowed for the nodes to finish after faults stop.
-const PATIENCE: Duration = Duration::from_secs(60);
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval at which nodes are polled for completion.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest times until a node starts again, in milliseconds. A seed chooses one.
-const AWAY_MS_MAX: [u64; 3] = [20, 500, 4000];
+const DOWNTIME_MS_MAX: [u64; 3] = [20, 500, 4000];
 
 impl Test {
     /// Runs the program on `count` nodes. Each has its own disk, clock and crashes, and sends messages by
@@ -61,7 +61,7 @@ impl Test {
     pub fn nodes(mut self, count: u8) -> NodesTest {
         assert!((1..=NODES_MAX).contains(&count.into()), "a test has 1 to {NODES_MAX} nodes, not {count}");
         self.faults.get_or_insert_with(|| Box::new(FaultConfig::survivable_by_nodes));
-        NodesTest { test: self, count, patience: PATIENCE }
+        NodesTest { test: self, count, patience: COMPLETION_TIMEOUT }
     }
 }
 
@@ -99,15 +99,15 @@ impl NodesTest {
         let program = Rc::new(program);
         let check = Rc::new(check);
         let run = |world: &WorldConfig| {
-            let known = Rc::new(K::default());
+            let state = Rc::new(K::default());
             let program = program.clone();
             let check = check.clone();
-            let shared = known.clone();
+            let shared = state.clone();
             let program: Program = Rc::new(move |node| program(node, &shared).map_err(|error| error.to_string()));
             let progress = Rc::new(Progress::new(world.seed, count));
             let outside = move |env: SimEnv| {
                 run_nodes(&env, &progress, &program, patience);
-                if let Err(error) = check(&healthy_disks(&env, &progress), &known) {
+                if let Err(error) = check(&healthy_disks(&env, &progress), &state) {
                     env.violation("check", error.to_string());
                 }
             };
@@ -161,7 +161,7 @@ impl SimNode {
     /// Reports that this node has done its work, and blocks until all have. Its other threads go on meanwhile.
     pub fn done(&self) {
         while self.awaits_others() {
-            self.env.sleep(LOOK);
+            self.env.sleep(POLL_INTERVAL);
         }
     }
 
@@ -171,7 +171,7 @@ impl SimNode {
     /// The first error of `answer`.
     pub fn serve<E>(&self, mut answer: impl FnMut(Message) -> Result<(), E>) -> Result<(), E> {
         while self.awaits_others() {
-            self.net().receive(LOOK).map_or(Ok(()), &mut answer)?;
+            self.net().receive(POLL_INTERVAL).map_or(Ok(()), &mut answer)?;
         }
         Ok(())
     }
@@ -221,7 +221,7 @@ impl Progress {
         loop {
             let is_late = env.now() >= until;
             match (1..=self.count()).find(|node| !self.of(*node).is_done.get()) {
-                Some(_) if !is_late => env.sleep(LOOK),
+                Some(_) if !is_late => env.sleep(POLL_INTERVAL),
                 waiting => return waiting,
             }
         }
@@ -238,7 +238,7 @@ pub(crate) fn run_until_done(
     program: impl Fn(&SimNode) -> Result<(), String> + 'static,
 ) {
     let program: Program = Rc::new(program);
-    run_nodes(env, &Rc::new(Progress::new(seed, count)), &program, PATIENCE);
+    run_nodes(env, &Rc::new(Progress::new(seed, count)), &program, COMPLETION_TIMEOUT);
 }
 
 /// Runs outside the nodes, from their first start to their last end.
@@ -269,7 +269,7 @@ fn run_nodes(env: &SimEnv, progress: &Rc<Progress>, program: &Program, patience:
 /// Starts the program on a node, and again after each crash or error.
 fn supervise(env: &SimEnv, progress: &Rc<Progress>, program: &Program, node: u8) {
     let own = progress.of(node);
-    let away_ms_max = AWAY_MS_MAX[roll(progress.seed, "longest absence", 0) as usize % 3];
+    let downtime_ms_max = DOWNTIME_MS_MAX[roll(progress.seed, "longest absence", 0) as usize % 3];
     for start in 0.. {
         let result = Rc::new(RefCell::new(None));
         let own_result = result.clone();
@@ -304,7 +304,7 @@ fn supervise(env: &SimEnv, progress: &Rc<Progress>, program: &Program, node: u8)
             return;
         }
         own.is_done.set(false);
-        env.sleep(Duration::from_millis(1 + roll(progress.seed, "away", start << 8 | u64::from(node)) % away_ms_max));
+        env.sleep(Duration::from_millis(1 + roll(progress.seed, "away", start << 8 | u64::from(node)) % downtime_ms_max));
     }
 }
 

@@ -17,7 +17,7 @@ use crate::check::checker;
 use crate::profile::{Profile, replicated};
 use crate::shrink::Size;
 use clap::Args;
-use plan::{Coverage, Finding, Job, Plan, Small, Trial};
+use plan::{Coverage, Finding, Job, Plan, Shrunk, Trial};
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
 use std::ops::Range;
@@ -26,14 +26,14 @@ use std::str::FromStr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
-use worker::{Answer, Question, Slot, Worker};
+use worker::{Response, Request, Slot, Worker};
 
 /// The time limit of a run. The longest runs take seconds.
-const PATIENCE: Duration = Duration::from_secs(180);
+const RUN_TIMEOUT: Duration = Duration::from_secs(180);
 /// The report omits longer cases.
 const LINES_MAX: usize = 40;
 /// How often the sweep checks the clock and signals, and an idle worker checks for work.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Run seeds up to a time limit, and report each distinct violation once, with a shrunk case
 ///
@@ -43,7 +43,7 @@ const LOOK: Duration = Duration::from_millis(20);
 pub(crate) struct Command {
     /// The profiles, which get equal shares of the time; NAME:A..B for seeds of its own [default: all]
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
-    profile: Vec<Turn>,
+    profile: Vec<ProfileSeeds>,
     /// The seeds, as A..B or A.. [default: all]
     #[arg(long, value_parser = seeds, default_value = "0..", hide_default_value = true)]
     seeds: Range<u64>,
@@ -69,20 +69,20 @@ pub(crate) struct Command {
 
 /// `engine`, or `engine:200..900`. The name `replicated` stands for the seeds of `cluster` that run a replicated map.
 #[derive(Clone, Debug)]
-pub(super) struct Turn {
+pub(super) struct ProfileSeeds {
     profile: Profile,
     /// The number that is added to its seeds.
     first_seed: u64,
     seeds: Option<Range<u64>>,
 }
 
-impl Turn {
-    fn of(profile: Profile) -> Turn {
-        Turn { profile, first_seed: 0, seeds: None }
+impl ProfileSeeds {
+    fn of(profile: Profile) -> ProfileSeeds {
+        ProfileSeeds { profile, first_seed: 0, seeds: None }
     }
 
-    fn replicated() -> Turn {
-        Turn { first_seed: replicated::FIRST_SEED, ..Turn::of(Profile::Cluster) }
+    fn replicated() -> ProfileSeeds {
+        ProfileSeeds { first_seed: replicated::FIRST_SEED, ..ProfileSeeds::of(Profile::Cluster) }
     }
 
     /// Returns its profile and its seeds, which are `usual` unless it has its own.
@@ -92,13 +92,13 @@ impl Turn {
     }
 }
 
-impl FromStr for Turn {
+impl FromStr for ProfileSeeds {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Turn, String> {
+    fn from_str(text: &str) -> Result<ProfileSeeds, String> {
         let (name, range) = text.split_once(':').map_or((text, None), |(name, range)| (name, Some(range)));
-        let turn = if name == "replicated" { Turn::replicated() } else { Turn::of(name.parse()?) };
-        Ok(Turn { seeds: range.map(seeds).transpose()?, ..turn })
+        let selection = if name == "replicated" { ProfileSeeds::replicated() } else { ProfileSeeds::of(name.parse()?) };
+        Ok(ProfileSeeds { seeds: range.map(seeds).transpose()?, ..selection })
     }
 }
 
@@ -113,20 +113,20 @@ impl Command {
         if self.worker {
             return worker::serve().map(|()| true);
         }
-        let turns: Vec<(Profile, Range<u64>)> = match &self.profile[..] {
+        let selections: Vec<(Profile, Range<u64>)> = match &self.profile[..] {
             [] => {
                 let runnable = Profile::ALL.iter().filter(|profile| profile.can_run() && !profile.is_part());
-                let all = runnable.copied().map(Turn::of).chain([Turn::replicated()]);
-                all.map(|turn| turn.share(&self.seeds)).collect()
+                let all = runnable.copied().map(ProfileSeeds::of).chain([ProfileSeeds::replicated()]);
+                all.map(|selection| selection.share(&self.seeds)).collect()
             }
-            turns => turns.iter().map(|turn| turn.share(&self.seeds)).collect(),
+            selections => selections.iter().map(|selection| selection.share(&self.seeds)).collect(),
         };
-        let names = names(&turns);
-        let known: Vec<_> = turns.iter().flat_map(|(profile, _)| profile.planted_bugs()).collect();
+        let names = names(&selections);
+        let known: Vec<_> = selections.iter().flat_map(|(profile, _)| profile.planted_bugs()).collect();
         let sweep = Arc::new(Sweep {
             planted: planted(&self.planted, &known)?,
             shrink: self.shrink,
-            plan: Mutex::new(Plan::new(turns, self.shrink)),
+            plan: Mutex::new(Plan::new(selections, self.shrink)),
             failure: OnceLock::new(),
         });
 
@@ -172,7 +172,7 @@ impl Command {
         let is_terminal = std::io::stderr().is_terminal();
         let mut told = start;
         loop {
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
             let mut plan = sweep.plan.lock().expect("no thread panics with the lock");
             let is_late = |more| self.time.is_some_and(|time| start.elapsed() > time + more);
             plan.is_open &= !is_late(Duration::ZERO);
@@ -198,7 +198,7 @@ impl Command {
     fn report(&self, plan: &Plan, planted: &BTreeSet<String>, took: Duration) {
         for (number, finding) in plan.findings.iter().enumerate() {
             println!("\n{} of {}: {}", number + 1, plan.findings.len(), headline(finding));
-            self.tell(finding, planted);
+            self.print_details(finding, planted);
         }
 
         println!();
@@ -239,7 +239,7 @@ impl Command {
         }
     }
 
-    fn tell(&self, finding: &Finding, planted: &BTreeSet<String>) {
+    fn print_details(&self, finding: &Finding, planted: &BTreeSet<String>) {
         let Finding { first, violation, count, others, small } = finding;
         if *count > 1 {
             let names: Vec<String> = others.iter().map(|trial| format!("{} {}", trial.profile, trial.seed)).collect();
@@ -251,18 +251,18 @@ impl Command {
         println!("  replay:  {}", replay_line(&case));
         case.violation = Some(violation.clone());
         let (case, name) = match small {
-            Small::Done { case: small, runs } => {
+            Shrunk::Done { case: small, runs } => {
                 let before = Size::of(&case);
                 let after = Size::of(small);
                 println!("  small:   {} of {} steps after {runs} runs", after.steps, before.steps);
-                min::tell(small, "    ", LINES_MAX);
+                min::print_details(small, "    ", LINES_MAX);
                 (&**small, "min.simcase")
             }
-            Small::Impossible(why) => {
+            Shrunk::Impossible(why) => {
                 println!("  not shrunk: {why}");
                 (&case, "simcase")
             }
-            Small::Waiting | Small::Running => {
+            Shrunk::Waiting | Shrunk::Running => {
                 println!("  not shrunk: there was no time");
                 (&case, "simcase")
             }
@@ -297,12 +297,12 @@ impl Command {
 }
 
 /// Formats profiles and seeds for `--profile`.
-fn names(turns: &[(Profile, Range<u64>)]) -> String {
+fn names(selections: &[(Profile, Range<u64>)]) -> String {
     let name = |(profile, seeds): &(Profile, Range<u64>)| match seeds.end {
         u64::MAX => format!("{profile}:{}..", seeds.start),
         end => format!("{profile}:{}..{end}", seeds.start),
     };
-    turns.iter().map(name).collect::<Vec<_>>().join(",")
+    selections.iter().map(name).collect::<Vec<_>>().join(",")
 }
 
 /// Returns one line with a violation and the seeds that met it.
@@ -327,7 +327,7 @@ impl Sweep {
         let mut worker = None;
         loop {
             let Some(job) = self.plan.lock().expect("no thread panics with the lock").next() else {
-                std::thread::sleep(LOOK);
+                std::thread::sleep(POLL_INTERVAL);
                 continue;
             };
             let mut asked = match worker.take().map_or_else(|| start(slot), Ok) {
@@ -335,23 +335,23 @@ impl Sweep {
                 Err(message) => return drop(self.failure.set(message)),
             };
             let begun = Instant::now();
-            let answer = match asked.ask(&Question::new(job, &self.planted, self.shrink, PATIENCE)) {
-                Ok(answer) => {
+            let response = match asked.ask(&Request::new(job, &self.planted, self.shrink, RUN_TIMEOUT)) {
+                Ok(response) => {
                     worker = Some(asked);
-                    Ok(answer)
+                    Ok(response)
                 }
                 Err(()) => Err(asked.died()),
             };
-            self.note(job, begun.elapsed(), answer);
+            self.note(job, begun.elapsed(), response);
         }
     }
 
-    fn note(&self, job: Job, took: Duration, answer: Result<Answer, Violation>) {
+    fn note(&self, job: Job, took: Duration, response: Result<Response, Violation>) {
         let mut plan = self.plan.lock().expect("no thread panics with the lock");
         match job {
             Job::Run(trial) => {
-                let met = match answer {
-                    Ok(Answer::Ran(violation, own)) => {
+                let met = match response {
+                    Ok(Response::Ran(violation, own)) => {
                         let sum = plan.coverage.entry(trial.profile).or_default();
                         sum.operations += own.operations;
                         sum.unjudged += own.unjudged;
@@ -361,10 +361,10 @@ impl Sweep {
                             total.applied += count.applied;
                             total.skipped += count.skipped;
                         }
-                        violation.map(|violation| (violation, Small::Waiting))
+                        violation.map(|violation| (violation, Shrunk::Waiting))
                     }
                     Ok(_) => unreachable!("a run was asked for"),
-                    Err(died) => Some((died, Small::Impossible("each try would end its process".into()))),
+                    Err(died) => Some((died, Shrunk::Impossible("each try would end its process".into()))),
                 };
 
                 if let Some(finding) = plan.ran(trial, took, met) {
@@ -373,11 +373,11 @@ impl Sweep {
                 }
             }
             Job::Shrink(number, _) => {
-                let small = match answer {
-                    Ok(Answer::Small { case, runs }) => Small::Done { case: bitten(case), runs },
-                    Ok(Answer::Impossible(why)) => Small::Impossible(why),
-                    Ok(Answer::Ran(..)) => unreachable!("a small case was asked for"),
-                    Err(died) => Small::Impossible(format!("shrinking it {died}")),
+                let small = match response {
+                    Ok(Response::Shrunk { case, runs }) => Shrunk::Done { case: with_required_bugs(case), runs },
+                    Ok(Response::Impossible(why)) => Shrunk::Impossible(why),
+                    Ok(Response::Ran(..)) => unreachable!("a small case was asked for"),
+                    Err(died) => Shrunk::Impossible(format!("shrinking it {died}")),
                 };
                 plan.shrunk(number, took, small);
             }
@@ -386,7 +386,7 @@ impl Sweep {
 }
 
 /// Records in a case which planted bugs it needs.
-fn bitten(mut case: Box<Case>) -> Box<Case> {
+fn with_required_bugs(mut case: Box<Case>) -> Box<Case> {
     case.bites = case.world.planted.iter().cloned().collect();
     case
 }

@@ -53,12 +53,12 @@ pub(super) struct Finding {
     pub(super) count: u64,
     /// Other seeds that have met it.
     pub(super) others: Vec<Trial>,
-    pub(super) small: Small,
+    pub(super) small: Shrunk,
 }
 
 /// The shrunk case of a finding.
 #[derive(Debug)]
-pub(super) enum Small {
+pub(super) enum Shrunk {
     Waiting,
     Running,
     Done { case: Box<Case>, runs: u64 },
@@ -89,9 +89,9 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Starts a sweep that spends at most `shrink_max` on each finding.
-    pub(super) fn new(turns: impl IntoIterator<Item = (Profile, Range<u64>)>, shrink_max: Duration) -> Plan {
+    pub(super) fn new(selections: impl IntoIterator<Item = (Profile, Range<u64>)>, shrink_max: Duration) -> Plan {
         let share = |(profile, seeds)| Share { profile, seeds, ..Share::default() };
-        Plan { shares: turns.into_iter().map(share).collect(), shrink_max, is_open: true, ..Plan::default() }
+        Plan { shares: selections.into_iter().map(share).collect(), shrink_max, is_open: true, ..Plan::default() }
     }
 
     /// Returns the next work; `None` if there is none until another worker finds a violation.
@@ -99,12 +99,12 @@ impl Plan {
         let ran: Duration = self.shares.iter().map(|share| share.spent).sum();
         let open = self.shares.iter_mut().filter(|share| self.is_open && !share.seeds.is_empty());
         let share = open.min_by_key(|share| (share.spent, share.running.len()));
-        let waiting = self.findings.iter().position(|finding| matches!(finding.small, Small::Waiting));
+        let waiting = self.findings.iter().position(|finding| matches!(finding.small, Shrunk::Waiting));
         if let Some(number) = waiting
             && (share.is_none() || self.shrinking <= ran)
         {
             let finding = &mut self.findings[number];
-            finding.small = Small::Running;
+            finding.small = Shrunk::Running;
             self.shrinking += self.shrink_max;
             return Some(Job::Shrink(number, finding.first));
         }
@@ -116,7 +116,7 @@ impl Plan {
     }
 
     /// Records the result of a run. Returns the finding if its signature is new.
-    pub(super) fn ran(&mut self, trial: Trial, took: Duration, met: Option<(Violation, Small)>) -> Option<&Finding> {
+    pub(super) fn ran(&mut self, trial: Trial, took: Duration, met: Option<(Violation, Shrunk)>) -> Option<&Finding> {
         let ran = |share: &&mut Share| share.profile == trial.profile && share.running.contains(&trial.seed);
         let share = self.shares.iter_mut().find(ran).expect("a run ends once");
         share.running.remove(&trial.seed);
@@ -137,14 +137,14 @@ impl Plan {
     }
 
     /// Records the result of shrinking a finding.
-    pub(super) fn shrunk(&mut self, number: usize, took: Duration, small: Small) {
+    pub(super) fn shrunk(&mut self, number: usize, took: Duration, small: Shrunk) {
         self.findings[number].small = small;
         self.shrinking = (self.shrinking + took).saturating_sub(self.shrink_max);
     }
 
     /// Returns whether all work is done and every worker is idle.
     pub(super) fn is_over(&self) -> bool {
-        let shrinks = |finding: &Finding| matches!(finding.small, Small::Waiting | Small::Running);
+        let shrinks = |finding: &Finding| matches!(finding.small, Shrunk::Waiting | Shrunk::Running);
         let runs = |share: &Share| !share.running.is_empty() || (self.is_open && !share.seeds.is_empty());
         !self.findings.iter().any(shrinks) && !self.shares.iter().any(runs)
     }
@@ -169,8 +169,8 @@ mod tests {
         Plan::new([(Profile::Engine, 0..ends[0]), (Profile::Cluster, 5..ends[1])], 10 * SECOND)
     }
 
-    fn violation(message: &str) -> Option<(Violation, Small)> {
-        Some((Violation { kind: "lost-write".into(), message: message.into() }, Small::Waiting))
+    fn violation(message: &str) -> Option<(Violation, Shrunk)> {
+        Some((Violation { kind: "lost-write".into(), message: message.into() }, Shrunk::Waiting))
     }
 
     fn run(plan: &mut Plan) -> Trial {
@@ -206,7 +206,7 @@ mod tests {
         }
 
         let trial = run(&mut plan);
-        plan.shrunk(0, 4 * SECOND, Small::Impossible("a test".into()));
+        plan.shrunk(0, 4 * SECOND, Shrunk::Impossible("a test".into()));
         plan.ran(trial, SECOND, violation("something else is lost"));
         assert_eq!(plan.next(), Some(Job::Shrink(1, trial)));
         assert_eq!(plan.findings.iter().map(|finding| finding.count).collect::<Vec<_>>(), [30, 1]);

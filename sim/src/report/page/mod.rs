@@ -40,7 +40,7 @@ enum Kind {
 }
 
 /// Maximum number of lines in the page's failure summary.
-const STORY_MAX: usize = 60;
+const SUMMARY_LINES_MAX: usize = 60;
 
 /// The data for the page's script: a column for each property of the events.
 #[derive(Default, Serialize)]
@@ -102,7 +102,7 @@ pub fn page(title: &str, outcome: &Outcome) -> String {
         before = event.ns.max(before);
         run.who.push(event.fiber.map_or(0, |fiber| fiber + 1));
         run.kind.push(kind(event) as u8);
-        run.text.push(*known.entry(words(event)).or_insert_with_key(|text| {
+        run.text.push(*known.entry(describe(event)).or_insert_with_key(|text| {
             run.texts.push(text.clone());
             run.texts.len() - 1
         }));
@@ -119,16 +119,16 @@ pub fn page(title: &str, outcome: &Outcome) -> String {
 fn story(trace: &[TraceEvent]) -> Vec<usize> {
     let mut story = Vec::new();
     let mut told = None;
-    let mut struck: Map<Option<u32>, usize> = Map::default();
+    let mut last_writes: Map<Option<u32>, usize> = Map::default();
     for (at, event) in trace.iter().enumerate() {
         match kind(event) {
             Kind::Told if event.fiber.is_some() => told = Some(at),
             Kind::Write | Kind::Sync => {
-                struck.insert(event.fiber, at);
+                last_writes.insert(event.fiber, at);
             }
             Kind::Fault | Kind::Violation => {
                 story.extend(told.take());
-                let last_change = struck.remove(&event.fiber);
+                let last_change = last_writes.remove(&event.fiber);
                 if event.event == Event::Fault {
                     story.extend(last_change);
                 }
@@ -144,11 +144,11 @@ fn story(trace: &[TraceEvent]) -> Vec<usize> {
         }
     }
     story.sort_unstable();
-    story.split_off(story.len().saturating_sub(STORY_MAX))
+    story.split_off(story.len().saturating_sub(SUMMARY_LINES_MAX))
 }
 
 /// Returns whether this coverage point belongs to the storage engine rather than the application.
-fn is_of_store(mark: &str) -> bool {
+fn is_engine_mark(mark: &str) -> bool {
     let declared = [aidb::aof::MARKS, aidb::aof::STORE_MARKS, aidb::lsm::MARKS, aidb::lsm::TXN_MARKS];
     declared.iter().any(|marks| marks.contains(&mark))
 }
@@ -182,7 +182,7 @@ fn kind(event: &TraceEvent) -> Kind {
         | Event::Remote
         | Event::Send => Kind::Write,
         Event::Sync | Event::SyncDir => Kind::Sync,
-        Event::Mark if is_of_store(&event.note) => Kind::Mark,
+        Event::Mark if is_engine_mark(&event.note) => Kind::Mark,
         Event::Mark | Event::Note | Event::Told => Kind::Told,
         Event::Crash | Event::Fault => Kind::Fault,
         Event::Violation => Kind::Violation,
@@ -190,7 +190,7 @@ fn kind(event: &TraceEvent) -> Kind {
 }
 
 /// Describes an event.
-fn words(event: &TraceEvent) -> String {
+fn describe(event: &TraceEvent) -> String {
     let TraceEvent { a, b, note, .. } = event;
     match event.event {
         Event::Start => format!("process {a} starts"),

@@ -28,7 +28,7 @@ fn apply_some_sectors(durable: &mut Vec<u8>, offset: u64, bytes: &[u8], garbage:
 
 /// The part of an unsynced write that has reached the disk.
 #[derive(Clone, Copy)]
-enum Remains {
+enum SectorOutcome {
     All,
     Nothing,
     /// The length is on the disk, but the data is not.
@@ -37,8 +37,8 @@ enum Remains {
     SomeSectors,
 }
 
-const REMAINS: [(Remains, u64); 5] =
-    [(Remains::All, 2), (Remains::Nothing, 2), (Remains::Length, 1), (Remains::Prefix, 1), (Remains::SomeSectors, 2)];
+const SECTOR_OUTCOMES: [(SectorOutcome, u64); 5] =
+    [(SectorOutcome::All, 2), (SectorOutcome::Nothing, 2), (SectorOutcome::Length, 1), (SectorOutcome::Prefix, 1), (SectorOutcome::SomeSectors, 2)];
 
 /// Applies any part of one change.
 fn apply_partly(durable: &mut Vec<u8>, change: &Change, garbage: bool, salted: &mut Salted) {
@@ -49,17 +49,17 @@ fn apply_partly(durable: &mut Vec<u8>, change: &Change, garbage: bool, salted: &
         return;
     };
 
-    match salted.choose(&REMAINS) {
-        Remains::All => change.apply(durable),
-        Remains::Nothing => {}
-        Remains::Length => {
+    match salted.choose(&SECTOR_OUTCOMES) {
+        SectorOutcome::All => change.apply(durable),
+        SectorOutcome::Nothing => {}
+        SectorOutcome::Length => {
             let end = *offset as usize + bytes.len();
             if durable.len() < end {
                 durable.resize(end, 0);
             }
         }
-        Remains::Prefix => put(durable, *offset, &bytes[..salted.below(bytes.len() as u64 + 1) as usize]),
-        Remains::SomeSectors => apply_some_sectors(durable, *offset, bytes, garbage, salted),
+        SectorOutcome::Prefix => put(durable, *offset, &bytes[..salted.below(bytes.len() as u64 + 1) as usize]),
+        SectorOutcome::SomeSectors => apply_some_sectors(durable, *offset, bytes, garbage, salted),
     }
 }
 
@@ -213,11 +213,11 @@ impl DiskState {
         let offset = salted.below(self.durable_bytes(*inode));
         let bytes = (self.durable_bytes(*inode) - offset).min(64);
         let mut content = self.file(*inode).durable[offset as usize..][..bytes as usize].to_vec();
-        let former = content.clone();
+        let previous = content.clone();
         for _ in 0..bits.max(1) {
             content[salted.below(bytes) as usize] ^= 1 << salted.below(8);
         }
-        content != former && self.overlay((path, *inode), offset, &content, "bit rot")
+        content != previous && self.overlay((path, *inode), offset, &content, "bit rot")
     }
 
     fn misdirect(&mut self, files: &[(String, u32)], salted: &mut Salted) -> bool {

@@ -203,7 +203,7 @@ fn mutate_in_two_steps<T, B>(
             let (io, crash) = world.core.borrow_mut().faults.begin_io();
             let begun = world.done(begin(&world, Some(me)))?;
             world.begin_op(me);
-            if let Some(fault) = crash.filter(|fault| !fault.strikes_behind()) {
+            if let Some(fault) = crash.filter(|fault| !fault.crashes_after_operation()) {
                 world.crash_now(At::Io(io), fault);
             }
 
@@ -468,7 +468,7 @@ impl DiskFile for SimFile {
             }
 
             world.disk(self.process).borrow().read(self.inode, offset, &mut bytes[..count]);
-            if op.is_some() && world.spoil_read(self.process, self.inode, &mut bytes[..count]) {
+            if op.is_some() && world.inject_read_fault(self.process, self.inode, &mut bytes[..count]) {
                 return Err(io_error());
             }
 

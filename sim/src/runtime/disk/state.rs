@@ -100,10 +100,10 @@ impl DiskState {
         }
     }
 
-    /// Returns whether any file whose path matches `is_it` has an unsynced change up to `seq`.
-    pub(crate) fn has_unsynced(&self, seq: u64, is_it: impl Fn(&str) -> bool) -> bool {
+    /// Returns whether any file whose path matches `is_match` has an unsynced change up to `seq`.
+    pub(crate) fn has_unsynced(&self, seq: u64, is_match: impl Fn(&str) -> bool) -> bool {
         let is_behind = |node: &Node| matches!(node, Node::File(file) if file.links > 0 && file.pending.first().is_some_and(|first| first.seq <= seq));
-        (0..).zip(&self.nodes).any(|(inode, node)| is_behind(node) && is_it(&self.path_of(inode)))
+        (0..).zip(&self.nodes).any(|(inode, node)| is_behind(node) && is_match(&self.path_of(inode)))
     }
 
     /// Shortens a file durably, as an operator does.

@@ -40,22 +40,22 @@ pub enum Spell {
 
 /// The server's data directory.
 pub(crate) const DATA_DIR: &str = "/data/";
-const CRAWLING_WRITE_NS: u64 = 4_000_000_000;
+const SLOW_WRITE_NS: u64 = 4_000_000_000;
 
 /// Corruption injected into one file.
 #[derive(Clone, Debug)]
-struct Wound {
+struct Corruption {
     inode: u32,
     /// The byte range in which a read exposes the corruption.
     bytes: Range<u64>,
     /// The times of the first and of the last such read.
-    met_ns: Option<Range<u64>>,
+    read_ns: Option<Range<u64>>,
 }
 
 /// The targeted faults on one disk.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ailments {
-    harmed: Vec<Wound>,
+    corruptions: Vec<Corruption>,
     /// The active transient fault, and the simulated time at which it ends.
     spell: Option<(Spell, u64)>,
     /// Times of the first and last failed reads, excluding those caused by targeted corruption.
@@ -70,7 +70,7 @@ pub(crate) struct Ailments {
 
 impl Ailments {
     pub(crate) fn has_harmed(&self) -> bool {
-        !self.harmed.is_empty()
+        !self.corruptions.is_empty()
     }
 
     pub(crate) fn has_failed_reads(&self) -> bool {
@@ -84,10 +84,10 @@ impl Ailments {
 
     /// Returns the longest interval between two reads that failed or hit corruption in the same file.
     pub(crate) fn watched_ns(&self) -> u64 {
-        let mut longest_ns = self.failed_reads_ns.as_ref().map_or(0, |met_ns| met_ns.end - met_ns.start);
-        for first in &self.harmed {
-            for last in self.harmed.iter().filter(|last| last.inode == first.inode) {
-                if let Some((first_ns, last_ns)) = first.met_ns.as_ref().zip(last.met_ns.as_ref()) {
+        let mut longest_ns = self.failed_reads_ns.as_ref().map_or(0, |read_ns| read_ns.end - read_ns.start);
+        for first in &self.corruptions {
+            for last in self.corruptions.iter().filter(|last| last.inode == first.inode) {
+                if let Some((first_ns, last_ns)) = first.read_ns.as_ref().zip(last.read_ns.as_ref()) {
                     longest_ns = longest_ns.max(last_ns.end.saturating_sub(first_ns.start));
                 }
             }
@@ -110,9 +110,9 @@ impl Ailments {
 
     /// Records a read, or with an empty range an open, of a file.
     pub(super) fn note_read(&mut self, inode: u32, read: Range<u64>, now_ns: u64) {
-        for wound in self.harmed.iter_mut().filter(|wound| wound.inode == inode) {
-            if wound.bytes.start <= read.end && read.start < wound.bytes.end {
-                wound.met_ns.get_or_insert(now_ns..now_ns).end = now_ns;
+        for corruption in self.corruptions.iter_mut().filter(|corruption| corruption.inode == inode) {
+            if corruption.bytes.start <= read.end && read.start < corruption.bytes.end {
+                corruption.read_ns.get_or_insert(now_ns..now_ns).end = now_ns;
             }
         }
     }
@@ -120,16 +120,16 @@ impl Ailments {
 
 impl DiskState {
     /// Returns whether a deliberately corrupted file still exists.
-    pub(crate) fn has_wounded_file(&self) -> bool {
-        let is_wounded = |inode| self.ailments.harmed.iter().any(|wound| wound.inode == inode);
-        self.ailments.has_harmed() && self.all_paths().into_iter().any(|(_, inode)| is_wounded(inode))
+    pub(crate) fn has_corrupted_file(&self) -> bool {
+        let is_corrupted = |inode| self.ailments.corruptions.iter().any(|corruption| corruption.inode == inode);
+        self.ailments.has_harmed() && self.all_paths().into_iter().any(|(_, inode)| is_corrupted(inode))
     }
 
     /// Returns whether corruption that was read before `time_ns` is still on disk.
     pub(crate) fn has_damage_known_at(&self, time_ns: u64) -> bool {
-        let is_known = |wound: &Wound| wound.met_ns.as_ref().is_some_and(|met_ns| met_ns.start < time_ns);
-        let is_wounded = |inode| self.ailments.harmed.iter().any(|wound| wound.inode == inode && is_known(wound));
-        self.all_paths().into_iter().any(|(_, inode)| is_wounded(inode))
+        let is_known = |corruption: &Corruption| corruption.read_ns.as_ref().is_some_and(|read_ns| read_ns.start < time_ns);
+        let is_corrupted = |inode| self.ailments.corruptions.iter().any(|corruption| corruption.inode == inode && is_known(corruption));
+        self.all_paths().into_iter().any(|(_, inode)| is_corrupted(inode))
     }
 
     /// Replaces a file's contents in the page cache only, creating any missing directories.
@@ -153,7 +153,7 @@ impl DiskState {
     pub(crate) fn mend(&mut self, path: &str, sound: &[u8]) {
         let Ok(inode) = self.open(path.as_ref()) else { return };
         self.file_mut(inode).bad.clear();
-        self.ailments.harmed.retain(|wound| wound.inode != inode);
+        self.ailments.corruptions.retain(|corruption| corruption.inode != inode);
         self.write(inode, 0, sound);
         self.sync(inode, self.seq);
     }
@@ -164,12 +164,12 @@ impl DiskState {
         self.all_paths().into_iter().filter(is_file).map(|(path, _)| path).collect()
     }
 
-    /// Returns the total size of files whose paths match `is_it`, plus files that are deleted but still open.
-    pub(crate) fn bytes_of(&self, is_it: impl Fn(&str) -> bool) -> u64 {
+    /// Returns the total size of files whose paths match `is_match`, plus files that are deleted but still open.
+    pub(crate) fn bytes_of(&self, is_match: impl Fn(&str) -> bool) -> u64 {
         let mut others = BTreeMap::new();
         for (path, inode) in self.all_paths() {
             if let Node::File(file) = &self.nodes[inode as usize]
-                && !is_it(&path)
+                && !is_match(&path)
             {
                 others.insert(inode, file.seen.len() as u64);
             }
@@ -185,8 +185,8 @@ impl World {
         let (spell, until_ns) = disk.ailments.spell?;
         let left_ns = until_ns.checked_sub(self.core.borrow().now_ns).filter(|ns| *ns > 0)?;
         let path = disk.path_of(inode);
-        let is_struck = if spell == Spell::AllReadsFail { path.starts_with(DATA_DIR) } else { path.ends_with(".sst") };
-        is_struck.then_some((spell, left_ns))
+        let is_affected = if spell == Spell::AllReadsFail { path.starts_with(DATA_DIR) } else { path.ends_with(".sst") };
+        is_affected.then_some((spell, left_ns))
     }
 
     /// Delays the calling fiber's read or write if the active fault is `slowing`.
@@ -196,14 +196,14 @@ impl World {
             && let Some(me) = self.running()
         {
             self.disk(process).borrow_mut().ailments.delayed_syncs += 1;
-            let ns = if spell == Spell::WritesCrawl { left_ns.min(CRAWLING_WRITE_NS) } else { left_ns };
+            let ns = if spell == Spell::WritesCrawl { left_ns.min(SLOW_WRITE_NS) } else { left_ns };
             excuse(Cause::Stall, Nodes::One(process.node), Lasts::For(ns));
             self.block_for(me, ns, Reason::Disk);
         }
     }
 
     /// Applies the active fault to the `bytes` being read. Returns whether the read fails.
-    pub(super) fn spoil_read(&self, process: Process, inode: u32, bytes: &mut [u8]) -> bool {
+    pub(super) fn inject_read_fault(&self, process: Process, inode: u32, bytes: &mut [u8]) -> bool {
         let Some((spell, _)) = self.spell(process, inode) else { return false };
         let ailments = &mut self.disk(process).borrow_mut().ailments;
         if spell == Spell::OneReadGarbled && !bytes.is_empty() {
@@ -247,7 +247,7 @@ impl SimEnv {
         let Some((path, inode)) = files.max_by_key(|(_, inode)| disk.durable_bytes(*inode)) else { return false };
         let offset = disk.durable_bytes(inode) * u64::from(thousandths % 1000) / 1000;
         drop(disk);
-        self.harm_at(node, (&path, inode), offset, harm);
+        self.corrupt_at(node, (&path, inode), offset, harm);
         true
     }
 
@@ -266,11 +266,11 @@ impl SimEnv {
 
         let Some((path, inode, places)) = found else { return false };
         let Some(offset) = places.get(places.len() * usize::from(thousandths) / 1000) else { return false };
-        self.harm_at(node, (&path, inode), *offset, Harm::Flip);
+        self.corrupt_at(node, (&path, inode), *offset, Harm::Flip);
         true
     }
 
-    fn harm_at(&self, node: u8, (path, inode): (&str, u32), offset: u64, harm: Harm) {
+    fn corrupt_at(&self, node: u8, (path, inode): (&str, u32), offset: u64, harm: Harm) {
         let world = world();
         let mut disk = world.disks[usize::from(node)].borrow_mut();
         match harm {
@@ -291,7 +291,7 @@ impl SimEnv {
             Harm::Cut => 0..u64::MAX,
             Harm::BadSector => offset - offset % SECTOR_BYTES..(offset + 1).next_multiple_of(SECTOR_BYTES),
         };
-        disk.ailments.harmed.push(Wound { inode, bytes, met_ns: None });
+        disk.ailments.corruptions.push(Corruption { inode, bytes, read_ns: None });
         drop(disk);
         excuse(Cause::Damage, Nodes::One(node), Lasts::UntilRestart);
         self.tell(|| format!("node {node}: {path} is damaged at offset {offset}: {harm:?}"));
@@ -311,7 +311,7 @@ impl SimEnv {
         let disk = world.disks[usize::from(node)].borrow();
         disk.all_paths()
             .into_iter()
-            .filter(|(_, inode)| disk.ailments.harmed.iter().any(|wound| wound.inode == *inode))
+            .filter(|(_, inode)| disk.ailments.corruptions.iter().any(|corruption| corruption.inode == *inode))
             .map(|(path, _)| path)
             .collect()
     }

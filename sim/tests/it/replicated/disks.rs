@@ -188,7 +188,7 @@ fn two_damaged(stage: &mut Stage, [leader, first, second]: [u8; 3]) -> Result<()
 }
 
 #[test]
-fn two_damaged_nodes_log_during_their_copies() {
+fn two_corrupt_nodes_keep_logging_during_resync() {
     play(two_damaged);
 }
 
@@ -285,7 +285,7 @@ fn tables_return(stage: &mut Stage, nodes: [u8; 3]) -> Result<()> {
 }
 
 #[test]
-fn tables_that_were_set_aside_return() {
+fn quarantined_tables_are_restored() {
     play(tables_return);
 }
 
@@ -513,12 +513,12 @@ fn read_errors_of_a_moment(stage: &mut Stage, [_, node, _]: [u8; 3]) -> Result<(
 }
 
 #[test]
-fn read_errors_of_a_moment_start_no_copy() {
+fn transient_read_errors_start_no_resync() {
     play(read_errors_of_a_moment);
 }
 
 #[test]
-fn a_node_that_does_not_open_gets_the_data_anew() {
+fn a_node_that_fails_to_open_resyncs() {
     play(|stage, [leader, first, second]| {
         for (node, part) in [(first, "CURRENT"), (second, "NODES"), (leader, "raft/*.log")] {
             stage.nodes.remove(&node);
@@ -617,7 +617,7 @@ fn a_slow_leader_hands_over_and_a_stall_shows_everywhere() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn the_stories_find_each_planted_bug() {
+fn the_scenarios_find_each_planted_bug() {
     for (bug, story, finding) in [
         ("repair_drops_table_early", all_damaged as Story, "a damaged copy is deleted"),
         ("repair_discards_last_copy", all_damaged, "a damaged copy is deleted"),
