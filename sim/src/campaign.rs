@@ -163,7 +163,7 @@ fn run_all(
     let start = Instant::now();
     let next = AtomicU64::new(0);
     let totals = Mutex::new(Totals::default());
-    let locked = || totals.lock().expect("no thread panics with the lock");
+    let locked = || totals.lock().expect("lock poisoned");
     let stop = AtomicBool::new(false);
     let work = || {
         while !stop.load(Ordering::Relaxed) {
@@ -387,7 +387,7 @@ pub fn mutants(
         while let Some((name, what)) = bugs.get(next.fetch_add(1, Ordering::Relaxed) as usize) {
             let mutant = hunt(profile, name, what, seeds_max);
             told(&mutant);
-            results.lock().expect("no thread panics with the lock").push(mutant);
+            results.lock().expect("lock poisoned").push(mutant);
         }
     };
 

@@ -127,7 +127,7 @@ impl Case {
     ///
     /// # Errors
     /// Fails if the file is unreadable, is not a case, or has a different format version. The message names the file.
-    #[expect(clippy::disallowed_methods, reason = "a file of the tool, outside the simulated world")]
+    #[expect(clippy::disallowed_methods, reason = "real file I/O, outside the simulated world")]
     pub fn read(path: &Path) -> Result<Case, String> {
         let text = std::fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
         let case: Case =

@@ -7,7 +7,7 @@ use crate::{At, Fault, FaultConfig, FaultEvent, FaultPlan, Loss, Outcome, Rate, 
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-/// A trial: it can run, and run again with another world.
+/// A test case that can be rerun with a modified world configuration.
 pub(crate) trait Trial: Clone + PartialEq {
     fn world(&self) -> &WorldConfig;
 
@@ -15,7 +15,7 @@ pub(crate) trait Trial: Clone + PartialEq {
 
     fn run(&self) -> Outcome;
 
-    /// Returns whether a run has so many decisions of the scheduler that a list of them cannot shrink.
+    /// Returns whether a run has so many scheduling decisions that a list of them cannot shrink.
     fn is_long(&self) -> bool {
         false
     }
@@ -24,7 +24,7 @@ pub(crate) trait Trial: Clone + PartialEq {
     fn finished(&self, outcome: &Outcome) -> Self;
 }
 
-/// The budget of shrinking, and the property to preserve.
+/// The shrinking budget, and the property to preserve.
 #[derive(Clone, Copy)]
 pub(crate) struct Bounds {
     pub(crate) runs_max: u64,
@@ -250,7 +250,7 @@ impl<T: Trial> Shrinker<T> {
         }
     }
 
-    /// Removes decisions of the scheduler.
+    /// Removes scheduling decisions.
     pub(crate) fn preemptions(&mut self) {
         self.remove(
             |of| match &of.world().schedule {

@@ -1,7 +1,8 @@
-//! Builds the simulator from the copy, and drops the places whose switches do not compile.
+//! Builds the simulator from the instrumented copy, dropping mutants whose switches do not compile.
 //!
-//! A switch can hide from the compiler that a call never returns, or that a branch moves a value. Such a build fails before it generates
-//! code, and cargo keeps the crates that have succeeded. So the rounds cost no more than checks, and each crate is optimised once.
+//! A switch can hide from the compiler that a call never returns, or that a branch moves a value. Such a build fails
+//! before it generates code, and cargo keeps the crates that have succeeded. So the rounds cost no more than checks,
+//! and each crate is optimised once.
 
 use crate::copy::Sources;
 use crate::places::Site;
@@ -54,7 +55,7 @@ pub fn build(root: &Path, store: &Store, mut draw: Draw) -> Result<()> {
     store.forget_build(&draw)?;
 
     let executable = loop {
-        // An interrupted build continues with the places that are left.
+        // An interrupted build continues with the sites that are left.
         store.save_draw(&draw)?;
         sources.write(&store.copy(), &draw.mutants)?;
         match compile(store, &draw)? {
@@ -87,15 +88,15 @@ fn compile(store: &Store, draw: &Draw) -> Result<Result<PathBuf, Vec<Diagnostic>
     let mut executable = None;
     let mut errors = Vec::new();
     for line in String::from_utf8_lossy(&output.stdout).lines() {
-        let line: CargoLine = serde_json::from_str(line).with_context(|| format!("cargo has printed {line}"))?;
+        let line: CargoLine = serde_json::from_str(line).with_context(|| format!("unexpected cargo output: {line}"))?;
         executable = line.executable.or(executable);
         errors.extend(line.message.filter(|message| message.level == "error"));
     }
 
     if output.status.success() {
-        return Ok(Ok(executable.context("cargo has built no program")?));
+        return Ok(Ok(executable.context("cargo produced no executable")?));
     }
-    ensure!(!errors.is_empty(), "cargo has failed; remove the cause, and run `cargo mutate build`");
+    ensure!(!errors.is_empty(), "cargo failed; fix the error and run `cargo mutate build`");
     Ok(Err(errors))
 }
 

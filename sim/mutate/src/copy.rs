@@ -1,7 +1,7 @@
-//! The copy of the repository, with a switch at each drawn place.
+//! An instrumented copy of the repository, with a runtime switch at each sampled mutation site.
 //!
-//! **Invariants:** a switch only inserts text and no line break, so panics and errors of the compiler name the lines of the original. A file
-//! is written only if it changes, so cargo keeps what it has built.
+//! **Invariants:** a switch only inserts text and no line break, so panics and errors of the compiler name the lines of
+//! the original. A file is written only if it changes, so cargo keeps what it has built.
 
 use crate::places::Change;
 use crate::store::Mutant;
@@ -26,7 +26,7 @@ pub fn repository_root() -> Result<PathBuf> {
     Ok(git(Path::new("."), &["rev-parse", "--show-toplevel"])?.trim_end().into())
 }
 
-/// The files of the working tree at one moment, so that edits during a build do not move the places.
+/// The files of the working tree at one moment, so that edits during a build do not move the sites.
 pub struct Sources(Vec<(String, Vec<u8>)>);
 
 impl Sources {
@@ -79,7 +79,7 @@ fn write_if_changed(path: &Path, content: &[u8]) -> Result<()> {
     written.with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// At one offset, a place ends before the next one starts.
+/// At one offset, a site ends before the next one starts.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Side {
     End,

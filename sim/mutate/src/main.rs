@@ -1,18 +1,19 @@
-//! `cargo mutate`: measures the simulator by the share of drawn changes to the product that it notices.
+//! `cargo mutate`: mutation testing, which measures the fraction of random code changes that the simulator detects.
 //!
-//! `draw` puts a switch at each drawn place in a copy of the repository, and builds one simulator with all of them. `run` first makes a
-//! survey with no switch on, which notes the seeds that reach each place. Then it runs these seeds with one switch on at a time.
+//! `draw` samples mutation sites, guards each mutation with a runtime switch in a copy of the repository, and builds
+//! one simulator that contains them all. `run` starts with a survey: a baseline pass that records which seeds reach
+//! each site. It then reruns those seeds with one mutant enabled at a time.
 //!
 //! | file | holds |
 //! |---|---|
-//! | `places.rs`, `cfg.rs` | the places of the product; the parts of it that the simulator compiles |
+//! | `places.rs`, `cfg.rs` | the sites of the product; the parts of it that the simulator compiles |
 //! | `copy.rs`, `switches.rs` | the copy with its switches; their code, which only the copy compiles |
-//! | `build.rs` | the build, which drops places that do not compile |
+//! | `build.rs` | the build, which drops sites that do not compile |
 //! | `simulator.rs` | a process of the simulator, with its limits |
 //! | `trials.rs` | the survey, and the trial of a mutant |
 //! | `store.rs`, `report.rs` | the files of a measurement; its report |
 //!
-//! **Limits:** Linux only, since the processor time of a run comes from `/proc`.
+//! **Limits:** Linux only, since the CPU time of a run comes from `/proc`.
 
 mod build;
 mod cfg;
@@ -32,13 +33,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 use store::{Draw, Mutant, PROFILES, Store, Verdict};
 
-/// Measures the simulator: changes the product at drawn places, and counts the changes that a checker notices.
+/// Mutation testing for the simulator: makes random code changes and counts how many the checkers detect.
 ///
 /// Start with `cargo mutate draw`, then `cargo mutate run`. See docs/testing/mutation.md.
 #[derive(Parser)]
 #[command(bin_name = "cargo mutate")]
 struct Cli {
-    /// The directory for the copy, its build and the results [default: target/mutation]
+    /// Directory for the instrumented source, build output and results [default: target/mutation]
     #[arg(long, global = true)]
     dir: Option<PathBuf>,
     #[command(subcommand)]
@@ -47,29 +48,29 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Draw places, and build a simulator with a switch at each
+    /// Sample random mutants and build a simulator that contains them
     Draw(DrawOptions),
-    /// Build the drawn mutants from today's source, after an interrupted draw or a change of the simulator
+    /// Rebuild the same mutants from the current source, after an interrupted draw or a simulator change
     Build,
     /// Try the mutants that have no verdict yet, and print the report; repeat it to resume
     Run(RunOptions),
-    /// Print the share killed for each module, the survivors, and the places that no seed reaches
+    /// Print the kill rate per module, the survivors, and the sites that no seed reaches
     Report,
 }
 
 #[derive(Args)]
 struct DrawOptions {
-    /// The seed of the draw
+    /// Seed for sampling mutants
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// The number of mutants
     #[arg(long, default_value = "300")]
     count: NonZeroUsize,
-    /// The profiles of the simulator
+    /// Simulator profiles to run
     #[arg(long, value_name = "NAME", value_delimiter = ',', default_values = PROFILES)]
     #[arg(value_parser = PossibleValuesParser::new(PROFILES))]
     profile: Vec<String>,
-    /// Draw only from files whose paths begin so, such as src/raft,src/log [default: all]
+    /// Mutate only files with these path prefixes, such as src/raft,src/log [default: all]
     #[arg(long, value_name = "PATH", value_delimiter = ',')]
     only: Vec<String>,
     /// Build without optimisation: the build is faster, and seeds are slower
@@ -82,15 +83,15 @@ struct DrawOptions {
 
 #[derive(Args)]
 struct RunOptions {
-    /// Try these mutants alone, also if they have a verdict
+    /// Run only these mutants, even if they already have a verdict
     numbers: Vec<usize>,
-    /// Try all mutants again that are not killed
+    /// Rerun all mutants that have not been killed
     #[arg(long, conflicts_with = "numbers")]
     survivors: bool,
-    /// Processor seconds for each mutant
+    /// CPU seconds for each mutant
     #[arg(long, value_parser = seconds, default_value = "4")]
     seconds: Duration,
-    /// Processor seconds for the survey of each profile, which is made once for a build
+    /// CPU seconds per profile for the baseline coverage survey, which runs once per build
     #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "40")]
     survey: Duration,
     /// Number of parallel runs [default: one per core]
@@ -116,7 +117,7 @@ fn main() -> ExitCode {
 }
 
 fn execute(cli: Cli) -> Result<()> {
-    ensure!(cfg!(target_os = "linux"), "mutation needs Linux, where it reads processor times from /proc");
+    ensure!(cfg!(target_os = "linux"), "mutation needs Linux, where it reads CPU times from /proc");
     let root = copy::repository_root()?;
     let store = Store::open(&cli.dir.unwrap_or_else(|| root.join("target/mutation")))?;
 
@@ -158,7 +159,7 @@ fn draw(root: &Path, store: &Store, options: DrawOptions) -> Result<()> {
     ensure!(!places.is_empty(), "these profiles compile no place there; give --only a path such as src/lsm");
     draw.places = places.len();
 
-    // The spare places stand in for those that do not compile.
+    // The spare sites stand in for those that do not compile.
     let spares = 5 + draw.count / 10;
     fastrand::Rng::with_seed(draw.seed).shuffle(&mut places);
     places.truncate(draw.count.saturating_add(spares));
@@ -168,7 +169,7 @@ fn draw(root: &Path, store: &Store, options: DrawOptions) -> Result<()> {
     build::build(root, store, draw)
 }
 
-/// Builds the mutants of the stored draw at the places where they are today.
+/// Builds the mutants of the stored draw at their current source locations.
 fn rebuild(root: &Path, store: &Store) -> Result<()> {
     let mut draw = store.draw()?;
     let places = places::of_product(root, draw.has_server())?;
@@ -184,7 +185,7 @@ fn rebuild(root: &Path, store: &Store) -> Result<()> {
 
 fn run(store: &Store, options: &RunOptions) -> Result<()> {
     let draw = store.draw()?;
-    ensure!(store.program(&draw).exists(), "the build of this draw has not ended; run `cargo mutate build`");
+    ensure!(store.program(&draw).exists(), "the build of this draw is incomplete; run `cargo mutate build`");
     for number in &options.numbers {
         let mutant = draw.mutants.iter().find(|mutant| mutant.number == *number);
         mutant.with_context(|| format!("there is no mutant {number}; `cargo mutate report` lists the survivors"))?;

@@ -1,8 +1,8 @@
-//! Finds the places that a mutant can change: conditions of `if` and of match arms, and calls that are statements.
+//! Finds the sites that a mutant can change: conditions of `if` and of match arms, and calls that are statements.
 //!
-//! The search follows the `mod` items from the roots of the product. It skips code that the simulator does not compile or replaces, code
-//! that runs at compile time, and the hooks that report to the simulator. The arguments of macros are not parsed, so `planted!`, asserts,
-//! log lines and `select!` have no places.
+//! The search follows the `mod` items from the roots of the product. It skips code that the simulator does not compile
+//! or replaces, code that runs at compile time, and the hooks that report to the simulator. The arguments of macros are
+//! not parsed, so `planted!`, asserts, log lines and `select!` have no sites.
 
 use crate::cfg::is_compiled;
 use anyhow::{Context, Result};
@@ -15,7 +15,8 @@ use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
 use syn::{BinOp, Block, Expr, Ident, Pat, Signature, Stmt};
 
-/// The modules that call the operating system, which the simulator replaces, and those that only serve the compiler, tests or checkers.
+/// The modules that call the operating system, which the simulator replaces, and those that only serve the compiler,
+/// tests or checkers.
 const SKIPPED_MODULES: [&str; 13] = [
     "src/command/db/batch/observed",
     "src/env/condvar",
@@ -32,7 +33,8 @@ const SKIPPED_MODULES: [&str; 13] = [
     "src/runtime/system",
 ];
 
-/// The functions through which the product talks to the simulator. A mutant of their calls would change the judge, not the product.
+/// The functions through which the product talks to the simulator. Mutating these calls would change the checker, not
+/// the product.
 const HOOKS: [&str; 11] = [
     "buggify",
     "observe",
@@ -47,7 +49,7 @@ const HOOKS: [&str; 11] = [
     "yield_thread",
 ];
 
-/// A report shows so many characters of a place.
+/// Maximum length of a code excerpt in the report.
 const SHOWN_CHARS_MAX: usize = 110;
 
 /// The change of a mutant. A condition is still evaluated, with its effects.
@@ -72,12 +74,12 @@ pub struct Site {
     pub change: Change,
     /// The condition or the statement, on one line.
     pub code: String,
-    /// The number of earlier places in the file with the same function name, change and code.
+    /// The number of earlier sites in the file with the same function name, change and code.
     pub twins_before: usize,
 }
 
 impl Site {
-    /// Returns whether both are the same place, in versions of a file whose other lines may differ.
+    /// Returns whether both are the same site, in versions of a file whose other lines may differ.
     pub fn is_same_as(&self, other: &Site) -> bool {
         self.is_twin_of(other) && self.twins_before == other.twins_before
     }
@@ -108,7 +110,7 @@ impl fmt::Display for Site {
     }
 }
 
-/// Returns the places of the library, and perhaps those of the server, in a fixed order.
+/// Returns the sites of the library, and perhaps those of the server, in a fixed order.
 pub fn of_product(root: &Path, has_server: bool) -> Result<Vec<Site>> {
     // Each file comes with the directory of its modules.
     let mut files = vec![("src/lib.rs".to_owned(), "src".to_owned())];
@@ -154,7 +156,7 @@ pub fn of_file(file: &str, source: &str) -> Result<Found> {
     Ok(search.found)
 }
 
-/// The function, constant or static around a place.
+/// The function, constant or static around a site.
 #[derive(Clone)]
 struct Scope {
     name: String,
@@ -221,7 +223,7 @@ impl Search<'_> {
         self.within(Some(scope), |search| search.visit_block(body));
     }
 
-    /// Visits the value of a constant or a static. Only its closures have places.
+    /// Visits the value of a constant or a static. Only its closures have sites.
     fn visit_constant(&mut self, name: &Ident, value: &Expr) {
         let lines = name.span().start().line..=value.span().end().line;
         let scope = Scope { name: name.to_string(), lines, is_const: true };

@@ -1,4 +1,4 @@
-//! The report of a measurement, as far as it has come.
+//! Prints the mutation testing results so far.
 
 use crate::store::{Draw, Mutant, Store, Verdict};
 use anyhow::Result;

@@ -1,6 +1,6 @@
-//! A process of `sim trials`, which runs one seed after another, and the limits of its runs.
+//! Runs seeds in a `sim trials` child process, with time and memory limits.
 //!
-//! The limits count processor time, so a busy machine changes no verdict.
+//! The limits count CPU time, so a busy machine changes no verdict.
 
 use anyhow::{Context, Result, bail};
 use std::ffi::OsStr;
@@ -13,15 +13,15 @@ use std::time::Duration;
 
 /// How often the limits of a run are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A run hangs if it gets no processor time in so many checks: a minute. A suspended command loses one check only.
+/// A run hangs if it gets no CPU time in this many checks: a minute. A suspended command loses one check only.
 const IDLE_POLLS_MAX: u32 = 3000;
 /// A mutant can allocate without end, and must not exhaust the machine.
 const RESIDENT_KIB_MAX: u64 = 3 << 20;
-/// The unit of processor times in `/proc`.
+/// The unit of CPU times in `/proc`.
 const TICK: Duration = Duration::from_millis(10);
 /// SIGHUP, SIGINT and SIGTERM, which come from the user and not from a mutant.
 const STOP_SIGNALS: [i32; 3] = [1, 2, 15];
-/// A verdict keeps so many characters of a violation.
+/// Maximum length of the violation text in a verdict.
 const WHY_CHARS_MAX: usize = 160;
 
 /// The end of a run.
@@ -35,12 +35,12 @@ pub enum RunOutcome {
     },
 }
 
-/// See the module.
+/// A running `sim trials` child process.
 pub struct Simulator {
     child: Child,
     requests: ChildStdin,
     answers: Receiver<String>,
-    /// The processor time of the process, when it was last read.
+    /// The CPU time of the process, when it was last read.
     cost: Duration,
 }
 
@@ -63,7 +63,7 @@ impl Simulator {
         Ok(Simulator { child, requests, answers, cost: Duration::ZERO })
     }
 
-    /// Runs a seed for at most `limit`. Returns its end and its processor time.
+    /// Runs a seed for at most `limit`. Returns its end and its CPU time.
     pub fn run(&mut self, profile: &str, seed: u64, limit: Duration) -> Result<(RunOutcome, Duration)> {
         let before = self.cost;
         // If the process has died, the end of its output shows that.
@@ -117,9 +117,9 @@ impl Simulator {
     fn read_cost(&self) -> Result<Duration> {
         let stat = self.read_proc("stat")?;
         // The times in user and kernel mode are the 12th and 13th field after the name, which may have blanks.
-        let (_, fields) = stat.rsplit_once(") ").context("the state of a process has no name")?;
+        let (_, fields) = stat.rsplit_once(") ").context("/proc/PID/stat has no name")?;
         let ticks: Result<u32, _> = fields.split(' ').skip(11).take(2).map(str::parse::<u32>).sum();
-        Ok(TICK * ticks.context("the state of a process has no times")?)
+        Ok(TICK * ticks.context("/proc/PID/stat has no times")?)
     }
 
     /// Returns 0 for a process that has ended.

@@ -1,4 +1,4 @@
-//! The directory of a measurement. Each result is a file of its own, which appears whole, so an interrupted command loses little.
+//! The results directory. Each result is written atomically to a separate file, so an interrupted command loses little.
 //!
 //! | path | holds |
 //! |---|---|
@@ -31,7 +31,7 @@ pub struct Draw {
     pub count: usize,
     pub profiles: Vec<String>,
     pub is_debug: bool,
-    /// The number of places that were drawn from.
+    /// The number of sites that were drawn from.
     pub places: usize,
     pub mutants: Vec<Mutant>,
 }
@@ -103,7 +103,7 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// See the module.
+/// A handle to the results directory.
 pub struct Store {
     dir: PathBuf,
 }
@@ -127,7 +127,7 @@ impl Store {
     /// Keeps other commands from changing the directory until the file is dropped.
     pub fn lock(&self) -> Result<File> {
         let file = File::create(self.dir.join(LOCK)).with_context(|| format!("cannot write into {self}"))?;
-        file.try_lock().with_context(|| format!("another command works in {self}; wait, or choose another --dir"))?;
+        file.try_lock().with_context(|| format!("another command is using {self}; wait, or choose another --dir"))?;
         Ok(file)
     }
 
@@ -179,7 +179,7 @@ impl Store {
         remove(&self.dir.join("verdicts"))
     }
 
-    /// Deletes the program, and the surveys, whose seeds make other runs in another program.
+    /// Deletes the program, and the surveys, which are valid for one build only.
     pub fn forget_build(&self, draw: &Draw) -> Result<()> {
         remove(&self.program(draw))?;
         remove(&self.dir.join("surveys"))

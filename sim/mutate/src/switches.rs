@@ -1,7 +1,8 @@
 //! The switches of mutants. `cargo mutate` adds this file to its copy of the product, as the module `mutant`.
 //!
-//! `AIDB_MUTANT` has the number of the mutant that is on. `AIDB_MUTANT_HITS` names a file with one byte for each mutant. The file is mapped
-//! into memory, so the survey can read and clear it between two seeds. Without both variables the program behaves like the original.
+//! `AIDB_MUTANT` has the number of the mutant that is on. `AIDB_MUTANT_HITS` names a file with one byte for each
+//! mutant. The file is mapped into memory, so the survey can read and clear it between two seeds. Without both
+//! variables the program behaves like the original.
 #![allow(unsafe_code, reason = "maps a file")]
 
 use std::os::fd::AsRawFd;

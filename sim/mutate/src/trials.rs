@@ -1,9 +1,10 @@
-//! The survey, which notes the seeds that reach each mutant, and the trial of a mutant on these seeds.
+//! Surveys which seeds reach each mutant, then runs each mutant on those seeds.
 //!
-//! A seed reaches a mutant if the switch would change its course: a condition that is to be never true must have been true. Runs are
-//! deterministic, so every other seed makes the same run with the switch on.
+//! A seed reaches a mutant if the switch would change its control flow: a condition that is forced to false must have
+//! been true. Runs are deterministic, so every other seed makes the same run with the switch on.
 //!
-//! **Limit:** code that runs once in a process, such as the building of a table, counts as reached by one seed of each profile.
+//! **Limit:** code that runs once in a process, such as the building of a table, counts as reached by one seed of each
+//! profile.
 
 use crate::simulator::{RunOutcome, Simulator};
 use crate::store::{Draw, PROFILES, Store, Survey, SurveyedSeed, Verdict};
@@ -16,11 +17,12 @@ use std::time::Duration;
 
 /// The time limit of a run in the survey, as in a sweep.
 const SURVEY_RUN_MAX: Duration = Duration::from_secs(180);
-/// The survey gives up on a profile if so many seeds fail before one passes.
+/// The survey gives up on a profile if this many seeds fail before one passes.
 const FIRST_FAILURES_MAX: usize = 20;
-/// Profile `node` has the runs of `redis` and `replica` among its own. So each profile gets a range of seeds of this length.
+/// Profile `node` has the runs of `redis` and `replica` among its own. So each profile gets a range of seeds of this
+/// length.
 const SEEDS_PER_PROFILE: u64 = 1_000_000;
-/// A mutant hangs if a run takes so many times as long as in the survey, and the time for the whole mutant on top.
+/// A mutant hangs if a run takes this many times as long as in the survey, plus the mutant's whole time budget.
 const SLOWDOWN_MAX: u32 = 10;
 
 /// Does `work` for all items on `jobs` threads. After an error no further item is begun.
@@ -79,7 +81,7 @@ fn survey(store: &Store, draw: &Draw, profile: &str, budget: Duration) -> Result
             }
             RunOutcome::Failed { why } => {
                 let may_continue = !survey.passed.is_empty() || survey.failed.len() < FIRST_FAILURES_MAX;
-                ensure!(may_continue, "all seeds of {profile} fail without a mutant; mend that first. Seed {seed}: {why}");
+                ensure!(may_continue, "all seeds of {profile} fail without a mutant; fix that first. Seed {seed}: {why}");
                 survey.failed.push((seed, why));
                 simulator = start()?;
             }

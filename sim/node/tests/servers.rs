@@ -67,8 +67,8 @@ fn case_without_faults(seed: u64, topology: Topology, flags: &[&str], steps: Vec
     case
 }
 
-/// Checks that a bug is found when four connections send the same rounds, and that the seed passes without it. `|` separates rounds, `,`
-/// requests, and `#` stands for a number of its own.
+/// Checks that a bug is found when four connections send the same rounds, and that the seed passes without it. `|`
+/// separates rounds, `,` requests, and `#` stands for a number of its own.
 fn finds(bug: &str, kind: &str, (topology, flags): (Topology, &[&str]), rounds: &str) {
     let step = |id: u32| {
         let round = |(number, (requests, connection)): (u32, (&str, u8))| {

@@ -9,7 +9,7 @@
 //! use aidb::lsm::{Engine, Options};
 //! use aidb_sim::{Loss, story};
 //!
-//! // Whatever the disk write at which the power goes: what was acknowledged is there afterwards.
+//! // Acknowledged data must survive a power loss at any disk write.
 //! let ios = story::at_each(
 //!     |io| aidb_sim::FaultEvent::power_loss(io, true, Loss::ALL),
 //!     |harness| {
@@ -77,7 +77,7 @@ pub fn at_each(fault: impl Fn(u64) -> FaultEvent, scenario: impl Fn(&mut Harness
 /// As [`told`].
 pub fn crash_at_each(scenario: impl Fn(&mut Harness)) {
     let ios = told(Vec::new(), &scenario).mutating_ios;
-    assert!(ios > 5, "the story is too short: {ios} operations");
+    assert!(ios > 5, "the scenario is too short: {ios} operations");
     for crash in sampled(0..4 * ios, FAULTS_PART) {
         let io = crash / 4;
         let after = crash % 4 >= 2;
@@ -109,8 +109,8 @@ pub fn healed<T: 'static>(harness: &mut Harness, scenario: impl FnOnce(&SimEnv) 
     harness.set_crashes(false);
     let (exit, result) = process(harness, scenario);
     result
-        .unwrap_or_else(|| panic!("nothing kills it, and it ended so: {exit:?}"))
-        .unwrap_or_else(|error| panic!("it does not open: {error}"))
+        .unwrap_or_else(|| panic!("the process did not finish although faults are disabled: {exit:?}"))
+        .unwrap_or_else(|error| panic!("the scenario failed on a healthy disk: {error}"))
 }
 
 /// Returns the files in `dir` whose names end with `suffix`, in order.

@@ -120,7 +120,7 @@ impl Chooser {
     /// If `n` is 0.
     #[inline]
     pub fn below(&mut self, stream: Stream, n: u64) -> u64 {
-        assert!(n > 0, "a choice among nothing");
+        assert!(n > 0, "cannot choose from an empty range");
         let value = match &mut self.source {
             Source::Seeded(rngs) => {
                 let rng = &mut rngs[stream as usize];
@@ -219,7 +219,7 @@ impl Salted {
     }
 
     pub(crate) fn below(&mut self, n: u64) -> u64 {
-        assert!(n > 0, "a choice among nothing");
+        assert!(n > 0, "cannot choose from an empty range");
         ((u128::from(self.bits()) * u128::from(n)) >> 64) as u64
     }
 
@@ -265,7 +265,7 @@ pub(crate) fn choose_by<T: Copy>(table: &[(T, u64)], below: impl FnOnce(u64) -> 
         drawn -= weight;
     }
 
-    let (last, _) = table.last().expect("a choice among nothing");
+    let (last, _) = table.last().expect("cannot choose from an empty range");
     *last
 }
 
@@ -300,7 +300,7 @@ impl Explorer {
     /// Returns the chooser of the next run, or `None` after the last one.
     #[expect(clippy::should_implement_trait, reason = "each answer needs the draws of the run before")]
     pub fn next(&mut self) -> Option<ChooserConfig> {
-        assert!(self.state != Walk::Running, "the draws of the last run are missing");
+        assert!(self.state != Walk::Running, "call `ran` with the previous run's draws before calling `next` again");
         if self.state == Walk::Ran {
             while self.draws.pop_if(|draw| draw.value + 1 >= draw.n).is_some() {}
             self.draws.last_mut()?.value += 1;

@@ -149,7 +149,7 @@ impl Trace {
         }
     }
 
-    /// Records an entry that is no event of the run: the run is the same with and without it.
+    /// Records an annotation, which affects neither the hash nor the event count.
     pub(crate) fn annotate(&mut self, ns: u64, fiber: Option<u32>, event: Event, note: impl FnOnce() -> String) {
         if self.recording {
             self.events.push(TraceEvent { index: self.count, ns, fiber, event, a: 0, b: 0, note: note() });

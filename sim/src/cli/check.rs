@@ -6,8 +6,8 @@ use clap::Args;
 
 /// Run each seed twice in this process and once in another, and compare
 ///
-/// Compares the hash of all events, their number, and the final state. A pointer or a hash map's order that leaks into a
-/// decision shows only between processes.
+/// Compares the hash of all events, their number, and the final state. The second process exposes any dependence on
+/// memory addresses or hash map order.
 #[derive(Args)]
 pub(crate) struct Command {
     /// The seeds, as A..B or as a count
@@ -31,19 +31,19 @@ impl Command {
         }
 
         let seeds = self.seeds.0;
-        let program = std::env::current_exe().map_err(|error| format!("cannot find this program: {error}"))?;
+        let program = std::env::current_exe().map_err(|error| format!("cannot locate the current executable: {error}"))?;
         let child = std::process::Command::new(program)
             .args(["check", "--fingerprints", "--profile", profile.name()])
             .args(["--seeds", &format!("{}..{}", seeds.start, seeds.end)])
             .stdout(std::process::Stdio::piped())
             .spawn()
-            .map_err(|error| format!("cannot start this program a second time: {error}"))?;
+            .map_err(|error| format!("cannot start the second process: {error}"))?;
 
         let here: Vec<(String, String)> = seeds
             .clone()
             .map(|seed| (line(seed, &fingerprint(profile, seed)), line(seed, &fingerprint(profile, seed))))
             .collect();
-        let output = child.wait_with_output().map_err(|error| format!("the second process is lost: {error}"))?;
+        let output = child.wait_with_output().map_err(|error| format!("cannot wait for the second process: {error}"))?;
         let there = String::from_utf8_lossy(&output.stdout);
         let there: Vec<&str> = there.lines().collect();
         let mut same = 0;
@@ -51,9 +51,9 @@ impl Command {
         for (at, (first, second)) in here.iter().enumerate() {
             let other = there.get(at).copied().unwrap_or("nothing");
             if first != second {
-                println!("twice in this process:\n  {first}\n  {second}");
+                println!("two runs in this process differ:\n  {first}\n  {second}");
             } else if first != other {
-                println!("in two processes:\n  {first}\n  {other}");
+                println!("runs in two processes differ:\n  {first}\n  {other}");
             } else {
                 same += 1;
             }

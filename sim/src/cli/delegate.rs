@@ -25,7 +25,7 @@ pub(super) fn if_needed() -> Result<(), String> {
         return Ok(());
     }
 
-    let own = std::env::current_exe().map_err(|error| format!("cannot find this program: {error}"))?;
+    let own = std::env::current_exe().map_err(|error| format!("cannot locate the current executable: {error}"))?;
     let is_run_by_cargo = std::env::var_os("CARGO_BIN_EXE_sim").is_none()
         && std::env::var_os("CARGO_MANIFEST_DIR").is_some_and(|dir| dir == env!("CARGO_MANIFEST_DIR"));
     let cargo = if is_run_by_cargo { std::env::var_os("CARGO") } else { None };

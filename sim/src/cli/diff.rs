@@ -37,7 +37,7 @@ impl Command {
         Ok(false)
     }
 
-    #[expect(clippy::disallowed_methods, reason = "a file of the tool, outside the simulated world")]
+    #[expect(clippy::disallowed_methods, reason = "real file I/O, outside the simulated world")]
     fn events(&self, text: &str) -> Result<Vec<TraceEvent>, String> {
         if text.ends_with(".jsonl") {
             let lines = std::fs::read_to_string(text).map_err(|error| format!("cannot read {text}: {error}"))?;

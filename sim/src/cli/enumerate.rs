@@ -7,10 +7,10 @@ use clap::Args;
 
 /// Crash a workload before and after each of its disk writes, in every way, and again during recovery
 ///
-/// The workload of the seed runs without other faults. At each mutating disk operation (create, write, sync, rename, remove, truncate,
-/// directory sync) the process dies, or the power goes with five kinds of loss, before the operation or after it. Then, for a sample of
-/// these places, a second crash strikes at each of the next operations: the recovery. Last, each operation fails once: sync, write, no
-/// space.
+/// Runs the seed's workload without other faults, and injects a process crash and five kinds of power loss before and
+/// after each mutating disk operation (create, write, sync, rename, remove, truncate, directory sync). For a sample of
+/// these crash points, a second crash is injected at each operation during recovery. Finally, each operation is failed
+/// with a sync error, a write error and a full disk.
 #[derive(Args)]
 pub(crate) struct Command {
     /// The seed of the workload

@@ -7,7 +7,7 @@ use clap::Args;
 
 /// Run one operation log under many sets of options and compare every answer
 ///
-/// A difference is shrunk: first the log, then its steps, then the options.
+/// If the results differ, shrinks the log, its individual steps and the options, in that order.
 #[derive(Args)]
 pub(crate) struct Command {
     /// The seeds, as A..B or as a count
@@ -32,7 +32,7 @@ impl Command {
         let count = self.seeds.0.end - self.seeds.0.start;
         for seed in self.seeds.0 {
             if let Some(difference) = meta::check(seed, self.sets, &planted) {
-                println!("DIFFERENT ANSWERS to the log of seed {seed}; made smaller:");
+                println!("DIFFERENT ANSWERS to the log of seed {seed}; shrunk to:");
                 println!("{}", difference.reduced(self.tries));
                 let bugs: String = planted.iter().map(|bug| format!(" --planted {bug}")).collect();
                 let next = seed + 1;

@@ -19,7 +19,7 @@ pub(crate) struct Command {
     /// Maximum number of runs
     #[arg(long, default_value_t = 20_000)]
     runs: u64,
-    /// Keep the smallest case that is found within this time
+    /// Time limit, after which the smallest case so far is written
     #[arg(long, value_parser = super::duration, default_value = "5m")]
     time: Duration,
     #[command(flatten)]
@@ -42,7 +42,7 @@ impl Command {
         small.write(&path)?;
         let after = Size::of(&small);
         println!(
-            "{} runs: {} steps of {} clients became {} of {}",
+            "shrunk in {} runs from {} steps and {} clients to {} steps and {} clients",
             runs, before.steps, before.clients, after.steps, after.clients
         );
         print_details(&small, "  ", usize::MAX);

@@ -28,9 +28,9 @@ use std::process::ExitCode;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// Runs AiDb in a simulated world: one seed decides every thread switch, crash and disk fault, and replays exactly.
+/// Deterministic simulator for AiDb. One seed determines every thread switch, crash and disk fault.
 ///
-/// Start with `sim swarm --seeds 0..2000`. A violation prints the one line that replays it and writes a .simcase into
+/// Start with `sim swarm --seeds 0..2000`. A violation prints its replay command and writes a .simcase into
 /// ./failures/; `sim min FILE` shrinks it, and `sim trace FILE` prints its events.
 #[derive(Parser)]
 #[command(name = "sim", version, arg_required_else_help = true)]
@@ -63,7 +63,7 @@ struct Common {
     /// The workload to simulate
     #[arg(long, default_value = "engine")]
     profile: Profile,
-    /// Switch a planted bug on, by name; may be given more than once (`sim mutants --list` names them)
+    /// Enable a planted bug by name; may be repeated (`sim mutants --list` names them)
     #[arg(long = "planted", value_name = "BUG")]
     planted: Vec<String>,
 }
@@ -85,7 +85,7 @@ fn planted(asked: &[String], known: &[(&str, &str)]) -> Result<BTreeSet<String>,
     }
 }
 
-/// How parallel and how long.
+/// Parallelism and stop conditions.
 #[derive(Args, Clone)]
 struct Effort {
     /// Number of parallel runs [default: one per core]
@@ -124,7 +124,7 @@ impl FromStr for Seeds {
             None => 0..number(text)?,
         };
         if range.is_empty() {
-            return Err(format!("'{text}' holds no seed: the second number must be larger than the first"));
+            return Err(format!("'{text}' is an empty seed range: the second number must be larger than the first"));
         }
         Ok(Seeds(range))
     }

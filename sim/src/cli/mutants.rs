@@ -11,9 +11,9 @@ type ProfileBugs = (Profile, &'static [(&'static str, &'static str)]);
 
 const OTHER_PROFILES: &[ProfileBugs] = &[(Profile::Aof, aidb::aof::STORE_PLANTED_BUGS), (Profile::Txn, aidb::lsm::TXN_PLANTED_BUGS)];
 
-/// Switch each planted bug on and count the seeds until a checker notices
+/// Enable each planted bug in turn and count the seeds needed to detect it
 ///
-/// A checker that no planted bug has tripped proves nothing. Fails unless every bug is found.
+/// Verifies that the checkers work. Fails unless every bug is found.
 #[derive(Args)]
 pub(crate) struct Command {
     /// Only these bugs [default: all]
@@ -58,7 +58,7 @@ impl Command {
         }
 
         let count = found.iter().filter(|mutant| mutant.found.is_some()).count();
-        println!("{count} of {} mutants found", found.len());
+        println!("{count} of {} planted bugs found", found.len());
         Ok(count == found.len())
     }
 }

@@ -19,7 +19,7 @@ impl Command {
         for file in &self.files {
             let case = Case::read(file)?;
             let outcome = case.profile()?.run(&case).outcome;
-            let same = if outcome.hash == case.hash { "the same run" } else { "another run than when it was written" };
+            let same = if outcome.hash == case.hash { "the same run" } else { "differs from the recorded run" };
             match &outcome.violation {
                 Some(violation) => {
                     println!("{}: VIOLATION ({}): {violation}", file.display(), checker(&violation.kind));

@@ -37,10 +37,10 @@ impl Command {
         }
 
         for damage in &outcome.damage {
-            println!("  damaged: {} bytes of {} at {} ({})", damage.bytes, damage.path, damage.offset, damage.what);
+            println!("  corrupted: {} bytes of {} at {} ({})", damage.bytes, damage.path, damage.offset, damage.what);
         }
         if run.unavailable {
-            println!("the damage was detected and keeps the database closed");
+            println!("the database detected the corruption and refused to open");
         }
 
         println!(

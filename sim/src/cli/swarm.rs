@@ -15,7 +15,7 @@ pub(crate) struct Command {
     common: Common,
     #[command(flatten)]
     effort: Effort,
-    /// Fail if a declared mark was never reached
+    /// Fail if a declared coverage point was never reached
     #[arg(long)]
     require_marks: bool,
 }
@@ -36,7 +36,7 @@ impl Command {
 
         let missed = missed(self.common.profile, &totals);
         let declared = self.common.profile.marks().len();
-        println!("{} of {declared} marks reached", declared - missed.len());
+        println!("{} of {declared} coverage points reached", declared - missed.len());
         if !missed.is_empty() {
             println!("never reached: {}", missed.join(", "));
         }
@@ -56,7 +56,7 @@ pub(super) fn summary(totals: &Totals) {
     );
 
     println!(
-        "{} crashes, {} starts, {} recoveries checked, {} operations, {} events; {} runs ended by detected damage; {} violations",
+        "{} crashes, {} starts, {} recoveries checked, {} operations, {} events; {} runs ended by detected corruption; {} violations",
         totals.crashes,
         totals.incarnations,
         totals.recoveries,
@@ -71,7 +71,7 @@ fn missed(profile: Profile, totals: &Totals) -> Vec<&'static str> {
     profile.marks().into_iter().filter(|mark| !totals.marks.contains_key(*mark)).collect()
 }
 
-/// List the declared coverage marks, and how many of the seeds reach each; fails if one is never reached
+/// List the declared coverage points and how many of the seeds reach each; fails if one is never reached
 #[derive(Args)]
 pub(crate) struct Marks {
     /// The seeds, as A..B
@@ -100,7 +100,7 @@ impl Marks {
             println!("{runs:>8} runs  {mark} (not declared)");
         }
         let missed = missed(self.common.profile, &totals).len();
-        println!("{} of {} marks reached in {} runs", declared.len() - missed, declared.len(), totals.runs);
+        println!("{} of {} coverage points reached in {} runs", declared.len() - missed, declared.len(), totals.runs);
         Ok(missed == 0)
     }
 }

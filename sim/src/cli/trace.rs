@@ -32,7 +32,7 @@ enum Format {
     Story,
     /// One JSON object for each event; `sim diff` reads it
     Jsonl,
-    /// A page for a browser, as --html writes it
+    /// The same HTML page as --html
     Html,
 }
 
@@ -71,7 +71,7 @@ impl Command {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a file of the tool, outside the simulated world")]
+#[expect(clippy::disallowed_methods, reason = "real file I/O, outside the simulated world")]
 fn write(file: &Path, page: &str) -> Result<(), String> {
     std::fs::write(file, page).map_err(|error| format!("cannot write {}: {error}", file.display()))?;
     eprintln!("written: {}", file.display());

@@ -515,7 +515,7 @@ pub(crate) struct Faults {
     /// False while the body wants a healthy disk.
     pub(crate) faults_on: bool,
     listed: BTreeMap<At, Vec<Fault>>,
-    /// A fault that a workload has ordered for the next operation that can have it.
+    /// A fault that a workload has requested for the next applicable operation.
     pub(crate) ordered: Option<Fault>,
     sites: Sites,
     pub(crate) ios: u64,
@@ -611,8 +611,8 @@ impl Faults {
         fault
     }
 
-    /// Fires the fault of the kind of `generated` that is listed at `at`, or ordered. Without one, it fires `generated` if the
-    /// seed `hits`.
+    /// Fires a fault of the same kind as `generated` if one is planned at `at` or was requested by the workload.
+    /// Otherwise fires `generated` itself if `hits` is true.
     fn inject(&mut self, at: At, generated: Fault, hits: bool) -> Option<Fault> {
         let is_match = |fault: &Fault| discriminant(fault) == discriminant(&generated);
         let ordered = self.ordered.take_if(|fault| self.faults_on && is_match(fault));
@@ -723,7 +723,8 @@ impl Faults {
         }
     }
 
-    /// Returns the damage at rest before restart `restart`. The caller fires the faults that had an effect.
+    /// Returns the at-rest corruption to inject before restart `restart`. The caller fires the faults that had an
+    /// effect.
     pub(crate) fn at_rest(&self, restart: u64) -> Vec<Fault> {
         let at = At::Restart(restart);
         let mut faults = if self.faults_on { self.listed.get(&at).cloned().unwrap_or_default() } else { Vec::new() };
@@ -742,7 +743,7 @@ impl Faults {
         faults
     }
 
-    /// Returns whether lost writes can happen, so that the disk must keep former contents.
+    /// Returns whether lost writes can happen, so that the disk must keep previous contents.
     pub(crate) fn keeps_history(&self) -> bool {
         self.config.lost_write.0 != 0
             || self.listed.values().flatten().any(|fault| matches!(fault, Fault::LostWrite { .. }))

@@ -56,6 +56,7 @@ impl Cut {
     }
 }
 
+// These strings are part of a run's hash and must not change. Reports use the ones in `describe.rs`.
 impl fmt::Display for Cut {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -24,7 +24,7 @@ pub(crate) struct ThreadDelays {
 }
 
 impl ThreadDelays {
-    /// Uses the points of the seed, if the world has them, and those of `listed` events.
+    /// Combines seeded stall points, if enabled, with those in `listed`.
     pub(crate) fn new<'a>(
         config: &FaultConfig,
         plan: &FaultPlan,

@@ -188,7 +188,7 @@ impl World {
     fn apply_delayed(&self, op: u64) {
         let landed = self.archive.borrow_mut().apply_delayed(op);
         if landed > 0 {
-            self.core.borrow_mut().event_named(Event::Remote, 0, landed, || format!("{landed} land late"));
+            self.core.borrow_mut().event_named(Event::Remote, 0, landed, || format!("{landed} delayed requests take effect"));
         }
     }
 }
@@ -229,7 +229,7 @@ impl SimArchive {
     }
 
     fn with<T>(self, body: impl FnOnce(&mut ArchiveState) -> T) -> T {
-        let world = crate::runtime::world::current().expect("the archive is a part of a world");
+        let world = crate::runtime::world::current().expect("SimArchive was used outside a simulation");
         body(&mut world.archive.borrow_mut())
     }
 }

@@ -68,7 +68,7 @@ pub(crate) fn clock_seen(time: u64) -> Result<(), String> {
     if (passed - due).unsigned_abs() <= ROUNDED_US.into() {
         Ok(())
     } else {
-        Err(format!("values have aged by {passed} us in {due} us"))
+        Err(format!("the expiry clock advanced by {passed} us in {due} us"))
     }
 }
 
@@ -142,7 +142,7 @@ impl SimEnv {
             Caller::Task(world) => world.spawn_from_task(process, name.into(), Box::new(body)),
             Caller::Dying => SimJoin { fiber: 0, process: Process { incarnation: 0, ..process } },
             Caller::Outside => panic!("{}", world::outside()),
-            Caller::Body(_) => panic!("threads start inside Harness::run_process"),
+            Caller::Body(_) => panic!("threads must be spawned inside Harness::run_process"),
         }
     }
 
@@ -191,7 +191,7 @@ impl SimEnv {
                 world.halt();
             }
         }
-        panic!("a violation ends the body of a run: {kind}");
+        panic!("the test body was aborted by a violation: {kind}");
     }
 }
 

@@ -49,7 +49,7 @@ pub(crate) struct Fiber {
 impl Fiber {
     pub(crate) fn new(body: Box<dyn FnOnce()>) -> Fiber {
         let stack = pool::STACKS.with(|stacks| stacks.borrow_mut().pop());
-        let stack = stack.unwrap_or_else(|| DefaultStack::new(STACK_BYTES).expect("memory for the stack of a fiber"));
+        let stack = stack.unwrap_or_else(|| DefaultStack::new(STACK_BYTES).expect("failed to allocate a fiber stack"));
         let coroutine = Coroutine::with_stack(stack, move |yielder: &Yielder<(), ()>, ()| {
             pool::YIELDER.set(yielder);
             let run = move || {
@@ -125,7 +125,7 @@ pub(crate) fn suspend_forever() -> ! {
     unreachable!("a leaked fiber is never resumed");
 }
 
-/// Records panics inside worlds instead of printing them. Installed once for the process, before the former hook.
+/// Records panics inside worlds instead of printing them. Installed once for the process, before the previous hook.
 pub(crate) fn install_panic_hook() {
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| {

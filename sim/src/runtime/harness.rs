@@ -82,7 +82,7 @@ impl Harness {
         self.world.core.borrow().incarnations
     }
 
-    /// Switches crashes of the seed off (`false`) or on again, for instance for the last, verifying incarnation.
+    /// Disables or enables crashes, for instance for the last, verifying incarnation.
     pub fn set_crashes(&mut self, on: bool) {
         self.world.core.borrow_mut().faults.crashes_on = on;
     }

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// Longer timeouts are cut to this, so that no deadline overflows.
 const WAIT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
-/// The most bytes of a message that a trace shows.
+/// Maximum number of message bytes shown in a trace.
 const SHOWN_BYTES: usize = 60;
 
 /// Frames that were not received yet.
@@ -69,7 +69,7 @@ impl SimNet {
         let Caller::Fiber(world, _) = caller() else { return };
         let message: Bytes = message.into();
         let nodes = world.network.borrow().nodes;
-        assert!((1..=nodes).contains(&to), "a message to node {to}, and the nodes are 1 to {nodes}");
+        assert!((1..=nodes).contains(&to), "cannot send to node {to}: the nodes are 1 to {nodes}");
         let crash = world.core.borrow().faults.sender_crash((self.address, to));
         if crash.is_none_or(|(_, fault)| fault.crashes_after_operation()) {
             tell(|| format!("node {}: sends to {to}: {}", self.address, shown(&message)));
@@ -130,7 +130,7 @@ impl SimNet {
                 let network = &mut *world.network.borrow_mut();
                 let other = network.receivers.remove(&self.address).filter(|other| *other != me);
                 let is_shared = other.is_some_and(|other| core.live.contains(&other));
-                assert!(!is_shared, "two threads of node {} wait for messages: let one receive them", self.address);
+                assert!(!is_shared, "two threads of node {} wait for messages, but only one may receive at a time", self.address);
                 let waiting = network.waiting.entry(self.address).or_default();
                 let first = waiting.first_entry();
                 let due = first.as_ref().map(|first| first.key().0);
@@ -158,7 +158,7 @@ impl SimNet {
 
 impl Net for SimNet {
     fn send(&self, to: NodeId, message: Bytes) {
-        SimNet::send(self, u8::try_from(to.0).expect("the number of a node"), message);
+        SimNet::send(self, u8::try_from(to.0).expect("node ID out of range"), message);
     }
 }
 

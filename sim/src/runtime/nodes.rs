@@ -2,8 +2,8 @@
 //!
 //! The main thread of [`Harness::run_process`](crate::Harness::run_process) and its threads run outside the nodes.
 //! There [`SimEnv::run_node`] starts the program on a node, by its number from 1 up. The caller learns how the program
-//! ended, and may start it again. Nodes share only time and the network ([`SimNet`](crate::runtime::net::SimNet)). A value
-//! shared by both sides of a crash must not be a lock, because a dying fiber wakes no other.
+//! ended, and may start it again. Nodes share only time and the network ([`SimNet`](crate::runtime::net::SimNet)). A
+//! value shared by both sides of a crash must not be a lock, because a dying fiber wakes no other.
 
 use crate::base::trace::Event;
 use crate::fault::Loss;
@@ -103,7 +103,7 @@ impl SimEnv {
             let deadline = *deadline.get_or_insert(now + LINGER_NS);
             if now >= deadline {
                 let alive = world.core.borrow().describe_alive();
-                self.violation(Violation::LEAK, format!("node {node} has ended, and threads of it go on: {alive}"));
+                self.violation(Violation::LEAK, format!("node {node} exited with threads still running: {alive}"));
             }
             world.block_for(me, deadline - now, Reason::Node { node });
         }

@@ -1,7 +1,7 @@
 //! The scheduler: tracks runnable and blocked threads and simulated time, and picks the next thread to run.
 //!
-//! It is plain data without control flow. [`crate::runtime::world`] owns it in a `RefCell` and never holds the borrow while
-//! fibers switch.
+//! It is plain data without control flow. [`crate::runtime::world`] owns it in a `RefCell` and never holds the borrow
+//! while fibers switch.
 //!
 //! **Invariants:** a fiber is in `runnable`, or in `held` while its node is paused, exactly if its state is `Runnable`.
 //! At most one fiber is `Running`. Every timer names its `wait` and is ignored once that wait is over. Time never
@@ -156,9 +156,9 @@ pub(crate) struct Core {
     pub(crate) writers_first: bool,
     pub(crate) wall_start_us: u64,
     pub(crate) wall_peak_us: u64,
-    /// The sum of all leaps of the wall clock.
+    /// The sum of all forward wall-clock jumps.
     pub(crate) wall_leaps_us: u64,
-    /// The latest time that the database's clock of expiry surely showed.
+    /// Lower bound on the database's expiry clock.
     pub(crate) expiry_seen_us: u64,
     /// The last reading of that clock since the database was opened, and the uptime then.
     pub(crate) expiry_read: Option<(u64, u64)>,
@@ -234,7 +234,7 @@ impl Core {
             let text = || fired.describe(node, &self.names);
             self.trace.add(self.now_ns, self.current, Event::Fault, (self.faults_traced as u64, fired.hash()), text);
 
-            // Only programs on several nodes have rules with excuses.
+            // Only multi-node runs use exemptions.
             let started: Vec<u8> = self.nodes().collect();
             if !started.is_empty() {
                 self.excuses.add_fault(fired.fault, node, &started, self.now_ns);
@@ -387,7 +387,7 @@ impl Core {
 
     fn highest(&self) -> usize {
         let priority = |position: usize| self.threads[self.runnable[position] as usize].priority;
-        (0..self.runnable.len()).max_by_key(|position| priority(*position)).expect("somebody can run")
+        (0..self.runnable.len()).max_by_key(|position| priority(*position)).expect("at least one fiber is runnable")
     }
 
     fn take_runnable(&mut self, position: usize) -> u32 {
@@ -524,8 +524,7 @@ impl Core {
         self.faults.clocks[0].shows(self.now_ns) / 1000
     }
 
-    /// Returns the latest time that a clock may show which is set by readings of the wall clock and then counts by
-    /// itself.
+    /// Returns an upper bound for a clock that is initialized from the wall clock and then advances monotonically.
     pub(crate) fn wall_max_us(&self) -> u64 {
         let drift = self.uptime_us() * u64::try_from(self.faults.config.wall_drift_ppm).unwrap_or(0) / 1_000_000;
         // Times are rounded.
@@ -563,12 +562,12 @@ impl Core {
                 State::Blocked(Reason::Join { fiber }) => format!("joins {fiber} '{}'", name(fiber)),
                 State::Blocked(Reason::Sleep) => "sleeps".to_owned(),
                 State::Blocked(Reason::Disk) => "waits for the disk".to_owned(),
-                State::Blocked(Reason::Behind) => "is behind".to_owned(),
-                State::Blocked(Reason::Pause) => "stands still with its node".to_owned(),
+                State::Blocked(Reason::Behind) => "is delayed".to_owned(),
+                State::Blocked(Reason::Pause) => "is paused with its node".to_owned(),
                 State::Blocked(Reason::Archive) => "waits for the archive".to_owned(),
                 State::Blocked(Reason::Frame) => "waits for a frame".to_owned(),
                 State::Blocked(Reason::Task) => "waits for its future".to_owned(),
-                State::Blocked(Reason::Node { node }) => format!("waits for the end of node {node}"),
+                State::Blocked(Reason::Node { node }) => format!("waits for node {node} to exit"),
             };
             text.push(format!("{id} '{}' {what}", thread.name));
         }

@@ -42,7 +42,7 @@ impl Program {
 #[cfg(feature = "profiles")]
 pub(crate) fn specs() -> &'static BTreeMap<&'static str, &'static Spec> {
     static SPECS: OnceLock<BTreeMap<&str, &Spec>> = OnceLock::new();
-    let program = || Program::installed().expect("this profile runs in the program sim-node");
+    let program = || Program::installed().expect("this profile requires the sim-node binary");
     SPECS.get_or_init(|| (program().commands)().into_iter().map(|spec| (spec.name, spec)).collect())
 }
 

@@ -88,7 +88,7 @@ impl Lock {
             _ if self.take(mode, BODY) => return,
             Caller::Outside => panic!("{}", outside()),
             Caller::Body(_) => {
-                panic!("a thread of the process holds the lock, and the body of a run cannot wait for it")
+                panic!("the test body cannot wait for a lock that a simulated thread holds")
             }
         };
         world.switch_point(me);
@@ -235,7 +235,7 @@ impl SimCondvar {
             Caller::Dying => return true,
             Caller::Task(_) => refuse_blocking(),
             Caller::Outside => panic!("{}", outside()),
-            Caller::Body(_) => panic!("only a thread of the process can wait for a condition variable"),
+            Caller::Body(_) => panic!("only a simulated thread can wait for a condition variable"),
             Caller::Fiber(world, me) => (world, me),
         };
         let condvar = number(&self.number, &world);

@@ -3,7 +3,8 @@
 //! All fibers share one OS thread, and tokio keeps its runtime context in that thread's local storage. A task can
 //! therefore start threads, but any operation that could switch to one is refused.
 //!
-//! **Invariant:** no fiber is suspended inside a tokio runtime. **Checked by** `a_blocking_call_in_a_task_is_explained`.
+//! **Invariant:** no fiber is suspended inside a tokio runtime. **Checked by**
+//! `a_blocking_call_in_a_task_is_explained`.
 #![cfg_attr(not(feature = "turmoil"), allow(dead_code, reason = "only service tests have tasks"))]
 
 use crate::SimJoin;

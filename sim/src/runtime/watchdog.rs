@@ -2,8 +2,8 @@
 //!
 //! All threads of a world share one OS thread. If one of them waits for a `std::sync::Mutex` that another one holds,
 //! the other can never run to release it. The world itself cannot resolve this, so a separate thread watches it. When
-//! the OS thread has slept for [`IDLE_POLLS_MAX`] and the world has made no step, the watcher reports the cause and ends the
-//! process, as a stack overflow does.
+//! the OS thread has slept for [`IDLE_POLLS_MAX`] polls and the world has made no step, the watcher reports the cause
+//! and ends the process, as a stack overflow does.
 //!
 //! Long computations do not trigger it, because the thread is not asleep. The watchdog is active only on Linux.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "looks at a world from the outside")]
@@ -37,16 +37,16 @@ pub(crate) struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// Returns the pulse of this OS thread, if it is watched, for a new world.
+    /// Returns the heartbeat of this OS thread, if it is watched, for a new world.
     pub(crate) fn of_world(seed: u64) -> Option<Arc<Heartbeat>> {
         let heartbeat = HEARTBEAT.with(|heartbeat| heartbeat.borrow().clone())?;
         heartbeat.seed.store(seed, Relaxed);
-        heartbeat.names.lock().expect("no thread panics with the lock").clear();
+        heartbeat.names.lock().expect("lock poisoned").clear();
         Some(heartbeat)
     }
 
     pub(crate) fn spawned(&self, name: &str) {
-        self.names.lock().expect("no thread panics with the lock").push(name.to_owned());
+        self.names.lock().expect("lock poisoned").push(name.to_owned());
     }
 
     pub(crate) fn runs(&self, thread: u32) {
@@ -61,14 +61,15 @@ impl Heartbeat {
 
     fn report_hang(&self, test: &str) {
         let seed = self.seed.load(Relaxed);
-        let names = self.names.lock().expect("no thread panics with the lock");
+        let names = self.names.lock().expect("lock poisoned");
         let name = names.get(self.running.load(Relaxed) as usize).map_or("main", String::as_str);
         let text = format!(
-            "\ntest {test} hangs with seed {seed}: thread '{name}' waits for something that only another thread of the program can give, and \
-             no other thread can run meanwhile.\n\
-             Most often that is a std::sync::Mutex which another thread holds while it calls the store. Use aidb::env::Mutex, or give the \
-             lock back before the call. The same goes for channels and condition variables of std.\n\
-             The test program ends here.\n  replay:  {}={seed} cargo test {test}\n",
+            "\ntest {test} hangs with seed {seed}: thread '{name}' is blocked outside the simulator, so no other \
+             simulated thread can run.\n\
+             The usual cause is a std::sync::Mutex that another thread holds across a call to the store. Use \
+             aidb::env::Mutex, or release the lock before the call. The same applies to std channels and condition \
+             variables.\n\
+             Aborting the test binary.\n  replay:  {}={seed} cargo test {test}\n",
             crate::REPLAY
         );
 

@@ -84,7 +84,7 @@ impl Crash {
         match fault {
             Fault::Crash { power, loss, .. } => Crash { node: Some(node), loss: power.then_some(loss) },
             Fault::Outage { loss, .. } => Crash { node: None, loss: Some(loss) },
-            _ => unreachable!("only a crash crashes"),
+            _ => unreachable!("not a crash fault"),
         }
     }
 }
@@ -105,7 +105,7 @@ static CALLED_FROM_OUTSIDE: AtomicBool = AtomicBool::new(false);
 #[cold]
 pub(crate) fn outside() -> &'static str {
     CALLED_FROM_OUTSIDE.store(true, Ordering::Relaxed);
-    "called from a thread that is no part of the simulated program; start threads with env.spawn or env.spawn_local, not with std::thread or tokio's spawn_blocking"
+    "called from a thread outside the simulation; start threads with env.spawn or env.spawn_local, not with std::thread or tokio's spawn_blocking"
 }
 
 /// Like [`outside`], for an operation that can fail.
@@ -113,7 +113,7 @@ pub(crate) fn outside_error() -> io::Error {
     io::Error::other(outside())
 }
 
-/// Returns whether that explanation was given, and resets this.
+/// Returns whether [`outside`] was called, and clears the flag.
 pub(crate) fn was_called_from_outside() -> bool {
     CALLED_FROM_OUTSIDE.swap(false, Ordering::Relaxed)
 }
@@ -184,7 +184,7 @@ pub(crate) fn note_panic(message: String) -> bool {
     true
 }
 
-/// Runs `work`, whose panic is no violation. The process lives on, so the destructors on the way work as usual. But the
+/// Runs `work` without treating a panic as a violation. The process survives, so destructors work as usual, but the
 /// fiber is not preempted in them, since a kill could not unwind it a second time.
 pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> std::thread::Result<T> {
     let run = || std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
@@ -206,7 +206,7 @@ pub(crate) fn take_body_panic() -> Option<String> {
 pub(crate) fn enter(world: &Rc<World>) -> Entered {
     current::WORLD.with(|current| {
         let previous = current.borrow_mut().replace(Rc::clone(world));
-        assert!(previous.is_none(), "a world within a world");
+        assert!(previous.is_none(), "simulations cannot be nested");
     });
     Entered
 }
@@ -287,8 +287,8 @@ impl World {
         self.pass(me, true);
     }
 
-    /// A place where fiber `me` is often delayed for as long as others take to replace what it reads. It is no switch
-    /// point of its own.
+    /// Often delays fiber `me` long enough for others to replace the state that it is reading. Does not count as a
+    /// switch point.
     pub(crate) fn race_point(&self, me: u32) {
         let behind = {
             let mut core = self.core.borrow_mut();
@@ -335,10 +335,10 @@ impl World {
     fn suspend(&self, me: u32, stop: bool) {
         if stop && self.core.borrow().out_of_steps() {
             let alive = self.core.borrow().describe_alive();
-            self.violate(Violation::LIVELOCK, format!("the run does not end; threads: {alive}"));
+            self.violate(Violation::LIVELOCK, format!("step limit exceeded; threads: {alive}"));
         }
         fiber::suspend(self);
-        debug_assert_eq!(self.running.get(), Some(me), "resumed as somebody else");
+        debug_assert_eq!(self.running.get(), Some(me), "resumed the wrong fiber");
     }
 
     /// Blocks fiber `me` until it is woken.
@@ -412,7 +412,7 @@ impl World {
             match stop {
                 Some(Stop::Violation) => return Exit::Violated,
                 Some(Stop::Crash) => {
-                    let crash = self.crash.get().expect("a crash says how");
+                    let crash = self.crash.get().expect("the crash was recorded");
                     if !self.survives(crash) {
                         return Exit::Crashed { power: crash.loss.is_some() };
                     }

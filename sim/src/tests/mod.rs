@@ -351,7 +351,7 @@ fn panic_of_a_thread_is_a_violation_with_message_and_position() {
         let violation = outcome.violation.expect("it panicked");
         assert_eq!(violation.kind, Violation::PANIC);
         assert!(violation.message.contains("'asserts'") && violation.message.contains("arithmetic"), "{violation}");
-        assert!(violation.message.contains("tests.rs:"), "{violation}");
+        assert!(violation.message.contains(concat!(file!(), ":")), "{violation}");
     }
 }
 

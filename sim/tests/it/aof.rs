@@ -1,5 +1,5 @@
-//! The log as a store under simulation, in amounts that fit plain `cargo test`; `sim swarm --profile aof` runs it without a limit. A
-//! failure prints the command that replays it.
+//! The log as a store under simulation, in amounts that fit plain `cargo test`; `sim swarm --profile aof` runs it
+//! without a limit. A failure prints the command that replays it.
 
 use super::support::assert_deterministic;
 use aidb_sim::campaign::{self};

@@ -1,9 +1,9 @@
-//! The raw log in a simulated world. Threads append, sync and drop segments, are killed and lose power. Then the log is opened again and
-//! compared with its promises.
+//! The raw log in a simulated world. Threads append, sync and drop segments, are killed and lose power. Then the log is
+//! opened again and compared with its promises.
 //!
-//! The oracle keeps every issued frame by position. Recovery must return a prefix of them, with every acknowledged frame, byte by byte.
-//! After damage at rest it may refuse with an error that names the file. After a clean close it may lose only frames that share the last
-//! bytes with the MARK.
+//! The oracle keeps every issued frame by position. Recovery must return a prefix of them, with every acknowledged
+//! frame, byte by byte. After damage at rest it may refuse with an error that names the file. After a clean close it
+//! may lose only frames that share the last bytes with the MARK.
 //!
 //! These runs find each planted bug of the log within a stated number of seeds.
 #![allow(clippy::disallowed_types, reason = "the oracle is shared between fibers of one OS thread")]
@@ -311,8 +311,8 @@ fn acknowledged_frames_survive_anything_that_is_promised() {
         assert_eq!(outcome.violation, None, "seed {seed}");
         marks.extend(outcome.marks);
     }
-    // Unit tests cover the cases that need a disk of a certain fullness, or frames of 256 KiB. Rot below a mark takes hundreds of
-    // seeds, and has a scenario of its own.
+    // Unit tests cover the cases that need a disk of a certain fullness, or frames of 256 KiB. Rot below a mark takes
+    // hundreds of seeds, and has a scenario of its own.
     let elsewhere = ["aof.direct", "aof.no_reserve", "aof.damage_below_mark"];
     for mark in MARKS.iter().filter(|mark| !elsewhere.contains(mark)) {
         assert!(marks.contains(*mark), "{mark} was never reached");

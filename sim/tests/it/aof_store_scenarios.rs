@@ -1,7 +1,8 @@
 //! The crash points of a log with an archive, as stories: the operations, the fault, and the records that must survive.
 //!
-//! Most stories run repeatedly, with the fault at each of their operations in turn: every write, sync and rename of the disk, every put and
-//! delete of the archive. The test notes each acknowledged record. It must exist afterwards, once, under its id.
+//! Most stories run repeatedly, with the fault at each of their operations in turn: every write, sync and rename of the
+//! disk, every put and delete of the archive. The test notes each acknowledged record. It must exist afterwards, once,
+//! under its id.
 #![allow(clippy::disallowed_types, reason = "the storyteller is shared between fibers of one OS thread")]
 
 use super::support::{calmly, finished, noting, run_once, shuffled};
@@ -175,8 +176,8 @@ fn a_crash_anywhere_in_a_life_without_archive_loses_nothing() {
 
 #[test]
 fn a_crash_anywhere_in_the_life_of_an_archived_log_loses_nothing() {
-    // The crashes hit every stage: after the intent, in the middle of an upload, after the put, the verification, the commit, the unlink,
-    // and in the collection.
+    // The crashes hit every stage: after the intent, in the middle of an upload, after the put, the verification, the
+    // commit, the unlink, and in the collection.
     crash_at_each(|harness| live(harness, archived));
 }
 

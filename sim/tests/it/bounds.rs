@@ -1,5 +1,5 @@
-//! Bounds of memory and space in an engine that is never idle. Each scenario returns its worst figure, which must hold without a planted
-//! bug, and must not hold with one.
+//! Bounds of memory and space in an engine that is never idle. Each scenario returns its worst figure, which must hold
+//! without a planted bug, and must not hold with one.
 
 use super::support::{DIR, Db, finished, planting, verified};
 use aidb::env::{Disk, Env};
@@ -183,7 +183,8 @@ fn values_that_small_ones_replace_are_bounded() {
     assert!(ratio > 1.5, "{ratio}");
 }
 
-/// Fills a disk until the engine raises its flag, and deletes a fifth of the keys. Returns whether the flag falls again.
+/// Fills a disk until the engine raises its flag, and deletes a fifth of the keys. Returns whether the flag falls
+/// again.
 fn resumes_after_deletes(bug: Option<&str>) -> bool {
     const CAPACITY: u64 = 16 << 20;
     figure(bug, Some(CAPACITY), |env| {

@@ -1,4 +1,4 @@
-//! The command line of `sim`: its output, its exit codes, and the way of a failure from a seed to a small case.
+//! The command line of `sim`: its output, its exit codes, and the workflow from a failing seed to a shrunk case.
 #![allow(clippy::disallowed_methods, reason = "reads what the program wrote")]
 
 use std::io::{BufRead, BufReader, Read};
@@ -70,7 +70,7 @@ fn a_sweep_goes_on_after_violations_and_prints_one_case_of_each() {
     let arguments = ["sweep", "--profile", "engine:0..12,txn:3..5", "--shrink", "1s", "--print-cases"];
     let (output, text) = sim(dir.path(), &[&arguments[..], &["--planted", "table_dir_not_synced"]].concat());
     assert_eq!(output.status.code(), Some(1), "{text}");
-    assert!(text.contains("12 seeds") && text.contains("2 seeds") && !text.contains("go on:"), "{text}");
+    assert!(text.contains("12 seeds") && text.contains("2 seeds") && !text.contains("resume:"), "{text}");
     let cases: Vec<&str> = text.lines().filter(|line| line.starts_with("{\"format\"")).collect();
     let found = text.lines().filter(|line| line.starts_with("new: ")).count();
     assert!(found > 0 && cases.len() == found, "{text}");
@@ -92,7 +92,7 @@ fn a_stopped_sweep_prints_its_resume_command() {
     assert!(Command::new("kill").args(["-TERM", &sweep.id().to_string()]).status().unwrap().success());
     out.read_to_string(&mut text).unwrap();
     assert_eq!(sweep.wait().unwrap().code(), Some(0), "{text}");
-    assert!(text.contains("go on: cargo run --profile sim -p aidb-sim -- sweep --profile txn:"), "{text}");
+    assert!(text.contains("resume: cargo run --profile sim -p aidb-sim -- sweep --profile txn:"), "{text}");
 }
 
 #[test]

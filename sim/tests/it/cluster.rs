@@ -1,4 +1,5 @@
-//! Several nodes under simulation, in amounts that fit plain `cargo test`; `sim swarm --profile cluster` runs them without a limit.
+//! Several nodes under simulation, in amounts that fit plain `cargo test`; `sim swarm --profile cluster` runs them
+//! without a limit.
 #![cfg(target_os = "linux")]
 
 use super::support::{assert_deterministic, assert_found};

@@ -1,4 +1,5 @@
-//! Bugs that compactions of other engines had: keys split between tables, shared inputs, and cleared data that returned.
+//! Bugs that compactions of other engines had: keys split between tables, shared inputs, and cleared data that
+//! returned.
 //!
 //! Each scenario runs without its planted bug, and with it where there is one: then the bug must be found.
 
@@ -57,7 +58,8 @@ fn one_hot_key(bug: Option<&str>) -> Option<Violation> {
     outcome.violation
 }
 
-/// LevelDB 13e3c4e: versions of one user key in two tables of a level, and only the newer table was compacted further down.
+/// LevelDB 13e3c4e: versions of one user key in two tables of a level, and only the newer table was compacted further
+/// down.
 #[test]
 fn versions_of_a_key_stay_in_one_table() {
     assert_eq!(one_hot_key(None), None);

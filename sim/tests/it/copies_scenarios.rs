@@ -68,8 +68,8 @@ fn opened_or_refused(harness: &mut Harness) -> std::result::Result<[Content; 2],
     healed(harness, |env| Ok(read(env, COPY).map_err(|error| error.to_string())))
 }
 
-/// RocksDB, Pebble: a checkpoint whose log is not synced, or reaches past the snapshot. Here it is complete and shows the moment of the
-/// call, or it does not open. The original database loses nothing.
+/// RocksDB, Pebble: a checkpoint whose log is not synced, or reaches past the snapshot. Here it is complete and shows
+/// the moment of the call, or it does not open. The original database loses nothing.
 #[test]
 fn a_checkpoint_is_atomic_under_any_fault() {
     for fault in faults() {
@@ -237,7 +237,8 @@ fn a_flipped_bit_in_a_backup_is_named() {
     });
 }
 
-/// A read-only process opens the directory at any moment of the writer's work. It sees one consistent moment, and changes nothing.
+/// A read-only process opens the directory at any moment of the writer's work. It sees one consistent moment, and
+/// changes nothing.
 #[test]
 fn a_read_only_view_beside_a_busy_writer_sees_one_moment() {
     for seed in 0..scaled(5, 20) {

@@ -1,7 +1,7 @@
 //! Replays every case of `corpus/sim/`.
 //!
-//! A case names planted bugs: with them it must fail in the stated way, and without them it must pass. When a change of the code
-//! moves its schedule, a variant takes its place. A case of a real bug names none and must pass.
+//! A case names planted bugs: with them it must fail in the stated way, and without them it must pass. When a change of
+//! the code moves its schedule, a variant takes its place. A case of a real bug names none and must pass.
 #![allow(clippy::disallowed_methods, reason = "reads the corpus, not a database")]
 
 use aidb_sim::case::Case;

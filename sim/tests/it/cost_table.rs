@@ -50,7 +50,8 @@ fn scan(db: &Db) -> f64 {
     (block_lookups(&db.statistics()) - before) as f64 / SCANS as f64
 }
 
-/// A fill leaves several tables in level 0. Readers must not pay for them for ever, although writes keep the engine from being idle.
+/// A fill leaves several tables in level 0. Readers must not pay for them for ever, although writes keep the engine
+/// from being idle.
 fn scans_after_a_fill(env: &SimEnv) -> f64 {
     let options = Options { durability: Durability::Os, l0_compaction_files: 8, ..Options::default() };
     let db = Engine::open_in(env.clone(), DIR, options).unwrap();

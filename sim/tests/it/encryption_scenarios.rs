@@ -47,7 +47,8 @@ fn shows_secrets(harness: &Harness) -> Option<String> {
     harness.files().into_iter().find(|file| shows(&file.bytes)).map(|file| file.path)
 }
 
-/// Rewrites a database from key `from` to key `to`, 0 for none. It must be readable at every moment, and in the end without the old key.
+/// Rewrites a database from key `from` to key `to`, 0 for none. It must be readable at every moment, and in the end
+/// without the old key.
 fn rotation(harness: &mut Harness, from: u32, to: u32) {
     let both: Vec<u32> = [from, to].into_iter().filter(|key| *key != 0).collect();
     let mine = both.clone();

@@ -1,6 +1,7 @@
 //! The engine under simulation, in amounts that fit plain `cargo test`: crashes, determinism, planted bugs.
 //!
-//! `sim swarm`, `sim enum`, `sim check` and `sim mutants` do the same without a limit. A failure prints the command that replays it.
+//! `sim swarm`, `sim enum`, `sim check` and `sim mutants` do the same without a limit. A failure prints the command
+//! that replays it.
 
 use super::support::{assert_deterministic, assert_found, assert_survives_crashes};
 use aidb_sim::campaign::{self};

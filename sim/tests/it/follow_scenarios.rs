@@ -1,4 +1,5 @@
-//! A replica applies a stream under crashes and power losses: its data always has exactly the commands before its position.
+//! A replica applies a stream under crashes and power losses: its data always has exactly the commands before its
+//! position.
 
 use super::support::{fail_everywhere, power_fails, small};
 use aidb::base::Result;

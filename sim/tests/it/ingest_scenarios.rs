@@ -1,4 +1,5 @@
-//! Sorted ingest, with a crash, a power loss or a disk error at each of its operations: it takes effect completely or not at all.
+//! Sorted ingest, with a crash, a power loss or a disk error at each of its operations: it takes effect completely or
+//! not at all.
 
 use super::support::{
     Content, DIR, Db, content, fail_everywhere, finished, noting, planting, power_fails, read_and_close, run_once,
@@ -25,7 +26,8 @@ fn key(number: u32) -> String {
     format!("key {number:03}")
 }
 
-/// Older values of some keys in a table and in the memtable, the ingest over both, then a newer value. `acknowledged` counts the last two.
+/// Older values of some keys in a table and in the memtable, the ingest over both, then a newer value. `acknowledged`
+/// counts the last two.
 fn life(env: &SimEnv, acknowledged: &Cell<u32>) -> Result<()> {
     let db = open(env)?;
     for number in [0, 7, 11] {
@@ -109,8 +111,8 @@ fn planted_bugs_of_ingest_are_found() {
     }
 }
 
-/// Returns the first violation, over schedules of concurrent ingests, a writer and a reader. The writer's memtables span the ingested keys
-/// without containing any of them, and the reader reads twice through each snapshot.
+/// Returns the first violation, over schedules of concurrent ingests, a writer and a reader. The writer's memtables
+/// span the ingested keys without containing any of them, and the reader reads twice through each snapshot.
 fn flush_beside_it(planted: Option<&str>) -> Option<String> {
     (0..150).find_map(|seed| {
         let outcome = run_once(&planting(planted, shuffled(seed, 3)), |env| {
@@ -183,8 +185,8 @@ fn writers_and_readers_beside_it_see_all_or_nothing() {
     }
 }
 
-/// Returns the first violation while two threads ingest and write, and one operation of the disk takes half a minute. Level 0 stays full
-/// for as long.
+/// Returns the first violation while two threads ingest and write, and one operation of the disk takes half a minute.
+/// Level 0 stays full for as long.
 fn ingest_on_a_slow_disk(planted: Option<&str>) -> Option<String> {
     let options = Options { l0_compaction_files: 1, l0_stall_files: 2, immutable_memtables_max: 1, ..small() };
     sampled(40..400, if planted.is_some() { 60 } else { 10 }).find_map(|op| {
@@ -224,8 +226,8 @@ fn planted_bugs_of_crowded_ingests_are_found() {
     }
 }
 
-/// The device is full for a moment, at each write in turn. The ingest is refused and leaves no file, and the same handle continues to work.
-/// After a power loss, the next opening finds all acknowledged writes.
+/// The device is full for a moment, at each write in turn. The ingest is refused and leaves no file, and the same
+/// handle continues to work. After a power loss, the next opening finds all acknowledged writes.
 #[test]
 #[ignore = "long: run with --ignored"]
 fn an_ingest_without_space_is_refused_and_the_engine_goes_on() {

@@ -1,4 +1,5 @@
-//! The simulator's tests of the project: scenarios and random worlds of every part, stored failures, and the program `sim`.
+//! The simulator's tests of the project: scenarios and random worlds of every part, stored failures, and the program
+//! `sim`.
 //!
 //! One program has all of them: it is linked once, and short tests use the core that a long one leaves idle.
 

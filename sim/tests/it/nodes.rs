@@ -1,4 +1,5 @@
-//! `aidb_sim::test(..).nodes(n)`: each fault of nodes and of their network reaches a program, shrinks, and is explained.
+//! `aidb_sim::test(..).nodes(n)`: each fault of nodes and of their network reaches a program, shrinks, and is
+//! explained.
 #![expect(clippy::disallowed_methods, reason = "reads the page of a failure")]
 
 use super::programs::said;
@@ -94,12 +95,12 @@ fn a_failed_check_and_wrong_use_are_explained() {
         node.net().send(3, "hello");
         Ok(())
     };
-    assert!(said(|| test().run(stranger, no_check)).contains("a message to node 3, and the nodes are 1 to 2"));
+    assert!(said(|| test().run(stranger, no_check)).contains("cannot send to node 3: the nodes are 1 to 2"));
     let two_receivers = |node: &SimNode, _: &()| {
         let net = node.net();
         node.env().spawn_local("second", move || drop(net.receive(Duration::MAX)));
         net.receive(Duration::MAX).map(drop).ok_or_else(String::new)
     };
-    assert!(said(|| test().run(two_receivers, no_check)).contains("wait for messages: let one receive them"));
+    assert!(said(|| test().run(two_receivers, no_check)).contains("wait for messages, but only one may receive"));
     assert!(said(|| drop(aidb_sim::test(0..1).nodes(8))).contains("1 to 7 nodes"));
 }

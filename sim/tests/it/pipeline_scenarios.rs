@@ -1,7 +1,7 @@
 //! Several writers commit without a pause, under the faults of a seed. Their inserts overlap and overtake each other.
 //!
-//! Each writer gives all its keys one value in one batch. A snapshot must have whole batches, the last commit of its thread, and must never
-//! change.
+//! Each writer gives all its keys one value in one batch. A snapshot must have whole batches, the last commit of its
+//! thread, and must never change.
 
 use super::programs::said;
 use aidb::env::EnvJoin;

@@ -1,4 +1,5 @@
-//! The messages of `aidb_sim::test` for users who test their own programs: bugs that only a crash shows, and code that cannot be simulated.
+//! The messages of `aidb_sim::test` for users who test their own programs: bugs that only a crash shows, and code that
+//! cannot be simulated.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "the habits that are tested")]
 
 use aidb::env::EnvJoin;

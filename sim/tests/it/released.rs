@@ -1,4 +1,5 @@
-//! Programs written for 0.2.0 keep compiling: the items that it has added to the profiles. `tests/released` builds without them.
+//! Programs written for 0.2.0 keep compiling: the items that it has added to the profiles. `tests/released` builds
+//! without them.
 
 use aidb_sim::Harm;
 use aidb_sim::case::Case;

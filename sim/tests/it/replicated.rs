@@ -1,7 +1,7 @@
 //! `Replicated` on simulated nodes, through the public interface of the simulator.
 //!
-//! Clients on every node read and write a few keys. One of three nodes may lose its directory. Or a fourth one joins, and then one is
-//! forgotten. The checkers see only the outcomes of calls:
+//! Clients on every node read and write a few keys. One of three nodes may lose its directory. Or a fourth one joins,
+//! and then one is forgotten. The checkers see only the outcomes of calls:
 //!
 //! - **Linearizability:** the calls on each key have an order that explains their replies.
 //! - **Once:** each append has a number of its own. At the end its key has that number once if the call has succeeded, never if it was

@@ -1,8 +1,8 @@
 //! Known failures of other engines of this kind, one by one.
 //!
-//! Seeds and enumeration reach them too; here each has a name, a cause and an expected end. "At each" means that the story runs once for
-//! each of its disk operations, with the fault at that operation. If a case was learned from another project, the number of that project's
-//! issue is given.
+//! Seeds and enumeration reach them too; here each has a name, a cause and an expected end. "At each" means that the
+//! story runs once for each of its disk operations, with the fault at that operation. If a case was learned from
+//! another project, the number of that project's issue is given.
 
 use super::support::{
     Content, DIR, Db, calmly, collected, content, finished, noting, read_and_close, small, sync_fails, write_fails,
@@ -95,7 +95,8 @@ fn busy_life(env: &SimEnv, known: &Known) -> Result<()> {
     db.close()
 }
 
-/// RocksDB 10573, LevelDB 195: the rename of CURRENT must be durable before the old MANIFEST is deleted, at every opening.
+/// RocksDB 10573, LevelDB 195: the rename of CURRENT must be durable before the old MANIFEST is deleted, at every
+/// opening.
 #[test]
 fn power_lost_anywhere_in_an_opening_leaves_an_old_or_a_new_manifest_in_force() {
     for mode in [LossMode::All, LossMode::Sectors, LossMode::Prefix] {
@@ -158,7 +159,8 @@ fn a_full_disk_stops_writes_and_nothing_else() {
     });
 }
 
-/// The disk fills up while the engine runs, and later has space again: no restart is needed, and no acknowledged write is lost.
+/// The disk fills up while the engine runs, and later has space again: no restart is needed, and no acknowledged write
+/// is lost.
 #[test]
 fn a_full_disk_refuses_writes_and_the_same_handle_goes_on_once_there_is_room() {
     const FILLER: &str = "/filler";
@@ -386,7 +388,8 @@ fn records_in_a_recycled_log_file_do_not_reappear() {
     }
 }
 
-/// lsm-tree 42fd6e5e, LevelDB 13e3c4e: the newest version is found on whatever level it is, and deleted keys stay deleted.
+/// lsm-tree 42fd6e5e, LevelDB 13e3c4e: the newest version is found on whatever level it is, and deleted keys stay
+/// deleted.
 #[test]
 fn what_is_deleted_or_overwritten_does_not_come_back_through_compactions() {
     calmly(|env| {
@@ -596,7 +599,8 @@ fn a_keyspace_made_behind_writes_that_are_lost_keeps_its_own() {
     }
 }
 
-/// An idle engine truncates the log up to its end. The MANIFEST must record this first, and no concurrent write may be lost with it.
+/// An idle engine truncates the log up to its end. The MANIFEST must record this first, and no concurrent write may be
+/// lost with it.
 #[test]
 fn power_lost_anywhere_while_the_log_is_given_back_costs_nothing() {
     for mode in [LossMode::All, LossMode::Sectors] {

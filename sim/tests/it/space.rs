@@ -1,5 +1,5 @@
-//! Space that is freed without further writes and without reading the deleted data, also on a full disk; and the write amplification for
-//! the remaining data.
+//! Space that is freed without further writes and without reading the deleted data, also on a full disk; and the write
+//! amplification for the remaining data.
 
 use super::support::{Db, calmly, run_once, verified};
 use aidb::aof::{Aof, AofConfig};
@@ -190,7 +190,8 @@ fn ongoing_writes_do_not_keep_a_disk_full() {
     assert_eq!(outcome.violation, None);
 }
 
-/// The device is full for a moment, at each write in turn, whether of log, table or MANIFEST: the same handle continues to work.
+/// The device is full for a moment, at each write in turn, whether of log, table or MANIFEST: the same handle continues
+/// to work.
 #[test]
 fn no_write_without_space_stops_an_engine_for_good() {
     for copies in [false, true] {
@@ -219,7 +220,8 @@ fn no_write_without_space_stops_an_engine_for_good() {
 
         for io in sampled(0..tell(Vec::new()), 4) {
             for ios in [1, 3] {
-                // With such a salt no sync fails. A failed sync would be another case, because it may lose earlier writes.
+                // With such a salt no sync fails. A failed sync would be another case, because it may lose earlier
+                // writes.
                 let fault = Fault::NoSpace { ios, salt: 3 * io + 1 };
                 tell(vec![FaultEvent { at: aidb_sim::At::Io(io), fault }]);
             }

@@ -1,4 +1,5 @@
-//! Transactions under simulation, in amounts that fit plain `cargo test`; `sim swarm --profile txn` runs them without a limit.
+//! Transactions under simulation, in amounts that fit plain `cargo test`; `sim swarm --profile txn` runs them without a
+//! limit.
 
 use super::support::{assert_deterministic, assert_found, assert_survives_crashes};
 use aidb_sim::campaign::{self, Campaign};

@@ -35,7 +35,8 @@ fn large(number: u32, round: u32) -> String {
     format!("{number} of round {round} {}", "x".repeat(200))
 }
 
-/// Overwrites most values, so that a compaction moves the rest and deletes the old files. Adds acknowledged values to `known`.
+/// Overwrites most values, so that a compaction moves the rest and deletes the old files. Adds acknowledged values to
+/// `known`.
 fn collecting_life(env: &SimEnv, known: &RefCell<Content>) -> Result<()> {
     let db = open(env)?;
     let put = |number: u32, round: u32| {

@@ -84,9 +84,9 @@ pub struct Sim(());
 impl Sim {
     /// Adds a machine with its own disk and tokio runtime, which others reach as `name`.
     ///
-    /// `main` runs as if under a supervisor. It is restarted after a crash, after it returns an error, and shortly after
-    /// a disk error, because a store whose sync has failed refuses writes until it is reopened. If it returns `Ok`, the
-    /// process exits for good.
+    /// `main` runs as if under a supervisor. It is restarted after a crash, after it returns an error, and shortly
+    /// after a disk error, because a store whose sync has failed refuses writes until it is reopened. If it returns
+    /// `Ok`, the process exits for good.
     ///
     /// A host counts as up when it first waits for something other than its store, normally for a connection.
     /// A test can have 250 hosts and clients in total.

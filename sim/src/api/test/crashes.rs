@@ -59,20 +59,21 @@ impl Crashes {
             let traced = harness.traced();
             harness.replace_disk(disk);
             harness.annotate(|| {
-                format!("the program once more, on the disk that process {process} left, with nothing left to do")
+                format!("restarting on the disk that process {process} left, with no work pending")
             });
 
             // If the program fails because the test's state does not match this disk, the disk is not at fault.
             if succeeded(&part(harness, program, state)) {
-                harness.annotate(|| "the check, as if nothing was promised".into());
+                harness.annotate(|| "the check starts with empty test state".into());
                 let checked = part(harness, check, &Rc::default());
                 if !succeeded(&checked) {
                     if let (_, Some(Err(error))) = checked {
                         harness.violation("check", error);
                     }
                     harness.explain(&format!(
-                        "\n  That is what the crash of process {process} has left. The next start covers it up, but only because the test \
-                         reminds it of what it was doing.\n  If the check is about the end alone, say so with `only_at_the_end()`."
+                        "\n  The crash of process {process} left this state. The next start hides it, but only by \
+                         using test state that a real crash would lose.\n  If the check applies only to the final \
+                         state, use `only_at_the_end()`."
                     ));
                     // The trace then continues from the crash to its consequence.
                     return harness.cut_trace(until..traced);

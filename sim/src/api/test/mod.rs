@@ -36,7 +36,7 @@ const FORMAT: u32 = 1;
 
 /// Creates a crash test over these seeds. Call [`Test::run`] to run it.
 ///
-/// # The course of a run
+/// # Phases of a run
 /// 1. The program runs as a process. If a fault kills it, or if it returns an error, it starts again, as under a
 ///    supervisor.
 /// 2. When it returns `Ok`, it is done. After 40 starts the faults stop, and from then on an error is a violation.
@@ -216,7 +216,7 @@ impl Test {
         let seed = world.seed;
 
         // Shrinking a long run takes minutes; `--nocapture` shows this meanwhile.
-        eprintln!("seed {seed} fails, and is being shrunk: {violation}");
+        eprintln!("seed {seed} failed, shrinking: {violation}");
         Some(match shrink(&TestTrial { world, run, violation: None }, self) {
             Ok((small, runs)) => report(name, &small, Some((faults, runs)), view),
             Err(_) => format!("seed {seed}: {violation}\n{NONDETERMINISM_HINT}\n  replay:  {REPLAY}={seed} cargo test {name}"),
@@ -248,7 +248,7 @@ fn drive<K: Default + 'static>(harness: &mut Harness, seed: u64, program: &Phase
             (Exit::Finished, Some(Ok(()))) => break,
             (Exit::Finished, Some(Err(error))) if is_fault_free => {
                 return harness
-                    .violation("gives-up", format!("the program ends with an error on a disk that is well: {error}"));
+                    .violation("gives-up", format!("the program still fails after all faults have stopped: {error}"));
             }
             (Exit::Finished, Some(Err(error))) => {
                 harness.annotate(|| format!("the program ended with an error: {error}"))
@@ -265,7 +265,7 @@ fn drive<K: Default + 'static>(harness: &mut Harness, seed: u64, program: &Phase
 
     harness.set_crashes(false);
     harness.set_faults(false);
-    harness.annotate(|| "the check".into());
+    harness.annotate(|| "the check starts".into());
     if let (Exit::Finished, Some(Err(error))) = part(harness, check, &state) {
         harness.violation("check", error);
     }
@@ -327,8 +327,8 @@ fn shrink<'a>(trial: &TestTrial<'a>, test: &Test) -> Result<(TestTrial<'a>, u64)
     }))
 }
 
-/// Describes a failure: its cause, its faults and how to run it again. `found` has the number of faults at first, and
-/// the number of runs that reduced them.
+/// Describes a failure: its cause, its faults and how to run it again. `found` holds the original fault count and the
+/// number of shrinking runs.
 fn report(name: &str, trial: &TestTrial<'_>, found: Option<(usize, u64)>, view: View) -> String {
     let seed = trial.world.seed;
     let mut text = format!("seed {seed}: {}\n", trial.violation.as_ref().map(ToString::to_string).unwrap_or_default());
@@ -350,7 +350,7 @@ fn report(name: &str, trial: &TestTrial<'_>, found: Option<(usize, u64)>, view: 
     if let Schedule::Explicit(switches) = &trial.world.schedule
         && !switches.is_empty()
     {
-        let _ = writeln!(text, "  and {} switches between threads", switches.len());
+        let _ = writeln!(text, "  and {} thread switches", switches.len());
     }
 
     let short = name.rsplit("::").next().unwrap_or(name);
@@ -370,7 +370,7 @@ fn report(name: &str, trial: &TestTrial<'_>, found: Option<(usize, u64)>, view: 
     let saved = SavedFailure { format: FORMAT, test: name.to_owned(), world: trial.world.clone() };
     match saved.write(&file("json")).and_then(|()| write(&file("html"), &(view.page)(name, &traced))) {
         Ok(()) => {
-            let _ = writeln!(text, "  look:    {}", file("html").display());
+            let _ = writeln!(text, "  report:  {}", file("html").display());
             let _ = writeln!(text, "  replay:  {REPLAY}={} cargo test {name}", file("json").display());
         }
         Err(message) => {
@@ -380,8 +380,8 @@ fn report(name: &str, trial: &TestTrial<'_>, found: Option<(usize, u64)>, view: 
     text
 }
 
-/// A failure as it is stored in a file. It contains the events, not only the seed, because a seed leads to another run
-/// as soon as the program draws differently.
+/// A failure as it is stored in a file. It contains the events, not only the seed, because a seed produces a different
+/// run as soon as the program consumes random numbers differently.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SavedFailure {
@@ -391,10 +391,10 @@ struct SavedFailure {
 }
 
 impl SavedFailure {
-    #[expect(clippy::disallowed_methods, reason = "a file of the test, outside the simulated world")]
+    #[expect(clippy::disallowed_methods, reason = "real file I/O, outside the simulated world")]
     fn read(path: &Path) -> Result<SavedFailure, String> {
         let fail =
-            |error: &dyn Display| format!("{} is neither a seed nor the file of a failure: {error}", path.display());
+            |error: &dyn Display| format!("{} is neither a seed nor a saved failure: {error}", path.display());
         let text = std::fs::read_to_string(path).map_err(|error| fail(&error))?;
         let saved: SavedFailure = serde_json::from_str(&text).map_err(|error| fail(&error))?;
         match saved.format {

@@ -17,14 +17,14 @@ const FAULT_TIME: Duration = Duration::from_secs(30);
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval at which nodes are polled for completion.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The longest times until a node starts again, in milliseconds. A seed chooses one.
+/// Upper bounds on a node's restart delay, in milliseconds. A seed chooses one.
 const DOWNTIME_MS_MAX: [u64; 3] = [20, 500, 4000];
 
 impl Test {
     /// Runs the program on `count` nodes. Each has its own disk, clock and crashes, and sends messages by
     /// [`SimNode::net`].
     ///
-    /// # The course of a run
+    /// # Phases of a run
     /// 1. Each node runs the program as a process. If a fault kills it, or if it returns an error, it starts again
     ///    within four seconds.
     /// 2. A node is done while it waits in [`SimNode::done`] or [`SimNode::serve`], and once its program has returned
@@ -314,6 +314,6 @@ fn healthy_disks(env: &SimEnv, progress: &Progress) -> Vec<SimEnv> {
         env.tell(|| "all nodes lose power".to_owned());
         env.crash_nodes(None, Some(env.loss(roll(progress.seed, "loss", u64::MAX))));
     }
-    env.tell(|| "the check".to_owned());
+    env.tell(|| "the check starts".to_owned());
     (1..=progress.count()).map(|node| host::world().begin(node)).collect()
 }

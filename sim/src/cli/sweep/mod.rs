@@ -37,17 +37,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Run seeds up to a time limit, and report each distinct violation once, with a shrunk case
 ///
-/// Violations that differ only in numbers, names and operations count as one. The first case of each is shrunk. Ctrl-C and SIGTERM
-/// stop a sweep early: it prints its findings and the command that resumes it. Fails if there was a violation.
+/// Violations that differ only in numbers, names and operations count as one. The first case of each is shrunk. Ctrl-C
+/// and SIGTERM stop a sweep early: it prints its findings and the command that resumes it. Fails if there was a
+/// violation.
 #[derive(Args)]
 pub(crate) struct Command {
-    /// The profiles, which get equal shares of the time; NAME:A..B for seeds of its own [default: all]
+    /// Profiles to run, with equal time each; NAME:A..B sets a profile's seed range [default: all]
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     profile: Vec<ProfileSeeds>,
     /// The seeds, as A..B or A.. [default: all]
     #[arg(long, value_parser = seeds, default_value = "0..", hide_default_value = true)]
     seeds: Range<u64>,
-    /// Begin no run after this time, such as 90s, 10m or 2h [default: when all seeds are done]
+    /// Stop starting new runs after this time, such as 90s, 10m or 2h [default: when all seeds are done]
     #[arg(long, value_parser = duration)]
     time: Option<Duration>,
     /// Number of parallel runs [default: one per core]
@@ -59,7 +60,7 @@ pub(crate) struct Command {
     /// Print each shrunk case in full, as a .simcase on one line
     #[arg(long)]
     print_cases: bool,
-    /// Switch a planted bug on, by name; may be given more than once
+    /// Enable a planted bug by name; may be repeated
     #[arg(long = "planted", value_name = "BUG")]
     planted: Vec<String>,
     /// Run as a worker process of another sweep
@@ -133,12 +134,12 @@ impl Command {
         let stopped = Arc::new(AtomicBool::new(false));
         for signal in [signal_hook::consts::SIGINT, signal_hook::consts::SIGTERM] {
             signal_hook::flag::register(signal, Arc::clone(&stopped))
-                .map_err(|error| format!("cannot wait for signals: {error}"))?;
+                .map_err(|error| format!("cannot install the signal handler: {error}"))?;
         }
 
         let start = Instant::now();
         let jobs = self.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)).max(1);
-        println!("{names}, {jobs} at once");
+        println!("{names}, {jobs} in parallel");
         let slots: Vec<Slot> = (0..jobs).map(|_| Slot::default()).collect();
         for slot in &slots {
             let sweep = Arc::clone(&sweep);
@@ -149,9 +150,9 @@ impl Command {
         self.wait(&sweep, start, &stopped);
         clear_progress();
         // Hold the lock from here on, so that killing a worker is not reported as a failure of its run.
-        let plan = sweep.plan.lock().expect("no thread panics with the lock");
+        let plan = sweep.plan.lock().expect("lock poisoned");
         for slot in slots {
-            if let Some(child) = slot.lock().expect("no thread panics with the lock").as_mut() {
+            if let Some(child) = slot.lock().expect("lock poisoned").as_mut() {
                 let _ = child.kill().and_then(|()| child.wait());
             }
         }
@@ -173,7 +174,7 @@ impl Command {
         let mut told = start;
         loop {
             std::thread::sleep(POLL_INTERVAL);
-            let mut plan = sweep.plan.lock().expect("no thread panics with the lock");
+            let mut plan = sweep.plan.lock().expect("lock poisoned");
             let is_late = |more| self.time.is_some_and(|time| start.elapsed() > time + more);
             plan.is_open &= !is_late(Duration::ZERO);
             let failed = sweep.failure.get().is_some();
@@ -189,7 +190,7 @@ impl Command {
                 let seconds = start.elapsed().as_secs_f64();
                 let rate = done as f64 / seconds;
                 let causes = plan.findings.len();
-                eprint!("\r\x1b[K{done} seeds, {rate:.0}/s, {seconds:.0} s, {causes} causes of violations");
+                eprint!("\r\x1b[K{done} seeds, {rate:.0}/s, {seconds:.0} s, {causes} distinct violations");
                 let _ = std::io::stderr().flush();
             }
         }
@@ -215,7 +216,7 @@ impl Command {
                 continue;
             };
             println!(
-                "  {:.1}% of {operations} operations judged",
+                "  {:.1}% of {operations} operations checked",
                 100.0 - 100.0 * *unjudged as f64 / (*operations).max(1) as f64
             );
             let missed: Vec<_> = share.profile.marks().into_iter().filter(|mark| !marks.contains(*mark)).collect();
@@ -232,10 +233,10 @@ impl Command {
         }
 
         let seconds = took.as_secs_f64();
-        println!("{} causes of violations in {seconds:.0} s", plan.findings.len());
+        println!("{} distinct violations in {seconds:.0} s", plan.findings.len());
         let rest = plan.rest();
         if !rest.is_empty() {
-            println!("go on: {}", self.next_command(&rest, planted));
+            println!("resume: {}", self.next_command(&rest, planted));
         }
     }
 
@@ -254,7 +255,7 @@ impl Command {
             Shrunk::Done { case: small, runs } => {
                 let before = Size::of(&case);
                 let after = Size::of(small);
-                println!("  small:   {} of {} steps after {runs} runs", after.steps, before.steps);
+                println!("  shrunk:  {} of {} steps after {runs} runs", after.steps, before.steps);
                 min::print_details(small, "    ", LINES_MAX);
                 (&**small, "min.simcase")
             }
@@ -263,7 +264,7 @@ impl Command {
                 (&case, "simcase")
             }
             Shrunk::Waiting | Shrunk::Running => {
-                println!("  not shrunk: there was no time");
+                println!("  not shrunk: out of time");
                 (&case, "simcase")
             }
         };
@@ -326,7 +327,7 @@ impl Sweep {
     fn work(&self, slot: &Slot) {
         let mut worker = None;
         loop {
-            let Some(job) = self.plan.lock().expect("no thread panics with the lock").next() else {
+            let Some(job) = self.plan.lock().expect("lock poisoned").next() else {
                 std::thread::sleep(POLL_INTERVAL);
                 continue;
             };
@@ -347,7 +348,7 @@ impl Sweep {
     }
 
     fn note(&self, job: Job, took: Duration, response: Result<Response, Violation>) {
-        let mut plan = self.plan.lock().expect("no thread panics with the lock");
+        let mut plan = self.plan.lock().expect("lock poisoned");
         match job {
             Job::Run(trial) => {
                 let met = match response {
@@ -364,7 +365,7 @@ impl Sweep {
                         violation.map(|violation| (violation, Shrunk::Waiting))
                     }
                     Ok(_) => unreachable!("a run was asked for"),
-                    Err(died) => Some((died, Shrunk::Impossible("each try would end its process".into()))),
+                    Err(died) => Some((died, Shrunk::Impossible("every attempt would kill the worker".into()))),
                 };
 
                 if let Some(finding) = plan.ran(trial, took, met) {
@@ -377,7 +378,7 @@ impl Sweep {
                     Ok(Response::Shrunk { case, runs }) => Shrunk::Done { case: with_required_bugs(case), runs },
                     Ok(Response::Impossible(why)) => Shrunk::Impossible(why),
                     Ok(Response::Ran(..)) => unreachable!("a small case was asked for"),
-                    Err(died) => Shrunk::Impossible(format!("shrinking it {died}")),
+                    Err(died) => Shrunk::Impossible(format!("the worker failed: {died}")),
                 };
                 plan.shrunk(number, took, small);
             }
@@ -396,7 +397,7 @@ fn start(slot: &Slot) -> Result<Worker, String> {
     let itself = PathBuf::from("/proc/self/exe");
     let program = if itself.exists() { Ok(itself) } else { std::env::current_exe() };
     let mut command =
-        std::process::Command::new(program.map_err(|error| format!("cannot find this program: {error}"))?);
+        std::process::Command::new(program.map_err(|error| format!("cannot locate the current executable: {error}"))?);
     command.args(["sweep", "--worker"]);
     Worker::start(command, slot)
 }

@@ -86,7 +86,7 @@ pub(super) fn serve() -> Result<(), String> {
     let lines = std::io::stdin().lock().lines();
     for line in lines {
         let line = line.map_err(|error| format!("the sweep is gone: {error}"))?;
-        let request: Request = serde_json::from_str(&line).map_err(|error| format!("not a question: {error}"))?;
+        let request: Request = serde_json::from_str(&line).map_err(|error| format!("invalid request: {error}"))?;
         let _ = watched.send(Some(Duration::from_millis(request.timeout_ms)));
         let response = request.response()?;
         let _ = watched.send(None);
@@ -140,7 +140,7 @@ impl Worker {
             let _ = std::io::copy(&mut rest.into_inner(), &mut std::io::sink());
             String::from_utf8_lossy(&text).into_owned()
         });
-        *slot.lock().expect("no thread panics with the lock") = Some(child);
+        *slot.lock().expect("lock poisoned") = Some(child);
         Ok(Worker { slot: Arc::clone(slot), to, from: BufReader::new(from), stderr_reader })
     }
 
@@ -160,15 +160,15 @@ impl Worker {
     pub(super) fn died(self) -> Violation {
         let Worker { slot, to, from, stderr_reader } = self;
         drop((to, from));
-        let child = slot.lock().expect("no thread panics with the lock").take();
+        let child = slot.lock().expect("lock poisoned").take();
         let status = child.and_then(|mut child| child.wait().ok());
         if status.is_some_and(|status| status.code() == Some(TIMEOUT_EXIT_CODE)) {
-            return Violation { kind: Violation::HANGS.into(), message: "the run does not come to an end".into() };
+            return Violation { kind: Violation::HANGS.into(), message: "the run timed out".into() };
         }
         let text = stderr_reader.join().unwrap_or_default();
         let status = status.map_or_else(|| "its process is gone".into(), |status| status.to_string());
         let cause = panicked(&text).map(|cause| format!(": {cause}")).unwrap_or_default();
-        Violation { kind: Violation::DIES.into(), message: format!("the run ends its process ({status}){cause}") }
+        Violation { kind: Violation::DIES.into(), message: format!("the worker process died ({status}){cause}") }
     }
 }
 

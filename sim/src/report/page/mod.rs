@@ -110,7 +110,7 @@ pub fn page(title: &str, outcome: &Outcome) -> String {
 
     run.story.extend(verdict.is_some().then_some(outcome.trace.len()));
     // Within a script the browser interprets only the end of the element, which begins with this character.
-    let data = serde_json::to_string(&run).expect("numbers and texts become JSON").replace('<', "\\u003c");
+    let data = serde_json::to_string(&run).expect("the trace serializes to JSON").replace('<', "\\u003c");
     PAGE.replacen("RUN", &data, 1)
 }
 
@@ -195,8 +195,8 @@ fn describe(event: &TraceEvent) -> String {
     match event.event {
         Event::Start => format!("process {a} starts"),
         Event::Finish => format!("process {a} ends"),
-        Event::Crash if *b == 2 => format!("{a} changes that were not synced are on the disk after the power loss"),
-        Event::Crash => format!("process {a} is dead"),
+        Event::Crash if *b == 2 => format!("{a} unsynced changes survived the power loss"),
+        Event::Crash => format!("process {a} is killed"),
         Event::Restart => format!("restart {a}"),
         Event::Spawn => format!("starts thread {a} '{note}'"),
         Event::Exit if *a == 1 => "panics".into(),
@@ -204,21 +204,21 @@ fn describe(event: &TraceEvent) -> String {
         Event::Switch => "runs".into(),
         Event::Lock => lock("lock", *a, *b),
         Event::ReadLock => lock("read lock", *a, *b),
-        Event::Unlock => format!("gives lock {a} back"),
-        Event::ReadUnlock => format!("gives read lock {a} back"),
+        Event::Unlock => format!("releases lock {a}"),
+        Event::ReadUnlock => format!("releases read lock {a}"),
         Event::Wait if *b == u64::MAX => format!("waits for condition {a}"),
         Event::Wait => format!("waits for condition {a}, {} us at most", b / 1000),
-        Event::Woken if *b == 1 => format!("has waited long enough for condition {a}"),
+        Event::Woken if *b == 1 => format!("times out waiting for condition {a}"),
         Event::Woken => format!("wakes from condition {a}"),
-        Event::Notify if *b == 0 => format!("signals condition {a}, for which nobody waits"),
+        Event::Notify if *b == 0 => format!("signals condition {a} (no waiters)"),
         Event::Notify => format!("wakes thread {} from condition {a}", b - 1),
-        Event::NotifyAll => format!("wakes all from condition {a}"),
-        Event::Join => format!("sees the end of thread {a}"),
+        Event::NotifyAll => format!("wakes all waiters on condition {a}"),
+        Event::Join => format!("joins thread {a}"),
         Event::Sleep => format!("sleeps for {} us", a / 1000),
-        Event::Yield => "lets others go first".into(),
+        Event::Yield => "yields".into(),
         Event::Now => "reads the clock".into(),
         Event::Wall => format!("reads the wall clock: {a} us"),
-        Event::Random => "draws a random number".into(),
+        Event::Random => "generates a random number".into(),
         Event::Buggify => if *b == 1 { "takes a rare path" } else { "takes the usual path" }.into(),
         Event::Mark => format!("reaches {note}"),
         Event::Open => format!("opens {note}"),
@@ -226,18 +226,18 @@ fn describe(event: &TraceEvent) -> String {
         Event::Read => format!("reads {note}"),
         Event::Sync => format!("syncs {note}: {}", changes(*b)),
         Event::SyncDir => format!("syncs directory {note}: {}", changes(*b)),
-        Event::Truncate => format!("cuts {note}"),
+        Event::Truncate => format!("truncates {note}"),
         Event::Rename => format!("renames {note}"),
         Event::Link => format!("links {note}"),
         Event::Remove => format!("removes {note}"),
-        Event::MakeDir => format!("makes directory {note}"),
+        Event::MakeDir => format!("creates directory {note}"),
         Event::List => format!("lists {note}: {b} entries"),
         Event::LockDir => format!("locks directory {note}"),
         Event::DiskError => format!("error: {note}"),
         Event::Remote => format!("archive: {note}"),
         Event::Send => format!("sends {note}"),
-        Event::Receive if *a == 0 => "has waited long enough for a frame".into(),
-        Event::Receive => format!("gets a frame of {a}"),
+        Event::Receive if *a == 0 => "times out waiting for a frame".into(),
+        Event::Receive => format!("receives a frame from {a}"),
         Event::Note if note.is_empty() => format!("notes {a}"),
         Event::Fault | Event::Note | Event::Told | Event::Violation => note.clone(),
     }
@@ -249,9 +249,9 @@ fn changes(count: u64) -> String {
 
 fn lock(what: &str, lock: u64, how: u64) -> String {
     match how {
-        0 => format!("takes {what} {lock}"),
-        1 => format!("takes {what} {lock} after a wait"),
-        2 => format!("finds {what} {lock} taken"),
-        _ => format!("takes {what} {lock}, which is free"),
+        0 => format!("acquires {what} {lock}"),
+        1 => format!("acquires {what} {lock} after a wait"),
+        2 => format!("fails to acquire {what} {lock} with try_lock"),
+        _ => format!("acquires {what} {lock} with try_lock"),
     }
 }

@@ -10,10 +10,10 @@ use std::fmt::Write;
 const PAGE: &str = include_str!("nodes.html");
 const LEGEND: &str = " &middot; Colours: <span class=leader>leader</span>, <span class=operator>operator</span>, \
     <span class=warning>warning</span>";
-/// The most rows. Of a longer run the page shows the beginning and the end.
+/// Maximum number of rows. The middle of a longer run is omitted.
 const ROWS_MAX: usize = 20_000;
 
-/// The most lines of a summary.
+/// Maximum number of summary lines.
 const SUMMARY_LINES: usize = 16;
 
 /// The view of several nodes.
@@ -113,7 +113,7 @@ pub(crate) fn page(title: &str, outcome: &Outcome) -> String {
     page.push_str("<tbody>\n");
     for (at, event) in events.into_iter().enumerate() {
         if at == ROWS_MAX / 2 && left_out > 0 {
-            let _ = writeln!(page, "<tr><td><td colspan={nodes}>{left_out} rows are left out");
+            let _ = writeln!(page, "<tr><td><td colspan={nodes}>{left_out} rows omitted");
         }
         let seconds = event.ns as f64 / 1e9;
         let _ = match split(event) {

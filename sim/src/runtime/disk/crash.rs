@@ -28,7 +28,7 @@ fn apply_some_sectors(durable: &mut Vec<u8>, offset: u64, bytes: &[u8], garbage:
 
 /// The part of an unsynced write that has reached the disk.
 #[derive(Clone, Copy)]
-enum SectorOutcome {
+enum SurvivingData {
     All,
     Nothing,
     /// The length is on the disk, but the data is not.
@@ -37,8 +37,8 @@ enum SectorOutcome {
     SomeSectors,
 }
 
-const SECTOR_OUTCOMES: [(SectorOutcome, u64); 5] =
-    [(SectorOutcome::All, 2), (SectorOutcome::Nothing, 2), (SectorOutcome::Length, 1), (SectorOutcome::Prefix, 1), (SectorOutcome::SomeSectors, 2)];
+const SURVIVAL_WEIGHTS: [(SurvivingData, u64); 5] =
+    [(SurvivingData::All, 2), (SurvivingData::Nothing, 2), (SurvivingData::Length, 1), (SurvivingData::Prefix, 1), (SurvivingData::SomeSectors, 2)];
 
 /// Applies any part of one change.
 fn apply_partly(durable: &mut Vec<u8>, change: &Change, garbage: bool, salted: &mut Salted) {
@@ -49,17 +49,17 @@ fn apply_partly(durable: &mut Vec<u8>, change: &Change, garbage: bool, salted: &
         return;
     };
 
-    match salted.choose(&SECTOR_OUTCOMES) {
-        SectorOutcome::All => change.apply(durable),
-        SectorOutcome::Nothing => {}
-        SectorOutcome::Length => {
+    match salted.choose(&SURVIVAL_WEIGHTS) {
+        SurvivingData::All => change.apply(durable),
+        SurvivingData::Nothing => {}
+        SurvivingData::Length => {
             let end = *offset as usize + bytes.len();
             if durable.len() < end {
                 durable.resize(end, 0);
             }
         }
-        SectorOutcome::Prefix => put(durable, *offset, &bytes[..salted.below(bytes.len() as u64 + 1) as usize]),
-        SectorOutcome::SomeSectors => apply_some_sectors(durable, *offset, bytes, garbage, salted),
+        SurvivingData::Prefix => put(durable, *offset, &bytes[..salted.below(bytes.len() as u64 + 1) as usize]),
+        SurvivingData::SomeSectors => apply_some_sectors(durable, *offset, bytes, garbage, salted),
     }
 }
 

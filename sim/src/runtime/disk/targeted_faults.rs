@@ -294,7 +294,7 @@ impl SimEnv {
         disk.ailments.corruptions.push(Corruption { inode, bytes, read_ns: None });
         drop(disk);
         excuse(Cause::Damage, Nodes::One(node), Lasts::UntilRestart);
-        self.tell(|| format!("node {node}: {path} is damaged at offset {offset}: {harm:?}"));
+        self.tell(|| format!("node {node}: {path} is corrupted at offset {offset}: {harm:?}"));
     }
 
     /// Injects a transient fault into a node's tables for the duration `time`.

@@ -38,8 +38,8 @@ fn create(env: &SimEnv, path: &str) -> crate::SimFile {
 fn durable(env: &SimEnv, path: &str, bytes: &[u8]) -> crate::SimFile {
     let file = create(env, path);
     file.write_at(bytes, 0).expect("space");
-    file.sync(SyncKind::All).expect("a disk that is well");
-    env.disk().sync_dir(Path::new(path).parent().expect("a parent")).expect("a disk that is well");
+    file.sync(SyncKind::All).expect("no faults are enabled");
+    env.disk().sync_dir(Path::new(path).parent().expect("a parent")).expect("no faults are enabled");
     file
 }
 

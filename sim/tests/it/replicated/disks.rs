@@ -257,7 +257,8 @@ fn copies_with_damage_in_different_keys_repair_each_other() {
     });
 }
 
-/// Lets the `nodes` start on engines that do not open, so that they set them aside. Then the damage turns out to have passed.
+/// Lets the `nodes` start on engines that do not open, so that they set them aside. Then the damage turns out to have
+/// passed.
 fn set_aside_in_vain(stage: &mut Stage, nodes: &[u8]) -> Result<()> {
     let flip = |stage: &Stage, node: &u8, path: &str| {
         let file = stage.places[node].0.disk().open(path.as_ref(), OpenMode::ReadWrite).unwrap();

@@ -1,4 +1,5 @@
-//! The profile of the replicated map, in amounts that fit plain `cargo test`; `sim sweep --profile replicated` runs it without a limit.
+//! The profile of the replicated map, in amounts that fit plain `cargo test`; `sim sweep --profile replicated` runs it
+//! without a limit.
 
 use crate::support::{assert_deterministic, assert_found};
 use aidb_sim::campaign;

@@ -1,4 +1,5 @@
-//! Slow, stuck and panicking commands, withdrawn calls, restarts and a full disk, in simulated time and without other faults.
+//! Slow, stuck and panicking commands, withdrawn calls, restarts and a full disk, in simulated time and without other
+//! faults.
 
 use super::{Map, open_map};
 use aidb::env::{Env, Mutex};
