@@ -16,7 +16,7 @@
 //! - Leaving the setting enabled does not repeat the recovery. `RECOVERED` lists the previous cluster IDs and is kept
 //!   until the node starts without the setting.
 //!
-//! **Checked by** `one_survivor_founds_the_cluster_anew`, `recoveries_at_several_nodes_say_how_to_undo_them` and
+//! **Checked by** `one_survivor_bootstraps_a_new_cluster`, `recoveries_at_several_nodes_say_how_to_undo_them` and
 //! `a_cluster_recovers_from_a_repaired_survivor_with_the_right_count`.
 
 use std::path::{Path, PathBuf};

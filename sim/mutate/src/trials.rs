@@ -81,7 +81,10 @@ fn survey(store: &Store, draw: &Draw, profile: &str, budget: Duration) -> Result
             }
             RunOutcome::Failed { why } => {
                 let may_continue = !survey.passed.is_empty() || survey.failed.len() < FIRST_FAILURES_MAX;
-                ensure!(may_continue, "all seeds of {profile} fail without a mutant; fix that first. Seed {seed}: {why}");
+                ensure!(
+                    may_continue,
+                    "all seeds of {profile} fail without a mutant; fix that first. Seed {seed}: {why}"
+                );
                 survey.failed.push((seed, why));
                 simulator = start()?;
             }

@@ -299,7 +299,7 @@ fn disk_faults_expose_planted_bugs() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn troubles_of_all_nodes_show_planted_bugs() {
+fn cluster_wide_faults_expose_planted_bugs() {
     let cluster = Topology::Cluster { nodes: 3, groups: 1 };
     let mut missed = vec![
         ("repair_trusts_first_error", cluster, Trouble::ReadErrors(true)),

@@ -10,7 +10,7 @@
 
 pub use super::evidence::{Stop, Time};
 use crate::check::value::{KeyId, Stamp, StepId, filtered_step};
-use crate::runtime::env::{Shown, clock_restarts, clock_shown, is_damaged};
+use crate::runtime::env::{Shown, clock_restarts, expiry_clock_bounds, is_damaged};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The durability that a write was promised, in increasing strength.
@@ -152,19 +152,19 @@ pub struct May {
 impl Fading {
     /// Records that `step` writes a value of `key` that expires `ttl_us` after its commit, which is called now.
     pub fn expires(&mut self, key: KeyId, step: StepId, ttl_us: u64) {
-        let from = clock_shown().since.saturating_add(ttl_us);
+        let from = expiry_clock_bounds().since.saturating_add(ttl_us);
         self.expiries.insert((key, step), (from, u64::MAX));
     }
 
     /// Records that the commit has ended.
     pub fn committed(&mut self, key: KeyId, step: StepId, ttl_us: u64) {
         if let Some((_, to)) = self.expiries.get_mut(&(key, step)) {
-            *to = clock_shown().ever.saturating_add(ttl_us);
+            *to = expiry_clock_bounds().ever.saturating_add(ttl_us);
         }
     }
 
     fn tick(&mut self, now: Time) {
-        let shown = clock_shown();
+        let shown = expiry_clock_bounds();
         if self.shown.last().is_none_or(|(_, last)| *last != shown) {
             self.shown.push((now, shown));
         }

@@ -31,7 +31,8 @@ impl Command {
         }
 
         let seeds = self.seeds.0;
-        let program = std::env::current_exe().map_err(|error| format!("cannot locate the current executable: {error}"))?;
+        let program =
+            std::env::current_exe().map_err(|error| format!("cannot locate the current executable: {error}"))?;
         let child = std::process::Command::new(program)
             .args(["check", "--fingerprints", "--profile", profile.name()])
             .args(["--seeds", &format!("{}..{}", seeds.start, seeds.end)])
@@ -43,7 +44,8 @@ impl Command {
             .clone()
             .map(|seed| (line(seed, &fingerprint(profile, seed)), line(seed, &fingerprint(profile, seed))))
             .collect();
-        let output = child.wait_with_output().map_err(|error| format!("cannot wait for the second process: {error}"))?;
+        let output =
+            child.wait_with_output().map_err(|error| format!("cannot wait for the second process: {error}"))?;
         let there = String::from_utf8_lossy(&output.stdout);
         let there: Vec<&str> = there.lines().collect();
         let mut same = 0;

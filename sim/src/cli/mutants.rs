@@ -9,7 +9,8 @@ use clap::Args;
 /// A profile, and the planted bugs that only it can reach.
 type ProfileBugs = (Profile, &'static [(&'static str, &'static str)]);
 
-const OTHER_PROFILES: &[ProfileBugs] = &[(Profile::Aof, aidb::aof::STORE_PLANTED_BUGS), (Profile::Txn, aidb::lsm::TXN_PLANTED_BUGS)];
+const OTHER_PROFILES: &[ProfileBugs] =
+    &[(Profile::Aof, aidb::aof::STORE_PLANTED_BUGS), (Profile::Txn, aidb::lsm::TXN_PLANTED_BUGS)];
 
 /// Enable each planted bug in turn and count the seeds needed to detect it
 ///

@@ -195,7 +195,8 @@ impl Faults {
     /// those of them that the caller must kill.
     pub(crate) fn end(&mut self, nodes: u8) -> Vec<u8> {
         let left_max = u32::from(nodes - 1) / 2;
-        let is_applicable = |fault: &Fault| matches!(fault, Fault::Left { nodes, .. } if nodes.count_ones() <= left_max);
+        let is_applicable =
+            |fault: &Fault| matches!(fault, Fault::Left { nodes, .. } if nodes.count_ones() <= left_max);
         let left = self.listed(At::End, is_applicable).or_else(|| {
             let mut random = Salted::new(self.sites.left);
             let dead = random.below(2) == 0;

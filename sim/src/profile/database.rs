@@ -8,7 +8,7 @@ use super::shared::{Shared, State, Subject, lasting};
 use crate::check::durability::{self, Content, Recovered};
 use crate::check::history::{Commit, Ending, History, Promise, Sight, Stop, Time, View};
 use crate::check::{model, scrub};
-use crate::runtime::env::clock_seen;
+use crate::runtime::env::check_expiry_clock;
 use crate::{Harness, SimEnv, Violation};
 use aidb::env::{Disk, Env, read_file};
 use aidb::lsm::{CommitInfo, DbIterator, Durability, Engine, Statistics, WriteBatch, WriteOptions};
@@ -248,7 +248,7 @@ impl<S: Database> Shared<S> {
 
     /// Checks the engine's expiry clock.
     pub(super) fn check_expiry_clock(&self, engine: &Engine<SimEnv>) {
-        if let Err(message) = clock_seen(engine.clock()) {
+        if let Err(message) = check_expiry_clock(engine.clock()) {
             self.fail("clock", message);
         }
     }

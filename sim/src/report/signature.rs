@@ -56,7 +56,10 @@ fn clause(text: &str) -> String {
         let end = if word.ends_with(':') { ":" } else { "" };
         let name = bare.rsplit('/').next().unwrap_or(bare);
         let plain = if bare.contains('/') {
-            name.split(|c: char| c.is_ascii_digit()).filter(|part| !part.is_empty()).collect::<Vec<_>>().join(PLACEHOLDER)
+            name.split(|c: char| c.is_ascii_digit())
+                .filter(|part| !part.is_empty())
+                .collect::<Vec<_>>()
+                .join(PLACEHOLDER)
         } else if bare.contains(|c: char| c.is_ascii_digit()) || matches!(bare, "" | "None" | "Some" | "nothing") {
             PLACEHOLDER.to_owned()
         } else {

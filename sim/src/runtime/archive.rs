@@ -188,7 +188,9 @@ impl World {
     fn apply_delayed(&self, op: u64) {
         let landed = self.archive.borrow_mut().apply_delayed(op);
         if landed > 0 {
-            self.core.borrow_mut().event_named(Event::Remote, 0, landed, || format!("{landed} delayed requests take effect"));
+            self.core
+                .borrow_mut()
+                .event_named(Event::Remote, 0, landed, || format!("{landed} delayed requests take effect"));
         }
     }
 }

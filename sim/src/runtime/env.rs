@@ -38,7 +38,7 @@ pub(crate) struct Shown {
 }
 
 /// Returns the bounds on the expiry clock.
-pub(crate) fn clock_shown() -> Shown {
+pub(crate) fn expiry_clock_bounds() -> Shown {
     world::current().map_or_else(Shown::default, |world| {
         let core = world.core.borrow();
         let Some((time, at)) = core.expiry_read else {
@@ -53,7 +53,7 @@ pub(crate) fn clock_shown() -> Shown {
 ///
 /// # Errors
 /// Since the last reading, the clock has not advanced by the time that has passed.
-pub(crate) fn clock_seen(time: u64) -> Result<(), String> {
+pub(crate) fn check_expiry_clock(time: u64) -> Result<(), String> {
     if time == 0 {
         return Ok(());
     }

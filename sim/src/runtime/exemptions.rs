@@ -85,13 +85,13 @@ pub(crate) enum Lasts {
     /// Until the next start of its node.
     UntilRestart,
     /// Until an operator has confirmed that all nodes are healthy.
-    UntilWell,
+    UntilHealthy,
     /// For the rest of the run, because recovery cannot be observed.
     ToTheEnd,
 }
 
 #[derive(Debug)]
-struct Excuse {
+struct Exemption {
     cause: Cause,
     nodes: Nodes,
     lasts: Lasts,
@@ -113,22 +113,22 @@ pub(crate) type RuleCounts = BTreeMap<String, RuleCount>;
 
 /// The exemptions recorded during a run.
 #[derive(Debug, Default)]
-pub(crate) struct Excuses {
-    all: Vec<Excuse>,
+pub(crate) struct Exemptions {
+    all: Vec<Exemption>,
     counts: BTreeMap<&'static str, RuleCount>,
 }
 
-impl Excuses {
+impl Exemptions {
     /// Records an exemption starting at `now_ns`.
     pub(crate) fn add(&mut self, cause: Cause, nodes: Nodes, lasts: Lasts, now_ns: u64) {
         // A failing disk repeats its error thousands of times.
-        let is_same = |known: &Excuse| known.cause == cause && known.nodes == nodes && known.lasts == lasts;
+        let is_same = |known: &Exemption| known.cause == cause && known.nodes == nodes && known.lasts == lasts;
         if lasts == Lasts::UntilRestart && self.all.iter().any(|known| is_same(known) && known.during_ns.end == OPEN) {
             return;
         }
 
         let end_ns = if let Lasts::For(ns) = lasts { now_ns.saturating_add(ns.max(1)) } else { OPEN };
-        self.all.push(Excuse { cause, nodes, lasts, during_ns: now_ns..end_ns });
+        self.all.push(Exemption { cause, nodes, lasts, during_ns: now_ns..end_ns });
     }
 
     /// Records a fault that has fired. `node` is that of the running thread, and `started` are all that have had a
@@ -167,26 +167,26 @@ impl Excuses {
 
     /// Ends the exemptions for a node's previous process.
     pub(crate) fn note_start(&mut self, node: u8, now_ns: u64) {
-        self.end(now_ns, |excuse| excuse.lasts == Lasts::UntilRestart && excuse.nodes == Nodes::One(node));
+        self.end(now_ns, |exemption| exemption.lasts == Lasts::UntilRestart && exemption.nodes == Nodes::One(node));
     }
 
     /// Ends the exemptions that last until all nodes are healthy. The health check started at `asked_ns`.
-    pub(crate) fn note_well(&mut self, asked_ns: u64, now_ns: u64) {
-        self.end(now_ns, |excuse| excuse.lasts == Lasts::UntilWell && excuse.during_ns.start < asked_ns);
+    pub(crate) fn note_healthy(&mut self, asked_ns: u64, now_ns: u64) {
+        self.end(now_ns, |exemption| exemption.lasts == Lasts::UntilHealthy && exemption.during_ns.start < asked_ns);
     }
 
-    fn end(&mut self, now_ns: u64, is_over: impl Fn(&Excuse) -> bool) {
-        for excuse in &mut self.all {
-            if excuse.during_ns.end == OPEN && is_over(excuse) {
-                excuse.during_ns.end = now_ns.max(excuse.during_ns.start + 1);
+    fn end(&mut self, now_ns: u64, is_over: impl Fn(&Exemption) -> bool) {
+        for exemption in &mut self.all {
+            if exemption.during_ns.end == OPEN && is_over(exemption) {
+                exemption.during_ns.end = now_ns.max(exemption.during_ns.start + 1);
             }
         }
     }
 
     fn overlap(&self, causes: &[Cause], nodes: Nodes, during_ns: &Range<u64>) -> bool {
-        self.all.iter().any(|excuse| {
-            let is_in_time = excuse.during_ns.start < during_ns.end && during_ns.start < excuse.during_ns.end;
-            is_in_time && excuse.nodes.overlap(nodes) && causes.contains(&excuse.cause)
+        self.all.iter().any(|exemption| {
+            let is_in_time = exemption.during_ns.start < during_ns.end && during_ns.start < exemption.during_ns.end;
+            is_in_time && exemption.nodes.overlap(nodes) && causes.contains(&exemption.cause)
         })
     }
 
@@ -196,28 +196,28 @@ impl Excuses {
 }
 
 /// Records an exemption starting now.
-pub(crate) fn excuse(cause: Cause, nodes: Nodes, lasts: Lasts) {
+pub(crate) fn add_exemption(cause: Cause, nodes: Nodes, lasts: Lasts) {
     let world = world();
     let mut core = world.core.borrow_mut();
     let now_ns = core.now_ns;
-    core.excuses.add(cause, nodes, lasts, now_ns);
+    core.exemptions.add(cause, nodes, lasts, now_ns);
 }
 
 /// Returns whether any of the causes affected any of the nodes during the interval.
-pub(crate) fn is_excused(causes: &[Cause], nodes: Nodes, during_ns: Range<u64>) -> bool {
-    world().core.borrow().excuses.overlap(causes, nodes, &during_ns)
+pub(crate) fn is_exempt(causes: &[Cause], nodes: Nodes, during_ns: Range<u64>) -> bool {
+    world().core.borrow().exemptions.overlap(causes, nodes, &during_ns)
 }
 
 /// Returns whether a rule applies, meaning that no exemption matches, and updates its counters.
 pub(crate) fn applies(rule: &'static str, causes: &[Cause], nodes: Nodes, during_ns: Range<u64>) -> bool {
-    count(rule, !is_excused(causes, nodes, during_ns))
+    count(rule, !is_exempt(causes, nodes, during_ns))
 }
 
 /// Counts a rule as applied or skipped, and returns `is_applied`.
 pub(crate) fn count(rule: &'static str, is_applied: bool) -> bool {
     let world = world();
     let mut core = world.core.borrow_mut();
-    let count = core.excuses.counts.entry(rule).or_default();
+    let count = core.exemptions.counts.entry(rule).or_default();
     if is_applied {
         count.applied += 1;
     } else {
@@ -242,38 +242,38 @@ mod tests {
 
     #[test]
     fn an_exemption_covers_its_cause_node_and_interval() {
-        let mut excuses = Excuses::default();
-        excuses.add_fault(Fault::Stall { ns: 50 }, 2, &[1, 2], 100);
-        assert!(excuses.overlap(DISK_OR_STALL, Nodes::One(2), &(149..200)));
-        assert!(excuses.overlap(&[Cause::Unplanned], Nodes::All, &(0..101)));
+        let mut exemptions = Exemptions::default();
+        exemptions.add_fault(Fault::Stall { ns: 50 }, 2, &[1, 2], 100);
+        assert!(exemptions.overlap(DISK_OR_STALL, Nodes::One(2), &(149..200)));
+        assert!(exemptions.overlap(&[Cause::Unplanned], Nodes::All, &(0..101)));
 
-        assert!(!excuses.overlap(DISK, Nodes::One(2), &since(0)));
-        assert!(!excuses.overlap(DISK_OR_STALL, Nodes::One(1), &since(0)));
-        assert!(!excuses.overlap(DISK_OR_STALL, Nodes::One(2), &since(150)));
-        assert!(!excuses.overlap(DISK_OR_STALL, Nodes::One(2), &(0..100)));
+        assert!(!exemptions.overlap(DISK, Nodes::One(2), &since(0)));
+        assert!(!exemptions.overlap(DISK_OR_STALL, Nodes::One(1), &since(0)));
+        assert!(!exemptions.overlap(DISK_OR_STALL, Nodes::One(2), &since(150)));
+        assert!(!exemptions.overlap(DISK_OR_STALL, Nodes::One(2), &(0..100)));
     }
 
     #[test]
     fn a_disk_error_exempts_only_the_affected_process() {
-        let mut excuses = Excuses::default();
-        excuses.add_fault(Fault::WriteFail { salt: 0 }, 2, &[1, 2], 100);
-        excuses.note_start(1, 200);
-        excuses.note_well(200, 210);
-        assert!(excuses.overlap(DISK, Nodes::One(2), &since(5000)));
+        let mut exemptions = Exemptions::default();
+        exemptions.add_fault(Fault::WriteFail { salt: 0 }, 2, &[1, 2], 100);
+        exemptions.note_start(1, 200);
+        exemptions.note_healthy(200, 210);
+        assert!(exemptions.overlap(DISK, Nodes::One(2), &since(5000)));
 
-        excuses.note_start(2, 300);
-        assert!(excuses.overlap(DISK, Nodes::One(2), &since(299)));
-        assert!(!excuses.overlap(DISK, Nodes::One(2), &since(300)));
+        exemptions.note_start(2, 300);
+        assert!(exemptions.overlap(DISK, Nodes::One(2), &since(299)));
+        assert!(!exemptions.overlap(DISK, Nodes::One(2), &since(300)));
     }
 
     #[test]
     fn a_health_check_ends_only_earlier_outages() {
-        let mut excuses = Excuses::default();
-        excuses.add(Cause::Outage, Nodes::All, Lasts::UntilWell, 100);
-        excuses.note_well(90, 110);
-        assert!(excuses.overlap(ABRUPT, Nodes::One(1), &since(500)));
+        let mut exemptions = Exemptions::default();
+        exemptions.add(Cause::Outage, Nodes::All, Lasts::UntilHealthy, 100);
+        exemptions.note_healthy(90, 110);
+        assert!(exemptions.overlap(ABRUPT, Nodes::One(1), &since(500)));
 
-        excuses.note_well(120, 130);
-        assert!(!excuses.overlap(ABRUPT, Nodes::One(1), &since(130)));
+        exemptions.note_healthy(120, 130);
+        assert!(!exemptions.overlap(ABRUPT, Nodes::One(1), &since(130)));
     }
 }

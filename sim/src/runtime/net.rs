@@ -130,7 +130,11 @@ impl SimNet {
                 let network = &mut *world.network.borrow_mut();
                 let other = network.receivers.remove(&self.address).filter(|other| *other != me);
                 let is_shared = other.is_some_and(|other| core.live.contains(&other));
-                assert!(!is_shared, "two threads of node {} wait for messages, but only one may receive at a time", self.address);
+                assert!(
+                    !is_shared,
+                    "two threads of node {} wait for messages, but only one may receive at a time",
+                    self.address
+                );
                 let waiting = network.waiting.entry(self.address).or_default();
                 let first = waiting.first_entry();
                 let due = first.as_ref().map(|first| first.key().0);

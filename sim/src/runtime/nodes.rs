@@ -9,7 +9,7 @@ use crate::base::trace::Event;
 use crate::fault::Loss;
 use crate::runtime::config::Violation;
 use crate::runtime::env::SimEnv;
-use crate::runtime::exemptions::{Cause, Lasts, Nodes, excuse};
+use crate::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption};
 use crate::runtime::harness::Exit;
 use crate::runtime::scheduler::{Reason, State};
 use crate::runtime::world::{Caller, Crash, LINGER_NS, World, caller};
@@ -24,11 +24,11 @@ impl World {
             let name = usize::from(node).checked_sub(1).and_then(|index| core.names.get(index)).cloned();
             core.event_named(Event::Start, process.incarnation, u64::from(node), || name.unwrap_or_default());
             let now_ns = core.now_ns;
-            core.excuses.note_start(node, now_ns);
+            core.exemptions.note_start(node, now_ns);
             process
         };
         if self.disks[usize::from(node)].borrow().has_corrupted_file() {
-            excuse(Cause::Damage, Nodes::One(node), Lasts::UntilRestart);
+            add_exemption(Cause::Damage, Nodes::One(node), Lasts::UntilRestart);
         }
         self.disks[usize::from(node)].borrow_mut().begin_incarnation(process.incarnation);
         self.boot(node);

@@ -11,7 +11,7 @@ use crate::base::chooser::{Chooser, Stream, roll, roll_at};
 use crate::base::trace::{Event, Trace};
 use crate::fault::Faults;
 use crate::runtime::config::{Schedule, Switch, WorldConfig};
-use crate::runtime::exemptions::Excuses;
+use crate::runtime::exemptions::Exemptions;
 use crate::runtime::fiber::Fiber;
 use aidb::base::hash::Map;
 use std::cmp::Reverse;
@@ -129,7 +129,7 @@ pub(crate) struct Core {
     pub(crate) trace: Trace,
     pub(crate) chooser: Chooser,
     pub(crate) faults: Faults,
-    pub(crate) excuses: Excuses,
+    pub(crate) exemptions: Exemptions,
     pub(crate) threads: Vec<Thread>,
     /// The threads that have not ended, in the order of their start. A server starts thousands of short ones.
     pub(crate) live: Vec<u32>,
@@ -237,7 +237,7 @@ impl Core {
             // Only multi-node runs use exemptions.
             let started: Vec<u8> = self.nodes().collect();
             if !started.is_empty() {
-                self.excuses.add_fault(fired.fault, node, &started, self.now_ns);
+                self.exemptions.add_fault(fired.fault, node, &started, self.now_ns);
             }
         }
     }

@@ -16,7 +16,7 @@ use crate::host::{Machines, Tcp};
 use crate::runtime::archive::ArchiveState;
 use crate::runtime::config::{Violation, WorldConfig};
 use crate::runtime::disk::DiskState;
-use crate::runtime::fiber::{self, FiberStatus, Fiber};
+use crate::runtime::fiber::{self, Fiber, FiberStatus};
 use crate::runtime::harness::Exit;
 use crate::runtime::net::Network;
 use crate::runtime::scheduler::{Core, Process, Reason, State, Stop};

@@ -5,7 +5,7 @@
 //! with recovery advice.
 //!
 //! **Invariant:** a single bad read never flags a file. The range is first evicted from the page cache and read again
-//! from the device. **Checked by** `troubles_of_all_nodes_show_planted_bugs` and
+//! from the device. **Checked by** `cluster_wide_faults_expose_planted_bugs` and
 //! `sim/src/profile/node/fault_scenarios.rs`.
 
 use super::cache::BlockCache;

@@ -58,9 +58,7 @@ impl Crashes {
 
             let traced = harness.traced();
             harness.replace_disk(disk);
-            harness.annotate(|| {
-                format!("restarting on the disk that process {process} left, with no work pending")
-            });
+            harness.annotate(|| format!("restarting on the disk that process {process} left, with no work pending"));
 
             // If the program fails because the test's state does not match this disk, the disk is not at fault.
             if succeeded(&part(harness, program, state)) {

@@ -219,7 +219,9 @@ impl Test {
         eprintln!("seed {seed} failed, shrinking: {violation}");
         Some(match shrink(&TestTrial { world, run, violation: None }, self) {
             Ok((small, runs)) => report(name, &small, Some((faults, runs)), view),
-            Err(_) => format!("seed {seed}: {violation}\n{NONDETERMINISM_HINT}\n  replay:  {REPLAY}={seed} cargo test {name}"),
+            Err(_) => {
+                format!("seed {seed}: {violation}\n{NONDETERMINISM_HINT}\n  replay:  {REPLAY}={seed} cargo test {name}")
+            }
         })
     }
 }
@@ -233,7 +235,13 @@ const NONDETERMINISM_HINT: &str = "  The program differs from run to run with th
     - state that outlives a run, such as a static";
 
 /// Drives one run of a program; see [`test`](test()).
-fn drive<K: Default + 'static>(harness: &mut Harness, seed: u64, program: &Phase<K>, check: &Phase<K>, each_crash: bool) {
+fn drive<K: Default + 'static>(
+    harness: &mut Harness,
+    seed: u64,
+    program: &Phase<K>,
+    check: &Phase<K>,
+    each_crash: bool,
+) {
     let state = Rc::new(K::default());
     let mut crashes = Crashes::default();
     for start in 0.. {
@@ -393,8 +401,7 @@ struct SavedFailure {
 impl SavedFailure {
     #[expect(clippy::disallowed_methods, reason = "real file I/O, outside the simulated world")]
     fn read(path: &Path) -> Result<SavedFailure, String> {
-        let fail =
-            |error: &dyn Display| format!("{} is neither a seed nor a saved failure: {error}", path.display());
+        let fail = |error: &dyn Display| format!("{} is neither a seed nor a saved failure: {error}", path.display());
         let text = std::fs::read_to_string(path).map_err(|error| fail(&error))?;
         let saved: SavedFailure = serde_json::from_str(&text).map_err(|error| fail(&error))?;
         match saved.format {

@@ -304,7 +304,9 @@ fn supervise(env: &SimEnv, progress: &Rc<Progress>, program: &Program, node: u8)
             return;
         }
         own.is_done.set(false);
-        env.sleep(Duration::from_millis(1 + roll(progress.seed, "away", start << 8 | u64::from(node)) % downtime_ms_max));
+        env.sleep(Duration::from_millis(
+            1 + roll(progress.seed, "away", start << 8 | u64::from(node)) % downtime_ms_max,
+        ));
     }
 }
 

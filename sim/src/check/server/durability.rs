@@ -19,7 +19,7 @@ use super::{CheckResult, Modification, Place, ServerModel, disk, ensure, has_bad
 use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
 use crate::host::world;
-use crate::runtime::exemptions::{Cause, DISK, DISK_OR_STALL, Nodes, applies, count, is_excused, since};
+use crate::runtime::exemptions::{Cause, DISK, DISK_OR_STALL, Nodes, applies, count, is_exempt, since};
 use aidb::command::db::Occasion;
 use aidb::command::registry::{BLOCKING, WRITE};
 use aidb::command::slot::{part_of, slot};
@@ -240,7 +240,7 @@ impl ServerModel {
         let losses_at_start = copy.disk_losses;
 
         // A failed sync may have dropped the bytes. A power loss tests half of these promises.
-        let is_doubtful = is_excused(DISK, Nodes::One(place.node), since(0)) && disk_seq.is_multiple_of(2);
+        let is_doubtful = is_exempt(DISK, Nodes::One(place.node), since(0)) && disk_seq.is_multiple_of(2);
         let is_log = |path: &str| path.contains("/wal/") || path.ends_with(".incr.aof");
         let seems_unsynced =
             disk(place.node, |disk| disk.losses != losses_at_start || disk.has_unsynced(disk_seq, is_log));
@@ -376,7 +376,7 @@ impl ServerModel {
             return;
         }
 
-        let has_cause = has_lost_memory || is_excused(DISCARDS, Nodes::One(place.node), since_last);
+        let has_cause = has_lost_memory || is_exempt(DISCARDS, Nodes::One(place.node), since_last);
         if !count("a dropped write stays at the last master", !has_cause) {
             copy.excused.add(&discarded);
             self.excused.add(&discarded);

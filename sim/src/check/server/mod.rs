@@ -41,7 +41,7 @@ use super::redis::reply::Reply;
 use crate::check::Counts;
 use crate::host::world;
 use crate::runtime::disk::DiskState;
-use crate::runtime::exemptions::{DISK, Nodes, is_excused, since};
+use crate::runtime::exemptions::{DISK, Nodes, is_exempt, since};
 use crate::runtime::server_program::specs;
 use aidb::command::db::Observed;
 use aidb::command::module_settings::BloomDefaults;
@@ -243,7 +243,7 @@ fn now_ns() -> u64 {
 
 /// Returns whether a node's current process has encountered disk errors or corruption.
 fn has_bad_disk(node: u8) -> bool {
-    is_excused(DISK, Nodes::One(node), since(now_ns()))
+    is_exempt(DISK, Nodes::One(node), since(now_ns()))
 }
 
 fn disk<R>(node: u8, read: impl FnOnce(&DiskState) -> R) -> R {

@@ -26,7 +26,7 @@ use std::str::FromStr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
-use worker::{Response, Request, Slot, Worker};
+use worker::{Request, Response, Slot, Worker};
 
 /// The time limit of a run. The longest runs take seconds.
 const RUN_TIMEOUT: Duration = Duration::from_secs(180);

@@ -32,6 +32,7 @@ pub(super) struct Request {
     /// The time limit for shrinking the case; without it the seed is run once.
     shrink_ms: Option<u64>,
     /// The worker exits after this time.
+    #[serde(rename = "patience_ms")]
     timeout_ms: u64,
 }
 
@@ -39,7 +40,11 @@ pub(super) struct Request {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Response {
     Ran(Option<Violation>, Coverage),
-    Shrunk { case: Box<Case>, runs: u64 },
+    #[serde(rename = "Small")]
+    Shrunk {
+        case: Box<Case>,
+        runs: u64,
+    },
     Impossible(String),
 }
 
@@ -91,7 +96,9 @@ pub(super) fn serve() -> Result<(), String> {
         let response = request.response()?;
         let _ = watched.send(None);
         let response = serde_json::to_string(&response).map_err(|error| format!("cannot encode an answer: {error}"))?;
-        writeln!(out, "{response}").and_then(|()| out.flush()).map_err(|error| format!("the sweep is gone: {error}"))?;
+        writeln!(out, "{response}")
+            .and_then(|()| out.flush())
+            .map_err(|error| format!("the sweep is gone: {error}"))?;
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use super::shared::{Shared, world};
 use super::supervisor::{PORT, setting};
 use crate::base::chooser::Salted;
 use crate::check::server::CheckResult;
-use crate::runtime::exemptions::{Cause, Lasts, Nodes, count, excuse};
+use crate::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption, count};
 use crate::runtime::server_program::specs;
 use aidb::command::registry::syntax::{Argument, Kind};
 use aidb::command::registry::{ADMIN, Spec};
@@ -201,11 +201,11 @@ impl Client {
         let forces = words.contains(&"FORCE");
         if forces {
             // The target may lack writes, which the others drop when they follow it.
-            excuse(Cause::Roles, Nodes::All, Lasts::For(FORCED_NS));
+            add_exemption(Cause::Roles, Nodes::All, Lasts::For(FORCED_NS));
         }
         self.fail_over(&request.join(" "), target, forces);
         if forces {
-            excuse(Cause::Roles, Nodes::All, Lasts::UntilWell);
+            add_exemption(Cause::Roles, Nodes::All, Lasts::UntilHealthy);
         }
     }
 
@@ -213,7 +213,7 @@ impl Client {
         for master in self.shared.nodes_where(|of| of.master.is_none()) {
             if matches!(self.ask_node(master, "FAILOVER ABORT"), Outcome::Done(_) | Outcome::Open) {
                 // The target may be a master already, and then there are two.
-                excuse(Cause::Roles, Nodes::All, Lasts::ToTheEnd);
+                add_exemption(Cause::Roles, Nodes::All, Lasts::ToTheEnd);
             }
         }
     }

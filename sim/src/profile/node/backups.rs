@@ -17,7 +17,7 @@ use super::shared::{Shared, State, world};
 use crate::check::cut::{self, Backup};
 use crate::check::evidence::Time;
 use crate::check::server::{CheckResult, read_content};
-use crate::runtime::exemptions::{Cause, Lasts, Nodes, excuse};
+use crate::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption};
 use crate::{Harness, SimEnv};
 use aidb::command::db::find_command;
 use aidb::command::refusals::UNREADY_BY_MAXMEMORY;
@@ -144,7 +144,7 @@ impl Client {
             TargetFault::Rot(salt) => {
                 if !self.shared.with(|state| state.model.serves(node, 0)) && !self.shared.topology().is_cluster() {
                     // Its present start may be restoring that backup.
-                    excuse(Cause::Damage, Nodes::One(node), Lasts::UntilRestart);
+                    add_exemption(Cause::Damage, Nodes::One(node), Lasts::UntilRestart);
                 }
                 disk().rot_below("/backups/pieces/0", salt.into());
                 // Ignore the result: the copy of the target is checked at the end.

@@ -12,7 +12,7 @@ use crate::check::redis::reply::Reply;
 use crate::check::server::errors::{cause_in, code, is_failure, is_whole};
 use crate::host::{self, Stream, name_of};
 use crate::roll;
-use crate::runtime::exemptions::{ABRUPT, Cause, DISK, Nodes, applies, count, is_excused, lately, since};
+use crate::runtime::exemptions::{ABRUPT, Cause, DISK, Nodes, applies, count, is_exempt, lately, since};
 use crate::runtime::scheduler::NODES_MAX;
 use aidb::base::template::Template;
 use aidb::command::{Failure, refusals};
@@ -184,12 +184,12 @@ impl Connection {
             return false;
         }
         // A cluster node needs the others for its replies.
-        let is_excused = if shared.topology().is_cluster() {
-            is_excused(ABRUPT, Nodes::All, lately(self.opened_ns))
+        let is_exempt = if shared.topology().is_cluster() {
+            is_exempt(ABRUPT, Nodes::All, lately(self.opened_ns))
         } else {
-            is_excused(ABRUPT, Nodes::One(self.node), since(self.opened_ns))
+            is_exempt(ABRUPT, Nodes::One(self.node), since(self.opened_ns))
         };
-        count("a connection ends after its replies", !is_excused)
+        count("a connection ends after its replies", !is_exempt)
     }
 
     /// Sends requests whose replies the model checks.

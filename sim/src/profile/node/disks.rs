@@ -14,7 +14,7 @@ use super::shared::{now_ns, ns_after};
 use crate::Harm;
 use crate::base::chooser::Salted;
 use crate::profile::steps::StepId;
-use crate::runtime::exemptions::{Cause, Lasts, Nodes, excuse};
+use crate::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption};
 use aidb::env::Env;
 use std::time::Duration;
 
@@ -117,7 +117,7 @@ impl Client {
             return;
         }
 
-        excuse(Cause::Outage, Nodes::All, Lasts::UntilWell);
+        add_exemption(Cause::Outage, Nodes::All, Lasts::UntilHealthy);
         let next = self.shared.topology().node_after(node);
         match fault {
             DiskFault::Table(harm, thousandths, has_second) => {

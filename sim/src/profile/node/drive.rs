@@ -10,7 +10,7 @@ use super::supervisor::{add_node, prepare_disk};
 use crate::host::OUTSIDE;
 use crate::profile::Run;
 use crate::profile::steps::{StepId, segments};
-use crate::runtime::exemptions::{Cause, Lasts, Nodes, RuleCounts, excuse};
+use crate::runtime::exemptions::{Cause, Lasts, Nodes, RuleCounts, add_exemption};
 use crate::{SimEnv, WorldConfig, roll};
 use aidb::env::{Condvar, Env, EnvCondvar, EnvJoin, Mutex};
 use std::collections::{BTreeMap, BTreeSet};
@@ -91,7 +91,7 @@ pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> (Run
         if !harness.violated() {
             backups::judge(harness, &shared);
         }
-        rules = world().core.borrow().excuses.counts();
+        rules = world().core.borrow().exemptions.counts();
     });
     (Run { outcome, counts: shared.with(|state| state.model.counts()), unavailable: false }, rules)
 }
@@ -138,7 +138,7 @@ fn outside(env: &SimEnv, shared: &Shared) {
         state.is_over = true;
     });
     // The background writer has a write in flight.
-    excuse(Cause::Crash, Nodes::All, Lasts::ToTheEnd);
+    add_exemption(Cause::Crash, Nodes::All, Lasts::ToTheEnd);
     env.crash_nodes(None, None);
 }
 

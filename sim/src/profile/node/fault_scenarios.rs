@@ -14,7 +14,7 @@ use super::supervisor::setting;
 use crate::check::server::CheckResult;
 use crate::profile::steps::StepId;
 use crate::runtime::disk::DATA_DIR;
-use crate::runtime::exemptions::{Cause, Lasts, Nodes, count, excuse};
+use crate::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption, count};
 use crate::{Harm, Spell, roll};
 use aidb::env::Env;
 
@@ -41,12 +41,12 @@ pub(super) fn check_discard(shared: &Shared, node: u8, mark: &str) -> CheckResul
     let fail = |why: &str| Err(("data-given-up", format!("{why}; node {node} at {mark}")));
 
     let world = world();
-    let ailments = &world.disks[usize::from(node)].borrow().ailments;
-    let is_unreadable = has_copy && ailments.has_failed_reads();
-    if !ailments.has_lasting_damage() && !is_unreadable {
+    let targeted_faults = &world.disks[usize::from(node)].borrow().targeted_faults;
+    let is_unreadable = has_copy && targeted_faults.has_failed_reads();
+    if !targeted_faults.has_lasting_damage() && !is_unreadable {
         return fail("a node discarded intact files");
     }
-    if ailments.watched_ns() < PAUSE_NS {
+    if targeted_faults.watched_ns() < PAUSE_NS {
         return fail("a node discarded files without rechecking the corruption after a delay");
     }
 
@@ -73,7 +73,7 @@ impl Client {
             return;
         }
 
-        excuse(Cause::Outage, Nodes::All, Lasts::UntilWell);
+        add_exemption(Cause::Outage, Nodes::All, Lasts::UntilHealthy);
         match trouble {
             Trouble::ReadErrors(restarts) => self.inject_on_all(Spell::ReadsFail, restarts),
             Trouble::GarbledReads(restarts) => self.inject_on_all(Spell::OneReadGarbled, restarts),

@@ -10,7 +10,7 @@ use super::supervisor::PORT;
 use crate::check::server::errors::code;
 use crate::check::server::{SCRIPT, SYNCED_NS};
 use crate::roll;
-use crate::runtime::exemptions::{ABRUPT, Cause, DISK, DISK_OR_STALL, Nodes, applies, count, is_excused, since};
+use crate::runtime::exemptions::{ABRUPT, Cause, DISK, DISK_OR_STALL, Nodes, applies, count, is_exempt, since};
 use aidb::env::Env;
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -79,7 +79,7 @@ impl Client {
             }
         });
         self.healthy_at_ns = now_ns();
-        world().core.borrow_mut().excuses.note_well(asked_ns, self.healthy_at_ns);
+        world().core.borrow_mut().exemptions.note_healthy(asked_ns, self.healthy_at_ns);
         Ok(())
     }
 
@@ -221,7 +221,7 @@ impl Client {
         if !self.shared.topology().is_cluster() {
             for node in self.shared.members() {
                 // After a failed sync the storage takes writes only when it is opened again.
-                if is_excused(&[Cause::DiskError], Nodes::One(node), since(now_ns())) {
+                if is_exempt(&[Cause::DiskError], Nodes::One(node), since(now_ns())) {
                     self.kill(Some(node), false);
                 }
             }
@@ -265,7 +265,7 @@ impl Client {
     /// Fails until all members are healthy in their roles and forgotten nodes have exited.
     fn check_members(&mut self) -> Result<(), String> {
         // A node may have missed its role, or wait for the operator's consent to follow a restored master.
-        let may_lack_roles = is_excused(&[Cause::Roles, Cause::OtherData], Nodes::All, since(0))
+        let may_lack_roles = is_exempt(&[Cause::Roles, Cause::OtherData], Nodes::All, since(0))
             || self.shared.workload().has_flag(RESTORE_FLAG);
         if self.shared.topology().has_replicas() && may_lack_roles {
             for node in self.shared.members() {
@@ -575,7 +575,7 @@ impl Client {
         }
 
         for (node, starts) in processes {
-            let is_bound = !is_excused(DISK_OR_STALL, Nodes::One(node), since(signalled_ns));
+            let is_bound = !is_exempt(DISK_OR_STALL, Nodes::One(node), since(signalled_ns));
             let stays = self.shared.still_runs(node, starts);
             if count("a node ends after SIGTERM", is_bound) && stays {
                 self.env.violation("no-progress", "a node did not exit after SIGTERM");

@@ -9,7 +9,7 @@ use super::fault_scenarios::check_discard;
 use super::shared::{Shared, now_ns, world};
 use super::{admin_requests, bounds, fencing, releases, restores};
 use crate::check::server::{CheckResult, Content, Place, read_content};
-use crate::runtime::exemptions::{Cause, Lasts, Nodes, excuse};
+use crate::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption};
 use crate::runtime::scheduler::Process;
 use crate::runtime::world::{Caller, caller};
 use crate::{Loss, SimEnv, host, roll};
@@ -180,8 +180,8 @@ fn probe_suspect(shared: &Shared) {
         return;
     }
 
-    excuse(Cause::Crash, Nodes::One(suspect), Lasts::UntilRestart);
-    excuse(Cause::Unplanned, Nodes::One(suspect), Lasts::UntilRestart);
+    add_exemption(Cause::Crash, Nodes::One(suspect), Lasts::UntilRestart);
+    add_exemption(Cause::Unplanned, Nodes::One(suspect), Lasts::UntilRestart);
     shared.with(|state| state.probes += 1);
     let env = SimEnv::RUNNING;
     env.tell(|| "acknowledged data that may not be on disk".to_owned());
@@ -326,7 +326,7 @@ fn inject_fault(shared: &Shared, node: u8, Strike { mark, blow, node: target, ..
     operator.env.tell(|| format!("reaches {mark}, which injects a fault on node {target}: {blow:?}"));
 
     if !matches!(blow, Blow::Hold(_)) {
-        excuse(Cause::Unplanned, Nodes::One(target), Lasts::UntilWell);
+        add_exemption(Cause::Unplanned, Nodes::One(target), Lasts::UntilHealthy);
     }
     match *blow {
         Blow::Kill => operator.kill(Some(target), false),
@@ -336,7 +336,7 @@ fn inject_fault(shared: &Shared, node: u8, Strike { mark, blow, node: target, ..
         Blow::Disk(fault) => world().core.borrow_mut().faults.ordered = Some(fault),
         Blow::Hold(ms) => operator.env.sleep(Duration::from_millis(ms.into())),
         Blow::Delay(ms) => {
-            excuse(Cause::Stall, Nodes::One(node), Lasts::For(u64::from(ms) * 1_000_000));
+            add_exemption(Cause::Stall, Nodes::One(node), Lasts::For(u64::from(ms) * 1_000_000));
             operator.env.sleep(Duration::from_millis(ms.into()));
         }
     }

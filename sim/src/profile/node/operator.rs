@@ -11,7 +11,7 @@ use super::supervisor::{DUMPS, PORT, RENEWAL_MS, add_node, host_of};
 use crate::profile::steps::StepId;
 use crate::runtime::disk::DiskState;
 use crate::runtime::exemptions::{
-    ABRUPT, Cause, DISK, DISK_OR_STALL, Lasts, Nodes, applies, count, excuse, is_excused, since,
+    ABRUPT, Cause, DISK, DISK_OR_STALL, Lasts, Nodes, add_exemption, applies, count, is_exempt, since,
 };
 use crate::runtime::scheduler::NODES_MAX;
 use crate::{SimEnv, roll};
@@ -51,7 +51,7 @@ impl Client {
     /// Kills one node or all; with `power_loss` they lose power.
     pub(super) fn kill(&self, node: Option<u8>, power_loss: bool) {
         for killed in node.map_or_else(|| self.shared.nodes_where(|of| !of.is_retired), |node| vec![node]) {
-            excuse(Cause::Crash, Nodes::One(killed), Lasts::UntilRestart);
+            add_exemption(Cause::Crash, Nodes::One(killed), Lasts::UntilRestart);
         }
         let loss = if power_loss { Some(self.env.loss(roll(world().seed(), "loss", now_ns()))) } else { None };
         self.env.crash_nodes(node, loss);
@@ -85,7 +85,7 @@ impl Client {
 
     /// Holds the bytes from a node to the `others`, and if the cut `is_mutual` also those in the other direction.
     pub(super) fn cut(&self, node: u8, others: &[u8], ms: u32, is_mutual: bool) {
-        excuse(Cause::Partition, Nodes::All, Lasts::For(u64::from(ms) * 1_000_000));
+        add_exemption(Cause::Partition, Nodes::All, Lasts::For(u64::from(ms) * 1_000_000));
         let mut others: BTreeSet<u8> = others.iter().map(|other| self.shared.pick(*other)).collect();
         others.remove(&node);
 
@@ -114,8 +114,8 @@ impl Client {
         let is_cut = |other: u8| other == node || cuts.get(&(other, node)).is_some_and(|end| *end > now_ns());
         let is_cut_off = world().tcp.borrow().cuts == cuts && (1..=world().machines.borrow().nodes).all(is_cut);
         // Bytes that were held up earlier may arrive during the cut.
-        let has_late_bytes = was_cut || is_excused(&[Cause::LateBytes], Nodes::All, since(began_ns));
-        let is_late = is_excused(DISK_OR_STALL, Nodes::One(node), since(began_ns));
+        let has_late_bytes = was_cut || is_exempt(&[Cause::LateBytes], Nodes::All, since(began_ns));
+        let is_late = is_exempt(DISK_OR_STALL, Nodes::One(node), since(began_ns));
         if count("a node notices silent peers", is_cut_off && !has_late_bytes && !is_late) && sees_peers {
             self.env.violation("no-progress", format!("a node still treats a silent peer as connected; node {node}"));
         }
@@ -304,8 +304,8 @@ impl Client {
         let is_older = copy.is_some();
         let disk = copy.or_else(|| self.shared.with(|state| state.blank_disk.clone()));
 
-        excuse(Cause::OtherData, Nodes::One(node), Lasts::UntilRestart);
-        excuse(Cause::Outage, Nodes::One(node), Lasts::UntilWell);
+        add_exemption(Cause::OtherData, Nodes::One(node), Lasts::UntilRestart);
+        add_exemption(Cause::Outage, Nodes::One(node), Lasts::UntilHealthy);
         self.shared.with(|state| {
             state.is_replacing = true;
             state.is_healthy = false;
@@ -343,7 +343,7 @@ impl Client {
         }
 
         self.note(node, || format!("changes its address; its host name is updated after {name_delay_ms} ms"));
-        excuse(Cause::Move, Nodes::One(node), Lasts::For(u64::from(name_delay_ms) * 1_000_000));
+        add_exemption(Cause::Move, Nodes::One(node), Lasts::For(u64::from(name_delay_ms) * 1_000_000));
         let named_from_ns = ns_after(name_delay_ms);
         let world = world();
         world.machines.borrow_mut().get(node).moves += 1;
@@ -386,9 +386,9 @@ impl Client {
         }
 
         // The request may reach the next process, and may be carried out after the operator has given up.
-        excuse(Cause::OtherData, Nodes::One(node), Lasts::For(u64::from(self.patience_ms) * 1_000_000));
+        add_exemption(Cause::OtherData, Nodes::One(node), Lasts::For(u64::from(self.patience_ms) * 1_000_000));
         if self.ask_node(node, "DEBUG RELOAD NOSAVE") == Outcome::Open {
-            excuse(Cause::OtherData, Nodes::One(node), Lasts::UntilRestart);
+            add_exemption(Cause::OtherData, Nodes::One(node), Lasts::UntilRestart);
         }
     }
 
@@ -418,7 +418,7 @@ impl Client {
 
                 // The target may have been promoted even though the master aborted, and a restarted node resumes its
                 // previous role.
-                let may_have_two_masters = successor.is_empty() && is_excused(ABRUPT, Nodes::All, since(began_ns));
+                let may_have_two_masters = successor.is_empty() && is_exempt(ABRUPT, Nodes::All, since(began_ns));
                 if may_have_two_masters
                     || has_rival
                     || outcomes.contains(&Outcome::Open)
@@ -436,7 +436,7 @@ impl Client {
             self.env.sleep(POLL_INTERVAL);
         }
         // The roles are unknown now.
-        excuse(Cause::Roles, Nodes::All, Lasts::ToTheEnd);
+        add_exemption(Cause::Roles, Nodes::All, Lasts::ToTheEnd);
     }
 
     /// Returns the number of starts of each node, and whether it runs.
@@ -463,7 +463,7 @@ impl Client {
     /// Makes the first node of `order` the master. The others follow it, or each other in a chain.
     pub(super) fn arrange(&mut self, order: &[u8], is_chain: bool) {
         let began_ns = now_ns();
-        excuse(Cause::Roles, Nodes::All, Lasts::UntilWell);
+        add_exemption(Cause::Roles, Nodes::All, Lasts::UntilHealthy);
         for (at, node) in order.iter().enumerate() {
             let master = match at {
                 0 => None,
@@ -486,7 +486,7 @@ impl Client {
         // A node that has missed its role, or has got those of two operators, keeps a wrong one until the faults end.
         let is_sure = are_all_told && self.shared.with(|state| state.roles_changed_ns) < began_ns;
         self.shared.with(|state| state.roles_changed_ns = now_ns());
-        excuse(Cause::Roles, Nodes::All, if is_sure { Lasts::UntilWell } else { Lasts::ToTheEnd });
+        add_exemption(Cause::Roles, Nodes::All, if is_sure { Lasts::UntilHealthy } else { Lasts::ToTheEnd });
     }
 
     /// Sends a server its replication role. Returns whether it replied.

@@ -15,7 +15,7 @@ use super::shared::{Origin, Shared, world};
 use super::supervisor::{add_node, setting};
 use crate::check::server::CheckResult;
 use crate::roll;
-use crate::runtime::exemptions::{Cause, Lasts, Nodes, excuse};
+use crate::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption};
 use crate::runtime::scheduler::NODES_MAX;
 use aidb::Release;
 use aidb::command::db::DatabaseSnapshot;
@@ -160,7 +160,7 @@ impl Client {
     /// Restarts a node on the previous release.
     pub(super) fn go_back(&mut self, node: u8, how: Stop) {
         // A node that is refused ends at once, whatever its clients wait for.
-        excuse(Cause::Outage, Nodes::One(node), Lasts::ToTheEnd);
+        add_exemption(Cause::Outage, Nodes::One(node), Lasts::ToTheEnd);
         self.stop(node, how, u64::MAX);
         self.shared.node(node, |of| {
             of.is_downgraded = true;

@@ -13,7 +13,7 @@ use crate::check::register::Register;
 use crate::check::server::ServerModel;
 pub(super) use crate::host::world;
 use crate::runtime::disk::DiskState;
-use crate::runtime::exemptions::{Cause, Lasts, Nodes, excuse};
+use crate::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption};
 use aidb::command::{Databases, Store};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -201,7 +201,7 @@ impl State {
     /// because a second missing node may cost quorum.
     pub(super) fn note_interruption(&mut self) {
         if !self.is_healthy {
-            excuse(Cause::Outage, Nodes::All, Lasts::UntilWell);
+            add_exemption(Cause::Outage, Nodes::All, Lasts::UntilHealthy);
         }
         self.is_healthy = false;
     }

@@ -6,7 +6,7 @@ use super::shared::{NodeState, Origin, Shared, now_ns, ns_after, world};
 use super::{corruption, releases};
 use crate::check::server::errors::cause_in;
 use crate::host::name_of;
-use crate::runtime::exemptions::{Cause, DISK, Nodes, count, is_excused, since};
+use crate::runtime::exemptions::{Cause, DISK, Nodes, count, is_exempt, since};
 use crate::runtime::scheduler::Process;
 use crate::{Exit, SimEnv, roll};
 use aidb::env::{Disk, Env, write_file_atomic};
@@ -331,8 +331,8 @@ fn may_fail(shared: &Shared, node: u8) -> bool {
     // A joining server may find the cluster unavailable.
     let is_joining = shared.node(node, |of| (of.origin != Origin::Initial || of.is_replaced) && !of.has_served);
     (is_joining && shared.topology().is_cluster())
-        || is_excused(DISK, Nodes::One(node), process.clone())
-        || is_excused(&[Cause::Move], Nodes::One(node), process)
+        || is_exempt(DISK, Nodes::One(node), process.clone())
+        || is_exempt(&[Cause::Move], Nodes::One(node), process)
 }
 
 /// Returns the path and the offset in an error about an increment of the append-only file.

@@ -37,8 +37,13 @@ enum SurvivingData {
     SomeSectors,
 }
 
-const SURVIVAL_WEIGHTS: [(SurvivingData, u64); 5] =
-    [(SurvivingData::All, 2), (SurvivingData::Nothing, 2), (SurvivingData::Length, 1), (SurvivingData::Prefix, 1), (SurvivingData::SomeSectors, 2)];
+const SURVIVAL_WEIGHTS: [(SurvivingData, u64); 5] = [
+    (SurvivingData::All, 2),
+    (SurvivingData::Nothing, 2),
+    (SurvivingData::Length, 1),
+    (SurvivingData::Prefix, 1),
+    (SurvivingData::SomeSectors, 2),
+];
 
 /// Applies any part of one change.
 fn apply_partly(durable: &mut Vec<u8>, change: &Change, garbage: bool, salted: &mut Salted) {

@@ -33,7 +33,7 @@ pub use targeted_faults::{Harm, Spell};
 
 use crate::base::trace::{Event, mix};
 use crate::fault::{At, Fault};
-use crate::runtime::exemptions::{Cause, Lasts, Nodes, excuse};
+use crate::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption};
 use crate::runtime::scheduler::{Process, Reason};
 use crate::runtime::tasks::refuse_blocking;
 use crate::runtime::world::{Caller, World, caller, outside_error};
@@ -132,7 +132,7 @@ impl Mutation {
         }
         let salt = world.core.borrow_mut().faults.no_space(io)?;
         // An episode spans the operations of all nodes.
-        excuse(Cause::DiskError, Nodes::One(self.process.node), Lasts::UntilRestart);
+        add_exemption(Cause::DiskError, Nodes::One(self.process.node), Lasts::UntilRestart);
         Some(salt)
     }
 }
@@ -171,7 +171,7 @@ impl World {
         let has_quota = self.disks[usize::from(node)].borrow().quota.is_some_and(|(dir, _)| dir != DATA_DIR);
         if error.raw_os_error() == Some(EIO) || (error.raw_os_error() == Some(ENOSPC) && !has_quota) {
             self.machines.borrow_mut().get(node).has_disk_error = true;
-            excuse(Cause::DiskError, Nodes::One(node), Lasts::UntilRestart);
+            add_exemption(Cause::DiskError, Nodes::One(node), Lasts::UntilRestart);
         }
     }
 }
@@ -287,7 +287,7 @@ impl Disk for SimDisk {
         }
         observe(self.process, |world, _| {
             let inode = world.disk(self.process).borrow_mut().open(path)?;
-            world.disk(self.process).borrow_mut().ailments.note_read(inode, 0..0, world.core.borrow().now_ns);
+            world.disk(self.process).borrow_mut().targeted_faults.note_read(inode, 0..0, world.core.borrow().now_ns);
             let named = || path.display().to_string();
             world.core.borrow_mut().event_named(Event::Open, u64::from(inode), mode as u64, named);
             Ok(self.file(inode, mode != OpenMode::Read))
@@ -452,7 +452,7 @@ impl DiskFile for SimFile {
             match fault {
                 Some(Fault::ReadShort { salt }) => count = 1 + (salt % available as u64) as usize,
                 Some(Fault::ReadError { sticky }) => {
-                    world.disk(self.process).borrow_mut().ailments.note_read_error(sticky, now_ns);
+                    world.disk(self.process).borrow_mut().targeted_faults.note_read_error(sticky, now_ns);
                     if sticky {
                         world.disk(self.process).borrow_mut().mark_bad(self.inode, offset, available as u64);
                     }
@@ -461,9 +461,13 @@ impl DiskFile for SimFile {
                 _ => {}
             }
 
-            world.disk(self.process).borrow_mut().ailments.note_read(self.inode, offset..offset + count as u64, now_ns);
+            world.disk(self.process).borrow_mut().targeted_faults.note_read(
+                self.inode,
+                offset..offset + count as u64,
+                now_ns,
+            );
             if op.is_some() && world.disk(self.process).borrow().is_bad(self.inode, offset, count as u64) {
-                world.disk(self.process).borrow_mut().ailments.note_bad_sector(now_ns);
+                world.disk(self.process).borrow_mut().targeted_faults.note_bad_sector(now_ns);
                 return Err(io_error());
             }
 

@@ -84,7 +84,7 @@ pub(crate) struct DiskState {
     pub(crate) unmounted: Option<&'static str>,
     /// A directory whose files cannot be removed.
     pub(crate) undeletable: Option<&'static str>,
-    pub(crate) ailments: super::targeted_faults::Ailments,
+    pub(crate) targeted_faults: super::targeted_faults::TargetedFaults,
 }
 
 impl DiskState {

@@ -4,7 +4,7 @@ use super::DiskState;
 use super::state::{Node, ROOT, SECTOR_BYTES};
 use crate::SimEnv;
 use crate::host::world;
-use crate::runtime::exemptions::{Cause, Lasts, Nodes, excuse};
+use crate::runtime::exemptions::{Cause, Lasts, Nodes, add_exemption};
 use crate::runtime::scheduler::{Process, Reason};
 use crate::runtime::world::World;
 use serde::{Deserialize, Serialize};
@@ -54,7 +54,7 @@ struct Corruption {
 
 /// The targeted faults on one disk.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Ailments {
+pub(crate) struct TargetedFaults {
     corruptions: Vec<Corruption>,
     /// The active transient fault, and the simulated time at which it ends.
     spell: Option<(Spell, u64)>,
@@ -68,8 +68,8 @@ pub(crate) struct Ailments {
     delayed_syncs: u64,
 }
 
-impl Ailments {
-    pub(crate) fn has_harmed(&self) -> bool {
+impl TargetedFaults {
+    pub(crate) fn has_injected_corruption(&self) -> bool {
         !self.corruptions.is_empty()
     }
 
@@ -79,7 +79,7 @@ impl Ailments {
 
     /// Returns whether a targeted or random fault has permanently corrupted any file.
     pub(crate) fn has_lasting_damage(&self) -> bool {
-        self.has_harmed() || self.has_bad_sector
+        self.has_injected_corruption() || self.has_bad_sector
     }
 
     /// Returns the longest interval between two reads that failed or hit corruption in the same file.
@@ -121,14 +121,18 @@ impl Ailments {
 impl DiskState {
     /// Returns whether a deliberately corrupted file still exists.
     pub(crate) fn has_corrupted_file(&self) -> bool {
-        let is_corrupted = |inode| self.ailments.corruptions.iter().any(|corruption| corruption.inode == inode);
-        self.ailments.has_harmed() && self.all_paths().into_iter().any(|(_, inode)| is_corrupted(inode))
+        let is_corrupted = |inode| self.targeted_faults.corruptions.iter().any(|corruption| corruption.inode == inode);
+        self.targeted_faults.has_injected_corruption()
+            && self.all_paths().into_iter().any(|(_, inode)| is_corrupted(inode))
     }
 
     /// Returns whether corruption that was read before `time_ns` is still on disk.
     pub(crate) fn has_damage_known_at(&self, time_ns: u64) -> bool {
-        let is_known = |corruption: &Corruption| corruption.read_ns.as_ref().is_some_and(|read_ns| read_ns.start < time_ns);
-        let is_corrupted = |inode| self.ailments.corruptions.iter().any(|corruption| corruption.inode == inode && is_known(corruption));
+        let is_known =
+            |corruption: &Corruption| corruption.read_ns.as_ref().is_some_and(|read_ns| read_ns.start < time_ns);
+        let is_corrupted = |inode| {
+            self.targeted_faults.corruptions.iter().any(|corruption| corruption.inode == inode && is_known(corruption))
+        };
         self.all_paths().into_iter().any(|(_, inode)| is_corrupted(inode))
     }
 
@@ -153,7 +157,7 @@ impl DiskState {
     pub(crate) fn mend(&mut self, path: &str, sound: &[u8]) {
         let Ok(inode) = self.open(path.as_ref()) else { return };
         self.file_mut(inode).bad.clear();
-        self.ailments.corruptions.retain(|corruption| corruption.inode != inode);
+        self.targeted_faults.corruptions.retain(|corruption| corruption.inode != inode);
         self.write(inode, 0, sound);
         self.sync(inode, self.seq);
     }
@@ -182,10 +186,11 @@ impl World {
     /// Returns the transient fault affecting a file, and its remaining duration in nanoseconds.
     fn spell(&self, process: Process, inode: u32) -> Option<(Spell, u64)> {
         let disk = self.disk(process).borrow();
-        let (spell, until_ns) = disk.ailments.spell?;
+        let (spell, until_ns) = disk.targeted_faults.spell?;
         let left_ns = until_ns.checked_sub(self.core.borrow().now_ns).filter(|ns| *ns > 0)?;
         let path = disk.path_of(inode);
-        let is_affected = if spell == Spell::AllReadsFail { path.starts_with(DATA_DIR) } else { path.ends_with(".sst") };
+        let is_affected =
+            if spell == Spell::AllReadsFail { path.starts_with(DATA_DIR) } else { path.ends_with(".sst") };
         is_affected.then_some((spell, left_ns))
     }
 
@@ -195,9 +200,9 @@ impl World {
             && spell == slowing
             && let Some(me) = self.running()
         {
-            self.disk(process).borrow_mut().ailments.delayed_syncs += 1;
+            self.disk(process).borrow_mut().targeted_faults.delayed_syncs += 1;
             let ns = if spell == Spell::WritesCrawl { left_ns.min(SLOW_WRITE_NS) } else { left_ns };
-            excuse(Cause::Stall, Nodes::One(process.node), Lasts::For(ns));
+            add_exemption(Cause::Stall, Nodes::One(process.node), Lasts::For(ns));
             self.block_for(me, ns, Reason::Disk);
         }
     }
@@ -205,27 +210,27 @@ impl World {
     /// Applies the active fault to the `bytes` being read. Returns whether the read fails.
     pub(super) fn inject_read_fault(&self, process: Process, inode: u32, bytes: &mut [u8]) -> bool {
         let Some((spell, _)) = self.spell(process, inode) else { return false };
-        let ailments = &mut self.disk(process).borrow_mut().ailments;
+        let targeted_faults = &mut self.disk(process).borrow_mut().targeted_faults;
         if spell == Spell::OneReadGarbled && !bytes.is_empty() {
             bytes[bytes.len() / 2] ^= 1;
-            ailments.spell = None;
+            targeted_faults.spell = None;
         }
 
         let fails = matches!(spell, Spell::ReadsFail | Spell::AllReadsFail);
         if fails {
-            ailments.note_read_error(false, self.core.borrow().now_ns);
+            targeted_faults.note_read_error(false, self.core.borrow().now_ns);
         }
         fails
     }
 
     pub(super) fn delay_sync(&self, process: Process, me: Option<u32>) {
-        let Ailments { sync_ns, until_ns, .. } = self.disk(process).borrow().ailments;
+        let TargetedFaults { sync_ns, until_ns, .. } = self.disk(process).borrow().targeted_faults;
         let ns = sync_ns.min(until_ns.saturating_sub(self.core.borrow().now_ns));
         if ns > 0
             && let Some(me) = me
         {
-            self.disk(process).borrow_mut().ailments.delayed_syncs += 1;
-            excuse(Cause::Stall, Nodes::One(process.node), Lasts::For(ns));
+            self.disk(process).borrow_mut().targeted_faults.delayed_syncs += 1;
+            add_exemption(Cause::Stall, Nodes::One(process.node), Lasts::For(ns));
             self.block_for(me, ns, Reason::Disk);
         }
     }
@@ -291,9 +296,9 @@ impl SimEnv {
             Harm::Cut => 0..u64::MAX,
             Harm::BadSector => offset - offset % SECTOR_BYTES..(offset + 1).next_multiple_of(SECTOR_BYTES),
         };
-        disk.ailments.corruptions.push(Corruption { inode, bytes, read_ns: None });
+        disk.targeted_faults.corruptions.push(Corruption { inode, bytes, read_ns: None });
         drop(disk);
-        excuse(Cause::Damage, Nodes::One(node), Lasts::UntilRestart);
+        add_exemption(Cause::Damage, Nodes::One(node), Lasts::UntilRestart);
         self.tell(|| format!("node {node}: {path} is corrupted at offset {offset}: {harm:?}"));
     }
 
@@ -302,7 +307,7 @@ impl SimEnv {
         self.tell(|| format!("node {node}: {spell:?}, for {time:?}"));
         let world = world();
         let until_ns = world.core.borrow().now_ns + time.as_nanos() as u64;
-        world.disks[usize::from(node)].borrow_mut().ailments.spell = Some((spell, until_ns));
+        world.disks[usize::from(node)].borrow_mut().targeted_faults.spell = Some((spell, until_ns));
     }
 
     /// Lists the corrupted files that remain on a node.
@@ -311,21 +316,21 @@ impl SimEnv {
         let disk = world.disks[usize::from(node)].borrow();
         disk.all_paths()
             .into_iter()
-            .filter(|(_, inode)| disk.ailments.corruptions.iter().any(|corruption| corruption.inode == *inode))
+            .filter(|(_, inode)| disk.targeted_faults.corruptions.iter().any(|corruption| corruption.inode == *inode))
             .map(|(path, _)| path)
             .collect()
     }
 
     pub(crate) fn delayed_syncs(&self, node: u8) -> u64 {
-        world().disks[usize::from(node)].borrow().ailments.delayed_syncs
+        world().disks[usize::from(node)].borrow().targeted_faults.delayed_syncs
     }
 
     /// Makes every file sync on a node take `each`, for the duration `time`.
     pub fn delay_syncs(&self, node: u8, each: Duration, time: Duration) {
         self.tell(|| format!("node {node}: each sync takes {each:?}, for {time:?}"));
         let world = world();
-        let ailments = &mut world.disks[usize::from(node)].borrow_mut().ailments;
-        ailments.sync_ns = each.as_nanos() as u64;
-        ailments.until_ns = world.core.borrow().now_ns + time.as_nanos() as u64;
+        let targeted_faults = &mut world.disks[usize::from(node)].borrow_mut().targeted_faults;
+        targeted_faults.sync_ns = each.as_nanos() as u64;
+        targeted_faults.until_ns = world.core.borrow().now_ns + time.as_nanos() as u64;
     }
 }

@@ -397,7 +397,7 @@ fn a_leader_whose_reads_hang_hands_over() {
 }
 
 #[test]
-fn one_survivor_founds_the_cluster_anew() {
+fn one_survivor_bootstraps_a_new_cluster() {
     play(|stage, [survivor, first, second]| {
         stage.nodes.clear();
         stage.recover(survivor, &[])?;
