@@ -71,7 +71,7 @@
 
 #![allow(
     clippy::disallowed_macros,
-    reason = "clippy tells these of the whole crate only; `tests/tidy.rs` knows their one place"
+    reason = "clippy reports these only at crate level; `tests/tidy.rs` restricts where they are used"
 )]
 
 pub mod aof;

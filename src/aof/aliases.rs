@@ -1,5 +1,5 @@
 //! Aliases for compatibility with the first release, in which the log was part of this module.
-#![allow(missing_docs, reason = "the present names have the documentation")]
+#![allow(missing_docs, reason = "documented under the current names")]
 
 pub use super::cursor::From;
 #[doc(hidden)]

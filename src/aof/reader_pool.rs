@@ -56,7 +56,7 @@ pub(super) struct CursorPermit(Arc<AtomicUsize>);
 impl Drop for CursorPermit {
     fn drop(&mut self) {
         let before = self.0.fetch_sub(1, Ordering::AcqRel);
-        assert!(before > 0, "a pass is given back once");
+        assert!(before > 0, "a cursor permit is released only once");
     }
 }
 

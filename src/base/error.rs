@@ -194,13 +194,13 @@ impl Error {
         if error.get_ref().is_none() {
             return Error::locked(dir);
         }
-        let way_out = "drop that handle first, and all that was taken from it";
+        let way_out = "drop that handle first, and everything obtained from it";
         Error::new(ErrorKind::Locked, format!("{} is locked: {error}; {way_out}", dir.display()))
     }
 
     /// Reports the use of a handle that was opened in `dir` before this process was forked.
     pub fn forked(dir: &Path) -> Error {
-        let what = "the threads of what was opened before the fork stay in the parent process";
+        let what = "a handle opened before the fork is unusable, because its threads stay in the parent process";
         let message = format!("{what}: open {} in this process, after the fork", dir.display());
         Error::new(ErrorKind::Closed, message)
     }
@@ -223,7 +223,7 @@ impl Error {
 
     /// Reports that `who` has panicked with `message`.
     pub fn panicked(who: &str, message: &str) -> Error {
-        let message = format!("{who} has panicked, which is a bug in this crate or in code it was given: {message}");
+        let message = format!("{who} has panicked, which is a bug in this crate or in a user callback: {message}");
         Error::new(ErrorKind::Panicked, message)
     }
 

@@ -82,7 +82,7 @@ impl NodeHealth {
         }
 
         if is_failing && !self.is_failing {
-            tracing::error!("the disk is failing: it has damaged data again soon after a repair; replace it");
+            tracing::error!("the disk is failing: data was corrupted again soon after a repair; replace it");
         }
         let since_ms = if state == self.state && self.since_ms != 0 { self.since_ms } else { now_ms };
         *self = NodeHealth { state, cause, since_ms, is_failing };
@@ -91,7 +91,7 @@ impl NodeHealth {
 
 /// Returns a description of the stall if `age`, the age of the oldest in-flight operation, indicates one.
 pub fn stall(age: Duration) -> Option<String> {
-    (age >= STALL_TIME).then(|| format!("an operation of the disk has not ended for {} s", age.as_secs()))
+    (age >= STALL_TIME).then(|| format!("a disk operation has been stalled for {} s", age.as_secs()))
 }
 
 /// Progress of a repair. The text never includes file names or keys.

@@ -88,7 +88,7 @@ pub struct Tag(u64);
 impl Tag {
     /// Packs a sequence number and a kind.
     pub fn new(seq: SeqNum, kind: ValueKind) -> Tag {
-        assert!(seq <= SeqNum::MAX, "sequence number {seq} over 56 bits");
+        assert!(seq <= SeqNum::MAX, "sequence number {seq} exceeds 56 bits");
         Tag(seq.0 << 8 | kind as u64)
     }
 

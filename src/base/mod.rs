@@ -18,7 +18,7 @@ pub mod release;
 #[doc(hidden)]
 pub mod template;
 #[cfg(test)]
-#[allow(dead_code, unreachable_pub, reason = "public and whole in the simulator, which has the same file")]
+#[allow(dead_code, unreachable_pub, reason = "the simulator compiles this file too, and exports all of it")]
 pub(crate) mod test_scale;
 pub(crate) mod zstandard;
 

@@ -4,7 +4,7 @@
 #[inline]
 pub(crate) fn prefetch<T>(address: *const T) {
     #[cfg(target_arch = "x86_64")]
-    #[expect(unsafe_code, reason = "asks the processor for a cache line")]
+    #[expect(unsafe_code, reason = "issues a CPU prefetch instruction")]
     // SAFETY: a prefetch reads nothing that the program can see, and does not fault, whatever the address.
     unsafe {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};

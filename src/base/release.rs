@@ -76,7 +76,7 @@ impl FromStr for Release {
         let found = Release::ALL.into_iter().find(|release| release.number() == number);
         found.ok_or_else(|| {
             let known = Release::ALL.map(Release::number).join(", ");
-            Error::invalid_argument(format_args!("{number:?} is none of the releases {known}"))
+            Error::invalid_argument(format_args!("{number:?} is not a known release; expected one of {known}"))
         })
     }
 }

@@ -17,12 +17,12 @@ impl Template {
     /// # Panics
     /// Panics if the number of values differs from the number of placeholders.
     pub fn fill(self, values: &[&dyn Display]) -> String {
-        assert_eq!(values.len(), self.0.matches(HOLE).count(), "the values of {self:?}");
+        assert_eq!(values.len(), self.0.matches(HOLE).count(), "wrong number of values for {self:?}");
         let mut text = String::with_capacity(2 * self.0.len());
         for (at, piece) in self.0.split(HOLE).enumerate() {
             text.push_str(piece);
             if let Some(value) = values.get(at) {
-                write!(text, "{value}").expect("a string takes any text");
+                write!(text, "{value}").expect("writing to a String cannot fail");
             }
         }
         text

@@ -38,7 +38,7 @@ impl StdCondvar {
     fn wake(&self, most: u32) {
         self.told.fetch_add(1, Ordering::Relaxed);
         if self.waiting.load(Ordering::Relaxed) > 0 {
-            futex::wake(&self.told, Flags::PRIVATE, most).expect("a number of this process");
+            futex::wake(&self.told, Flags::PRIVATE, most).expect("the futex address is valid");
         }
     }
 }

@@ -125,7 +125,7 @@ pub(super) fn list(dir: &Path) -> io::Result<Vec<DirEntry>> {
             Node::Dir { .. } => (true, 0),
             Node::File(file) => (false, file.0.read().bytes),
         };
-        DirEntry { name: path.file_name().expect("it lies in a directory").to_owned(), is_dir, bytes }
+        DirEntry { name: path.file_name().expect("the path has a parent directory").to_owned(), is_dir, bytes }
     });
     Ok(entries.collect())
 }

@@ -193,7 +193,7 @@ impl Drop for Pooled {
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "the tests play other processes")]
+#[expect(clippy::disallowed_methods, reason = "the tests act as other processes")]
 mod tests {
     use super::*;
     use std::fs;

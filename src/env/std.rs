@@ -3,7 +3,7 @@
 //! Locks come from `parking_lot`. On Unix, I/O uses `pread`, `pwrite` and `fdatasync`. A directory is locked with
 //! `flock` on its `LOCK` file, which the kernel releases when the process dies. Platform-specific calls are in
 //! `unix.rs` and `windows.rs`.
-#![expect(clippy::disallowed_methods, reason = "this file is what the replacements are made of")]
+#![expect(clippy::disallowed_methods, reason = "this file implements the replacements for the disallowed calls")]
 
 #[cfg(not(target_os = "linux"))]
 use super::EnvCondvar;
@@ -93,7 +93,7 @@ impl Env for StdEnv {
     }
 
     fn rand_u64(&self) -> u64 {
-        system::random().unwrap_or_else(|error| panic!("the operating system gives no random numbers: {error}"))
+        system::random().unwrap_or_else(|error| panic!("failed to get random bytes from the operating system: {error}"))
     }
 
     #[inline]

@@ -1,5 +1,5 @@
 //! Unix system calls for [`StdEnv`](super::StdEnv). `windows.rs` provides the same functions for Windows.
-#![expect(clippy::disallowed_methods, reason = "what the disk of the operating system is made of")]
+#![expect(clippy::disallowed_methods, reason = "this file implements the real disk")]
 
 use crate::base::coding::get_u64;
 use rustix::io::Errno;
@@ -15,7 +15,7 @@ pub(super) fn on_fork(forked: extern "C" fn()) {
     // SAFETY: a child may change an atomic, whatever the parent's threads were doing.
     #[expect(unsafe_code, reason = "no crate wraps this call")]
     let failed = unsafe { libc::pthread_atfork(None, None, Some(forked)) };
-    assert_eq!(failed, 0, "there is memory for one more function to be called at a fork");
+    assert_eq!(failed, 0, "out of memory while registering a fork handler");
 }
 
 /// Reads random bits. None are buffered, because a forked child would get the same ones.
@@ -24,7 +24,7 @@ pub(super) fn random() -> io::Result<u64> {
     let mut bytes = [0; 8];
     loop {
         // SAFETY: the length is that of the array.
-        #[expect(unsafe_code, reason = "the standard library asks once a thread only")]
+        #[expect(unsafe_code, reason = "the standard library seeds only once per thread")]
         let got = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
         if got == bytes.len() as isize {
             return Ok(get_u64(&bytes, 0).expect("eight bytes"));

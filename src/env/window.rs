@@ -79,7 +79,7 @@ impl Window {
 
         // SAFETY: the range is mapped, as `from..ready` is. Nothing in this process refers to its bytes, and readers of
         // the file use the operating system.
-        #[expect(unsafe_code, reason = "bytes that other processes may read are no slice")]
+        #[expect(unsafe_code, reason = "memory shared with other processes cannot be a slice")]
         unsafe {
             let to = map.pages.as_mut_ptr().add((offset - map.from) as usize);
             to.copy_from_nonoverlapping(bytes.as_ptr(), bytes.len());

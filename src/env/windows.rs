@@ -11,7 +11,7 @@
 //! | A directory entry has an outdated length while its file is open. | [`metadata`] asks the file. |
 //!
 //! Windows serializes I/O on a handle, so threads cannot read the same table concurrently.
-#![expect(clippy::disallowed_methods, reason = "what the disk of the operating system is made of")]
+#![expect(clippy::disallowed_methods, reason = "this file implements the real disk")]
 
 use std::ffi::OsStr;
 use std::fs::{self, DirEntry, File, Metadata, OpenOptions, ReadDir};

@@ -153,7 +153,7 @@ impl LogBuffer {
         index: Option<SegmentIndex>,
     ) -> LogBuffer {
         let Position { end, segment, ts, next_id, claimed, content_end } = position;
-        assert!(content_end <= end && claimed <= end && segment.base_lsn <= end, "a stage continues a log");
+        assert!(content_end <= end && claimed <= end && segment.base_lsn <= end, "the buffer must continue an existing log");
         assert_eq!(
             segment.key_id,
             options.keys.as_ref().map_or(0, KeyRing::current),
@@ -223,7 +223,7 @@ impl LogBuffer {
     /// Rolls back the last append, whose frame has already been drained from the buffer.
     pub(super) fn undo_append(&mut self, undo: Undo) {
         let is_last = self.bytes.is_empty() && self.open.is_none() && self.index.is_none();
-        assert!(is_last, "nothing was staged behind what is taken back");
+        assert!(is_last, "only the last staged append can be undone");
         self.start = undo.end;
         self.end = undo.end;
         self.next_id = undo.next_id;
@@ -486,7 +486,7 @@ impl LogBuffer {
     /// Encrypts the frame at `lsn`, whose payload is the last part of the staged bytes.
     fn seal_last<E: Env>(&mut self, env: &E, header: FrameHeader, lsn: u64) {
         let payload = (lsn - self.start) as usize + FRAME_BYTES;
-        let Some(key) = &self.key else { unreachable!("tagged by the key") };
+        let Some(key) = &self.key else { unreachable!("a tagged frame has a key") };
         let tag = key.seal_frame(&header, lsn, &mut self.bytes[payload..]);
         self.bytes.extend_from_slice(&tag);
         let payload_crc = crc32c(&[], &[&self.bytes[payload..]]);

@@ -301,7 +301,7 @@ impl<E: Env> Segments<E> {
                     ErrorKind::NotFound => Error::corruption(
                         &self.dir.join(segment_name(number)),
                         0,
-                        "the segment is missing: somebody has removed it",
+                        "the segment is missing: it was removed externally",
                     ),
                     _ => error,
                 })?);

@@ -107,7 +107,7 @@ impl KeyRing {
                 Error::invalid_argument(format_args!("line {number} is not a number and 64 hexadecimal digits"))
             };
             if current == Some(0) {
-                return Err(Error::invalid_argument("0 stands for no key, and only in the last line"));
+                return Err(Error::invalid_argument("key number 0 means no encryption, and is allowed only in the last line"));
             }
             if line.trim() == "0" {
                 current = Some(0);
@@ -118,7 +118,7 @@ impl KeyRing {
             current = Some(key.0);
             keys.push(key);
         }
-        KeyRing::new(current.ok_or_else(|| Error::invalid_argument("there is no key in it"))?, keys)
+        KeyRing::new(current.ok_or_else(|| Error::invalid_argument("it contains no key"))?, keys)
     }
 
     /// Returns the ID of the key used for new files, or 0 if they are not encrypted.
@@ -301,14 +301,14 @@ pub fn find_key(
     }
     let fail = |what| Error::from(LogError::EncryptionError { file: file.to_path_buf(), key_id: scope.key_id, what });
     let ring = keys.ok_or_else(|| {
-        fail("is needed to read it, and no keys were given: open it with a key ring that has this one")
+        fail("is needed to read it, but no keys were given: open it with a key ring that contains this key")
     })?;
     let master = ring
         .master(scope.key_id)
-        .ok_or_else(|| fail("is not in the key ring: add it, for as long as there are files of it"))?;
+        .ok_or_else(|| fail("is not in the key ring: add it, and keep it for as long as any file is encrypted with it"))?;
     let key = SegmentKey::derive(master, scope);
     if key.check != *check {
-        return Err(fail("is not the key this file was written with: the key ring has another under its number"));
+        return Err(fail("is not the key this file was written with: the key ring has a different key with that number"));
     }
     Ok(Some(key))
 }

@@ -109,7 +109,7 @@ impl<E: Env> LogInner<E> {
             io.batch.bytes.extend_from_slice(&part[skipped..]);
             written -= skipped;
         }
-        assert_eq!(io.batch.start + io.batch.bytes.len() as u64, payload.end, "all of the frame waits");
+        assert_eq!(io.batch.start + io.batch.bytes.len() as u64, payload.end, "the whole frame must still be buffered");
         Ok(())
     }
 
@@ -118,7 +118,7 @@ impl<E: Env> LogInner<E> {
     pub(super) fn append_through(&self, append: &Append<'_>, carries: bool) -> Result<Appended> {
         let len = self.admit(append)?;
         let crc = if self.encrypts() { 0 } else { crc32c(&[], append.parts) };
-        assert!(!self.options.index, "an index cannot be taken back");
+        assert!(!self.options.index, "an indexed append cannot be undone");
         loop {
             let mut io = self.io.lock();
             self.check()?;

@@ -166,13 +166,13 @@ impl fmt::Display for LogError {
                 write!(f, "{}: encryption key {key_id} {what}", file.display())
             }
             LogError::Backpressure { what, have, limit } => write!(f, "{what}: {have}, the limit is {limit}"),
-            LogError::WouldBlock => f.write_str("the log is behind; try again, or append in a way that waits"),
+            LogError::WouldBlock => f.write_str("the log is behind; try again, or use a blocking append"),
             LogError::SegmentFull { bytes, limit } => {
-                write!(f, "a batch of {bytes} bytes is over what a segment holds, {limit}")
+                write!(f, "a batch of {bytes} bytes exceeds the segment capacity of {limit}")
             }
             LogError::NoCurrentSegment => f.write_str("the log has no segment to append to"),
             LogError::ReaderLimitExceeded { limit } => {
-                write!(f, "there are {limit} cursors, the limit; drop one first")
+                write!(f, "the limit of {limit} cursors is reached; drop one first")
             }
             LogError::NextId { expected, next } => write!(f, "expected next id {expected}, it is {next}"),
             LogError::Fenced { fence, highest } => {

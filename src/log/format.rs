@@ -188,11 +188,11 @@ impl fmt::Display for Fault {
             Fault::HeaderChecksum => "fails its header checksum",
             Fault::PayloadChecksum => "fails its payload checksum",
             Fault::Overrun => "ends beyond its segment",
-            Fault::Magic => "is not of a log",
+            Fault::Magic => "does not belong to a log",
             Fault::Version(version) => return write!(f, "has format version {version}, newer than this program"),
             Fault::Reserved => "uses a feature newer than this program",
             Fault::Contradiction => "contradicts itself",
-            Fault::NotEncrypted => "is not encrypted, and its segment is",
+            Fault::NotEncrypted => "is not encrypted, but its segment is",
             Fault::Authentication => "fails its authentication",
         })
     }

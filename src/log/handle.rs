@@ -297,7 +297,7 @@ impl<E: Env> Log<E> {
             inner.check()?;
             if inner.group.join(&inner.env) == Turn::Lead {
                 let died = |panic: &str| {
-                    self.poison_after_panic("the thread that synced for others", panic);
+                    self.poison_after_panic("the group commit leader", panic);
                 };
                 report_panic(|| inner.lead(cause), died)?;
             }
@@ -436,7 +436,7 @@ impl<E: Env> Log<E> {
                 && let Err(error) = segments.ensure_reserve()
             {
                 // A missing reserve file is harmless until the next roll.
-                tracing::warn!(%error, "the reserve for a full disk is not complete");
+                tracing::warn!(%error, "failed to replenish the disk-full reserve");
             }
 
             drop(segments);

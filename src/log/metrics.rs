@@ -69,7 +69,7 @@ struct Counts {
 /// Creates a histogram with three significant digits. Its memory use depends on the largest value: 8 KiB up to 2,047,
 /// plus 4 KiB per doubling.
 fn histogram() -> Histogram<u32> {
-    Histogram::new(3).unwrap_or_else(|_| unreachable!("three digits are allowed"))
+    Histogram::new(3).unwrap_or_else(|_| unreachable!("three significant digits are a valid precision"))
 }
 
 impl<E: Env> Default for FlushStats<E> {
@@ -134,7 +134,7 @@ impl<E: Env> FlushStats<E> {
         let counts = self.counts.lock();
         let of = |cause: FlushCause| counts.by_cause[cause as usize];
         let total_flushes = counts.by_cause.iter().sum();
-        assert!(counts.failed <= total_flushes, "a failed flush is a flush");
+        assert!(counts.failed <= total_flushes, "the flush count includes failed flushes");
         FlushControllerMetrics {
             total_flushes,
             successful_flushes: total_flushes - counts.failed,

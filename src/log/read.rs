@@ -111,7 +111,7 @@ impl<E: Env> LocalFile<E> {
     pub(crate) fn open(env: &E, path: &Path) -> Result<LocalFile<E>> {
         let opened = env.disk().open(path, OpenMode::Read).and_then(|file| Ok((file.len()?, file)));
         let (bytes, file) = opened.map_err(|error| match error.kind() {
-            std::io::ErrorKind::NotFound => Error::not_found(format_args!("{} is not there", path.display())),
+            std::io::ErrorKind::NotFound => Error::not_found(format_args!("{} does not exist", path.display())),
             _ => Error::io("open", path, error),
         })?;
         Ok(LocalFile { file, path: path.to_path_buf(), bytes, saved: None })

@@ -256,7 +256,7 @@ impl<E: Env> Opening<'_, E> {
             let (header, file_bytes) = read_header(&file).map_err(|error| Error::read(&path, error))?;
             let header = header.map_err(|fault| Error::corruption(&path, 0, format_args!("segment header {fault}")))?;
             if header.segment_no != *number {
-                let what = format_args!("segment header has number {}, the name {number}", header.segment_no);
+                let what = format_args!("segment header has number {}, but the file name has {number}", header.segment_no);
                 return Err(Error::corruption(&path, 0, what));
             }
 
@@ -287,7 +287,7 @@ impl<E: Env> Opening<'_, E> {
                 return Err(Error::corruption(path, 0, "the segment belongs to another log"));
             }
             if after.base_lsn <= before.base_lsn || after.epoch < before.epoch {
-                return Err(Error::corruption(path, 0, "the segment does not continue the one before"));
+                return Err(Error::corruption(path, 0, "the segment does not continue the previous one"));
             }
         }
         Ok(())
@@ -402,7 +402,7 @@ impl<E: Env> Opening<'_, E> {
         };
 
         let end = reader.lsn();
-        assert!(seen.durable <= end, "good frames vouch for what is before them");
+        assert!(seen.durable <= end, "a valid frame's durability mark must not point past it");
         if fault.is_never_torn() {
             return Err(last.damage(end, format_args!("frame {fault}")));
         }
@@ -585,7 +585,7 @@ impl<E: Env> Opening<'_, E> {
                 Step::Frame { header, .. } => ts = ts.or(Some(header.ts)),
                 Step::End => return Ok((seen.next_id, ts.unwrap_or(seen.ts))),
                 Step::Bad(fault) => {
-                    return Err(last.damage(reader.lsn(), format_args!("frame {fault}, at second sight")));
+                    return Err(last.damage(reader.lsn(), format_args!("frame {fault} when read again")));
                 }
             }
         }
@@ -656,7 +656,7 @@ impl<E: Env> Opening<'_, E> {
                 }
                 Step::End => break,
                 Step::Bad(fault) => {
-                    return Err(last.damage(reader.lsn(), format_args!("frame {fault}, at second sight")));
+                    return Err(last.damage(reader.lsn(), format_args!("frame {fault} when read again")));
                 }
             }
         }
@@ -697,7 +697,7 @@ impl<E: Env> Opening<'_, E> {
                 }
                 Step::End => return Ok(index),
                 Step::Bad(fault) => {
-                    return Err(last.damage(reader.lsn(), format_args!("frame {fault}, at second sight")));
+                    return Err(last.damage(reader.lsn(), format_args!("frame {fault} when read again")));
                 }
             }
         }
@@ -714,7 +714,7 @@ impl<E: Env> Opening<'_, E> {
                 }
                 Step::End => return Ok(()),
                 Step::Bad(fault) => {
-                    return Err(last.damage(reader.lsn(), format_args!("frame {fault}, at second sight")));
+                    return Err(last.damage(reader.lsn(), format_args!("frame {fault} when read again")));
                 }
             }
         }

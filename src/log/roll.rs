@@ -133,7 +133,7 @@ impl<E: Env> LogInner<E> {
     /// Runs a part of a roll. If it panics, the log is poisoned.
     fn step<T>(&self, body: impl FnOnce() -> T) -> T {
         report_panic(body, |panic| {
-            drop(self.fail(Error::panicked("the thread that began a segment of the log", panic)))
+            drop(self.fail(Error::panicked("the thread that rolled the log segment", panic)))
         })
     }
 
@@ -239,7 +239,7 @@ impl<E: Env> LogInner<E> {
 
     /// Puts the FOOTER of the active segment, which ends at `end`, into the batch.
     fn put_footer(&self, io: &mut ActiveSegment<E>, index: SegmentIndex, ts: u64, end: u64) {
-        let Some(crc) = &io.crc else { unreachable!("kept whenever an index is") };
+        let Some(crc) = &io.crc else { unreachable!("always present when the log keeps an index") };
         if io.batch.bytes.is_empty() {
             io.batch.start = io.written;
         }
@@ -259,7 +259,7 @@ impl<E: Env> LogInner<E> {
             durable_back: ((lsn - self.durable.load(Ordering::Acquire)) / ALIGN) as u32,
             tag: 0,
         };
-        assert_eq!(lsn + header.frame_bytes(), end, "a FOOTER has the space that was kept for it");
+        assert_eq!(lsn + header.frame_bytes(), end, "the FOOTER must fit its reserved space");
         let batch = &mut io.batch;
         batch.bytes.extend_from_slice(&header.encode(&frame_location(&self.env, &io.active.header, lsn)));
         batch.bytes.extend_from_slice(&payload);
@@ -290,7 +290,7 @@ impl<E: Env> LogInner<E> {
 
     /// Returns true if the staged frames, and `more` bytes after them, can be carried. Makes space for them.
     pub(super) fn may_carry(&self, io: &mut ActiveSegment<E>, stage: &LogBuffer, more: u64) -> Result<bool> {
-        let Some(next) = &io.next else { unreachable!("only over a roll") };
+        let Some(next) = &io.next else { unreachable!("a roll is in progress") };
         let end = stage.end() + more;
         let is_small = end - next.segment.header.base_lsn <= self.env.limit("aof.carried", CARRIED_BYTES_MAX);
         if next.ahead || !is_small || stage.encrypts() {
@@ -309,7 +309,7 @@ impl<E: Env> LogInner<E> {
 
     /// Writes the batch after the end of the ended segment, and keeps it for the next one.
     pub(super) fn carry_batch(&self, io: &mut ActiveSegment<E>) -> Result<()> {
-        let Some(next) = &mut io.next else { unreachable!("only over a roll") };
+        let Some(next) = &mut io.next else { unreachable!("a roll is in progress") };
         self.env.reached("aof.carried");
         if let Some(crc) = &mut next.crc {
             crc.update(&io.batch.bytes);
@@ -330,7 +330,7 @@ impl<E: Env> LogInner<E> {
     pub(super) fn write_ahead(&self, io: &mut ActiveSegment<E>) -> Result<()> {
         // This write goes to the ended segment, or ahead to the next one.
         self.write_batch(io)?;
-        let Some(next) = &mut io.next else { unreachable!("only over a roll") };
+        let Some(next) = &mut io.next else { unreachable!("a roll is in progress") };
         next.write_carried(&self.env).map_err(|error| self.fail_unless_full(error))?;
         next.ahead = true;
         next.carried = Vec::new();
@@ -346,7 +346,7 @@ impl<E: Env> LogInner<E> {
     /// prevents drops of earlier segments until the new name is durable.
     fn enter(&self, ended: &SegmentFile<E>) -> Result<MutexGuard<'_, E, Segments<E>>> {
         let mut io = self.io.lock();
-        let Some(next) = &mut io.next else { unreachable!("only over a roll") };
+        let Some(next) = &mut io.next else { unreachable!("a roll is in progress") };
         next.write_carried(&self.env).map_err(|error| self.fail_unless_full(error))?;
         let segment = next.segment.clone();
         let file_bytes = next.file_bytes;
@@ -415,7 +415,7 @@ impl<E: Env> Next<E> {
 
     /// Removes the carried frames from `lsn` on; they are the last ones.
     pub(super) fn take_back(&mut self, lsn: u64) {
-        assert!(self.crc.is_none(), "an index cannot be taken back");
+        assert!(self.crc.is_none(), "an indexed append cannot be undone");
         self.carried.truncate((lsn - self.segment.header.base_lsn) as usize);
     }
 }
@@ -425,7 +425,7 @@ impl<E: Env> Next<E> {
 fn reseal<E: Env>(env: &E, bytes: &mut [u8], lsn: u64, header: &SegmentHeader) {
     let mut at = 0;
     while at < bytes.len() {
-        let Ok(frame) = FrameHeader::decode_unchecked(&bytes[at..]) else { unreachable!("it was staged a moment ago") };
+        let Ok(frame) = FrameHeader::decode_unchecked(&bytes[at..]) else { unreachable!("the frame was just staged") };
         let location = frame_location(env, header, lsn + at as u64);
         bytes[at..at + FRAME_BYTES].copy_from_slice(&frame.encode(&location));
         at += frame.frame_bytes() as usize;

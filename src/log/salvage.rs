@@ -94,8 +94,8 @@ impl<E: Env> Salvage<'_, E> {
             let header = self.header(&path)?.and_then(|header| {
                 let before = headers.last().map_or(0, |last| last.base_lsn);
                 match header {
-                    _ if header.segment_no != number => Err("the segment header has another number".to_owned()),
-                    _ if header.base_lsn < before => Err("the segment begins before the one before it".to_owned()),
+                    _ if header.segment_no != number => Err("the segment header has the wrong number".to_owned()),
+                    _ if header.base_lsn < before => Err("the segment begins before its predecessor".to_owned()),
                     _ => Ok(header),
                 }
             });
@@ -176,7 +176,7 @@ impl<E: Env> Salvage<'_, E> {
                     }
                     continue;
                 }
-                Ok(Step::Bad(fault)) => format!("what lies here {fault}"),
+                Ok(Step::Bad(fault)) => format!("the frame at this offset {fault}"),
                 Err(error) => error.to_string(),
             };
             return Ok(Some((frames.lsn(), what)));

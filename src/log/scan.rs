@@ -164,7 +164,7 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
 
     /// Raises the limit.
     pub(crate) fn extend(&mut self, limit: u64) {
-        assert!(limit >= self.limit, "what is visible stays visible");
+        assert!(limit >= self.limit, "the visible end never decreases");
         self.limit = limit;
         self.window.stop = self.file_bytes.min(offset_of(&self.header, limit));
     }
@@ -232,7 +232,7 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
             payload = 0..payload.len();
         }
 
-        assert!(end > lsn && payload.len() == header.len as usize, "a frame moves the reader on");
+        assert!(end > lsn && payload.len() == header.len as usize, "reading a frame must advance the reader");
         self.lsn = end;
         self.payload = payload;
         Ok(Some(Ok(header)))

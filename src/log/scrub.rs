@@ -78,9 +78,7 @@ impl<E: Env> Log<E> {
         if error.damaged_file().is_some() && self.has_segment(number) {
             let mut last = self.0.damage.error.lock();
             if self.0.damage.number.fetch_max(number, Ordering::Relaxed) < number {
-                tracing::error!(
-                    "{error}; to repair that, the data is flushed to tables and this part of the log is dropped"
-                );
+                tracing::error!(%error, "found WAL corruption; repairing it by flushing to tables and dropping the segment");
                 *last = Some(error.clone());
             }
         }

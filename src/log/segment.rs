@@ -475,7 +475,7 @@ impl<E: Env> Segments<E> {
         let ahead = ahead.max(end).max(file_bytes);
         zero(&*segment.file, &segment.path, end.max(file_bytes), ahead)?;
         segment.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &segment.path, error))?;
-        assert!(end_lsn.is_multiple_of(ALIGN), "a tail is whole frames");
+        assert!(end_lsn.is_multiple_of(ALIGN), "a tail consists of whole frames");
         Ok((ahead, end_lsn, crc))
     }
 
@@ -628,7 +628,7 @@ impl<E: Env> Segments<E> {
         }
 
         let next = self.closed.get(1).map_or(oldest.end_lsn, |next| next.base_lsn);
-        assert_eq!(next, oldest.end_lsn, "closed segments lie back to back");
+        assert_eq!(next, oldest.end_lsn, "closed segments must be contiguous");
         let number = oldest.number;
         let file_bytes = oldest.file_bytes;
         let path = self.path(&segment_name(number));

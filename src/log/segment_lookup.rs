@@ -42,7 +42,7 @@ impl SegmentLookup {
                     lookup.max_ts = header.ts;
                     if header.kind == FrameKind::Data {
                         if header.first_id < next_id {
-                            return Err(frames.damage(lsn, "the frame goes back in ids"));
+                            return Err(frames.damage(lsn, "the frame's record id decreases"));
                         }
                         next_id = header.first_id.saturating_add(u64::from(header.count));
                         lookup.index.note(IndexEntry { id: header.first_id, ts: header.ts, lsn });

@@ -43,7 +43,7 @@ impl<E: Env> Log<E> {
         while let Some(span) = next.filter(|span| segments.is_empty() || span.base_lsn < end) {
             if segments.is_empty() && span.base_lsn > from {
                 let begin = span.base_lsn;
-                return Err(Error::not_found(format_args!("the log begins at {begin}, it is needed from {from}")));
+                return Err(Error::not_found(format_args!("the log begins at {begin}, but is needed from {from}")));
             }
             segments.push(self.open_segment(span.number)?);
             next = self.locate(SegmentQuery::Number(span.number + 1));
@@ -124,7 +124,7 @@ impl<E: Env> ReadOnlyChain<E> {
         let before = self.opening();
         let spans = self.spans()?;
         if self.opening() != before {
-            return Err(Error::not_found(format_args!("the log in {} was opened again", self.dir().display())));
+            return Err(Error::not_found(format_args!("the log in {} was reopened", self.dir().display())));
         }
         self.replay_spans(&spans, end, end, replay)
     }
@@ -140,7 +140,7 @@ impl<E: Env> ReadOnlyChain<E> {
         if let Some(first) = spans.first().filter(|first| first.base_lsn > from) {
             let dir = self.dir().display();
             let first = first.base_lsn;
-            return Err(Error::not_found(format_args!("the log in {dir} begins at {first}, it is needed from {from}")));
+            return Err(Error::not_found(format_args!("the log in {dir} begins at {first}, but is needed from {from}")));
         }
 
         let written = self.seen_to(Visibility::Written);
@@ -151,7 +151,7 @@ impl<E: Env> ReadOnlyChain<E> {
 
         if end < written {
             let dir = self.dir().display();
-            return Err(Error::not_found(format_args!("the log in {dir} went on in another segment from {end}")));
+            return Err(Error::not_found(format_args!("the log in {dir} continued in another segment from {end}")));
         }
         Ok(end)
     }

@@ -132,7 +132,7 @@ fn look_at<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<(VerifyR
                 report.damage(&missing, 0, "the segment is missing or damaged, and a later one exists");
             }
             if next.log_id != header.log_id || next.base_lsn < header.base_lsn || next.epoch < header.epoch {
-                report.damage(next_file.name(), 0, "the segment does not continue the one before");
+                report.damage(next_file.name(), 0, "the segment does not continue the previous one");
             }
             next.base_lsn.max(header.base_lsn)
         });
@@ -245,7 +245,7 @@ fn check_header(file: &dyn ReadAt, report: &mut VerifyReport) -> Result<Option<S
 
     let zeros = super::format::HEADER_CHECKED_BYTES;
     for (at, byte) in bytes.iter().enumerate().skip(zeros).filter(|(_, byte)| **byte != 0) {
-        report.damage(file.name(), at as u64, format_args!("byte {byte:#04x} behind the segment header, expected 0"));
+        report.damage(file.name(), at as u64, format_args!("byte {byte:#04x} after the segment header, expected 0"));
     }
 
     match (SegmentHeader::decode(&bytes), SegmentHeader::repair(&bytes)) {

@@ -103,7 +103,7 @@ impl<E: Env> Seen<E> {
         // During a roll the writer puts frames after the end of a segment. They are cut off once the next segment has
         // its name.
         match chain.file(&chain.dir.join(segment_name(last.segment_no + 1))) {
-            Ok(_) => Err(Error::not_found(format_args!("{} is not the last any more", tail.reader.name().display()))),
+            Ok(_) => Err(Error::not_found(format_args!("{} is no longer the last segment", tail.reader.name().display()))),
             Err(error) if *error.kind() == ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error),
         }

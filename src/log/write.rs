@@ -298,7 +298,7 @@ impl<E: Env> LogInner<E> {
     pub(super) fn check_reserve(&self) -> Result<()> {
         match self.restore_reserve() {
             true => Ok(()),
-            false => Err(Error::io("make the reserve in", &self.dir, std::io::ErrorKind::StorageFull.into())),
+            false => Err(Error::io("reserve disk space in", &self.dir, std::io::ErrorKind::StorageFull.into())),
         }
     }
 
@@ -430,7 +430,7 @@ impl<E: Env> LogInner<E> {
         }
 
         let ActiveSegment { active, file_bytes, written, records, batch, next, .. } = io;
-        assert_eq!(batch.start, *written, "batches follow each other");
+        assert_eq!(batch.start, *written, "batches must be contiguous");
         let (segment, file_bytes) = match next {
             Some(next) if next.is_ahead() => (&next.segment, next.file_bytes),
             _ => (&*active, *file_bytes),
@@ -511,7 +511,7 @@ impl<E: Env> LogInner<E> {
         let durable = target.lsn;
         planted!(self.env, "aof_ack_later_appends" => let durable = self.end.load(Ordering::Acquire));
         let before = self.durable.fetch_max(durable, Ordering::AcqRel);
-        assert!(before <= durable && durable <= self.end.load(Ordering::Acquire), "what is durable was appended");
+        assert!(before <= durable && durable <= self.end.load(Ordering::Acquire), "the durable position must not pass the appended position");
         self.watch.notify();
         Ok(())
     }

@@ -33,7 +33,7 @@ pub(super) fn raise_file_limit(clients_max: usize) {
     if setrlimit(Resource::Nofile, Rlimit { current: Some(granted), maximum: limit.maximum }).is_err()
         || granted < wanted
     {
-        tracing::warn!("the system grants {granted} open files, less than maxclients needs ({wanted}); see ulimit -n");
+        tracing::warn!(granted, wanted, "the limit on open files is too low for maxclients; raise it with ulimit -n");
     }
 }
 

@@ -245,7 +245,7 @@ pub async fn accept_each<P: Platform, C, F: Future<Output = io::Result<C>>>(
         match accept().await.map(&mut welcome) {
             Ok(()) => continue,
             // File descriptors may have run out, or the peer has disconnected. Keep accepting others.
-            Err(error) => tracing::warn!("cannot accept a connection: {error}"),
+            Err(error) => tracing::warn!(%error, "cannot accept a connection"),
         }
         sleep::<P>(Duration::from_millis(20)).await;
     }

@@ -229,7 +229,8 @@ fn check_key(key: &str) -> Result<()> {
     let whole = key.split('/').all(|part| !part.is_empty() && !part.starts_with('.'));
     if key.is_empty() || key.len() > KEY_BYTES_MAX || !key.bytes().all(plain) || !whole {
         let what =
-            format_args!("object key {key:?} is not 1 to {KEY_BYTES_MAX} of a-z0-9/-. in parts without a leading dot");
+            format_args!("invalid object key {key:?}: must be 1 to {KEY_BYTES_MAX} characters from a-z0-9/-., and no \
+             component may start with a dot");
         return Err(Error::invalid_argument(what));
     }
     Ok(())
@@ -273,7 +274,7 @@ impl<E: Env> ArchiveStorage for FilesystemArchiveStorage<E> {
         };
         let bytes = file.len().map_err(|error| failed("read", key, &error))?;
         if range.start > range.end || range.end > bytes {
-            let what = format!("bytes {range:?} of an object of {bytes} bytes");
+            let what = format!("range {range:?} is out of bounds for an object of {bytes} bytes");
             return Err(LogError::RemoteStorage { operation: "read", key: key.into(), what, retryable: false }.into());
         }
 

@@ -139,10 +139,10 @@ impl fmt::Display for Fault {
         f.write_str(match self {
             Fault::Short => "ends early",
             Fault::Checksum => "fails its checksum",
-            Fault::Magic => "is not of an archived segment",
+            Fault::Magic => "does not belong to an archived segment",
             Fault::Version(version) => return write!(f, "has version {version}, newer than this program"),
             Fault::Reserved => "uses a feature newer than this program",
-            Fault::Contradiction => "contradicts itself or the object's length",
+            Fault::Contradiction => "is inconsistent with itself or with the object length",
         })
     }
 }
@@ -307,7 +307,7 @@ pub struct Block {
 
 /// Appends the entry of the next block to an index.
 pub fn put_entry(index: &mut Vec<u8>, stored_bytes: u32, raw: bool, crc: u32) {
-    assert!(stored_bytes != 0 && stored_bytes as usize <= BLOCK_BYTES + TAG_BYTES, "a block is never longer than raw");
+    assert!(stored_bytes != 0 && stored_bytes as usize <= BLOCK_BYTES + TAG_BYTES, "a stored block is never longer than its uncompressed data");
     let word = stored_bytes | if raw { RAW } else { 0 };
     index.extend_from_slice(&word.to_le_bytes());
     index.extend_from_slice(&crc.to_le_bytes());

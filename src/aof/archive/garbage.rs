@@ -92,7 +92,7 @@ impl<E: Env> Archiver<E> {
             return Ok(Progress::Idle);
         };
         planted!(self.env, "aof_archive_key_reused" => let is_archived = false);
-        assert!(!is_archived, "an attempt that was given up is not what a segment is archived as");
+        assert!(!is_archived, "an abandoned upload must not be a segment's archived object");
         planted!(self.env, "aof_archive_attempt_forgotten" => {
             self.removals.succeeded();
             self.stats.collected += 1;

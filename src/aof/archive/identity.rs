@@ -96,8 +96,8 @@ impl KnownArchive {
 
     fn other(&self, found: &ArchiveId) -> Error {
         let what = format!(
-            "it is not the archive that this log is in: mount its disk, or correct its address; local segments stay until then. If it is \
-             to be another one from now on, remove {}",
+            "this is not the archive that holds this log: mount its disk or correct its address; local \
+             segments are kept until then. To switch to this archive permanently, remove {}",
             self.path.display()
         );
         LogError::RemoteStorage { operation: "use", key: found.name.clone(), what, retryable: false }.into()

@@ -595,7 +595,7 @@ fn segments_that_neither_side_has_are_named() {
         }
     }
     let error = open(&empty, &storage).err().unwrap();
-    assert!(error.to_string().contains("not taken for a new one"), "{error}");
+    assert!(error.to_string().contains("refusing to create a new one"), "{error}");
 }
 
 #[test]

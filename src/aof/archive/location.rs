@@ -23,7 +23,7 @@ pub fn is_remote(location: &str) -> bool {
 pub fn check(location: &str) -> Result<()> {
     let why = match location.starts_with(S3) {
         true if !cfg!(feature = "s3") => "this program was built without S3; build it with --features s3",
-        false if is_remote(location) => "expected is a directory, or s3://BUCKET/PREFIX",
+        false if is_remote(location) => "expected a directory or s3://BUCKET/PREFIX",
         _ => return Ok(()),
     };
     Err(Error::invalid_argument(format_args!("{location}: {why}")))

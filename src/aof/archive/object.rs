@@ -134,7 +134,7 @@ impl<E: Env> ObjectWriter<E> {
     pub fn push(&mut self, mut image: &[u8]) -> Result<()> {
         while !image.is_empty() {
             let wanted = self.header.block_bytes(self.blocks);
-            assert!(self.block.len() < wanted, "an image has the length that was said");
+            assert!(self.block.len() < wanted, "the image must not exceed its declared length");
             let (now, later) = image.split_at(image.len().min(wanted - self.block.len()));
             self.block.extend_from_slice(now);
             if self.block.len() == wanted {
@@ -173,7 +173,7 @@ impl<E: Env> ObjectWriter<E> {
         }
 
         let stored = &self.out[start..];
-        assert_eq!(stored.len(), stored_bytes, "a block is content and tag");
+        assert_eq!(stored.len(), stored_bytes, "a block consists of its content and a tag");
         self.stored_crc.update(stored);
         let crc = self.header.block_crc(self.blocks, stored);
         format::put_entry(&mut self.index, stored_bytes as u32, packed.is_none(), crc);
@@ -227,7 +227,7 @@ impl<E: Env> ObjectWriter<E> {
         let trailer = Trailer { index_offset, index_bytes, index_crc, image_crc64, stored_crc64 };
         self.store(&trailer.encode(&salt))?;
         self.flush()?;
-        assert_eq!(self.written, trailer.object_bytes(), "the trailer knows the object's length");
+        assert_eq!(self.written, trailer.object_bytes(), "the trailer must match the object length");
         let header = self.header;
         let crc64 = self.stored_crc.value();
         Ok(ObjectFile { file: self.file, path: self.path, bytes: self.written, crc64, image_crc64, header, summary })
@@ -327,7 +327,7 @@ impl ObjectReader {
     ) -> Result<ObjectReader> {
         let path = PathBuf::from(key);
         if bytes < OBJECT_BYTES_MIN {
-            let what = format_args!("an archived segment has at least {OBJECT_BYTES_MIN} bytes, this object {bytes}");
+            let what = format_args!("an archived segment has at least {OBJECT_BYTES_MIN} bytes, but this object has {bytes}");
             return Err(Error::corruption(&path, bytes, what));
         }
 
@@ -520,7 +520,7 @@ impl ObjectReader {
             return Err(Error::corruption(&self.path, trailer_at, "the object's index or trailer has changed"));
         }
         if image_crc.value() != self.trailer.image_crc64 {
-            return Err(Error::corruption(&self.path, trailer_at, "the image fails the object's checksum of it"));
+            return Err(Error::corruption(&self.path, trailer_at, "the segment image does not match the checksum stored in the object"));
         }
         stored_crc.update(trailer);
         Ok(stored_crc.value())
@@ -608,7 +608,7 @@ pub(super) fn fetch(storage: &dyn ArchiveStorage, key: &str, range: Range<u64>) 
     let wanted = range.end - range.start;
     let bytes = storage.read(key, range.clone())?;
     if bytes.len() as u64 != wanted {
-        let what = format!("{} bytes came for the {wanted} at {}", bytes.len(), range.start);
+        let what = format!("received {} bytes, expected {wanted} at offset {}", bytes.len(), range.start);
         return Err(LogError::RemoteStorage { operation: "read", key: key.to_string(), what, retryable: true }.into());
     }
     Ok(bytes)

@@ -112,7 +112,8 @@ impl<E: Env> Prepared<E> {
         match numbers.last() {
             None => Err(self.lost(
                 known + 1,
-                "the segment is missing, as are all others, and the manifest knows of a log: this is not taken for a new one",
+                "the segment is missing, as are all others, but the manifest describes an existing log; refusing \
+             to create a new one",
             )),
             // Only complete segments are archived, so a later one existed.
             Some(last) if *last <= known => {
@@ -182,7 +183,7 @@ impl<E: Env> Prepared<E> {
 
         let is_needed = |entry: &SegmentEntry| entry.number < oldest.number;
         if source.is_none() && state.kept().any(is_needed) {
-            let what = "archive is not configured, and segments of this log are in one";
+            let what = "archive is not configured, but this log has archived segments";
             return Err(Error::invalid_argument(what));
         }
         Ok((self.manifest, report))
@@ -190,7 +191,7 @@ impl<E: Env> Prepared<E> {
 
     fn check_log(&self, oldest: &SegmentInfo, log_id: [u8; 16]) -> Result<()> {
         if self.manifest.state().log_id != log_id {
-            let what = "the segment belongs to another log than the manifest beside it";
+            let what = "the segment belongs to another log: its log ID does not match the manifest";
             return Err(Error::corruption(&oldest.path, 0, what));
         }
         Ok(())
@@ -320,7 +321,7 @@ fn rebuild(
     for entry in found.into_iter().rev() {
         state.first_id = state.first_id.min(entry.base_id);
         if let Err(what) = state.apply(&Edit::Entry(entry)) {
-            unreachable!("entries were joined: {what}");
+            unreachable!("the rebuilt entries must be contiguous: {what}");
         }
     }
     Ok(state)
@@ -340,7 +341,7 @@ fn choose(
             Ok(entry) => return Ok(Some(entry)),
             // The object is incomplete, corrupt or from another epoch. Errors from the archive itself are propagated.
             Err(error) if error.is_corruption() || *error.kind() == ErrorKind::NotFound => {
-                tracing::warn!(%error, key = candidate.key, "an archived object is not taken");
+                tracing::warn!(%error, key = candidate.key, "skipping an unusable archived object");
             }
             Err(error) => return Err(error),
         }
@@ -360,7 +361,7 @@ fn inspect(
     object.expect(log_id, number)?;
     let summary = *object.summary();
     if (Lsn(summary.end_lsn), summary.next_id) != end {
-        let what = format_args!("the segment in it ends at position {}, expected {}", summary.end_lsn, end.0);
+        let what = format_args!("the archived segment ends at position {}, expected {}", summary.end_lsn, end.0);
         return Err(Error::corruption(Path::new(&candidate.key), 0, what));
     }
     if whole {

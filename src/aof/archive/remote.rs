@@ -121,7 +121,7 @@ impl<E: Env> RemoteSegments<E> {
         let object = opened.map_err(|error| missing(&entry, error))?;
         object.expect(&self.manifest.with(|state| state.log_id), entry.number)?;
         if object.image_crc64() != entry.original_crc64 || object.bytes() != entry.original_bytes {
-            let what = "the object is another one than the manifest says: its checksum or length differs";
+            let what = "the object does not match the manifest: its checksum or length differs";
             return Err(Error::corruption(Path::new(key), 0, what));
         }
         self.env.reached("aof.archived_read");
@@ -195,7 +195,7 @@ impl<E: Env> Drop for ObjectGuard<'_, E> {
             return;
         }
         let mut open = self.open.lock();
-        let count = open.opening.get_mut(&self.number).unwrap_or_else(|| unreachable!("it is held"));
+        let count = open.opening.get_mut(&self.number).unwrap_or_else(|| unreachable!("a guarded object has a reference count"));
         *count -= 1;
         if *count == 0 {
             open.opening.remove(&self.number);
@@ -274,7 +274,7 @@ impl<E: Env> Image<E> {
         let ahead = self.ahead(&wanted);
         let stop = (ahead.start + 1..ahead.end).find(|block| cache.contains(number, *block)).unwrap_or(ahead.end);
         let read = self.object.read_blocks(ahead.start..stop).map_err(|error| missing(&self.entry, error))?;
-        assert_eq!(read.len() as u64, stop - ahead.start, "each block asked for came");
+        assert_eq!(read.len() as u64, stop - ahead.start, "every requested block was fetched");
         let readers: Vec<u64> = {
             let open = self.open.lock();
             open.images.keys().copied().filter(|number| is_read(&open, *number)).collect()

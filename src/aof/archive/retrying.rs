@@ -58,7 +58,7 @@ impl<E: Env> Retrying<E> {
                 return result;
             }
             if !std::mem::replace(&mut has_warned, true) {
-                tracing::warn!("{error}; trying again for {} seconds", time.as_secs());
+                tracing::warn!(%error, timeout_secs = time.as_secs(), "archive request failed; trying again");
             }
             self.env.sleep(PAUSE.max(self.env.now().since(began) / 16));
         }

@@ -142,7 +142,7 @@ impl Backoff {
         };
 
         if is_told {
-            tracing::warn!(%error, pause_ms = pause.as_millis() as u64, "the archive failed; it is tried again");
+            tracing::warn!(%error, pause_ms = pause.as_millis() as u64, "archiving failed; will retry");
             return Ok(Progress::Waits(pause));
         }
         Err(error)
@@ -228,7 +228,7 @@ impl<E: Env> Archiver<E> {
 
         // The first archive configured for a store becomes its known archive, before it has any segment.
         if let Err(error) = known_archive.begin(&env, &**remote.storage(), &manifest) {
-            tracing::warn!(dir = %dir.display(), %error, "the archive is not used for now");
+            tracing::warn!(dir = %dir.display(), %error, "archiving is paused");
         }
 
         Ok(Archiver {
@@ -283,7 +283,7 @@ impl<E: Env> Archiver<E> {
     fn remove_object(&self, object: ObjectFile<E>) {
         // If the file stays, the next open of the directory removes it.
         if let Err(error) = object.remove(&self.env) {
-            tracing::warn!(%error, "a temporary object stays until the store is opened again");
+            tracing::warn!(%error, "failed to remove a temporary object; the next open will remove it");
         }
     }
 
@@ -537,8 +537,8 @@ pub(super) fn verify(
     if checked == 0 {
         match storage.head(key)? {
             Some(found) if found == bytes => {}
-            Some(found) => return Err(other(format!("the object has {found} bytes, {bytes} were sent"))),
-            None => return Err(other("the object is not there".into())),
+            Some(found) => return Err(other(format!("the object has {found} bytes, but {bytes} were sent"))),
+            None => return Err(other("the uploaded object does not exist".into())),
         }
     }
 
@@ -547,14 +547,14 @@ pub(super) fn verify(
         let range = checked..stop.min(checked + VERIFY_READ_BYTES);
         let part = storage.read(key, range.clone())?;
         if part.len() as u64 != range.end - range.start {
-            return Err(other(format!("{} bytes came for {range:?}", part.len())));
+            return Err(other(format!("received {} bytes for the range {range:?}", part.len())));
         }
         crc.update(&part);
         checked = range.end;
     }
 
     if checked == bytes && crc.value() != entry.archived_crc64 {
-        return Err(other("the object's checksum is not that of what was sent".into()));
+        return Err(other("the object's checksum does not match the uploaded data".into()));
     }
     Ok((checked, crc))
 }

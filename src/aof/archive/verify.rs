@@ -111,7 +111,7 @@ impl ObjectCheck<'_> {
         let header = self.take("header", 0, ObjectHeader::decode(&start), || ObjectHeader::repair(&start));
         let Some(header) = header else { return Ok(None) };
         if header.log_id != *log_id || header.segment_no != self.entry.number {
-            let what = format_args!("the object holds another segment than {} of this log", self.entry.number);
+            let what = format_args!("the object does not hold segment {} of this log", self.entry.number);
             self.damage(0, what);
             return Ok(None);
         }
@@ -227,13 +227,13 @@ impl ObjectCheck<'_> {
         if stored.value() != trailer.stored_crc64 {
             self.damage(trailer_at, "the object fails the checksum in its trailer");
         } else if image.value() != trailer.image_crc64 {
-            self.damage(trailer_at, "the image fails the object's checksum of it");
+            self.damage(trailer_at, "the segment image does not match the checksum stored in the object");
         }
         stored.update(last);
         // Entries rebuilt by an older release have no object checksum.
         let other_object = self.entry.archived_crc64 != 0 && stored.value() != self.entry.archived_crc64;
         if self.found.is_empty() && (other_object || trailer.image_crc64 != self.entry.original_crc64) {
-            self.damage(0, "the object is another one than the manifest says: its checksum differs");
+            self.damage(0, "the object does not match the manifest: its checksum differs");
         }
     }
 }

@@ -399,7 +399,7 @@ impl<E: Env> Cursor<E> {
 
     /// Finds the next record of the batch in its frame.
     fn decode(&self) -> Result<Next> {
-        let Stand::In(frames) = &self.stand else { unreachable!("a record lies in a segment") };
+        let Stand::In(frames) = &self.stand else { unreachable!("a cursor with a record has an open segment") };
         let batch = &self.batch;
         if self.ends.reached_at(batch.id, batch.ts) {
             return Ok(Next::Ended);
@@ -409,7 +409,7 @@ impl<E: Env> Cursor<E> {
         let bytes = match decoder.slice() {
             // The last record ends the frame.
             Some(bytes) if batch.left > 1 || decoder.is_empty() => bytes,
-            _ => return Err(frames.damage(batch.lsn, "the frame does not hold the records it counts")),
+            _ => return Err(frames.damage(batch.lsn, "the frame's records do not match its record count")),
         };
         if self.ends.shown_bytes.saturating_add(bytes.len() as u64) > self.ends.bytes {
             return Ok(Next::Ended);
@@ -421,9 +421,9 @@ impl<E: Env> Cursor<E> {
     /// Returns the next record, whose range in the payload is `record`.
     #[inline(always)]
     fn show(&mut self, record: Range<usize>) -> RecordRef<'_> {
-        let Stand::In(frames) = &self.stand else { unreachable!("a record lies in a segment") };
+        let Stand::In(frames) = &self.stand else { unreachable!("a cursor with a record has an open segment") };
         let batch = self.batch;
-        assert!(batch.left > 0 && record.start > batch.at, "a record is shown once");
+        assert!(batch.left > 0 && record.start > batch.at, "a record must be returned only once");
         let bytes = &frames.payload()[record.clone()];
         let lsn = Lsn(position_in(batch.lsn, batch.at));
         self.batch.at = record.end;

@@ -170,7 +170,7 @@ impl<E: Env> Cursor<E> {
         let Some(span) = self.chain.locate(SegmentQuery::Lsn(visible))? else { return Ok(self.chain.first()?.id) };
         let mut probe = Cursor::new(self.chain.clone(), CursorStart::First).visibility(self.visibility);
         probe.open_at(&span, SegmentQuery::Lsn(visible))?;
-        let Stand::In(frames) = &mut probe.stand else { unreachable!("it was opened") };
+        let Stand::In(frames) = &mut probe.stand else { unreachable!("the segment was just opened") };
         match self.next_id_behind(frames)? {
             Some(next) => Ok(next),
             // After the index entry there are only frames of other kinds, so use the summary of the whole segment.
@@ -195,7 +195,7 @@ impl<E: Env> Cursor<E> {
 
     /// Starts to return the records of the data frame at `lsn`.
     pub(super) fn enter(&mut self, lsn: u64, header: &FrameHeader) -> Result<()> {
-        let Stand::In(frames) = &self.stand else { unreachable!("a frame lies in a segment") };
+        let Stand::In(frames) = &self.stand else { unreachable!("a cursor with a frame has an open segment") };
         let end = header.first_id.saturating_add(u64::from(header.count));
         if let Some(next) = self.next_id.filter(|next| *next != header.first_id) {
             let what = format_args!("frame begins with id {}, the next id is {next}", header.first_id);
@@ -216,7 +216,7 @@ impl<E: Env> Cursor<E> {
 
         let payload = frames.payload();
         if header.count == 0 && !payload.is_empty() {
-            return Err(frames.damage(lsn, "the frame counts no records"));
+            return Err(frames.damage(lsn, "the frame has a record count of zero"));
         }
 
         let mut decoder = Decoder::new(payload);
@@ -226,7 +226,7 @@ impl<E: Env> Cursor<E> {
                 return Ok(());
             }
             if decoder.slice().is_none() {
-                return Err(frames.damage(lsn, "the frame does not hold the records it counts"));
+                return Err(frames.damage(lsn, "the frame's records do not match its record count"));
             }
             id += 1;
         }
@@ -299,7 +299,7 @@ impl<E: Env> Cursor<E> {
             // old tail.
             Some(next) if next.base_lsn.0 <= lsn => self.go_on_in(&next, lsn, visible),
             Some(next) => {
-                let what = format_args!("segment begins at position {}, the one before ends at {lsn}", next.base_lsn);
+                let what = format_args!("segment begins at position {}, but the previous one ends at {lsn}", next.base_lsn);
                 Err(Error::corruption(self.open(&next)?.name(), 0, what))
             }
             // The roll to the next segment has failed, so there are no more records at the moment.

@@ -140,7 +140,7 @@ impl Reading {
 
     fn finish(&self) -> Result<()> {
         if !self.writer.exists && self.writer.grown > 0 {
-            return Err(Error::corruption(&self.dir.join(segment_name(1)), 0, "no frame holds the whole state"));
+            return Err(Error::corruption(&self.dir.join(segment_name(1)), 0, "no frame holds a full snapshot of the state"));
         }
         Ok(())
     }
@@ -166,7 +166,7 @@ impl dyn ManifestSource {
         let mut look = Some(look);
         let mut found = None;
         self.show(&mut |state| found = look.take().map(|look| look(state)));
-        found.unwrap_or_else(|| unreachable!("a state is shown once"))
+        found.unwrap_or_else(|| unreachable!("`show` calls its closure exactly once"))
     }
 }
 
@@ -219,7 +219,7 @@ impl<E: Env> Manifest<E> {
     /// When it returns, the manifest survives a power loss; before that there is none.
     pub fn create(&self, state: ManifestState) -> Result<()> {
         let mut writer = self.writer.lock();
-        assert!(!writer.exists, "a manifest is made once");
+        assert!(!writer.exists, "the manifest is created only once");
         *self.state.lock() = Arc::new(state);
         self.rewrite(&mut writer)
     }
@@ -261,7 +261,7 @@ impl<E: Env> Manifest<E> {
     /// If an edit contradicts the state.
     pub fn commit_with(&self, decide: impl FnOnce(&ManifestState) -> Vec<Edit>) -> Result<usize> {
         let mut writer = self.writer.lock();
-        assert!(writer.exists, "a manifest is made before it is changed");
+        assert!(writer.exists, "the manifest must be created before it is edited");
         let edits = self.with(decide);
         if edits.is_empty() {
             return Ok(0);
@@ -279,7 +279,7 @@ impl<E: Env> Manifest<E> {
         if writer.grown > GROWTH_MAX * writer.state_bytes.max(STATE_BYTES_MIN) {
             // The commit is done. If this fails, the next commit meets the same error.
             if let Err(error) = self.rewrite(&mut writer) {
-                tracing::warn!(dir = %self.dir.display(), %error, "the manifest cannot be made shorter");
+                tracing::warn!(dir = %self.dir.display(), %error, "failed to compact the manifest");
             }
         }
         Ok(edits.len())
@@ -291,7 +291,7 @@ impl<E: Env> Manifest<E> {
         let state = Arc::make_mut(&mut *state);
         for edit in edits {
             if let Err(what) = state.apply(edit) {
-                unreachable!("an edit was checked: {what}: {edit:?}");
+                unreachable!("a validated edit failed to apply: {what}: {edit:?}");
             }
         }
     }

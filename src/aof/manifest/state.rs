@@ -165,14 +165,14 @@ impl SegmentEntry {
 
     fn check(&self) -> Result<(), &'static str> {
         if self.status < SegmentStatus::UploadIntent || self.number == 0 {
-            return Err("an entry of a segment that was never uploaded");
+            return Err("an entry refers to a segment that was never uploaded");
         }
         if self.base_lsn > self.end_lsn || self.base_id > self.next_id {
-            return Err("an entry of a segment that ends before it begins");
+            return Err("an entry's segment ends before it begins");
         }
         let has_object = !self.archived_key.is_empty() && self.archived_bytes > 0;
         if matches!(self.status, SegmentStatus::Archived | SegmentStatus::LocalDeleted) && !has_object {
-            return Err("an entry of an archived segment without its object");
+            return Err("an archived entry has no object");
         }
         Ok(())
     }
@@ -251,9 +251,9 @@ impl ManifestState {
             }
             Edit::LogId(_) => return Err("the log's id changes"),
             Edit::FirstId(id) if *id >= self.first_id => Undo::FirstId(std::mem::replace(&mut self.first_id, *id)),
-            Edit::FirstId(_) => return Err("the first id goes back"),
+            Edit::FirstId(_) => return Err("the first id decreases"),
             Edit::Fence(fence) if *fence >= self.fence => Undo::Fence(std::mem::replace(&mut self.fence, *fence)),
-            Edit::Fence(_) => return Err("the fence goes back"),
+            Edit::Fence(_) => return Err("the fence decreases"),
             Edit::Pin { name, id } => Undo::Pin(name.clone(), self.pins.insert(name.clone(), *id)),
             Edit::Unpin { name } => Undo::Pin(name.clone(), self.pins.remove(name)),
             Edit::Entry(entry) => {
@@ -272,12 +272,12 @@ impl ManifestState {
                 let before = self.attempts.get(key);
                 let moves_on = |before: &Attempt| before.segment == attempt.segment && before.status <= attempt.status;
                 if key.is_empty() || !before.is_none_or(moves_on) {
-                    return Err("an attempt goes back");
+                    return Err("an upload attempt is invalid or reverts to an earlier status");
                 }
                 Undo::Attempt(key.clone(), self.attempts.insert(key.clone(), *attempt))
             }
             Edit::DropAttempt(key) => {
-                let before = self.attempts.remove(key).ok_or("an attempt is dropped that was never begun")?;
+                let before = self.attempts.remove(key).ok_or("an unknown upload attempt is dropped")?;
                 Undo::Attempt(key.clone(), Some(before))
             }
         })
@@ -294,17 +294,17 @@ impl ManifestState {
             let again = entry.status == SegmentStatus::UploadIntent && before.status == entry.status;
             return match before.is_same_segment(entry) && (again || before.status < entry.status) {
                 true => Ok(()),
-                false => Err("an entry goes back"),
+                false => Err("an entry reverts to an earlier status"),
             };
         }
 
         match self.kept().next_back() {
             Some(last) if last.number + 1 != entry.number => Err("entries leave a gap"),
             Some(last) if (last.end_lsn, last.next_id) != (entry.base_lsn, entry.base_id) => {
-                Err("an entry does not begin where the one before ends")
+                Err("an entry does not begin where the previous one ends")
             }
             None if self.entries.last_key_value().is_some_and(|(last, _)| *last > entry.number) => {
-                Err("an entry comes behind later ones")
+                Err("an entry is out of order")
             }
             _ => Ok(()),
         }

@@ -251,7 +251,7 @@ fn a_torn_commit_does_not_count_and_a_log_without_a_state_is_damaged() {
     let append = Append { kind: FrameKind::Meta, count: 1, first_id: Some(0), tag: 0, parts: &[&payload] };
     log.sync_to(log.append(&append).unwrap().end).unwrap();
     drop(log);
-    assert!(open(&env).unwrap_err().to_string().contains("whole state"));
+    assert!(open(&env).unwrap_err().to_string().contains("full snapshot of the state"));
 }
 
 #[test]

@@ -56,7 +56,7 @@ struct ReadPosition {
 
 /// Returns the error for a manifest that changed during the read.
 fn changed(dir: &Path) -> Error {
-    Error::not_found(format_args!("{} has changed while it was read", dir.display()))
+    Error::not_found(format_args!("{} changed while it was being read", dir.display()))
 }
 
 impl<E: Env> Seen<E> {

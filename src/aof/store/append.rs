@@ -85,13 +85,13 @@ impl<E: Env> Aof<E> {
     /// Appends a batch without waking the flusher.
     fn append_records(&self, records: &[impl AsRef<[u8]>]) -> Result<Appended> {
         if records.is_empty() || records.len() > RECORDS_MAX {
-            let what = format_args!("batch of {} records, 1 to {RECORDS_MAX}", records.len());
+            let what = format_args!("batch of {} records: must have 1 to {RECORDS_MAX}", records.len());
             return Err(Error::invalid_argument(what));
         }
 
         let bytes = records.iter().fold(0usize, |sum, record| sum.saturating_add(record.as_ref().len()));
         if bytes > RECORD_BYTES_MAX {
-            return Err(Error::invalid_argument(format_args!("batch of {bytes} bytes, at most {BATCH_BYTES_MAX}")));
+            return Err(Error::invalid_argument(format_args!("batch of {bytes} bytes exceeds the limit of {BATCH_BYTES_MAX}")));
         }
 
         let append = |parts: &[&[u8]]| {
@@ -186,7 +186,7 @@ impl<E: Env> Shared<E> {
     #[inline]
     fn append_one(&self, first_id: Option<u64>, tag: u32, record: &[u8]) -> Result<Appended> {
         if record.len() > RECORD_BYTES_MAX {
-            let what = format_args!("record of {} bytes, at most {RECORD_BYTES_MAX}", record.len());
+            let what = format_args!("record of {} bytes exceeds the limit of {RECORD_BYTES_MAX}", record.len());
             return Err(Error::invalid_argument(what));
         }
         let length = Length::encode(record.len());

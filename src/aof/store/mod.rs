@@ -432,7 +432,7 @@ impl<E: Env> Shared<E> {
         }
 
         if let Err(error) = self.close() {
-            tracing::warn!(dir = %self.dir.display(), %error, "a log was dropped, and its last records may be lost");
+            tracing::warn!(dir = %self.dir.display(), %error, "failed to close a dropped log; its last records may be lost");
         }
     }
 }

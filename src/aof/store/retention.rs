@@ -86,11 +86,11 @@ impl<E: Env> Aof<E> {
         let shared = &self.shared;
         let mut keeping = shared.keeping.lock();
         if name.is_empty() || name.len() > PIN_NAME_BYTES_MAX {
-            let what = format_args!("name of a pin with {} bytes, 1 to {PIN_NAME_BYTES_MAX}", name.len());
+            let what = format_args!("pin name of {} bytes: must have 1 to {PIN_NAME_BYTES_MAX}", name.len());
             return Err(Error::invalid_argument(what));
         }
         if keeping.pins.len() >= PINS_MAX && !keeping.pins.contains_key(name) {
-            return Err(Error::invalid_argument(format_args!("there are {PINS_MAX} pins, the limit; unpin one first")));
+            return Err(Error::invalid_argument(format_args!("the limit of {PINS_MAX} pins is reached; unpin one first")));
         }
 
         let first = shared.first_id.load(Ordering::Acquire);
@@ -154,7 +154,7 @@ impl<E: Env> Shared<E> {
             return Ok(first);
         }
 
-        assert!(to <= self.durable_id(), "only durable records are forgotten");
+        assert!(to <= self.durable_id(), "only durable records may be truncated");
         self.persist_first_id(to)?;
         self.first_id.store(to, Ordering::Release);
         self.drop_local(to)?;

@@ -288,7 +288,7 @@ fn lost_manifest_is_made_anew_and_lost_segments_are_named() {
         empty.forget(path);
     }
     let error = Aof::open(empty, "aof", small()).unwrap_err();
-    assert!(error.is_corruption() && error.to_string().contains("not taken for a new one"), "{error}");
+    assert!(error.is_corruption() && error.to_string().contains("refusing to create a new one"), "{error}");
 }
 
 #[test]

@@ -19,7 +19,8 @@ use std::task::{Context, Poll};
 ///
 /// # Durability
 /// The batch survives a power loss once [`wait`](Ticket::wait) has returned, or once the awaited ticket is ready.
-#[must_use = "what was appended is durable when the ticket was waited for, or later by the flush strategy"]
+#[must_use = "wait on the ticket to make the append durable; otherwise the flush strategy decides when it is \
+             synced"]
 pub struct Ticket<E: Env = StdEnv> {
     shared: Arc<Shared<E>>,
     appended: Appended,

@@ -91,7 +91,7 @@ impl Footer {
 
         put_u32(&mut out, entries.len() as u32);
         put_u32(&mut out, len as u32);
-        assert_eq!(out.len(), len, "the length is what was reckoned");
+        assert_eq!(out.len(), len, "the encoded length must match the computed length");
         out
     }
 

@@ -42,7 +42,7 @@ impl SparseIndex {
     /// Adds a DATA frame, which is after all earlier ones.
     pub fn note(&mut self, frame: IndexEntry) {
         if let Some(last) = self.entries.last() {
-            assert!(last.lsn < frame.lsn && last.ts <= frame.ts, "frames are noted in order");
+            assert!(last.lsn < frame.lsn && last.ts <= frame.ts, "frames must be indexed in order");
             if frame.lsn - last.lsn < STEP_BYTES {
                 return;
             }

@@ -43,7 +43,7 @@ pub fn seal<E: Env>(env: &E, keys: Option<&KeyRing>, mut contents: Vec<u8>) -> V
 /// Fails if the key is missing or the file is corrupt.
 pub fn unseal(keys: Option<&KeyRing>, path: &Path, bytes: &[u8]) -> Result<Vec<u8>> {
     let Some(rest) = bytes.strip_prefix(MAGIC) else { return Ok(bytes.to_vec()) };
-    let damaged = || Error::corruption(path, 0, "it fails to decrypt");
+    let damaged = || Error::corruption(path, 0, "decryption failed");
     let mut from = Decoder::new(rest);
     let mut read = || Some((from.u32()?, from.take(8)?.try_into().ok()?, from.take(16)?.try_into().ok()?));
     let (key_id, check, salt) = read().ok_or_else(damaged)?;

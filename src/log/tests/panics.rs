@@ -31,6 +31,6 @@ fn a_roll_that_panics_poisons_the_log() {
     assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| log.seal())).is_err());
     for refused in [append(&log, &[2; 100]).map(drop), log.sync_to(end), log.seal().map(drop), log.close()] {
         let text = refused.unwrap_err().to_string();
-        assert!(text.contains("began a segment of the log has panicked") && text.contains("told to"), "{text}");
+        assert!(text.contains("rolled the log segment has panicked") && text.contains("told to"), "{text}");
     }
 }

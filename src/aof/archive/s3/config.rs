@@ -126,7 +126,7 @@ impl S3Config {
         let prefix_chars = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
         let bad_piece = |piece: &str| matches!(piece, "" | "." | "..") || !piece.chars().all(prefix_chars);
         if !(3..=63).contains(&self.bucket.len()) || !self.bucket.chars().all(bucket_chars) {
-            return refuse("bucket", &self.bucket, "3 to 63 characters of a-z, 0-9, - and .");
+            return refuse("bucket", &self.bucket, "3 to 63 characters from a-z, 0-9, - and .");
         }
         if self.region.as_deref().is_some_and(|region| region.is_empty() || !region.chars().all(prefix_chars)) {
             return refuse("region", &self.region, "a name such as eu-central-1");
@@ -157,15 +157,15 @@ impl S3Config {
         if let Some(keys) = &self.keys {
             let empty = keys.access_key_id.is_empty() || keys.secret_access_key.is_empty();
             if empty || keys.session_token.as_deref() == Some("") {
-                return refuse("keys", keys, "no empty access key, secret key or session token");
+                return refuse("keys", keys, "non-empty (access key, secret key and session token)");
             }
             if self.profile.is_some() {
-                return refuse("profile", &self.profile, "none beside keys");
+                return refuse("profile", &self.profile, "unset when keys are given");
             }
         }
 
         if self.profile.as_deref().is_some_and(|name| name.trim().is_empty() || name.contains([']', '\n'])) {
-            return refuse("profile", &self.profile, "a name of a section");
+            return refuse("profile", &self.profile, "a section name");
         }
         Ok(())
     }

@@ -138,8 +138,8 @@ fn connection_failure(error: &(dyn StdError + 'static)) -> Option<String> {
             let what = match http.kind() {
                 HttpErrorKind::Connect => CANNOT_CONNECT,
                 HttpErrorKind::Timeout => "timed out",
-                HttpErrorKind::Interrupted | HttpErrorKind::Request => "the connection broke",
-                _ => "the answer is not understood",
+                HttpErrorKind::Interrupted | HttpErrorKind::Request => "the connection was lost",
+                _ => "malformed response",
             };
             return Some(format!("{what}: {}", innermost(http)));
         }

@@ -95,7 +95,7 @@ impl S3ArchiveStorage {
         let access = credentials::find(&config, world)?;
         let plain = client(&config, &access, false)?;
         let summing = client(&config, &access, true)?;
-        tracing::debug!(bucket = config.bucket, keys = access.origin, "archive in S3");
+        tracing::debug!(bucket = config.bucket, keys = access.origin, "using an S3 archive");
         Ok(S3ArchiveStorage {
             plain: Arc::new(plain),
             summing: Arc::new(summing),
@@ -142,7 +142,7 @@ impl S3ArchiveStorage {
         match pending.wait() {
             Some(Ok(value)) => Ok(value),
             Some(Err(error)) => Err(Failure::of(&error, self.access.keys.as_ref())),
-            None => Err(Failure::new("the request ended without an outcome", true)),
+            None => Err(Failure::new("the request ended without a result", true)),
         }
     }
 
@@ -166,11 +166,7 @@ impl S3ArchiveStorage {
             Err(refused) if refused.refusal == Refusal::Condition => {
                 let put = self.put_unconditionally(location, payload);
                 if put.is_ok() {
-                    tracing::info!(
-                        bucket = self.config.bucket,
-                        what = refused.what,
-                        "the store knows no conditional puts"
-                    );
+                    tracing::info!(bucket = self.config.bucket, what = refused.what, "the object store does not support conditional puts");
                     self.ignores_conditions.store(true, Ordering::Relaxed);
                 }
                 put.map_err(|_| refused)
@@ -225,7 +221,7 @@ impl S3ArchiveStorage {
             Ok(Ok(parts)) => parts,
             refused => {
                 self.abort(location, &upload);
-                return refused.map(|failed| Err(failed.expect_err("the other case is above")));
+                return refused.map(|failed| Err(failed.expect_err("the other case is handled above")));
             }
         };
 
@@ -240,8 +236,8 @@ impl S3ArchiveStorage {
 
         Ok(match (self.length(location), completed) {
             (Ok(Some(length)), _) if length == bytes => Ok(PutOutcome::Created),
-            (Ok(Some(length)), _) => Err(Failure::new(format!("{length} bytes arrived of {bytes}"), true)),
-            (Ok(None), Ok(_)) => Err(Failure::new("completed, but it is not there", true)),
+            (Ok(Some(length)), _) => Err(Failure::new(format!("the store received {length} of {bytes} bytes"), true)),
+            (Ok(None), Ok(_)) => Err(Failure::new("the upload completed, but the object does not exist", true)),
             (_, Err(failure)) | (Err(failure), _) => Err(failure),
         })
     }
@@ -313,7 +309,7 @@ impl S3ArchiveStorage {
         let at = location.clone();
         let upload = upload.to_string();
         if let Err(failure) = self.run(async move { store.abort_multipart(&at, &upload).await }) {
-            tracing::debug!(key = location.as_ref(), what = failure.what, "parts of an upload stay behind");
+            tracing::debug!(key = location.as_ref(), what = failure.what, "failed to abort a multipart upload");
         }
     }
 
@@ -360,7 +356,7 @@ impl ArchiveStorage for S3ArchiveStorage {
         if matches!(&outcome, Err(failure) if failure.refusal == Refusal::Checksum)
             && !self.wants_checksums.swap(true, Ordering::Relaxed)
         {
-            tracing::info!(bucket = self.config.bucket, "the bucket wants checksums");
+            tracing::info!(bucket = self.config.bucket, "the bucket requires checksums");
             outcome = self.put(&location, source)?;
         }
         outcome.map_err(|failure| failure.into_error("put", key))
@@ -386,7 +382,7 @@ impl ArchiveStorage for S3ArchiveStorage {
         let shown = range.clone();
         let bytes = self.run(async move { store.get_range(&location, range).await }).map_err(refuse)?;
         if bytes.len() as u64 != wanted {
-            let what = format!("{} bytes came of the range {}..{}", bytes.len(), shown.start, shown.end);
+            let what = format!("received {} bytes for the range {}..{}", bytes.len(), shown.start, shown.end);
             return Err(refuse(Failure::new(what, false)));
         }
         Ok(bytes.into())

@@ -45,7 +45,8 @@ impl fmt::Display for ProfileError {
             ProfileError::Indirect { by } => {
                 write!(
                     f,
-                    "obtains its keys by {by}, which is not followed; `aws configure export-credentials` shows them"
+                    "obtains its keys by {by}, which is not supported; export them with `aws configure \
+             export-credentials`"
                 )
             }
         }

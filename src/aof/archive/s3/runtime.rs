@@ -31,7 +31,7 @@ impl Runtime {
 
     /// Starts `task`.
     pub(super) fn start_task<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> Pending<T> {
-        let runtime = self.0.as_ref().expect("it is there until the drop");
+        let runtime = self.0.as_ref().expect("the runtime is only taken on drop");
         let pending =
             Pending(Arc::new(Slot { state: Mutex::<StdEnv, _>::new(State::Running), ended: StdCondvar::default() }));
         let slot = pending.0.clone();
