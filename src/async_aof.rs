@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn records_are_there_once_flushed_and_after_a_restart() {
+    async fn flushed_records_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let config = AofConfig { flush_strategy: FlushStrategy::Batched(1000), ..AofConfig::default() };
         let aof = open(dir.path(), config.clone()).await.unwrap();

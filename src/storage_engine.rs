@@ -197,7 +197,7 @@ mod tests {
     use crate::blocking::tests::abandon;
 
     #[tokio::test]
-    async fn calls_do_what_the_database_does() {
+    async fn calls_match_the_database() {
         let dir = tempfile::tempdir().unwrap();
         let engine = LSMStorageEngine::open(dir.path()).await.unwrap();
         for number in 0..100u8 {
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_abandoned_open_does_not_keep_the_next_one_out() {
+    async fn an_abandoned_open_does_not_block_the_next() {
         let dir = tempfile::tempdir().unwrap();
         for _ in 0..5 {
             abandon(LSMStorageEngine::open(dir.path()));

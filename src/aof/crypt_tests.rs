@@ -82,7 +82,7 @@ fn damage_of(error: Error) -> (PathBuf, u64, String) {
 }
 
 #[test]
-fn frames_come_back_and_no_file_shows_them() {
+fn frames_round_trip_and_no_file_contains_plaintext() {
     let env = TestEnv::default();
     let (log, _) = open(&env, Some(ring(1, &[1]))).unwrap();
     let mut all = write(&log, 0..40);
@@ -111,7 +111,7 @@ fn a_log_without_keys_is_of_version_one() {
 }
 
 #[test]
-fn a_missing_key_and_a_wrong_one_are_named_and_change_nothing() {
+fn a_missing_key_and_a_wrong_one_are_reported_and_change_nothing() {
     let env = TestEnv::default();
     let all = write(&open(&env, Some(ring(5, &[5]))).unwrap().0, 0..30);
     let wrong = KeyRing::new(5, [(5, [6; 32])]).unwrap();
@@ -241,7 +241,7 @@ fn lives(env: &TestEnv) -> (usize, usize) {
 }
 
 #[test]
-fn a_crash_at_any_operation_of_three_lives_loses_nothing() {
+fn a_crash_at_any_operation_of_three_runs_loses_nothing() {
     let calm = TestEnv::default();
     lives(&calm);
     let full = || Some(ring(2, &[1, 2]));
@@ -289,7 +289,7 @@ fn forge(env: &TestEnv, change: impl FnOnce(&mut FrameHeader, &mut Vec<u8>)) {
 }
 
 #[test]
-fn forged_frames_are_damage_and_never_a_torn_tail() {
+fn forged_frames_are_corruption_and_never_a_torn_tail() {
     type Forgery = fn(&mut FrameHeader, &mut Vec<u8>);
     let forgeries: [(&str, Forgery); 6] = [
         ("is not encrypted", |header, _| {
@@ -432,7 +432,7 @@ fn an_archived_segment_reads_as_the_local_one() {
 }
 
 #[test]
-fn a_damaged_segment_is_not_archived() {
+fn a_corrupt_segment_is_not_archived() {
     let env = TestEnv::default();
     let (log, _) = open(&env, Some(ring(1, &[1]))).unwrap();
     write(&log, 0..30);

@@ -101,7 +101,7 @@ fn over_a_roll(segment_bytes: u64) -> (TestEnv, Arc<ReadOnlyChain<TestEnv>>, Lsn
 }
 
 #[test]
-fn a_roll_that_ends_under_a_look_hides_nothing() {
+fn a_roll_during_a_refresh_hides_no_records() {
     let (env, chain, end, log) = over_a_roll(8192);
     env.after_list(move || log.sync_to(end).unwrap());
     assert_eq!(chain.visible(Visibility::Written).unwrap(), end);
@@ -113,7 +113,7 @@ fn a_roll_that_ends_under_a_look_hides_nothing() {
 }
 
 #[test]
-fn a_cursor_goes_on_where_a_roll_has_put_the_next_record() {
+fn a_cursor_continues_where_a_roll_has_put_the_next_record() {
     for read_before in 0..20 {
         let (_, chain, end, log) = over_a_roll(1 << 20);
         let mut cursor = Cursor::new(chain, CursorStart::First).visibility(Visibility::Written);
@@ -124,7 +124,7 @@ fn a_cursor_goes_on_where_a_roll_has_put_the_next_record() {
 }
 
 #[test]
-fn a_segment_that_is_written_over_under_a_view_is_reported_as_truncated_and_never_shown_wrong() {
+fn a_segment_that_is_overwritten_under_a_view_is_reported_as_truncated_and_never_shown_wrong() {
     for keep in 1..12 {
         let env = TestEnv::default();
         let log = open(&env);
@@ -197,7 +197,7 @@ fn a_view_follows_a_writer_that_dies_and_comes_back() {
 }
 
 #[test]
-fn damage_in_a_sealed_segment_is_damage() {
+fn corruption_in_a_sealed_segment_is_reported() {
     let env = TestEnv::default();
     let log = open(&env);
     for byte in 0..20 {

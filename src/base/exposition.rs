@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn families_have_help_and_type_and_come_back() {
+    fn families_have_help_and_type_and_round_trip() {
         let mut text = Exposition::new("x");
         text.counter("sheep_total", "Sheep.", 3);
         text.gauge("height", "Height.", 1.5);

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_worst_finding_counts_from_its_beginning() {
+    fn the_worst_finding_is_dated_from_its_start() {
         let mut health = NodeHealth::default();
         let found = |state, cause: &str| (state, Some(cause.to_owned()));
         health.update(
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn repairs_in_a_row_wait_longer_and_longer() {
+    fn consecutive_repairs_back_off() {
         let mut history = RepairHistory::default();
         let mut repair = |now_ms| {
             let pause = history.begin(now_ms);

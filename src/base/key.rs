@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_byte_tells_keys_apart() {
+    fn every_byte_distinguishes_keys() {
         for len in 0..40 {
             let key: Vec<u8> = (0..len).collect();
             assert!(same(&key, &key.clone()) && !same(&key, &[&key[..], &[0]].concat()));
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn seek_tag_stands_before_its_own_sequence() {
+    fn seek_tag_sorts_before_its_own_sequence() {
         let seek = Tag::seek(SeqNum(5));
         assert_eq!(compare((b"k", seek), (b"k", Tag::new(SeqNum(5), ValueKind::Put))), Ordering::Less);
         assert_eq!(compare((b"k", seek), (b"k", Tag::new(SeqNum(6), ValueKind::Delete))), Ordering::Greater);

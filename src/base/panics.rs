@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_panic_is_told_and_goes_on() {
+    fn a_panic_is_reported_and_propagated() {
         assert_eq!(report_panic(|| 7, |_| unreachable!("nothing has panicked")), 7);
         for (body, wanted) in [((|| panic!("plain")) as fn(), "plain"), (|| panic!("of {}", 1 + 1), "of 2")] {
             let mut told = String::new();

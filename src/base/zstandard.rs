@@ -83,7 +83,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_bound_is_the_librarys() {
+    fn the_bound_matches_libzstd() {
         for len in [0, 1, 255, 4096, (128 << 10) - 1, 128 << 10, 1 << 20] {
             assert_eq!(compressed_len_max(len), zstd::zstd_safe::compress_bound(len));
         }
@@ -116,7 +116,7 @@ mod tests {
         }
 
         #[test]
-        fn the_length_is_what_the_library_reads(mut stored in prop::collection::vec(any::<u8>(), 0..20)) {
+        fn the_content_length_matches_libzstd(mut stored in prop::collection::vec(any::<u8>(), 0..20)) {
             let magic = 0xFD2F_B528_u32.to_le_bytes();
             stored.splice(..stored.len().min(4), magic);
             let library = zstd::zstd_safe::get_frame_content_size(&stored).ok().flatten();

@@ -272,7 +272,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_file_holds_what_a_vector_does(
+        fn a_file_behaves_like_a_vector(
             steps in prop::collection::vec((0u8..4, 0..3 * BLOCK_BYTES, 0..2 * BLOCK_BYTES, 0u8..3), 1..20),
         ) {
             let file = MemoryFile::default();
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn names_lead_to_files_until_the_lock_is_given_back() {
+    fn files_exist_until_the_lock_is_released() {
         let dir = new_dir();
         let path = |name: &str| dir.join(name);
         assert_eq!(StdDisk.lock_dir(&dir).unwrap_err().kind(), io::ErrorKind::NotFound);

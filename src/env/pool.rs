@@ -10,7 +10,7 @@
 //! - Eviction gives a second chance to files that were read since the last sweep.
 //! - A thread that holds the pool lock never blocks on a file's lock and never drops a file.
 //!
-//! **Checked by** `more_files_are_read_than_are_open` and `what_is_removed_or_replaced_is_read_on`.
+//! **Checked by** `more_files_are_read_than_are_open` and `removed_or_replaced_files_stay_readable`.
 
 use super::system;
 use parking_lot::{Mutex, RwLock};
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_removed_or_replaced_is_read_on() {
+    fn removed_or_replaced_files_stay_readable() {
         let pool: &'static Pool = Box::leak(Box::new(Pool::new(|| 1)));
         let dir = tempfile::tempdir().unwrap();
         let one = dir.path().join("one");

@@ -586,7 +586,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_forked_child_is_told_from_its_parent_and_has_random_bits_of_its_own() {
+    fn a_forked_child_is_detected_and_reseeded() {
         let forks = StdEnv.forks();
         let before = StdEnv.rand_u64();
         assert_eq!(in_child(|| (StdEnv.forks() != forks).into()), 1);
@@ -601,7 +601,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_process_that_asks_for_its_own_lock_is_told_so() {
+    fn locking_twice_in_one_process_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let lock = StdDisk.lock_dir(dir.path()).unwrap();
         let is_own = || StdDisk.lock_dir(dir.path()).unwrap_err().get_ref().is_some();
@@ -612,7 +612,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_child_that_gives_a_lock_up_leaves_it_to_its_parent() {
+    fn unlocking_in_a_child_keeps_the_parents_lock() {
         let dir = tempfile::tempdir().unwrap();
         let lock = StdDisk.lock_dir(dir.path()).unwrap();
         let mut held = Some(lock);
@@ -627,7 +627,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_directory_whose_file_system_has_no_sync_is_synced() {
+    fn directory_sync_succeeds_where_unsupported() {
         let dir = Path::new("/proc/self/fd");
         assert_eq!(File::open(dir).unwrap().sync_all().unwrap_err().kind(), io::ErrorKind::InvalidInput);
         StdDisk.sync_dir(dir).unwrap();
@@ -635,7 +635,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_kept_path_says_where_it_was_given() {
+    fn a_stored_path_is_made_absolute() {
         let here = std::env::current_dir().unwrap();
         assert_eq!(StdDisk.absolute(Path::new("log")), here.join("log"));
         assert_eq!(StdDisk.absolute(Path::new("")), here);

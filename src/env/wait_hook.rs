@@ -58,7 +58,7 @@ mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
 
     #[test]
-    fn only_who_has_others_waits_aside() {
+    fn only_threads_with_a_hook_wait_through_it() {
         static CALLS: AtomicU32 = AtomicU32::new(0);
         assert_eq!(wait(|| 1), 1);
         set_wait_hook(|work| {

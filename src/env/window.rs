@@ -11,7 +11,7 @@
 //! **Invariant:** the window lies entirely within the file, and its range was written at most [`AGE_MAX`] ago. The
 //! kernel may still evict a page. If it then cannot read the page back, because another process truncated the file or
 //! the disk failed, the next write kills the process with SIGBUS. **Checked by**
-//! `pieces_are_in_the_file_for_everyone_as_they_were_written` and
+//! `mapped_writes_are_visible_through_every_handle` and
 //! `many_small_writes_open_it_and_a_sync_or_time_closes_it`.
 //!
 //! Only enabled on ext4, XFS and tmpfs. Other file systems may allocate space when a page is overwritten, so a full
@@ -220,7 +220,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: scaled(16, 64) as u32, ..ProptestConfig::default() })]
 
         #[test]
-        fn pieces_are_in_the_file_for_everyone_as_they_were_written(
+        fn mapped_writes_are_visible_through_every_handle(
             start in 0..9000_u64,
             pieces in prop::collection::vec((1..3000_usize, 1..120_u32, 0..12_u32), 1..12),
         ) {

@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_open_only_where_they_were_sealed() {
+    fn frames_decrypt_only_at_their_original_position() {
         let mut header = header();
         let key = assign_key(Some(&ring()), &mut header).unwrap();
         let mut stored = b"hello".to_vec();
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_and_wrong_keys_are_told_apart() {
+    fn missing_and_wrong_keys_are_distinguished() {
         let mut header = header();
         let file = Path::new("dir/x.log");
         assert!(segment_key(None, &header, file).unwrap().is_none(), "not encrypted");

@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn detail_is_found_behind_the_error() {
+    fn detail_is_recoverable_from_the_error() {
         let error = Error::from(LogError::Fenced { fence: 3, highest: 5 });
         assert_eq!(error.kind(), &ErrorKind::Conflict);
         assert!(!error.is_retryable(), "the same append fails again");

@@ -721,7 +721,7 @@ mod tests {
         }
 
         #[test]
-        fn one_flipped_bit_is_noticed(at in 0..HEADER_CHECKED_BYTES * 8, frame_at in 0..FRAME_BYTES * 8) {
+        fn one_flipped_bit_is_detected(at in 0..HEADER_CHECKED_BYTES * 8, frame_at in 0..FRAME_BYTES * 8) {
             let mut bytes = SegmentHeader { segment_no: 1, first_no: 1, ..SegmentHeader::default() }.encode();
             bytes[at / 8] ^= 1 << (at % 8);
             prop_assert!(SegmentHeader::decode(&bytes).is_err());

@@ -19,7 +19,7 @@
 //! - A generation is released when everything that its threads had appended is durable, or when the log refuses all
 //!   writes. It is also released if its leader panics.
 //!
-//! **Checked by** `who_is_released_is_durable_and_one_leads`, `nobody_waits_for_one_who_stays_away` and
+//! **Checked by** `released_waiters_are_durable_and_one_leads`, `the_group_does_not_wait_for_an_absent_writer` and
 //! `who_waits_for_a_sync_that_panics_is_told`.
 //!
 //! **No lost wakeups.** Waiters are sharded across *seats*, each with its own lock, so that released threads do not
@@ -306,14 +306,14 @@ mod tests {
     }
 
     #[test]
-    fn who_is_released_is_durable_and_one_leads() {
+    fn released_waiters_are_durable_and_one_leads() {
         for threads in [1, 2, 3, 40] {
             run(threads, 2_000 / threads as u64);
         }
     }
 
     #[test]
-    fn a_late_call_takes_none_back() {
+    fn a_late_wakeup_does_not_undo_a_newer_one() {
         let group = SyncGroup::<StdEnv>::default();
         let wait = |generation| group.wait(&StdEnv, WaiterId { generation, number: 0 }, Some(Duration::ZERO), false);
         for generation in [5, 3] {
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_one_who_stays_away() {
+    fn the_group_does_not_wait_for_an_absent_writer() {
         // It does not spin: on a busy machine each yield would give the processor away.
         let env = TestEnv::system();
         let group = SyncGroup::<TestEnv>::default();

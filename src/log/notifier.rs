@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn waker_is_called_once_and_can_leave() {
+    fn waker_is_called_once_and_can_be_removed() {
         let watch = Notifier::<StdEnv>::default();
         let count = Arc::new(Count(AtomicU64::new(0)));
         let waker = Waker::from(Arc::clone(&count));

@@ -203,7 +203,7 @@ mod tests {
 
     /// A power loss has left garbage in the segment, and the piece is whole in the spare.
     #[test]
-    fn readers_see_the_saved_piece_of_an_interrupted_rewrite() {
+    fn readers_see_the_saved_chunk_of_an_interrupted_rewrite() {
         let env = TestEnv::default();
         let dir = Path::new("log");
         let options = LogOptions { ids_contiguous: true, ..LogOptions::default() };
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_replaces_only_its_own_bytes() {
+    fn a_chunk_replaces_only_its_own_bytes() {
         let piece = SavedPiece { offset: 4, bytes: vec![1, 2, 3] };
         for (offset, wanted) in [(0, [0, 0, 0, 0, 1]), (3, [0, 1, 2, 3, 0]), (5, [2, 3, 0, 0, 0]), (7, [0; 5])] {
             let mut buffer = [0; 5];

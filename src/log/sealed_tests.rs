@@ -100,7 +100,7 @@ fn live(env: &TestEnv, segment_bytes: u64) -> usize {
 }
 
 #[test]
-fn a_footer_says_what_a_scan_finds() {
+fn the_footer_matches_a_scan() {
     for segment_bytes in [8192, 65536, 1 << 20] {
         let footers = live(&TestEnv::default(), segment_bytes);
         assert!(footers > 5, "{segment_bytes}: {footers}");
@@ -108,7 +108,7 @@ fn a_footer_says_what_a_scan_finds() {
 }
 
 #[test]
-fn an_index_that_points_past_its_frames_is_noticed() {
+fn an_index_that_points_past_its_frames_is_detected() {
     let env = TestEnv::default();
     env.plant("aof_index_points_past");
     let lived = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| live(&env, 65536)));
@@ -132,7 +132,7 @@ fn segments_end_where_they_should_and_hold_their_footer() {
 }
 
 #[test]
-fn a_frame_that_goes_back_in_time_is_damage() {
+fn a_frame_that_goes_back_in_time_is_corruption() {
     let env = TestEnv::default();
     env.set_wall(7);
     let (log, _) = open(&env, 65536);

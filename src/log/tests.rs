@@ -94,7 +94,7 @@ fn written_frames_survive_the_process() {
 }
 
 #[test]
-fn segments_roll_and_positions_go_on() {
+fn segments_roll_and_positions_continue() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     // Rolls while staging and while syncing.
@@ -113,7 +113,7 @@ fn segments_roll_and_positions_go_on() {
 }
 
 #[test]
-fn appends_go_on_while_a_segment_is_begun() {
+fn appends_continue_while_a_segment_is_begun() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     append(&log, &[1; 100]).unwrap();
@@ -187,7 +187,7 @@ fn close_is_idempotent_marks_the_end_and_refuses_appends() {
 }
 
 #[test]
-fn a_segment_begun_in_a_whole_spare_gives_its_space_back_and_goes_on() {
+fn a_segment_in_a_full_size_spare_releases_its_space_and_continues() {
     let env = TestEnv::default();
     let (log, ..) = open_with(&env, LogOptions { segment_bytes: 1 << 20, ..LogOptions::default() }).unwrap();
     let all = payloads(6, 30_000);
@@ -232,7 +232,7 @@ fn survives(env: &TestEnv, expected: &[Vec<u8>]) -> bool {
 }
 
 #[test]
-fn r1_nothing_is_appended_behind_a_recovered_tail() {
+fn r1_nothing_is_appended_after_a_recovered_tail() {
     rule("aof_append_after_torn_tail", |env| {
         let all = payloads(3, 100);
         let (log, ..) = open(env).unwrap();
@@ -252,7 +252,7 @@ fn r1_nothing_is_appended_behind_a_recovered_tail() {
 }
 
 #[test]
-fn r2_damage_below_a_mark_is_named_and_not_taken_for_a_torn_tail() {
+fn r2_corruption_below_a_mark_is_reported_and_not_mistaken_for_a_torn_tail() {
     for bug in ["aof_marks_ignored", "aof_marks_never_advance"] {
         rule(bug, |env| {
             let (log, ..) = open(env).unwrap();
@@ -274,7 +274,7 @@ fn r2_damage_below_a_mark_is_named_and_not_taken_for_a_torn_tail() {
 }
 
 #[test]
-fn r2_damage_in_any_but_the_last_segment_is_named() {
+fn r2_corruption_in_any_but_the_last_segment_is_reported() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     append_synced(&log, &payloads(10, 1000));
@@ -283,7 +283,7 @@ fn r2_damage_in_any_but_the_last_segment_is_named() {
 }
 
 #[test]
-fn r2_the_last_frame_is_covered_once_a_mark_is_behind_it() {
+fn r2_the_last_frame_is_covered_once_a_mark_follows_it() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     append_synced(&log, &payloads(2, 100));
@@ -295,7 +295,7 @@ fn r2_the_last_frame_is_covered_once_a_mark_is_behind_it() {
 }
 
 #[test]
-fn r3_what_recovery_shows_is_durable() {
+fn r3_recovered_frames_are_durable() {
     for sync_fails in [false, true] {
         rule("aof_no_tail_rewrite", |env| {
             let (log, ..) = open(env).unwrap();
@@ -351,7 +351,7 @@ fn r5_a_segment_is_named_before_it_is_acknowledged() {
 }
 
 #[test]
-fn r6_a_missing_segment_is_named() {
+fn r6_a_missing_segment_is_reported() {
     rule("aof_gap_ignored", |env| {
         let (log, ..) = open(env).unwrap();
         append_synced(&log, &payloads(10, 1000));
@@ -440,7 +440,7 @@ fn a_sync_comes_before_its_acknowledgement() {
 }
 
 #[test]
-fn r9_a_full_disk_opens_keeps_everything_and_goes_on_once_there_is_room() {
+fn r9_a_full_disk_opens_keeps_everything_and_continues_once_there_is_room() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     append_synced(&log, &payloads(3, 1000));
@@ -467,7 +467,7 @@ fn r9_a_full_disk_opens_keeps_everything_and_goes_on_once_there_is_room() {
 }
 
 #[test]
-fn r9_a_full_disk_opens_again_and_again_and_takes_a_little_each_time() {
+fn r9_a_full_disk_opens_repeatedly_and_takes_a_little_each_time() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     append_synced(&log, &payloads(1, 100));
@@ -483,7 +483,7 @@ fn r9_a_full_disk_opens_again_and_again_and_takes_a_little_each_time() {
 }
 
 #[test]
-fn r11_a_segment_that_is_read_is_not_written_over() {
+fn r11_a_segment_that_is_read_is_not_overwritten() {
     rule("aof_recycle_under_reader", |env| {
         let (log, ..) = open(env).unwrap();
         append_synced(&log, &payloads(8, 1000));
@@ -545,7 +545,7 @@ fn full_and_room_again(env: &TestEnv, options: &LogOptions, room: u64, len: usiz
 }
 
 #[test]
-fn a_full_device_refuses_and_the_same_handle_goes_on_once_there_is_room() {
+fn a_full_device_refuses_and_the_same_handle_continues_once_there_is_room() {
     for segment_bytes in [8192, 65536, 1 << 20] {
         for (room, len) in [(0, 1000), (100, 1000), (5000, 1), (100_000, 3000), (0, 300 << 10)] {
             let options = LogOptions { segment_bytes, ..options() };
@@ -556,7 +556,7 @@ fn a_full_device_refuses_and_the_same_handle_goes_on_once_there_is_room() {
 }
 
 #[test]
-fn frames_that_wait_survive_a_refusal() {
+fn pending_frames_survive_a_refused_append() {
     let env = TestEnv::default();
     env.plant("aof_refusal_drops_batch");
     let run = || full_and_room_again(&env, &LogOptions { segment_bytes: 65536, ..options() }, 0, 1000);
@@ -600,7 +600,7 @@ fn a_log_that_is_full_closes_and_opens_clean() {
 }
 
 #[test]
-fn seal_ends_a_segment_that_holds_something() {
+fn seal_ends_a_non_empty_segment() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     assert_eq!(log.seal().unwrap(), Lsn(0));
@@ -691,7 +691,7 @@ fn recycled_frames_do_not_come_back() {
 }
 
 #[test]
-fn truncation_keeps_what_is_not_below() {
+fn truncation_keeps_data_at_or_above_the_position() {
     rule("aof_truncate_too_far", |env| {
         let (log, ..) = open(env).unwrap();
         let all = payloads(10, 1000);
@@ -713,7 +713,7 @@ fn checksums_are_compared() {
 }
 
 #[test]
-fn no_record_is_later_than_the_base_of_the_segment_behind_it() {
+fn no_record_is_later_than_the_base_of_the_next_segment() {
     for close in [true, false] {
         let env = TestEnv::default();
         env.set_wall(100);
@@ -863,12 +863,12 @@ fn a_crash_at_any_operation_and_again_in_recovery_loses_nothing() {
 }
 
 #[test]
-fn crashes_everywhere_find_a_file_that_is_written_over_under_its_old_name() {
+fn crashes_everywhere_find_a_file_that_is_overwritten_under_its_old_name() {
     assert!(crash_everywhere(&options(), Some("aof_recycle_before_dir_sync")).is_some());
 }
 
 #[test]
-fn any_flipped_bit_is_named_or_harmless() {
+fn any_flipped_bit_is_reported_or_harmless() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     let all: Vec<Vec<u8>> = (1..9).map(record).collect();
@@ -892,7 +892,7 @@ fn any_flipped_bit_is_named_or_harmless() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(scaled(50, 200) as u32))]
     #[test]
-    fn any_damage_yields_a_prefix_or_a_named_error(
+    fn any_corruption_yields_a_prefix_or_a_named_error(
         patches in proptest::collection::vec((0usize..3, 0usize..9000, proptest::collection::vec(any::<u8>(), 0..40)), 1..4),
         cut in proptest::option::of((0usize..3, 0usize..9000)),
     ) {

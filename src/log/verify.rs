@@ -602,7 +602,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_was_cut_off_at_any_byte_is_no_damage() {
+    fn a_write_torn_at_any_byte_is_not_corruption() {
         let env = TestEnv::default();
         let options = LogOptions { segment_bytes: 8192, ..LogOptions::default() };
         let (log, _) = Log::open(env.clone(), Path::new(DIR), options, &mut |_| Ok(())).unwrap();
@@ -622,7 +622,7 @@ mod tests {
 
     /// Changes every byte of every segment: each is reported with its exact offset, or lies after the segment's end.
     #[test]
-    fn each_changed_byte_is_named_exactly() {
+    fn each_changed_byte_is_reported_exactly() {
         let env = log(1);
         let dir = Path::new(DIR);
         let bases = |env: &TestEnv| {
@@ -664,7 +664,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_and_torn_are_told_apart() {
+    fn missing_and_torn_segments_are_distinguished() {
         let env = log(3);
         let dir = Path::new(DIR);
         env.forget(&dir.join(segment_name(2)));

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_descriptors_are_for_the_storage() {
+    fn the_last_descriptors_are_reserved_for_storage() {
         assert_eq!([149, 150, 199].map(|number| is_reserved(number, 200)), [false, true, true]);
         assert_eq!([10_000, 10_511].map(|number| is_reserved(number, 10_512)), [true, true]);
         assert!(!is_reserved(9_999, 10_512), "as many clients as ever");

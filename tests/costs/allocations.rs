@@ -8,7 +8,7 @@ use allocation_counter::measure;
 const COUNT: u64 = 10_000;
 
 #[test]
-fn appending_and_reading_records_allocates_nothing_a_record() {
+fn appends_and_reads_do_not_allocate_per_record() {
     let dir = tempfile::tempdir().unwrap();
     let config = AofConfig::builder().flush_strategy(FlushStrategy::Async).build().unwrap();
     let (aof, _) = Aof::open(StdEnv, dir.path(), config).unwrap();
@@ -34,7 +34,7 @@ fn appending_and_reading_records_allocates_nothing_a_record() {
 }
 
 #[test]
-fn the_engine_allocates_little_an_entry() {
+fn the_engine_allocates_little_per_entry() {
     let dir = tempfile::tempdir().unwrap();
     let db = DB::open(dir.path(), Options::default()).unwrap();
     let buffered = WriteOptions { durability: Some(Durability::Buffered) };

@@ -145,7 +145,7 @@ fn queues() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn transactions_with_living_iterators() {
+fn transactions_with_open_iterators() {
     steps_are_linear(|transaction, number| {
         let mut all = transaction.iter();
         all.next().unwrap().unwrap();
@@ -215,7 +215,7 @@ fn a_refresh_reads_only_new_commits() {
 
 /// The bounds of the scans are the keys of the large values themselves.
 #[test]
-fn a_scan_reads_no_large_value_beside_its_range() {
+fn a_scan_reads_no_large_value_outside_its_range() {
     for is_ingested in [false, true] {
         is_constant(100_000, |db, size| {
             let value = |part| vec![7; if part % 2 == 0 { size as usize } else { 1 }];
@@ -245,7 +245,7 @@ fn a_scan_reads_no_large_value_beside_its_range() {
 
 /// The engine compacts while the flushes go on, so this test waits for its result.
 #[test]
-fn tables_follow_the_data_and_not_the_flushes() {
+fn table_count_scales_with_data_size_not_flush_count() {
     for compaction_style in [aidb::CompactionStyle::Leveled, aidb::CompactionStyle::Tiered] {
         let db = DB::open_in_memory(Options { compaction_style, ..options() }).unwrap();
         for minute in 0..300 {

@@ -88,7 +88,7 @@ fn is_meant(request: &[String], expected: &str) -> bool {
 }
 
 #[test]
-fn drawn_rules_permit_what_they_do_in_redis() {
+fn random_acl_rules_match_redis() {
     const REQUESTS_PER_USER: usize = 10;
     let Some(redis) = Redis::start() else { return };
     let server = InProcess::start(&[]);
@@ -144,7 +144,7 @@ fn log_in(server: &InProcess) -> Raw {
 }
 
 #[test]
-fn lost_rights_end_what_a_client_does() {
+fn revoked_permissions_interrupt_a_client() {
     let server = InProcess::start(&[]);
     let mut admin = server.connect();
     admin.ask("ACL SETUSER u on nopass +@all ~l* &n:*", "+OK\r\n");

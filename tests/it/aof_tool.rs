@@ -84,7 +84,7 @@ fn records_are_appended_and_numbered() {
 }
 
 #[test]
-fn bad_input_and_options_are_named() {
+fn bad_input_and_options_are_reported() {
     let (_dir, log) = scratch();
     let text = refused(&["append", &log, "--input", "prefixed"], b"\x01\0\0\0a\x05\0\0\0b");
     assert!(text.contains("1 of 5 bytes"), "{text}");
@@ -111,7 +111,7 @@ fn a_log_has_one_writer() {
 }
 
 #[test]
-fn closed_pipe_ends_quietly() {
+fn closed_pipe_exits_quietly() {
     let (_dir, log) = scratch();
     let lines: Vec<u8> = (0..20_000).flat_map(|number| format!("{number}\n").into_bytes()).collect();
     let mut child = command(&["append", &log, "--print-ids"]).spawn().expect("aidb runs");
@@ -123,7 +123,7 @@ fn closed_pipe_ends_quietly() {
 }
 
 #[test]
-fn dump_shows_frames_and_finds_damage() {
+fn dump_shows_frames_and_finds_corruption() {
     let (_dir, log) = scratch();
     good(&["append", &log, "--wait"], b"alpha\nbe\xffta\ngamma\n");
     let file = segments(&log).remove(0);
@@ -143,7 +143,7 @@ fn dump_shows_frames_and_finds_damage() {
 }
 
 #[test]
-fn segments_are_listed_beside_the_writer() {
+fn segments_are_listed_while_a_writer_runs() {
     let (_dir, log) = scratch();
     let line = [&[b'x'; 999][..], b"\n"].concat();
     let small = ["append", &log, "--segment-bytes", "8192", "--wait", "--print-ids"];
@@ -210,7 +210,7 @@ fn lines(count: u32) -> Vec<u8> {
 }
 
 #[test]
-fn changed_bytes_are_named_with_file_and_offset() {
+fn changed_bytes_are_reported_with_file_and_offset() {
     let (_dir, log) = scratch();
     good(&["append", &log, "--segment-bytes", "16384"], &lines(300));
     let clean = good(&["verify", &log], b"");
@@ -244,7 +244,7 @@ fn changed_bytes_are_named_with_file_and_offset() {
 }
 
 #[test]
-fn changed_bytes_of_archived_objects_are_named() {
+fn changed_bytes_of_archived_objects_are_reported() {
     let (dir, log) = scratch();
     let file = dir.path().join("keys");
     let target = dir.path().join("archive").to_str().expect("text").to_owned();
@@ -293,7 +293,7 @@ fn changed_bytes_of_archived_objects_are_named() {
 }
 
 #[test]
-fn a_log_that_is_written_verifies_clean() {
+fn a_log_verifies_clean_during_writes() {
     let (dir, log) = scratch();
     let file = dir.path().join("keys");
     let keys = file.to_str().expect("text");
@@ -378,7 +378,7 @@ fn tail_follows_a_running_append() {
 }
 
 #[test]
-fn tail_ends_quietly_when_nobody_reads_it() {
+fn tail_exits_quietly_on_a_closed_pipe() {
     let (_dir, log) = scratch();
     good(&["append", &log], &lines(20_000));
     let closed = |words: &[&str]| {

@@ -56,7 +56,7 @@ fn await_info(client: &mut Raw, field: &str) {
 }
 
 #[test]
-fn a_server_comes_back_with_keys_functions_and_users() {
+fn a_server_is_restored_with_keys_functions_and_users() {
     for engine in ["aidb", "memory"] {
         let dir = tempfile::tempdir().unwrap();
         let target = &format!("{}/backups", dir.path().display());
@@ -82,7 +82,7 @@ fn a_server_comes_back_with_keys_functions_and_users() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_cluster_comes_back_as_a_cluster_and_as_a_server() {
+fn a_cluster_backup_restores_to_a_cluster_or_a_single_server() {
     let dir = tempfile::tempdir().unwrap();
     let [target, keys] = &["backups", "keys"].map(|name| format!("{}/{name}", dir.path().display()));
     fs::write(keys, format!("1 {}", "ab".repeat(32))).unwrap();
@@ -111,7 +111,7 @@ fn a_cluster_comes_back_as_a_cluster_and_as_a_server() {
 }
 
 #[test]
-fn a_failed_and_late_backup_shows_until_the_next_one() {
+fn a_failed_or_overdue_backup_is_reported_until_the_next_succeeds() {
     let dir = tempfile::tempdir().unwrap();
     let [target, log] = &["backups", "log"].map(|name| format!("{}/{name}", dir.path().display()));
     fs::write(target, "a file is in the way").unwrap();
@@ -199,7 +199,7 @@ fn backups_of_the_first_format_are_restored() {
 }
 
 #[test]
-fn a_target_without_the_last_backup_gets_no_other_until_it_is_accepted() {
+fn a_target_missing_the_last_backup_is_refused_until_accepted() {
     let dir = tempfile::tempdir().unwrap();
     let [target, away] = &["backups", "away"].map(|name| format!("{}/{name}", dir.path().display()));
     let start = |target: &str| Process::start(&dir.path().join("data"), &["--backup-target", target]);

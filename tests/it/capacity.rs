@@ -138,7 +138,7 @@ fn export(servers: &Servers, more: &[&str]) -> (bool, String) {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn four_nodes_share_three_copies() {
+fn four_nodes_share_data_with_replication_factor_three() {
     let mut servers = Servers::start();
     let mut nodes = create(&servers);
     servers.check_keys();

@@ -254,7 +254,7 @@ fn read(addresses: &[SocketAddr], reader: usize, acknowledged: &Acknowledged, st
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_killed_leader_costs_no_acknowledged_write() {
+fn killing_the_leader_loses_no_acknowledged_write() {
     let mut cluster = Cluster::start();
     let addresses = cluster.addresses.clone();
     let acknowledged: Acknowledged = (0..WRITERS * KEYS_PER_WRITER as usize).map(|_| AtomicU64::new(0)).collect();
@@ -333,7 +333,7 @@ fn bytes_in(dir: &Path) -> u64 {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn who_was_away_while_the_log_was_cut_gets_all_data() {
+fn a_node_that_missed_log_compaction_catches_up() {
     const KEYS: usize = 400;
     const LOG_BYTES_MAX: u64 = 4 << 20;
     let mut cluster = Cluster::start_with(&["--cluster-log-bytes", "1mb", "--memtable-bytes", "1mb"]);
@@ -365,7 +365,7 @@ fn who_was_away_while_the_log_was_cut_gets_all_data() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn who_has_lost_its_directory_begins_anew_and_gets_all_data() {
+fn a_node_that_lost_its_directory_rejoins_and_catches_up() {
     const KEYS: usize = 200;
     let mut cluster = Cluster::start();
     let addresses = cluster.addresses.clone();
@@ -417,7 +417,7 @@ fn count(client: &mut Raw, line: &str) -> usize {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn clients_learn_where_to_go() {
+fn clients_are_redirected() {
     let cluster = Cluster::start();
     cluster.settle();
     let leader = cluster.addresses[1];
@@ -524,7 +524,7 @@ fn each_node_has_a_part_of_the_keys() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn who_waits_for_a_key_hears_where_its_slot_has_gone() {
+fn a_blocked_client_is_redirected_when_its_slot_moves() {
     let mut cluster = Cluster::start();
     cluster.settle();
     cluster.nodes[2].take().expect("it runs").kill();
@@ -573,7 +573,7 @@ fn copy_dir(from: &Path, to: &Path) {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn an_older_copy_of_a_directory_undoes_nothing() {
+fn a_stale_data_directory_rolls_back_no_writes() {
     const KEYS: usize = 20;
     let mut cluster = Cluster::start();
     let addresses = cluster.addresses.clone();
@@ -612,7 +612,7 @@ fn an_older_copy_of_a_directory_undoes_nothing() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn one_node_is_enough_to_get_all_data_out() {
+fn all_data_can_be_exported_from_one_node() {
     const KEYS: usize = 50;
     let mut cluster = Cluster::start();
     fill(&cluster.addresses, KEYS, "value");
@@ -650,7 +650,7 @@ fn one_node_is_enough_to_get_all_data_out() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_cluster_begins_with_the_data_of_a_single_server() {
+fn a_cluster_bootstraps_from_a_single_servers_data() {
     const KEYS: usize = 300;
     let dir = tempfile::tempdir().expect("a directory");
     let single = dir.path().join("single");
@@ -745,7 +745,7 @@ fn a_backup_of_any_node_is_a_consistent_cut() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn messages_reach_listeners_wherever_they_are() {
+fn messages_reach_subscribers_on_every_node() {
     let mut cluster = Cluster::start();
     cluster.settle();
     let mut listeners: Vec<Raw> = (0..NODES).map(|at| cluster.node(at).connect()).collect();
@@ -774,7 +774,7 @@ fn messages_reach_listeners_wherever_they_are() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn what_a_cluster_says_of_itself_is_true() {
+fn cluster_introspection_is_accurate() {
     let mut cluster = Cluster::start();
     cluster.settle();
     let mut raw = cluster.node(0).connect();
@@ -812,7 +812,7 @@ fn what_a_cluster_says_of_itself_is_true() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn no_event_tells_of_a_write_that_nobody_confirmed() {
+fn uncommitted_writes_emit_no_events() {
     let mut cluster = Cluster::start_with(&["--notify-keyspace-events", "KEA"]);
     cluster.settle();
     let mut listener = cluster.node(0).connect();

@@ -32,7 +32,7 @@ fn until_all(cluster: &Cluster, (user, password): (&str, &str), are_let_in: bool
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_change_at_one_node_holds_for_all() {
+fn a_user_change_on_one_node_applies_to_all() {
     let cluster = Cluster::start();
     cluster.settle();
     let mut admins: Vec<Raw> = cluster.nodes.iter().flatten().map(Process::connect).collect();
@@ -73,7 +73,7 @@ fn a_change_at_one_node_holds_for_all() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn no_start_brings_back_a_password() {
+fn a_restart_never_restores_an_old_password() {
     let mut cluster = Cluster::start_with(&["--requirepass", "leaked"]);
     change(&mut log_in(cluster.node(0), "leaked"), "ACL SETUSER default resetpass >new");
     until_all(&cluster, ("default", "new"), true);
@@ -106,7 +106,7 @@ fn no_start_brings_back_a_password() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_node_without_a_majority_tells_only_its_state() {
+fn a_node_without_quorum_reports_only_its_state() {
     let mut cluster = Cluster::start_with(&["--requirepass", "secret"]);
     let mut admin = log_in(cluster.node(0), "secret");
     change(&mut admin, "ACL SETUSER app on >other");
@@ -152,7 +152,7 @@ fn a_refused_setting_changes_no_node() {
 }
 
 #[test]
-fn a_key_hides_the_users_of_a_node() {
+fn stored_users_are_encrypted_with_the_nodes_key() {
     let dir = tempfile::tempdir().expect("a directory");
     let address = free_addresses()[0];
     let port = address.port().to_string();
@@ -173,7 +173,7 @@ fn a_key_hides_the_users_of_a_node() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn a_lost_password_is_set_anew() {
+fn a_lost_password_can_be_reset() {
     let mut cluster = Cluster::start();
     change(&mut cluster.node(0).connect(), "ACL SETUSER default >lost");
     until_all(&cluster, ("default", "wrong"), false);

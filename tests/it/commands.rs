@@ -226,7 +226,7 @@ fn everything(address: SocketAddr) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn commands_are_described_as_by_redis() {
+fn command_descriptions_match_redis() {
     let Some(redis) = Redis::start() else { return };
     if redis_version("redis-server") != Some("7.0") {
         return crate::support::skip("the redis-server here is not of version 7.0");
@@ -256,7 +256,7 @@ fn commands_are_described_as_by_redis() {
 
 /// Both servers find the same keys in requests, and refuse the same requests.
 #[test]
-fn keys_of_requests_are_found_as_by_redis() {
+fn key_extraction_matches_redis() {
     let Some(redis) = Redis::start() else { return };
     let server = InProcess::start(&[]);
     let mut theirs = connect(redis.address);
@@ -290,7 +290,7 @@ fn keys_of_requests_are_found_as_by_redis() {
 }
 
 #[test]
-fn help_lists_what_there_is() {
+fn help_lists_the_available_subcommands() {
     let server = InProcess::start(&[("enable-debug-command", "local")]);
     let mut connection = connect(server.address());
     for (container, expected) in [

@@ -25,7 +25,7 @@ fn noise(key: u64) -> String {
 }
 
 #[test]
-fn a_scrub_finds_damage_and_writes_the_manifest_anew() {
+fn a_scrub_finds_corruption_and_rewrites_the_manifest() {
     let dir = tempfile::tempdir().unwrap();
     let open = |seconds| {
         let scrub_every = Some(Duration::from_secs(seconds));
@@ -62,7 +62,7 @@ fn until_info(client: &mut Raw, line: &str) {
 }
 
 #[test]
-fn a_replica_replaces_damaged_files_by_a_full_copy() {
+fn a_replica_replaces_corrupt_files_by_a_full_resync() {
     let first = tempfile::tempdir().unwrap();
     let second = tempfile::tempdir().unwrap();
     let master = Process::start(first.path(), &[]);
@@ -103,7 +103,7 @@ fn master_with_replica(first: &Path, second: &Path, flags: &[&str]) -> (Process,
 }
 
 #[test]
-fn a_replica_goes_back_to_a_backup_only_when_told() {
+fn a_replica_rolls_back_to_a_backup_only_on_request() {
     let dir = tempfile::tempdir().unwrap();
     let target = dir.path().join("backups");
     let flags = ["--backup-target", target.to_str().unwrap(), "--backup-restore-if-empty", "yes"];
@@ -132,7 +132,7 @@ fn a_replica_goes_back_to_a_backup_only_when_told() {
 }
 
 #[test]
-fn a_damaged_master_advises_a_failover_and_its_repair_reaches_the_replica() {
+fn a_corrupt_master_advises_a_failover_and_its_repair_reaches_the_replica() {
     let first = tempfile::tempdir().unwrap();
     let second = tempfile::tempdir().unwrap();
     let (master, replica, port) = master_with_replica(first.path(), second.path(), &[]);

@@ -24,7 +24,7 @@ fn aidb(words: &[&str]) -> Result<String, String> {
 }
 
 #[test]
-fn a_complaint_that_nobody_reads_is_no_panic() {
+fn closed_stderr_does_not_cause_a_panic() {
     let (reader, writer) = std::io::pipe().expect("a pipe");
     drop(reader);
     let mut aidb = Command::new(env!("CARGO_BIN_EXE_aidb"));
@@ -54,7 +54,7 @@ fn get_and_scan_show_the_keys_of_a_server() {
 }
 
 #[test]
-fn a_directory_of_another_kind_is_named() {
+fn a_directory_of_another_kind_is_reported() {
     for (files, kind) in [
         ("cluster/CURRENT", "a cluster node"),
         ("node/CURRENT", "a replicated map"),
@@ -96,7 +96,7 @@ fn database(dir: &Path) -> DB {
 }
 
 #[test]
-fn looking_beside_a_writer_changes_nothing() {
+fn inspecting_a_live_database_changes_nothing() {
     let scratch = tempfile::tempdir().expect("a directory");
     let dir = scratch.path().to_str().expect("text");
     let db = database(scratch.path());
@@ -133,7 +133,7 @@ fn look_everywhere(dir: &str) {
 }
 
 #[test]
-fn checkpoint_is_a_database_and_damage_is_named() {
+fn checkpoint_is_a_database_and_corruption_is_reported() {
     let scratch = tempfile::tempdir().expect("a directory");
     let dir = scratch.path().join("db");
     let copy = scratch.path().join("copy");
@@ -248,7 +248,7 @@ fn damage(path: &Path, at: usize) {
 }
 
 #[test]
-fn every_file_is_dumped_and_damage_passed_over() {
+fn dump_handles_every_file_and_skips_corruption() {
     let scratch = tempfile::tempdir().expect("a directory");
     let dir = scratch.path().join("db");
     let backups = scratch.path().join("backups");
@@ -296,7 +296,7 @@ fn every_file_is_dumped_and_damage_passed_over() {
 }
 
 #[test]
-fn a_damaged_database_is_repaired() {
+fn a_corrupt_database_is_repaired() {
     let scratch = tempfile::tempdir().expect("a directory");
     let dir = scratch.path().join("db");
     let name = dir.to_str().expect("text");

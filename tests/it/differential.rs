@@ -288,19 +288,19 @@ impl Pair {
 }
 
 #[test]
-fn random_commands_do_what_they_do_in_redis() {
+fn random_commands_match_redis() {
     compare_with_redis(800);
 }
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn many_random_commands_do_what_they_do_in_redis() {
+fn many_random_commands_match_redis() {
     compare_with_redis(scaled(5_000, 100_000) as usize);
 }
 
 #[test]
 #[ignore = "needs REDIS8"]
-fn random_commands_do_what_they_do_in_redis_8() {
+fn random_commands_match_redis_8() {
     let dir = tempfile::tempdir().expect("a directory");
     let on_disk = [("engine", "aidb"), ("dir", dir.path().to_str().expect("text"))];
     let redis = crate::peers::start("REDIS8");

@@ -6,7 +6,7 @@ use crate::support::{Process, command};
 use std::fs;
 
 #[test]
-fn variables_stand_between_file_and_flags_and_stay_out_of_the_file() {
+fn environment_variables_rank_between_file_and_flags_and_are_not_saved() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("aikv.toml");
     let log = dir.path().join("log");

@@ -65,13 +65,13 @@ fn a_node_has_the_metrics_of_the_alerts_and_is_not_ready_without_a_majority() {
 }
 
 #[test]
-fn names_stay_text_and_no_data_is_shown() {
+fn names_are_escaped_and_no_data_is_exposed() {
     check_names(|address| get(address, "/").1);
 }
 
 #[test]
 #[ignore = "needs chromium"]
-fn names_stay_text_in_a_browser() {
+fn names_are_escaped_in_a_browser() {
     check_names(rendered);
 }
 
@@ -107,7 +107,7 @@ fn rendered(address: SocketAddr) -> String {
 }
 
 #[test]
-fn odd_requests_are_refused_and_silent_peers_lock_nobody_out() {
+fn malformed_requests_are_refused_and_idle_peers_block_no_client() {
     let server = InProcess::start(&[("engine", "memory")]);
     let address = open_port(&mut server.connect());
     let long = format!("GET / HTTP/1.1\r\nX: {}", "x".repeat(16 << 10));

@@ -153,7 +153,7 @@ fn change_secret(machines: &mut [Machine; 3], application: &mut Application) {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn three_machines_from_zero_lose_no_acknowledged_write() {
+fn a_fresh_three_machine_deployment_loses_no_acknowledged_write() {
     Network::with(|network| {
         let mut machines = network.machines::<3>();
         found(&mut machines);

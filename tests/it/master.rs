@@ -37,12 +37,12 @@ fn is_copied_by_redis(engine: &str, requests: usize) {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn redis_has_what_random_commands_leave_on_disk() {
+fn redis_replica_matches_a_disk_master_after_random_commands() {
     is_copied_by_redis("aidb", 1000);
 }
 
 #[test]
-fn redis_has_what_random_commands_leave_in_memory() {
+fn redis_replica_matches_a_memory_master_after_random_commands() {
     is_copied_by_redis("memory", scaled(200, 1000) as usize);
 }
 
@@ -79,18 +79,18 @@ fn replicas_of_a_killed_master_go_on(flags: &[&str]) {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn replicas_of_a_killed_master_on_disk_go_on_without_another_copy() {
+fn replicas_of_a_killed_disk_master_resume_without_full_resync() {
     replicas_of_a_killed_master_go_on(&[]);
 }
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn replicas_of_a_killed_master_in_memory_go_on_without_another_copy() {
+fn replicas_of_a_killed_memory_master_resume_without_full_resync() {
     replicas_of_a_killed_master_go_on(LOGGED);
 }
 
 #[test]
-fn chain_has_the_bytes_of_its_master() {
+fn chained_replicas_receive_the_masters_stream_unchanged() {
     let Some(last) = Redis::start() else { return };
     let first = InProcess::start(&[]);
     let second = InProcess::start(&[]);
@@ -174,7 +174,7 @@ fn expect_counted_once_acknowledged(client: &mut Raw, replica: &mut MockReplica)
 }
 
 #[test]
-fn wait_does_not_count_a_replica_that_still_loads_its_copy() {
+fn wait_does_not_count_a_replica_during_full_resync() {
     let master = InProcess::start(&[]);
     let client = &mut master.connect();
     // The first write comes before the stream begins, and the second one is part of it.
@@ -221,7 +221,7 @@ fn wait_counts_a_write_of_a_stream_that_has_ended() {
 }
 
 #[test]
-fn failover_changes_the_roles_without_a_copy() {
+fn failover_swaps_roles_without_full_resync() {
     let first = InProcess::start(&[]);
     let second = InProcess::start(&[]);
     let client = &mut connect(first.address(), "resp3");

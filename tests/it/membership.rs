@@ -220,7 +220,7 @@ fn a_node_leaves_by_itself_and_returns_on_its_old_directory() {
 }
 
 #[test]
-fn a_node_may_stop_only_while_the_others_are_a_majority() {
+fn a_node_may_stop_only_if_quorum_remains() {
     let mut cluster = Cluster::start_with(&["--cluster-groups", "1"]);
     let http = free_port();
     let mut own_port = cluster.addresses[0];

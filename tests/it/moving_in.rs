@@ -71,7 +71,7 @@ fn write(master: &mut Connection, round: usize) {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn redis_moves_into_divided_slots_while_a_leader_dies() {
+fn redis_migrates_into_a_sharded_cluster_while_a_leader_dies() {
     let Some((redis, mut master)) = master() else { return };
     let mut cluster = Cluster::start();
     cluster.settle();
@@ -123,7 +123,7 @@ fn redis_moves_into_divided_slots_while_a_leader_dies() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn redis_moves_into_one_group_while_each_node_dies() {
+fn redis_migrates_into_one_group_while_each_node_dies() {
     let Some((redis, mut master)) = master() else { return };
     let mut cluster = Cluster::start_with(&["--cluster-groups", "1"]);
     let mut writer = Writer::new(redis.address, 29);

@@ -94,7 +94,7 @@ fn a_pause_holds_clients_and_the_master() {
 }
 
 #[test]
-fn a_replica_tells_whether_it_ever_had_a_link() {
+fn a_replica_reports_whether_it_ever_had_a_link() {
     let master = InProcess::start(&[]);
     let (_replica, mut client) = replica_of(&master, &[]);
     let refusing = InProcess::start(&[("requirepass", "unknown")]);
@@ -107,7 +107,7 @@ fn a_replica_tells_whether_it_ever_had_a_link() {
 }
 
 #[test]
-fn replicas_and_monitors_end_with_their_rights() {
+fn replicas_and_monitors_are_disconnected_when_permissions_are_revoked() {
     let server = InProcess::start(&[]);
     let admin = &mut server.connect();
     for (command, withdrawal, reply) in [
@@ -199,7 +199,7 @@ fn announce_copy(replica: &InProcess, bytes: &[u8]) -> Raw {
 }
 
 #[test]
-fn a_library_that_cannot_be_loaded_stops_the_link_by_name() {
+fn an_unloadable_library_stops_replication_and_is_reported() {
     let code = b"#!lua name=odd\nerror('no')";
     let copy = |content: &[u8]| {
         let file = [b"REDIS0010", content, b"\xff\0\0\0\0\0\0\0\0"].concat();
@@ -218,7 +218,7 @@ fn a_library_that_cannot_be_loaded_stops_the_link_by_name() {
 }
 
 #[test]
-fn a_replica_may_delete_its_data_before_a_copy() {
+fn a_replica_may_delete_its_data_before_a_full_resync() {
     let dir = tempfile::tempdir().expect("a directory");
     let settings = [("engine", "aidb"), ("dir", dir.path().to_str().expect("text"))];
     let replica = InProcess::start(&[&settings[..], &[("repl-diskless-load", "flush-before-load")]].concat());

@@ -14,7 +14,7 @@ fn rights(path: impl AsRef<Path>) -> u32 {
 }
 
 #[test]
-fn data_is_for_its_owner_and_a_plain_copy_gets_a_warning() {
+fn data_is_owner_only_and_a_plain_copy_gets_a_warning() {
     let dir = tempfile::tempdir().unwrap();
     let [data, keys, log, export] =
         &["data", "keys", "log", "export"].map(|name| format!("{}/{name}", dir.path().display()));
@@ -102,7 +102,7 @@ fn the_log_warns_of_likely_mistakes_in_the_chosen_format() {
 }
 
 #[test]
-fn both_programs_and_info_have_one_version() {
+fn both_binaries_and_info_report_the_same_version() {
     let dir = tempfile::tempdir().unwrap();
     let info = text(&mut Process::start(dir.path(), &["--engine", "memory"]).connect(), "INFO server");
     let [number, commit] =

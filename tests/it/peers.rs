@@ -304,7 +304,7 @@ fn append_only_files_of_each_peer_load() {
 
 #[test]
 #[ignore = "needs REDIS, REDIS8 and VALKEY9"]
-fn a_write_that_aikv_lacks_stops_the_link_by_name() {
+fn an_unsupported_write_stops_replication_and_is_reported() {
     for peer in PEERS.into_iter().map(start) {
         let master = &mut connect(peer.address, "resp3");
         for (request, name) in LACKING {

@@ -20,7 +20,7 @@ fn refused_in(dir: &Path, flags: &[&str]) -> String {
 }
 
 #[test]
-fn wrong_flags_and_files_are_named() {
+fn wrong_flags_and_files_are_reported() {
     assert!(refused(&["--prot", "7000"]).contains("--prot; did you mean --port?"));
     assert!(refused(&["--port", "99999"]).contains("--port: argument must be between 0 and 65535"));
     assert!(refused(&["--appendfsync", "often"]).contains("everysec, always, no"));
@@ -74,7 +74,7 @@ fn sigterm_ends_a_server_that_waits_to_join() {
 }
 
 #[test]
-fn an_occupied_directory_or_port_is_named() {
+fn an_occupied_directory_or_port_is_reported() {
     let dir = tempfile::tempdir().expect("a directory");
     let first = Process::start(dir.path(), &[]);
     let output = command(dir.path(), &[]).output().expect("aikv runs");
@@ -87,7 +87,7 @@ fn an_occupied_directory_or_port_is_named() {
 }
 
 #[test]
-fn it_serves_on_when_nobody_reads_what_it_prints() {
+fn the_server_keeps_serving_after_its_output_is_closed() {
     let dir = tempfile::tempdir().expect("a directory");
     let (server, output) = Process::start_printing(dir.path(), &["--loglevel", "debug"]);
     // Like `aikv | head -1`.
@@ -102,7 +102,7 @@ fn it_serves_on_when_nobody_reads_what_it_prints() {
 }
 
 #[test]
-fn sigterm_ends_it_orderly_and_keeps_the_data() {
+fn sigterm_shuts_down_cleanly_and_keeps_the_data() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = Process::start(dir.path(), &["--appendfsync", "no"]);
     let mut client = server.connect();
@@ -121,7 +121,7 @@ fn sigterm_ends_it_orderly_and_keeps_the_data() {
 
 /// The successor of a server has its data by then, and would lack the write.
 #[test]
-fn a_server_that_ends_executes_no_suspended_write() {
+fn shutdown_executes_no_suspended_write() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = Process::start(dir.path(), &[]);
     let mut client = server.connect();
@@ -171,7 +171,7 @@ fn encrypted_data_is_served_with_its_key_file_and_left_alone_without() {
 }
 
 #[test]
-fn a_socket_of_systemd_refuses_nobody_during_a_restart() {
+fn a_systemd_socket_refuses_no_connection_during_a_restart() {
     use std::os::fd::AsRawFd;
     let dir = tempfile::tempdir().expect("a directory");
     let socket = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");

@@ -81,7 +81,7 @@ fn hostile_input_leaves_the_server_serving() {
 }
 
 #[test]
-fn garbage_is_survived() {
+fn the_server_survives_garbage_input() {
     let server = InProcess::start(&[]);
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     for _ in 0..100 {
@@ -98,7 +98,7 @@ fn garbage_is_survived() {
 }
 
 #[test]
-fn a_thousand_half_open_connections_are_borne() {
+fn the_server_tolerates_a_thousand_half_open_connections() {
     let server = InProcess::start(&[]);
     let mut open = Vec::new();
     for i in 0..1000 {
@@ -142,7 +142,7 @@ fn a_password_is_asked_for_and_checked() {
 }
 
 #[test]
-fn strangers_get_tighter_limits() {
+fn unauthenticated_clients_get_tighter_limits() {
     let server = InProcess::start(&[("requirepass", "secret")]);
     for (input, text) in [
         ("*11\r\n", "-ERR Protocol error: unauthenticated multibulk length\r\n"),
@@ -155,7 +155,7 @@ fn strangers_get_tighter_limits() {
 }
 
 #[test]
-fn resp3_is_spoken_after_hello() {
+fn hello_switches_to_resp3() {
     let server = InProcess::start(&[]);
     let mut client = server.connect();
     client.ask("HELLO 4", "-NOPROTO unsupported protocol version\r\n");
@@ -254,7 +254,7 @@ fn a_peer_that_does_not_read_blocks_only_itself() {
 }
 
 #[test]
-fn a_large_value_comes_and_goes_whole() {
+fn a_large_value_round_trips() {
     let server = InProcess::start(&[]);
     let mut client = server.connect();
     let value: String = (0..5_000_000).map(|i| char::from(b'a' + (i % 23) as u8)).collect();

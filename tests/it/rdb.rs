@@ -18,7 +18,7 @@ fn aidb(words: &[&OsStr]) -> (Option<i32>, String) {
 }
 
 #[test]
-fn data_in_memory_survives_an_orderly_end_with_save_points() {
+fn in_memory_data_survives_a_clean_shutdown_with_save_points() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = Process::start(dir.path(), MEMORY);
     let mut client = server.connect();
@@ -38,7 +38,7 @@ fn data_in_memory_survives_an_orderly_end_with_save_points() {
 }
 
 #[test]
-fn a_snapshot_is_plain_where_that_is_set() {
+fn a_snapshot_is_plain_when_so_configured() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = Process::start(dir.path(), MEMORY);
     let mut client = server.connect();
@@ -68,7 +68,7 @@ fn told(client: &mut Raw, field: &str) -> String {
 }
 
 #[test]
-fn data_that_cannot_be_saved_is_kept_and_not_added_to() {
+fn a_failed_save_keeps_the_data_and_refuses_writes() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = Process::start(dir.path(), MEMORY);
     let mut client = server.connect();
@@ -97,7 +97,7 @@ fn data_that_cannot_be_saved_is_kept_and_not_added_to() {
 }
 
 #[test]
-fn what_was_flushed_does_not_come_back() {
+fn flushed_data_does_not_reappear() {
     let dir = tempfile::tempdir().expect("a directory");
     let transaction = [request(&["MULTI"]), request(&["FLUSHALL"]), request(&["EXEC"])].concat();
     let script = request(&["EVAL", "return redis.call('FLUSHALL')", "0"]);
@@ -129,7 +129,7 @@ fn each_changed_element_counts_for_save_points() {
 }
 
 #[test]
-fn a_log_that_is_left_out_is_named() {
+fn an_ignored_log_is_reported() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = Process::start(dir.path(), &["--engine", "memory", "--appendonly", "yes"]);
     server.connect().ask("SET balance 250", "+OK\r\n");
@@ -144,7 +144,7 @@ fn a_log_that_is_left_out_is_named() {
 }
 
 #[test]
-fn a_damaged_file_is_named_and_left_alone() {
+fn a_corrupt_file_is_reported_and_left_alone() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("dump.rdb");
     std::fs::write(&path, b"REDIS0010\x00\x01k\x3f").expect("written");
@@ -156,7 +156,7 @@ fn a_damaged_file_is_named_and_left_alone() {
 }
 
 #[test]
-fn the_tool_brings_files_into_data_on_disk_and_back() {
+fn the_cli_imports_and_exports_rdb_files() {
     let scratch = tempfile::tempdir().expect("a directory");
     let [memory, disk, file] = ["memory", "disk", "out.rdb"].map(|name| scratch.path().join(name));
     std::fs::create_dir(&memory).expect("made");
@@ -179,7 +179,7 @@ fn the_tool_brings_files_into_data_on_disk_and_back() {
 }
 
 #[test]
-fn an_import_fails_unless_it_may_leave_out_what_it_cannot_apply() {
+fn an_import_fails_on_unsupported_data_unless_skipping_is_allowed() {
     let dir = tempfile::tempdir().expect("a directory");
     let log = dir.path().join("appendonlydir");
     let commands: [&[&str]; 3] = [&["SET", "a", "1"], &["TS.ADD", "t", "1", "1"], &["LPUSH", "a", "1"]];

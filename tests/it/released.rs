@@ -119,7 +119,7 @@ mod nodes {
 }
 
 #[test]
-fn a_cursor_starts_where_it_was_told_to() {
+fn a_cursor_starts_at_the_requested_position() {
     use aidb::aof::{Aof, AofConfig, From};
     let dir = tempfile::tempdir().unwrap();
     let (aof, _) = Aof::open(aidb::env::StdEnv, dir.path(), AofConfig::default()).unwrap();

@@ -192,12 +192,12 @@ fn copies_random_commands(engine: &str) {
 }
 
 #[test]
-fn replica_on_disk_has_what_random_commands_leave() {
+fn disk_replica_matches_redis_after_random_commands() {
     copies_random_commands("aidb");
 }
 
 #[test]
-fn replica_in_memory_has_what_random_commands_leave() {
+fn memory_replica_matches_redis_after_random_commands() {
     copies_random_commands("memory");
 }
 
@@ -229,17 +229,17 @@ fn killed_replica_goes_on(flags: &[&str]) {
 }
 
 #[test]
-fn killed_replica_on_disk_goes_on_without_another_copy() {
+fn killed_disk_replica_resumes_without_full_resync() {
     killed_replica_goes_on(&[]);
 }
 
 #[test]
-fn killed_replica_in_memory_goes_on_from_its_append_only_file() {
+fn killed_memory_replica_resumes_from_its_append_only_file() {
     killed_replica_goes_on(LOGGED);
 }
 
 #[test]
-fn replica_refuses_writes_and_tells_its_role() {
+fn replica_refuses_writes_and_reports_its_role() {
     let Some(master) = Redis::start() else { return };
     let replica = InProcess::start(&[]);
     let client = &mut connect(replica.address(), "resp3");

@@ -82,7 +82,7 @@ fn copy_dir(from: &Path, to: &Path) {
 }
 
 #[test]
-fn every_node_takes_every_call() {
+fn every_node_accepts_every_call() {
     let site = Site::new(1);
     std::fs::write(site.path("secret"), SECRET).unwrap();
     let open = |node| site.open(node, site.cluster(node).secret_file(site.path("secret"))).unwrap();
@@ -147,7 +147,7 @@ fn a_call_that_fails_changes_nothing() {
 }
 
 #[test]
-fn the_key_of_a_call_is_forgotten_in_time() {
+fn idempotency_keys_expire() {
     let site = Site::new(3);
     let db = site.open(0, site.alone().remember(Duration::from_millis(100))).unwrap();
     assert_eq!(db.call_once("order", "count", "n").unwrap(), [1]);
@@ -186,7 +186,7 @@ fn wrong_settings_are_refused_at_once() {
 }
 
 #[test]
-fn nodes_with_other_lists_say_so() {
+fn mismatched_member_lists_are_reported() {
     let site = Site::new(5);
     let db = site.open(0, site.cluster(0).timeout(Duration::from_millis(200))).unwrap();
     let other = [1, 0, 2].map(|node| &site.addresses[node]);
@@ -246,7 +246,7 @@ fn a_restored_directory_is_refused() {
 }
 
 #[test]
-fn a_backup_or_a_survivor_founds_a_cluster() {
+fn a_backup_or_a_survivor_bootstraps_a_cluster() {
     let site = Site::new(8);
     let next = Site::new(9);
     let nodes = site.three();
@@ -309,7 +309,7 @@ fn options_are_honoured_or_refused() {
 }
 
 #[test]
-fn a_founder_that_has_lost_its_disk_serves_no_second_map() {
+fn a_bootstrap_node_that_lost_its_disk_serves_no_second_map() {
     let site = Site::new(12);
     let join =
         |node: usize| Cluster::join(&site.addresses[node], &site.addresses[usize::from(node == 0)]).timeout(PATIENCE);
@@ -337,14 +337,14 @@ fn a_founder_that_has_lost_its_disk_serves_no_second_map() {
 }
 
 #[test]
-fn a_node_without_the_map_shows_no_empty_one() {
+fn a_node_without_the_map_does_not_serve_an_empty_one() {
     let site = Site::new(13);
     refused(site.open(0, site.cluster(0)).unwrap().local().get("apple"), ErrorKind::TimedOut, "does not have the data");
     assert_eq!(site.open(1, site.alone()).unwrap().local().get("apple").unwrap(), None);
 }
 
 #[test]
-fn a_backup_removes_no_file_of_another() {
+fn a_backup_removes_no_foreign_file() {
     let site = Site::new(10);
     let db = site.open(0, site.alone()).unwrap();
     let notes = site.path("backup.partial/old/notes");
@@ -374,7 +374,7 @@ impl Drop for ExampleNode {
 
 #[test]
 #[ignore = "needs RELEASED_EXAMPLE, the example `replicated` as the release d9d3cbf builds it"]
-fn nodes_of_an_earlier_release_are_upgraded_one_by_one() {
+fn rolling_upgrade_from_an_earlier_release() {
     let program = std::env::var_os("RELEASED_EXAMPLE").expect("RELEASED_EXAMPLE is set");
     let site = Site::new(14);
     let start = |node: usize| {
@@ -434,7 +434,7 @@ fn a_directory_of_an_earlier_release_keeps_its_keys_and_replies() {
 }
 
 #[test]
-fn the_example_goes_on_after_its_leader_is_killed() {
+fn the_example_continues_after_its_leader_is_killed() {
     let example = Path::new(env!("CARGO_BIN_EXE_aikv")).with_file_name("examples/replicated");
     if !example.exists() {
         return crate::support::skip("only a whole `cargo test` builds the examples");

@@ -89,7 +89,7 @@ fn no_other_engine_hides_restored_data() {
 }
 
 #[test]
-fn a_restore_replaces_its_own_remains_and_nothing_else() {
+fn a_restore_replaces_only_its_own_leftovers() {
     let site = Site::new();
     site.run("", "INCR n;BACKUP");
     site.lose_volume();
@@ -108,7 +108,7 @@ fn a_restore_replaces_its_own_remains_and_nothing_else() {
 }
 
 #[test]
-fn an_empty_server_restores_itself_again_and_again() {
+fn an_empty_server_restores_itself_repeatedly() {
     for engine in ["aidb", "memory --appendonly yes", "memory --save 900 1"] {
         let site = Site::new();
         let flags = &format!("{IF_EMPTY} --backup-keep 1 --engine {engine}");
@@ -134,7 +134,7 @@ fn a_server_without_files_starts_from_its_newest_backup_or_not_at_all() {
 }
 
 #[test]
-fn the_backup_of_a_successor_is_not_taken_for_the_lost_data() {
+fn the_backup_of_a_successor_is_not_mistaken_for_the_lost_data() {
     let site = Site::new();
     for requests in ["MSET a 1 b 2;BACKUP", "SET c 3;BACKUP"] {
         site.run("", requests);
@@ -146,7 +146,7 @@ fn the_backup_of_a_successor_is_not_taken_for_the_lost_data() {
 }
 
 #[test]
-fn neither_saved_rules_nor_a_backup_bring_a_former_password_back() {
+fn neither_saved_rules_nor_a_backup_restore_an_old_password() {
     let site = Site::new();
     site.write("data/rules", "");
     let flags = &format!("{IF_EMPTY} --aclfile rules --requirepass-file {}", site.write("password", "old"));

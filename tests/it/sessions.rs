@@ -38,7 +38,7 @@ fn a_transaction_is_executed_at_once_with_session_commands_in_between() {
 }
 
 #[test]
-fn a_watched_key_that_changes_ends_the_transaction() {
+fn changing_a_watched_key_aborts_the_transaction() {
     let server = InProcess::start(&[]);
     let mut client = server.connect();
     let mut other = server.connect();
@@ -72,7 +72,7 @@ fn a_watched_key_that_changes_ends_the_transaction() {
 }
 
 #[test]
-fn a_watched_key_that_is_swapped_in_and_out_again_ends_the_transaction() {
+fn swapping_a_watched_key_in_and_out_aborts_the_transaction() {
     let server = InProcess::start(&[]);
     let mut client = server.connect();
     let mut other = server.connect();
@@ -95,7 +95,7 @@ fn array(parts: &[&str]) -> String {
 }
 
 #[test]
-fn messages_reach_who_listens_in_the_order_they_were_sent() {
+fn subscribers_receive_messages_in_publish_order() {
     let server = InProcess::start(&[("notify-keyspace-events", "KEA")]);
     let mut listener = server.connect();
     let mut modern = server.connect();
@@ -151,7 +151,7 @@ fn a_long_pipeline_may_be_written_before_the_first_reply_is_read() {
 }
 
 #[test]
-fn who_writes_on_and_never_reads_is_closed_at_the_limit() {
+fn a_client_that_never_reads_is_closed_at_the_limit() {
     let server = InProcess::start(&[("client-query-buffer-limit", "1mb")]);
     let mut client = server.connect();
     client.send(request(&["SET", "k", &"x".repeat(100_000)]));
@@ -163,7 +163,7 @@ fn who_writes_on_and_never_reads_is_closed_at_the_limit() {
 }
 
 #[test]
-fn an_end_of_input_lets_the_replies_leave() {
+fn pending_replies_are_sent_after_end_of_input() {
     let server = InProcess::start(&[]);
     let mut client: Raw = server.connect();
     client.send("PING\r\nECHO last\r\n");
@@ -172,7 +172,7 @@ fn an_end_of_input_lets_the_replies_leave() {
 }
 
 #[test]
-fn statistics_count_calls_errors_hits_and_begin_again_when_told() {
+fn statistics_count_calls_errors_and_hits_and_can_be_reset() {
     let server = InProcess::start(&[]);
     let mut client = server.connect();
     client.send("SET k 1\r\nGET k\r\nGET none\r\nINCRBY k text\r\nNOSUCH\r\n");
@@ -200,7 +200,7 @@ fn statistics_count_calls_errors_hits_and_begin_again_when_told() {
 }
 
 #[test]
-fn who_waits_first_is_served_first_and_nobody_else_sees_the_element() {
+fn blocked_clients_are_served_atomically_in_fifo_order() {
     let server = InProcess::start(&[]);
     let mut client = server.connect();
     let mut waiting = Vec::new();
@@ -224,7 +224,7 @@ fn who_waits_first_is_served_first_and_nobody_else_sees_the_element() {
 }
 
 #[test]
-fn waiting_ends_by_time_by_word_and_when_the_client_goes() {
+fn blocking_ends_on_timeout_unblock_or_disconnect() {
     let server = InProcess::start(&[]);
     let mut client = server.connect();
     let mut waiter = server.connect();
@@ -270,7 +270,7 @@ fn an_element_passes_through_a_chain_of_moves_at_once() {
 }
 
 #[test]
-fn writers_wait_out_a_pause_and_go_on_where_they_were() {
+fn writers_resume_after_a_pause() {
     let server = InProcess::start(&[]);
     let mut client = server.connect();
     let mut other = server.connect();
@@ -291,7 +291,7 @@ fn writers_wait_out_a_pause_and_go_on_where_they_were() {
 }
 
 #[test]
-fn commands_are_shown_to_those_who_look() {
+fn commands_are_visible_to_observers() {
     let server = InProcess::start(&[("slowlog-log-slower-than", "0")]);
     let mut client = server.connect();
     let mut monitor = server.connect();
@@ -315,7 +315,7 @@ fn commands_are_shown_to_those_who_look() {
 }
 
 #[test]
-fn a_client_without_replies_monitors_once_it_wants_them() {
+fn monitor_output_starts_once_replies_are_enabled() {
     let server = InProcess::start(&[]);
     let mut client = server.connect();
     let mut monitor = server.connect();
@@ -331,7 +331,7 @@ fn a_client_without_replies_monitors_once_it_wants_them() {
 
 /// Two clients write one key at once.
 #[test]
-fn the_last_event_of_a_key_tells_whether_it_exists() {
+fn the_last_event_of_a_key_reports_whether_it_exists() {
     let server = InProcess::start(&[("notify-keyspace-events", "Kg$")]);
     let mut listener = server.connect();
     let mut client = server.connect();
@@ -366,7 +366,7 @@ fn the_last_event_of_a_key_tells_whether_it_exists() {
 }
 
 #[test]
-fn who_waits_for_a_stream_gets_what_comes_behind_its_id() {
+fn a_blocked_stream_reader_gets_entries_after_its_id() {
     let server = InProcess::start(&[]);
     let mut client = server.connect();
     let mut waiter = server.connect();
@@ -387,7 +387,7 @@ fn who_waits_for_a_stream_gets_what_comes_behind_its_id() {
 }
 
 #[test]
-fn consumers_that_wait_are_served_in_turn_and_told_when_their_group_is_gone() {
+fn blocked_consumers_are_served_in_turn_and_notified_of_group_deletion() {
     let server = InProcess::start(&[]);
     let mut client = server.connect();
     client.ask("XGROUP CREATE s g 0 MKSTREAM", "+OK\r\n");
@@ -494,7 +494,7 @@ fn a_blocked_consumer_claims_entries_that_become_idle_or_are_returned() {
 }
 
 #[test]
-fn who_waits_to_be_told_something_is_not_idle() {
+fn a_waiting_client_is_not_idle() {
     let server = InProcess::start(&[("timeout", "1")]);
     let mut idle = server.connect();
     let mut waits = server.connect();
@@ -516,7 +516,7 @@ fn who_waits_to_be_told_something_is_not_idle() {
 }
 
 #[test]
-fn who_wants_no_reply_gets_none_from_a_key_either() {
+fn reply_off_also_suppresses_blocking_replies() {
     let server = InProcess::start(&[]);
     let mut client = server.connect();
     let mut waiter = server.connect();
@@ -531,7 +531,7 @@ fn who_wants_no_reply_gets_none_from_a_key_either() {
 }
 
 #[test]
-fn operators_see_what_scripts_call_and_who_has_waited() {
+fn operators_see_script_calls_and_blocked_commands() {
     let server = InProcess::start(&[("slowlog-log-slower-than", "0"), ("slowlog-max-len", "100000")]);
     let mut client = server.connect();
     let mut waiter = server.connect();
@@ -558,7 +558,7 @@ fn operators_see_what_scripts_call_and_who_has_waited() {
 }
 
 #[test]
-fn memory_is_missed_where_a_command_is_queued() {
+fn out_of_memory_is_reported_when_a_command_is_queued() {
     let server = InProcess::start(&[]);
     let mut client = server.connect();
     let mut other = server.connect();
@@ -573,7 +573,7 @@ fn memory_is_missed_where_a_command_is_queued() {
 }
 
 #[test]
-fn data_stands_still_during_a_pause() {
+fn data_does_not_change_during_a_pause() {
     let server = InProcess::start(&[]);
     let mut client = server.connect();
     let mut waiter = server.connect();
@@ -592,7 +592,7 @@ fn data_stands_still_during_a_pause() {
 }
 
 #[test]
-fn a_move_that_cannot_be_made_ends_the_waiting() {
+fn a_failed_move_unblocks_the_client() {
     let server = InProcess::start(&[]);
     let mut client = server.connect();
     let mut waiter = server.connect();
@@ -608,7 +608,7 @@ fn a_move_that_cannot_be_made_ends_the_waiting() {
 }
 
 #[test]
-fn a_server_without_replicas_says_who_it_is() {
+fn a_server_without_replicas_reports_its_role() {
     let server = InProcess::start(&[]);
     let mut client = server.connect();
     client.ask("ROLE", "*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n");

@@ -56,7 +56,7 @@ impl Fixture {
 }
 
 #[test]
-fn a_server_in_the_background_is_there_when_its_start_returns() {
+fn a_daemonized_server_is_ready_when_its_parent_exits() {
     let fixture = Fixture::new("daemonize yes\nsave 900 1\nhz 50\nrename-command FLUSHALL \"\"\n");
     let Output { status, stdout, .. } = fixture.command().output().expect("aikv runs");
     let told = String::from_utf8(stdout).expect("text");
@@ -86,7 +86,7 @@ fn a_server_in_the_background_is_there_when_its_start_returns() {
 }
 
 #[test]
-fn a_supervisor_is_told_when_it_serves_and_when_it_ends() {
+fn the_supervisor_is_notified_of_readiness_and_shutdown() {
     let fixture = Fixture::new("supervised systemd\ndaemonize yes\n");
     let supervisor = UnixDatagram::bind(fixture.path("notify")).expect("a socket");
     supervisor.set_read_timeout(Some(Duration::from_secs(20))).expect("a timeout");
@@ -120,13 +120,13 @@ fn the_socket_gets_its_group() {
 }
 
 #[test]
-fn without_a_file_there_is_nothing_to_write_to() {
+fn config_rewrite_needs_a_config_file() {
     let server = crate::support::InProcess::start(&[]);
     server.connect().ask("CONFIG REWRITE", "-ERR The server is running without a config file\r\n");
 }
 
 #[test]
-fn it_listens_where_it_is_told_and_keeps_its_connections() {
+fn rebinding_keeps_existing_connections() {
     let server = InProcess::start(&[]);
     let mut client = server.connect();
     let old = server.address();
@@ -150,7 +150,7 @@ fn it_listens_where_it_is_told_and_keeps_its_connections() {
 }
 
 #[test]
-fn the_client_with_the_largest_buffers_goes_first() {
+fn the_client_with_the_largest_buffers_is_evicted_first() {
     let server = InProcess::start(&[("maxmemory-clients", "300kb")]);
     let mut small = server.connect();
     let mut large = server.connect();

@@ -201,7 +201,7 @@ fn certificates_of_version_1_are_served() {
 }
 
 #[test]
-fn the_file_of_the_cas_completes_the_chain() {
+fn the_ca_file_completes_the_chain() {
     let Some(files) = Files::new() else { return };
     files.certificate("upper", "ca", &authority("upper"));
     files.certificate("lower", "upper", &authority("lower"));
@@ -230,7 +230,7 @@ fn one_self_signed_certificate_serves_clients_and_replicas() {
 }
 
 #[test]
-fn a_client_without_tls_is_told() {
+fn a_plaintext_client_gets_an_error() {
     let Some(files) = Files::new() else { return };
     let (_server, tls) = files.serve(&[]);
     for request in ["PING\r\n", "*1\r\n$4\r\nPING\r\n"] {
@@ -241,7 +241,7 @@ fn a_client_without_tls_is_told() {
 }
 
 #[test]
-fn renewed_files_come_into_use() {
+fn renewed_certificates_are_reloaded() {
     let Some(files) = Files::new() else { return };
     let (server, tls) = files.serve(&[("tls-auto-reload-interval", "0"), ("tls-auth-clients", "no")]);
     let mut admin = server.connect();
@@ -292,7 +292,7 @@ fn the_port_opens_and_closes_while_the_server_runs() {
 }
 
 #[test]
-fn files_that_cannot_work_are_refused_with_the_way_out() {
+fn unusable_files_are_refused_with_a_remedy() {
     let Some(files) = Files::new() else { return };
     let mut expired = leaf("expired", 0);
     expired.not_after -= DAY;

@@ -27,7 +27,7 @@ fn id(client: &mut Raw) -> String {
 }
 
 #[test]
-fn a_client_hears_once_of_what_it_has_read() {
+fn a_read_key_is_invalidated_once() {
     let server = InProcess::start(&[]);
     let mut reader = connect(&server);
     let mut writer = connect(&server);
@@ -54,7 +54,7 @@ fn a_client_hears_once_of_what_it_has_read() {
 }
 
 #[test]
-fn what_expires_has_changed() {
+fn expiry_invalidates_a_key() {
     let server = InProcess::start(&[]);
     // If the value has expired before it is read, the next one lives twice as long.
     let read = (0..16).find_map(|attempt| {
@@ -90,7 +90,7 @@ fn prefixes_options_and_own_changes() {
 }
 
 #[test]
-fn another_connection_is_told_by_a_message() {
+fn invalidations_can_be_redirected_to_another_connection() {
     let server = InProcess::start(&[]);
     let mut reader = server.connect();
     let mut listener = server.connect();
@@ -123,7 +123,7 @@ fn another_connection_is_told_by_a_message() {
 
 /// Readers cache values until they are invalidated. Once no client writes, no cache has an old value.
 #[test]
-fn nobody_keeps_what_has_changed() {
+fn no_client_keeps_a_stale_value() {
     const ROUNDS: usize = 2000;
     let server = InProcess::start(&[]);
     let mut writer = server.connect();
@@ -160,7 +160,7 @@ fn nobody_keeps_what_has_changed() {
 }
 
 #[test]
-fn who_waited_for_a_key_hears_of_its_next_change() {
+fn a_key_read_by_a_blocking_command_is_tracked() {
     let server = InProcess::start(&[]);
     let mut reader = connect(&server);
     let mut writer = server.connect();

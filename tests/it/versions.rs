@@ -36,7 +36,7 @@ fn a_command_that_needs_a_later_release_names_the_setting() {
 }
 
 #[test]
-fn no_write_is_logged_that_the_former_release_cannot_apply() {
+fn no_write_is_logged_that_the_previous_release_cannot_apply() {
     let dir = tempfile::tempdir().unwrap();
     let server = Process::start(dir.path(), &[&AS_0_1_1[..], &["--engine", "memory"]].concat());
     let mut client = server.connect();
@@ -79,7 +79,7 @@ fn only_a_server_without_the_setting_marks_its_directory() {
 }
 
 #[test]
-fn data_without_its_mark_opens_on_a_full_disk() {
+fn data_without_a_format_marker_opens_on_a_full_disk() {
     let dir = tempfile::tempdir().unwrap();
     let server = Process::start(dir.path(), &AS_0_1_1);
     server.connect().ask("BF.ADD filter item", ":1\r\n");

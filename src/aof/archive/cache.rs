@@ -7,7 +7,7 @@
 //! reader stay valid after an eviction.
 //!
 //! **Invariants:** the counted bytes are the sum of the blocks' sizes, and at most the limit. A block's content never
-//! changes. **Checked by** `the_longest_unused_goes_and_those_of_readers_last`.
+//! changes. **Checked by** `eviction_is_lru_and_takes_blocks_of_active_readers_last`.
 
 use crate::env::{Env, Mutex};
 use bytes::Bytes;
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_unused_goes_and_those_of_readers_last() {
+    fn eviction_is_lru_and_takes_blocks_of_active_readers_last() {
         let cache = BlockCache::<StdEnv>::new(399);
         for number in 0..3 {
             cache.put(1, number, block(number as u8), &|_| false);

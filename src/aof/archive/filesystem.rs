@@ -12,8 +12,8 @@
 //! first use. The root is created only when the archive is opened, so an unmounted root is not recreated by accident.
 //!
 //! **Invariants:** every object is complete and was synced. No object is changed, and nothing outside the root is
-//! touched. **Checked by** `a_crash_anywhere_leaves_the_whole_object_or_none_and_no_litter`,
-//! `objects_are_put_once_read_by_range_listed_and_deleted` and `keys_that_reach_elsewhere_are_refused`.
+//! touched. **Checked by** `puts_are_crash_atomic_and_leave_no_temporary_files`,
+//! `objects_are_put_once_read_by_range_listed_and_deleted` and `keys_that_escape_the_directory_are_refused`.
 
 use super::{ArchiveId, ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
 use crate::base::{Error, Result};
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn while_its_disk_is_not_mounted_nothing_is_put_and_afterwards_it_is_the_same() {
+    fn puts_fail_while_the_disk_is_unmounted_and_resume_afterwards() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("archive");
         let away = dir.path().join("away");
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_reach_elsewhere_are_refused() {
+    fn keys_that_escape_the_directory_are_refused() {
         let archive = open(&TestEnv::default());
         for key in ["", "/a", "a/", "a//b", "..", "a/../b", "a/.b", ".", "A", "a b", "a\\b", &"a".repeat(1025)] {
             assert_eq!(*archive.put_new(key, &b"x".as_slice()).unwrap_err().kind(), ErrorKind::InvalidArgument);
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_anywhere_leaves_the_whole_object_or_none_and_no_litter() {
+    fn puts_are_crash_atomic_and_leave_no_temporary_files() {
         let bytes = object(3);
         for crash in 0.. {
             let env = TestEnv::default();

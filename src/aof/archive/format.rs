@@ -567,7 +567,7 @@ mod tests {
     }
 
     #[test]
-    fn indexes_that_lie_are_refused() {
+    fn inconsistent_indexes_are_refused() {
         let header = ObjectHeader { image_bytes: BLOCK_BYTES as u64 + 5000, ..example() };
         let index = |entries: &[(u32, bool)]| {
             let mut index = Vec::new();
@@ -632,7 +632,7 @@ mod tests {
         }
 
         #[test]
-        fn parts_round_trip_and_one_flipped_bit_is_noticed(
+        fn parts_round_trip_and_one_flipped_bit_is_detected(
             log_id: [u8; 16], salt: [u8; 16], numbers: [u64; 3], key in (1u32.., any::<[u8; 8]>()), zstd: bool,
             image_bytes in 4096..u64::MAX / 2, records: u64, index_offset in 128..u64::MAX / 2, words: (u32, u32), bit: usize,
         ) {

@@ -30,7 +30,7 @@ fn tries(store: &mut Store) -> Vec<Error> {
 }
 
 #[test]
-fn an_archive_that_is_not_mounted_is_named_once_and_gets_nothing() {
+fn an_unmounted_archive_is_reported_once_and_not_written() {
     let (env, storage) = mounted("disk");
     let mut store = archived(&env, &storage);
     storage.set_identity("the directory below");
@@ -60,7 +60,7 @@ fn an_archive_that_is_not_mounted_is_named_once_and_gets_nothing() {
 }
 
 #[test]
-fn the_first_archive_is_known_before_anything_is_in_it() {
+fn the_first_archive_is_recorded_while_still_empty() {
     let (env, storage) = mounted("disk");
     let mut store = open(&env, &storage).unwrap();
     storage.set_identity("the directory below");
@@ -76,7 +76,7 @@ fn the_first_archive_is_known_before_anything_is_in_it() {
 }
 
 #[test]
-fn an_archive_that_has_the_segments_is_the_one_whatever_it_says() {
+fn an_archive_with_the_segments_is_accepted_despite_its_identity() {
     for known in [false, true] {
         // The archive of an older release, which stored no id, or an archive that was moved.
         let (env, storage) = if known { mounted("disk") } else { new() };

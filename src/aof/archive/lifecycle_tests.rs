@@ -226,7 +226,7 @@ fn encrypted_objects_are_read_with_the_key_and_not_without() {
 }
 
 #[test]
-fn every_mishap_of_a_put_is_overcome_and_leaves_nothing_behind() {
+fn every_put_failure_is_recovered_without_leaks() {
     use Mishap::*;
     for mishap in [Refused, ReplyLost, Late(0), Late(1), Late(7), Late(30), ExistsNot, ExistsOther, Damaged, Forgotten]
     {
@@ -256,7 +256,7 @@ fn every_mishap_of_a_put_is_overcome_and_leaves_nothing_behind() {
 }
 
 #[test]
-fn an_archive_that_is_away_is_asked_more_and_more_rarely_and_reported() {
+fn an_unavailable_archive_is_reported_and_retried_with_backoff() {
     let (env, storage) = new();
     let mut store = open(&env, &storage).unwrap();
     store.append(12).unwrap();
@@ -415,7 +415,7 @@ fn a_truncation_leaves_no_hole_between_the_archive_and_the_disk() {
 }
 
 #[test]
-fn a_truncation_that_was_cut_off_is_finished() {
+fn an_interrupted_truncation_is_completed() {
     let (env, storage) = new();
     let store = open(&env, &storage).unwrap();
     store.append(22).unwrap();
@@ -427,7 +427,7 @@ fn a_truncation_that_was_cut_off_is_finished() {
 }
 
 #[test]
-fn missing_or_damaged_objects_are_named_and_nothing_else_is_lost() {
+fn missing_or_corrupt_objects_are_reported_and_nothing_else_is_lost() {
     let (env, storage) = new();
     drop(archived(&env, &storage));
     let keys = storage.keys();
@@ -499,7 +499,7 @@ fn a_lost_manifest_is_rebuilt_from_both_sides() {
 }
 
 #[test]
-fn rebuilding_takes_a_whole_object_of_several_and_names_what_is_behind_a_gap() {
+fn rebuild_picks_an_intact_object_and_reports_gaps() {
     let (env, storage) = new();
     drop(archived(&env, &storage));
     env.lose_power();
@@ -524,7 +524,7 @@ fn rebuilding_takes_a_whole_object_of_several_and_names_what_is_behind_a_gap() {
 }
 
 #[test]
-fn missing_local_files_are_read_remotely_or_named() {
+fn missing_local_files_are_read_remotely_or_reported() {
     // The oldest segment is archived but also local.
     let (env, storage) = new();
     drop(archived(&env, &storage));
@@ -559,7 +559,7 @@ fn missing_local_files_are_read_remotely_or_named() {
 }
 
 #[test]
-fn segments_that_neither_side_has_are_named() {
+fn segments_that_neither_side_has_are_reported() {
     let (env, storage) = new();
     let store = open(&env, &storage).unwrap();
     store.append(42).unwrap();
@@ -599,7 +599,7 @@ fn segments_that_neither_side_has_are_named() {
 }
 
 #[test]
-fn an_object_whose_commit_was_lost_to_damage_is_adopted() {
+fn an_object_whose_commit_was_lost_to_corruption_is_adopted() {
     let (env, storage) = new();
     let mut store = open(&env, &storage).unwrap();
     store.append(12).unwrap();
@@ -623,7 +623,7 @@ fn an_object_whose_commit_was_lost_to_damage_is_adopted() {
 }
 
 #[test]
-fn a_lost_entry_of_a_segment_without_records_is_named() {
+fn a_lost_entry_of_a_segment_without_records_is_reported() {
     rule("aof_empty_gap_ignored", |env, storage| {
         let mut store = open(env, storage).unwrap();
         store.append(1).unwrap();
@@ -721,7 +721,7 @@ fn planted_bug_deletes_what_is_being_read() {
 }
 
 #[test]
-fn attempts_under_way_at_a_crash_are_given_up() {
+fn uploads_in_flight_at_a_crash_are_abandoned() {
     let (env, storage) = new();
     let mut store = open(&env, &storage).unwrap();
     store.append(12).unwrap();

@@ -131,7 +131,7 @@ fn damage<T>(result: Result<T>) -> u64 {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn images_come_back_from_every_combination() {
+fn images_round_trip_with_all_options() {
     let env = TestEnv::default();
     for bytes in [
         HEADER_BYTES,
@@ -165,7 +165,7 @@ fn images_come_back_from_every_combination() {
 
 #[cfg(feature = "zstd")]
 #[test]
-fn compression_saves_and_leaves_raw_what_it_cannot() {
+fn compression_saves_space_and_stores_incompressible_blocks_raw() {
     let env = TestEnv::default();
     let image = image(4 * 50_000);
     let plain = put(&env, &image, None, None).1.len();
@@ -181,7 +181,7 @@ fn spec() -> ObjectSpec<'static> {
 }
 
 #[test]
-fn no_two_objects_share_a_key_and_none_shows_its_image() {
+fn objects_have_distinct_keys_and_leak_no_plaintext() {
     let env = TestEnv::default();
     let image = image(BLOCK_BYTES);
     let first = put(&env, &image, None, Some(&ring())).1;
@@ -193,7 +193,7 @@ fn no_two_objects_share_a_key_and_none_shows_its_image() {
 }
 
 #[test]
-fn any_flipped_byte_is_named() {
+fn any_flipped_byte_is_reported() {
     let env = TestEnv::default();
     let image = image(BLOCK_BYTES + 5000);
     for (level, keys) in ways() {
@@ -221,7 +221,7 @@ fn any_flipped_byte_is_named() {
 }
 
 #[test]
-fn cut_grown_and_foreign_objects_are_named() {
+fn truncated_extended_and_foreign_objects_are_reported() {
     let env = TestEnv::default();
     let image = image(BLOCK_BYTES + 5000);
     for (level, keys) in ways() {
@@ -251,7 +251,7 @@ fn cut_grown_and_foreign_objects_are_named() {
 }
 
 #[test]
-fn missing_and_wrong_keys_are_told_from_damage() {
+fn missing_and_wrong_keys_are_distinguished_from_corruption() {
     let env = TestEnv::default();
     let (_, object) = put(&env, &image(9000), Some(3), Some(&ring()));
     let wrong = KeyRing::new(5, [(5, [6; 32])]).unwrap();
@@ -270,7 +270,7 @@ fn missing_and_wrong_keys_are_told_from_damage() {
 }
 
 #[test]
-fn an_object_that_was_made_up_fails_its_seal_or_its_tags() {
+fn a_forged_object_fails_authentication() {
     let env = TestEnv::default();
     let image = image(BLOCK_BYTES + 5000);
     let (_, object) = put(&env, &image, None, Some(&ring()));

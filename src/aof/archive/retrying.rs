@@ -105,7 +105,7 @@ mod tests {
     use std::cell::Cell;
 
     #[test]
-    fn only_a_passing_failure_is_repeated_and_only_while_the_caller_waits() {
+    fn only_transient_failures_are_retried_and_only_while_the_caller_waits() {
         for (retryable, gives_up, expected) in [(true, false, 2), (true, true, 1), (false, false, 1)] {
             let env = TestEnv::default();
             let calls = Cell::new(0);

@@ -152,7 +152,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: scaled(4, 150) as u32, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_start_shows_what_the_model_shows(ops in prop::collection::vec(op(), 1..60)) {
+    fn every_start_position_matches_the_model(ops in prop::collection::vec(op(), 1..60)) {
         let mut model = Model::new();
         let mut wall = 1000;
         for (at, op) in ops.iter().enumerate() {
@@ -189,7 +189,7 @@ proptest! {
     }
 
     #[test]
-    fn ends_are_those_of_the_model(
+    fn end_positions_match_the_model(
         (start, taken) in (0..80u64).prop_flat_map(|start| (Just(start), 0..=start as usize)),
         id in 0..85u64,
         ts in 1000..1100u64,
@@ -227,7 +227,7 @@ proptest! {
 }
 
 #[test]
-fn a_cursor_goes_on_where_it_ended_across_rolls_and_seeks_again() {
+fn a_cursor_continues_where_it_ended_across_rolls_and_seeks_again() {
     let mut model = Model::new();
     let mut cursor = model.cursor(CursorStart::First);
     assert!(cursor.next_ref().is_none());
@@ -250,7 +250,7 @@ fn a_cursor_goes_on_where_it_ended_across_rolls_and_seeks_again() {
 }
 
 #[test]
-fn a_cursor_in_a_segment_that_is_gone_with_the_next_says_so() {
+fn a_cursor_reports_that_its_segment_and_the_next_were_dropped() {
     let mut model = Model::new();
     model.append(0, &[vec![0; 10]]);
     model.sync();
@@ -327,7 +327,7 @@ impl SegmentChain<TestEnv> for TruncatedAt {
 }
 
 #[test]
-fn what_is_dropped_under_the_look_is_truncated_and_never_the_end() {
+fn a_segment_dropped_during_a_seek_reports_truncation_not_end_of_log() {
     for at in 0..60 {
         for from in [CursorStart::First, CursorStart::Id(2), CursorStart::Time(1001), CursorStart::TailMinus(20)] {
             let mut model = Model::new();
@@ -375,7 +375,7 @@ fn a_segment_that_ends_and_is_dropped_under_a_cursor_is_read_to_its_end_or_trunc
 }
 
 #[test]
-fn dropped_segments_without_records_are_passed_over() {
+fn dropped_segments_without_records_are_skipped() {
     let mut model = Model::new();
     model.append(0, &[b"one".to_vec()]);
     model.sync();
@@ -439,7 +439,7 @@ fn a_cursor_that_waits_for_a_time_ignores_the_truncation_of_earlier_records() {
 }
 
 #[test]
-fn what_is_durable_was_written_though_the_next_segment_did_not_come() {
+fn durable_records_count_as_written_after_a_failed_roll() {
     for operations in 0.. {
         let mut model = Model::new();
         model.append(0, &[vec![1; 100]]);
@@ -456,7 +456,7 @@ fn what_is_durable_was_written_though_the_next_segment_did_not_come() {
 }
 
 #[test]
-fn a_segment_that_has_left_the_disk_is_gone_for_cursors_though_the_directory_could_not_be_synced() {
+fn a_removed_segment_is_gone_for_cursors_even_if_the_directory_sync_fails() {
     let mut model = Model::new();
     for round in 0..40u8 {
         model.append(0, &[vec![round; 1000]]);
@@ -500,7 +500,7 @@ fn a_cursor_keeps_its_segment_when_it_is_truncated_and_then_says_what_is_gone() 
 }
 
 #[test]
-fn damage_is_named_and_ends_the_cursor() {
+fn corruption_is_reported_and_ends_the_cursor() {
     let mut model = Model::new();
     model.append(0, &[vec![1; 100]]);
     model.sync();
@@ -588,7 +588,7 @@ fn a_following_cursor_fails_with_the_log_and_waiting_can_be_limited() {
 }
 
 #[test]
-fn records_that_a_failed_sync_has_taken_are_no_damage() {
+fn records_lost_to_a_failed_sync_are_not_corruption() {
     let mut model = Model::new();
     model.append(0, &[b"durable".to_vec()]);
     model.sync();

@@ -298,7 +298,7 @@ mod tests {
         }
 
         #[test]
-        fn a_state_is_made_of_its_edits(edits in proptest::collection::vec(edits(), 0..20)) {
+        fn a_state_is_rebuilt_from_its_edits(edits in proptest::collection::vec(edits(), 0..20)) {
             let mut state = ManifestState::default();
             for edit in &edits {
                 let _ = state.apply(edit);

@@ -86,7 +86,7 @@ fn commits_survive_power_losses_one_by_one() {
 }
 
 #[test]
-fn a_commit_changes_the_state_in_place_and_leaves_what_somebody_keeps() {
+fn a_commit_updates_in_place_without_changing_held_snapshots() {
     let env = TestEnv::default();
     let manifest = create(&env);
     let states = states();
@@ -125,7 +125,7 @@ fn checking_edits_leaves_the_state_as_it_was() {
 }
 
 #[test]
-fn every_crash_leaves_the_commits_before_it_and_perhaps_the_one_under_way() {
+fn a_crash_keeps_earlier_commits_and_possibly_the_one_in_flight() {
     for power in [false, true] {
         for crash in 0.. {
             let env = TestEnv::default();
@@ -202,7 +202,7 @@ fn a_crash_while_the_state_is_rewritten_loses_nothing() {
 }
 
 #[test]
-fn damage_says_the_way_out() {
+fn corruption_errors_include_the_remedy() {
     let env = TestEnv::default();
     let manifest = create(&env);
     for edits in commits() {
@@ -231,7 +231,7 @@ fn damage_says_the_way_out() {
 }
 
 #[test]
-fn a_torn_commit_does_not_count_and_a_log_without_a_state_is_damaged() {
+fn a_torn_commit_does_not_count_and_a_log_without_a_state_is_corrupt() {
     let env = TestEnv::default();
     let manifest = create(&env);
     manifest.commit(&commits()[0]).unwrap();
@@ -274,7 +274,7 @@ fn an_unknown_outcome_poisons_and_a_full_disk_does_not_prevent_opening() {
 }
 
 #[test]
-fn a_commit_that_is_not_synced_is_noticed() {
+fn a_commit_that_is_not_synced_is_detected() {
     let env = TestEnv::default();
     let manifest = create(&env);
     env.plant("aof_manifest_not_synced");

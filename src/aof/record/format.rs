@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn worked_example_is_what_the_text_shows() {
+    fn worked_example_matches_the_documentation() {
         let bytes = encode(&[b"hi".to_vec(), Vec::new(), b"log".to_vec()]);
         assert_eq!(bytes, [2, 0x68, 0x69, 0, 3, 0x6c, 0x6f, 0x67]);
     }

@@ -12,8 +12,8 @@
 //! - Once the clock is set, a time before 2020 means that the clock was not set at the append. Such records from before
 //!   the last open count as old as the first later records with a correct time.
 //!
-//! **Checked by** `a_leap_ahead_makes_no_record_older`, `retention_by_age_does_not_follow_a_clock_that_steps_back`,
-//! `a_record_of_the_future_ages_with_the_log` and `records_expire_although_the_clock_was_not_set_at_the_open`.
+//! **Checked by** `a_forward_clock_jump_ages_no_record`, `retention_by_age_does_not_follow_a_clock_that_steps_back`,
+//! `a_future_dated_record_ages_with_the_log` and `records_expire_although_the_clock_was_not_set_at_the_open`.
 //!
 //! **Limit:** jumps are forgotten when the store is closed.
 
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leap_ahead_makes_no_record_older() {
+    fn a_forward_clock_jump_ages_no_record() {
         let mut ages = Ages::default();
         look(&mut ages, 10 * SECOND, 10);
         let set = look(&mut ages, NOW, 12);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_the_future_ages_with_the_log() {
+    fn a_future_dated_record_ages_with_the_log() {
         let ages = Ages::default();
         let ahead = NOW + 10 * YEAR;
         let now = |passed| Times { wall: NOW, log: ahead + passed };
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn many_leaps_take_little_memory() {
+    fn many_clock_jumps_use_little_memory() {
         let mut ages = Ages::default();
         for year in 0..100 {
             look(&mut ages, NOW + year * YEAR, year);

@@ -113,7 +113,7 @@ fn a_failed_upload_fails_no_append() {
 }
 
 #[test]
-fn appends_wait_for_the_archive_when_they_are_told_to() {
+fn appends_wait_for_the_archive_when_configured() {
     let dir = tempfile::tempdir().unwrap();
     let config = AofConfig {
         unarchived_segments_max: 1,

@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_field_is_named() {
+    fn bad_field_is_reported() {
         type Change = fn(&mut AofConfig);
         let cases: [(&str, Change); 15] = [
             ("segment_bytes", |config| config.segment_bytes = 4096),

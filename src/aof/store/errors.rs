@@ -90,7 +90,7 @@ mod tests {
     use crate::env::StdEnv;
 
     #[test]
-    fn each_error_is_told_once_and_the_latest_are_kept() {
+    fn each_error_is_reported_once_and_the_latest_are_kept() {
         let errors = Errors::<StdEnv>::default();
         assert!(!errors.any_untold() && errors.take().is_none());
         for number in 0..100 {

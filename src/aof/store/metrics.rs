@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_are_exact_by_a_clock_moved_by_hand() {
+    fn counters_are_exact_under_a_manual_clock() {
         let env = TestEnv::default();
         let aof = store(&env);
         // Records of 63 bytes, each with its length byte, share a frame if they are flushed together.
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn prometheus_text_is_valid_and_says_the_same() {
+    fn prometheus_text_is_valid_and_matches_the_counters() {
         let env = TestEnv::default();
         let aof = store(&env);
         for _ in 0..200 {

@@ -121,7 +121,7 @@ mod tests {
     use parking_lot::Mutex;
 
     #[test]
-    fn what_is_truncated_is_not_shown_and_followers_end_with_the_last_handle() {
+    fn truncated_records_are_hidden_and_followers_end_with_the_last_handle() {
         let dir = tempfile::tempdir().unwrap();
         let (aof, _) = Aof::open(StdEnv, dir.path(), AofConfig::default()).unwrap();
         for number in 0..10u8 {
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_beside_the_writer_shows_the_same_and_both_verify() {
+    fn a_concurrent_reader_matches_the_writer_and_both_verify() {
         let dir = tempfile::tempdir().unwrap();
         let config = AofConfig { segment_bytes: 8192, ..AofConfig::default() };
         let (aof, _) = Aof::open(StdEnv, dir.path(), config.clone()).unwrap();

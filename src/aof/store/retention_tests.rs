@@ -137,7 +137,7 @@ fn retention_by_bytes_keeps_at_least_that_much() {
 }
 
 #[test]
-fn retention_by_bytes_does_not_count_what_a_power_loss_may_take() {
+fn retention_by_bytes_ignores_unsynced_data() {
     let (_, aof) = filled(10);
     aof.seal().unwrap();
     let bytes = 5_000;
@@ -243,7 +243,7 @@ fn fence_refuses_the_writer_that_was_replaced_also_after_a_crash() {
 }
 
 #[test]
-fn seal_ends_a_segment_that_holds_something() {
+fn seal_ends_a_non_empty_segment() {
     let env = TestEnv::default();
     let aof = open(&env);
     drop(aof.append(b"one").unwrap());
@@ -255,7 +255,7 @@ fn seal_ends_a_segment_that_holds_something() {
 }
 
 #[test]
-fn lost_manifest_is_made_anew_and_lost_segments_are_named() {
+fn a_lost_manifest_is_rebuilt_and_lost_segments_are_reported() {
     let (env, aof) = filled(300);
     aof.truncate_before(100).unwrap();
     aof.close().unwrap();
@@ -292,7 +292,7 @@ fn lost_manifest_is_made_anew_and_lost_segments_are_named() {
 }
 
 #[test]
-fn damage_before_the_oldest_id_is_not_taken_for_a_torn_tail() {
+fn corruption_before_the_oldest_id_is_not_mistaken_for_a_torn_tail() {
     let env = TestEnv::default();
     let aof = open(&env);
     aof.append_sync(&[1; 100]).unwrap();

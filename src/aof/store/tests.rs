@@ -116,7 +116,7 @@ fn second_open_is_refused_and_too_many_records_too() {
 }
 
 #[test]
-fn batches_of_any_size_come_back_as_they_were() {
+fn batches_of_any_size_round_trip() {
     let env = TestEnv::default();
     let aof = Aof::open(env.clone(), "aof", config(FlushStrategy::Batched(1 << 20))).unwrap().0;
     // Small batches are joined, and others are written in parts. Some are too large to be staged, with many small
@@ -138,7 +138,7 @@ fn batches_of_any_size_come_back_as_they_were() {
 }
 
 #[test]
-fn batched_syncs_once_for_so_many_records() {
+fn batched_strategy_syncs_once_per_batch() {
     let dir = tempfile::tempdir().unwrap();
     let (aof, _) = Aof::open(StdEnv, dir.path(), config(FlushStrategy::Batched(100))).unwrap();
     for batch in 1..=20u64 {
@@ -306,7 +306,7 @@ fn eight_threads_lose_nothing_and_leave_no_gap() {
 }
 
 #[test]
-fn full_pipeline_refuses_or_waits_and_goes_on() {
+fn full_pipeline_refuses_or_waits_and_continues() {
     let env = TestEnv::default();
     let bounded = AofConfig {
         pending_bytes_max: 64 << 10,
@@ -381,7 +381,7 @@ fn failed_sync_reaches_the_next_caller_and_poisons() {
 }
 
 #[test]
-fn who_waits_for_the_flusher_is_told_that_it_has_panicked() {
+fn waiters_are_notified_of_a_flusher_panic() {
     let env = TestEnv::default();
     let (aof, _) = Aof::open(env.clone(), "aof", config(FlushStrategy::Batched(1))).unwrap();
     env.during_sync(|| panic!("told to"));
@@ -394,7 +394,7 @@ fn who_waits_for_the_flusher_is_told_that_it_has_panicked() {
 }
 
 #[test]
-fn a_panic_of_the_program_closes_its_log() {
+fn an_application_panic_closes_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let open = || Aof::open(crate::env::StdEnv, dir.path(), AofConfig::default()).unwrap().0;
     let worker = || {

@@ -112,7 +112,7 @@ fn sample(len: u64) -> BTreeSet<u64> {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn each_changed_byte_is_named_exactly() {
+fn each_changed_byte_is_reported_exactly() {
     for (number, way) in ways().into_iter().enumerate() {
         let env = TestEnv::default();
         let storage = Arc::new(TestStorage::default());
@@ -171,7 +171,7 @@ fn each_changed_byte_is_named_exactly() {
 }
 
 #[test]
-fn all_damage_of_an_object_is_named() {
+fn all_corruption_of_an_object_is_reported() {
     let env = TestEnv::default();
     let storage = Arc::new(TestStorage::default());
     let config = config(&storage, 200 << 10, &ways()[3]);
@@ -201,7 +201,7 @@ fn all_damage_of_an_object_is_named() {
 }
 
 #[test]
-fn looking_beside_commits_and_appends_finds_nothing() {
+fn verify_reports_nothing_during_concurrent_commits_and_appends() {
     let env = TestEnv::default();
     let storage = Arc::new(TestStorage::default());
     let config = config(&storage, 16 << 10, &ways()[3]);
@@ -241,7 +241,7 @@ fn looking_beside_commits_and_appends_finds_nothing() {
 
 #[test]
 #[ignore = "long: run with --ignored"]
-fn everything_goes_together() {
+fn all_features_work_together() {
     for way in ways() {
         let env = TestEnv::default();
         let storage = Arc::new(TestStorage::default());
@@ -355,7 +355,7 @@ fn a_scan_of_the_archive_takes_few_requests_and_bounded_memory() {
 }
 
 #[test]
-fn records_that_a_failed_sync_has_taken_are_torn_and_no_damage() {
+fn records_lost_to_a_failed_sync_are_a_torn_tail_not_corruption() {
     let env = TestEnv::default();
     let aof = open(&env, &config(&Arc::default(), 64 << 10, &(None, None)));
     fill(&aof, 1..5);

@@ -136,7 +136,7 @@ fn a_reader_follows_the_writer_into_the_archive() {
 }
 
 #[test]
-fn an_object_that_the_writer_deletes_under_a_reader_is_truncated_and_one_that_is_lost_is_damage() {
+fn an_object_that_the_writer_deletes_under_a_reader_is_truncated_and_one_that_is_lost_is_corruption() {
     let env = TestEnv::default();
     let storage = Arc::new(TestStorage::default());
     let aof = open(&env, Some(&storage));
@@ -180,7 +180,7 @@ fn an_object_that_the_writer_deletes_under_a_reader_is_truncated_and_one_that_is
 }
 
 #[test]
-fn a_changed_byte_of_an_object_or_of_the_manifest_is_named() {
+fn a_changed_byte_of_an_object_or_of_the_manifest_is_reported() {
     let env = TestEnv::default();
     let storage = Arc::new(TestStorage::default());
     let aof = open(&env, Some(&storage));

@@ -46,7 +46,7 @@ fn workload(log: &Log<TestEnv>, has_index: bool) -> (Vec<Vec<u8>>, Vec<Vec<u8>>)
 }
 
 #[test]
-fn no_write_that_finds_no_space_over_old_blocks_poisons_or_is_lost() {
+fn enospc_on_overwrite_neither_poisons_nor_loses_writes() {
     let mut held_up = false;
     let mut taken_back = false;
     for (index, buffer_bytes) in [(false, 0), (false, 4000), (true, 4000)] {
@@ -97,7 +97,7 @@ fn without_file_descriptors_a_segment_becomes_longer_and_nothing_fails() {
 }
 
 #[test]
-fn a_name_that_cannot_be_made_durable_for_now_is_later() {
+fn a_deferred_directory_sync_is_retried() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     let end = append(&log, &[1; 5000]).unwrap();
@@ -118,7 +118,7 @@ fn a_name_that_cannot_be_made_durable_for_now_is_later() {
 }
 
 #[test]
-fn a_forked_child_is_told_to_open_and_the_parent_goes_on() {
+fn a_forked_child_must_reopen_and_the_parent_continues() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     let end = append(&log, b"before").unwrap();

@@ -4,7 +4,7 @@ use super::*;
 use crate::env::EnvJoin;
 
 #[test]
-fn who_waits_for_a_sync_that_panics_is_told() {
+fn waiters_are_notified_when_a_sync_panics() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();
     let end = append(&log, &[1; 100]).unwrap();

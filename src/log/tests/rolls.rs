@@ -17,7 +17,7 @@ fn seal_with(env: &TestEnv, log: &Log<TestEnv>, late: Vec<Vec<u8>>) -> Result<Ls
 }
 
 #[test]
-fn what_is_handed_over_during_a_roll_survives_the_process() {
+fn writes_during_a_roll_survive_a_process_crash() {
     rule("aof_carried_in_memory_only", |env| {
         let (log, ..) = open(env).unwrap();
         let all = payloads(4, 100);
@@ -31,7 +31,7 @@ fn what_is_handed_over_during_a_roll_survives_the_process() {
 }
 
 #[test]
-fn what_is_handed_over_during_a_roll_lies_in_the_next_segment() {
+fn writes_during_a_roll_land_in_the_next_segment() {
     let env = TestEnv::default();
     let options = LogOptions { index: true, ..options() };
     let (log, ..) = open_with(&env, options.clone()).unwrap();

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_stream_goes_to_the_device_while_it_is_written_and_a_small_group_at_its_sync() {
+fn streams_are_written_back_early_and_small_groups_at_sync() {
     let env = TestEnv::default();
     let (log, ..) = open_with(&env, LogOptions { segment_bytes: 16 << 20, ..options() }).unwrap();
     let all = payloads(80, 100_000);

@@ -81,7 +81,7 @@ fn sheet_of(rows: &[(&str, f64)]) -> Sheet {
 }
 
 #[test]
-fn every_kind_of_difference_is_named() {
+fn every_kind_of_difference_is_reported() {
     let committed = sheet_of(&[("same", 100.0), ("more", 100.0), ("less", 100.0), ("old", 1.0)]).rewritten("");
     let measured = sheet_of(&[("same", 104.0), ("more", 107.0), ("less", 90.0), ("young", 1.0)]);
 

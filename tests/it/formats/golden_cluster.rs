@@ -168,7 +168,7 @@ fn compare(file: &str, title: &str, lines: Vec<Line>) {
 }
 
 #[test]
-fn what_nodes_store_and_send() {
+fn stored_and_wire_formats_of_nodes() {
     compare("formats/v5/cluster_records.txt", "What nodes of a cluster store and send", records());
     compare("formats/v6/cluster_roster.txt", "The roster of a cluster, and the messages about it", metadata_records());
 }

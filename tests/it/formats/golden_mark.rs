@@ -8,7 +8,7 @@ use std::fs;
 const EDIT: &str = "formats/v8/edit-with-mark.bin";
 
 #[test]
-fn a_mark_is_a_cold_table_that_does_not_exist() {
+fn the_format_marker_is_a_nonexistent_cold_table() {
     let mark = Mark { release: "0.1.1".to_owned(), feature: "json".to_owned() };
     let edit = VersionEdit { next_file: Some(3), mark: Some(mark), ..VersionEdit::default() };
     let mut written = Vec::new();

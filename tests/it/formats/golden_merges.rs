@@ -67,7 +67,7 @@ pub(crate) fn write_all() {
 }
 
 #[test]
-fn a_clock_apart_from_the_wall_clock() {
+fn a_database_clock_that_differs_from_the_wall_clock() {
     if rewriting() {
         return write_all();
     }

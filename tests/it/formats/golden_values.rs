@@ -75,7 +75,7 @@ pub(crate) fn write_all() {
 }
 
 #[test]
-fn files_of_values() {
+fn blob_files() {
     if rewriting() {
         return;
     }

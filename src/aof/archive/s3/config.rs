@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_field_is_named() {
+    fn a_bad_field_is_reported() {
         let base = || S3Config::builder("bucket");
         let zero = Duration::ZERO;
         let cases = [
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_show_nothing() {
+    fn keys_are_redacted() {
         let shown = format!("{:?} {:#?}", keys(), S3Config::builder("bucket").keys(keys()));
         assert!(shown.contains("redacted"));
         assert!(!shown.contains("secret") && !shown.contains("AKID"), "{shown}");

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn region_and_endpoint_have_their_order_too() {
+    fn region_and_endpoint_follow_the_precedence_order() {
         let variables = [
             ("AWS_REGION", "r1"),
             ("AWS_DEFAULT_REGION", "r2"),
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_named_has_to_be_there() {
+    fn an_explicitly_named_source_must_exist() {
         let refused = |config: S3ConfigBuilder, variables: &[(&str, &str)]| {
             let error = search(config, variables, FILES).unwrap_err();
             assert!(!format!("{error} {error:?}").contains("secret-"), "{error}");

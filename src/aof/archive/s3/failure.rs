@@ -2,7 +2,7 @@
 //!
 //! Every client error passes through here. **Invariant:** only the status, `<Code>` and `<Message>` of a response are
 //! quoted, because a `SignatureDoesNotMatch` body echoes the whole request, including the session token. Credentials
-//! are also redacted from the remaining text. **Checked by** `a_response_is_not_repeated_whole` and
+//! are also redacted from the remaining text. **Checked by** `responses_are_abridged_in_errors` and
 //! `no_key_is_shown_anywhere`.
 
 use super::config::S3Keys;
@@ -186,7 +186,7 @@ mod tests {
         <AWSAccessKeyId>AKIDEXAMPLE</AWSAccessKeyId><CanonicalRequest>x-amz-security-token:token/secret</CanonicalRequest>";
 
     #[test]
-    fn a_response_is_not_repeated_whole() {
+    fn responses_are_abridged_in_errors() {
         let error = Store::PermissionDenied { path: "k".into(), source: said(ECHO) };
         let failure = Failure::of(&error, Some(&keys()));
         assert_eq!(failure.what, "403 SignatureDoesNotMatch The signature of [redacted] differs");
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn status_decides_what_may_be_tried_again() {
+    fn status_decides_retryability() {
         let answers =
             [(500, true), (503, true), (408, true), (409, true), (429, true), (400, false), (401, false), (301, false)];
         for (status, retryable) in answers {
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_way_or_time_may_mend_is_told() {
+    fn recoverable_refusals_are_classified() {
         let answers = [
             ("400 Bad Request: <Code>RequestTimeout</Code>", Refusal::Late, true),
             ("403 Forbidden: <Code>RequestTimeTooSkewed</Code>", Refusal::Other, true),
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn connection_is_told_from_the_store() {
+    fn connection_errors_are_distinguished_from_store_errors() {
         let refused = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
         let error = Store::Generic { store: "S3", source: Box::new(HttpError::new(HttpErrorKind::Connect, refused)) };
         let failure = Failure::of(&error, None);
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_bucket_is_no_missing_object() {
+    fn a_missing_bucket_is_not_a_missing_object() {
         let text =
             |code: &str| said(&format!("Server returned non-2xx status code: 404 Not Found: <Code>{code}</Code>"));
         let key = Store::NotFound { path: "k".into(), source: text("NoSuchKey") };

@@ -212,7 +212,7 @@ aws_secret_access_key = SK
     }
 
     #[test]
-    fn the_address_of_s3_is_that_of_the_services_that_a_profile_refers_to() {
+    fn the_endpoint_comes_from_the_profiles_services_section() {
         let profile = find("", CONFIG, "own").unwrap();
         assert_eq!(profile.endpoint.as_deref(), Some("https://s3.example"));
         assert_eq!(profile.missing_services, None);
@@ -220,7 +220,7 @@ aws_secret_access_key = SK
     }
 
     #[test]
-    fn what_is_of_no_use_says_why() {
+    fn an_unusable_profile_reports_why() {
         assert_eq!(find(CREDENTIALS, CONFIG, "nobody"), Err(ProfileError::Unknown));
         assert_eq!(find("", "", "default"), Err(ProfileError::Unknown));
         assert_eq!(find(CREDENTIALS, "", "half"), Err(ProfileError::Half { missing: "aws_secret_access_key" }));
@@ -231,7 +231,7 @@ aws_secret_access_key = SK
     }
 
     #[test]
-    fn odd_text_is_passed_over() {
+    fn malformed_text_is_skipped() {
         let odd = "no section = x\n[\n]\n[]\n[unclosed\n=\n[x]\n==\n = v\naws_access_key_id\n\u{feff}é=ü\r\n";
         assert_eq!(find(odd, odd, "x"), Ok(Profile::default()));
         assert_eq!(find(odd, odd, "unclosed"), Err(ProfileError::Unknown));

@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn outcome_comes_back_also_of_a_panic() {
+    fn a_task_returns_even_if_it_panics() {
         let runtime = Runtime::start().unwrap();
         assert_eq!(runtime.start_task(async { 7 }).wait(), Some(7));
         let panics = runtime.start_task(async {

@@ -51,7 +51,7 @@ fn failures_are_typed_and_show_no_key() {
 }
 
 #[test]
-fn keys_that_are_no_keys_are_refused_before_a_request() {
+fn invalid_keys_are_refused_before_any_request() {
     let store = unreachable();
     for key in ["a//b", "../b", "", "/", "/a", "a/"] {
         let error = store.put_new(key, &b"bytes".as_slice()).unwrap_err();
@@ -61,7 +61,7 @@ fn keys_that_are_no_keys_are_refused_before_a_request() {
 }
 
 #[test]
-fn bad_configuration_makes_no_store() {
+fn invalid_configuration_is_refused() {
     let bad = S3Config { attempts_max: 0, ..S3Config::builder("bucket").build().unwrap() };
     let error = S3ArchiveStorage::new(bad).unwrap_err();
     assert!(error.to_string().contains("attempts_max"));
