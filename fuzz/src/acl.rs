@@ -1,4 +1,4 @@
-//! Rules of `ACL SETUSER`, and ACL files: what `ACL LIST` shows for a user makes an equal user, and every request can be checked.
+//! `ACL SETUSER` rules and ACL files: a user round-trips through `ACL LIST`, and any request can be checked.
 
 use aidb::server::acl::{describe, dry_run, rewrite_file};
 

@@ -1,4 +1,5 @@
-//! The backlog of a master on disk, with any frames in its log. It is refused, or a replica gets exactly as many bytes as it lacks.
+//! The on-disk replication backlog with arbitrary frames: either it is rejected, or a replica receives exactly the
+//! bytes that it is missing.
 
 use aidb::base::checksum::crc32;
 use aidb::base::coding::Decoder;

@@ -1,4 +1,4 @@
-//! Manifests and logs of backups: decoded data survives another encoding unchanged, and does not decode as another backup's.
+//! Backup manifests and logs: decoded data round-trips, and does not decode as part of another backup.
 
 use aidb::backup::{list_in, restore_in, verify_in};
 use aidb::env::{Disk, Env};

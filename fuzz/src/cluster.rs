@@ -1,4 +1,4 @@
-//! The data that cluster nodes write and send: log records, writes of entries, messages. Decoded data encodes to the same again.
+//! Cluster log records, entry writes and messages: decoded data round-trips.
 
 use aidb::cluster::bus::format::{
     Greeting, Hello, PassedClient, Status, decode_ask, decode_frame_head, decode_published, encode_ask,

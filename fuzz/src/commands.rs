@@ -1,5 +1,4 @@
-//! Logs of commands and their manifests: any content is either read or refused. Content that was read is written again to bytes with the
-//! same meaning.
+//! Append-only files and their manifests: any input is parsed or rejected, and parsed content round-trips.
 
 use aidb::persistence::append_only::format::{Found, parse, put_command};
 use aidb::persistence::append_only::manifest::Manifest;

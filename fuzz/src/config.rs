@@ -1,5 +1,5 @@
-//! The settings of `aikv` from any text: as a TOML file and as a command line. Accepted settings can be read through `CONFIG GET` and set
-//! again to the same values; a refusal states its reason.
+//! Arbitrary text as an `aikv` TOML file and command line. Accepted settings can be read with `CONFIG GET` and set
+//! again to the same values, and every rejection gives a reason.
 
 use aidb::log::test_env::TestEnv;
 use aidb::server::config::Config;

@@ -1,6 +1,7 @@
-//! Data commands with any arguments, on databases in memory. Each writes one reply, and leaves records that agree with each other.
+//! Data commands with arbitrary arguments on in-memory databases. Each must write one reply and leave the records
+//! consistent.
 //!
-//! The targets of parsers share their databases, and end with the first command if that refuses the input.
+//! The parser targets share their databases, and end with the first command if that refuses the input.
 
 use aidb::command::bloom::format::Chain;
 use aidb::command::db::{Executed, find_command};

@@ -1,4 +1,4 @@
-//! The stored elements of strings, lists, hashes, sets, sorted sets and streams: decoded data encodes to the same meaning.
+//! Stored elements of strings, lists, hashes, sets, sorted sets and streams: decoded data round-trips.
 
 use aidb::command::format::Kind;
 use aidb::command::hyperloglog::format::RegisterRun;

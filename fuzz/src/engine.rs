@@ -1,9 +1,10 @@
-//! The engine compared with a map, over a disk that crashes. The input's bytes choose the faults and then every operation.
+//! The engine compared with a map, over a disk that crashes. The input's bytes choose the faults and then every
+//! operation.
 //!
-//! One client runs in a simulated world, beside the engine's own threads. The model keeps each state of the database since the last
-//! opening, and marks the promised ones. After a crash the database must equal exactly one state at or after the last promise. So no
-//! promised write is lost, no batch is split, and the survivors form a prefix. While the engine runs, every answer must match the newest
-//! state.
+//! One client runs in a simulated world, alongside the engine's own threads. The model keeps each state of the database
+//! since the last opening, and marks the promised ones. After a crash the database must equal exactly one state at or
+//! after the last promise. So no promised write is lost, no batch is split, and the survivors form a prefix. While the
+//! engine runs, every answer must match the newest state.
 //!
 //! Used by the target `engine_ops`, and by `sim/tests/it/fuzz_seeds.rs` for its seeds.
 //!

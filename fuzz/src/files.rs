@@ -1,4 +1,4 @@
-//! The small formats of a directory, and a whole engine with damage in any of its files.
+//! The small file formats in a database directory, and a whole engine with corruption in any of its files.
 
 use aidb::aof::record::format::Records;
 use aidb::base::checksum::crc32;

@@ -1,10 +1,10 @@
 //! The properties that each fuzz target asserts for arbitrary bytes.
 //!
-//! `fuzz/targets/NAME.rs` passes libFuzzer's inputs to a function of this crate. `tests/it/formats` includes the same files and passes
-//! every seed below `corpus/fuzz/NAME/`, so that a stable compiler exercises seeds and properties too. A function returns if its properties
-//! hold, and panics otherwise. `fuzz/run NAME` fuzzes a target.
+//! `fuzz/targets/NAME.rs` passes libFuzzer's inputs to a function of this crate. `tests/it/formats` includes the same
+//! files and passes every seed below `corpus/fuzz/NAME/`, so that a stable compiler exercises seeds and properties too.
+//! A function returns if its properties hold, and panics otherwise. `fuzz/run NAME` fuzzes a target.
 //!
-//! The features have the names of those of `aidb`, so that a target builds only the part that it needs.
+//! The features mirror those of `aidb`, so that a target builds only the part that it needs.
 
 #[cfg(feature = "server")]
 pub mod acl;

@@ -1,5 +1,5 @@
-//! The manifest of a log's segments. Decoded edits encode again to the same meaning. A manifest over any payloads opens with the state that
-//! they define, or returns an error that names the damaged file.
+//! The segment manifest of a record log. Decoded edits round-trip, and a manifest with arbitrary payloads either opens
+//! with the state that they define or returns an error that names the corrupt file.
 //!
 //! An input of [`manifest`] is the payload of one commit, then others, each after a byte with its length.
 

@@ -1,10 +1,10 @@
-//! Log segments. Decoded headers encode to the same bytes. A log over any bytes opens or reports the damage. A log that opened keeps its
+//! Log segments. Decoded headers round-trip. A log with arbitrary bytes either reports corruption, or opens, keeps its
 //! recovered frames and accepts new ones.
 //!
-//! An input of [`segment`] is one flag byte, the 256 used header bytes, then frames. Flag 1 corrects the checksum of the header, flag 2
-//! that of each frame header, so that the fuzzer gets past them. Flag 4 puts the second half of the frames in a second segment. Flag 8
-//! encrypts: the segments get a key, and with flag 2 the tagged frames are sealed with it. Flag 16 keeps an index, so that segments end
-//! with a footer.
+//! An input of [`segment`] is one flag byte, the 256 used header bytes, then frames. Flag 1 corrects the checksum of
+//! the header, flag 2 that of each frame header, so that the fuzzer gets past them. Flag 4 puts the second half of the
+//! frames in a second segment. Flag 8 encrypts: the segments get a key, and with flag 2 the tagged frames are sealed
+//! with it. Flag 16 keeps an index, so that segments end with a footer.
 
 use super::object::ring;
 use aidb::base::checksum::crc32c;

@@ -1,4 +1,4 @@
-//! MANIFEST and CURRENT: decoded edits survive another encoding; any bytes after whole records are a torn tail.
+//! MANIFEST and CURRENT: decoded edits round-trip, and any bytes after the last complete record are a torn tail.
 
 use aidb::lsm::manifest::format::{
     VersionEdit, decode_current, decode_file, encode_current, put_file_header, put_record,

@@ -1,8 +1,9 @@
-//! Archived objects: written data is read back unchanged. Any bytes either read as an object, or give an error that names it.
+//! Archived objects: written data is read back unchanged. Any bytes either read as an object, or give an error that
+//! names it.
 //!
-//! The first byte of an input has the flags. Flag 1 compresses, flag 2 encrypts. With flag 4 the rest is an object with corrected
-//! checksums, so that the fuzzer gets past them. Without it the rest is first read as an object, unchanged, and then archived as an image;
-//! one byte of the resulting object is changed.
+//! The first byte of an input has the flags. Flag 1 compresses, flag 2 encrypts. With flag 4 the rest is an object with
+//! corrected checksums, so that the fuzzer gets past them. Without it the rest is first read as an object, unchanged,
+//! and then archived as an image; one byte of the resulting object is changed.
 
 use aidb::aof::archive::format::{
     BLOCK_BYTES, INDEX_ENTRY_BYTES, OBJECT_BYTES_MIN, OBJECT_HEADER_BYTES, ObjectHeader, ObjectSummary, SUMMARY_BYTES,

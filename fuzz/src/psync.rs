@@ -1,4 +1,5 @@
-//! The handshake of a replica: any answer of a master gives an outcome, a reason, or a wait for more, however it is divided.
+//! The replica handshake: however the master's reply is split, it yields a result, an error or a request for more
+//! input.
 
 use aidb::replication::psync::{Greeting, Handshake, Outcome};
 

@@ -1,5 +1,4 @@
-//! A node behind the decoding of messages: Raft, the entries that it applies, and the parts of snapshots. The node goes on, or stops with
-//! an error.
+//! Feeds decoded Raft messages, entries and snapshot chunks to a node, which must keep running or stop with an error.
 
 use aidb::Options;
 use aidb::base::coding::Decoder;

@@ -1,4 +1,4 @@
-//! Files of Redis: any content is either read or refused. A value that was read is written again to bytes with the same meaning.
+//! RDB files: any input is parsed or rejected, and parsed values round-trip.
 
 use aidb::persistence::rdb::format::MAGIC;
 use aidb::persistence::rdb::{Body, Input, end_payload, is_whole, payload_kind, read_front, read_payload};

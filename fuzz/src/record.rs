@@ -1,4 +1,4 @@
-//! Records of keys, store keys, counters, layout and replication of the databases: decoded records encode to the same bytes.
+//! Key records, store keys, counters, and layout and replication records: decoded records encode to the same bytes.
 
 use aidb::command::db::format::{Layout, decode_counts, encode_counts};
 use aidb::command::format::{Header, parse_expiry_key, parse_record_key, put_expiry_key, put_record_key};

@@ -1,4 +1,4 @@
-//! The calls that the nodes of a replicated map send each other, and their answers. Decoded data encodes to the same again.
+//! Requests and responses between the nodes of a replicated map: decoded data round-trips.
 
 use aidb::replicated::format::{Answer, Attempt, SessionRecord, decode_reply, once_of, session_of, split_number};
 use aidb::replicated::format::{Granted, KeyVersion, Lookup, Request, attached, decode_leases, lease_of, revision_of};

@@ -1,5 +1,4 @@
-//! Requests of the Redis protocol: input in pieces of any size gives the same requests and the same error. Parsed requests can be written
-//! and parsed again.
+//! RESP requests: the parsed requests and errors do not depend on how the input is split, and requests round-trip.
 
 use aidb::resp::{Encoder, Limits, Parser, Protocol, requests_of};
 

@@ -1,5 +1,5 @@
-//! The parsers that scripts reach: cjson, cmsgpack, `struct`, and the first line of a script or library. Any bytes are read or refused,
-//! and the server goes on.
+//! The parsers exposed to scripts: cjson, cmsgpack, `struct`, and the shebang line of a script or library. Any input is
+//! parsed or rejected, and the server keeps running.
 
 use super::server::ask;
 

@@ -1,4 +1,4 @@
-//! One server in this process for all inputs, with its data in memory. A pipe in memory is its one connection.
+//! An in-process, in-memory server shared by all inputs, with one connection over an in-memory pipe.
 
 use aidb::env::{Mutex, StdEnv};
 use aidb::persistence::append_only::format::put_command;

@@ -1,8 +1,8 @@
 //! Tables: block, filter, index and footer from any bytes, and a whole table assembled from any parts.
 //!
-//! An input of [`table`] is the number of data blocks, followed by parts, each after its length: the payloads, the filter, the index (or
-//! nothing, for one that fits the blocks) and the properties. Then come the numbers of the footer and the range tombstones. All parts are
-//! sealed with correct checksums, so that the fuzzer gets past them.
+//! An input of [`table`] is the number of data blocks, followed by parts, each after its length: the payloads, the
+//! filter, the index (or nothing, for one that fits the blocks) and the properties. Then come the numbers of the footer
+//! and the range tombstones. All parts are sealed with correct checksums, so that the fuzzer gets past them.
 
 use aidb::base::checksum::crc32;
 use aidb::base::coding::{Decoder, get_u64, put_u32};

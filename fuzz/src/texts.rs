@@ -1,4 +1,4 @@
-//! The texts of a cluster node: its secrets, the texts of joining, and the files that record the other nodes.
+//! A cluster node's text formats: secrets, join messages, and the files that record its peers.
 
 use super::scratch::Scratch;
 use aidb::server::{ClusterSecrets, PeerIdentities, rewrite_joining};

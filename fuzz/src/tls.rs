@@ -1,4 +1,4 @@
-//! Certificates and private keys: `CONFIG SET` takes their files, or refuses them by name.
+//! Certificates and private keys: `CONFIG SET` either accepts a file or names it in the error.
 
 use super::scratch::Scratch;
 use super::server::ask;

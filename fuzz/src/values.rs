@@ -1,4 +1,4 @@
-//! Value files: any bytes as a file, any records in a valid file, and any entries written and read again.
+//! Blob files: arbitrary bytes as a file, arbitrary records in a valid file, and round trips of arbitrary entries.
 
 use aidb::base::coding::Decoder;
 use aidb::log::test_env::TestEnv;

@@ -1,4 +1,4 @@
-//! LogRecords of the write-ahead log: decoded records encode to the same bytes.
+//! WAL records: decoded records encode to the same bytes.
 
 use aidb::lsm::batch::format::{LogRecords, put_operation, record_header};
 

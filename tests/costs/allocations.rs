@@ -1,4 +1,4 @@
-//! The cost limits of the hot paths, as counts instead of times: allocations of the calling thread.
+//! Limits on the number of allocations that hot paths make on the calling thread.
 
 use aidb::aof::{Aof, AofConfig, CursorStart, FlushStrategy};
 use aidb::env::StdEnv;

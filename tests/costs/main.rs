@@ -1,4 +1,5 @@
-//! Costs as counts of events. This is a program of its own, because its allocator counts.
+//! Cost tests, which count events instead of measuring time. They are a separate binary because they install a counting
+//! allocator.
 #![allow(clippy::disallowed_methods, reason = "tests of the real world")]
 
 mod allocations;

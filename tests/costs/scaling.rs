@@ -1,7 +1,7 @@
-//! Each public operation at one size and at ten times that size: its cost must grow in proportion, or not at all.
+//! Runs each public operation at one size and at ten times that size, and checks that its cost is constant or linear.
 //!
-//! The cost is a count of events: allocations of the calling thread and their bytes, lookups of blocks, and bytes read from tables. Blocks
-//! are small and tombstones lie in tables, so that the steps of a cursor show as lookups.
+//! The cost is a count of events: allocations of the calling thread and their bytes, lookups of blocks, and bytes read
+//! from tables. Blocks are small and tombstones lie in tables, so that the steps of a cursor show as lookups.
 
 mod files;
 

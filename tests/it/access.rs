@@ -1,4 +1,5 @@
-//! Users of `ACL`: rules and requests are drawn, and a real server judges them too; users log in, wait and listen while their rights change.
+//! ACL tests. Random rules and requests are compared with a real Redis, and permissions are changed while clients log
+//! in, block and subscribe.
 //!
 //! 300 users are compared with `cargo test`, 3,000 with the environment variable `AIDB_TEST_WHOLE` set.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]

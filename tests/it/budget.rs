@@ -1,4 +1,4 @@
-//! A server with data on disk: its budget of memory, and `COMPACT`.
+//! The memory budget and `COMPACT` on a disk-backed server.
 #![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
 
 use crate::support::{InProcess, Raw, eventually, request};

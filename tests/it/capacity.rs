@@ -1,5 +1,5 @@
-//! A cluster with more nodes than copies, made as `redis-cli --cluster` makes one. Its nodes share data and functions, save all keys, and
-//! make the copies of a silent node anew.
+//! A cluster with more nodes than its replication factor, created the way `redis-cli --cluster` does it. The nodes
+//! share data and functions, save all keys, and re-replicate the data of an unresponsive node.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::net::SocketAddr;

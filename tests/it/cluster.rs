@@ -1,5 +1,6 @@
-//! Three real processes as one cluster, each of which leads a part of the slots. One of them is repeatedly killed with SIGKILL under load.
-//! Writes continue, acknowledged writes survive, and no read returns an older value than the last acknowledged one.
+//! Three real processes as one cluster, each of which leads a part of the slots. One of them is repeatedly killed with
+//! SIGKILL under load. Writes continue, acknowledged writes survive, and no read returns an older value than the last
+//! acknowledged one.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::collections::BTreeSet;

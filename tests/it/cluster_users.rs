@@ -1,4 +1,5 @@
-//! Users in a cluster: a change at one node holds for all, also for nodes that restart or join. Settings that differ are named.
+//! ACL users in a cluster: a change on one node applies to all, including nodes that restart or join later. Settings
+//! that differ between nodes are reported.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::thread;

@@ -1,4 +1,4 @@
-//! Damaged files of a database, a single server and a replica. `sim/tests` has those of nodes.
+//! File corruption in a database, a single server and a replica. `sim/tests` covers corruption on cluster nodes.
 #![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
 
 use crate::backups::tool;

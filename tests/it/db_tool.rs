@@ -1,4 +1,5 @@
-//! `aidb` on a database as a process. Reading a database during writes changes nothing, and its copies open.
+//! The database commands of the `aidb` CLI. Inspecting a live database does not modify it, and its copies can be
+//! opened.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use aidb::{ColdStorage, DB, Durability, KeyspaceOptions, Options, WriteBatch};

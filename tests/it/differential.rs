@@ -1,9 +1,9 @@
 //! Random data commands, sent to this server and to a real one. Replies and values must be equal.
 //!
-//! The long test sends 5,000 requests, or 100,000 with the environment variable `AIDB_TEST_WHOLE` set; `AIDB_TEST_SEED` draws others.
-//! `.ci/run redis8` sends 40,000 to Redis 8.8, with its later commands and options; JSON and Bloom filters only if it has their modules.
-//! [`DIFFERENCES`] and [`DIFFERENCES_FROM_8`] list the intended differences. After any other difference both servers restart, so that one
-//! error is reported once.
+//! The long test sends 5,000 requests, or 100,000 with the environment variable `AIDB_TEST_WHOLE` set; `AIDB_TEST_SEED`
+//! selects another seed. `.ci/run redis8` sends 40,000 to Redis 8.8, with its later commands and options; JSON and
+//! Bloom filters only if it has their modules. [`DIFFERENCES`] and [`DIFFERENCES_FROM_8`] list the intended
+//! differences. After any other difference both servers restart, so that one error is reported once.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::collections::BTreeSet;

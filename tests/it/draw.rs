@@ -1,7 +1,7 @@
-//! Random requests, drawn from the registered syntax of the commands.
+//! Generates random requests from the registered command syntax.
 //!
-//! Arguments come from small pools, so that commands use the same keys, members and numbers repeatedly. Now and then a word is omitted,
-//! doubled or replaced, which covers errors.
+//! Arguments come from small pools, so that commands use the same keys, members and numbers repeatedly. Occasionally a
+//! word is omitted, doubled or replaced, which covers errors.
 
 use aidb::command::registry::syntax::{Argument, Kind, parse};
 use aidb::command::registry::{BLOCKING, Group, Spec};

@@ -1,4 +1,4 @@
-//! Settings from variables, and passwords from files.
+//! Settings from environment variables, and passwords from files.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use crate::cluster::refusal;

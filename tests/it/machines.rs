@@ -1,6 +1,7 @@
-//! Machines on this one: each has a network, `/etc`, `/var/lib` and `/usr/local/bin` of its own, in namespaces of Linux.
+//! Emulates several machines with Linux namespaces. Each has its own network, `/etc`, `/var/lib` and `/usr/local/bin`.
 //!
-//! A shell holds the namespaces of a machine, and ends when its input does. So nothing is left, however the test ends.
+//! A shell holds the namespaces of a machine, and ends when its input does. This leaves nothing behind, however the
+//! test ends.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::fs::{File, Permissions};

@@ -1,5 +1,6 @@
-//! Tests of the programs from a user's view: the server over sockets with a real client, the server as a process that is killed, and the
-//! tool as commands. Stored formats and released names are tested here too, as each further test program takes time to build.
+//! End-to-end tests of the binaries: the server over sockets with a real client, the server as a process that gets
+//! killed, and the `aidb` CLI. On-disk formats and released names are tested here too, because every extra test binary
+//! adds build time.
 
 mod access;
 mod any_client;

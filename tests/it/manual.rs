@@ -1,6 +1,6 @@
-//! The page "Deploy a cluster" of the manual, carried out as it is written: the cluster that it founds loses no
-//! acknowledged write when a machine dies or is cut off, and while its secret changes. Clients of a machine that has lost the leader alone
-//! are served too.
+//! Follows the manual's "Deploy a cluster" page verbatim. The resulting cluster must lose no acknowledged write when a
+//! machine dies or is partitioned, or while its secret is rotated. A machine that is cut off from only the leader must
+//! still serve its clients.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::thread::sleep;

@@ -1,4 +1,5 @@
-//! `aikv` as a master of real Redis replicas and of other `aikv`: random commands, broken links, and processes that are killed.
+//! `aikv` as a master of real Redis replicas and of other `aikv`: random commands, broken links, and processes that are
+//! killed.
 //!
 //! Tests with a Redis do nothing unless `redis-server` is installed.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]

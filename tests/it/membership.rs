@@ -1,5 +1,5 @@
-//! The life of a cluster's operator: a fourth node joins three, one is removed, one dies for good and is replaced. Clients write all the
-//! time, and lose nothing that was acknowledged.
+//! Membership changes under load: a fourth node joins, one is removed, and one fails permanently and is replaced. No
+//! acknowledged write may be lost.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::net::SocketAddr;

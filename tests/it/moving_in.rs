@@ -1,4 +1,5 @@
-//! A live Redis moves into a cluster of three processes, whose leaders are killed meanwhile. One copy suffices, and no command is applied twice.
+//! Migrates a live Redis into a three-process cluster while its leaders are killed. One full resync must suffice, and
+//! no command may be applied twice.
 //!
 //! Nothing runs unless `redis-server` is installed.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]

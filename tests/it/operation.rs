@@ -1,4 +1,4 @@
-//! A server that is left alone: the figures that probes read, the limits of buffers and of the backlog, and withdrawn access.
+//! Unattended operation: monitoring statistics, buffer and backlog limits, and revoked access.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::time::Instant;

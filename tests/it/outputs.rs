@@ -1,4 +1,4 @@
-//! The outputs of the programs beside replies: the rights of their files, the form of the log, and their version.
+//! File permissions, log formats and version output of the binaries.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use crate::backups::tool;

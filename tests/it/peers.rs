@@ -1,8 +1,9 @@
-//! Moves between `aikv` and the three servers that users have today, in both directions. Drawn sequences of every write command leave the
-//! same data.
+//! Migration between `aikv` and Redis 7, Redis 8 and Valkey, in both directions. Random sequences of all write commands
+//! must leave the same data on both sides.
 //!
-//! The environment variables `REDIS`, `REDIS8` and `VALKEY9` name the programs of Redis 7.4, Redis 8.8 and Valkey 9.1. `.ci/run servers`
-//! installs them. `AIDB_TEST_WHOLE` asks for ten times as many requests, and `AIDB_TEST_SEED` draws others.
+//! The environment variables `REDIS`, `REDIS8` and `VALKEY9` point to the binaries of Redis 7.4, Redis 8.8 and Valkey
+//! 9.1. `.ci/run servers` installs them. `AIDB_TEST_WHOLE` asks for ten times as many requests, and `AIDB_TEST_SEED`
+//! selects another seed.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::collections::BTreeSet;

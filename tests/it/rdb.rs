@@ -1,4 +1,4 @@
-//! RDB files from a user's view: in-memory data that survives its server, a damaged file, and the tool's import and export.
+//! RDB files end to end: persistence of in-memory data, corrupt files, and import and export with the `aidb` CLI.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::ffi::OsStr;

@@ -1,4 +1,4 @@
-//! The reference of commands and settings in the manual is generated here, from `COMMAND DOCS` and the table of settings.
+//! Generates the manual's command and settings reference from `COMMAND DOCS` and the settings table.
 //!
 //! A test fails when its page is out of date. With `AIDB_REWRITE_GOLDEN=1` it writes the page instead.
 #![allow(clippy::disallowed_methods, reason = "a test is the outside world")]

@@ -1,4 +1,4 @@
-//! Programs written for the first release keep compiling: each renamed item still has its former name.
+//! Applications written for the first release keep compiling, because every renamed item has an alias.
 #![allow(unused_imports, reason = "an import is the check")]
 
 use aidb::aof::archive::{Place as ArchivePlace, rebuild::ReconcileReport, remote::Remote};

@@ -1,4 +1,5 @@
-//! A replica of a real Redis: random commands, broken links, and processes that are killed. At rest both have the same data.
+//! `aikv` as a replica of a real Redis, with random commands, broken links and killed processes. Both must converge to
+//! the same data.
 //!
 //! Nothing runs unless `redis-server` is installed.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]

@@ -1,4 +1,5 @@
-//! `Replicated` on real sockets and disks: its calls, its operations, and the errors of bad use. The simulator tests its faults.
+//! `Replicated` on real sockets and disks: its calls, its operations, and the errors of bad use. The simulator tests
+//! its faults.
 #![allow(clippy::disallowed_methods, reason = "real directories and threads")]
 
 use std::io::{BufRead, BufReader, Write};

@@ -1,4 +1,5 @@
-//! Restores after a lost volume: by the tool, and by a server or cluster that starts empty.
+//! Restoring a backup after a volume is lost: with the `aidb` CLI, or automatically when a server or cluster starts
+//! empty.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use crate::backups::tool;

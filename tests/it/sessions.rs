@@ -1,4 +1,4 @@
-//! Sessions beyond single requests: transactions, messages, peers that read late.
+//! Connection state that spans requests: transactions, pub/sub, blocking commands and slow readers.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::io::ErrorKind;

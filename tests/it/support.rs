@@ -1,4 +1,4 @@
-//! Shared parts of the tests: a server in this process, the program `aikv` as a separate process, and a client for raw bytes.
+//! Test helpers: an in-process server, `aikv` as a child process, and a raw-bytes client.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! The shell examples of the manual, run as a reader would: the `sh` blocks of a page in order, in one shell and an empty directory.
+//! The shell examples of the manual, run as a reader would: the `sh` blocks of a page in order, in one shell and an
+//! empty directory.
 //!
 //! | a line | must |
 //! |---|---|

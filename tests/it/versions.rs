@@ -1,4 +1,5 @@
-//! The way back to an earlier release: `compatible-with`, and nodes that are older than the data. `tests/released` runs the real programs.
+//! Downgrades: `compatible-with`, and nodes that are older than their data. `tests/released` runs the actual released
+//! binaries.
 #![allow(clippy::disallowed_methods, reason = "a test is the outside world")]
 
 use crate::backups::tool;

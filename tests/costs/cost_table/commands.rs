@@ -1,7 +1,8 @@
-//! The rows of the data commands: each line of a [`Workload`], at each of its sizes, on disk and in memory.
+//! Cost table rows for data commands: every line of a [`Workload`] at every size, on disk and in memory.
 //!
-//! Requests run in this process, each in a batch of its own, with a fixed time and seed. The rows that read come first, and find their
-//! data in a table of the engine. Each row that writes begins with a new copy of the key, so that it depends on no other row.
+//! Requests run in this process, each in a batch of its own, with a fixed time and seed. The rows that read come first,
+//! and find their data in a table of the engine. Each row that writes begins with a new copy of the key, so that it
+//! depends on no other row.
 
 use super::sheet::Sheet;
 use super::workloads::{self, Workload};

@@ -1,7 +1,8 @@
-//! The instructions of requests, counted by callgrind. A linear search shows in no other column.
+//! Instruction counts per request, measured by callgrind. No other column reveals a linear search.
 //!
-//! The test starts its own program again under callgrind, which writes a file after each call of [`counted`]. Figures are percent of a
-//! `GET` in memory, so that they depend little on the processor and the compiler. They hold for the profile of `cargo test`.
+//! The test starts its own binary again under callgrind, which writes a file after each call of [`counted`]. Figures
+//! are percent of a `GET` in memory, so that they depend little on the CPU and the compiler. They hold for the profile
+//! of `cargo test`.
 
 use super::commands::{Bench, Storage, borrowed};
 use super::figures_path;

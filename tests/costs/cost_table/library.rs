@@ -1,4 +1,5 @@
-//! The rows of the library that need no clock. Those of trees and of `Replicated` are in `sim/tests/it/cost_table.rs`.
+//! Cost table rows for library operations that need no clock. The rows for LSM trees and `Replicated` are in
+//! `sim/tests/it/cost_table.rs`.
 
 use super::sheet::Sheet;
 use super::{COLUMNS, Meter, figures_path, scattered};

@@ -1,6 +1,8 @@
-//! The table of costs: counts for every data command and for the library, compared with the files in `tests/costs/figures`.
+//! The cost table: event counts for every data command and for the library, compared with the baselines in
+//! `tests/costs/figures`.
 //!
-//! No figure is a time, so the machine may be busy. `docs/testing/costs.md` explains the columns, and how to rewrite the files.
+//! No figure is a time, so the machine may be busy. `docs/testing/costs.md` explains the columns, and how to rewrite
+//! the files.
 
 mod commands;
 mod instructions;

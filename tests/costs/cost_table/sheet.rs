@@ -2,8 +2,8 @@
 //!
 //! A file has a line of column names, and then a line for each row: its figures, and its name.
 //!
-//! A figure that falls beyond its tolerance fails like one that grows, so that a gain cannot be lost later. A rewrite keeps the figures
-//! that are within their tolerance, so that small steps add up until they fail.
+//! A figure that falls beyond its tolerance fails like one that grows, so that a gain cannot be lost later. A rewrite
+//! keeps the figures that are within their tolerance, so that small steps add up until they fail.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

@@ -1,7 +1,7 @@
-//! The requests that the table of costs measures, type by type.
+//! The requests that the cost table measures, by data type.
 //!
-//! A line is one step of a row: one request, or several with `; ` between them. The keys `key` and `twin` have the same value, and `other`
-//! is free.
+//! A line is one step of a row: one request, or several with `; ` between them. The keys `key` and `twin` have the same
+//! value, and `other` is free.
 //!
 //! | placeholder | stands for |
 //! |---|---|

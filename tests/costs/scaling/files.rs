@@ -1,4 +1,4 @@
-//! The log, and the operations of the engine that work on whole directories. Their cost includes the reads of the disk.
+//! Scaling tests for the record log and for engine operations on whole directories. Their cost includes disk reads.
 
 use super::{EVENT_BYTES, GROWTH_MAX, job, options};
 use aidb::aof::{Aof, AofConfig, CursorStart, FlushStrategy};

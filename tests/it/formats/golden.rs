@@ -1,5 +1,5 @@
-//! The golden files of the log's and the engine's first format version, and of the MANIFEST's later ones. The tests check their content,
-//! and that writing the current version again gives the same bytes.
+//! Golden files for the first log and engine format version, and for later MANIFEST versions. The tests check their
+//! content, and that the current version is still written byte for byte.
 
 use super::golden_encryption::ring;
 use super::golden_log::v2;

@@ -1,4 +1,5 @@
-//! The golden files of backups, and their content. The state within is a MANIFEST, whose own golden files define its encoding.
+//! The golden files of backups, and their content. The state within is a MANIFEST, whose own golden files define its
+//! encoding.
 
 use super::{corpus, rewriting};
 use aidb::backup::format::{

@@ -1,4 +1,5 @@
-//! Golden bytes of the data that cluster nodes store and send: records of their log, entries, the applied state, and messages.
+//! Golden bytes of the data that cluster nodes store and send: records of their log, entries, the applied state, and
+//! messages.
 
 use super::golden::same_as;
 use super::{corpus, rewriting};

@@ -1,8 +1,8 @@
-//! Whole databases with every feature of an engine version: levels, range deletes, operands, values that expire, ingested tables, kept and
-//! dropped keyspaces. Each feature appears in tables and in the log.
+//! Whole databases with every feature of an engine version: levels, range deletes, operands, values that expire,
+//! ingested tables, kept and dropped keyspaces. Each feature appears in tables and in the log.
 //!
-//! With each new version of the MANIFEST, add a directory to [`VERSIONS`], written with `AIDB_REWRITE_GOLDEN=1`. Earlier directories stay
-//! unchanged.
+//! With each new version of the MANIFEST, add a directory to [`VERSIONS`], written with `AIDB_REWRITE_GOLDEN=1`.
+//! Earlier directories stay unchanged.
 
 use super::golden::{copy, read};
 use super::{corpus, rewriting};

@@ -1,5 +1,5 @@
-//! Golden records and elements of the feature `edited-collections`: counted collections, detached ones with each stage of patches,
-//! and a short string in a wide piece.
+//! Golden records and elements of the feature `edited-collections`: counted collections, detached ones with each stage
+//! of patches, and a short string in a wide piece.
 
 use super::golden::same_as;
 use super::{corpus, rewriting};

@@ -1,4 +1,5 @@
-//! Golden bytes of a replicated map with leases: the requests between its nodes, and a directory with a lock, a lease and revisions.
+//! Golden bytes of a replicated map with leases: the requests between its nodes, and a directory with a lock, a lease
+//! and revisions.
 
 use super::golden::same_as;
 use super::{corpus, fuzz, rewriting};

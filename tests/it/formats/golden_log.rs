@@ -1,5 +1,5 @@
-//! Golden files of the log's second format version: segments with footers, plain and encrypted, archived objects in every
-//! combination, and the manifest of the segments.
+//! Golden files of the log's second format version: segments with footers, plain and encrypted, archived objects in
+//! every combination, and the manifest of the segments.
 
 use super::fuzz::object::{OneObject, ring, written};
 use super::golden::same_log;

@@ -1,4 +1,4 @@
-//! Golden files of the mark by which a MANIFEST names the release that its data needs.
+//! Golden files for the format marker, which records in the MANIFEST the oldest release that can read the data.
 
 use super::{corpus, rewriting};
 use aidb::lsm::Mark;

@@ -1,5 +1,6 @@
-//! The golden files of expiring values and merges onto them: a table with operands that have a commit time and with the tombstone of an expired
-//! value, a log record, and an edit of the MANIFEST with the clock of a database whose wall clock was wrong.
+//! The golden files of expiring values and merges onto them: a table with operands that have a commit time and with the
+//! tombstone of an expired value, a log record, and an edit in the MANIFEST with the clock of a database whose wall
+//! clock was wrong.
 
 use super::golden::TABLE_NO;
 use super::{corpus, rewriting};

@@ -1,4 +1,4 @@
-//! The golden file of a table whose index and filter are in partitions.
+//! The golden file for a table with a partitioned index and filter.
 
 use super::golden::TABLE_NO;
 use super::{corpus, rewriting};

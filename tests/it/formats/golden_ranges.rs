@@ -1,5 +1,5 @@
-//! The golden files of range deletes: a table with a block of them, a table with nothing else, an edit of the MANIFEST that adds such a
-//! table, and a log record.
+//! The golden files of range deletes: a table with a block of them, a table with nothing else, an edit in the MANIFEST
+//! that adds such a table, and a log record.
 
 use super::golden::{TABLE_NO, same, v1};
 use super::rewriting;

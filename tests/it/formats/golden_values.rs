@@ -1,4 +1,5 @@
-//! The golden value files, and the edit that adds one. The tests check their content, and that writing them again gives the same bytes.
+//! Golden blob files, and the MANIFEST edit that adds one. The tests check their content, and that they are still
+//! written byte for byte.
 
 use super::golden::same_as;
 use super::rewriting;

@@ -1,5 +1,5 @@
-//! The bytes on disk. Golden files of every format version must be readable forever, and must be written again to the same bytes. Every
-//! seed of the fuzz targets must have the target's properties.
+//! On-disk format tests. Golden files of every format version must stay readable and must be reproduced byte for byte.
+//! Every fuzz seed must satisfy its target's properties.
 //!
 //! With `AIDB_REWRITE_GOLDEN=1` the tests write the golden files instead of comparing them.
 //! Use that only for a new format version, or while none was released.

@@ -1,4 +1,4 @@
-//! The seeds of the fuzz targets: each has its target's properties; some are made from the golden files.
+//! Checks every fuzz seed against its target's properties. Some seeds are derived from the golden files.
 
 use super::{corpus, fuzz, rewriting};
 use aidb::backup::format::{HEADER_BYTES, Manifest};
