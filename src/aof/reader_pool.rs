@@ -97,7 +97,7 @@ impl<E: Env> ReaderPool<E> {
         if entered.is_err() {
             return Err(LogError::ReaderLimitExceeded { limit }.into());
         }
-        Ok(Cursor::new(self.clone(), from).with_pass(CursorPermit(self.cursors.clone())))
+        Ok(Cursor::new(self.clone(), from).with_permit(CursorPermit(self.cursors.clone())))
     }
 
     /// Returns the record `id`.

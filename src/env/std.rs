@@ -397,7 +397,7 @@ impl SystemFile {
     fn close_window(&self) {
         let pages = self.window.lock().close();
         if let Some(pages) = pages {
-            window::give_back(&pages);
+            window::release_pages(&pages);
         }
     }
 }

@@ -55,7 +55,7 @@ pub(super) struct Window {
     /// Time of the first of them, or of the last move of the window.
     since: Duration,
     /// Whether the file system supports the window, once this was checked.
-    suits: Option<bool>,
+    is_mappable: Option<bool>,
 }
 
 #[derive(Debug)]
@@ -100,7 +100,7 @@ impl Window {
             (true, false) => self.doublings.saturating_sub(1),
         };
         let to = (self.next.next_multiple_of(PAGE_BYTES) + (STEP_BYTES << self.doublings)).min(end);
-        let goes_there = self.writes >= WRITES_MIN && to > self.next && self.suits != Some(false);
+        let goes_there = self.writes >= WRITES_MIN && to > self.next && self.is_mappable != Some(false);
         if !goes_there {
             self.forget_ready();
         }
@@ -113,7 +113,7 @@ impl Window {
 
     /// Moves the window to `offset..to`, which was just written. If that fails, the window is closed.
     pub(super) fn slide(&mut self, file: &File, offset: u64, to: u64) {
-        if !*self.suits.get_or_insert_with(|| suits(file)) {
+        if !*self.is_mappable.get_or_insert_with(|| is_mappable(file)) {
             return;
         }
         let page = offset / PAGE_BYTES * PAGE_BYTES;
@@ -131,12 +131,12 @@ impl Window {
             populate(&map.pages, (page - map.from) as usize, (to - page) as usize)?;
             Ok(Mapped { ready: to, ..map })
         });
-        self.suits = Some(ready.is_ok());
+        self.is_mappable = Some(ready.is_ok());
         self.map = ready.ok();
     }
 
     /// Closes the window before the file is synced or truncated. After a sync the first write to each page would cost
-    /// as much as a system call. Returns the pages, for [`give_back`] without the lock.
+    /// as much as a system call. Returns the pages, for [`release_pages`] without the lock.
     pub(super) fn close(&mut self) -> Option<Arc<MmapRaw>> {
         self.writes = 0;
         self.forget_ready();
@@ -152,7 +152,7 @@ impl Window {
 
 /// Releases `pages` from this process's memory. A concurrent write maps its page again.
 #[cfg(target_os = "linux")]
-pub(super) fn give_back(pages: &MmapRaw) {
+pub(super) fn release_pages(pages: &MmapRaw) {
     // SAFETY: the mapping is shared with the file, so the written bytes stay in the file.
     #[expect(unsafe_code, reason = "private pages would lose their bytes")]
     // If this fails, the sync releases the pages itself.
@@ -160,7 +160,7 @@ pub(super) fn give_back(pages: &MmapRaw) {
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(super) fn give_back(_pages: &MmapRaw) {}
+pub(super) fn release_pages(_pages: &MmapRaw) {}
 
 /// Reads a coarse clock that is accurate to a few milliseconds and five times cheaper than the precise one.
 #[cfg(target_os = "linux")]
@@ -176,14 +176,14 @@ pub(super) fn coarse_now() -> Duration {
 
 /// Returns true if written pages of `file` can be rewritten without more space. A lack of space would end the process.
 #[cfg(target_os = "linux")]
-fn suits(file: &File) -> bool {
+fn is_mappable(file: &File) -> bool {
     let kinds = [libc::EXT4_SUPER_MAGIC, libc::XFS_SUPER_MAGIC, libc::TMPFS_MAGIC];
     rustix::fs::fstatfs(file)
         .is_ok_and(|system| kinds.iter().any(|kind| i128::from(*kind) == i128::from(system.f_type)))
 }
 
 #[cfg(not(target_os = "linux"))]
-fn suits(_file: &File) -> bool {
+fn is_mappable(_file: &File) -> bool {
     false
 }
 
@@ -271,7 +271,7 @@ mod tests {
             (next, to.unwrap())
         };
         let (next, to) = open(&mut window, now);
-        assert_eq!(window.put(&[1; 100], next, now + AGE_MAX), suits(&file));
+        assert_eq!(window.put(&[1; 100], next, now + AGE_MAX), is_mappable(&file));
         assert!(!window.put(&[1; 100], to - 99, now), "not all of it is ready");
         window.close();
         assert!(!window.put(&[1; 100], next + 100, now));

@@ -138,7 +138,7 @@ pub(super) fn lacks_dir_sync(error: &io::Error) -> bool {
 }
 
 /// Retries `act` while another process blocks it.
-fn patiently(act: impl Fn() -> io::Result<()>) -> io::Result<()> {
+fn with_retries(act: impl Fn() -> io::Result<()>) -> io::Result<()> {
     for pauses in 0..PAUSES_MAX {
         match act() {
             Err(error) if is_one_of(&error, &[ERROR_ACCESS_DENIED, ERROR_SHARING_VIOLATION]) => {
@@ -152,7 +152,7 @@ fn patiently(act: impl Fn() -> io::Result<()>) -> io::Result<()> {
 
 /// Renames `from`, and replaces `to`.
 pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    patiently(|| match fs::rename(from, to) {
+    with_retries(|| match fs::rename(from, to) {
         Err(error) if is_one_of(&error, &[ERROR_ACCESS_DENIED]) && to.is_file() => replace_open(from, to),
         renamed => renamed,
     })
@@ -202,7 +202,7 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
         return Err(io::ErrorKind::IsADirectory.into());
     }
     let aside = path.with_file_name(format!("{:016x}.{REMOVED}", random()?));
-    if patiently(|| fs::rename(path, &aside)).is_err() {
+    if with_retries(|| fs::rename(path, &aside)).is_err() {
         // A full disk may lack the space for a new name.
         return fs::remove_file(path);
     }

@@ -55,7 +55,7 @@ impl<E: Env> LogInner<E> {
         }
         self.check()?;
         if self.is_full.load(Ordering::Relaxed) {
-            self.hand_over_rest()?;
+            self.write_pending()?;
         }
         Ok(len)
     }
@@ -80,15 +80,15 @@ impl<E: Env> LogInner<E> {
 
     /// Retries the bytes left pending by a full disk, so that appends can resume.
     #[cold]
-    fn hand_over_rest(&self) -> Result<()> {
+    fn write_pending(&self) -> Result<()> {
         self.relieve(self.end.load(Ordering::Acquire)).map_err(|error| self.refuse(error))?;
-        self.nothing_waits();
+        self.nothing_pending();
         Ok(())
     }
 
     /// Records that everything drained from the buffer has been written.
     #[inline]
-    pub(super) fn nothing_waits(&self) {
+    pub(super) fn nothing_pending(&self) {
         if self.is_full.load(Ordering::Relaxed) {
             *self.full.lock() = None;
             self.is_full.store(false, Ordering::Release);
@@ -113,7 +113,7 @@ impl<E: Env> LogInner<E> {
         Ok(())
     }
 
-    /// Appends a frame and writes it to the operating system, or does neither. No roll is under way afterwards, unless
+    /// Appends a frame and writes it to the operating system, or does neither. No roll is in progress afterwards, unless
     /// `carries` is set.
     pub(super) fn append_through(&self, append: &Append<'_>, carries: bool) -> Result<Appended> {
         let len = self.admit(append)?;
@@ -180,7 +180,7 @@ impl<E: Env> LogInner<E> {
         if let Err(error) = written {
             if self.check().is_ok() {
                 stage.undo_append(undo);
-                self.take_back(io, appended.lsn.0, batched.into());
+                self.roll_back(io, appended.lsn.0, batched.into());
             } else {
                 // The log is poisoned: it ends here, and nothing after this is acknowledged as durable.
                 self.end.store(stage.end(), Ordering::Release);
@@ -199,7 +199,7 @@ impl<E: Env> LogInner<E> {
 
     /// Removes the last, unwritten frame, which starts at `lsn`, from the pending bytes. It contributed `records`
     /// records to the batch.
-    fn take_back(&self, io: &mut ActiveSegment<E>, lsn: u64, records: u64) {
+    fn roll_back(&self, io: &mut ActiveSegment<E>, lsn: u64, records: u64) {
         self.env.reached("aof.taken_back");
         io.refused = Some(io.refused.map_or(lsn, |before| before.min(lsn)));
         if io.written > lsn {
@@ -209,7 +209,7 @@ impl<E: Env> LogInner<E> {
         io.batch.bytes.truncate(lsn.saturating_sub(io.batch.start) as usize);
         io.batch.records -= records;
         if let Some(next) = &mut io.next {
-            next.take_back(lsn);
+            next.roll_back(lsn);
         }
     }
 }

@@ -34,7 +34,7 @@ const SEATS: usize = 32;
 /// The longest time that a leader waits for its group.
 const GATHER_MAX: Duration = Duration::from_millis(1);
 /// While syncs are shorter than this, waiting threads spin instead of sleeping.
-const BRISK: Duration = Duration::from_micros(500);
+const FAST_SYNC: Duration = Duration::from_micros(500);
 /// Maximum number of generations that skip gathering after an incomplete one.
 const PAUSE_MAX: u32 = 64;
 
@@ -68,7 +68,7 @@ impl State {
     }
 
     /// How long the first waiting thread waits for the others.
-    fn patience(&self) -> Duration {
+    fn gather_timeout(&self) -> Duration {
         self.sync_time.min(GATHER_MAX)
     }
 
@@ -142,7 +142,7 @@ impl<E: Env> Default for SyncGroup<E> {
 impl<E: Env> SyncGroup<E> {
     /// Joins the generation that is gathering. Returns when the caller should lead it, or when it was released.
     pub(super) fn join(&self, env: &E) -> Turn {
-        let (waiter, mut patience, is_brisk) = {
+        let (waiter, mut gather_timeout, is_brisk) = {
             let mut state = self.state.lock();
             let waiter = WaiterId { generation: state.generation, number: state.joined };
             state.joined += 1;
@@ -151,29 +151,29 @@ impl<E: Env> SyncGroup<E> {
             }
             let first = !state.led && !state.appointed;
             state.appointed |= first;
-            (waiter, first.then(|| state.patience()), state.sync_time <= BRISK)
+            (waiter, first.then(|| state.gather_timeout()), state.sync_time <= FAST_SYNC)
         };
 
         loop {
-            let call = self.wait(env, waiter, patience, is_brisk);
+            let call = self.wait(env, waiter, gather_timeout, is_brisk);
             if matches!(call, Call::Released) {
                 return Turn::Released;
             }
             let mut state = self.state.lock();
-            patience = None;
+            gather_timeout = None;
             if !state.led && state.generation == waiter.generation {
                 if matches!(call, Call::Late) || state.is_complete() {
                     return state.lead();
                 }
-                patience = Some(state.patience());
+                gather_timeout = Some(state.gather_timeout());
             }
         }
     }
 
-    /// Waits for a signal, for at most `patience`. Spins first if syncs are fast.
-    fn wait(&self, env: &E, waiter: WaiterId, patience: Option<Duration>, is_brisk: bool) -> Call {
+    /// Waits for a signal, for at most `gather_timeout`. Spins first if syncs are fast.
+    fn wait(&self, env: &E, waiter: WaiterId, gather_timeout: Option<Duration>, is_brisk: bool) -> Call {
         let seat = self.seat(waiter.generation, waiter.number);
-        let until = patience.map(|patience| env.now().after(patience));
+        let until = gather_timeout.map(|gather_timeout| env.now().after(gather_timeout));
         if is_brisk {
             env.spin(|| seat.woken.load(Ordering::Acquire) >= waiter.generation);
         }
@@ -329,7 +329,7 @@ mod tests {
 
     #[test]
     fn the_group_does_not_wait_for_an_absent_writer() {
-        // It does not spin: on a busy machine each yield would give the processor away.
+        // It does not spin: on a busy machine each yield would give up the CPU.
         let env = TestEnv::system();
         let group = SyncGroup::<TestEnv>::default();
         let lead = |served| {

@@ -239,7 +239,7 @@ impl<E: Env> Log<E> {
         self.0.append_through(append, true)
     }
 
-    /// As [`append_through`](Self::append_through). No roll is under way when it returns, so the next sync only has to
+    /// As [`append_through`](Self::append_through). No roll is in progress when it returns, so the next sync only has to
     /// sync.
     ///
     /// # Errors
@@ -568,7 +568,7 @@ impl<E: Env> Log<E> {
         }
     }
 
-    /// Poisons the log, and returns once no write or sync is under way. Then the directory lock can be released. Frames
+    /// Poisons the log, and returns once no write or sync is in progress. Then the directory lock can be released. Frames
     /// that were not durable may be lost, as after a crash.
     pub fn abandon(&self) {
         let inner = &*self.0;
@@ -616,7 +616,7 @@ impl<E: Env> Log<E> {
         self.0.check_process()
     }
 
-    /// Returns once no roll is under way.
+    /// Returns once no roll is in progress.
     ///
     /// # Errors
     /// The roll has failed, in this thread or in another one. Readers never see the frames that were written during it.

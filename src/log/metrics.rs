@@ -128,7 +128,7 @@ impl<E: Env> FlushStats<E> {
         self.records.load(Ordering::Acquire)
     }
 
-    /// Returns the counters. The caller, who knows the log's end and the clock, fills in the rates and the waiting
+    /// Returns the counters. The caller, which knows the log's end and the clock, fills in the rates and the waiting
     /// records and bytes.
     pub fn snapshot(&self) -> FlushControllerMetrics {
         let counts = self.counts.lock();

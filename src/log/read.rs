@@ -14,7 +14,7 @@ use super::crypt::{KeyRing, SegmentKey, segment_key};
 use super::format::{Fault, FrameKind, HEADER_BYTES, SegmentHeader};
 use super::index::format::{FOOTER_LEN_BYTES, Footer, footer_start};
 use super::names::segment_name;
-use super::rewrite::{SavedPiece, saved_piece};
+use super::rewrite::{SavedChunk, saved_chunk};
 use super::scan::FrameReader;
 use super::segment_lookup::SegmentLookup;
 use super::types::Lsn;
@@ -104,7 +104,7 @@ pub(crate) struct LocalFile<E: Env> {
     path: PathBuf,
     bytes: u64,
     /// Bytes that take the place of those in the file.
-    saved: Option<SavedPiece>,
+    saved: Option<SavedChunk>,
 }
 
 impl<E: Env> LocalFile<E> {
@@ -120,7 +120,7 @@ impl<E: Env> LocalFile<E> {
     /// Reads the last segment of the log in `dir`, whose header is `header`, as the next open of the log will restore
     /// it.
     pub(super) fn restored(self, env: &E, dir: &Path, header: &SegmentHeader) -> Result<LocalFile<E>> {
-        Ok(LocalFile { saved: saved_piece(env, dir, header)?, ..self })
+        Ok(LocalFile { saved: saved_chunk(env, dir, header)?, ..self })
     }
 }
 
@@ -128,7 +128,7 @@ impl<E: Env> ReadAt for LocalFile<E> {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         let read = fill(&self.file, &self.path, buffer, offset)?;
         if let Some(saved) = &self.saved {
-            saved.put_over(&mut buffer[..read], offset);
+            saved.overlay(&mut buffer[..read], offset);
         }
         Ok(read)
     }

@@ -27,7 +27,7 @@
 //! replaced by a full copy under a new entry. On a full disk the previous copy may be the only space available, in
 //! which case a later sync has to be trusted.
 //!
-//! **A frequently reopened log** would gain one file per run, so starting with open number [`OPENS_APART`], a short
+//! **A frequently reopened log** would gain one file per run, so starting with open number [`OPENS_WITH_NEW_SEGMENT`], a short
 //! last segment is also replaced by a full copy.
 //!
 //! **On a full disk** both copies use the reserve (R9), and the last segment is copied whole if it fits there. Only a
@@ -42,7 +42,7 @@ use super::index::{Noted, SegmentIndex};
 use super::names::{Listing, segment_name, spare_name};
 use super::read::BorrowedFile;
 use super::rewrite::{restore, rewrite};
-use super::scan::{FrameReader, Step, scan_behind};
+use super::scan::{FrameReader, Step, scan_past_bad_frame};
 use super::segment::{
     MARK_BYTES, PreparedSegment, SealedSegment, SegmentFile, Segments, TailWriter, frame_location, random_bytes,
 };
@@ -55,7 +55,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// Number of opens that always start a new segment, however short the last one is.
-const OPENS_APART: u64 = 8;
+const OPENS_WITH_NEW_SEGMENT: u64 = 8;
 /// A segment is short below this many bytes of frames, and below an eighth of its full length.
 const SHORT_BYTES: u64 = 256 << 10;
 
@@ -408,7 +408,7 @@ impl<E: Env> Opening<'_, E> {
         }
 
         let segment = &last.segment;
-        let behind = scan_behind(self.env, last.source(), header, last.file_bytes, end)?;
+        let behind = scan_past_bad_frame(self.env, last.source(), header, last.file_bytes, end)?;
         let was_durable = behind.durable > end;
         planted!(self.env, "aof_marks_ignored" => let was_durable = false);
         if was_durable {
@@ -443,7 +443,7 @@ impl<E: Env> Opening<'_, E> {
             return last.segment.offset(end) <= segments.copy_bytes_max();
         }
         let is_short = end - header.base_lsn < SHORT_BYTES.min(self.options.segment_bytes / 8);
-        is_short && header.epoch >= self.env.limit("aof.opens_apart", OPENS_APART)
+        is_short && header.epoch >= self.env.limit("aof.opens_apart", OPENS_WITH_NEW_SEGMENT)
     }
 
     /// Hard-links `last` as a spare if a copy will replace it and the reserve needs its space. Returns the spare's
@@ -506,7 +506,7 @@ impl<E: Env> Opening<'_, E> {
 
         let copy_from = seen.durable;
         planted!(self.env, "aof_no_tail_rewrite" => let copy_from = end);
-        let (next_id, ts) = self.first_behind(last, copy_from, end, seen)?;
+        let (next_id, ts) = self.first_at_or_after(last, copy_from, end, seen)?;
         let from_copy = Seen { next_id, ts, ..*seen };
         let header = self.successor(old, copy_from, &from_copy, copy_from < end);
         let vouch = seen.content_end > copy_from && !seen.copied;
@@ -574,7 +574,7 @@ impl<E: Env> Opening<'_, E> {
     }
 
     /// Returns the id of the first record at or after `lsn`, a frame's start, and the time of the first frame there.
-    fn first_behind(&self, last: &Found<E>, lsn: u64, end: u64, seen: &Seen) -> Result<(u64, u64)> {
+    fn first_at_or_after(&self, last: &Found<E>, lsn: u64, end: u64, seen: &Seen) -> Result<(u64, u64)> {
         let mut reader = last.reader(self.env, lsn, end);
         let mut ts = None;
         loop {

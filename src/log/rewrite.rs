@@ -8,7 +8,7 @@
 //! **A saved chunk** is a spare file with the segment's header, except that the epoch is 0 and the base LSN is the
 //! chunk's position. A single MARK follows, with the chunk as its payload.
 //!
-//! Read-only users such as views, `verify` and salvage overlay the saved chunk on the last segment ([`saved_piece`]).
+//! Read-only users such as views, `verify` and salvage overlay the saved chunk on the last segment ([`saved_chunk`]).
 
 use super::format::{ALIGN, FRAME_BYTES, FrameHeader, FrameKind, HEADER_BYTES, SegmentHeader};
 use super::names::{Listing, spare_name};
@@ -22,9 +22,9 @@ use std::io;
 use std::path::Path;
 
 /// Maximum chunk size.
-const PIECE_BYTES_MAX: u64 = 1 << 20;
+const CHUNK_BYTES_MAX: u64 = 1 << 20;
 /// Offset of the chunk in the spare file.
-const BEFORE_PIECE: u64 = HEADER_BYTES as u64 + FRAME_BYTES as u64;
+const BEFORE_CHUNK: u64 = HEADER_BYTES as u64 + FRAME_BYTES as u64;
 
 /// Rewrites the bytes `from..end` of `segment` in place, durably.
 ///
@@ -42,26 +42,26 @@ pub(super) fn rewrite<E: Env>(
         return Ok(());
     }
     planted!(segments.env, "aof_rewrite_unsaved" => {
-        return each_piece(segment,from, end, PIECE_BYTES_MAX, |_, _| Ok(()));
+        return each_chunk(segment,from, end, CHUNK_BYTES_MAX, |_, _| Ok(()));
     });
     let spare = segments.spares.iter().copied().max_by_key(|(_, bytes)| *bytes);
-    let Some((number, bytes)) = spare.filter(|(_, bytes)| *bytes >= BEFORE_PIECE + ALIGN) else { return Err(full) };
+    let Some((number, bytes)) = spare.filter(|(_, bytes)| *bytes >= BEFORE_CHUNK + ALIGN) else { return Err(full) };
 
     // The spare may be new, so its name must become durable first.
     segments.sync_dir()?;
     let path = segments.dir.join(spare_name(number));
     let opened = segments.env.disk().open(&path, OpenMode::ReadWrite);
     let spare = opened.map_err(|error| Error::io("open", &path, error))?;
-    let step = ((bytes - BEFORE_PIECE) / ALIGN * ALIGN).min(PIECE_BYTES_MAX);
-    each_piece(segment, from, end, step, |at, piece| {
-        save(&segments.env, &spare, &segment.header, at, piece).map_err(|error| Error::io("write", &path, error))
+    let step = ((bytes - BEFORE_CHUNK) / ALIGN * ALIGN).min(CHUNK_BYTES_MAX);
+    each_chunk(segment, from, end, step, |at, chunk| {
+        save(&segments.env, &spare, &segment.header, at, chunk).map_err(|error| Error::io("write", &path, error))
     })?;
     segments.env.reached("aof.tail_rewritten");
     Ok(())
 }
 
 /// Rewrites `from..end` of `segment` in place in `step`-byte chunks, passing each to `save` first.
-fn each_piece<E: Env>(
+fn each_chunk<E: Env>(
     segment: &SegmentFile<E>,
     from: u64,
     end: u64,
@@ -69,20 +69,20 @@ fn each_piece<E: Env>(
     mut save: impl FnMut(u64, &[u8]) -> Result<()>,
 ) -> Result<()> {
     for at in (from..end).step_by(step as usize) {
-        let mut piece = vec![0; (end - at).min(step) as usize];
-        let read = segment.file.read_exact_at(&mut piece, segment.offset(at));
+        let mut chunk = vec![0; (end - at).min(step) as usize];
+        let read = segment.file.read_exact_at(&mut chunk, segment.offset(at));
         read.map_err(|error| Error::read(&segment.path, error))?;
-        save(at, &piece)?;
-        put(segment, at, &piece)?;
+        save(at, &chunk)?;
+        put(segment, at, &chunk)?;
     }
     Ok(())
 }
 
-/// Saves `piece`, the bytes at `lsn` of the segment of `header`, in `spare`.
-fn save<E: Env, F: DiskFile>(env: &E, spare: &F, header: &SegmentHeader, lsn: u64, piece: &[u8]) -> io::Result<()> {
+/// Saves `chunk`, the bytes at `lsn` of the segment of `header`, in `spare`.
+fn save<E: Env, F: DiskFile>(env: &E, spare: &F, header: &SegmentHeader, lsn: u64, chunk: &[u8]) -> io::Result<()> {
     let frame = FrameHeader {
-        payload_crc: crc32c(&[], &[piece]),
-        len: piece.len() as u32,
+        payload_crc: crc32c(&[], &[chunk]),
+        len: chunk.len() as u32,
         count: 0,
         kind: FrameKind::Mark,
         tagged: false,
@@ -94,66 +94,66 @@ fn save<E: Env, F: DiskFile>(env: &E, spare: &F, header: &SegmentHeader, lsn: u6
 
     let mut bytes = SegmentHeader { base_lsn: lsn, epoch: 0, ..*header }.encode();
     bytes.extend_from_slice(&frame.encode(&frame_location(env, header, lsn)));
-    bytes.extend_from_slice(piece);
+    bytes.extend_from_slice(chunk);
     spare.write_at(&bytes, 0)?;
     spare.sync(SyncKind::All)
 }
 
-/// Writes `piece` at `lsn` of `segment`, over the same bytes, durably.
-fn put<E: Env>(segment: &SegmentFile<E>, lsn: u64, piece: &[u8]) -> Result<()> {
-    let written = segment.file.write_at(piece, segment.offset(lsn));
+/// Writes `chunk` at `lsn` of `segment`, over the same bytes, durably.
+fn put<E: Env>(segment: &SegmentFile<E>, lsn: u64, chunk: &[u8]) -> Result<()> {
+    let written = segment.file.write_at(chunk, segment.offset(lsn));
     written.map_err(|error| Error::io("write", &segment.path, error))?;
     segment.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &segment.path, error))
 }
 
 /// Restores the chunk of `segment`, if any, that is saved in the spare at `path` with `header`.
 pub(super) fn restore<E: Env>(env: &E, segment: &SegmentFile<E>, path: &Path, header: &SegmentHeader) -> Result<()> {
-    if !is_piece_of(&segment.header, header) {
+    if !is_chunk_of(&segment.header, header) {
         return Ok(());
     }
     // A chunk is rewritten only once it is fully saved, so an incomplete one needs no repair.
-    match read_piece(env, path, header).map_err(|error| Error::read(path, error))? {
-        Some(piece) => put(segment, header.base_lsn, &piece),
+    match read_chunk(env, path, header).map_err(|error| Error::read(path, error))? {
+        Some(chunk) => put(segment, header.base_lsn, &chunk),
         None => Ok(()),
     }
 }
 
 /// Returns true if a spare with header `saved` may hold a chunk of `segment`.
-fn is_piece_of(segment: &SegmentHeader, saved: &SegmentHeader) -> bool {
+fn is_chunk_of(segment: &SegmentHeader, saved: &SegmentHeader) -> bool {
     saved.epoch == 0
         && (saved.log_id, saved.salt) == (segment.log_id, segment.salt)
         && saved.base_lsn >= segment.base_lsn
 }
 
 /// Reads the chunk from the spare at `path` with `header`, or returns `None` if it is incomplete.
-fn read_piece<E: Env>(env: &E, path: &Path, header: &SegmentHeader) -> io::Result<Option<Vec<u8>>> {
+fn read_chunk<E: Env>(env: &E, path: &Path, header: &SegmentHeader) -> io::Result<Option<Vec<u8>>> {
     let spare = env.disk().open(path, OpenMode::Read)?;
     let mut frame = [0; FRAME_BYTES];
     let bytes = spare.len()?;
-    if bytes < BEFORE_PIECE {
+    if bytes < BEFORE_CHUNK {
         return Ok(None);
     }
 
     spare.read_exact_at(&mut frame, HEADER_BYTES as u64)?;
     let frame = FrameHeader::decode(&frame, &frame_location(env, header, header.base_lsn));
-    let Some(frame) = frame.ok().filter(|frame| BEFORE_PIECE + frame.stored_bytes() <= bytes) else {
+    let Some(frame) = frame.ok().filter(|frame| BEFORE_CHUNK + frame.stored_bytes() <= bytes) else {
         return Ok(None);
     };
-    let mut piece = vec![0; frame.stored_bytes() as usize];
-    spare.read_exact_at(&mut piece, BEFORE_PIECE)?;
-    Ok(frame.payload_is_good(&piece).then_some(piece))
+    let mut chunk = vec![0; frame.stored_bytes() as usize];
+    spare.read_exact_at(&mut chunk, BEFORE_CHUNK)?;
+    Ok(frame.payload_is_good(&chunk).then_some(chunk))
 }
 
 /// The bytes of a segment file that an interrupted rewrite may have destroyed.
-pub(super) struct SavedPiece {
+pub(super) struct SavedChunk {
     /// Their offset in the segment file.
     offset: u64,
     bytes: Vec<u8>,
 }
 
-impl SavedPiece {
+impl SavedChunk {
     /// Overlays the chunk on `buffer`, which was read from the segment file at `offset`.
-    pub(super) fn put_over(&self, buffer: &mut [u8], offset: u64) {
+    pub(super) fn overlay(&self, buffer: &mut [u8], offset: u64) {
         let from = self.offset.max(offset);
         let to = (self.offset + self.bytes.len() as u64).min(offset + buffer.len() as u64);
         if from < to {
@@ -167,15 +167,15 @@ impl SavedPiece {
 ///
 /// # Errors
 /// I/O errors. A concurrently removed spare is not an error.
-pub(super) fn saved_piece<E: Env>(env: &E, dir: &Path, last: &SegmentHeader) -> Result<Option<SavedPiece>> {
+pub(super) fn saved_chunk<E: Env>(env: &E, dir: &Path, last: &SegmentHeader) -> Result<Option<SavedChunk>> {
     let listed = env.disk().list(dir).map_err(|error| Error::io("list", dir, error))?;
     for (number, _) in Listing::classify(listed).spares {
         let path = dir.join(spare_name(number));
-        let read = || -> io::Result<Option<SavedPiece>> {
+        let read = || -> io::Result<Option<SavedChunk>> {
             let (header, _) = read_header(&env.disk().open(&path, OpenMode::Read)?)?;
-            let Some(header) = header.ok().filter(|header| is_piece_of(last, header)) else { return Ok(None) };
+            let Some(header) = header.ok().filter(|header| is_chunk_of(last, header)) else { return Ok(None) };
             let offset = HEADER_BYTES as u64 + (header.base_lsn - last.base_lsn);
-            Ok(read_piece(env, &path, &header)?.map(|bytes| SavedPiece { offset, bytes }))
+            Ok(read_chunk(env, &path, &header)?.map(|bytes| SavedChunk { offset, bytes }))
         };
 
         match read() {
@@ -201,7 +201,7 @@ mod tests {
     use super::super::view::ReadOnlyChain;
     use super::*;
 
-    /// A power loss has left garbage in the segment, and the piece is whole in the spare.
+    /// A power loss has left garbage in the segment, and the chunk is whole in the spare.
     #[test]
     fn readers_see_the_saved_chunk_of_an_interrupted_rewrite() {
         let env = TestEnv::default();
@@ -239,10 +239,10 @@ mod tests {
 
     #[test]
     fn a_chunk_replaces_only_its_own_bytes() {
-        let piece = SavedPiece { offset: 4, bytes: vec![1, 2, 3] };
+        let chunk = SavedChunk { offset: 4, bytes: vec![1, 2, 3] };
         for (offset, wanted) in [(0, [0, 0, 0, 0, 1]), (3, [0, 1, 2, 3, 0]), (5, [2, 3, 0, 0, 0]), (7, [0; 5])] {
             let mut buffer = [0; 5];
-            piece.put_over(&mut buffer, offset);
+            chunk.overlay(&mut buffer, offset);
             assert_eq!(buffer, wanted, "read at {offset}");
         }
     }

@@ -88,7 +88,7 @@ impl<E: Env> LogInner<E> {
         self.end_if(&mut self.rolling.lock(), due)
     }
 
-    /// Finishes a roll that was begun, and returns once none is under way.
+    /// Finishes a roll that was begun, and returns once none is in progress.
     ///
     /// # Errors
     /// Fails if a step fails. Unless that poisoned the log, the roll is still in progress.
@@ -140,14 +140,14 @@ impl<E: Env> LogInner<E> {
     /// Does the remaining steps of a roll.
     pub(super) fn settle(&self, rolling: &mut Option<Ended<E>>) -> Result<()> {
         let Some(mut ended) = rolling.take() else { return Ok(()) };
-        let settled = self.step(|| self.go_over(&mut ended));
+        let settled = self.step(|| self.switch_segment(&mut ended));
         if settled.is_err() && self.check().is_ok() {
             *rolling = Some(ended);
         }
         settled
     }
 
-    fn go_over(&self, ended: &mut Ended<E>) -> Result<()> {
+    fn switch_segment(&self, ended: &mut Ended<E>) -> Result<()> {
         self.check()?;
         let mut segments = if ended.is_named {
             self.segments.lock()
@@ -414,7 +414,7 @@ impl<E: Env> Next<E> {
     }
 
     /// Removes the carried frames from `lsn` on; they are the last ones.
-    pub(super) fn take_back(&mut self, lsn: u64) {
+    pub(super) fn roll_back(&mut self, lsn: u64) {
         assert!(self.crc.is_none(), "an indexed append cannot be undone");
         self.carried.truncate((lsn - self.segment.header.base_lsn) as usize);
     }

@@ -61,9 +61,9 @@ pub fn salvage<E: Env>(
 }
 
 /// A file that repeats failed reads.
-struct Insistent<E: Env>(LocalFile<E>);
+struct RetryingFile<E: Env>(LocalFile<E>);
 
-impl<E: Env> ReadAt for Insistent<E> {
+impl<E: Env> ReadAt for RetryingFile<E> {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
         insist(|| self.0.read_at(buffer, offset))
     }
@@ -116,7 +116,7 @@ impl<E: Env> Salvage<'_, E> {
     }
 
     fn header(&self, path: &Path) -> Result<std::result::Result<SegmentHeader, String>> {
-        let file = Insistent(LocalFile::open(self.env, path)?);
+        let file = RetryingFile(LocalFile::open(self.env, path)?);
         Ok(match read_header(&file) {
             Ok(Ok(header)) => Ok(header),
             Ok(Err(fault)) => {
@@ -136,7 +136,7 @@ impl<E: Env> Salvage<'_, E> {
     ) -> Result<()> {
         let path = self.dir.join(segment_name(header.segment_no));
         let open = || LocalFile::open(self.env, &path);
-        let file = Insistent(match limit {
+        let file = RetryingFile(match limit {
             Some(_) => open()?,
             // If the saved chunk is unreadable, fall back to the file's contents.
             None => insist(|| open()?.restored(self.env, self.dir, header)).or_else(|_| open())?,
@@ -161,7 +161,7 @@ impl<E: Env> Salvage<'_, E> {
     /// Reads good frames. Returns the position where they end, and the reason.
     fn frames(
         &mut self,
-        mut frames: FrameReader<E, &Insistent<E>>,
+        mut frames: FrameReader<E, &RetryingFile<E>>,
         see: &mut dyn FnMut(Frame<'_>) -> Result<()>,
     ) -> Result<Option<(u64, String)>> {
         loop {

@@ -246,7 +246,7 @@ fn offset_of(header: &SegmentHeader, lsn: u64) -> u64 {
 
 /// The result of a scan after a bad frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Behind {
+pub(crate) struct TrailingScan {
     /// The highest position that a later good header records as durable.
     pub(crate) durable: u64,
     /// Position of that header.
@@ -256,14 +256,14 @@ pub(crate) struct Behind {
 }
 
 /// Searches for good frame headers from `bad` to the end of the `file_bytes` of `source`, at every multiple of 8.
-pub(crate) fn scan_behind<E: Env>(
+pub(crate) fn scan_past_bad_frame<E: Env>(
     env: &E,
     source: impl ReadAt,
     segment: &SegmentHeader,
     file_bytes: u64,
     bad: u64,
-) -> Result<Behind> {
-    let mut behind = Behind { end: bad, ..Behind::default() };
+) -> Result<TrailingScan> {
+    let mut behind = TrailingScan { end: bad, ..TrailingScan::default() };
     let mut window = Window::new(source, file_bytes);
     let mut lsn = bad;
     loop {
@@ -280,7 +280,7 @@ pub(crate) fn scan_behind<E: Env>(
                 && let Ok(header) = FrameHeader::decode(&bytes[at..], &frame_location(env, segment, lsn))
             {
                 if let Some(durable) = header.durable(lsn).filter(|durable| *durable > behind.durable) {
-                    behind = Behind { durable, witness: lsn, ..behind };
+                    behind = TrailingScan { durable, witness: lsn, ..behind };
                 }
                 behind.end = behind.end.max(lsn + header.frame_bytes());
             }
@@ -294,7 +294,7 @@ pub(crate) fn scan_behind<E: Env>(
     }
 }
 
-/// Searches for the next good frame header after `bad`, as [`scan_behind`] does, and returns its position.
+/// Searches for the next good frame header after `bad`, as [`scan_past_bad_frame`] does, and returns its position.
 pub(super) fn next_frame<E: Env>(
     env: &E,
     source: impl ReadAt,

@@ -18,7 +18,7 @@ use super::index::format::Footer;
 use super::index::{Noted, SegmentIndex};
 use super::names::{Listing, MANIFEST_DIR, segment_name};
 use super::read::{LocalFile, ReadAt};
-use super::scan::scan_behind;
+use super::scan::scan_past_bad_frame;
 use super::segment::frame_location;
 use crate::base::checksum::{Crc64, crc32c, locate_crc32c, locate_crc64};
 use crate::base::{Error, ErrorKind, Result};
@@ -157,14 +157,14 @@ fn look_at<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<(VerifyR
 /// # Errors
 /// Fails if listing or reading fails. Corruption is returned in the report, not as an error.
 pub fn verify_store<E: Env>(env: &E, dir: &Path) -> Result<VerifyReport> {
-    look_at_store(env, dir).map(|(report, _)| report)
+    inspect_store(env, dir).map(|(report, _)| report)
 }
 
 /// Maximum number of attempts when the writer drops a listed segment during the check.
 const ATTEMPTS: u32 = 10;
 
 /// As [`verify_store`]; also returns the numbers of the local segments.
-pub(crate) fn look_at_store<E: Env>(env: &E, dir: &Path) -> Result<(VerifyReport, BTreeSet<u64>)> {
+pub(crate) fn inspect_store<E: Env>(env: &E, dir: &Path) -> Result<(VerifyReport, BTreeSet<u64>)> {
     let once = || -> Result<(VerifyReport, BTreeSet<u64>)> {
         let (mut report, local) = look_at(env, dir, true)?;
         report.merge(verify_if_there(env, &dir.join(MANIFEST_DIR), false)?);
@@ -331,7 +331,7 @@ impl<'a, E: Env> Check<'a, E> {
     }
 
     /// Uses the checksum in the footer at `lsn` to pinpoint the corrupt byte, if there is only one fault.
-    fn clear_up(&mut self, lsn: u64, header: &FrameHeader) -> Result<()> {
+    fn locate_corrupt_byte(&mut self, lsn: u64, header: &FrameHeader) -> Result<()> {
         let Some((fault, payload)) = self.unclear.take() else { return Ok(()) };
         let bytes = self.read(lsn + FRAME_BYTES as u64, header.len as usize)?;
         let Ok(footer) = Footer::decode(&bytes, self.header.base_lsn) else { return Ok(()) };
@@ -397,7 +397,7 @@ impl<'a, E: Env> Check<'a, E> {
                     if is_last_frame && self.is_clean() {
                         self.footer(lsn, &header)?;
                     } else if is_last_frame && self.report.faults.len() == self.faults_before + 1 && !self.is_image {
-                        self.clear_up(lsn, &header)?;
+                        self.locate_corrupt_byte(lsn, &header)?;
                     }
                     lsn += header.frame_bytes();
                 }
@@ -418,7 +418,7 @@ impl<'a, E: Env> Check<'a, E> {
         Ok(())
     }
 
-    /// Checks the frame at `lsn`. Returns `None` if no bytes there can be taken for a frame.
+    /// Checks the frame at `lsn`. Returns `None` if no bytes there can be parsed as a frame.
     fn frame(&mut self, lsn: u64, limit: u64, end: End) -> Result<Option<FrameHeader>> {
         let bytes = self.read(lsn, FRAME_BYTES)?;
         let location = frame_location(self.env, self.header, lsn);
@@ -515,7 +515,7 @@ impl<'a, E: Env> Check<'a, E> {
         if self.offset(end) >= file_bytes {
             return Ok(false);
         }
-        Ok(scan_behind(self.env, self.file, self.header, file_bytes, end)?.durable <= lsn)
+        Ok(scan_past_bad_frame(self.env, self.file, self.header, file_bytes, end)?.durable <= lsn)
     }
 
     fn count(&mut self, lsn: u64, header: &FrameHeader) {
@@ -536,7 +536,7 @@ impl<'a, E: Env> Check<'a, E> {
     /// Classifies the end of the last segment at `lsn` as clean, torn, or corrupt (below a durable LSN recorded by a
     /// later frame).
     fn end_of_last(&mut self, lsn: u64) -> Result<()> {
-        let behind = scan_behind(self.env, self.file, self.header, self.file.bytes(), lsn)?;
+        let behind = scan_past_bad_frame(self.env, self.file, self.header, self.file.bytes(), lsn)?;
         if behind.durable > lsn {
             let witness = self.offset(behind.witness);
             let what = format_args!("frame is damaged, and the one at offset {witness} says that it was durable");

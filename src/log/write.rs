@@ -414,7 +414,7 @@ impl<E: Env> LogInner<E> {
             self.write_batch(io)?;
         }
 
-        self.nothing_waits();
+        self.nothing_pending();
         self.advance_written(io);
         Ok(())
     }

@@ -23,7 +23,7 @@ const STACK_BYTES: usize = 16 << 20;
 /// Stack size of threads in runtimes that an embedder started, unless it chose a larger one.
 const STACK_BYTES_DEFAULT: usize = 2 << 20;
 /// How long a task waits for another thread to take over. The runtime may have no thread left.
-const PATIENCE: Duration = Duration::from_millis(10);
+const HANDOFF_TIMEOUT: Duration = Duration::from_millis(10);
 /// How long an idle thread is kept. While there are too many threads, reads block in place.
 const IDLE_THREAD_TIME: Duration = Duration::from_secs(1);
 /// How long the process waits at exit for the remaining tasks, on which nothing depends.
@@ -116,7 +116,7 @@ impl Runtime for Tokio {
                 others.1.notify_one();
             });
             let mut is_going = going.0.lock();
-            while !*is_going && !going.1.wait_for(&mut is_going, PATIENCE) {}
+            while !*is_going && !going.1.wait_for(&mut is_going, HANDOFF_TIMEOUT) {}
         });
     }
 

@@ -215,7 +215,7 @@ impl<E: Env> Prepared<E> {
         Ok(())
     }
 
-    /// Searches for the objects of segments whose upload was under way, and whose files are missing.
+    /// Searches for the objects of segments whose upload was in progress, and whose files are missing.
     ///
     /// A local file is removed only after its segment is committed as archived, so a complete object exists even if
     /// corruption destroyed that commit.

@@ -6,7 +6,7 @@
 //! ```text
 //! build <no>.upload -> commit intent, with a key of its own -> put -> head, read back, compare -> commit archived
 //!      -> later: unlink the local file, oldest first -> note it
-//! put or comparison failed, or nobody knows: commit abandoned -> wait -> intent with another key ...
+//! put or comparison failed, or unknown:      commit abandoned -> wait -> intent with another key ...
 //! ```
 //!
 //! **Invariants**
@@ -104,7 +104,7 @@ enum Stage {
     Verified(String),
 }
 
-/// The upload under way.
+/// The upload in progress.
 struct Upload<E: Env> {
     entry: SegmentEntry,
     object: ObjectFile<E>,
@@ -134,14 +134,14 @@ impl Backoff {
         let longest = PAUSE_MIN.saturating_mul(1 << shift).min(PAUSE_MAX).as_nanos() as u64;
         let pause = Duration::from_nanos(longest - env.rand_u64() % (longest / 2));
         self.until = env.now().after(pause);
-        let is_told = match LogError::of(&error) {
+        let is_repeat = match LogError::of(&error) {
             Some(LogError::RemoteStorage { retryable: true, .. }) => !self.failures.is_multiple_of(attempts_max.max(1)),
             // Each attempt has a different key, so compare without it.
-            Some(LogError::RemoteStorage { operation, what, .. }) => self.is_told(&format!("{operation}: {what}")),
-            _ => self.is_told(&error.to_string()),
+            Some(LogError::RemoteStorage { operation, what, .. }) => self.is_repeat(&format!("{operation}: {what}")),
+            _ => self.is_repeat(&error.to_string()),
         };
 
-        if is_told {
+        if is_repeat {
             tracing::warn!(%error, pause_ms = pause.as_millis() as u64, "archiving failed; will retry");
             return Ok(Progress::Waits(pause));
         }
@@ -149,7 +149,7 @@ impl Backoff {
     }
 
     /// Returns true if the last failure was the same, and records this one.
-    fn is_told(&mut self, what: &str) -> bool {
+    fn is_repeat(&mut self, what: &str) -> bool {
         let what = Some(hash64(what.as_bytes(), 0));
         std::mem::replace(&mut self.told, what) == what
     }
@@ -438,7 +438,7 @@ impl<E: Env> Archiver<E> {
                     return Ok(Progress::Worked);
                 });
                 if let Err(error) = put {
-                    return self.give_up(upload, &key, error);
+                    return self.abandon(upload, &key, error);
                 }
 
                 planted!(self.env, "aof_archive_local_deleted_before_commit" => {
@@ -454,7 +454,7 @@ impl<E: Env> Archiver<E> {
                     Ok((checked, crc)) => upload.stage = Stage::Put { key, checked, crc },
                     Err(error) => {
                         upload.stage = Stage::Built;
-                        return self.give_up(upload, &key, error);
+                        return self.abandon(upload, &key, error);
                     }
                 }
                 self.upload = Some(upload);
@@ -463,7 +463,7 @@ impl<E: Env> Archiver<E> {
                 upload.stage = Stage::Verified(key.clone());
                 return match self.check_identity() {
                     Ok(()) => self.archived(upload, key),
-                    Err(error) => self.give_up(upload, &key, error),
+                    Err(error) => self.abandon(upload, &key, error),
                 };
             }
         }
@@ -495,7 +495,7 @@ impl<E: Env> Archiver<E> {
     }
 
     /// Abandons the attempt under `key` because of `error`; the next attempt has its own key.
-    fn give_up(&mut self, mut upload: Upload<E>, key: &str, error: Error) -> Result<Progress> {
+    fn abandon(&mut self, mut upload: Upload<E>, key: &str, error: Error) -> Result<Progress> {
         upload.stage = Stage::Built;
         self.upload = Some(upload);
         self.env.reached("aof.attempt_abandoned");

@@ -130,7 +130,7 @@ type Frames<E> = FrameReader<E, Arc<SegmentReader<E>>>;
 
 /// The state of a cursor.
 #[expect(clippy::large_enum_variant, reason = "a cursor is nearly always in a segment")]
-enum Stand<E: Env> {
+enum CursorState<E: Env> {
     /// Before its first record.
     Seek(CursorStart),
     /// In a segment.
@@ -157,7 +157,7 @@ enum Next {
 /// By default all returned records survive a power loss.
 pub struct Cursor<E: Env> {
     chain: Arc<dyn SegmentChain<E>>,
-    stand: Stand<E>,
+    stand: CursorState<E>,
     wanted: SeekTarget,
     batch: Batch,
     /// The next record's id, once the cursor has found a record.
@@ -173,7 +173,7 @@ impl<E: Env> Cursor<E> {
     pub fn new(chain: Arc<dyn SegmentChain<E>>, from: CursorStart) -> Cursor<E> {
         Cursor {
             chain,
-            stand: Stand::Seek(from),
+            stand: CursorState::Seek(from),
             wanted: SeekTarget::default(),
             batch: Batch::default(),
             next_id: None,
@@ -184,7 +184,7 @@ impl<E: Env> Cursor<E> {
         }
     }
 
-    pub(super) fn with_pass(self, pass: CursorPermit) -> Cursor<E> {
+    pub(super) fn with_permit(self, pass: CursorPermit) -> Cursor<E> {
         Cursor { _pass: Some(pass), ..self }
     }
 
@@ -216,7 +216,7 @@ impl<E: Env> Cursor<E> {
 
     /// Restarts at `from`. Stop conditions are kept, but their record and byte counts are reset.
     pub fn seek(&mut self, from: CursorStart) {
-        self.stand = Stand::Seek(from);
+        self.stand = CursorState::Seek(from);
         self.wanted = SeekTarget::default();
         self.batch = Batch::default();
         self.next_id = None;
@@ -231,7 +231,7 @@ impl<E: Env> Cursor<E> {
     /// and offset, or a read error. A following cursor also returns the failure that poisoned the log.
     #[inline]
     pub fn next_ref(&mut self) -> Option<Result<RecordRef<'_>>> {
-        if let Some(record) = self.at_hand() {
+        if let Some(record) = self.buffered_record() {
             return Some(Ok(self.show(record)));
         }
         self.next_anywhere()
@@ -288,8 +288,8 @@ impl<E: Env> Cursor<E> {
 
     /// Returns the range of the next record if it needs no check or read.
     #[inline]
-    fn at_hand(&self) -> Option<Range<usize>> {
-        let Stand::In(frames) = &self.stand else { return None };
+    fn buffered_record(&self) -> Option<Range<usize>> {
+        let CursorState::In(frames) = &self.stand else { return None };
         if self.batch.id >= self.batch.open_until {
             return None;
         }
@@ -318,13 +318,13 @@ impl<E: Env> Cursor<E> {
     /// will recur on retry.
     fn has_moved(&mut self, error: &Error) -> bool {
         let truncated = LogError::of(error);
-        if matches!(self.stand, Stand::Seek(CursorStart::First | CursorStart::Time(_) | CursorStart::TailMinus(_)))
+        if matches!(self.stand, CursorState::Seek(CursorStart::First | CursorStart::Time(_) | CursorStart::TailMinus(_)))
             && matches!(truncated, Some(LogError::Truncated { .. }))
         {
             return true;
         }
 
-        if self.chain.is_foreign() && error.is_corruption() && matches!(self.stand, Stand::Seek(_)) {
+        if self.chain.is_foreign() && error.is_corruption() && matches!(self.stand, CursorState::Seek(_)) {
             return true;
         }
         let Some(LogError::Truncated { id, .. }) = truncated else { return false };
@@ -344,7 +344,7 @@ impl<E: Env> Cursor<E> {
             return false;
         }
 
-        self.stand = Stand::Seek(CursorStart::Id(next));
+        self.stand = CursorState::Seek(CursorStart::Id(next));
         self.batch = Batch::default();
         self.next_id = None;
         true
@@ -352,7 +352,7 @@ impl<E: Env> Cursor<E> {
 
     /// Ends the cursor with `error`.
     fn failed(&mut self, error: Error) -> Error {
-        self.stand = Stand::Failed;
+        self.stand = CursorState::Failed;
         self.batch = Batch::default();
         error
     }
@@ -363,22 +363,22 @@ impl<E: Env> Cursor<E> {
                 return Ok(Next::Ended);
             }
             match &mut self.stand {
-                Stand::Failed => return Ok(Next::Ended),
-                Stand::Seek(from) => {
+                CursorState::Failed => return Ok(Next::Ended),
+                CursorState::Seek(from) => {
                     let from = *from;
                     if let Some(nothing) = self.find(from)? {
                         return Ok(nothing);
                     }
                 }
-                Stand::In(frames) => {
+                CursorState::In(frames) => {
                     let lsn = frames.lsn();
                     match frames.advance() {
                         Err(error) => return Err(self.explain(error)),
                         Ok(Some(Ok(header))) if header.kind == FrameKind::Data => self.enter(lsn, &header)?,
                         Ok(Some(Ok(_))) => {}
                         Ok(Some(Err(fault))) => {
-                            if !self.went_on_elsewhere(lsn)? {
-                                let Stand::In(frames) = &self.stand else { unreachable!("seen above") };
+                            if !self.continued_elsewhere(lsn)? {
+                                let CursorState::In(frames) = &self.stand else { unreachable!("seen above") };
                                 return Err(self.explain(self.bad_frame(frames, fault)));
                             }
                             if let Some(nothing) = self.cross()? {
@@ -399,7 +399,7 @@ impl<E: Env> Cursor<E> {
 
     /// Finds the next record of the batch in its frame.
     fn decode(&self) -> Result<Next> {
-        let Stand::In(frames) = &self.stand else { unreachable!("a cursor with a record has an open segment") };
+        let CursorState::In(frames) = &self.stand else { unreachable!("a cursor with a record has an open segment") };
         let batch = &self.batch;
         if self.ends.reached_at(batch.id, batch.ts) {
             return Ok(Next::Ended);
@@ -421,7 +421,7 @@ impl<E: Env> Cursor<E> {
     /// Returns the next record, whose range in the payload is `record`.
     #[inline(always)]
     fn show(&mut self, record: Range<usize>) -> RecordRef<'_> {
-        let Stand::In(frames) = &self.stand else { unreachable!("a cursor with a record has an open segment") };
+        let CursorState::In(frames) = &self.stand else { unreachable!("a cursor with a record has an open segment") };
         let batch = self.batch;
         assert!(batch.left > 0 && record.start > batch.at, "a record must be returned only once");
         let bytes = &frames.payload()[record.clone()];
@@ -447,9 +447,9 @@ impl<E: Env> Iterator for Cursor<E> {
 impl<E: Env> std::fmt::Debug for Cursor<E> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let at: &dyn std::fmt::Debug = match &self.stand {
-            Stand::Seek(from) => from,
-            Stand::In(frames) => frames.source(),
-            Stand::Failed => &"failed",
+            CursorState::Seek(from) => from,
+            CursorState::In(frames) => frames.source(),
+            CursorState::Failed => &"failed",
         };
         f.debug_struct("Cursor").field("at", at).field("next_id", &self.next_id).finish_non_exhaustive()
     }

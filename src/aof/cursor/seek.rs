@@ -25,7 +25,7 @@ impl SeekTarget {
 }
 
 /// How many times in a row a seek is repeated if the target is dropped meanwhile.
-const LOOKS_MAX: u32 = 20;
+const SEEK_ATTEMPTS_MAX: u32 = 20;
 
 /// The start that a seek has found.
 enum SeekOutcome {
@@ -40,7 +40,7 @@ enum SeekOutcome {
 impl<E: Env> Cursor<E> {
     /// Seeks to `from`. Returns the result if no record is available yet.
     pub(super) fn find(&mut self, from: CursorStart) -> Result<Option<Next>> {
-        for _ in 0..LOOKS_MAX {
+        for _ in 0..SEEK_ATTEMPTS_MAX {
             match self.look_for(from)? {
                 SeekOutcome::Nothing(visible) => return Ok(Some(Next::Nothing(visible))),
                 SeekOutcome::In(span, inner) => return self.open_at(&span, inner).map(|()| None),
@@ -120,7 +120,7 @@ impl<E: Env> Cursor<E> {
             None => hint.map(|lsn| lsn.0).filter(|lsn| *lsn >= base),
         };
         let from = from.unwrap_or(base).min(limit);
-        self.stand = Stand::In(reader.frames(from, limit).probing());
+        self.stand = CursorState::In(reader.frames(from, limit).probing());
         Ok(())
     }
 
@@ -155,7 +155,7 @@ impl<E: Env> Cursor<E> {
 
     /// Returns the id after the last visible record.
     pub(super) fn visible_next_id(&self) -> Result<u64> {
-        for _ in 0..LOOKS_MAX {
+        for _ in 0..SEEK_ATTEMPTS_MAX {
             match self.look_for_next_id() {
                 // The segment was dropped meanwhile, and another one is the last.
                 Err(error) if matches!(LogError::of(&error), Some(LogError::Truncated { .. })) => {}
@@ -170,19 +170,19 @@ impl<E: Env> Cursor<E> {
         let Some(span) = self.chain.locate(SegmentQuery::Lsn(visible))? else { return Ok(self.chain.first()?.id) };
         let mut probe = Cursor::new(self.chain.clone(), CursorStart::First).visibility(self.visibility);
         probe.open_at(&span, SegmentQuery::Lsn(visible))?;
-        let Stand::In(frames) = &mut probe.stand else { unreachable!("the segment was just opened") };
-        match self.next_id_behind(frames)? {
+        let CursorState::In(frames) = &mut probe.stand else { unreachable!("the segment was just opened") };
+        match self.next_id_after(frames)? {
             Some(next) => Ok(next),
             // After the index entry there are only frames of other kinds, so use the summary of the whole segment.
             None => {
                 let mut frames = self.open(&span)?.frames(span.base_lsn.0, self.limit(&span)?.1);
-                Ok(self.next_id_behind(&mut frames)?.unwrap_or(span.base_id))
+                Ok(self.next_id_after(&mut frames)?.unwrap_or(span.base_id))
             }
         }
     }
 
     /// Returns the id after the last record in `frames`, if there is one.
-    fn next_id_behind(&self, frames: &mut Frames<E>) -> Result<Option<u64>> {
+    fn next_id_after(&self, frames: &mut Frames<E>) -> Result<Option<u64>> {
         let mut next = None;
         while let Some(step) = frames.advance()? {
             let header = step.map_err(|fault| self.bad_frame(frames, fault))?;
@@ -195,7 +195,7 @@ impl<E: Env> Cursor<E> {
 
     /// Starts to return the records of the data frame at `lsn`.
     pub(super) fn enter(&mut self, lsn: u64, header: &FrameHeader) -> Result<()> {
-        let Stand::In(frames) = &self.stand else { unreachable!("a cursor with a frame has an open segment") };
+        let CursorState::In(frames) = &self.stand else { unreachable!("a cursor with a frame has an open segment") };
         let end = header.first_id.saturating_add(u64::from(header.count));
         if let Some(next) = self.next_id.filter(|next| *next != header.first_id) {
             let what = format_args!("frame begins with id {}, the next id is {next}", header.first_id);
@@ -242,8 +242,8 @@ impl<E: Env> Cursor<E> {
 
     /// Returns true if the frame at `lsn` is in a later segment. During a roll it was stored after the end of this one.
     #[cold]
-    pub(super) fn went_on_elsewhere(&self, lsn: u64) -> Result<bool> {
-        let Stand::In(frames) = &self.stand else { unreachable!("only a segment has frames") };
+    pub(super) fn continued_elsewhere(&self, lsn: u64) -> Result<bool> {
+        let CursorState::In(frames) = &self.stand else { unreachable!("only a segment has frames") };
         self.chain.visible(self.visibility)?;
         let holder = self.chain.locate(SegmentQuery::Lsn(Lsn(lsn)))?;
         Ok(holder.is_some_and(|span| span.number > frames.source().header().segment_no && span.base_lsn.0 <= lsn))
@@ -261,7 +261,7 @@ impl<E: Env> Cursor<E> {
     /// Handles the end of the reader's visible part: looks for more records here or in the next segment. Returns the
     /// result if there are none.
     pub(super) fn cross(&mut self) -> Result<Option<Next>> {
-        let Stand::In(frames) = &mut self.stand else { unreachable!("only a segment has an end") };
+        let CursorState::In(frames) = &mut self.stand else { unreachable!("only a segment has an end") };
         let lsn = frames.lsn();
         let number = frames.source().header().segment_no;
         let visible = self.chain.visible(self.visibility)?;
@@ -270,7 +270,7 @@ impl<E: Env> Cursor<E> {
             // The segment was sealed, replaced or dropped. Its end is then the start of the next segment, unless that
             // is gone too.
             None => match self.chain.locate(SegmentQuery::Number(number))? {
-                Some(span) if !frames.source().is_of(&span) => return self.go_on_in(&span, lsn, visible),
+                Some(span) if !frames.source().is_of(&span) => return self.continue_in(&span, lsn, visible),
                 Some(span) => span.end_lsn,
                 None => match self.chain.locate(SegmentQuery::First)? {
                     Some(next) if next.number == number + 1 => Some(next.base_lsn),
@@ -297,7 +297,7 @@ impl<E: Env> Cursor<E> {
         match self.chain.locate(SegmentQuery::Number(number + 1))? {
             // A reopened writer begins a segment at the end of the known durable frames. It has the same frames as the
             // old tail.
-            Some(next) if next.base_lsn.0 <= lsn => self.go_on_in(&next, lsn, visible),
+            Some(next) if next.base_lsn.0 <= lsn => self.continue_in(&next, lsn, visible),
             Some(next) => {
                 let what = format_args!("segment begins at position {}, but the previous one ends at {lsn}", next.base_lsn);
                 Err(Error::corruption(self.open(&next)?.name(), 0, what))
@@ -313,19 +313,19 @@ impl<E: Env> Cursor<E> {
         let first = self.chain.first()?.id;
         let Some(id) = self.next_id.filter(|id| *id >= first) else { return Err(self.gone()) };
         self.next_id = None;
-        self.stand = Stand::Seek(CursorStart::Id(id));
+        self.stand = CursorState::Seek(CursorStart::Id(id));
         Ok(None)
     }
 
     /// Continues at `lsn` in `span`.
-    fn go_on_in(&mut self, span: &SegmentMeta, lsn: u64, visible: Lsn) -> Result<Option<Next>> {
+    fn continue_in(&mut self, span: &SegmentMeta, lsn: u64, visible: Lsn) -> Result<Option<Next>> {
         let reader = self.open(span)?;
         // The segment may have ended after it was located.
         let (end, limit) = self.limit(span)?;
         if limit <= lsn && (limit < lsn || end.is_none()) {
             return Ok(Some(Next::Nothing(visible)));
         }
-        self.stand = Stand::In(reader.frames(lsn, limit));
+        self.stand = CursorState::In(reader.frames(lsn, limit));
         Ok(None)
     }
 
@@ -346,7 +346,7 @@ impl<E: Env> Cursor<E> {
             return self.gone();
         }
         match &self.stand {
-            Stand::In(frames) if error.is_corruption() => match self.chain.is_current(frames.source()) {
+            CursorState::In(frames) if error.is_corruption() => match self.chain.is_current(frames.source()) {
                 Ok(true) => error,
                 Ok(false) => self.gone(),
                 Err(error) => error,

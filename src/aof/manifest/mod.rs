@@ -124,7 +124,7 @@ impl Reading {
             self.state = ManifestState::default();
             self.writer = Writer { exists: true, state_bytes: payload.len() as u64, grown: 0 };
         } else if !self.writer.exists {
-            // This frame lies before the oldest whole state kept, so it is ignored, and a later state follows.
+            // This frame precedes the oldest retained full state, so it is ignored, and a later state follows.
             self.writer.grown += 1;
             return Ok(());
         }
@@ -341,7 +341,7 @@ impl<E: Env> Manifest<E> {
         &self.dir
     }
 
-    /// Refuses further commits, and returns once none is under way. Then the directory lock can be released.
+    /// Refuses further commits, and returns once none is in progress. Then the directory lock can be released.
     pub fn abandon(&self) {
         let _no_commit = self.writer.lock();
         self.log.abandon();

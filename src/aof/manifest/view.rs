@@ -3,7 +3,7 @@
 //! Called by readers on any thread, with or without a live writer. It reads the manifest's log through a
 //! [`ReadOnlyChain`], which changes nothing, and continues where the last read stopped.
 //!
-//! **The visible commits** are all written ones, including one whose sync is under way. A segment leaves the disk only
+//! **The visible commits** are all written ones, including one whose sync is in progress. A segment leaves the disk only
 //! after a commit. So a reader that lists the segments first and reads the manifest afterwards misses none.
 //!
 //! **Invariants**
@@ -20,7 +20,7 @@ use crate::log::chain::{SegmentChain, SegmentQuery, Visibility};
 use crate::log::format::FrameKind;
 use crate::log::names::MANIFEST_DIR;
 use crate::log::read::{ReadAt, SegmentReader};
-use crate::log::scan::scan_behind;
+use crate::log::scan::scan_past_bad_frame;
 use crate::log::types::Lsn;
 use crate::log::view::ReadOnlyChain;
 use std::path::{Path, PathBuf};
@@ -150,7 +150,7 @@ impl<E: Env> ManifestView<E> {
         }
 
         if is_new && let Some(reader) = &last {
-            self.check_behind(chain, reader, end)?;
+            self.check_past_bad_frame(chain, reader, end)?;
         }
 
         // The segment where the last read stopped was dropped.
@@ -194,8 +194,8 @@ impl<E: Env> ManifestView<E> {
     }
 
     /// Searches for a frame after the last good one that records later frames as durable.
-    fn check_behind(&self, chain: &ReadOnlyChain<E>, reader: &Arc<SegmentReader<E>>, end: Lsn) -> Result<()> {
-        let behind = scan_behind(&self.env, reader.clone(), reader.header(), reader.bytes(), end.0)?;
+    fn check_past_bad_frame(&self, chain: &ReadOnlyChain<E>, reader: &Arc<SegmentReader<E>>, end: Lsn) -> Result<()> {
+        let behind = scan_past_bad_frame(&self.env, reader.clone(), reader.header(), reader.bytes(), end.0)?;
         if behind.durable <= end.0 {
             return Ok(());
         }

@@ -23,9 +23,9 @@ use crate::env::Mono;
 /// 2020-01-01: a clock that was set never shows an earlier time.
 const CLOCK_SET: u64 = 1_577_836_800_000_000;
 /// A smaller difference between the two clocks is not a jump, microseconds.
-const LEAP_MIN: u64 = 1_000_000;
+const JUMP_MIN: u64 = 1_000_000;
 /// Number of jumps kept separately.
-const LEAPS_MAX: usize = 16;
+const JUMPS_MAX: usize = 16;
 
 /// The current time on both clocks.
 #[derive(Clone, Copy, Debug)]
@@ -50,7 +50,7 @@ impl Ages {
     pub(super) fn look(&mut self, log: u64, now: Mono) {
         let Some((before, at)) = self.seen.replace((log, now)) else { return };
         let due = before + now.since(at).as_micros() as u64;
-        if log > due + LEAP_MIN {
+        if log > due + JUMP_MIN {
             let ahead = log - due;
             // Records after the jump have this time at least.
             self.leaps.push((due.max(before + ahead), ahead));
@@ -67,7 +67,7 @@ impl Ages {
             self.leaps.pop_if(|(_, ahead)| *ahead == 0);
         }
 
-        if self.leaps.len() > LEAPS_MAX {
+        if self.leaps.len() > JUMPS_MAX {
             let (_, ahead) = self.leaps.remove(0);
             self.leaps[0].1 += ahead;
         }
@@ -148,7 +148,7 @@ mod tests {
         for year in 0..100 {
             look(&mut ages, NOW + year * YEAR, year);
         }
-        assert!(ages.leaps.len() <= LEAPS_MAX);
+        assert!(ages.leaps.len() <= JUMPS_MAX);
         let now = look(&mut ages, NOW + 100 * YEAR, 100);
         assert!(!ages.is_past(NOW, 101 * SECOND, now) && ages.is_past(NOW, 99 * SECOND, now));
     }

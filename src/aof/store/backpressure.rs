@@ -56,7 +56,7 @@ impl<E: Env> Shared<E> {
     #[inline]
     pub(super) fn take_background_error(&self) -> Result<()> {
         self.check_process()?;
-        if self.errors.any_untold()
+        if self.errors.has_unreported()
             && let Some(error) = self.errors.take()
         {
             return Err(error);
@@ -75,7 +75,7 @@ impl<E: Env> Shared<E> {
         self.env.reached("aof.pressure");
         self.counters.pressure_waits.fetch_add(1, Ordering::Relaxed);
         self.relieve();
-        let over = || self.pressure().is_none() || self.ended() || self.errors.any_untold();
+        let over = || self.pressure().is_none() || self.ended() || self.errors.has_unreported();
         self.log.watch().wait(&self.env, Some(self.config.pressure_timeout), over);
         self.take_background_error()?;
         if let Some(error) = self.log.poisoned() {

@@ -51,7 +51,7 @@ impl<E: Env> DurableWatch<E> {
             self.seen = durable;
             return Ok(Some(durable));
         }
-        shared.check_going_on()?;
+        shared.check_running()?;
         Ok(None)
     }
 
@@ -93,7 +93,7 @@ impl<E: Env> Future for Changed<'_, E> {
         let watch = &mut *self.get_mut().0;
         watch.shared.log.watch().enter(&mut watch.key, context.waker());
         let durable = watch.shared.log.durable();
-        let ready = if durable > watch.seen { Ok(()) } else { watch.shared.check_going_on() };
+        let ready = if durable > watch.seen { Ok(()) } else { watch.shared.check_running() };
         match ready {
             Ok(()) if durable <= watch.seen => Poll::Pending,
             ready => {
@@ -108,11 +108,11 @@ impl<E: Env> Future for Changed<'_, E> {
 impl<E: Env> Shared<E> {
     /// Returns true if no further record will become durable, because the store is poisoned or closed.
     pub(super) fn ended(&self) -> bool {
-        self.check_going_on().is_err()
+        self.check_running().is_err()
     }
 
     /// Fails if no further record will become durable.
-    pub(super) fn check_going_on(&self) -> Result<()> {
+    pub(super) fn check_running(&self) -> Result<()> {
         match self.log.poisoned() {
             Some(error) => Err(error),
             None if self.closed.load(std::sync::atomic::Ordering::Acquire) => Err(Error::closed()),

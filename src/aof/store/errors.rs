@@ -60,7 +60,7 @@ impl<E: Env> Errors<E> {
 
     /// Returns true if an error waits for a caller.
     #[inline]
-    pub(super) fn any_untold(&self) -> bool {
+    pub(super) fn has_unreported(&self) -> bool {
         self.untold.load(Ordering::Relaxed)
     }
 
@@ -92,15 +92,15 @@ mod tests {
     #[test]
     fn each_error_is_reported_once_and_the_latest_are_kept() {
         let errors = Errors::<StdEnv>::default();
-        assert!(!errors.any_untold() && errors.take().is_none());
+        assert!(!errors.has_unreported() && errors.take().is_none());
         for number in 0..100 {
             errors.push(Error::invalid_argument(number));
         }
-        assert!(errors.any_untold());
+        assert!(errors.has_unreported());
         assert_eq!((errors.total(), errors.kept().len()), (100, KEPT_MAX));
         let told = std::iter::from_fn(|| errors.take()).count();
-        assert_eq!((told, errors.any_untold(), errors.kept().len()), (KEPT_MAX, false, KEPT_MAX));
+        assert_eq!((told, errors.has_unreported(), errors.kept().len()), (KEPT_MAX, false, KEPT_MAX));
         errors.keep(Error::closed());
-        assert_eq!((errors.any_untold(), errors.total(), errors.kept().len()), (false, 101, KEPT_MAX));
+        assert_eq!((errors.has_unreported(), errors.total(), errors.kept().len()), (false, 101, KEPT_MAX));
     }
 }

@@ -48,7 +48,7 @@ pub struct PerformanceMetrics {
     pub archived_bytes: u64,
     /// Sealed but unarchived segments, if there is an archive.
     pub segments_unarchived: u64,
-    /// Uploads given up and restarted.
+    /// Uploads abandoned and restarted.
     pub archive_attempts_abandoned: u64,
     /// Local files removed after archiving.
     pub segments_deleted_locally: u64,

@@ -164,7 +164,7 @@ struct Owner<E: Env>(Arc<Shared<E>>);
 
 impl<E: Env> Drop for Owner<E> {
     fn drop(&mut self) {
-        while_dropping(|| self.0.close_unasked());
+        while_dropping(|| self.0.close_on_drop());
     }
 }
 
@@ -381,7 +381,7 @@ impl<E: Env> Shared<E> {
     }
 
     /// Releases the directory once no thread writes there.
-    fn give_back(&self) {
+    fn release_lock(&self) {
         self.log.abandon();
         self.manifest.abandon();
         self.closed.store(true, Ordering::Release);
@@ -413,12 +413,12 @@ impl<E: Env> Shared<E> {
         self.stop_threads();
         let closed = self.log.close();
         let noted = self.manifest.close();
-        self.give_back();
+        self.release_lock();
         closed.and(noted).and(self.take_background_error())
     }
 
     /// Closes the store after its last handle was dropped.
-    fn close_unasked(&self) {
+    fn close_on_drop(&self) {
         if self.check_process().is_err() || self.closing.load(Ordering::Acquire) {
             return;
         }

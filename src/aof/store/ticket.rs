@@ -81,7 +81,7 @@ impl<E: Env> Future for Ticket<E> {
         shared.log.watch().enter(&mut ticket.key, context.waker());
         shared.flusher.request(ticket.appended.end);
         let held_up = || shared.log.stall_reason().map_or(Ok(()), Err);
-        let going_on = shared.check_going_on().and_then(|()| held_up());
+        let going_on = shared.check_running().and_then(|()| held_up());
         match going_on {
             _ if ticket.is_durable() => Poll::Ready(Ok(())),
             Ok(()) => Poll::Pending,

@@ -36,7 +36,7 @@ fn kept(state: &ManifestState) -> Vec<(u64, u64)> {
 
 /// Checks the objects of the archived segments among `kept`. Also checks the frames in those that are not `local`;
 /// without a list of local segments it checks no frames.
-fn look_at_archive<E: Env>(
+fn inspect_archive<E: Env>(
     env: &E,
     remote: &RemoteSegments<E>,
     kept: &[(u64, u64)],
@@ -66,7 +66,7 @@ fn look_at_archive<E: Env>(
 }
 
 /// Checks a local segment, up to `written` if it has no end. Returns false if it was dropped meanwhile.
-fn look_at_local<E: Env>(
+fn inspect_local<E: Env>(
     shared: &Shared<E>,
     segment: &SegmentInfo,
     written: u64,
@@ -122,13 +122,13 @@ impl<E: Env> Aof<E> {
         let mut local = BTreeSet::new();
         let written = log.written().0;
         for segment in log.segments() {
-            if look_at_local(&self.shared, &segment, written, &mut report)? {
+            if inspect_local(&self.shared, &segment, written, &mut report)? {
                 local.insert(segment.number);
             }
         }
 
         if let Some(remote) = archive.remote() {
-            look_at_archive(env, &remote, &manifest.with(kept), Some(&local), &mut report)?;
+            inspect_archive(env, &remote, &manifest.with(kept), Some(&local), &mut report)?;
         }
         report.merge(manifest.verify()?);
         Ok(report)
@@ -148,13 +148,13 @@ impl<E: Env> Aof<E> {
 
     #[inline(never)]
     fn verify_dir(env: E, dir: &Path, config: &AofConfig) -> Result<VerifyReport> {
-        let (mut report, local) = verify::look_at_store(&env, dir)?;
+        let (mut report, local) = verify::inspect_store(&env, dir)?;
         let manifest = match ManifestView::open(env.clone(), dir) {
             Ok(manifest) => Arc::new(manifest),
             Err(error) => return unread_manifest(error, dir, report),
         };
         if let Some(remote) = archiving::remote(&env, config, manifest.clone()) {
-            look_at_archive(&env, &remote, &manifest.with(kept), Some(&local), &mut report)?;
+            inspect_archive(&env, &remote, &manifest.with(kept), Some(&local), &mut report)?;
         }
         Ok(report)
     }
@@ -180,7 +180,7 @@ impl<E: Env> AofReader<E> {
         let env = &self.view.env;
         let manifest = &self.view.manifest;
         let dir = self.view.local.dir();
-        let (mut report, local) = verify::look_at_store(env, dir)?;
+        let (mut report, local) = verify::inspect_store(env, dir)?;
 
         // If the refresh fails, frames of archived segments are not checked.
         let refreshed = manifest.refresh();
@@ -189,7 +189,7 @@ impl<E: Env> AofReader<E> {
             report = unread_manifest(error, dir, report)?;
         }
         if let Some(remote) = self.view.remote.as_deref() {
-            look_at_archive(env, remote, &manifest.with(kept), local, &mut report)?;
+            inspect_archive(env, remote, &manifest.with(kept), local, &mut report)?;
         }
         Ok(report)
     }

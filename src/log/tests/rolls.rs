@@ -1,4 +1,4 @@
-//! Frames written while a roll is under way.
+//! Frames written while a roll is in progress.
 
 use super::*;
 

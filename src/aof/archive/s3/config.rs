@@ -150,7 +150,7 @@ impl S3Config {
         if !(self.part_bytes..=PART_BYTES_MAX).contains(&self.multipart_bytes) {
             return refuse("multipart_bytes", self.multipart_bytes, "part_bytes to 5 GiB");
         }
-        self.validate_patience()
+        self.validate_retries()
     }
 
     fn validate_keys(&self) -> Result<()> {
@@ -170,7 +170,7 @@ impl S3Config {
         Ok(())
     }
 
-    fn validate_patience(&self) -> Result<()> {
+    fn validate_retries(&self) -> Result<()> {
         if self.request_timeout.is_zero() {
             return refuse("request_timeout", self.request_timeout, "more than 0");
         }

@@ -11,7 +11,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// The environment and the files.
-pub(super) struct Surroundings<'a> {
+pub(super) struct ConfigSources<'a> {
     /// Returns an environment variable.
     pub(super) variable: &'a dyn Fn(&str) -> Option<String>,
     /// Reads a file.
@@ -49,7 +49,7 @@ const SERVICES: &[(&str, Key)] = &[
 ///
 /// # Errors
 /// An incomplete pair of keys, a named profile that is missing or unusable, a file that cannot be read, a bad endpoint.
-pub(super) fn find(config: &S3Config, world: &Surroundings<'_>) -> Result<Access> {
+pub(super) fn find(config: &S3Config, world: &ConfigSources<'_>) -> Result<Access> {
     let variable = |name: &str| (world.variable)(name).filter(|value| !value.is_empty());
     let mut access = Access {
         keys: None,
@@ -121,7 +121,7 @@ fn environment_keys(access: &mut Access, variable: &dyn Fn(&str) -> Option<Strin
 fn find_profile(
     named: Option<&str>,
     decided: bool,
-    world: &Surroundings<'_>,
+    world: &ConfigSources<'_>,
     variable: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Profile> {
     let home = variable("HOME").map(PathBuf::from);
@@ -155,7 +155,7 @@ fn find_profile(
 }
 
 /// Reads a file of profiles. A missing file counts as empty. So does an unreadable one, unless a profile was named.
-fn read_text(path: Option<&Path>, named: bool, world: &Surroundings<'_>) -> Result<String> {
+fn read_text(path: Option<&Path>, named: bool, world: &ConfigSources<'_>) -> Result<String> {
     let Some(path) = path else { return Ok(String::new()) };
     match (world.read)(path) {
         Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
@@ -181,7 +181,7 @@ mod tests {
             "/locked" => Err(io::ErrorKind::PermissionDenied.into()),
             path => pick(files, path).map(String::into_bytes).ok_or(io::ErrorKind::NotFound.into()),
         };
-        find(&config.build()?, &Surroundings { variable: &|name| pick(variables, name), read: &read })
+        find(&config.build()?, &ConfigSources { variable: &|name| pick(variables, name), read: &read })
     }
 
     fn base() -> S3ConfigBuilder {

@@ -42,7 +42,7 @@ use super::{ArchiveId, ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
 use crate::base::{Error, Result};
 use crate::env::{Env, StdEnv, read_file};
 use bytes::Bytes;
-use credentials::{Access, Surroundings};
+use credentials::{Access, ConfigSources};
 use failure::{Failure, Refusal};
 use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::multipart::{MultipartStore, PartId};
@@ -87,10 +87,10 @@ impl S3ArchiveStorage {
     pub fn new(config: S3Config) -> Result<S3ArchiveStorage> {
         let read = |path: &std::path::Path| read_file(StdEnv.disk(), path);
         let variable = |name: &str| std::env::var(name).ok();
-        S3ArchiveStorage::within(config, &Surroundings { variable: &variable, read: &read })
+        S3ArchiveStorage::within(config, &ConfigSources { variable: &variable, read: &read })
     }
 
-    fn within(config: S3Config, world: &Surroundings<'_>) -> Result<S3ArchiveStorage> {
+    fn within(config: S3Config, world: &ConfigSources<'_>) -> Result<S3ArchiveStorage> {
         config.validate()?;
         let access = credentials::find(&config, world)?;
         let plain = client(&config, &access, false)?;
@@ -108,7 +108,7 @@ impl S3ArchiveStorage {
     }
 
     /// Returns the maximum number of attempts to send a body, and the first pause between them.
-    fn patience(&self) -> (u32, Duration) {
+    fn retry_policy(&self) -> (u32, Duration) {
         (self.config.attempts_max, self.config.backoff_min)
     }
 
@@ -199,7 +199,7 @@ impl S3ArchiveStorage {
             let mode = mode.clone();
             async move { store.put_opts(&at, payload, mode.into()).await }
         };
-        self.run(patiently(self.patience(), send)).map(drop)
+        self.run(with_retries(self.retry_policy(), send)).map(drop)
     }
 
     /// Performs a multipart upload. The outer error comes from the source.
@@ -272,7 +272,7 @@ impl S3ArchiveStorage {
                 let payload = payload.clone();
                 async move { store.put_part(&at, &upload, number, payload).await }
             };
-            flying.push_back(self.runtime.start_task(patiently(self.patience(), send)));
+            flying.push_back(self.runtime.start_task(with_retries(self.retry_policy(), send)));
             if flying.len() == PARTS_IN_FLIGHT {
                 outcome = Ok(self.take_part(&mut flying, &mut parts));
             }
@@ -435,7 +435,7 @@ fn part_bytes(bytes: u64, wanted: u64) -> u64 {
 
 /// Repeats a request with a body while the store reports that the body did not arrive in time. The client treats this
 /// report as a final refusal.
-async fn patiently<T, F>((attempts_max, pause): (u32, Duration), send: impl Fn() -> F) -> object_store::Result<T>
+async fn with_retries<T, F>((attempts_max, pause): (u32, Duration), send: impl Fn() -> F) -> object_store::Result<T>
 where
     F: Future<Output = object_store::Result<T>>,
 {

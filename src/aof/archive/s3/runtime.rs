@@ -55,7 +55,7 @@ impl Drop for Runtime {
     }
 }
 
-/// A task under way.
+/// A task in progress.
 pub(super) struct Pending<T>(Arc<Slot<T>>);
 
 struct Slot<T> {
