@@ -8,6 +8,7 @@
 
 #[cfg(feature = "server")]
 pub mod acl;
+pub mod aof_manifest;
 #[cfg(feature = "json")]
 pub mod backlog;
 #[cfg(feature = "json")]
@@ -24,7 +25,6 @@ pub mod data;
 pub mod elements;
 pub mod files;
 pub mod index;
-pub mod life;
 pub mod log;
 pub mod manifest;
 pub mod object;
@@ -65,7 +65,7 @@ pub const TARGETS: &[(&str, Check)] = &[
     ("wal_batch", wal::batch),
     ("aof_segment", log::segment),
     ("aof_index", index::footer),
-    ("aof_manifest", life::manifest),
+    ("aof_manifest", aof_manifest::manifest),
     ("aof_object", object::object),
     ("sst_block", table::block),
     ("sst_filter", table::filter),

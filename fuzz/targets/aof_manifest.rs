@@ -1,4 +1,4 @@
-//! See `aidb_fuzz::life::manifest`.
+//! See `aidb_fuzz::aof_manifest::manifest`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| aidb_fuzz::life::manifest(input));
+libfuzzer_sys::fuzz_target!(|input: &[u8]| aidb_fuzz::aof_manifest::manifest(input));

@@ -7,7 +7,7 @@
 //! - Dropping the last handle completes the queued writes, so the directory is then free unless a call is still running.
 //! - On the operating system, an open waits until earlier cancelled opens of its path have closed the directory.
 //!
-//! **Checked by** `an_abandoned_write_never_overtakes_a_later_one` and `an_abandoned_open_does_not_keep_the_next_one_out`.
+//! **Checked by** `an_abandoned_write_never_overtakes_a_later_one` and `an_abandoned_open_does_not_block_the_next`.
 
 mod coop;
 mod deferred;

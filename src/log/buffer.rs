@@ -153,7 +153,10 @@ impl LogBuffer {
         index: Option<SegmentIndex>,
     ) -> LogBuffer {
         let Position { end, segment, ts, next_id, claimed, content_end } = position;
-        assert!(content_end <= end && claimed <= end && segment.base_lsn <= end, "the buffer must continue an existing log");
+        assert!(
+            content_end <= end && claimed <= end && segment.base_lsn <= end,
+            "the buffer must continue an existing log"
+        );
         assert_eq!(
             segment.key_id,
             options.keys.as_ref().map_or(0, KeyRing::current),

@@ -10,7 +10,7 @@
 //! - Segments are numbered consecutively, and each one except the last ends where the next begins.
 //! - The visible end only grows, and truncated records stay truncated.
 //!
-//! **Tripped by** `aof_reader_past_durable`. **Checked by** `every_start_shows_what_the_model_shows`.
+//! **Tripped by** `aof_reader_past_durable`. **Checked by** `every_start_position_matches_the_model`.
 
 use super::handle::Log;
 use super::names::segment_name;

@@ -107,7 +107,9 @@ impl KeyRing {
                 Error::invalid_argument(format_args!("line {number} is not a number and 64 hexadecimal digits"))
             };
             if current == Some(0) {
-                return Err(Error::invalid_argument("key number 0 means no encryption, and is allowed only in the last line"));
+                return Err(Error::invalid_argument(
+                    "key number 0 means no encryption, and is allowed only in the last line",
+                ));
             }
             if line.trim() == "0" {
                 current = Some(0);
@@ -303,12 +305,14 @@ pub fn find_key(
     let ring = keys.ok_or_else(|| {
         fail("is needed to read it, but no keys were given: open it with a key ring that contains this key")
     })?;
-    let master = ring
-        .master(scope.key_id)
-        .ok_or_else(|| fail("is not in the key ring: add it, and keep it for as long as any file is encrypted with it"))?;
+    let master = ring.master(scope.key_id).ok_or_else(|| {
+        fail("is not in the key ring: add it, and keep it for as long as any file is encrypted with it")
+    })?;
     let key = SegmentKey::derive(master, scope);
     if key.check != *check {
-        return Err(fail("is not the key this file was written with: the key ring has a different key with that number"));
+        return Err(fail(
+            "is not the key this file was written with: the key ring has a different key with that number",
+        ));
     }
     Ok(Some(key))
 }

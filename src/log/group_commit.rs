@@ -20,7 +20,7 @@
 //!   writes. It is also released if its leader panics.
 //!
 //! **Checked by** `released_waiters_are_durable_and_one_leads`, `the_group_does_not_wait_for_an_absent_writer` and
-//! `who_waits_for_a_sync_that_panics_is_told`.
+//! `waiters_are_notified_when_a_sync_panics`.
 //!
 //! **No lost wakeups.** Waiters are sharded across *seats*, each with its own lock, so that released threads do not
 //! contend. A thread waits on a monotonic counter that is updated under that lock.

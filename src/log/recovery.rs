@@ -256,7 +256,8 @@ impl<E: Env> Opening<'_, E> {
             let (header, file_bytes) = read_header(&file).map_err(|error| Error::read(&path, error))?;
             let header = header.map_err(|fault| Error::corruption(&path, 0, format_args!("segment header {fault}")))?;
             if header.segment_no != *number {
-                let what = format_args!("segment header has number {}, but the file name has {number}", header.segment_no);
+                let what =
+                    format_args!("segment header has number {}, but the file name has {number}", header.segment_no);
                 return Err(Error::corruption(&path, 0, what));
             }
 

@@ -132,9 +132,7 @@ impl<E: Env> LogInner<E> {
 
     /// Runs a part of a roll. If it panics, the log is poisoned.
     fn step<T>(&self, body: impl FnOnce() -> T) -> T {
-        report_panic(body, |panic| {
-            drop(self.fail(Error::panicked("the thread that rolled the log segment", panic)))
-        })
+        report_panic(body, |panic| drop(self.fail(Error::panicked("the thread that rolled the log segment", panic))))
     }
 
     /// Does the remaining steps of a roll.

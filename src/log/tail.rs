@@ -140,7 +140,9 @@ impl<E: Env> ReadOnlyChain<E> {
         if let Some(first) = spans.first().filter(|first| first.base_lsn > from) {
             let dir = self.dir().display();
             let first = first.base_lsn;
-            return Err(Error::not_found(format_args!("the log in {dir} begins at {first}, but is needed from {from}")));
+            return Err(Error::not_found(format_args!(
+                "the log in {dir} begins at {first}, but is needed from {from}"
+            )));
         }
 
         let written = self.seen_to(Visibility::Written);

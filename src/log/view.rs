@@ -14,7 +14,7 @@
 //! same number and a different salt.
 //!
 //! **Invariant:** the visible chain has no gaps, and was in the directory at one time. **Checked by**
-//! `a_roll_that_ends_under_a_look_hides_nothing` and `a_view_follows_a_writer_that_dies_and_comes_back`.
+//! `a_roll_during_a_refresh_hides_no_records` and `a_view_follows_a_writer_that_dies_and_comes_back`.
 
 use super::chain::{LogStart, SegmentChain, SegmentMeta, SegmentQuery, Visibility, WaitOutcome};
 use super::crypt::KeyRing;
@@ -103,7 +103,9 @@ impl<E: Env> Seen<E> {
         // During a roll the writer puts frames after the end of a segment. They are cut off once the next segment has
         // its name.
         match chain.file(&chain.dir.join(segment_name(last.segment_no + 1))) {
-            Ok(_) => Err(Error::not_found(format_args!("{} is no longer the last segment", tail.reader.name().display()))),
+            Ok(_) => {
+                Err(Error::not_found(format_args!("{} is no longer the last segment", tail.reader.name().display())))
+            }
             Err(error) if *error.kind() == ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error),
         }

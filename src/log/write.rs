@@ -511,7 +511,10 @@ impl<E: Env> LogInner<E> {
         let durable = target.lsn;
         planted!(self.env, "aof_ack_later_appends" => let durable = self.end.load(Ordering::Acquire));
         let before = self.durable.fetch_max(durable, Ordering::AcqRel);
-        assert!(before <= durable && durable <= self.end.load(Ordering::Acquire), "the durable position must not pass the appended position");
+        assert!(
+            before <= durable && durable <= self.end.load(Ordering::Acquire),
+            "the durable position must not pass the appended position"
+        );
         self.watch.notify();
         Ok(())
     }

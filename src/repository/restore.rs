@@ -4,7 +4,7 @@
 //! servers from starting there. After its first line, the marker lists the restore's non-engine files.
 //!
 //! **Invariant:** after a crash, the directory contains either the whole backup or the marker. A restore deletes
-//! nothing but leftovers from an earlier restore. **Checked by** `a_restore_replaces_its_own_remains_and_nothing_else`
+//! nothing but leftovers from an earlier restore. **Checked by** `a_restore_replaces_only_its_own_leftovers`
 //! and `wrong_targets_and_unfinished_restores_are_refused_at_the_start`.
 
 use super::read::Progress;

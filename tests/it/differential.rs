@@ -15,7 +15,7 @@ use aidb::command::registry::{Registry, Spec};
 use redis::{Connection, Value};
 
 use crate::commands::{Redis, items, shown};
-use crate::draw::Draw;
+use crate::random_requests::Draw;
 use crate::support::InProcess;
 use crate::test_scale::scaled;
 

@@ -2,7 +2,7 @@
 //! killed, and the `aidb` CLI. On-disk formats and released names are tested here too, because every extra test binary
 //! adds build time.
 
-mod access;
+mod acl;
 mod any_client;
 mod aof_tool;
 mod backups;
@@ -11,24 +11,24 @@ mod capacity;
 mod cluster;
 mod cluster_users;
 mod commands;
-mod damage;
+mod corruption;
 mod db_tool;
 mod differential;
-mod draw;
 mod external_settings;
 mod formats;
 mod http;
 mod kill9;
+mod live_migration;
 mod machines;
 mod manual;
 mod master;
 mod membership;
-mod moving_in;
 mod operation;
 mod outputs;
 mod peers;
 mod process;
 mod protocol;
+mod random_requests;
 mod rdb;
 mod real_client;
 mod reference;

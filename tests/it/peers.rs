@@ -16,7 +16,7 @@ use redis::{Connection, Value};
 
 use crate::commands::{Redis, items, shown};
 use crate::differential::{ask, connect};
-use crate::draw::Draw;
+use crate::random_requests::Draw;
 use crate::replica::{DATABASES, PATIENCE, content, follow, info};
 use crate::support::InProcess;
 

@@ -14,7 +14,7 @@ use redis::{Connection, Value};
 
 use crate::commands::{Redis, is_newer, items, shown};
 use crate::differential::{ask, connect, is_by_name, told};
-use crate::draw::Draw;
+use crate::random_requests::Draw;
 use crate::support::{InProcess, Process, eventually};
 use crate::test_scale::scaled;
 

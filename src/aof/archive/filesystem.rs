@@ -228,9 +228,10 @@ fn check_key(key: &str) -> Result<()> {
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"/-.".contains(&byte);
     let whole = key.split('/').all(|part| !part.is_empty() && !part.starts_with('.'));
     if key.is_empty() || key.len() > KEY_BYTES_MAX || !key.bytes().all(plain) || !whole {
-        let what =
-            format_args!("invalid object key {key:?}: must be 1 to {KEY_BYTES_MAX} characters from a-z0-9/-., and no \
-             component may start with a dot");
+        let what = format_args!(
+            "invalid object key {key:?}: must be 1 to {KEY_BYTES_MAX} characters from a-z0-9/-., and no \
+             component may start with a dot"
+        );
         return Err(Error::invalid_argument(what));
     }
     Ok(())

@@ -307,7 +307,10 @@ pub struct Block {
 
 /// Appends the entry of the next block to an index.
 pub fn put_entry(index: &mut Vec<u8>, stored_bytes: u32, raw: bool, crc: u32) {
-    assert!(stored_bytes != 0 && stored_bytes as usize <= BLOCK_BYTES + TAG_BYTES, "a stored block is never longer than its uncompressed data");
+    assert!(
+        stored_bytes != 0 && stored_bytes as usize <= BLOCK_BYTES + TAG_BYTES,
+        "a stored block is never longer than its uncompressed data"
+    );
     let word = stored_bytes | if raw { RAW } else { 0 };
     index.extend_from_slice(&word.to_le_bytes());
     index.extend_from_slice(&crc.to_le_bytes());

@@ -15,8 +15,8 @@
 //! | none, or another id | some | if it has the newest, the oldest or the middle one: the archive was moved, or is older than this file |
 //!
 //! **Invariant:** the id of an archive is stored only after the archive was found to be the right one. **Checked by**
-//! `an_archive_that_is_not_mounted_is_named_once_and_gets_nothing` and
-//! `an_archive_that_has_the_segments_is_the_one_whatever_it_says`.
+//! `an_unmounted_archive_is_reported_once_and_not_written` and
+//! `an_archive_with_the_segments_is_accepted_despite_its_identity`.
 
 use super::{ArchiveId, ArchiveStorage};
 use crate::aof::manifest::{Manifest, ManifestState, SegmentEntry, SegmentStatus};

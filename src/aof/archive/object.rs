@@ -13,8 +13,8 @@
 //! - A reader only requests ranges inside the object, and allocates at most one block size per block.
 //! - An image is the same whether it was encrypted, compressed, both or neither.
 //!
-//! **Checked by** `any_change_gives_the_image_or_a_named_error`, `images_come_back_from_every_combination` and
-//! `indexes_that_lie_are_refused`.
+//! **Checked by** `any_change_gives_the_image_or_a_named_error`, `images_round_trip_with_all_options` and
+//! `inconsistent_indexes_are_refused`.
 
 use super::format::{
     self, BLOCK_BYTES, Block, Codec, OBJECT_BYTES_MIN, OBJECT_HEADER_BYTES, ObjectHeader, ObjectSummary, SEAL_NUMBER,
@@ -327,7 +327,8 @@ impl ObjectReader {
     ) -> Result<ObjectReader> {
         let path = PathBuf::from(key);
         if bytes < OBJECT_BYTES_MIN {
-            let what = format_args!("an archived segment has at least {OBJECT_BYTES_MIN} bytes, but this object has {bytes}");
+            let what =
+                format_args!("an archived segment has at least {OBJECT_BYTES_MIN} bytes, but this object has {bytes}");
             return Err(Error::corruption(&path, bytes, what));
         }
 
@@ -520,7 +521,11 @@ impl ObjectReader {
             return Err(Error::corruption(&self.path, trailer_at, "the object's index or trailer has changed"));
         }
         if image_crc.value() != self.trailer.image_crc64 {
-            return Err(Error::corruption(&self.path, trailer_at, "the segment image does not match the checksum stored in the object"));
+            return Err(Error::corruption(
+                &self.path,
+                trailer_at,
+                "the segment image does not match the checksum stored in the object",
+            ));
         }
         stored_crc.update(trailer);
         Ok(stored_crc.value())

@@ -22,7 +22,7 @@
 //!
 //! **Invariant:** this module deletes only temporary files, local files of truncated segments, and local files of
 //! archived segments before a gap. **Checked by** `every_crash_leaves_every_record_readable_once` and
-//! `a_truncation_that_was_cut_off_is_finished`.
+//! `an_interrupted_truncation_is_completed`.
 
 use super::identity::KnownArchive;
 use super::object::ObjectReader;

@@ -10,7 +10,7 @@
 //! - A missing or corrupt object fails only the reads that need it, with errors that name its key.
 //!
 //! **Tripped by** `aof_archive_remote_deleted_under_reader`. **Checked by**
-//! `missing_or_damaged_objects_are_named_and_nothing_else_is_lost`.
+//! `missing_or_corrupt_objects_are_reported_and_nothing_else_is_lost`.
 
 use super::super::tiered::{ArchivedSegments, TieredChain};
 use super::ArchiveStorage;
@@ -195,7 +195,10 @@ impl<E: Env> Drop for ObjectGuard<'_, E> {
             return;
         }
         let mut open = self.open.lock();
-        let count = open.opening.get_mut(&self.number).unwrap_or_else(|| unreachable!("a guarded object has a reference count"));
+        let count = open
+            .opening
+            .get_mut(&self.number)
+            .unwrap_or_else(|| unreachable!("a guarded object has a reference count"));
         *count -= 1;
         if *count == 0 {
             open.opening.remove(&self.number);

@@ -16,8 +16,8 @@
 //! - A frame's records are returned only if its checksums are good.
 //! - After an error a cursor yields nothing until [`seek`](Cursor::seek) is called.
 //!
-//! **Tripped by** `aof_reader_past_durable` and `aof_no_crc`. **Checked by** `every_start_shows_what_the_model_shows`
-//! and `damage_is_named_and_ends_the_cursor`.
+//! **Tripped by** `aof_reader_past_durable` and `aof_no_crc`. **Checked by** `every_start_position_matches_the_model`
+//! and `corruption_is_reported_and_ends_the_cursor`.
 
 mod record;
 mod seek;
@@ -318,8 +318,10 @@ impl<E: Env> Cursor<E> {
     /// will recur on retry.
     fn has_moved(&mut self, error: &Error) -> bool {
         let truncated = LogError::of(error);
-        if matches!(self.stand, CursorState::Seek(CursorStart::First | CursorStart::Time(_) | CursorStart::TailMinus(_)))
-            && matches!(truncated, Some(LogError::Truncated { .. }))
+        if matches!(
+            self.stand,
+            CursorState::Seek(CursorStart::First | CursorStart::Time(_) | CursorStart::TailMinus(_))
+        ) && matches!(truncated, Some(LogError::Truncated { .. }))
         {
             return true;
         }

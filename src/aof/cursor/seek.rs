@@ -299,7 +299,8 @@ impl<E: Env> Cursor<E> {
             // old tail.
             Some(next) if next.base_lsn.0 <= lsn => self.continue_in(&next, lsn, visible),
             Some(next) => {
-                let what = format_args!("segment begins at position {}, but the previous one ends at {lsn}", next.base_lsn);
+                let what =
+                    format_args!("segment begins at position {}, but the previous one ends at {lsn}", next.base_lsn);
                 Err(Error::corruption(self.open(&next)?.name(), 0, what))
             }
             // The roll to the next segment has failed, so there are no more records at the moment.

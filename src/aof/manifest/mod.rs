@@ -20,8 +20,8 @@
 //!
 //! **Tripped by** `aof_manifest_not_synced`. **Checked by**
 //! `an_unknown_outcome_poisons_and_a_full_disk_does_not_prevent_opening`,
-//! `a_torn_commit_does_not_count_and_a_log_without_a_state_is_damaged`, `no_step_copies_the_state_of_the_manifest` and
-//! `looking_beside_commits_and_appends_finds_nothing`.
+//! `a_torn_commit_does_not_count_and_a_log_without_a_state_is_corrupt`, `no_step_copies_the_state_of_the_manifest` and
+//! `verify_reports_nothing_during_concurrent_commits_and_appends`.
 //!
 //! **Limit:** a state of [`BATCH_BYTES_MAX`](crate::base::limits::BATCH_BYTES_MAX) bytes, about ten million archived
 //! segments.
@@ -140,7 +140,11 @@ impl Reading {
 
     fn finish(&self) -> Result<()> {
         if !self.writer.exists && self.writer.grown > 0 {
-            return Err(Error::corruption(&self.dir.join(segment_name(1)), 0, "no frame holds a full snapshot of the state"));
+            return Err(Error::corruption(
+                &self.dir.join(segment_name(1)),
+                0,
+                "no frame holds a full snapshot of the state",
+            ));
         }
         Ok(())
     }

@@ -11,7 +11,7 @@
 //! - After an error the next refresh starts again from the beginning, and the visible state stays.
 //!
 //! **Checked by** `a_reader_hides_what_the_writer_truncates` and
-//! `a_changed_byte_of_an_object_or_of_the_manifest_is_named`.
+//! `a_changed_byte_of_an_object_or_of_the_manifest_is_reported`.
 
 use super::{ManifestSource, ManifestState, Reading, with_way_out};
 use crate::base::{Error, ErrorKind, Result};

@@ -91,7 +91,9 @@ impl<E: Env> Aof<E> {
 
         let bytes = records.iter().fold(0usize, |sum, record| sum.saturating_add(record.as_ref().len()));
         if bytes > RECORD_BYTES_MAX {
-            return Err(Error::invalid_argument(format_args!("batch of {bytes} bytes exceeds the limit of {BATCH_BYTES_MAX}")));
+            return Err(Error::invalid_argument(format_args!(
+                "batch of {bytes} bytes exceeds the limit of {BATCH_BYTES_MAX}"
+            )));
         }
 
         let append = |parts: &[&[u8]]| {

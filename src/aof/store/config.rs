@@ -245,9 +245,9 @@ impl AofConfig {
 
         match &self.archive {
             Some(archive) => archive.validate(),
-            None if self.unarchived_segments_max > 0 => Err(Error::invalid_argument(
-                "unarchived_segments_max requires archive to be set",
-            )),
+            None if self.unarchived_segments_max > 0 => {
+                Err(Error::invalid_argument("unarchived_segments_max requires archive to be set"))
+            }
             None => Ok(()),
         }
     }
@@ -300,7 +300,9 @@ impl ArchiveConfig {
         let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"/-.".contains(&byte);
         let bad = prefix.is_empty() || prefix.len() > 512 || !prefix.bytes().all(plain);
         if bad || prefix.starts_with('/') || prefix.ends_with('/') || prefix.contains("//") || prefix.contains("..") {
-            let what = format_args!("archive.prefix {prefix:?} must be 1 to 512 characters from a-z0-9/-., without empty components");
+            let what = format_args!(
+                "archive.prefix {prefix:?} must be 1 to 512 characters from a-z0-9/-., without empty components"
+            );
             return Err(Error::invalid_argument(what));
         }
         range("archive.attempts_max", self.attempts_max.into(), 1, 1000)

@@ -90,7 +90,9 @@ impl<E: Env> Aof<E> {
             return Err(Error::invalid_argument(what));
         }
         if keeping.pins.len() >= PINS_MAX && !keeping.pins.contains_key(name) {
-            return Err(Error::invalid_argument(format_args!("the limit of {PINS_MAX} pins is reached; unpin one first")));
+            return Err(Error::invalid_argument(format_args!(
+                "the limit of {PINS_MAX} pins is reached; unpin one first"
+            )));
         }
 
         let first = shared.first_id.load(Ordering::Acquire);

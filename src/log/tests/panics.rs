@@ -19,7 +19,7 @@ fn waiters_are_notified_when_a_sync_panics() {
     assert!(synced.is_err());
     assert!(EnvJoin::join(told.recv().unwrap()), "the other was told that its record is not durable");
     let text = log.sync_to(end).unwrap_err().to_string();
-    assert!(text.contains("synced for others has panicked") && text.contains("told to"), "{text}");
+    assert!(text.contains("group commit leader has panicked") && text.contains("told to"), "{text}");
 }
 
 #[test]

@@ -5,7 +5,7 @@
 //! one order.
 //!
 //! **Invariant:** the hub lists a client exactly where its session has subscribed. When the session ends, it leaves all
-//! channels. **Checked by** `messages_reach_who_listens_in_the_order_they_were_sent` and
+//! channels. **Checked by** `subscribers_receive_messages_in_publish_order` and
 //! `sim/src/check/server/messages.rs`.
 
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! External settings: the `AIKV_NAME` and `AIKV_DEFAULT_NAME` environment variables, and password files.
 //!
 //! **Invariants:** `CONFIG REWRITE` copies no such value into the settings file. An empty variable or file never
-//! removes a password. **Checked by** `variables_stand_between_file_and_flags_and_stay_out_of_the_file`.
+//! removes a password. **Checked by** `environment_variables_rank_between_file_and_flags_and_are_not_saved`.
 
 use std::ffi::OsString;
 use std::path::Path;

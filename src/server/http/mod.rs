@@ -4,7 +4,7 @@
 //! **Invariant:** HTTP clients can consume only bounded resources. A connection carries one request of at most
 //! [`REQUEST_BYTES_MAX`] and lasts at most [`CONNECTION_TIME`]. Above [`CONNECTIONS_MAX`], the oldest connection is
 //! closed so that idle peers cannot lock out a probe. Statistics are collected on one blocking thread, at most once per
-//! [`FRESH_TIME`]. **Checked by** `odd_requests_are_refused_and_silent_peers_lock_nobody_out`.
+//! [`FRESH_TIME`]. **Checked by** `malformed_requests_are_refused_and_idle_peers_block_no_client`.
 
 mod health;
 mod metrics;

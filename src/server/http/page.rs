@@ -1,7 +1,7 @@
 //! `/`: the status page, which uses no scripts or external resources.
 //!
 //! **Invariant:** all text goes through [`escaped`]. Error messages appear only in the log, since they may reveal keys
-//! or storage locations. **Checked by** `names_stay_text_and_no_data_is_shown`.
+//! or storage locations. **Checked by** `names_are_escaped_and_no_data_is_exposed`.
 
 use super::health;
 use super::units::{count, latency, size, time};

@@ -6,7 +6,7 @@
 //! **Invariant:** after a failed change, the server still listens on all its previous addresses. New sockets are
 //! therefore bound before old ones are closed. Where they overlap, as `*` and `127.0.0.1` do, the old sockets are
 //! closed first and reopened if the change fails. **Checked by**
-//! `it_listens_where_it_is_told_and_keeps_its_connections`.
+//! `rebinding_keeps_existing_connections`.
 
 use std::io;
 use std::net::SocketAddr;

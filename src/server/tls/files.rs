@@ -4,7 +4,7 @@
 //! incomplete chain is completed from the CA files.
 //!
 //! **Invariant:** an [`Identity`] has a key that belongs to its certificate, and a certificate that has not expired.
-//! **Checked by** `files_that_cannot_work_are_refused_with_the_way_out`.
+//! **Checked by** `unusable_files_are_refused_with_a_remedy`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

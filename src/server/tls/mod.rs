@@ -14,7 +14,7 @@
 //! and by [`Tls::renew`] every `tls-auto-reload-interval`. Existing connections keep the context from their handshake.
 //!
 //! **Invariant:** a context is always complete and consistent. Mismatched files leave the active context unchanged, so
-//! the certificate and key can be replaced one at a time. **Checked by** `renewed_files_come_into_use`.
+//! the certificate and key can be replaced one at a time. **Checked by** `renewed_certificates_are_reloaded`.
 
 mod ciphers;
 mod clients;

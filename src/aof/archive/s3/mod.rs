@@ -166,7 +166,11 @@ impl S3ArchiveStorage {
             Err(refused) if refused.refusal == Refusal::Condition => {
                 let put = self.put_unconditionally(location, payload);
                 if put.is_ok() {
-                    tracing::info!(bucket = self.config.bucket, what = refused.what, "the object store does not support conditional puts");
+                    tracing::info!(
+                        bucket = self.config.bucket,
+                        what = refused.what,
+                        "the object store does not support conditional puts"
+                    );
                     self.ignores_conditions.store(true, Ordering::Relaxed);
                 }
                 put.map_err(|_| refused)

@@ -7,7 +7,7 @@
 //! **Invariants:** a watch or wait is registered under its key's lock, but removed without it so that a slow script
 //! cannot delay a timeout. A triggered watch stays triggered. A blocked client stays queued on all of its keys until it
 //! is served or leaves. **Tripped by** `cmd_watch_after_unlock` and `cmd_waiter_lost`. **Checked by**
-//! `a_watched_key_that_changes_ends_the_transaction`.
+//! `changing_a_watched_key_aborts_the_transaction`.
 
 use super::lock_table::{LockId, lock_of_key};
 use super::waiters::Waiters;

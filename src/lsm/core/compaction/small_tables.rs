@@ -6,7 +6,7 @@
 //!
 //! **Invariant:** no input makes up more than half of a merge, so each rewrite at least doubles the size of the table
 //! that holds a given byte until it is no longer small. Each merge outputs one table, so merging terminates.
-//! **Checked by** `tables_follow_the_data_and_not_the_flushes`.
+//! **Checked by** `table_count_scales_with_data_size_not_flush_count`.
 
 use super::RunningCompactions;
 use super::level_sizes::bytes;

@@ -5,7 +5,7 @@
 //! between the keys that the transaction wrote.
 //!
 //! **Invariant:** a skip range exchanged with the keyspace contains no key that the transaction has written.
-//! **Checked by** `merged_view_matches_a_map` and `transactions_with_living_iterators`.
+//! **Checked by** `merged_view_matches_a_map` and `transactions_with_open_iterators`.
 
 use super::write_view::WriteView;
 use crate::base::key::SeqNum;

@@ -10,8 +10,8 @@
 //! **Invariant:** a restart never reverts to users that this node has replaced. Because a node accepts clients before
 //! it has replayed the metadata, it caches the latest users in the `USERS` file and reads that first. The file holds
 //! the same value as the metadata, [encrypted](crate::log::sealed::format) if the data is. If it is corrupt, no client
-//! can log in until the metadata is available. **Checked by** `no_start_brings_back_a_password` and
-//! `a_key_hides_the_users_of_a_node`.
+//! can log in until the metadata is available. **Checked by** `a_restart_never_restores_an_old_password` and
+//! `stored_users_are_encrypted_with_the_nodes_key`.
 //!
 //! A node without a [lease](super::lease) authenticates clients against its last known users, so that operators can see
 //! what it is waiting for. Those clients can do nothing else, and are disconnected if their user turns out to have

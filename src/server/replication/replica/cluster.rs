@@ -13,7 +13,7 @@
 //! - A group never returns to an earlier order, also under a leader whose metadata is behind.
 //!
 //! **Checked by** `the_latest_directive_wins`, `load_writes_nothing_for_a_later_leader` and
-//! `redis_moves_into_divided_slots_while_a_leader_dies`.
+//! `redis_migrates_into_a_sharded_cluster_while_a_leader_dies`.
 //!
 //! **Limits:** orders are numbered by the nodes' clocks. If two are issued at the same instant, groups may follow
 //! different ones until the next order.

@@ -11,7 +11,7 @@ use aidb::command::registry::{Registry, Spec};
 use redis::{Connection, Value};
 
 use crate::commands::{Redis, items, shown};
-use crate::draw::Draw;
+use crate::random_requests::Draw;
 use crate::support::{InProcess, Process, Raw, command, until_blocked};
 use crate::test_scale::scaled;
 
