@@ -15,9 +15,9 @@
 use super::format;
 use super::frozen::Frozen;
 use super::generations::buffered;
+use super::merged_walk::MergedWalk;
 use super::node::LOG_DIR;
 use super::replica::Pending;
-use super::walk::MergedWalk;
 use crate::base::key::ValueKind;
 use crate::base::release::Need;
 use crate::base::{Error, Result};

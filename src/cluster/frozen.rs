@@ -1,8 +1,8 @@
 //! [`Frozen`]: a snapshot of a group's data that can be saved while the group keeps serving.
 
 use super::format::engine_key;
+use super::merged_walk::MergedWalk;
 use super::replica::Pending;
-use super::walk::MergedWalk;
 use crate::base::{Error, Result};
 use crate::command::store::{EngineSlice, FixedStore, Store, Walk};
 use crate::env::Env;

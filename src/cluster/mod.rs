@@ -7,7 +7,7 @@
 //! |---|---|
 //! | [`node`] | one process of the cluster, and the groups that it serves |
 //! | [`replica`] | a group's store: uncommitted writes layered over the engine |
-//! | `walk` | a scan over both |
+//! | `merged_walk` | a scan over both |
 //! | `frozen` | a snapshot of both |
 //! | `bootstrap` | loads a new cluster's seed data |
 //! | [`cut`] | a consistent snapshot across all groups, for backups |
@@ -17,8 +17,8 @@
 //! | `apply` | applies committed entries to the engine |
 //! | `generations` | copies of the data: the current one, and those sent to or received from other nodes |
 //! | `repair` | finds the groups in corrupt tables, and drops the tables once those groups are resynced |
-//! | `take_back` | restores a quarantined engine that turns out to be readable |
-//! | `lossy` | marks tables from which a manual repair has dropped entries |
+//! | `unquarantine` | restores a quarantined engine that turns out to be readable |
+//! | `lossy_marker` | marks tables from which a manual repair has dropped entries |
 //! | [`mod@format`] | the format of entries and of the engine's keys |
 //! | [`metadata`] | the nodes of the cluster, and the replicas that each group should have |
 //!
@@ -40,7 +40,8 @@ mod features;
 pub mod format;
 mod frozen;
 mod generations;
-pub(crate) mod lossy;
+pub(crate) mod lossy_marker;
+mod merged_walk;
 pub mod metadata;
 pub mod node;
 #[cfg(feature = "replicated")]
@@ -48,18 +49,17 @@ pub(crate) mod repair;
 pub mod replica;
 mod spliced;
 mod stopped;
-#[cfg(feature = "replicated")]
-pub(crate) mod take_back;
 #[cfg(test)]
 mod tests;
-mod walk;
+#[cfg(feature = "replicated")]
+pub(crate) mod unquarantine;
 
 #[doc(hidden)]
 pub use aliases::{Founding, moment, roster};
 pub use bootstrap::Bootstrap;
 #[cfg(feature = "replicated")]
 pub(crate) use features::FeatureKeys;
-pub use lossy::{has_tables_of_node, repair_tables_of_node};
+pub use lossy_marker::{has_tables_of_node, repair_tables_of_node};
 pub use node::Node;
 #[cfg(feature = "replicated")]
 pub(crate) use replica::PlacedWrites;

@@ -29,7 +29,7 @@ use super::features::FeatureKeys;
 use super::format::{self, GENERATION_BYTES, Write};
 use super::frozen::Frozen;
 use super::generations::{Numbers, Received};
-use super::walk::{Changed, Deleted, MergedWalk};
+use super::merged_walk::{Changed, Deleted, MergedWalk};
 use crate::base::key::ValueKind;
 use crate::base::limits::KEY_BYTES_MAX;
 use crate::base::release::Need;

@@ -10,7 +10,7 @@
 //! same entry and used wherever the latest is corrupt.
 
 use super::frozen::Frozen;
-use super::lossy::is_lossy;
+use super::lossy_marker::is_lossy;
 use super::metadata::stored;
 use super::node::LOG_DIR;
 use super::replica::{Pending, ReplicaStore};

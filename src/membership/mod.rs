@@ -10,16 +10,16 @@
 //! | `node` | [`Membership`]: opens, starts and stops a node, and tracks leaders |
 //! | `service`, `settings` | the two traits that the application implements |
 //! | `join` | a node with an empty directory joins a cluster |
-//! | `rivals` | split-brain detection: stops a node that meets a conflicting cluster |
+//! | `split_brain` | split-brain detection: stops a node that meets a conflicting cluster |
 //! | `changes` | requests to the meta group leader, such as adding and removing nodes |
 //! | `reconciler` | applies the metadata and executes the placement plan |
 //! | `health` | the state of this node: slow, stalled, full, damaged or catching up |
-//! | `repair`, `lost_dir` | resync corrupt data; rejoin as a new node if the log or a state file is corrupt |
+//! | `repair`, `rejoin` | resync corrupt data; rejoin as a new node if the log or a state file is corrupt |
 //! | `recovery` | recovery from quorum loss: one survivor re-creates the cluster |
 //! | `addresses` | node addresses across restarts and moves |
 //! | `bus/` | node connections, peer authentication and cluster time |
 //! | `exits` | fatal errors that require operator action |
-//! | `signatures` | the methods that all TLS verifiers share |
+//! | `tls_signatures` | the methods that all TLS verifiers share |
 //! | `address`, `node_list`, `node_dir` | a node address, the node list, and this node's state files |
 //!
 //! The items that the server uses are public only because the simulator compiles the server as a separate crate. They
@@ -30,7 +30,7 @@ mod error;
 #[doc(hidden)]
 pub mod exits;
 pub mod node_dir;
-mod signatures;
+mod tls_signatures;
 
 pub use error::Failure;
 
@@ -54,8 +54,6 @@ mod health;
 #[cfg(target_os = "linux")]
 pub mod join;
 #[cfg(target_os = "linux")]
-mod lost_dir;
-#[cfg(target_os = "linux")]
 mod node;
 #[cfg(target_os = "linux")]
 pub mod node_list;
@@ -64,10 +62,12 @@ mod reconciler;
 #[cfg(target_os = "linux")]
 pub mod recovery;
 #[cfg(target_os = "linux")]
-mod repair;
+mod rejoin;
 #[cfg(target_os = "linux")]
-mod rivals;
+mod repair;
 #[cfg(target_os = "linux")]
 mod service;
 #[cfg(target_os = "linux")]
 mod settings;
+#[cfg(target_os = "linux")]
+mod split_brain;

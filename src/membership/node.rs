@@ -21,8 +21,8 @@ use super::node_list::NodeList;
 use super::reconciler::Reconciler;
 use super::recovery;
 use super::repair::Repairs;
-use super::rivals::{self, Rival, Rivals};
-use super::{Failure, NodeSettings, Service, join, lost_dir};
+use super::split_brain::{self, Rival, Rivals};
+use super::{Failure, NodeSettings, Service, join, rejoin};
 use crate::base::ErrorKind;
 use crate::cluster::Node;
 use crate::cluster::bus::format::{FrameKind, Hello, PassedClient, Status};
@@ -69,12 +69,12 @@ impl Place {
         founders: impl FnOnce() -> Result<NodeList, Failure>,
         stopping: &Latch,
     ) -> Result<Place, Failure> {
-        rivals::check(settings.program(), dir)?;
-        let admission = match lost_dir::finding(dir, stopping) {
+        split_brain::check(settings.program(), dir)?;
+        let admission = match rejoin::finding(dir, stopping) {
             Some(finding) => {
                 let aside = SetAside::of(P::current(), &dir.0, options);
                 let applicant = join::Applicant::new(settings.clone(), guard, passwords()?);
-                Some(lost_dir::replace(dir, &aside, &finding, &settings, &applicant, stopping)?)
+                Some(rejoin::replace(dir, &aside, &finding, &settings, &applicant, stopping)?)
             }
             None => join::admission(settings.clone(), dir, guard, passwords, stopping)?,
         };

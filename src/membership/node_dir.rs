@@ -30,7 +30,7 @@ pub enum NodeFile {
     Founder,
     /// The address of a peer that knew this node with a different directory: `join`.
     Replaced,
-    /// The address of a node in a cluster that supersedes this one: `rivals`.
+    /// The address of a node in a cluster that supersedes this one: `split_brain`.
     Rival,
     /// The addresses of all nodes: `addresses`.
     Addresses,
@@ -40,7 +40,7 @@ pub enum NodeFile {
     Incarnations,
     /// The users of the cluster: the server's `metadata::users`.
     Users,
-    /// The directory is corrupt, and the node must rejoin under a new ID: `lost_dir`.
+    /// The directory is corrupt, and the node must rejoin under a new ID: `rejoin`.
     Lost,
     /// The recent repairs: `repair`.
     Repairs,

@@ -8,7 +8,7 @@
 //!
 //! The new cluster starts like one with seed data (see [`Bootstrap`]), and its initial metadata inherits the settings
 //! and users. It gets a new cluster ID, and its `former-clusters` setting fences off nodes from earlier clusters, which
-//! stop when they contact it (see `rivals`).
+//! stop when they contact it (see `split_brain`).
 //!
 //! **Invariants:**
 //! - Nothing is deleted. After a crash, either the node has its old data or the next startup completes the renames.
@@ -31,7 +31,7 @@ use super::{Failure, Program};
 use crate::cluster::format::{APPLIED, Applied, CUT};
 use crate::cluster::metadata::format::{self, FIRST, FIRST_FORMER};
 use crate::cluster::metadata::{ClusterMetadata, stored};
-use crate::cluster::take_back::Losses;
+use crate::cluster::unquarantine::Losses;
 use crate::cluster::{Bootstrap, Stopped, find_node};
 use crate::command::db::recount_copy;
 use crate::command::slot::slots_of;

@@ -4,9 +4,9 @@
 //! |---|---|
 //! | a table or blob file in an open engine | the affected groups get new generations (see `cluster::repair`) |
 //! | the engine does not open | it is [quarantined](SetAside), and a new one is filled from the log or snapshots |
-//! | a quarantined engine opens after all | it is restored (see `cluster::take_back`) |
+//! | a quarantined engine opens after all | it is restored (see `cluster::unquarantine`) |
 //! | `aidb repair` dropped entries from the engine | it is quarantined, and only a recovery restores it |
-//! | the log or a node state file | see `lost_dir` |
+//! | the log or a node state file | see `rejoin` |
 //!
 //! **Invariant:** a node discards data only after it has seen the corruption twice, with a delay in between, and has
 //! proof that a peer holds better data. The proof is a complete copy in this directory or, if there is no space for
@@ -22,12 +22,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::node_dir::{NodeDir, NodeFile};
-use super::{Membership, lost_dir};
+use super::{Membership, rejoin};
 use crate::base::health::{HealthState, RepairHistory, RepairStatus};
 use crate::base::{Error, ErrorKind, Result};
 use crate::cluster::repair::DamageSurvey;
-use crate::cluster::take_back::{Losses, take_back};
-use crate::cluster::{Node, lossy};
+use crate::cluster::unquarantine::{Losses, take_back};
+use crate::cluster::{Node, lossy_marker};
 use crate::env::{Disk, Mono, Mutex, NodeId};
 use crate::lsm::Options;
 use crate::lsm::second_look::open_patiently;
@@ -114,11 +114,11 @@ impl<P: Platform> Repairs<P> {
         let set_aside = SetAside::of(env.clone(), &dir.0, options);
         let may_come_back = bring_back(dir, &set_aside, options, Losses::Refused)?;
 
-        if lossy::is_lossy(&env, &dir.0) {
+        if lossy_marker::is_lossy(&env, &dir.0) {
             if has_copies {
                 move_engine(&set_aside, "`aidb repair` has dropped entries:")?;
             } else {
-                lossy::unmark(&env, &dir.0)?;
+                lossy_marker::unmark(&env, &dir.0)?;
             }
         }
 
@@ -128,7 +128,7 @@ impl<P: Platform> Repairs<P> {
         if let Err(error) = &opened
             && has_copies
             && error.damaged_file().is_some()
-            && !lost_dir::is_of_log(dir, error)
+            && !rejoin::is_of_log(dir, error)
         {
             move_engine(&set_aside, format_args!("{error}; to repair that,"))?;
             env.reached("server.engine_set_aside");
@@ -138,7 +138,7 @@ impl<P: Platform> Repairs<P> {
         // Record log corruption for the next startup.
         if let Err(error) = &opened
             && has_copies
-            && lost_dir::is_of_log(dir, error)
+            && rejoin::is_of_log(dir, error)
         {
             let recorded = dir.write(NodeFile::Lost, error.to_string());
             recorded.map_err(|why| Error::new(ErrorKind::Io, format!("{error}; {why}")))?;

@@ -13,13 +13,13 @@
 //! writes. A stalled follower defers applying and tells the leader, where writers also wait if no quorum is possible
 //! without stalled followers.
 
-mod confirms;
+mod confirmations;
 mod repair;
 mod splice;
 mod transfer;
 mod truncation;
 
-use self::confirms::{Confirms, PendingConfirms, answer_all};
+use self::confirmations::{Confirms, PendingConfirms, answer_all};
 use self::repair::RepairFlags;
 #[cfg(feature = "replicated")]
 pub(crate) use self::repair::RepairOrder;

@@ -10,7 +10,7 @@
 //! | `node/background` | background work: log segments, flushes, snapshots |
 //! | `group` | per-group work in a round: leadership, transfers, confirmation requests, truncation |
 //! | [`machine`] | the state machine trait |
-//! | `pin`, `succession` | delaying a leadership transfer for in-flight work; fast failover when a leader exits |
+//! | `pin`, `fast_failover` | delaying a leadership transfer for in-flight work; fast failover when a leader exits |
 //! | `core`, `convert` | a guarded wrapper around the `raft` crate (raft-rs) |
 //! | [`members`], `reconfigure` | group membership and membership changes |
 //! | `bootstrap` | creates the log for the node that holds a new cluster's seed data |
@@ -64,6 +64,7 @@ mod bootstrap;
 mod convert;
 mod core;
 mod entries;
+mod fast_failover;
 pub mod format;
 mod group;
 mod log;
@@ -77,7 +78,6 @@ mod recovering;
 mod replay;
 mod snapshot;
 mod stopped;
-mod succession;
 #[cfg(test)]
 mod tests;
 pub mod types;

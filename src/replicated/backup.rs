@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::data::{check_size, checked};
-use super::expiry::{deadline_of, put_deadline, stored_number};
+use super::api::command_data::{check_size, checked};
 use super::format::{NO_LEASE, RECORDING, SILENCE_KEYS, TIME, user_key};
-use super::lease_store::attached_lease;
+use super::leases::store::attached_lease;
 use super::node::{GROUP, node_dir, node_options};
+use super::storage::expiry::{deadline_of, put_deadline, stored_number};
+use super::storage::versions::lease_ttl_ms;
 use super::supervisor::Shared;
-use super::versions::lease_ttl_ms;
 use super::{Revision, View};
 use crate::base::{Error, Result};
 use crate::cluster::{Bootstrap, Stopped};
@@ -126,7 +126,7 @@ impl<P: Platform> RemainingTimes<P> {
 }
 
 /// Writes a view as a database in the new directory `dir`. `median_ms` is as for [`RemainingTimes::of`].
-pub(super) fn write<P: Platform>(view: &View, median_ms: Option<u64>, dir: &Path, options: &Options) -> Result<()> {
+pub(crate) fn write<P: Platform>(view: &View, median_ms: Option<u64>, dir: &Path, options: &Options) -> Result<()> {
     let env = P::current();
     let remaining = RemainingTimes::<P>::of(view, median_ms)?;
     let dir: PathBuf = env.disk().absolute(dir).components().collect();
@@ -163,7 +163,7 @@ fn plain(options: &Options) -> Options {
 }
 
 /// Creates the directory of the first of `nodes` nodes, with the data of `backup`.
-pub(super) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize) -> Result<()> {
+pub(crate) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize) -> Result<()> {
     let options = Options { merge_operator: shared.options.merge_operator.clone(), ..plain(&shared.options) };
     let source = Engine::open_read_only_in(P::current(), backup, options)?;
     if let Some(name) = source.keyspaces().first() {

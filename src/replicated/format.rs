@@ -86,51 +86,51 @@ pub const SESSION_KEYS: (&[u8], &[u8]) = (b"s", b"t");
 /// The key of the number of the last session.
 pub const LAST_SESSION: &[u8] = b"n";
 /// The key of the cluster's time.
-pub(super) const TIME: &[u8] = b"c";
+pub(crate) const TIME: &[u8] = b"c";
 /// The keys of the deadlines, and those of their schedule.
-pub(super) const DEADLINE_KEYS: (&[u8], &[u8]) = (b"d", b"e");
-pub(super) const SCHEDULE_KEYS: (&[u8], &[u8]) = (b"e", b"f");
+pub(crate) const DEADLINE_KEYS: (&[u8], &[u8]) = (b"d", b"e");
+pub(crate) const SCHEDULE_KEYS: (&[u8], &[u8]) = (b"e", b"f");
 
 /// The keys of deadlines that were set while the clocks were in dispute.
-pub(super) const PROVISIONAL_KEYS: (&[u8], &[u8]) = (b"p", b"q");
+pub(crate) const PROVISIONAL_KEYS: (&[u8], &[u8]) = (b"p", b"q");
 /// The key of the revision since which the map records revisions, and that of the number of the last lease.
-pub(super) const RECORDING: &[u8] = b"u";
-pub(super) const LAST_LEASE: &[u8] = b"ul";
+pub(crate) const RECORDING: &[u8] = b"u";
+pub(crate) const LAST_LEASE: &[u8] = b"ul";
 /// The keys of versions, leases, attachments, places in the queues of locks, and silences.
 const VERSION_KEYS: (&[u8], &[u8]) = (b"v", b"w");
-pub(super) const LEASE_KEYS: (&[u8], &[u8]) = (b"w", b"x");
+pub(crate) const LEASE_KEYS: (&[u8], &[u8]) = (b"w", b"x");
 const ATTACHMENT: &[u8] = b"x";
 const QUEUE: &[u8] = b"y";
-pub(super) const SILENCE_KEYS: (&[u8], &[u8]) = (b"z", b"{");
+pub(crate) const SILENCE_KEYS: (&[u8], &[u8]) = (b"z", b"{");
 /// The name of the command that carries an [`Operation`].
 const OPERATION: &[u8] = b"\xff";
 
 /// The codes of [`Request`].
 mod request_kind {
-    pub(super) const BEGIN: u8 = 1;
-    pub(super) const WRITE: u8 = 2;
-    pub(super) const SWAP: u8 = 3;
-    pub(super) const COMMAND: u8 = 4;
-    pub(super) const GET: u8 = 5;
-    pub(super) const INDEX: u8 = 6;
-    pub(super) const EXPIRING: u8 = 7;
+    pub(crate) const BEGIN: u8 = 1;
+    pub(crate) const WRITE: u8 = 2;
+    pub(crate) const SWAP: u8 = 3;
+    pub(crate) const COMMAND: u8 = 4;
+    pub(crate) const GET: u8 = 5;
+    pub(crate) const INDEX: u8 = 6;
+    pub(crate) const EXPIRING: u8 = 7;
 }
 
 /// The codes of [`Operation`].
 mod operation_kind {
-    pub(super) const TRANSACTION: u8 = 1;
-    pub(super) const GRANT: u8 = 2;
-    pub(super) const REVOKE: u8 = 3;
+    pub(crate) const TRANSACTION: u8 = 1;
+    pub(crate) const GRANT: u8 = 2;
+    pub(crate) const REVOKE: u8 = 3;
 }
 
 /// The codes of [`Predicate`].
 mod predicate_kind {
-    pub(super) const EXISTS: u8 = 1;
-    pub(super) const VALUE: u8 = 2;
-    pub(super) const CREATED: u8 = 3;
-    pub(super) const MODIFIED: u8 = 4;
-    pub(super) const UNCHANGED_SINCE: u8 = 5;
-    pub(super) const LEASE: u8 = 6;
+    pub(crate) const EXISTS: u8 = 1;
+    pub(crate) const VALUE: u8 = 2;
+    pub(crate) const CREATED: u8 = 3;
+    pub(crate) const MODIFIED: u8 = 4;
+    pub(crate) const UNCHANGED_SINCE: u8 = 5;
+    pub(crate) const LEASE: u8 = 6;
 }
 
 /// The first byte of a [`Reply`] that is not empty.
@@ -138,27 +138,27 @@ const REPLY_VALUE: u8 = 1;
 const REPLY_ERROR: u8 = 2;
 
 /// Sentinel IDs for no session and no lease.
-pub(super) const NO_SESSION: u64 = 0;
-pub(super) const NO_LEASE: u64 = 0;
+pub(crate) const NO_SESSION: u64 = 0;
+pub(crate) const NO_LEASE: u64 = 0;
 /// The stored time to live of a lease whose keys are being removed.
-pub(super) const TTL_OF_ENDED: u64 = 0;
+pub(crate) const TTL_OF_ENDED: u64 = 0;
 
 /// The deadline, or the time to live, of a key that does not expire.
 pub const NEVER: u64 = u64::MAX;
 /// The first version of the protocol whose leaders let keys expire.
 pub const VERSION_WITH_EXPIRY: u32 = EXPIRY.release.protocol();
 /// The feature required by a map with TTLs. An older leader would never expire keys.
-pub(super) const EXPIRY: Need<'static> = Need { release: Release::V0_1_1, feature: "keys-that-expire" };
+pub(crate) const EXPIRY: Need<'static> = Need { release: Release::V0_1_1, feature: "keys-that-expire" };
 /// The feature required by a map with key revisions, leases or locks. An older leader would not maintain them.
-pub(super) const LEASES: Need<'static> = Need { release: Release::V0_2_0, feature: "leases-and-revisions" };
+pub(crate) const LEASES: Need<'static> = Need { release: Release::V0_2_0, feature: "leases-and-revisions" };
 
 /// Returns the error for bytes that this version cannot read.
-pub(super) fn malformed(what: &str) -> Error {
+pub(crate) fn malformed(what: &str) -> Error {
     Error::invalid_argument(format_args!("{what} is not understood: a later version has written it"))
 }
 
 /// Maps a [`user_key`] to its deadline key, and the end of the user key range to the end of the deadline range.
-pub(super) fn deadline_key(key: &[u8]) -> Vec<u8> {
+pub(crate) fn deadline_key(key: &[u8]) -> Vec<u8> {
     match key.strip_prefix(USER_KEYS.0) {
         Some(key) => [DEADLINE_KEYS.0, key].concat(),
         None => DEADLINE_KEYS.1.to_vec(),
@@ -166,33 +166,33 @@ pub(super) fn deadline_key(key: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the stored deadline of a key with `value`.
-pub(super) fn deadline_record(deadline_ms: u64, value: &[u8]) -> Vec<u8> {
+pub(crate) fn deadline_record(deadline_ms: u64, value: &[u8]) -> Vec<u8> {
     numbered(deadline_ms, &hash64(value, 0).to_le_bytes())
 }
 
 /// Returns the key in the schedule for a [`user_key`].
-pub(super) fn schedule_key(deadline_ms: u64, key: &[u8]) -> Vec<u8> {
+pub(crate) fn schedule_key(deadline_ms: u64, key: &[u8]) -> Vec<u8> {
     [SCHEDULE_KEYS.0, &deadline_ms.to_be_bytes(), without_prefix(key)].concat()
 }
 
 /// Decodes the deadline and user key from a [`schedule_key`].
-pub(super) fn scheduled(key: &[u8]) -> Option<(u64, &[u8])> {
+pub(crate) fn scheduled(key: &[u8]) -> Option<(u64, &[u8])> {
     let (deadline, key) = key.strip_prefix(SCHEDULE_KEYS.0)?.split_first_chunk()?;
     Some((u64::from_be_bytes(*deadline), key))
 }
 
 /// Returns the key of a provisional deadline for a [`user_key`].
-pub(super) fn provisional_key(key: &[u8]) -> Vec<u8> {
+pub(crate) fn provisional_key(key: &[u8]) -> Vec<u8> {
     [PROVISIONAL_KEYS.0, without_prefix(key)].concat()
 }
 
 /// Returns a key of the group without its first byte.
-pub(super) fn without_prefix(key: &[u8]) -> &[u8] {
+pub(crate) fn without_prefix(key: &[u8]) -> &[u8] {
     key.get(1..).unwrap_or_default()
 }
 
 /// Maps a [`user_key`] to its version key, and the end of the user key range to the end of the version range.
-pub(super) fn version_key(key: &[u8]) -> Vec<u8> {
+pub(crate) fn version_key(key: &[u8]) -> Vec<u8> {
     match key.strip_prefix(USER_KEYS.0) {
         Some(key) => [VERSION_KEYS.0, key].concat(),
         None => VERSION_KEYS.1.to_vec(),
@@ -200,12 +200,12 @@ pub(super) fn version_key(key: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the key of a lease.
-pub(super) fn lease_key(lease: u64) -> Vec<u8> {
+pub(crate) fn lease_key(lease: u64) -> Vec<u8> {
     [LEASE_KEYS.0, &lease.to_be_bytes()].concat()
 }
 
 /// Returns the key of a lease's silence.
-pub(super) fn silence_key(lease: u64) -> Vec<u8> {
+pub(crate) fn silence_key(lease: u64) -> Vec<u8> {
     [SILENCE_KEYS.0, &lease.to_be_bytes()].concat()
 }
 
@@ -215,7 +215,7 @@ pub fn lease_of(key: &[u8]) -> Option<u64> {
 }
 
 /// Returns the key that attaches a key of the group to a lease.
-pub(super) fn attachment_key(lease: u64, key: &[u8]) -> Vec<u8> {
+pub(crate) fn attachment_key(lease: u64, key: &[u8]) -> Vec<u8> {
     [ATTACHMENT, &lease.to_be_bytes(), key].concat()
 }
 
@@ -225,24 +225,24 @@ pub fn attached(key: &[u8]) -> Option<&[u8]> {
 }
 
 /// Returns the beginning of all keys in the queue of a lock.
-pub(super) fn queue_prefix(name: &[u8]) -> Vec<u8> {
+pub(crate) fn queue_prefix(name: &[u8]) -> Vec<u8> {
     let mut prefix = QUEUE.to_vec();
     put_slice(&mut prefix, name);
     prefix
 }
 
 /// Returns the place of a lease in the queue of a lock.
-pub(super) fn queue_key(name: &[u8], lease: u64) -> Vec<u8> {
+pub(crate) fn queue_key(name: &[u8], lease: u64) -> Vec<u8> {
     [&queue_prefix(name)[..], &lease.to_be_bytes()].concat()
 }
 
 /// Returns the key of the session that the handle of a node has.
-pub(super) fn handle_key(node: u64) -> Vec<u8> {
+pub(crate) fn handle_key(node: u64) -> Vec<u8> {
     [b"h", &node.to_be_bytes()[..]].concat()
 }
 
 /// Returns the first key after `key`.
-pub(super) fn successor(key: &[u8]) -> Vec<u8> {
+pub(crate) fn successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
@@ -274,7 +274,7 @@ pub fn reply_key(session: u64, call: u64) -> Vec<u8> {
 }
 
 /// Returns whether a key is a [`reply_key`].
-pub(super) fn is_reply_key(key: &[u8]) -> bool {
+pub(crate) fn is_reply_key(key: &[u8]) -> bool {
     key.starts_with(b"r")
 }
 
@@ -319,7 +319,7 @@ impl SessionRecord {
     }
 
     /// As [`encode`](Self::encode), with the first call whose reply is stored.
-    pub(super) fn encode_with(self, first_stored: Option<u64>) -> Vec<u8> {
+    pub(crate) fn encode_with(self, first_stored: Option<u64>) -> Vec<u8> {
         let mut value = self.encode();
         if let Some(call) = first_stored {
             put_u64(&mut value, call);
@@ -328,7 +328,7 @@ impl SessionRecord {
     }
 
     /// Reads that call from the stored value.
-    pub(super) fn first_stored(value: &[u8]) -> Option<u64> {
+    pub(crate) fn first_stored(value: &[u8]) -> Option<u64> {
         get_u64(value, 16)
     }
 
@@ -423,7 +423,7 @@ impl<'a> Request<'a> {
     }
 
     /// Returns the feature that a leader needs for the request with these bytes.
-    pub(super) fn need(encoded: &[u8]) -> Option<Need<'static>> {
+    pub(crate) fn need(encoded: &[u8]) -> Option<Need<'static>> {
         match Request::take(&mut Decoder::new(encoded))? {
             Request::Expiring(_) => Some(EXPIRY),
             Request::Command { name: OPERATION, .. } => Some(LEASES),
@@ -433,7 +433,7 @@ impl<'a> Request<'a> {
     }
 
     /// Returns whether it runs a user-defined command.
-    pub(super) fn is_user_command(self) -> bool {
+    pub(crate) fn is_user_command(self) -> bool {
         matches!(self, Request::Command { name, .. } if name != OPERATION)
     }
 
@@ -465,10 +465,10 @@ fn take_flag(from: &mut Decoder<'_>) -> Option<bool> {
 }
 
 /// The bytes of a revision.
-pub(super) const REVISION_BYTES: usize = 8 + 8 + 4;
+pub(crate) const REVISION_BYTES: usize = 8 + 8 + 4;
 
 /// Appends a revision.
-pub(super) fn put_revision(out: &mut Vec<u8>, revision: Revision) {
+pub(crate) fn put_revision(out: &mut Vec<u8>, revision: Revision) {
     put_u64(out, revision.cluster);
     put_u64(out, revision.index);
     put_u32(out, revision.writes);
@@ -484,7 +484,7 @@ pub fn revision_of(bytes: &[u8]) -> Option<Revision> {
 }
 
 /// Returns the bytes of a list of leases.
-pub(super) fn encode_leases(leases: &[u64]) -> Vec<u8> {
+pub(crate) fn encode_leases(leases: &[u64]) -> Vec<u8> {
     leases.iter().flat_map(|lease| lease.to_le_bytes()).collect()
 }
 
@@ -530,7 +530,7 @@ impl Lookup {
     }
 
     /// Returns whether a request is a renewal, which has a path of its own.
-    pub(super) fn is_renewal(request: Request<'_>) -> bool {
+    pub(crate) fn is_renewal(request: Request<'_>) -> bool {
         matches!(request, Request::Get(key) if key.starts_with(LEASE_KEYS.0))
     }
 }
@@ -548,7 +548,7 @@ pub struct KeyVersion {
 
 impl KeyVersion {
     /// Maximum encoded size: the cluster ID, plus varints for the lease and two revisions.
-    pub(super) const BYTES_MAX: usize = 8 + 10 + 2 * (10 + 5);
+    pub(crate) const BYTES_MAX: usize = 8 + 10 + 2 * (10 + 5);
 
     /// Returns the stored value.
     pub fn encode(self) -> Vec<u8> {
@@ -572,7 +572,7 @@ impl KeyVersion {
     }
 
     /// Returns the reply to [`Lookup::Versioned`].
-    pub(super) fn with_value(self, value: &[u8]) -> Vec<u8> {
+    pub(crate) fn with_value(self, value: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
         put_slice(&mut out, &self.encode());
         out.extend_from_slice(value);
@@ -750,7 +750,7 @@ pub struct Granted {
 
 impl Granted {
     /// Returns the reply without its revision.
-    pub(super) fn encode(self) -> Vec<u8> {
+    pub(crate) fn encode(self) -> Vec<u8> {
         encode_leases(&[self.lease, self.first, self.previous])
     }
 

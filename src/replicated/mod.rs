@@ -31,68 +31,58 @@
 // Nodes use the server's links, identities and membership code, including in simulation, so there is only one transport
 // and simulated tests cover the production code. A `get` runs on the leader, so it need not wait for a follower to
 // learn of a commit.
+//
+// A write travels through `api/`, `client/`, `leader/` and `storage/` into the Raft log, and reaches `watch/` on every
+// node once it is applied.
+//
+// | part | content |
+// |---|---|
+// | this file | `Replicated`, the blocking API |
+// | `api/` | the async API, views, scans, transactions, status and statistics |
+// | `client/` | queues calls and sends them to the leader, with retries and backpressure |
+// | `leader/` | executes calls exactly once, runs user commands, and keeps cluster time |
+// | `storage/` | per-key deadlines and revisions, and the write batches that maintain them |
+// | `watch/` | delivers applied writes to watches and caches |
+// | `leases/` | leases, locks and elections |
+// | `sync/` | futures and notifications for both threads and async tasks |
+// | `config` | `Cluster`, the node's configuration |
+// | `node`, `supervisor` | an open node, and the task that reopens it after a failure |
+// | `backup` | backup and restore |
+// | `format` | wire and storage formats |
 
-mod backlog;
+mod api;
 mod backup;
-mod cache;
-mod call_queue;
-mod calls;
-mod clock;
-mod cluster;
-mod data;
-mod dispatch;
-mod driver;
-mod executor;
-mod expiry;
-mod feed;
+mod client;
+mod config;
 #[doc(hidden)]
 pub mod format;
-mod full_disk;
-mod keeper;
 mod leader;
-mod lease;
-mod lease_store;
-mod lease_table;
-mod lock;
+mod leases;
 mod node;
-mod promise;
-mod queries;
-mod renewals;
-mod revision;
-mod runner;
-mod scan;
-mod staging;
-mod statistics;
-mod status;
+mod storage;
 mod supervisor;
-mod term;
-mod term_store;
-mod txn;
-mod versions;
-mod view;
-mod wait;
-mod wakeup;
-mod watcher;
+mod sync;
+mod watch;
 
+pub use api::async_map::AsyncReplicated;
+pub use api::command_data::Data;
+pub use api::revision::Revision;
+pub use api::scan::Scan;
+pub use api::statistics::Statistics;
+pub use api::status::{NodeStatus, Status, StatusChanges};
+pub use api::txn::{Condition, Txn, TxnOutcome};
+pub use api::view::View;
 #[doc(hidden)]
 pub use backup::load_stopped;
 pub use backup::rescue;
-pub use cache::{Cache, Cached};
-pub use calls::AsyncReplicated;
-pub use cluster::{Cluster, KnownNodes};
-pub use data::Data;
-pub use lease::{Lease, LeaseId};
-pub use lock::{Elected, Election, Lock};
-pub use promise::Call;
-pub use revision::Revision;
-pub use scan::Scan;
-pub use statistics::Statistics;
-pub use status::{NodeStatus, Status, StatusChanges};
-pub use txn::{Condition, Txn, TxnOutcome};
-pub use versions::Versioned;
-pub use view::View;
-pub use wait::Wait;
-pub use watcher::{Change, ChangeKind, Watch};
+pub use config::{Cluster, KnownNodes};
+pub use leases::handle::{Lease, LeaseId};
+pub use leases::lock::{Elected, Election, Lock};
+pub use storage::versions::Versioned;
+pub use sync::promise::Call;
+pub use sync::wait::Wait;
+pub use watch::cache::{Cache, Cached};
+pub use watch::stream::{Change, ChangeKind, Watch};
 
 #[doc(inline)]
 pub use crate::base::health::{HealthState, NodeHealth};

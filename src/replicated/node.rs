@@ -7,14 +7,14 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::backup::found;
-use super::executor::Executor;
-use super::expiry::stored_number;
-use super::feed::{Feed, Promptness};
 use super::format::{Answer, Attempt, DEADLINE_KEYS, EXPIRY, LEASES, Lookup, RECORDING, SILENCE_KEYS, TIME};
-use super::renewals::Renewals;
-use super::runner::CommandRunner;
+use super::leader::command_runner::CommandRunner;
+use super::leader::executor::Executor;
+use super::leader::term::TermState;
+use super::leases::renewals::Renewals;
+use super::storage::expiry::stored_number;
 use super::supervisor::Shared;
-use super::term::TermState;
+use super::watch::feed::{Feed, Promptness};
 use super::{Cluster, Revision, View};
 use crate::base::release::{Need, Release};
 use crate::base::{Error, ErrorKind, Result, report_panic};
@@ -37,7 +37,7 @@ use crate::runtime::tasks::{Instant, Latch, sleep};
 use crate::runtime::{Platform, Runtime};
 
 /// Index of the group that holds the map. The meta group follows it.
-pub(super) const GROUP: usize = 0;
+pub(crate) const GROUP: usize = 0;
 /// The keys that earlier releases would misread.
 const FEATURES: &[FeatureKeys] = &[
     FeatureKeys { range: DEADLINE_KEYS, need: EXPIRY },
@@ -50,29 +50,29 @@ const REPLAY_PATIENCE: Duration = Duration::from_secs(2);
 const REPLAY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Returns the node's subdirectory within the user's directory, which keeps it from being opened as a plain database.
-pub(super) fn node_dir<P: Platform>(dir: &Path) -> NodeDir<P> {
+pub(crate) fn node_dir<P: Platform>(dir: &Path) -> NodeDir<P> {
     NodeDir::new(dir.join("node"))
 }
 
 /// An open instance of the node. Reopening creates a new one.
-pub(super) struct MapNode<P: Platform> {
-    pub(super) membership: Arc<Membership<P>>,
-    pub(super) cluster: Arc<Cluster>,
+pub(crate) struct MapNode<P: Platform> {
+    pub(crate) membership: Arc<Membership<P>>,
+    pub(crate) cluster: Arc<Cluster>,
     shared: Weak<Shared<P>>,
     runtime: P::Runtime,
     writes: Executor<P>,
     reads: Executor<P>,
-    pub(super) renewals: Renewals<P>,
+    pub(crate) renewals: Renewals<P>,
     threads: Mutex<P, Vec<P::Join>>,
     /// The log's commit index when the node was opened, and whether the log had entries.
     committed: u64,
     had_entries: bool,
-    pub(super) term_state: Mutex<P, TermState>,
-    pub(super) commands: CommandRunner<P>,
-    pub(super) feed: Arc<Feed<P>>,
-    pub(super) promptness: Mutex<P, Promptness>,
+    pub(crate) term_state: Mutex<P, TermState>,
+    pub(crate) commands: CommandRunner<P>,
+    pub(crate) feed: Arc<Feed<P>>,
+    pub(crate) promptness: Mutex<P, Promptness>,
     /// The last time at which the data here is known to have been current, 0 for none.
-    pub(super) current_ms: AtomicU64,
+    pub(crate) current_ms: AtomicU64,
 }
 
 fn invalid(why: Failure) -> Error {
@@ -95,7 +95,7 @@ fn listen<P: Platform>(own: &ListedNode) -> Result<Sockets<P>, Failure> {
 
 impl<P: Platform> MapNode<P> {
     /// Opens the directory, after joining a cluster or loading a backup if the settings ask for that. Blocks.
-    pub(super) fn open(shared: &Arc<Shared<P>>, stopping: Arc<Latch>) -> Result<Arc<MapNode<P>>> {
+    pub(crate) fn open(shared: &Arc<Shared<P>>, stopping: Arc<Latch>) -> Result<Arc<MapNode<P>>> {
         let cluster = &shared.cluster;
         let dir = node_dir::<P>(&shared.dir);
         let own = cluster.check_secret().and_then(|()| cluster.own()).map_err(invalid)?;
@@ -172,7 +172,7 @@ impl<P: Platform> MapNode<P> {
         }))
     }
 
-    pub(super) fn start(self: &Arc<Self>) -> Result<()> {
+    pub(crate) fn start(self: &Arc<Self>) -> Result<()> {
         let feed = self.feed.clone();
         feed.publish(self.applied(), &[]);
         let store = self.membership.node.store(GROUP);
@@ -197,7 +197,7 @@ impl<P: Platform> MapNode<P> {
     }
 
     /// Waits until the node has applied the entries that its log knows to be committed. A full disk may prevent that.
-    pub(super) async fn replay(&self) {
+    pub(crate) async fn replay(&self) {
         let mut applied = self.applied();
         let mut since = Instant::<P>::now();
         while applied < self.committed && since.elapsed() < REPLAY_PATIENCE && !self.membership.node.has_ended() {
@@ -216,7 +216,7 @@ impl<P: Platform> MapNode<P> {
     }
 
     /// Transfers the leadership of the map, if this node has it. Tries for `time`.
-    pub(super) async fn hand_over(&self, time: Duration) -> Result<()> {
+    pub(crate) async fn hand_over(&self, time: Duration) -> Result<()> {
         let raft = self.membership.node.raft();
         let group = GroupId::at(GROUP);
         let since = Instant::<P>::now();
@@ -236,7 +236,7 @@ impl<P: Platform> MapNode<P> {
     }
 
     /// Transfers leadership, then closes the storage and connections.
-    pub(super) async fn stop(&self) -> Result<()> {
+    pub(crate) async fn stop(&self) -> Result<()> {
         self.membership.leave().await;
 
         self.writes.close();
@@ -253,13 +253,13 @@ impl<P: Platform> MapNode<P> {
         closed
     }
 
-    pub(super) fn has_left(&self) -> bool {
+    pub(crate) fn has_left(&self) -> bool {
         self.membership.links.dismissal().is_some_and(|dismissal| dismissal.is_orderly)
             && !self.membership.is_replaced()
     }
 
     /// Returns the fatal error, if the node cannot continue even by rejoining.
-    pub(super) fn failure(&self) -> Option<Error> {
+    pub(crate) fn failure(&self) -> Option<Error> {
         let membership = &self.membership;
         if membership.is_replaced() {
             return None;
@@ -283,41 +283,41 @@ impl<P: Platform> MapNode<P> {
     }
 
     /// Wakes the write thread to look for keys to remove.
-    pub(super) fn wake_writes(&self) {
+    pub(crate) fn wake_writes(&self) {
         self.writes.wake();
     }
 
-    pub(super) fn is_alone(&self) -> bool {
+    pub(crate) fn is_alone(&self) -> bool {
         self.membership.links.members().len() == 1
     }
 
     /// Spawns a task that ends when this instance closes.
-    pub(super) fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         self.runtime.enter(|| self.membership.links.spawn(name, task));
     }
 
     /// Pins the term in which this node executes calls. It executes none until all initial nodes have formed the
     /// cluster.
-    pub(super) fn pin_lead(&self) -> Option<(LeaderTerm, LeadPin)> {
+    pub(crate) fn pin_lead(&self) -> Option<(LeaderTerm, LeadPin)> {
         let pinned = self.membership.pin_lead(GROUP)?;
         let has_formed = self.membership.links.cluster() != 0;
         has_formed.then_some(pinned)
     }
 
     /// Returns whether `error` is corruption that the next leader will not have, so that the call can be retried there.
-    pub(super) fn passes_on(&self, error: &Error) -> bool {
+    pub(crate) fn passes_on(&self, error: &Error) -> bool {
         error.is_repairable() && self.membership.has_healthy_peer()
     }
 
     /// Returns the index of the last entry that this node has applied.
-    pub(super) fn applied(&self) -> u64 {
+    pub(crate) fn applied(&self) -> u64 {
         let (applied, _) = self.membership.node.progress(GROUP);
         applied
     }
 
     /// Returns the data that this node has applied. Fails while the node has no copy of the map, or less than before
     /// its restart.
-    pub(super) fn view(&self) -> Result<View> {
+    pub(crate) fn view(&self) -> Result<View> {
         let node = &self.membership.node;
         let is_new = node.is_recovering(GROUP) && !self.is_alone();
         let needs_entry = is_new || self.had_entries;
@@ -336,18 +336,18 @@ impl<P: Platform> MapNode<P> {
     }
 
     /// Returns the version of the protocol that this node may use with another one, as that was last connected.
-    pub(super) fn protocol_with(&self, node: NodeId) -> u32 {
+    pub(crate) fn protocol_with(&self, node: NodeId) -> u32 {
         let own = self.cluster.compatible_with.unwrap_or(Release::CURRENT).protocol();
         own.min(self.membership.links.last_version(node).unwrap_or(own))
     }
 
     /// Returns whether this node and a peer both support a feature at the protocol versions they advertise.
-    pub(super) fn has(&self, node: NodeId, need: Need<'_>) -> bool {
+    pub(crate) fn has(&self, node: NodeId, need: Need<'_>) -> bool {
         self.protocol_with(node) >= need.release.protocol()
     }
 
     /// Returns the error for a feature that this node or another one [lacks](Self::has).
-    pub(super) fn lacks(&self, node: NodeId, need: Need<'_>) -> Error {
+    pub(crate) fn lacks(&self, node: NodeId, need: Need<'_>) -> Error {
         let feature = words_for(need);
         let release = need.release;
         if let Some(limit) = self.cluster.compatible_with.filter(|limit| *limit < release) {
@@ -363,7 +363,7 @@ impl<P: Platform> MapNode<P> {
     }
 
     /// Fails unless all nodes have a feature.
-    pub(super) fn check_all_have(&self, need: Need<'_>) -> Result<()> {
+    pub(crate) fn check_all_have(&self, need: Need<'_>) -> Result<()> {
         let membership = &self.membership;
         // Once the map has data of that release, older nodes are refused.
         if membership.node.engine().needed_release().is_some_and(|needed| needed >= need.release) {
@@ -385,19 +385,19 @@ impl<P: Platform> MapNode<P> {
     }
 
     /// Prepares to write a feature's data by checking that all nodes support it and adding its format marker.
-    pub(super) fn admit(&self, need: Need<'_>) -> Result<()> {
+    pub(crate) fn admit(&self, need: Need<'_>) -> Result<()> {
         self.check_all_have(need)?;
         self.membership.node.engine().require(need)
     }
 
     /// Returns a value that changes when the connection to a node does.
-    pub(super) fn connection(&self, to: NodeId) -> Option<u64> {
+    pub(crate) fn connection(&self, to: NodeId) -> Option<u64> {
         let links = &self.membership.links;
         if links.is_up(to) { Some(links.since_ms(to)) } else { None }
     }
 
     /// Sends an attempt to the leader. It may get lost.
-    pub(super) fn send(&self, leader: NodeId, writes: bool, attempt: Vec<u8>) {
+    pub(crate) fn send(&self, leader: NodeId, writes: bool, attempt: Vec<u8>) {
         if leader == self.membership.number {
             self.executor(writes).push(leader, attempt);
         } else {
@@ -406,7 +406,7 @@ impl<P: Platform> MapNode<P> {
     }
 
     /// Sends a renewal of leases to the leader. It may get lost.
-    pub(super) fn send_renewal(&self, leader: NodeId, attempt: Vec<u8>) {
+    pub(crate) fn send_renewal(&self, leader: NodeId, attempt: Vec<u8>) {
         if leader == self.membership.number {
             self.renewals.push(leader, attempt);
         } else {
@@ -415,7 +415,7 @@ impl<P: Platform> MapNode<P> {
     }
 
     /// Sends an answer to the node of its attempt. It may get lost.
-    pub(super) fn tell(&self, to: NodeId, answer: Answer) {
+    pub(crate) fn tell(&self, to: NodeId, answer: Answer) {
         if to != self.membership.number {
             return self.membership.links.ask(to, FrameKind::Told, answer.encode());
         }
@@ -435,7 +435,7 @@ fn words_for(need: Need<'_>) -> &'static str {
 }
 
 /// Returns the engine options used each time the node opens, rejecting those that a node cannot honor.
-pub(super) fn node_options(options: Options) -> Result<Options> {
+pub(crate) fn node_options(options: Options) -> Result<Options> {
     if options.compaction_filter.is_some() {
         return Err(Error::invalid_argument(
             "Options::compaction_filter would change the data of each node at another time: leave it out, and delete keys by calls",
@@ -449,7 +449,7 @@ pub(super) fn node_options(options: Options) -> Result<Options> {
 }
 
 /// Applies the options about an existing or missing node, before a cluster admits it.
-pub(super) fn check_presence<P: Platform>(dir: &Path, options: &Options) -> Result<()> {
+pub(crate) fn check_presence<P: Platform>(dir: &Path, options: &Options) -> Result<()> {
     let what = match node_dir::<P>(dir).has_cluster() {
         true if options.error_if_exists => "has a node, and Options::error_if_exists is set",
         false if !options.create_if_missing => "has no node, and Options::create_if_missing is off",

@@ -9,15 +9,15 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::Cluster;
-use super::call_queue::CallQueue;
-use super::driver::Driver;
-use super::feed::Feed;
-use super::keeper::LeaseKeeper;
+use super::client::call_queue::CallQueue;
+use super::client::driver::Driver;
+use super::client::queries::QueryPermits;
+use super::leases::keeper::LeaseKeeper;
 use super::node::{GROUP, MapNode};
-use super::promise::Promise;
-use super::queries::QueryPermits;
-use super::wait::Alarms;
-use super::wakeup::Wakeup;
+use super::sync::promise::Promise;
+use super::sync::wait::Alarms;
+use super::sync::wakeup::Wakeup;
+use super::watch::feed::Feed;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Mutex, NodeId};
 use crate::lsm::Options;
@@ -30,22 +30,22 @@ const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 const LEADERLESS_TIME: Duration = Duration::from_secs(3);
 
 /// The state of a handle.
-pub(super) struct Shared<P: Platform> {
-    pub(super) cluster: Arc<Cluster>,
-    pub(super) dir: PathBuf,
-    pub(super) options: Options,
-    pub(super) writes: Arc<CallQueue<P>>,
-    pub(super) reads: Arc<CallQueue<P>>,
-    pub(super) feed: Arc<Feed<P>>,
-    pub(super) keeper: LeaseKeeper<P>,
-    pub(super) alarms: Alarms<P>,
-    pub(super) queries: QueryPermits,
+pub(crate) struct Shared<P: Platform> {
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) dir: PathBuf,
+    pub(crate) options: Options,
+    pub(crate) writes: Arc<CallQueue<P>>,
+    pub(crate) reads: Arc<CallQueue<P>>,
+    pub(crate) feed: Arc<Feed<P>>,
+    pub(crate) keeper: LeaseKeeper<P>,
+    pub(crate) alarms: Alarms<P>,
+    pub(crate) queries: QueryPermits,
     is_leaderless: AtomicBool,
     state: Mutex<P, State<P>>,
     /// Announces changes of the state, of leaders and of connections.
-    pub(super) changes: Changes,
+    pub(crate) changes: Changes,
     /// Signals the same changes to the application.
-    pub(super) status_changed: Wakeup<P>,
+    pub(crate) status_changed: Wakeup<P>,
 }
 
 #[derive(Default)]
@@ -62,7 +62,7 @@ struct State<P: Platform> {
 }
 
 impl<P: Platform> Shared<P> {
-    pub(super) fn new(dir: &Path, mut cluster: Cluster, options: Options) -> Shared<P> {
+    pub(crate) fn new(dir: &Path, mut cluster: Cluster, options: Options) -> Shared<P> {
         cluster.compatible_with = options.compatible_with;
         Shared {
             writes: CallQueue::new(true, cluster.timeout),
@@ -82,14 +82,14 @@ impl<P: Platform> Shared<P> {
     }
 
     /// Announces a change of the state, of leaders or of connections.
-    pub(super) fn notify(&self) {
+    pub(crate) fn notify(&self) {
         self.changes.notify();
         self.status_changed.notify();
         self.feed.wakeup.notify();
     }
 
     /// Returns the open node.
-    pub(super) fn node(&self) -> Result<Arc<MapNode<P>>> {
+    pub(crate) fn node(&self) -> Result<Arc<MapNode<P>>> {
         let state = self.state.lock();
         if let Some(failure) = &state.failure {
             return Err(failure.clone());
@@ -105,19 +105,19 @@ impl<P: Platform> Shared<P> {
         Err(Error::timed_out(format_args!("this node opens its directory again, {why}")))
     }
 
-    pub(super) fn failure(&self) -> Option<Error> {
+    pub(crate) fn failure(&self) -> Option<Error> {
         self.state.lock().failure.clone()
     }
 
     /// Returns the open node, with the leader if it reaches one.
-    pub(super) fn leader(&self) -> Option<(Arc<MapNode<P>>, NodeId)> {
+    pub(crate) fn leader(&self) -> Option<(Arc<MapNode<P>>, NodeId)> {
         let node = self.node().ok()?;
         let leader = node.membership.reached_leader(GROUP)?;
         Some((node, leader))
     }
 
     /// Returns whether the node has had no leader for [`LEADERLESS_TIME`].
-    pub(super) fn is_leaderless(&self) -> bool {
+    pub(crate) fn is_leaderless(&self) -> bool {
         self.is_leaderless.load(Ordering::SeqCst)
     }
 
@@ -137,7 +137,7 @@ impl<P: Platform> Shared<P> {
     }
 
     /// Returns the error of a call whose time is over.
-    pub(super) fn timed_out(&self, time: Duration) -> Error {
+    pub(crate) fn timed_out(&self, time: Duration) -> Error {
         match self.node() {
             Ok(node) => Error::timed_out(format!("no leader has answered in {time:?}: {}", node.obstacle())),
             Err(error) => error,
@@ -145,14 +145,14 @@ impl<P: Platform> Shared<P> {
     }
 
     /// Refuses further calls. The node stops when the earlier ones have ended.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         for queue in [&self.writes, &self.reads] {
             queue.close(Error::closed());
         }
     }
 
     /// Stops the node permanently and fails all calls with `error`, unless it has already failed.
-    pub(super) fn fail(&self, error: Error) {
+    pub(crate) fn fail(&self, error: Error) {
         let mut state = self.state.lock();
         let error = state.failure.get_or_insert(error).clone();
         let stopping = state.stopping.clone();
@@ -188,7 +188,7 @@ impl<P: Platform> Shared<P> {
 }
 
 /// Runs the node until the handle is closed or the node fails. `opened` receives the result of the first open.
-pub(super) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promise<(), P>) -> Result<()> {
+pub(crate) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promise<(), P>) -> Result<()> {
     let own = shared.clone();
     let (sender, drained) = oneshot::channel();
     P::Runtime::spawn("calls", async move {

@@ -1,0 +1,157 @@
+//! Restores a [quarantined](SetAside) engine that turns out to be readable, for example after transient disk errors.
+//!
+//! The log stays in place during quarantine and records each group's generation. Data from that generation as of any
+//! entry in the log is as good as a snapshot, because the later entries can be reapplied. Groups that the replacement
+//! engine has meanwhile received from other nodes are copied into the quarantined engine before it is restored.
+//!
+//! **Invariant:** no group has less data afterwards. **Tripped by** `repair_forgets_set_aside`.
+
+use super::format::{self, Applied};
+use super::generations::buffered;
+use super::lossy_marker::is_lossy;
+use super::node::{LOG_DIR, Node};
+use crate::base::{Error, Result};
+use crate::env::Env;
+use crate::lsm::set_aside::SetAside;
+use crate::lsm::{Durability, Engine, Options, WriteBatch};
+use crate::planted;
+use crate::raft::{BASE, Generation, GroupId, StoppedLog};
+use std::path::Path;
+
+/// The bytes of one write while a group moves.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// Whether [lossy](super::lossy_marker) tables may be restored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Losses {
+    Refused,
+    Accepted,
+}
+
+/// A group needs `generation` applied at least up to `index`, where its log starts.
+#[derive(Clone, Copy)]
+struct Need {
+    generation: Generation,
+    index: u64,
+}
+
+impl Need {
+    /// Checks the value that an engine stores under the generation's applied key.
+    fn is_met_by(self, stored: Option<&[u8]>) -> bool {
+        stored.and_then(Applied::decode).is_some_and(|applied| applied.last.index >= self.index)
+    }
+}
+
+fn without_log(options: &Options) -> Options {
+    Options { wal: false, durability: Durability::Buffered, ..options.clone() }
+}
+
+/// Returns the number of the newest quarantined engine that meets one of the `needs`.
+///
+/// # Errors
+/// A newer one cannot be read. An older one may then have the remains of a snapshot under the same generation.
+fn find<E: Env>(
+    env: &E,
+    aside: &SetAside<E>,
+    options: &Options,
+    needs: &[Need],
+    losses: Losses,
+) -> Result<Option<u64>> {
+    for number in aside.engines()? {
+        let (dir, options) = aside.locate(number, options);
+        let engine = Engine::open_read_only_in(env.clone(), &dir, without_log(&options))?;
+        // The lossy marker is written before a repaired engine can open.
+        if losses == Losses::Refused && is_lossy(env, &dir) {
+            return Ok(None);
+        }
+        for need in needs {
+            if need.is_met_by(engine.get(format::applied_key(need.generation))?.as_deref()) {
+                return Ok(Some(number));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Restores a quarantined engine into `dir` if it has a group that the current one lacks, and returns whether it did.
+/// The node must be stopped.
+pub(crate) fn take_back<E: Env>(
+    env: &E,
+    dir: &Path,
+    aside: &SetAside<E>,
+    options: &Options,
+    losses: Losses,
+) -> Result<bool> {
+    planted!(env, "repair_forgets_set_aside" => return Ok(false));
+    if aside.engines()?.is_empty() {
+        return Ok(false);
+    }
+
+    let present = Engine::open_among_peers(env.clone(), dir, without_log(options))?;
+    let log = StoppedLog::open_encrypted(env, &dir.join(LOG_DIR), options.encryption.clone())?;
+
+    // A group whose log has never been truncated needs no engine.
+    let mut lacking = Vec::new();
+    let mut held = Vec::new();
+    for group in log.groups().iter().filter(|group| group.base().index > BASE.index) {
+        let need = Need { generation: group.generation(), index: group.base().index };
+        let applied = present.get(format::applied_key(need.generation))?;
+        if need.is_met_by(applied.as_deref()) { held.push(need.generation) } else { lacking.push(need) }
+    }
+
+    if lacking.is_empty() {
+        return Ok(false);
+    }
+    let Some(number) = find(env, aside, options, &lacking, losses)? else { return Ok(false) };
+
+    if !held.is_empty() {
+        let (former_dir, options) = aside.locate(number, options);
+        let former = Engine::open_among_peers(env.clone(), &former_dir, without_log(&options))?;
+        for generation in held {
+            copy_generation(&present, &former, generation)?;
+        }
+        former.flush()?;
+        former.close()?;
+    }
+
+    drop(log);
+    present.close()?;
+    drop(present);
+    aside.bring_back(number)?;
+    env.reached("server.engine_taken_back");
+    Ok(true)
+}
+
+/// Replaces the data of a generation in `to`. Its applied index goes last, so that half a copy counts as none.
+fn copy_generation<E: Env>(from: &Engine<E>, to: &Engine<E>, generation: Generation) -> Result<()> {
+    let range = format::engine_key(generation, b"")..format::engine_end(generation);
+    let applied_key = format::applied_key(generation);
+    let mut batch = WriteBatch::new();
+    batch.delete_range(range.clone());
+
+    for entry in from.range(range) {
+        let entry = entry?;
+        if *entry.key != *applied_key {
+            batch.put(&entry.key, &entry.value);
+        }
+        if batch.bytes() >= BATCH_BYTES {
+            to.write_opt(std::mem::take(&mut batch), buffered())?;
+        }
+    }
+
+    let applied = from.get(&applied_key)?.ok_or_else(|| Error::not_found("a group has lost its applied index"))?;
+    batch.put(&applied_key, &applied);
+    to.write_opt(batch, buffered()).map(drop)
+}
+
+impl<E: Env> Node<E> {
+    /// Returns whether the next start would [take back](take_back) an engine. Blocks on the disk.
+    pub(crate) fn could_take_back(&self, aside: &SetAside<E>, options: &Options) -> bool {
+        planted!(self.engine().env(), "repair_forgets_set_aside" => return false);
+        let lacking = (0..self.groups()).filter(|group| self.raft().lacks_data_of(GroupId::at(*group)));
+        let need = |group| Need { generation: self.store(group).generation(), index: self.progress(group).0 };
+        let needs: Vec<Need> = lacking.map(need).collect();
+        !needs.is_empty()
+            && find(self.engine().env(), aside, options, &needs, Losses::Refused).is_ok_and(|found| found.is_some())
+    }
+}

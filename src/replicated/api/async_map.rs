@@ -1,0 +1,482 @@
+//! [`AsyncReplicated`]: the async API, on which the blocking API is built.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::command_data::{check_size, checked};
+use crate::base::key::ValueKind;
+use crate::base::{Error, Result};
+use crate::cluster::bus::request::format::RequestKind;
+use crate::cluster::format::{Write, begin_entry, put_write};
+use crate::env::StdEnv;
+use crate::lsm::ttl;
+use crate::lsm::{Value, WriteBatch};
+use crate::membership::changes::Unanswered;
+#[cfg(doc)]
+use crate::replicated::Replicated;
+use crate::replicated::client::backlog::{Charge, Drain};
+use crate::replicated::client::call_queue::CallQueue;
+use crate::replicated::client::queries::run_query;
+use crate::replicated::config::address;
+use crate::replicated::format::{
+    KeyVersion, Lookup, NEVER, Reply, Request, USER_KEYS, malformed, numbered, split_number, user_key,
+};
+use crate::replicated::leases::handle::begin_grant;
+use crate::replicated::leases::lock::{acquire, try_acquire};
+use crate::replicated::node::MapNode;
+use crate::replicated::storage::expiry::Unexpired;
+use crate::replicated::supervisor::Shared;
+use crate::replicated::sync::promise::{Call, Promise};
+use crate::replicated::{
+    Cache, Election, Lease, LeaseId, Lock, Revision, StatusChanges, Txn, TxnOutcome, Versioned, View, Wait, Watch,
+};
+use crate::runtime::Platform;
+use crate::runtime::tasks::{sleep, timeout};
+
+/// The pause between two checks whether this node has its copy of the map.
+const COPY_PAUSE: Duration = Duration::from_millis(10);
+/// The keyspace of a batch that names none.
+const DEFAULT_KEYSPACE: u32 = 0;
+/// The memory of the task that waits for a view.
+const TASK_BYTES: usize = 8 << 10;
+
+/// The `async` version of [`Replicated`], usable on any runtime; see [`Replicated::to_async`]. Cheap to clone.
+///
+/// A call begins when its method returns, and not when it is awaited. Writes take effect in that order, also through
+/// clones. A read sees a write once that one's [`Call`] has ended. Errors are those of the blocking calls, and
+/// [`WouldBlock`](crate::ErrorKind::WouldBlock) while [too many calls](crate::replicated::Cluster::waiting_bytes_max) are waiting.
+///
+/// ```no_run
+/// # async fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
+/// let db = db.to_async();
+/// let first = db.put("state", "packed");
+/// let second = db.put("state", "shipped");
+/// second.await?;
+/// first.await?;
+/// assert_eq!(db.get("state").await?.unwrap(), b"shipped");
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct AsyncReplicated<P: Platform = StdEnv> {
+    pub(crate) shared: Arc<Shared<P>>,
+    /// The time from the beginning of a call to its deadline.
+    pub(crate) time: Option<Duration>,
+    pub(crate) waiting_bytes_max: u64,
+}
+
+/// Returns the request for a batch.
+fn request_of(batch: &WriteBatch) -> Result<Vec<u8>> {
+    let has_ttls = batch.iter().any(|write| write.kind == ValueKind::PutTtl);
+    let entry = entry_of(batch, has_ttls)?;
+    let request = if has_ttls { Request::Expiring(&entry) } else { Request::Write(&entry) };
+    Ok(request.encode())
+}
+
+/// Returns the writes of a batch as an entry has them. With `has_ttls`, each value has its time to live in front.
+pub(crate) fn entry_of(batch: &WriteBatch, has_ttls: bool) -> Result<Vec<u8>> {
+    batch.accepted()?;
+    check_size(batch.bytes())?;
+
+    let mut entry = begin_entry();
+    for write in batch.iter() {
+        let key = user_key(checked(write.key)?);
+        match (write.keyspace, write.kind) {
+            (DEFAULT_KEYSPACE, ValueKind::PutTtl) => {
+                // Counted from time 0, the expiry is the time to live.
+                let mut value = write.value.to_vec();
+                ttl::format::set_expiry(&mut value, 0);
+                let (ttl_us, value) = ttl::format::decode(&value).expect("the batch has encoded it");
+                put_write(&mut entry, Write::Put(&key, &numbered(ttl_us.div_ceil(1000), value)));
+            }
+            (DEFAULT_KEYSPACE, ValueKind::Put) if has_ttls => {
+                put_write(&mut entry, Write::Put(&key, &numbered(NEVER, write.value)))
+            }
+            (DEFAULT_KEYSPACE, ValueKind::Put) => put_write(&mut entry, Write::Put(&key, write.value)),
+            (DEFAULT_KEYSPACE, ValueKind::Delete) => put_write(&mut entry, Write::Delete(&key)),
+            (DEFAULT_KEYSPACE, ValueKind::RangeDelete) => {
+                let end = if write.value.is_empty() { USER_KEYS.1.to_vec() } else { user_key(checked(write.value)?) };
+                put_write(&mut entry, Write::DeleteRange(&key, Some(&end)));
+            }
+            _ => return Err(Error::invalid_argument("a replicated map has no keyspaces or merges")),
+        }
+    }
+    Ok(entry)
+}
+
+impl<P: Platform> AsyncReplicated<P> {
+    /// Returns a handle on which each call has a deadline `time` after it starts, instead of
+    /// [`Cluster::timeout`](crate::replicated::Cluster::timeout).
+    ///
+    /// At the deadline, the call is cancelled and fails with [`TimedOut`](crate::ErrorKind::TimedOut), or with
+    /// [`Unknown`](crate::ErrorKind::Unknown) if it is a write that may have reached the leader. Prefer this to your
+    /// runtime's timeout, which would leave the call running.
+    #[must_use = "only the returned calls have the deadline"]
+    pub fn with_timeout(&self, time: Duration) -> AsyncReplicated<P> {
+        AsyncReplicated { time: Some(time), ..self.clone() }
+    }
+
+    /// Returns a handle without a deadline or memory limit, for the background work of leases, locks and caches.
+    pub(crate) fn without_limits(&self) -> AsyncReplicated<P> {
+        AsyncReplicated { shared: self.shared.clone(), time: None, waiting_bytes_max: u64::MAX }
+    }
+
+    /// Returns a wait for `work` that is given up at the deadline of these calls.
+    pub(crate) fn within_deadline<T>(
+        &self,
+        work: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Wait<'static, Result<T>, P> {
+        let Some(time) = self.time else { return Wait::new(work) };
+        let until = P::current().now().after(time);
+        let shared = self.shared.clone();
+        let late = move || Error::timed_out(format_args!("the wait has passed its deadline of {time:?}"));
+
+        Wait::new(async move {
+            tokio::select! {
+                biased;
+                outcome = work => outcome,
+                () = shared.alarms.sleep(until.since(P::current().now())) => Err(shared.failure().unwrap_or_else(late)),
+            }
+        })
+    }
+
+    /// Returns whether the cluster is working off `queue`.
+    fn drain_of(&self, queue: &CallQueue<P>) -> Drain {
+        let shared = &self.shared;
+        if shared.is_leaderless() || queue.stalled_for() >= shared.cluster.stall_time() {
+            return Drain::Stalled;
+        }
+
+        // A follower only needs its link to the leader.
+        let follows = shared.leader().is_some_and(|(node, leader)| leader != node.membership.number);
+        if follows || shared.node().is_ok_and(|node| node.membership.has_majority()) {
+            Drain::Progressing
+        } else {
+            Drain::NoQuorum
+        }
+    }
+
+    /// Puts a request into a queue. `finish` gets its reply, and holds `more_bytes` until then.
+    fn enqueue<T: Send + 'static>(
+        &self,
+        queue: &Arc<CallQueue<P>>,
+        request: Vec<u8>,
+        more_bytes: usize,
+        finish: impl FnOnce(Reply, Arc<Charge>, Promise<T, P>) + Send + 'static,
+    ) -> Call<T, P> {
+        let drain = || self.drain_of(queue);
+        let bytes = request.capacity() + more_bytes;
+        let charge =
+            check_size(request.len()).and_then(|()| queue.backlog.charge(bytes, self.waiting_bytes_max, drain));
+
+        // A read has no effect, so its outcome is never unknown.
+        let stopped = || Error::timed_out("the node has stopped before it had caught up with the leader");
+        let (promise, mut call) = if queue.writes { Call::new() } else { Call::or_else(stopped) };
+
+        match charge {
+            Ok((charge, interest)) => {
+                call.interest = interest;
+                let ticket = queue.push(request, self.time, Box::new(move |reply| finish(reply, charge, promise)));
+                call.place = ticket.map(|ticket| (Arc::downgrade(queue), ticket));
+            }
+            Err(error) => promise.keep(Err(error)),
+        }
+        call
+    }
+
+    /// Begins a write with the bytes of its request. `convert` turns its reply into its outcome.
+    pub(crate) fn begin_write<T: Send + 'static>(
+        &self,
+        request: Result<Vec<u8>>,
+        convert: impl FnOnce(Option<Vec<u8>>) -> Result<T> + Send + 'static,
+    ) -> Call<T, P> {
+        self.begin(&self.shared.writes, request, convert)
+    }
+
+    /// As [`begin_write`](Self::begin_write), in any queue.
+    fn begin<T: Send + 'static>(
+        &self,
+        queue: &Arc<CallQueue<P>>,
+        request: Result<Vec<u8>>,
+        convert: impl FnOnce(Option<Vec<u8>>) -> Result<T> + Send + 'static,
+    ) -> Call<T, P> {
+        let finish = move |reply: Reply, charge, promise: Promise<T, P>| {
+            drop(charge);
+            promise.keep(reply.and_then(convert));
+        };
+        match request {
+            Ok(request) => self.enqueue(queue, request, 0, finish),
+            Err(error) => Call::failed(error),
+        }
+    }
+
+    /// Begins a [`get`](Replicated::get).
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Call<Option<Value>, P> {
+        let request = checked(key.as_ref()).map(|key| Request::Get(&user_key(key)).encode());
+        self.begin(&self.shared.reads, request, |value| Ok(value.map(Value::from)))
+    }
+
+    /// Begins a [`get_versioned`](Replicated::get_versioned).
+    pub fn get_versioned(&self, key: impl AsRef<[u8]>) -> Call<Option<Versioned>, P> {
+        let request = checked(key.as_ref()).map(|key| Lookup::Versioned(user_key(key)).request());
+        self.begin(&self.shared.reads, request, |reply| {
+            let Some(reply) = reply else { return Ok(None) };
+            let (version, value) = KeyVersion::split(&reply).ok_or_else(|| malformed("the version of a key"))?;
+            Ok(Some(Versioned::new(version, value.into())))
+        })
+    }
+
+    /// Begins a [`put`](Replicated::put).
+    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Call<(), P> {
+        let mut batch = WriteBatch::new();
+        batch.put(key, value);
+        self.write(batch)
+    }
+
+    /// Begins a [`put_with_ttl`](Replicated::put_with_ttl).
+    pub fn put_with_ttl(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Call<(), P> {
+        let mut batch = WriteBatch::new();
+        batch.put_with_ttl(key, value, ttl);
+        self.write(batch)
+    }
+
+    /// Begins a [`delete`](Replicated::delete).
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> Call<(), P> {
+        let mut batch = WriteBatch::new();
+        batch.delete(key);
+        self.write(batch)
+    }
+
+    /// Begins a [`write`](Replicated::write).
+    pub fn write(&self, batch: WriteBatch) -> Call<(), P> {
+        self.begin_write(request_of(&batch), |_| Ok(()))
+    }
+
+    /// Begins a [`put_versioned`](Replicated::put_versioned).
+    pub fn put_versioned(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Call<Revision, P> {
+        self.write_for_revision(Txn::new().put(key, value))
+    }
+
+    /// Begins a [`put_with_lease`](Replicated::put_with_lease).
+    pub fn put_with_lease(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: LeaseId) -> Call<Revision, P> {
+        self.write_for_revision(Txn::new().put(key, value).with_lease(lease))
+    }
+
+    fn write_for_revision(&self, txn: Txn) -> Call<Revision, P> {
+        self.begin_write(txn.into_request(), |reply| Ok(TxnOutcome::of_reply(reply)?.revision))
+    }
+
+    /// Begins a [`transact`](Replicated::transact).
+    pub fn transact(&self, txn: Txn) -> Call<TxnOutcome, P> {
+        self.begin_write(txn.into_request(), TxnOutcome::of_reply)
+    }
+
+    /// Begins a [`grant`](Replicated::grant).
+    pub fn grant(&self, ttl: Duration) -> Wait<'static, Result<Lease<P>>, P> {
+        let granting = begin_grant(self, ttl, None);
+        self.within_deadline(async move {
+            let new = granting.await?.ok_or_else(|| malformed("the reply to a grant"))?;
+            new.lease.when_valid().await
+        })
+    }
+
+    /// Begins a [`lock`](Replicated::lock). The waiter leaves the queue when the result is dropped, or at the
+    /// [deadline](Self::with_timeout).
+    pub fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Wait<'static, Result<Lock<P>>, P> {
+        acquire(self, name.as_ref(), &[], ttl)
+    }
+
+    /// Begins a [`try_lock`](Replicated::try_lock).
+    pub fn try_lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Wait<'static, Result<Option<Lock<P>>>, P> {
+        try_acquire(self, name.as_ref(), ttl)
+    }
+
+    /// As [`election`](Replicated::election). Its waits have the [deadline](Self::with_timeout) of these calls.
+    pub fn election(&self, name: impl AsRef<[u8]>) -> Election<P> {
+        Election::new(self.clone(), name.as_ref())
+    }
+
+    /// Begins a [`cache`](Replicated::cache).
+    pub fn cache(&self, prefix: impl AsRef<[u8]>) -> Call<Cache<P>, P> {
+        let calls = self.without_limits();
+        let prefix = prefix.as_ref().to_vec();
+        self.read_view(prefix.len(), |view| async move { Cache::start(calls, prefix, &view) })
+    }
+
+    /// Begins a [`compare_and_set`](Replicated::compare_and_set).
+    pub fn compare_and_set(&self, key: impl AsRef<[u8]>, old: Option<&[u8]>, new: Option<&[u8]>) -> Call<bool, P> {
+        let request = checked(key.as_ref()).map(|key| Request::Swap { key: &user_key(key), old, new }.encode());
+        // The reply is empty if the key had the old value.
+        self.begin_write(request, |reply| Ok(reply.is_none()))
+    }
+
+    /// Begins a [`call`](Replicated::call).
+    pub fn call(&self, name: &str, argument: impl AsRef<[u8]>) -> Call<Vec<u8>, P> {
+        let request = Request::Command { name: name.as_bytes(), once: None, argument: argument.as_ref() };
+        self.begin_write(Ok(request.encode()), |reply| Ok(reply.unwrap_or_default()))
+    }
+
+    /// Begins a [`call_once`](Replicated::call_once).
+    pub fn call_once(&self, key: impl AsRef<[u8]>, name: &str, argument: impl AsRef<[u8]>) -> Call<Vec<u8>, P> {
+        let command = |once| Request::Command { name: name.as_bytes(), once: Some(once), argument: argument.as_ref() };
+        let request = checked(key.as_ref()).map(|key| command(key).encode());
+        self.begin_write(request, |reply| Ok(reply.unwrap_or_default()))
+    }
+
+    /// Begins a [`snapshot`](Replicated::snapshot).
+    pub fn snapshot(&self) -> Call<View, P> {
+        self.read_view(0, |view| async { Ok(view) })
+    }
+
+    /// Begins a [`query`](Replicated::query).
+    pub fn query(&self, name: &str, argument: impl AsRef<[u8]>) -> Call<Vec<u8>, P> {
+        let Some(query) = self.shared.cluster.queries.get(name).cloned() else {
+            return Call::failed(Error::invalid_argument(format_args!(
+                "this node has no query {name:?}: add it by Cluster::query"
+            )));
+        };
+
+        let shared = self.shared.clone();
+        let name = name.to_owned();
+        let argument = argument.as_ref().to_vec();
+        self.read_view(
+            argument.len(),
+            |view| async move { run_query(&shared, name, move || query(&view, &argument)).await },
+        )
+    }
+
+    /// Begins a call that passes a current view to `read`, which holds `bytes`.
+    fn read_view<T: Send + 'static, F: Future<Output = Result<T>> + Send>(
+        &self,
+        bytes: usize,
+        read: impl FnOnce(View) -> F + Send + 'static,
+    ) -> Call<T, P> {
+        let shared = self.shared.clone();
+        let time = self.time;
+        let since = P::current().now();
+        if let Ok(node) = shared.node() {
+            node.ask_for_promptness();
+        }
+
+        self.enqueue(&self.shared.reads, Request::Index.encode(), bytes + TASK_BYTES, move |reply, charge, promise| {
+            let (reply, node) = match reply.and_then(|reply| Ok((reply, shared.node()?))) {
+                Ok(found) => found,
+                Err(error) => return promise.keep(Err(error)),
+            };
+
+            // No node reaches the index that stands for a malformed reply, so that call times out.
+            let (index, rest) = reply.as_deref().and_then(split_number).unwrap_or((u64::MAX, &[]));
+            let hidden_ms = split_number(rest).map(|(time_ms, _)| time_ms);
+
+            node.clone().spawn("view", async move {
+                let left = time.map(|time| time.saturating_sub(P::current().now().since(since)));
+                let work = async {
+                    let View { store, revision } = node.view_at(index, left.unwrap_or(node.cluster.timeout)).await?;
+                    let store = store.map(|store| Unexpired::over(store, hidden_ms));
+                    read(View { store, revision }).await
+                };
+                let outcome = within::<P, _>(left, work).await;
+
+                drop(charge);
+                promise.keep(outcome.unwrap_or_else(|| Err(Error::timed_out("the read has passed its deadline"))));
+            });
+        })
+    }
+
+    /// As [`watch`](Replicated::watch).
+    pub fn watch(&self, prefix: impl AsRef<[u8]>, after: Revision) -> Watch<P> {
+        Watch::new(self.shared.clone(), prefix.as_ref(), after)
+    }
+
+    /// As [`changes`](Replicated::changes).
+    pub fn changes(&self) -> StatusChanges<P> {
+        StatusChanges::new(self.shared.clone())
+    }
+
+    /// Begins a [`hand_over`](Replicated::hand_over).
+    pub fn hand_over(&self) -> Call<(), P> {
+        let time = self.time.unwrap_or(self.shared.cluster.timeout);
+        self.at_node("hand-over", |node| async move { node.hand_over(time).await })
+    }
+
+    /// Begins a [`forget`](Replicated::forget).
+    pub fn forget(&self, node: impl AsRef<str>) -> Call<(), P> {
+        let address = node.as_ref().to_owned();
+        let time = self.time;
+        self.at_node("forget", |node| async move {
+            let name = node.name_of(&address)?;
+            let mut is_open = false;
+            let changing = node.membership.request_change(RequestKind::Forget, name.as_bytes(), &mut is_open);
+
+            match within::<P, _>(time, changing).await {
+                Some(Ok(())) => Ok(()),
+                Some(Err(Unanswered::Refused(why))) => Err(Error::invalid_argument(why)),
+                Some(Err(Unanswered::NoLeader)) => Err(Error::timed_out(node.obstacle())),
+                Some(Err(Unanswered::Unknown)) | None => Err(Error::unknown(node.obstacle())),
+            }
+        })
+    }
+
+    /// Begins a call that is a task of the open node.
+    fn at_node<F: Future<Output = Result<()>> + Send + 'static>(
+        &self,
+        name: &'static str,
+        task: impl FnOnce(Arc<MapNode<P>>) -> F,
+    ) -> Call<(), P> {
+        let node = match self.shared.node() {
+            Ok(node) => node,
+            Err(error) => return Call::failed(error),
+        };
+
+        let (promise, call) = Call::new();
+        let task = task(node.clone());
+        node.spawn(name, async move { promise.keep(task.await) });
+        call
+    }
+}
+
+/// Completes with `work`, or with none after `time`.
+async fn within<P: Platform, F: Future>(time: Option<Duration>, work: F) -> Option<F::Output> {
+    match time {
+        Some(time) => timeout::<P, _>(time, work).await.ok(),
+        None => Some(work.await),
+    }
+}
+
+impl<P: Platform> MapNode<P> {
+    /// Returns a view once this node has applied the entry at `index`. Waits for `time` at most.
+    async fn view_at(&self, index: u64, time: Duration) -> Result<View> {
+        let wait = async {
+            self.feed.reach(index).await;
+            loop {
+                match self.view() {
+                    Ok(view) if view.revision.index > index => return Ok(view),
+                    Err(error) if !error.is_retryable() => return Err(error),
+                    _ => sleep::<P>(COPY_PAUSE).await,
+                }
+            }
+        };
+
+        let late = |_| Error::timed_out(format_args!("this node has not caught up with the leader in {time:?}"));
+        timeout::<P, _>(time, wait).await.map_err(late)?
+    }
+
+    /// Returns the name that the metadata has for the node at an address.
+    fn name_of(&self, node: &str) -> Result<String> {
+        let wanted = address(node).map_err(Error::invalid_argument)?;
+        let members = self.membership.links.members();
+        if let Some(node) = members.all().find(|node| *members.node(*node) == wanted) {
+            return Ok(members.name(node));
+        }
+
+        let known: Vec<String> = members.all().map(|node| members.node(node).to_string()).collect();
+        Err(Error::not_found(format_args!("{wanted} is no node of this cluster, which has {}", known.join(", "))))
+    }
+}
+
+impl<P: Platform> fmt::Debug for AsyncReplicated<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AsyncReplicated").field("dir", &self.shared.dir).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,213 @@
+//! [`CommandRunner`]: runs user commands on a separate thread so that the leader can abandon one that hangs.
+//!
+//! Threads cannot be killed, so a command that times out keeps its thread and later commands get a new one. The
+//! abandoned command's reads fail and its writes are discarded. It holds nothing that would stop the node from closing
+//! or reopening.
+
+use std::panic::resume_unwind;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use super::term_store::TermStore;
+use crate::base::panics::message;
+use crate::base::{Error, ErrorKind, Result};
+use crate::env::{Condvar, EnvCondvar, EnvJoin, Mono, Mutex};
+use crate::replicated::api::command_data::{CommandWrites, Data};
+use crate::replicated::config::Command;
+use crate::replicated::storage::expiry::Unexpired;
+use crate::runtime::Platform;
+
+/// Maximum number of stuck threads per command. Further calls to it are rejected until one returns.
+const STUCK_MAX: usize = 3;
+
+/// The reply and the writes of a command.
+type Effect = Result<(Vec<u8>, CommandWrites)>;
+
+/// Runs the command or query `name`, and turns its panic into an error.
+pub(crate) fn guarded<P: Platform, T>(kind: &str, name: &str, run: impl FnOnce() -> Result<T>) -> Result<T> {
+    P::catch_panic(run).unwrap_or_else(|payload| {
+        if P::is_crash(&*payload) {
+            resume_unwind(payload);
+        }
+        let what = format!("the {kind} {name:?} has panicked, and changed nothing: {}", message(&*payload));
+        Err(Error::new(ErrorKind::Panicked, what))
+    })
+}
+
+/// One call of a command.
+pub(crate) struct Invocation<P: Platform> {
+    pub(crate) name: String,
+    pub(crate) command: Arc<Command>,
+    pub(crate) argument: Vec<u8>,
+    pub(crate) store: TermStore<P>,
+    pub(crate) now_ms: u64,
+    /// Keys that expired by this time are still stored and must be hidden.
+    pub(crate) hidden_ms: Option<u64>,
+}
+
+/// The invocation that waits for a thread, and the effect that waits for the leader.
+#[derive(Default)]
+struct Slots<P: Platform> {
+    invocation: Option<Invocation<P>>,
+    effect: Option<Effect>,
+}
+
+/// The exchange with one thread.
+#[derive(Default)]
+struct CommandThread<P: Platform> {
+    slots: Mutex<P, Slots<P>>,
+    changed: Condvar<P>,
+    is_retired: Arc<AtomicBool>,
+}
+
+impl<P: Platform> CommandThread<P> {
+    fn serve(&self) {
+        while let Some(Invocation { name, command, argument, store, now_ms, hidden_ms }) = self.next() {
+            let store = TermStore { is_revoked: Some(self.is_retired.clone()), ..store };
+            let store = Unexpired::over(Arc::new(store), hidden_ms);
+            let mut data = Data::new(&*store, now_ms);
+            let reply = guarded::<P, _>("command", &name, || command(&mut data, &argument));
+            let effect = reply.map(|reply| (reply, data.finish()));
+
+            self.slots.lock().effect = Some(effect);
+            self.changed.notify_all();
+        }
+    }
+
+    fn next(&self) -> Option<Invocation<P>> {
+        let mut slots = self.slots.lock();
+        while slots.invocation.is_none() && !self.is_retired.load(Ordering::SeqCst) {
+            self.changed.wait(&mut slots);
+        }
+        slots.invocation.take()
+    }
+
+    /// Waits for the effect of an invocation, at most `until`, and only until the thread is retired.
+    fn call(&self, invocation: Invocation<P>, until: Mono) -> Option<Effect> {
+        self.slots.lock().invocation = Some(invocation);
+        self.changed.notify_all();
+
+        let mut slots = self.slots.lock();
+        while slots.effect.is_none() && !self.is_retired.load(Ordering::SeqCst) {
+            let left = until.since(P::current().now());
+            if left.is_zero() {
+                return None;
+            }
+            self.changed.wait_for(&mut slots, left);
+        }
+        slots.effect.take()
+    }
+
+    fn retire(&self) {
+        self.is_retired.store(true, Ordering::SeqCst);
+        // A thread that has just checked the flag holds the lock until it waits, and so gets the notification.
+        drop(self.slots.lock());
+        self.changed.notify_all();
+    }
+}
+
+struct Threads<P: Platform> {
+    current: Option<(Arc<CommandThread<P>>, P::Join)>,
+    /// The command that runs, and its beginning.
+    running: Option<(String, Mono)>,
+    /// The abandoned commands.
+    stuck: Vec<(String, Weak<CommandThread<P>>)>,
+    is_closed: bool,
+}
+
+impl<P: Platform> Default for Threads<P> {
+    fn default() -> Self {
+        Threads { current: None, running: None, stuck: Vec::new(), is_closed: false }
+    }
+}
+
+/// Runs commands on a replaceable thread. Only one thread may call [`run`](Self::run) at a time.
+#[derive(Default)]
+pub(crate) struct CommandRunner<P: Platform>(Mutex<P, Threads<P>>);
+
+impl<P: Platform> CommandRunner<P> {
+    /// Returns the effect of a command; none if it has exceeded `time`, or the runner is closed.
+    pub(crate) fn run(&self, invocation: Invocation<P>, time: Duration) -> Option<Effect> {
+        let now = P::current().now();
+        let thread = match self.begin(&invocation.name, now) {
+            Ok(Some(thread)) => thread,
+            Ok(None) => return None,
+            Err(error) => return Some(Err(error)),
+        };
+        let effect = thread.call(invocation, now.after(time));
+
+        let mut threads = self.0.lock();
+        let running = threads.running.take();
+        if effect.is_none()
+            && let Some((name, _)) = running
+        {
+            thread.retire();
+            threads.current = None;
+            threads.stuck.push((name, Arc::downgrade(&thread)));
+        }
+
+        if threads.is_closed { None } else { effect }
+    }
+
+    /// Returns the thread for a command, unless the runner is closed.
+    fn begin(&self, name: &str, now: Mono) -> Result<Option<Arc<CommandThread<P>>>> {
+        let mut threads = self.0.lock();
+        if threads.is_closed {
+            return Ok(None);
+        }
+
+        debug_assert!(threads.running.is_none(), "one command runs at a time");
+
+        // A thread drops its reference when its command returns.
+        threads.stuck.retain(|(_, thread)| thread.strong_count() > 0);
+        let stuck_calls = threads.stuck.iter().filter(|(stuck, _)| stuck == name).count();
+        if stuck_calls >= STUCK_MAX {
+            return Err(Error::timed_out(format_args!(
+                "{STUCK_MAX} earlier calls of the command {name:?} are stuck at the leader: restart its process"
+            )));
+        }
+
+        if threads.current.is_none() {
+            let thread = Arc::new(CommandThread::default());
+            let own = thread.clone();
+            let started = P::current().spawn("aidb-commands", move || own.serve());
+            let no_thread = |error| Error::new(ErrorKind::Io, format!("the leader cannot start a thread: {error}"));
+            threads.current = Some((thread, started.map_err(no_thread)?));
+        }
+
+        threads.running = Some((name.to_owned(), now));
+        Ok(threads.current.as_ref().map(|(thread, _)| thread.clone()))
+    }
+
+    /// Returns the command that runs, and its time so far.
+    pub(crate) fn running(&self) -> Option<(String, Duration)> {
+        let threads = self.0.lock();
+        let (name, since) = threads.running.clone()?;
+        Some((name, P::current().now().since(since)))
+    }
+
+    /// Lists the commands that were given up, and have not returned.
+    pub(crate) fn stuck(&self) -> Vec<String> {
+        let threads = self.0.lock();
+        let still_stuck = threads.stuck.iter().filter(|(_, thread)| thread.strong_count() > 0);
+        still_stuck.map(|(name, _)| name.clone()).collect()
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.lock().is_closed
+    }
+
+    /// Abandons the running command and rejects all later ones.
+    pub(crate) fn close(&self) {
+        let mut threads = self.0.lock();
+        threads.is_closed = true;
+        if let Some((thread, join)) = threads.current.take() {
+            thread.retire();
+            // A command that runs may never return.
+            if threads.running.is_none() {
+                join.join();
+            }
+        }
+    }
+}

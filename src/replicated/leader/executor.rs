@@ -1,0 +1,225 @@
+//! [`Executor`]: schedules the attempts that reach the leader and sends the replies.
+//!
+//! Nodes take turns in arrival order. Waiting nodes get a progress notice after each turn, so their calls do not time
+//! out while the leader is making progress. Replies are sent once a majority has confirmed all the reads and writes
+//! behind them.
+//!
+//! **Invariant:** a reply reflects every write that was acknowledged before its call started. **Tripped by**
+//! `replicated_reply_unconfirmed`.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::calls::Leader;
+use crate::base::ErrorKind;
+use crate::env::{Condvar, EnvCondvar, Mono, Mutex, NodeId};
+use crate::membership::STALL_PAUSE;
+use crate::planted;
+use crate::raft::Confirmation;
+use crate::replicated::format::{Answer, Attempt, EXPIRY, Request, Verdict, encode_reply, numbered, split_number};
+use crate::replicated::node::{GROUP, MapNode};
+use crate::runtime::Platform;
+
+/// The session expiry interval is the session lifetime divided by this, clamped to these limits.
+const SESSIONS_PAUSE_PART: u32 = 4;
+const SESSIONS_PAUSE_MIN: Duration = Duration::from_millis(100);
+const SESSIONS_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The shortest pause between two batches of expired keys.
+const BATCH_PAUSE: Duration = Duration::from_millis(2);
+/// A node receives progress notices after waiting this long.
+const LONG_WAIT: Duration = Duration::from_millis(20);
+/// Interval between progress notices during a write stall.
+const STALL_WORD: Duration = Duration::from_millis(200);
+
+struct QueuedAttempt {
+    from: NodeId,
+    body: Vec<u8>,
+    /// The moment since which its node waits.
+    since: Mono,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// The last attempt of each node that has sent one.
+    attempts: VecDeque<QueuedAttempt>,
+    /// The leader or the clocks may have changed.
+    is_woken: bool,
+    is_closed: bool,
+}
+
+/// The attempts of one kind, and the thread that executes them. Reads have their own, so that no command delays them.
+#[derive(Default)]
+pub(crate) struct Executor<P: Platform> {
+    queue: Mutex<P, Queue>,
+    filled: Condvar<P>,
+}
+
+impl<P: Platform> Executor<P> {
+    /// Adds an attempt. It takes the place of an earlier one of the same node.
+    pub(crate) fn push(&self, from: NodeId, body: Vec<u8>) {
+        let mut queue = self.queue.lock();
+        match queue.attempts.iter_mut().find(|queued| queued.from == from) {
+            Some(earlier) => earlier.body = body,
+            None => queue.attempts.push_back(QueuedAttempt { from, body, since: P::current().now() }),
+        }
+        drop(queue);
+        self.filled.notify_one();
+    }
+
+    /// Lets the thread look for expired keys.
+    pub(crate) fn wake(&self) {
+        self.queue.lock().is_woken = true;
+        self.filled.notify_one();
+    }
+
+    pub(crate) fn close(&self) {
+        self.queue.lock().is_closed = true;
+        self.filled.notify_one();
+    }
+
+    /// Executes attempts until it is closed. With `expires` they are writes, and it removes expired keys in between.
+    pub(crate) fn run(&self, node: &Arc<MapNode<P>>, expires: bool) {
+        let env = P::current();
+        let pause = (node.cluster.memory / SESSIONS_PAUSE_PART).clamp(SESSIONS_PAUSE_MIN, SESSIONS_PAUSE_MAX);
+        let mut sessions_at = env.now().after(pause);
+        let mut wait = pause;
+
+        while let Some(next) = self.next(wait) {
+            if let Some(QueuedAttempt { from, body, .. }) = next {
+                if expires {
+                    self.await_disks(node, from, &body);
+                }
+                answer(node, from, &body);
+                self.reassure(node);
+            }
+
+            wait = SESSIONS_PAUSE_MAX;
+            if expires && let Some((lead, _pin)) = node.pin_lead() {
+                let leader = Leader::under(node, lead);
+                // After an error, the next tick wakes this thread.
+                let due_in = leader.expire_keys().unwrap_or(pause);
+
+                if env.now() >= sessions_at {
+                    let began = env.now();
+                    let has_more = leader.expire_sessions().unwrap_or(false);
+                    sessions_at = began.after(if has_more { BATCH_PAUSE } else { pause });
+                }
+
+                let sessions_in = sessions_at.since(env.now());
+                wait = due_in.min(sessions_in).max(BATCH_PAUSE);
+            }
+        }
+    }
+
+    /// Delays the attempt from `from` during a write stall, sending progress notices so that waiting calls do not time
+    /// out.
+    fn await_disks(&self, node: &MapNode<P>, from: NodeId, body: &[u8]) {
+        let env = P::current();
+        let delay = node.membership.node.engine().write_delay();
+        if !delay.is_zero() {
+            env.sleep(delay);
+        }
+
+        let mut word_at = env.now().after(STALL_WORD);
+        while node.membership.is_stalled() && !self.queue.lock().is_closed {
+            env.sleep(STALL_PAUSE);
+            if env.now() >= word_at {
+                word_at = env.now().after(STALL_WORD);
+                if let Some((attempt, _)) = split_number(body) {
+                    tell_queued(node, from, attempt);
+                }
+                self.reassure(node);
+            }
+        }
+    }
+
+    /// Waits for an attempt, for `time` at most. Returns `None` once it is closed.
+    fn next(&self, time: Duration) -> Option<Option<QueuedAttempt>> {
+        let mut queue = self.queue.lock();
+        if queue.attempts.is_empty() && !queue.is_closed && !queue.is_woken {
+            self.filled.wait_for(&mut queue, time);
+        }
+        queue.is_woken = false;
+        if queue.is_closed {
+            return None;
+        }
+        Some(queue.attempts.pop_front())
+    }
+
+    /// Reports the end of a turn to the nodes that have waited long.
+    fn reassure(&self, node: &MapNode<P>) {
+        let now = P::current().now();
+        let queue = self.queue.lock();
+        let mut waiting = Vec::new();
+        for queued in &queue.attempts {
+            if now.since(queued.since) >= LONG_WAIT
+                && let Some((attempt, _)) = split_number(&queued.body)
+            {
+                waiting.push((queued.from, attempt));
+            }
+        }
+        drop(queue);
+
+        for (to, attempt) in waiting {
+            tell_queued(node, to, attempt);
+        }
+    }
+}
+
+fn tell_queued<P: Platform>(node: &MapNode<P>, to: NodeId, attempt: u64) {
+    if node.has(to, EXPIRY) && node.membership.lead(GROUP).is_some() {
+        node.tell(to, Answer { attempt, verdict: Verdict::Queued, replies: Vec::new() });
+    }
+}
+
+/// Executes an attempt of the node `from`, and sends the answer when it is confirmed.
+fn answer<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
+    let Some(attempt) = Attempt::decode(body) else { return };
+    let mut answer = Answer { attempt: attempt.number, verdict: Verdict::NotLeader, replies: Vec::new() };
+    let Some((lead, pin)) = node.pin_lead() else {
+        return node.tell(from, answer);
+    };
+
+    let outcome = Leader::under(node, lead).execute(from, &attempt, &mut answer.replies);
+    answer.verdict = match outcome {
+        Ok(verdict) => verdict,
+        Err(refusal) => {
+            answer.replies.push(encode_reply(Err(&refusal)));
+            let is_for_next_leader = *refusal.kind() == ErrorKind::NotLeader || node.passes_on(&refusal);
+            if is_for_next_leader { Verdict::Lost } else { Verdict::Refused }
+        }
+    };
+
+    if answer.verdict == Verdict::Done && answer.replies.is_empty() {
+        // This turn was spent removing keys.
+        tell_queued(node, from, attempt.number);
+    }
+
+    let executed = answer.replies.len() - usize::from(answer.verdict == Verdict::Refused);
+    let wants_index: Vec<bool> =
+        attempt.requests.iter().take(executed).map(|request| *request == Request::Index).collect();
+    planted!(P::current(), "replicated_reply_unconfirmed" => if matches!(attempt.requests[..], [Request::Get(_)]) {
+        return node.tell(from, answer);
+    });
+
+    let has_ttls = attempt.requests.iter().take(executed).any(|request| matches!(request, Request::Expiring(_)));
+    let own = node.clone();
+    let confirmed = move |confirmation| {
+        drop(pin);
+        // The TTLs may have run out during an election. Retrying the attempt restarts them.
+        let is_outdated = has_ttls && own.membership.node.term(GROUP) != lead.0;
+        if confirmation != Confirmation::Reached || answer.verdict == Verdict::Lost || is_outdated {
+            return own.tell(from, Answer { verdict: Verdict::Lost, replies: Vec::new(), ..answer });
+        }
+
+        // All that was acknowledged before the call is applied by now.
+        for (reply, wants_index) in answer.replies.iter_mut().zip(wants_index) {
+            if wants_index {
+                *reply = encode_reply(Ok(Some(&numbered(own.applied(), reply))));
+            }
+        }
+        own.tell(from, answer);
+    };
+    node.membership.node.ask(GROUP, lead, Box::new(confirmed));
+}

@@ -1,0 +1,72 @@
+//! [`TermStore`]: the map's store, fenced to one leader's term.
+//!
+//! A [`ReplicaStore`] is empty while the node is not the leader, and includes other leaders' writes once it is again. A
+//! long-running command could otherwise observe both states.
+//!
+//! **Invariant:** a read succeeds only if the node is still the leader in the same term when it finishes. A scan sees
+//! the state as of its start. **Checked by** `the_reads_of_a_deposed_command_fail`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::base::{Error, Result};
+use crate::cluster::ReplicaStore;
+use crate::command::store::{Position, Store, Walk};
+use crate::env::Env;
+use crate::lsm::{Value, WriteBatch};
+use crate::raft::LeaderTerm;
+
+/// A store whose reads fail once the leader's term has ended.
+#[derive(Clone)]
+pub(crate) struct TermStore<E: Env> {
+    pub(crate) replica: Arc<ReplicaStore<E>>,
+    pub(crate) lead: LeaderTerm,
+    /// Set when the leader abandons the command that uses this store and continues with other writes.
+    pub(crate) is_revoked: Option<Arc<AtomicBool>>,
+}
+
+impl<E: Env> TermStore<E> {
+    /// Returns the result of a read that has ended, if the leadership has lasted until now.
+    fn checked<T>(&self, read: Result<T>) -> Result<T> {
+        if self.is_revoked.as_ref().is_some_and(|is_revoked| is_revoked.load(Ordering::SeqCst)) {
+            return Err(Error::timed_out("the leader has given this command up"));
+        }
+        self.replica.check_lead(self.lead)?;
+        read
+    }
+}
+
+impl<E: Env> Store for TermStore<E> {
+    fn get(&self, key: &[u8]) -> Result<Option<Value>> {
+        self.checked(self.replica.get(key))
+    }
+
+    fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
+        self.checked(self.replica.walk(from, to, backward))
+    }
+
+    fn horizon(&self, from: &[u8], to: &[u8], live_max: usize, dead_max: usize) -> Result<Option<Vec<u8>>> {
+        self.checked(self.replica.horizon(from, to, live_max, dead_max))
+    }
+
+    fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
+        self.replica.write_under(self.lead, writes)?;
+        Ok(Position::default())
+    }
+
+    fn sync_to(&self, position: Position) -> Result<()> {
+        self.replica.sync_to(position)
+    }
+
+    fn sync(&self) -> Result<()> {
+        self.replica.sync()
+    }
+
+    fn freeze(&self) -> Result<Arc<dyn Store>> {
+        self.checked(self.replica.freeze())
+    }
+
+    fn persistent(&self) -> bool {
+        true
+    }
+}

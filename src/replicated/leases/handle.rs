@@ -1,0 +1,247 @@
+//! [`Lease`]: the lease handle and the call that grants a lease.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::keeper::Tenure;
+use crate::base::{Error, ErrorKind, Result};
+use crate::env::StdEnv;
+use crate::replicated::api::command_data::checked;
+use crate::replicated::client::call_queue::THROUGH_OUTAGES;
+use crate::replicated::format::{Granted, LeaseOrder, NO_LEASE, Operation, malformed};
+use crate::replicated::storage::expiry::millis;
+use crate::replicated::{AsyncReplicated, Call, Revision, Wait};
+use crate::runtime::Platform;
+
+/// The shortest and the longest time to live of a lease.
+const TTL_MIN: Duration = Duration::from_millis(100);
+const TTL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// A cluster-wide lease ID. Later leases have higher IDs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct LeaseId(pub u64);
+
+impl LeaseId {
+    /// Returns the number. No lease has 0, which stands for none in a request.
+    pub(crate) fn checked(self) -> Result<u64> {
+        if self.0 == NO_LEASE {
+            return Err(Error::not_found("no lease has the number 0"));
+        }
+        Ok(self.0)
+    }
+}
+
+impl fmt::Display for LeaseId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// A lease that this node renews as long as the handle lives; see [`Replicated::grant`](crate::replicated::Replicated::grant).
+///
+/// When the lease ends, the leader deletes its keys. Dropping the handle revokes it, without waiting.
+///
+/// | The lease | Meaning |
+/// |---|---|
+/// | [is valid](Self::is_valid) | its keys are guaranteed to exist |
+/// | is neither | no renewal was acknowledged in time. The node keeps trying, and the lease may become valid again |
+/// | [has ended](Self::has_ended) | it is never valid again. Grant a new one |
+#[must_use = "dropping a lease revokes it"]
+pub struct Lease<P: Platform = StdEnv> {
+    /// Calls without a deadline and a limit, so that no revoke is refused.
+    calls: AsyncReplicated<P>,
+    pub(crate) tenure: Arc<Tenure<P>>,
+}
+
+impl<P: Platform> Lease<P> {
+    /// Returns the lease ID, which is used to attach keys.
+    pub fn id(&self) -> LeaseId {
+        LeaseId(self.tenure.lease)
+    }
+
+    /// Returns whether the lease is guaranteed to be live right now. It only reads the clock, so it is correct even
+    /// after a process pause.
+    pub fn is_valid(&self) -> bool {
+        self.tenure.is_valid()
+    }
+
+    /// Returns how long the lease is guaranteed to last without another renewal.
+    pub fn remaining(&self) -> Duration {
+        self.tenure.remaining()
+    }
+
+    /// Returns whether the leader has ended the lease, or this node is closed.
+    pub fn has_ended(&self) -> bool {
+        self.tenure.has_ended()
+    }
+
+    /// Waits until the lease is no longer [valid](Self::is_valid), which happens a tenth of its TTL before any leader
+    /// can expire it.
+    pub fn lost(&self) -> Wait<'static, (), P> {
+        let shared = self.calls.shared.clone();
+        let tenure = self.tenure.clone();
+        Wait::new(async move {
+            while tenure.is_valid() {
+                tokio::select! {
+                    biased;
+                    () = tenure.changed.until(|| tenure.has_ended()) => {}
+                    () = shared.alarms.sleep(tenure.remaining()) => {}
+                }
+            }
+        })
+    }
+
+    /// Waits until the lease [has ended](Self::has_ended).
+    pub fn ended(&self) -> Wait<'static, (), P> {
+        let tenure = self.tenure.clone();
+        Wait::new(async move { tenure.changed.until(|| tenure.has_ended()).await })
+    }
+
+    /// Revokes the lease, and blocks until its keys are deleted.
+    ///
+    /// # Errors
+    /// Any of the [common errors](crate::replicated::Replicated#errors-of-all-calls). The lease then expires on its own.
+    pub fn close(self) -> Result<()> {
+        self.close_async().wait()
+    }
+
+    /// Begins a [`close`](Self::close).
+    pub fn close_async(self) -> Call<(), P> {
+        self.calls.shared.keeper.release(self.tenure.lease);
+        self.revoke(&self.calls)
+    }
+
+    fn revoke(&self, calls: &AsyncReplicated<P>) -> Call<(), P> {
+        let request = Operation::<&[u8]>::Revoke(self.tenure.lease).request();
+        calls.begin_write(Ok(request), |_| Ok(()))
+    }
+
+    /// Completes when the lease is valid or has ended. Returns whether it is valid.
+    pub(crate) async fn settled(&self) -> bool {
+        self.tenure.changed.until(|| self.is_valid() || self.has_ended()).await;
+        !self.has_ended()
+    }
+
+    /// Returns the lease once it is valid, which it is not initially if the grant was delayed, for example by an
+    /// election.
+    pub(crate) async fn when_valid(self) -> Result<Lease<P>> {
+        let shared = &self.calls.shared;
+        let time = shared.cluster.timeout;
+        let is_valid = tokio::select! {
+            biased;
+            is_valid = self.settled() => is_valid,
+            () = shared.alarms.sleep(time) => return Err(shared.timed_out(time)),
+        };
+
+        if !is_valid {
+            let expired = || Error::timed_out("the lease has expired before its first renewal: give it more time");
+            return Err(shared.failure().unwrap_or_else(expired));
+        }
+        Ok(self)
+    }
+}
+
+impl<P: Platform> Drop for Lease<P> {
+    fn drop(&mut self) {
+        let was_kept = self.calls.shared.keeper.release(self.tenure.lease);
+        if was_kept {
+            // Nobody could repeat this call, and a new leader would give the lease its full time.
+            drop(self.revoke(&self.calls.with_timeout(THROUGH_OUTAGES)));
+        }
+    }
+}
+
+impl<P: Platform> fmt::Debug for Lease<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lease").field("id", &self.id()).field("ttl", &self.tenure.ttl).finish_non_exhaustive()
+    }
+}
+
+/// A new lease, with its place in the queue of a lock if it has one.
+pub(crate) struct NewLease<P: Platform> {
+    pub(crate) lease: Lease<P>,
+    pub(crate) granted: Granted,
+    pub(crate) revision: Revision,
+}
+
+/// The lock for which a lease is wanted.
+#[derive(Clone)]
+pub(crate) struct LockOrder {
+    pub(crate) name: Vec<u8>,
+    pub(crate) value: Vec<u8>,
+    pub(crate) only_if_free: bool,
+}
+
+fn grant_request(ttl: Duration, lock: Option<&LockOrder>) -> Result<Vec<u8>> {
+    if !(TTL_MIN..=TTL_MAX).contains(&ttl) {
+        return Err(Error::invalid_argument(format_args!("a lease of {ttl:?}; it lasts from {TTL_MIN:?} to a year")));
+    }
+
+    let mut order = LeaseOrder { ttl_ms: millis(ttl), lock: None, value: &[][..], only_if_free: false };
+    if let Some(lock) = lock {
+        order.lock = Some(checked(&lock.name)?);
+        order.value = &lock.value;
+        order.only_if_free = lock.only_if_free;
+    }
+    Ok(Operation::Grant(order).request())
+}
+
+/// Starts granting a lease, yielding `None` if the lock is not free. Renewals start when the reply arrives, and the
+/// lease is revoked if nobody takes the result.
+pub(crate) fn begin_grant<P: Platform>(
+    calls: &AsyncReplicated<P>,
+    ttl: Duration,
+    lock: Option<&LockOrder>,
+) -> impl Future<Output = Result<Option<NewLease<P>>>> + Send + use<P> {
+    let patient = calls.without_limits();
+    let asked_at = P::current().uptime();
+    let keep = move |reply: Option<Vec<u8>>| {
+        let Some(reply) = reply else { return Ok(None) };
+        let (granted, revision) = Granted::decode(&reply).ok_or_else(|| malformed("the reply to a grant"))?;
+        let tenure = patient.shared.keeper.keep(granted.lease, ttl, asked_at);
+        Ok(Some(NewLease { lease: Lease { calls: patient, tenure }, granted, revision }))
+    };
+
+    // The call outlives a caller that gives up. Only its reply names the lease, which would otherwise block its lock
+    // until it expires.
+    let request = grant_request(ttl, lock);
+    let mut call = CancelOnDrop(calls.with_timeout(THROUGH_OUTAGES).begin_write(request, keep));
+    let shared = calls.shared.clone();
+    let has_deadline = calls.time.is_some();
+
+    async move {
+        let patience = shared.cluster.timeout;
+        let outcome = loop {
+            tokio::select! {
+                biased;
+                outcome = &mut call.0 => break outcome,
+                () = shared.alarms.sleep(patience) => {}
+            }
+
+            if let Some(failure) = shared.failure() {
+                return Err(failure);
+            }
+            if !has_deadline && shared.writes.stalled_for() >= patience {
+                return Err(shared.timed_out(patience));
+            }
+        };
+
+        match outcome {
+            // The node has ended. If there is a lease, it has no keys and expires by itself.
+            Err(error) if *error.kind() == ErrorKind::Unknown => {
+                Err(Error::timed_out(format_args!("no lease was granted in time ({error})")))
+            }
+            outcome => outcome,
+        }
+    }
+}
+
+/// Withdraws a call that has not left this node when its caller gives up.
+struct CancelOnDrop<T, P: Platform>(Call<T, P>);
+
+impl<T, P: Platform> Drop for CancelOnDrop<T, P> {
+    fn drop(&mut self) {
+        self.0.cancel();
+    }
+}

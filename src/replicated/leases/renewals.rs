@@ -1,0 +1,201 @@
+//! [`Renewals`]: the leader's lease thread, which answers renewals and sends the probes that expire leases.
+//!
+//! A dedicated thread means that renewals never wait behind a command. It writes no user keys; the write thread deletes
+//! the keys of ended leases.
+//!
+//! **Invariant:** a renewal is acknowledged only after a majority has confirmed the leader, so no newer leader can have
+//! started before it. **Checked by** `a_lease_outlasts_an_outage_and_its_holder_doubts_meanwhile` and
+//! `sim/src/check/replicated.rs`.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::base::Result;
+use crate::env::{Condvar, EnvCondvar, Mono, Mutex, NodeId};
+use crate::raft::{Confirmation, LeadPin, LeaderTerm};
+use crate::replicated::format::{Answer, Attempt, Lookup, Request, Verdict, encode_leases, encode_reply};
+use crate::replicated::leader::calls::Leader;
+use crate::replicated::node::{GROUP, MapNode};
+use crate::runtime::Platform;
+
+/// Maximum number of queued messages. On overflow the oldest is dropped, and its holder retries.
+const MESSAGES_MAX: usize = 1024;
+/// The pause after an error of the store, or a probe that has failed.
+const ERROR_PAUSE: Duration = Duration::from_millis(50);
+
+/// A quorum check that this node is still the leader.
+#[derive(Clone, Copy, PartialEq)]
+struct Probe {
+    lead: LeaderTerm,
+    at: Mono,
+}
+
+#[derive(Default)]
+struct RenewalInbox {
+    attempts: VecDeque<(NodeId, Vec<u8>)>,
+    answered_probes: Vec<(Probe, Confirmation)>,
+    /// The leader or the leases may have changed.
+    is_woken: bool,
+    /// The thread has a time for its next probe.
+    has_timer: bool,
+    is_closed: bool,
+}
+
+/// The lease thread's inbox of renewals and probe results.
+#[derive(Default)]
+pub(crate) struct Renewals<P: Platform> {
+    inbox: Mutex<P, RenewalInbox>,
+    filled: Condvar<P>,
+}
+
+impl<P: Platform> Renewals<P> {
+    fn change(&self, change: impl FnOnce(&mut RenewalInbox)) {
+        change(&mut self.inbox.lock());
+        self.filled.notify_one();
+    }
+
+    /// Adds an attempt with a renewal.
+    pub(crate) fn push(&self, from: NodeId, attempt: Vec<u8>) {
+        self.change(|inbox| {
+            if inbox.attempts.len() == MESSAGES_MAX {
+                inbox.attempts.pop_front();
+            }
+            inbox.attempts.push_back((from, attempt));
+        });
+    }
+
+    /// Lets the thread look at the leadership and the leases, unless it is about to.
+    pub(crate) fn wake_if_idle(&self) {
+        let mut inbox = self.inbox.lock();
+        if !inbox.has_timer {
+            inbox.is_woken = true;
+            drop(inbox);
+            self.filled.notify_one();
+        }
+    }
+
+    pub(crate) fn close(&self) {
+        self.change(|inbox| inbox.is_closed = true);
+    }
+
+    /// Waits for work, for `time` at most. Returns `None` once it is closed.
+    fn next(&self, time: Option<Duration>) -> Option<RenewalInbox> {
+        let mut inbox = self.inbox.lock();
+        let has_work = !inbox.attempts.is_empty() || !inbox.answered_probes.is_empty() || inbox.is_woken;
+        if !has_work && !inbox.is_closed {
+            inbox.has_timer = time.is_some();
+            if let Some(time) = time {
+                self.filled.wait_for(&mut inbox, time);
+            } else {
+                self.filled.wait(&mut inbox);
+            }
+        }
+
+        if inbox.is_closed {
+            return None;
+        }
+        Some(std::mem::take(&mut *inbox))
+    }
+
+    /// Works until it is closed.
+    pub(crate) fn run(&self, node: &Arc<MapNode<P>>) {
+        let mut under_way: Option<Probe> = None;
+        let mut wait = None;
+
+        while let Some(inbox) = self.next(wait) {
+            // Renewals come first, so that a probe ends no lease whose renewal has arrived.
+            for (from, attempt) in &inbox.attempts {
+                answer_renewal(node, *from, attempt);
+            }
+
+            let answered = inbox.answered_probes.into_iter().find(|(probe, _)| under_way == Some(*probe));
+            if let Some((_, confirmation)) = answered {
+                under_way = None;
+                // A node that is ending fails each probe at once.
+                if confirmation != Confirmation::Reached {
+                    wait = Some(ERROR_PAUSE);
+                    continue;
+                }
+            }
+
+            wait = None;
+            if let Some((lead, pin)) = node.pin_lead() {
+                // A probe counts only for the leadership under which it was sent.
+                if under_way.is_some_and(|probe| probe.lead != lead) {
+                    under_way = None;
+                }
+                let confirmed = answered.map(|(probe, _)| probe).filter(|probe| probe.lead == lead);
+                wait = tend(node, (lead, pin), confirmed, &mut under_way).unwrap_or(Some(ERROR_PAUSE));
+            }
+        }
+    }
+}
+
+/// Acts on a `confirmed` probe, and sends the next one if it is due. Otherwise returns the time until then.
+fn tend<P: Platform>(
+    node: &Arc<MapNode<P>>,
+    (lead, pin): (LeaderTerm, LeadPin),
+    confirmed: Option<Probe>,
+    under_way: &mut Option<Probe>,
+) -> Result<Option<Duration>> {
+    let leader = Leader::under(node, lead);
+    let mut term = leader.term()?;
+    let has_staged = match confirmed {
+        // On a full disk the silences stay in memory.
+        Some(probe) => term.confirm_probe(probe.at).unwrap_or(false),
+        None => false,
+    };
+    let has_ended_leases = !term.state.leases.ended.is_empty();
+    let probe_at = term.state.leases.probe_at();
+    drop(term);
+
+    if has_ended_leases {
+        node.wake_writes();
+    }
+    if has_staged {
+        leader.propose();
+    }
+
+    let Some(probe_at) = probe_at else { return Ok(None) };
+    let now = P::current().now();
+    if under_way.is_some() {
+        return Ok(None);
+    }
+    if now < probe_at {
+        return Ok(Some(probe_at.since(now)));
+    }
+
+    let probe = Probe { lead, at: now };
+    *under_way = Some(probe);
+    let own = node.clone();
+    let answered = move |confirmation| {
+        drop(pin);
+        own.renewals.change(|inbox| inbox.answered_probes.push((probe, confirmation)));
+    };
+    node.membership.node.ask(GROUP, lead, Box::new(answered));
+    Ok(None)
+}
+
+/// Renews the leases of an attempt, and sends the answer when it is confirmed.
+fn answer_renewal<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
+    let Some(attempt) = Attempt::decode(body) else { return };
+    let [Request::Get(key)] = attempt.requests[..] else { return };
+    let Some(Lookup::Renewal(leases)) = Lookup::decode(key) else { return };
+    let refusal = Answer { attempt: attempt.number, verdict: Verdict::NotLeader, replies: Vec::new() };
+
+    let Some((lead, pin)) = node.pin_lead() else { return node.tell(from, refusal) };
+    let renewed = Leader::under(node, lead).term().and_then(|mut term| term.renew(&leases));
+    let Ok(ended) = renewed else { return node.tell(from, refusal) };
+
+    let own = node.clone();
+    let confirmed = move |confirmation| {
+        drop(pin);
+        if confirmation != Confirmation::Reached {
+            return own.tell(from, refusal);
+        }
+        let replies = vec![encode_reply(Ok(Some(&encode_leases(&ended))))];
+        own.tell(from, Answer { verdict: Verdict::Done, replies, ..refusal });
+    };
+    node.membership.node.ask(GROUP, lead, Box::new(confirmed));
+}

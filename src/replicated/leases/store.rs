@@ -1,0 +1,166 @@
+//! Leader-side storage for leases and lock queues: granting, batched removal, and loading after an election.
+//!
+//! A lease ID is higher than all earlier ones and at least the current time in microseconds, so IDs keep increasing
+//! even after a backup is restored. A lock is a queue of leases ordered by ID. The first lease holds the lock, and its
+//! ID is the fencing token.
+//!
+//! **Invariant:** a lease's queue entry is removed last, in the same batch as the lease, so the next holder sees none
+//! of its keys. **Checked by** `a_lease_takes_all_its_keys_and_no_other` and `sim/src/check/replicated.rs`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::table::{EndedLease, LeaseTable};
+use crate::base::Result;
+use crate::command::store::Store;
+use crate::env::Env;
+use crate::lsm::WriteBatch;
+use crate::planted;
+use crate::replicated::format::{
+    self, Granted, KeyVersion, LAST_LEASE, LEASE_KEYS, LeaseOrder, SILENCE_KEYS, USER_KEYS,
+};
+use crate::replicated::format::{NO_LEASE, TTL_OF_ENDED};
+use crate::replicated::format::{attachment_key, lease_key, malformed, numbered, queue_key, silence_key, version_key};
+use crate::replicated::storage::expiry::{leading_number, stored_number};
+
+/// Maximum number of locks whose holders the leader caches.
+const HOLDERS_MAX: usize = 4096;
+
+/// Reads the numbers that a range of keys has for its leases.
+fn numbers_by_lease(store: &dyn Store, (from, to): (&[u8], &[u8])) -> Result<BTreeMap<u64, u64>> {
+    let mut numbers = BTreeMap::new();
+    let mut walk = store.walk(from, to, false)?;
+    while let Some(key) = walk.key() {
+        let lease = format::lease_of(key).ok_or_else(|| malformed("a lease"))?;
+        numbers.insert(lease, leading_number(walk.value()?)?);
+        walk.next()?;
+    }
+    Ok(numbers)
+}
+
+/// Reads the leases for a new leader.
+pub(crate) fn load_leases(env: &impl Env, store: &dyn Store) -> Result<LeaseTable> {
+    let ttls = numbers_by_lease(store, LEASE_KEYS)?;
+    let silences = numbers_by_lease(store, SILENCE_KEYS)?;
+    planted!(env, "replicated_silence_forgotten" => let silences = BTreeMap::new());
+
+    let now = env.now();
+    let mut table = LeaseTable::default();
+    for (lease, ttl_ms) in ttls {
+        if ttl_ms == TTL_OF_ENDED {
+            table.ended.push_back(EndedLease { lease, has_expired: true, resume_at: None });
+            continue;
+        }
+
+        let ttl = Duration::from_millis(ttl_ms);
+        let silence = silences.get(&lease).copied().map(Duration::from_millis);
+        planted!(env, "replicated_lease_not_restarted" => let silence = Some(2 * ttl));
+        table.inherit(lease, ttl, silence, now);
+    }
+    Ok(table)
+}
+
+/// Returns the first or the last lease in the queue of a lock, among those from `from` to below `to`.
+pub(crate) fn queued(store: &dyn Store, name: &[u8], (from, to): (u64, u64), is_last: bool) -> Result<Option<u64>> {
+    let walk = store.walk(&queue_key(name, from), &queue_key(name, to), is_last)?;
+    Ok(walk.key().and_then(format::lease_of))
+}
+
+/// The last known holder of each lock. Searches start there, so each holder's tombstone is scanned only once.
+#[derive(Default)]
+pub(crate) struct LastHolders(BTreeMap<Vec<u8>, u64>);
+
+impl LastHolders {
+    /// Adds a new lease to `batch`, unless it is only for a lock that is not free.
+    pub(crate) fn grant(
+        &mut self,
+        store: &dyn Store,
+        order: &LeaseOrder<&[u8]>,
+        now_ms: u64,
+        batch: &mut WriteBatch,
+    ) -> Result<Option<Granted>> {
+        let last = stored_number(store, LAST_LEASE)?.unwrap_or(NO_LEASE);
+        let now_us = now_ms.saturating_mul(1000);
+        let lease = (last + 1).max(now_us);
+        let mut granted = Granted { lease, first: lease, previous: NO_LEASE };
+
+        if let Some(name) = order.lock {
+            let last_holder = self.0.get(name).copied().unwrap_or(NO_LEASE);
+            if let Some(holder) = queued(store, name, (last_holder, lease), false)? {
+                granted.first = holder;
+                granted.previous = queued(store, name, (holder, lease), true)?.unwrap_or(holder);
+            }
+
+            if self.0.len() >= HOLDERS_MAX {
+                self.0.clear();
+            }
+            self.0.insert(name.to_vec(), granted.first);
+
+            let is_free = granted.previous == NO_LEASE;
+            if order.only_if_free && !is_free {
+                return Ok(None);
+            }
+
+            let place = queue_key(name, lease);
+            batch.put(attachment_key(lease, &place), []);
+            batch.put(place, order.value);
+        }
+
+        batch.put(LAST_LEASE, numbered(lease, &[]));
+        batch.put(lease_key(lease), numbered(order.ttl_ms, &[]));
+        Ok(Some(granted))
+    }
+}
+
+/// Adds deletes for an ended lease until `batch` reaches `bytes_max`. Returns the attachment at which the next batch
+/// resumes.
+pub(crate) fn remove_lease(
+    store: &dyn Store,
+    ended: &EndedLease,
+    batch: &mut WriteBatch,
+    bytes_max: usize,
+) -> Result<Option<Vec<u8>>> {
+    let lease = ended.lease;
+    let first = ended.resume_at.clone().unwrap_or_else(|| attachment_key(lease, &[]));
+    let mut walk = store.walk(&first, &attachment_key(lease + 1, &[]), false)?;
+
+    // The queue entry sorts after all user keys, so it is removed last.
+    while let Some(attachment) = walk.key() {
+        if batch.bytes() >= bytes_max {
+            // Prevent further attachments, and let the next leader resume the removal.
+            batch.put(lease_key(lease), numbered(TTL_OF_ENDED, &[]));
+            return Ok(Some(attachment.to_vec()));
+        }
+
+        let key = format::attached(attachment).ok_or_else(|| malformed("an attachment"))?;
+        let is_of_user = key.starts_with(USER_KEYS.0);
+        if is_of_user && attached_lease(store, key)? != lease {
+            // The key has left the lease, as by a range delete.
+            batch.delete(attachment);
+        } else {
+            // A watch knows an expiry by the order of these two deletes.
+            if ended.has_expired {
+                batch.delete(attachment);
+                batch.delete(key);
+            } else {
+                batch.delete(key);
+                batch.delete(attachment);
+            }
+            if is_of_user {
+                batch.delete(version_key(key));
+            }
+        }
+        walk.next()?;
+    }
+
+    batch.delete(lease_key(lease));
+    batch.delete(silence_key(lease));
+    Ok(None)
+}
+
+/// Returns a user key's lease, or [`NO_LEASE`].
+pub(crate) fn attached_lease(store: &dyn Store, key: &[u8]) -> Result<u64> {
+    let Some(record) = store.get(&version_key(key))? else { return Ok(NO_LEASE) };
+    let version = KeyVersion::decode(&record).ok_or_else(|| malformed("the version of a key"))?;
+    Ok(version.lease)
+}

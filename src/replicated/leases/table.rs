@@ -1,0 +1,262 @@
+//! [`LeaseTable`]: one leader's in-memory lease timers, measured on its monotonic clock.
+//!
+//! Renewals only update this table, so a new leader knows nothing about them and gives every lease its full TTL. So
+//! does a leader that temporarily lost its quorum. It detects this with *probes*, leadership confirmations requested
+//! four times a second, by noticing a gap between two of them.
+//!
+//! An abandoned lease must expire even under repeated elections. A leader therefore persists, at increasing intervals,
+//! the *silence* of each lease it has not heard from: the time without a renewal. Silence accumulates across leaders,
+//! and the lease expires when it reaches twice the TTL. A renewal deletes the stored silence before it is acknowledged.
+//!
+//! **Invariants:**
+//! - A lease expires only after a full TTL without a renewal, as confirmed by a later probe. **Tripped by**
+//!   `replicated_lease_not_restarted`.
+//! - An unrenewed lease expires once the cluster has had leaders for twice its TTL in total. **Tripped by**
+//!   `replicated_silence_forgotten`.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use crate::env::Mono;
+
+/// The longest and the shortest pause between two probes.
+const PROBE_PAUSE_MAX: Duration = Duration::from_millis(250);
+const PROBE_PAUSE_MIN: Duration = Duration::from_millis(10);
+/// A longer gap between confirmations means that the leader lost its quorum.
+const GAP_MAX: Duration = Duration::from_millis(750);
+/// The shortest silence that is stored. Holders renew at once when the leader changes.
+const SILENCE_MIN: Duration = Duration::from_millis(50);
+/// Maximum number of leases that one probe expires or stores silence for.
+const PROBE_LEASES_MAX: usize = 4096;
+
+struct Measured {
+    ttl: Duration,
+    /// When its TTL was last restarted, and its silence before then.
+    since: Mono,
+    earlier_silence: Duration,
+    /// The moment at which its silence is stored next; none once this leader has heard of it.
+    store_at: Option<Mono>,
+    has_stored_silence: bool,
+}
+
+impl Measured {
+    /// Returns the silence, under all leaders together, at which the lease ends.
+    fn silence_max(&self) -> Duration {
+        2 * self.ttl
+    }
+
+    fn deadline(&self) -> Mono {
+        let silence_left = self.silence_max().saturating_sub(self.earlier_silence);
+        self.since.after(self.ttl.min(silence_left))
+    }
+
+    /// Returns the moment at which the lease ends, or its silence is stored.
+    fn due(&self) -> Mono {
+        match self.store_at {
+            Some(store_at) => self.deadline().min(store_at),
+            None => self.deadline(),
+        }
+    }
+}
+
+/// A lease that has ended, and whose keys the store may still have.
+pub(crate) struct EndedLease {
+    pub(crate) lease: u64,
+    pub(crate) has_expired: bool,
+    /// The attachment at which removal resumes, or `None` before the first batch.
+    pub(crate) resume_at: Option<Vec<u8>>,
+}
+
+/// The current leader's lease deadlines, and the ended leases that await removal.
+#[derive(Default)]
+pub(crate) struct LeaseTable {
+    leases: BTreeMap<u64, Measured>,
+    /// The leases by the moment at which they are due.
+    agenda: BTreeSet<(Mono, u64)>,
+    pub(crate) ended: VecDeque<EndedLease>,
+    /// The moment at which the last probe was confirmed, or the first lease came.
+    confirmed_at: Mono,
+}
+
+impl LeaseTable {
+    fn insert(&mut self, lease: u64, measured: Measured) {
+        if self.leases.is_empty() {
+            self.confirmed_at = measured.since;
+        }
+        self.agenda.insert((measured.due(), lease));
+        let replaced = self.leases.insert(lease, measured);
+        assert!(replaced.is_none(), "each lease has a new number");
+    }
+
+    /// Changes a lease, and its place in the agenda. Returns false if it has ended.
+    fn change(&mut self, lease: u64, change: impl FnOnce(&mut Measured)) -> bool {
+        let Some(measured) = self.leases.get_mut(&lease) else { return false };
+        self.agenda.remove(&(measured.due(), lease));
+        change(measured);
+        self.agenda.insert((measured.due(), lease));
+        true
+    }
+
+    /// Adds a new lease.
+    pub(crate) fn grant(&mut self, lease: u64, ttl: Duration, now: Mono) {
+        let measured =
+            Measured { ttl, since: now, earlier_silence: Duration::ZERO, store_at: None, has_stored_silence: false };
+        self.insert(lease, measured);
+    }
+
+    /// Adds a lease of an earlier leader, with its stored silence.
+    pub(crate) fn inherit(&mut self, lease: u64, ttl: Duration, silence: Option<Duration>, now: Mono) {
+        let measured = Measured {
+            ttl,
+            since: now,
+            earlier_silence: silence.unwrap_or_default(),
+            store_at: Some(now.after(SILENCE_MIN)),
+            has_stored_silence: silence.is_some(),
+        };
+        self.insert(lease, measured);
+    }
+
+    /// Restarts a lease's TTL. Returns false if it has ended.
+    pub(crate) fn renew(&mut self, lease: u64, now: Mono) -> bool {
+        self.change(lease, |measured| {
+            measured.since = now;
+            measured.earlier_silence = Duration::ZERO;
+            measured.store_at = None;
+        })
+    }
+
+    pub(crate) fn has_stored_silence(&self, lease: u64) -> bool {
+        self.leases.get(&lease).is_some_and(|measured| measured.has_stored_silence)
+    }
+
+    /// Records whether the store has the silence of a lease.
+    pub(crate) fn note_stored_silence(&mut self, lease: u64, is_stored: bool) {
+        if let Some(measured) = self.leases.get_mut(&lease) {
+            measured.has_stored_silence = is_stored;
+        }
+    }
+
+    /// Ends a lease, unless it has ended.
+    pub(crate) fn end(&mut self, lease: u64, has_expired: bool) {
+        if let Some(measured) = self.leases.remove(&lease) {
+            self.agenda.remove(&(measured.due(), lease));
+            self.ended.push_back(EndedLease { lease, has_expired, resume_at: None });
+        }
+    }
+
+    /// Returns the moment for the next probe; none without leases.
+    pub(crate) fn probe_at(&self) -> Option<Mono> {
+        let (due, _) = self.agenda.first()?;
+        let earliest = self.confirmed_at.after(PROBE_PAUSE_MIN);
+        let latest = self.confirmed_at.after(PROBE_PAUSE_MAX);
+        Some((*due).clamp(earliest, latest))
+    }
+
+    /// Records that a majority has confirmed the probe of the moment `probed_at`. Ends the leases that were due by
+    /// then, and returns the silences to store.
+    pub(crate) fn confirm(&mut self, probed_at: Mono, now: Mono) -> Vec<(u64, Duration)> {
+        if now.since(self.confirmed_at) > GAP_MAX {
+            self.restart_all(now);
+        }
+        self.confirmed_at = now;
+
+        let mut silences = Vec::new();
+        for _ in 0..PROBE_LEASES_MAX {
+            let Some(&(due, lease)) = self.agenda.first() else { break };
+            if due > probed_at {
+                break;
+            }
+
+            if self.leases[&lease].deadline() <= probed_at {
+                self.end(lease, true);
+                continue;
+            }
+
+            self.change(lease, |measured| {
+                let silence = probed_at.since(measured.since);
+                silences.push((lease, measured.earlier_silence + silence));
+                measured.store_at = Some(probed_at.after(SILENCE_MIN.max(silence / 2)));
+            });
+        }
+
+        debug_assert_eq!(self.agenda.len(), self.leases.len(), "each lease has one place in the agenda");
+        silences
+    }
+
+    /// Restarts every TTL after a gap. The start of the gap counts as silence, so that leases expire even with slow
+    /// disks.
+    fn restart_all(&mut self, now: Mono) {
+        let counted_until = self.confirmed_at.after(GAP_MAX);
+        for measured in self.leases.values_mut() {
+            measured.earlier_silence += counted_until.since(measured.since);
+            // A lease that has used up its silence keeps its past deadline, and ends with this probe.
+            if measured.earlier_silence < measured.silence_max() {
+                measured.since = now;
+            }
+        }
+        self.agenda = self.leases.iter().map(|(lease, measured)| (measured.due(), *lease)).collect();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TTL: Duration = Duration::from_secs(2);
+
+    fn at(ms: u64) -> Mono {
+        Mono(ms * 1_000_000)
+    }
+
+    /// Confirms each probe at once, until lease 1 ends or `until_ms` has passed. Returns the last moment, and the last
+    /// stored silence.
+    fn lead(table: &mut LeaseTable, until_ms: u64) -> (Mono, Option<Duration>) {
+        let mut stored = None;
+        while let Some(now) = table.probe_at().filter(|now| *now <= at(until_ms)) {
+            stored = table.confirm(now, now).pop().map(|(_, silence)| silence).or(stored);
+        }
+        (table.confirmed_at, stored)
+    }
+
+    #[test]
+    fn a_lease_ends_its_time_after_the_last_renewal() {
+        let mut table = LeaseTable::default();
+        table.grant(1, TTL, at(0));
+        lead(&mut table, 1500);
+        assert!(table.renew(1, at(1500)));
+        assert_eq!(lead(&mut table, 10_000), (at(3500), None));
+        assert!(!table.renew(1, at(3500)) && table.ended[0].has_expired);
+    }
+
+    #[test]
+    fn a_gap_between_confirmations_gives_the_full_time_again() {
+        let mut table = LeaseTable::default();
+        table.grant(1, TTL, at(0));
+        lead(&mut table, 1500);
+        table.confirm(at(1750), at(60_000));
+        assert_eq!(lead(&mut table, 100_000).0, at(61_750), "twice its time, less the silence before");
+    }
+
+    #[test]
+    fn a_silent_lease_ends_although_every_confirmation_is_slow() {
+        let mut table = LeaseTable::default();
+        table.grant(1, TTL, at(0));
+        for second in 0..6 {
+            assert!(table.ended.is_empty());
+            table.confirm(at(second * 1000), at((second + 1) * 1000));
+        }
+        assert_eq!(table.ended.len(), 1);
+    }
+
+    #[test]
+    fn a_silent_lease_ends_although_each_leader_lasts_a_moment() {
+        let mut stored = None;
+        let terms = (1..100).find(|_| {
+            let mut table = LeaseTable::default();
+            table.inherit(1, TTL, stored, at(0));
+            stored = lead(&mut table, 300).1;
+            !table.ended.is_empty()
+        });
+        assert!(terms.is_some_and(|terms| (14..=20).contains(&terms)), "{terms:?}");
+    }
+}

@@ -1,0 +1,370 @@
+//! [`Staging`]: builds a batch from user writes plus the bookkeeping for their deadlines, versions and leases.
+//!
+//! A key's version records the log position of its put. That is only known when the batch is staged, so versions are
+//! added last.
+//!
+//! **Invariant:** once a map records revisions, each put gives its key the revision that watches see. **Tripped by**
+//! `replicated_revision_kept`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::expiry::{deadline_of, put_deadline, stored_number};
+use super::versions::{lease_lasts, stored_version};
+use crate::base::{Error, Result};
+use crate::cluster::format::{Write, writes};
+use crate::command::store::Store;
+use crate::lsm::WriteBatch;
+use crate::replicated::Revision;
+use crate::replicated::api::scan::Hidden;
+use crate::replicated::format::{self, KeyVersion, NEVER, NO_LEASE, SCHEDULE_KEYS};
+use crate::replicated::format::{
+    attachment_key, deadline_key, malformed, numbered, provisional_key, schedule_key, version_key,
+};
+
+/// Per-write overhead in a batch.
+const WRITE_BYTES: usize = 16;
+
+/// The state of the map that decides about further writes.
+#[derive(Clone, Copy)]
+pub(crate) struct StagingRules {
+    /// The store may have deadlines. Otherwise no write needs to read one.
+    pub(crate) has_deadlines: bool,
+    /// Keys with deadlines up to this time have expired.
+    pub(crate) expired_ms: u64,
+    /// New deadlines are [provisional](crate::replicated::leader::clock).
+    pub(crate) is_provisional: bool,
+    /// The revision since which the map records revisions.
+    pub(crate) recording: Option<Revision>,
+}
+
+impl StagingRules {
+    /// The rules of a map with nothing but values.
+    #[cfg(test)]
+    pub(crate) const PLAIN: StagingRules =
+        StagingRules { has_deadlines: false, expired_ms: 0, is_provisional: false, recording: None };
+}
+
+/// The put that has created a key.
+#[derive(Clone, Copy)]
+enum Creation {
+    Stored(Revision),
+    /// The write with this number in the batch, from 1.
+    Staged(u32),
+}
+
+/// The version of a key after the writes so far.
+#[derive(Default)]
+struct StagedVersion {
+    /// The lease in the store, or [`NO_LEASE`].
+    stored_lease: u64,
+    /// None if the key does not exist.
+    creation: Option<Creation>,
+    /// The number of its last put in the batch, and the lease of that.
+    put: u32,
+    lease: u64,
+}
+
+/// The versions of the keys that a batch writes.
+#[derive(Default)]
+pub(crate) struct StagedVersions(BTreeMap<Vec<u8>, StagedVersion>);
+
+impl StagedVersions {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns an upper bound on the bytes that [`add_to`](Self::add_to) adds.
+    pub(crate) fn bytes_max(&self) -> usize {
+        let of_key = |(key, version): (&Vec<u8>, &StagedVersion)| {
+            let attachments = usize::from(version.stored_lease != NO_LEASE) + usize::from(version.lease != NO_LEASE);
+            KeyVersion::BYTES_MAX + (1 + attachments) * (WRITE_BYTES + key.len() + size_of::<u64>())
+        };
+        self.0.iter().map(of_key).sum()
+    }
+
+    /// Adds the versions and attachments to their batch, which begins at `place`.
+    pub(crate) fn add_to(&self, batch: &mut WriteBatch, place: Revision) {
+        for (key, version) in &self.0 {
+            if version.lease != version.stored_lease {
+                if version.stored_lease != NO_LEASE {
+                    batch.delete(attachment_key(version.stored_lease, key));
+                }
+                if version.lease != NO_LEASE {
+                    batch.put(attachment_key(version.lease, key), []);
+                }
+            }
+
+            // This write also keeps a watch from taking a following delete of the key for an expiry.
+            let created = match version.creation {
+                Some(Creation::Stored(revision)) => revision,
+                Some(Creation::Staged(put)) => place.later_by(put),
+                None => {
+                    batch.delete(version_key(key));
+                    continue;
+                }
+            };
+            debug_assert!(version.put > 0, "a staged key that exists has a put in the batch");
+            let modified = place.later_by(version.put);
+            batch.put(version_key(key), KeyVersion { created, modified, lease: version.lease }.encode());
+        }
+    }
+
+    /// Makes each key look unchanged since its creation, for a planted bug.
+    pub(crate) fn forget_puts(&mut self) {
+        self.0.retain(|_, version| !matches!(version.creation, Some(Creation::Stored(_))));
+    }
+}
+
+/// Builds a batch of user writes and their bookkeeping. All keys are prefixed store keys.
+pub(crate) struct Staging<'s> {
+    store: &'s dyn Store,
+    rules: StagingRules,
+    pub(crate) batch: WriteBatch,
+    pub(crate) versions: StagedVersions,
+    /// The earliest deadline that the batch sets.
+    pub(crate) deadline_ms_min: u64,
+    /// The number of the user's last write in the batch, from 1.
+    pub(crate) last_write: u32,
+    /// The ranges that the batch has deleted, and the overdue keys that it has removed for a write.
+    cleared: Hidden,
+    expired: BTreeSet<Vec<u8>>,
+    /// The last lease that was found to last.
+    checked_lease: u64,
+    /// Set by a planted bug: a put of an equal value leaves the deadline as it is.
+    pub(crate) overlooks_equal_puts: bool,
+}
+
+impl<'s> Staging<'s> {
+    pub(crate) fn new(store: &'s dyn Store, rules: StagingRules) -> Staging<'s> {
+        Staging {
+            store,
+            rules,
+            batch: WriteBatch::new(),
+            versions: StagedVersions::default(),
+            deadline_ms_min: NEVER,
+            last_write: 0,
+            cleared: Hidden::default(),
+            expired: BTreeSet::new(),
+            checked_lease: NO_LEASE,
+            overlooks_equal_puts: false,
+        }
+    }
+
+    /// Returns the store, without the staged writes.
+    pub(crate) fn store(&self) -> &'s dyn Store {
+        self.store
+    }
+
+    /// Stages the writes of an entry, whose puts attach to `lease`. With `now_ms`, each value has its time to live in
+    /// front.
+    pub(crate) fn write_all(&mut self, entry: &[u8], now_ms: Option<u64>, lease: u64) -> Result<()> {
+        for write in writes(entry) {
+            let write = write.ok_or_else(|| malformed("a write"))?;
+            match (write, now_ms) {
+                (Write::Put(key, value), None) => self.put(key, value, NEVER, lease)?,
+                (Write::Put(key, value), Some(now_ms)) => {
+                    let (ttl_ms, value) = format::split_number(value).ok_or_else(|| malformed("a write"))?;
+                    self.put(key, value, now_ms.saturating_add(ttl_ms), lease)?;
+                }
+                (Write::Delete(key), _) => self.delete(key)?,
+                (Write::DeleteRange(from, to), _) => self.delete_range(from, to.unwrap_or(format::USER_KEYS.1)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Stages a put with a deadline or [`NEVER`], and with a lease or [`NO_LEASE`].
+    pub(crate) fn put(&mut self, key: &[u8], value: &[u8], deadline_ms: u64, lease: u64) -> Result<()> {
+        self.check_lease(lease, deadline_ms)?;
+        let mut former_deadline = self.former_deadline(key)?;
+        if self.overlooks_equal_puts && deadline_ms == NEVER && self.store.get(key)?.as_deref() == Some(value) {
+            former_deadline = None;
+        }
+
+        self.batch.put(key, value);
+        let number = self.note_write();
+
+        if deadline_ms == NEVER {
+            self.clear_deadline(key, former_deadline);
+        } else {
+            if let Some(former_ms) = former_deadline {
+                self.batch.delete(schedule_key(former_ms, key));
+            }
+            self.set_deadline(key, value, deadline_ms);
+        }
+
+        if let Some(version) = self.version(key, true)? {
+            version.creation.get_or_insert(Creation::Staged(number));
+            version.put = number;
+            version.lease = lease;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn delete(&mut self, key: &[u8]) -> Result<()> {
+        let former_deadline = self.former_deadline(key)?;
+        self.batch.delete(key);
+        self.note_write();
+
+        self.clear_deadline(key, former_deadline);
+        self.clear_version(key)
+    }
+
+    /// Schedule entries remain until their deadlines unless the range is the whole map, and attachments remain until
+    /// their leases end.
+    pub(crate) fn delete_range(&mut self, low: &[u8], high: &[u8]) {
+        if low >= high {
+            return;
+        }
+
+        self.batch.delete_range(low..high);
+        self.note_write();
+        if self.rules.has_deadlines || self.rules.recording.is_some() {
+            self.cleared.add(low, high);
+        }
+
+        // An earlier write of this batch may have set the first deadline.
+        if self.rules.has_deadlines || self.deadline_ms_min != NEVER {
+            let is_whole_map = (low, high) == format::USER_KEYS;
+            let end = if is_whole_map { SCHEDULE_KEYS.1.to_vec() } else { deadline_key(high) };
+            self.batch.delete_range(deadline_key(low)..end);
+        }
+
+        if self.rules.recording.is_some() {
+            self.batch.delete_range(version_key(low)..version_key(high));
+            for deleted in self.versions.0.extract_if(low.to_vec()..high.to_vec(), |_, _| true) {
+                drop(deleted);
+            }
+        }
+    }
+
+    /// Removes a schedule entry, and also its key if the key still has this deadline.
+    pub(crate) fn expire(&mut self, key: &[u8], deadline_ms: u64) -> Result<()> {
+        self.batch.delete(schedule_key(deadline_ms, key));
+        if stored_number(self.store, &deadline_key(key))? != Some(deadline_ms) {
+            return Ok(());
+        }
+
+        // A deadline counts only for the value with which it was set.
+        if deadline_of(self.store, key)?.is_some() {
+            // A watch knows an expiry by the order of these two deletes.
+            self.batch.delete(key);
+            if self.rules.recording.is_some() {
+                self.batch.delete(version_key(key));
+                self.versions.0.remove(key);
+            }
+            self.expired.insert(key.to_vec());
+        }
+
+        self.batch.delete(deadline_key(key));
+        if self.rules.is_provisional {
+            self.batch.delete(provisional_key(key));
+        }
+        Ok(())
+    }
+
+    /// Moves the deadline of a key from `from_ms` to `to_ms`, unless the key is gone. No watch sees that.
+    pub(crate) fn postpone(&mut self, key: &[u8], from_ms: u64, to_ms: u64) -> Result<()> {
+        if from_ms > self.rules.expired_ms
+            && let Some(value) = self.store.get(key)?
+        {
+            self.batch.delete(schedule_key(from_ms, key));
+            self.set_deadline(key, &value, to_ms);
+        }
+        Ok(())
+    }
+
+    /// Records that the batch's last write is a user write, and returns its number.
+    fn note_write(&mut self) -> u32 {
+        self.last_write = self.batch.len() as u32;
+        self.last_write
+    }
+
+    fn check_lease(&mut self, lease: u64, deadline_ms: u64) -> Result<()> {
+        if lease == NO_LEASE {
+            return Ok(());
+        }
+        if deadline_ms != NEVER {
+            return Err(Error::invalid_argument("a key has a lease or a time to live, not both"));
+        }
+
+        if lease != self.checked_lease && !lease_lasts(self.store, lease)? {
+            return Err(Error::not_found(format_args!("the lease {lease} has ended: grant a new one")));
+        }
+        self.checked_lease = lease;
+        Ok(())
+    }
+
+    /// Returns whether the batch has removed the stored value of a key.
+    fn is_cleared(&self, key: &[u8]) -> bool {
+        self.expired.contains(key) || self.cleared.around(key).is_some()
+    }
+
+    /// Returns the stored deadline of a key that is about to be written. An overdue key is expired first, because
+    /// callers may already have seen it as absent.
+    fn former_deadline(&mut self, key: &[u8]) -> Result<Option<u64>> {
+        if !self.rules.has_deadlines {
+            return Ok(None);
+        }
+        match stored_number(self.store, &deadline_key(key))? {
+            Some(deadline_ms) if deadline_ms <= self.rules.expired_ms && !self.is_cleared(key) => {
+                self.expire(key, deadline_ms)?;
+                Ok(None)
+            }
+            stored => Ok(stored),
+        }
+    }
+
+    fn set_deadline(&mut self, key: &[u8], value: &[u8], deadline_ms: u64) {
+        put_deadline(&mut self.batch, key, value, deadline_ms);
+        self.deadline_ms_min = self.deadline_ms_min.min(deadline_ms);
+        if self.rules.is_provisional {
+            self.batch.put(provisional_key(key), numbered(deadline_ms, &[]));
+        }
+    }
+
+    fn clear_deadline(&mut self, key: &[u8], former_deadline: Option<u64>) {
+        if let Some(former_ms) = former_deadline {
+            self.batch.delete(schedule_key(former_ms, key));
+        }
+        // An earlier write of this batch may have set one.
+        if former_deadline.is_some() || self.deadline_ms_min != NEVER {
+            self.batch.delete(deadline_key(key));
+        }
+    }
+
+    fn clear_version(&mut self, key: &[u8]) -> Result<()> {
+        if let Some(version) = self.version(key, false)? {
+            version.creation = None;
+            version.lease = NO_LEASE;
+        }
+        Ok(())
+    }
+
+    /// Returns the version of a key, if the map records them. Only a put needs its creation.
+    fn version(&mut self, key: &[u8], is_put: bool) -> Result<Option<&mut StagedVersion>> {
+        let Some(recording) = self.rules.recording else { return Ok(None) };
+        if !self.versions.0.contains_key(key) {
+            let version = self.read_version(key, is_put, recording)?;
+            self.versions.0.insert(key.to_vec(), version);
+        }
+        Ok(self.versions.0.get_mut(key))
+    }
+
+    /// Returns the version that a key has before its first write in this batch.
+    fn read_version(&self, key: &[u8], is_put: bool, recording: Revision) -> Result<StagedVersion> {
+        let mut version = StagedVersion::default();
+        if self.is_cleared(key) {
+            return Ok(version);
+        }
+
+        if let Some(stored) = stored_version(self.store, key, recording)? {
+            version.stored_lease = stored.lease;
+            version.creation = Some(Creation::Stored(stored.created));
+        } else if is_put && self.store.get(key)?.is_some() {
+            // The key is older than the records.
+            version.creation = Some(Creation::Stored(recording));
+        }
+        Ok(version)
+    }
+}

@@ -1,0 +1,101 @@
+//! [`Versioned`] values, and lookups of per-key revisions.
+//!
+//! A map starts tracking revisions at the first call that needs them, so an application that makes no such call pays
+//! nothing and can still downgrade. A key without a version record predates that call and reports its revision.
+
+use super::expiry::stored_number;
+use crate::base::Result;
+use crate::command::store::Store;
+use crate::lsm::Value;
+use crate::replicated::format::{
+    self, Check, KeyVersion, NO_LEASE, Predicate, RECORDING, TTL_OF_ENDED, lease_key, malformed, version_key,
+};
+use crate::replicated::{LeaseId, Revision};
+
+/// A value with the revisions of its key; see [`Replicated::get_versioned`](crate::replicated::Replicated::get_versioned).
+///
+/// A map starts tracking revisions at its first `get_versioned`, transaction or lease. Keys written earlier report the
+/// revision of that call.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Versioned {
+    /// The value.
+    pub value: Value,
+    /// The revision of the put that has created the key, after it was last deleted.
+    pub created: Revision,
+    /// The revision of its last put. A watch shows the same one in [`Change::revision`](crate::replicated::Change::revision).
+    pub modified: Revision,
+    /// The lease that the key is attached to, if any.
+    pub lease: Option<LeaseId>,
+}
+
+impl Versioned {
+    pub(crate) fn new(version: KeyVersion, value: Value) -> Versioned {
+        let KeyVersion { created, modified, lease } = version;
+        Versioned { value, created, modified, lease: (lease != NO_LEASE).then_some(LeaseId(lease)) }
+    }
+}
+
+/// Returns the revision since which a map records revisions, if it does. `cluster` is its present number, or 0 if that
+/// is not known.
+pub(crate) fn recording_of(store: &dyn Store, cluster: u64) -> Result<Option<Revision>> {
+    let Some(record) = store.get(RECORDING)? else { return Ok(None) };
+    let start = format::revision_of(&record).ok_or_else(|| malformed("a revision"))?;
+    if cluster == 0 || start.cluster == cluster {
+        return Ok(Some(start));
+    }
+    // A recovery has begun a new log, which is later than all stored revisions.
+    Ok(Some(Revision { cluster, ..Revision::default() }))
+}
+
+/// Returns the stored version of a key. Revisions of the cluster before a recovery become `recording`.
+pub(crate) fn stored_version(store: &dyn Store, key: &[u8], recording: Revision) -> Result<Option<KeyVersion>> {
+    let Some(record) = store.get(&version_key(key))? else { return Ok(None) };
+    let version = KeyVersion::decode(&record).ok_or_else(|| malformed("the version of a key"))?;
+    if version.modified.cluster == recording.cluster {
+        return Ok(Some(version));
+    }
+    Ok(Some(KeyVersion { created: recording, modified: recording, ..version }))
+}
+
+/// Returns the version and the value of a key. No write may come between its reads.
+pub(crate) fn read_versioned(
+    store: &dyn Store,
+    key: &[u8],
+    recording: Revision,
+) -> Result<Option<(KeyVersion, Value)>> {
+    let Some(value) = store.get(key)? else { return Ok(None) };
+    let unrecorded = KeyVersion { created: recording, modified: recording, lease: NO_LEASE };
+    let version = stored_version(store, key, recording)?.unwrap_or(unrecorded);
+    Ok(Some((version, value)))
+}
+
+/// Returns the time to live of a lease; none if it has ended.
+pub(crate) fn lease_ttl_ms(store: &dyn Store, lease: u64) -> Result<Option<u64>> {
+    let ttl_ms = stored_number(store, &lease_key(lease))?;
+    Ok(ttl_ms.filter(|ttl_ms| *ttl_ms != TTL_OF_ENDED))
+}
+
+/// Returns whether a lease has not ended.
+pub(crate) fn lease_lasts(store: &dyn Store, lease: u64) -> Result<bool> {
+    Ok(lease_ttl_ms(store, lease)?.is_some())
+}
+
+/// Returns whether a condition of a transaction holds.
+pub(crate) fn holds(store: &dyn Store, check: &Check<&[u8]>, recording: Revision) -> Result<bool> {
+    let compares = |wanted: Revision, compare: fn(KeyVersion, Revision) -> bool| -> Result<bool> {
+        let is_of_this_cluster = wanted.cluster == 0 || wanted.cluster == recording.cluster;
+        let found = read_versioned(store, check.key, recording)?;
+        Ok(is_of_this_cluster && found.is_some_and(|(version, _)| compare(version, wanted)))
+    };
+
+    let is_true = match check.predicate {
+        Predicate::Exists => store.get(check.key)?.is_some(),
+        Predicate::Value(wanted) => store.get(check.key)?.as_deref() == Some(wanted),
+        Predicate::Created(wanted) => compares(wanted, |version, wanted| version.created == wanted)?,
+        Predicate::Modified(wanted) => compares(wanted, |version, wanted| version.modified == wanted)?,
+        Predicate::UnchangedSince(wanted) => compares(wanted, |version, wanted| version.modified <= wanted)?,
+        Predicate::Lease(lease) => lease_lasts(store, lease)?,
+    };
+    Ok(is_true != check.is_negated)
+}

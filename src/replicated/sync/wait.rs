@@ -1,0 +1,185 @@
+//! [`Wait`]: a future that a thread can also block on, and [`Alarms`], which provides its timers.
+//!
+//! These futures run on the application's executor or thread, which may have no timers, so a task on the node drives
+//! their timeouts.
+//!
+//! **Invariant:** they do not use tokio channels, which would call a blocked thread's waker while holding their own
+//! lock. **No checker:** this is a rule about which types to use. A violation would show up as a hung simulation.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::marker::PhantomData;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
+
+use super::promise::{Call, Promise};
+use crate::env::{Condvar, EnvCondvar, Mono, Mutex, StdEnv};
+use crate::runtime::Platform;
+use crate::runtime::tasks::{Changes, timeout};
+
+/// A future that waits for a lease, a lock or a change. Await it on any runtime, or block with [`wait`](Self::wait).
+///
+/// Unlike a [`Call`], it is cancelled when dropped, so a lock waiter leaves the queue.
+#[must_use = "await it, or call `wait`"]
+pub struct Wait<'a, T, P: Platform = StdEnv> {
+    future: Pin<Box<dyn Future<Output = T> + Send + 'a>>,
+    platform: PhantomData<fn() -> P>,
+}
+
+impl<'a, T, P: Platform> Wait<'a, T, P> {
+    pub(crate) fn new(future: impl Future<Output = T> + Send + 'a) -> Wait<'a, T, P> {
+        Wait { future: Box::pin(future), platform: PhantomData }
+    }
+
+    /// Blocks until the future completes.
+    pub fn wait(self) -> T {
+        block_on::<P, _>(None, self).expect("it has no time limit")
+    }
+
+    /// Blocks for at most `time`. On timeout, cancels the future and returns `None`.
+    pub fn wait_timeout(self, time: Duration) -> Option<T> {
+        block_on::<P, _>(Some(time), self)
+    }
+}
+
+impl<T, P: Platform> Future for Wait<'_, T, P> {
+    type Output = T;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        self.get_mut().future.as_mut().poll(context)
+    }
+}
+
+impl<T, P: Platform> fmt::Debug for Wait<'_, T, P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Wait").finish_non_exhaustive()
+    }
+}
+
+/// Wakes a blocked thread.
+#[derive(Default)]
+struct Parker<P: Platform> {
+    is_woken: Mutex<P, bool>,
+    woken: Condvar<P>,
+}
+
+impl<P: Platform> Wake for Parker<P> {
+    fn wake(self: Arc<Self>) {
+        *self.is_woken.lock() = true;
+        self.woken.notify_one();
+    }
+}
+
+/// Blocks the calling thread until `future` completes, for `time` at most.
+pub(crate) fn block_on<P: Platform, F: Future>(time: Option<Duration>, future: F) -> Option<F::Output> {
+    let until = time.map(|time| P::current().now().after(time));
+    let parker = Arc::new(Parker::<P>::default());
+    let waker = Waker::from(parker.clone());
+    let mut future = pin!(future);
+
+    loop {
+        if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
+            return Some(output);
+        }
+
+        let mut is_woken = parker.is_woken.lock();
+        while !std::mem::take(&mut *is_woken) {
+            match until.map(|until| until.since(P::current().now())) {
+                None => parker.woken.wait(&mut is_woken),
+                Some(Duration::ZERO) => return None,
+                Some(left) => {
+                    parker.woken.wait_for(&mut is_woken, left);
+                }
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+struct AlarmSet<P: Platform> {
+    /// Keyed by deadline and sequence number. An alarm fires when its promise is dropped.
+    promises: BTreeMap<(Mono, u64), Promise<(), P>>,
+    last_number: u64,
+    is_closed: bool,
+}
+
+impl<P: Platform> AlarmSet<P> {
+    fn first(&self) -> Option<Mono> {
+        self.promises.keys().next().map(|(at, _)| *at)
+    }
+}
+
+/// Timers driven by a node task, for futures whose executor may have none.
+#[derive(Default)]
+pub(crate) struct Alarms<P: Platform> {
+    set: Mutex<P, AlarmSet<P>>,
+    /// Announces an earlier alarm.
+    rearmed: Changes,
+}
+
+/// Removes an alarm when its future is dropped.
+struct ArmedAlarm<'a, P: Platform> {
+    alarms: &'a Alarms<P>,
+    key: (Mono, u64),
+}
+
+impl<P: Platform> Drop for ArmedAlarm<'_, P> {
+    fn drop(&mut self) {
+        // A promise wakes its task when it is dropped, so the lock is released first.
+        let promise = self.alarms.set.lock().promises.remove(&self.key);
+        drop(promise);
+    }
+}
+
+impl<P: Platform> Alarms<P> {
+    /// Completes after `time`, or when the node has ended.
+    pub(crate) async fn sleep(&self, time: Duration) {
+        let (promise, rung) = Call::new();
+        let Some(_armed) = self.arm(P::current().now().after(time), promise) else { return };
+        // Ignore the result: the promise is never kept.
+        let _ = rung.await;
+    }
+
+    fn arm(&self, at: Mono, promise: Promise<(), P>) -> Option<ArmedAlarm<'_, P>> {
+        let mut set = self.set.lock();
+        if set.is_closed {
+            return None;
+        }
+
+        let is_first = set.first().is_none_or(|first| at < first);
+        set.last_number += 1;
+        let key = (at, set.last_number);
+        set.promises.insert(key, promise);
+        drop(set);
+
+        if is_first {
+            self.rearmed.notify();
+        }
+        Some(ArmedAlarm { alarms: self, key })
+    }
+
+    /// Rings all alarms, also later ones.
+    pub(crate) fn close(&self) {
+        let set = std::mem::replace(&mut *self.set.lock(), AlarmSet { is_closed: true, ..AlarmSet::default() });
+        // The alarms ring outside the lock.
+        drop(set);
+    }
+
+    /// Rings each alarm at its time. Never completes.
+    pub(crate) async fn run(&self) {
+        loop {
+            self.rearmed.until(|| self.set.lock().first().is_some()).await;
+            let now = P::current().now();
+            let due: Vec<_> = self.set.lock().promises.extract_if(..=(now, u64::MAX), |_, _| true).collect();
+            // The alarms ring outside the lock.
+            drop(due);
+
+            let Some(next) = self.set.lock().first() else { continue };
+            let rearmed = self.rearmed.until(|| self.set.lock().first().is_some_and(|first| first < next));
+            // Ignore the result: both events need a new look.
+            let _ = timeout::<P, _>(next.since(now), rearmed).await;
+        }
+    }
+}

@@ -1,0 +1,372 @@
+//! [`Dispatch`]: routes each applied write to the watches on matching prefixes. It is a plain data structure.
+//!
+//! A write costs one lookup per distinct watched prefix length and does not touch unrelated watches. Each watch has
+//! a *subscription* with a small buffer. If the buffer overflows or entries are missing, the subscription is *cut*, and
+//! the watch reads from the log until it has caught up.
+//!
+//! **Invariant:** a subscription receives every matching change from its first index up to its cut, or else up to the
+//! last entry. **Tripped by** `replicated_dispatch_misses_range`.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound::{Excluded, Unbounded};
+use std::task::Waker;
+
+use crate::base::Result;
+use crate::cluster::format::{Write, writes};
+use crate::env::Env;
+use crate::lsm::Value;
+use crate::planted;
+use crate::raft::Entry;
+use crate::replicated::format::{USER_KEYS, attached, malformed, scheduled, without_prefix};
+use crate::replicated::{Change, ChangeKind, Revision};
+
+/// Maximum size of a subscription's buffer.
+const BUFFER_BYTES: u64 = 64 << 10;
+
+/// A write of an entry.
+pub(crate) struct LoggedWrite<'e> {
+    write: Write<'e>,
+    is_expiry: bool,
+    /// The revision after this write, without the cluster ID.
+    pub(crate) revision: Revision,
+    /// The value of a put, once a watch has wanted it. All watches share it.
+    value: Option<Value>,
+}
+
+/// Lists the writes of an entry.
+pub(crate) fn logged_writes(entry: &Entry) -> impl Iterator<Item = Result<LoggedWrite<'_>>> {
+    let mut deleted_before: &[u8] = &[];
+    (1..).zip(writes(&entry.data)).map(move |(count, write)| {
+        let write = match write.ok_or_else(|| malformed("an entry"))? {
+            // On a full disk a delete is written as a range of one key.
+            Write::DeleteRange(key, Some(end)) if end.strip_suffix(&[0]) == Some(key) => Write::Delete(key),
+            write => write,
+        };
+        let deleted = if let Write::Delete(key) = write { key } else { &[] };
+        let is_expiry = announces_expiry(deleted_before, deleted);
+        deleted_before = deleted;
+
+        let revision = Revision { cluster: 0, index: entry.mark.index, writes: count };
+        Ok(LoggedWrite { write, is_expiry, revision, value: None })
+    })
+}
+
+/// Returns whether the delete of `record` makes the following one of `key` an expiry.
+fn announces_expiry(record: &[u8], key: &[u8]) -> bool {
+    match scheduled(record) {
+        Some((_, of_user)) => key.strip_prefix(USER_KEYS.0) == Some(of_user),
+        None => attached(record) == Some(key),
+    }
+}
+
+/// The watched keys of the group: those with the prefix `low`, which lie below `high`.
+#[derive(Clone)]
+pub(crate) struct WatchedKeys {
+    pub(crate) low: Vec<u8>,
+    pub(crate) high: Vec<u8>,
+}
+
+impl WatchedKeys {
+    /// Returns a write as a change, if it is watched.
+    pub(crate) fn change_of(&self, logged: &mut LoggedWrite<'_>) -> Option<Change> {
+        let low = &self.low[..];
+        let high = &self.high[..];
+        let (key, kind) = match logged.write {
+            Write::Put(key, _) | Write::Delete(key) if !(low..high).contains(&key) => return None,
+            Write::Put(key, value) => {
+                logged.value.get_or_insert_with(|| value.into());
+                (key, ChangeKind::Put)
+            }
+            Write::Delete(key) if logged.is_expiry => (key, ChangeKind::Expire),
+            Write::Delete(key) => (key, ChangeKind::Delete),
+            Write::DeleteRange(from, to) => {
+                let from = from.max(low);
+                let to = to.unwrap_or(high).min(high);
+                if from >= to {
+                    return None;
+                }
+                (from, ChangeKind::DeleteRange { end: to.strip_prefix(USER_KEYS.0).map(<[u8]>::to_vec) })
+            }
+        };
+
+        let key = without_prefix(key).to_vec();
+        Some(Change { key, value: logged.value.clone(), kind, revision: logged.revision, ends_batch: false })
+    }
+}
+
+struct Subscription {
+    keys: WatchedKeys,
+    /// The first entry whose changes it has, and the entry at which it was cut.
+    first_index: u64,
+    cut_index: Option<u64>,
+    changes: VecDeque<Change>,
+    bytes: usize,
+    waker: Option<Waker>,
+}
+
+impl Subscription {
+    /// Buffers a change, or on overflow cuts the subscription before the change's entry.
+    fn push(&mut self, change: Change, bytes_max: usize) {
+        debug_assert!(self.cut_index.is_none(), "a subscription has no change after its cut");
+        let value_bytes = change.value.as_ref().map_or(0, |value| value.len());
+        self.bytes += size_of::<Change>() + change.key.len() + value_bytes;
+
+        if self.bytes <= bytes_max || self.changes.is_empty() {
+            self.changes.push_back(change);
+        } else {
+            self.cut(change.revision.index);
+        }
+    }
+
+    /// Ends the buffer before the entry at `index`. The watch reads that whole entry from the log.
+    fn cut(&mut self, index: u64) {
+        while self.changes.back().is_some_and(|change| change.revision.index == index) {
+            self.changes.pop_back();
+        }
+        self.cut_index.get_or_insert(index);
+    }
+}
+
+/// The buffered changes of a subscription.
+pub(crate) struct Delivery {
+    pub(crate) changes: VecDeque<Change>,
+    /// They are all those before the entry with this index.
+    pub(crate) end_index: u64,
+    /// No later entry is applied yet. The next change wakes the watch.
+    pub(crate) is_current: bool,
+}
+
+/// The watch subscriptions, indexed by prefix.
+#[derive(Default)]
+pub(crate) struct Dispatch {
+    /// The first entry that was not dispatched yet. After a restart of the node, entries before it are applied again.
+    next_index: u64,
+    subscriptions: BTreeMap<u64, Subscription>,
+    last_number: u64,
+    /// The subscriptions of each prefix, and the number of prefixes of each length.
+    by_prefix: BTreeMap<Vec<u8>, BTreeSet<u64>>,
+    lengths: BTreeMap<usize, usize>,
+}
+
+impl Dispatch {
+    pub(crate) fn len(&self) -> usize {
+        self.subscriptions.len()
+    }
+
+    /// Begins a subscription with the next entry. Returns its number.
+    pub(crate) fn subscribe(&mut self, keys: WatchedKeys) -> u64 {
+        self.last_number += 1;
+        let numbers = self.by_prefix.entry(keys.low.clone()).or_default();
+        if numbers.is_empty() {
+            *self.lengths.entry(keys.low.len()).or_default() += 1;
+        }
+        numbers.insert(self.last_number);
+
+        let subscription = Subscription {
+            keys,
+            first_index: self.next_index,
+            cut_index: None,
+            changes: VecDeque::new(),
+            bytes: 0,
+            waker: None,
+        };
+        self.subscriptions.insert(self.last_number, subscription);
+        self.last_number
+    }
+
+    /// Ends a subscription. Returns its waker, which the caller drops outside its lock.
+    pub(crate) fn unsubscribe(&mut self, number: u64) -> Option<Waker> {
+        let subscription = self.subscriptions.remove(&number)?;
+        let prefix = &subscription.keys.low;
+        let numbers = self.by_prefix.get_mut(prefix)?;
+        numbers.remove(&number);
+
+        if numbers.is_empty() {
+            self.by_prefix.remove(prefix);
+            let count = self.lengths.get_mut(&prefix.len())?;
+            *count -= 1;
+            if *count == 0 {
+                self.lengths.remove(&prefix.len());
+            }
+        }
+
+        debug_assert!(self.by_prefix.len() <= self.subscriptions.len(), "a prefix goes with its last subscription");
+        subscription.waker
+    }
+
+    /// Takes the buffered changes for a watch that resumes at entry `index`. Returns `None` if the watch must read that
+    /// entry from the log.
+    pub(crate) fn take(&mut self, number: u64, index: u64, waker: &Waker) -> Option<Delivery> {
+        let subscription = self.subscriptions.get_mut(&number).expect("a watch has its subscription");
+        if index < subscription.first_index {
+            return None;
+        }
+
+        let cut_index = subscription.cut_index.take();
+        if cut_index.is_some() {
+            subscription.first_index = self.next_index;
+        }
+
+        subscription.bytes = 0;
+        subscription.waker = Some(waker.clone());
+        Some(Delivery {
+            changes: std::mem::take(&mut subscription.changes),
+            end_index: cut_index.unwrap_or(self.next_index),
+            is_current: cut_index.is_none(),
+        })
+    }
+
+    /// Returns the first entry from `index` on that may have a change for a subscription.
+    pub(crate) fn quiet_until(&self, number: u64, index: u64) -> u64 {
+        let subscription = &self.subscriptions[&number];
+        if index < subscription.first_index {
+            return index;
+        }
+
+        let first_change = subscription.changes.front().map(|change| change.revision.index);
+        let end_index = subscription.cut_index.unwrap_or(self.next_index);
+        first_change.unwrap_or(end_index).max(index)
+    }
+
+    /// Takes the wakers of all watches.
+    pub(crate) fn take_wakers(&mut self) -> Vec<Waker> {
+        self.subscriptions.values_mut().filter_map(|subscription| subscription.waker.take()).collect()
+    }
+
+    /// Dispatches the last `entries` up to the index `applied`. Returns the wakers of the watches that have news.
+    pub(crate) fn publish(&mut self, env: &impl Env, applied: u64, entries: &[Entry]) -> Vec<Waker> {
+        let mut wakers = Vec::new();
+        for entry in entries {
+            if entry.mark.index < self.next_index {
+                continue;
+            }
+            self.skip_to(entry.mark.index, &mut wakers);
+            debug_assert_eq!(entry.mark.index, self.next_index, "a gap before an entry cuts all subscriptions");
+
+            let dispatched =
+                if self.subscriptions.is_empty() { Ok(()) } else { self.dispatch(env, entry, &mut wakers) };
+            if dispatched.is_ok() {
+                self.next_index += 1;
+            } else {
+                // Each watch reads the entry itself, and ends with its error.
+                self.skip_to(entry.mark.index + 1, &mut wakers);
+            }
+        }
+
+        self.skip_to(applied + 1, &mut wakers);
+        wakers
+    }
+
+    /// Cuts all subscriptions if entries before `index` are missing, as after a snapshot.
+    fn skip_to(&mut self, index: u64, wakers: &mut Vec<Waker>) {
+        if index <= self.next_index {
+            return;
+        }
+        for subscription in self.subscriptions.values_mut() {
+            subscription.cut(self.next_index);
+            wakers.extend(subscription.waker.take());
+        }
+        self.next_index = index;
+    }
+
+    fn dispatch(&mut self, env: &impl Env, entry: &Entry, wakers: &mut Vec<Waker>) -> Result<()> {
+        let bytes_max = env.limit("replicated.buffer_bytes", BUFFER_BYTES) as usize;
+        let mut touched = BTreeSet::new();
+        let mut numbers = Vec::new();
+
+        for logged in logged_writes(entry) {
+            let mut logged = logged?;
+            self.find_watchers(env, logged.write, &mut numbers);
+            for number in numbers.drain(..) {
+                let subscription = self.subscriptions.get_mut(&number).expect("the index has no other numbers");
+                if subscription.cut_index.is_none()
+                    && let Some(change) = subscription.keys.change_of(&mut logged)
+                {
+                    subscription.push(change, bytes_max);
+                    touched.insert(number);
+                }
+            }
+        }
+
+        for number in touched {
+            let subscription = self.subscriptions.get_mut(&number).expect("it was touched");
+            if let Some(last) = subscription.changes.back_mut() {
+                last.ends_batch = true;
+            }
+            wakers.extend(subscription.waker.take());
+        }
+        Ok(())
+    }
+
+    /// Adds the subscriptions that a write may concern to `numbers`.
+    fn find_watchers(&self, env: &impl Env, write: Write<'_>, numbers: &mut Vec<u64>) {
+        let (Write::Put(key, _) | Write::Delete(key) | Write::DeleteRange(key, _)) = write;
+        for (length, _) in self.lengths.range(..=key.len()) {
+            if let Some(watchers) = self.by_prefix.get(&key[..*length]) {
+                numbers.extend(watchers);
+            }
+        }
+
+        // A range also has the prefixes that begin within it.
+        let Write::DeleteRange(from, to) = write else { return };
+        planted!(env, "replicated_dispatch_misses_range" => return);
+        for (prefix, within) in self.by_prefix.range::<[u8], _>((Excluded(from), Unbounded)) {
+            if to.is_some_and(|to| **prefix >= *to) {
+                break;
+            }
+            numbers.extend(within);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::format::{begin_entry, put_write};
+    use crate::env::StdEnv;
+    use crate::raft::EntryId;
+
+    fn entry(index: u64, writes: &[Write<'_>]) -> Entry {
+        let mut data = begin_entry();
+        for write in writes {
+            put_write(&mut data, *write);
+        }
+        Entry { mark: EntryId { index, term: 1 }, data: data.into() }
+    }
+
+    /// Returns a dispatch before entry 1, with a waiting subscription for each prefix.
+    fn watching(prefixes: &[&str]) -> Dispatch {
+        let mut dispatch = Dispatch::default();
+        dispatch.publish(&StdEnv, 0, &[]);
+        for prefix in prefixes {
+            let keys = WatchedKeys { low: prefix.as_bytes().to_vec(), high: [prefix.as_bytes(), b"\xff"].concat() };
+            let number = dispatch.subscribe(keys);
+            dispatch.take(number, 1, Waker::noop());
+        }
+        dispatch
+    }
+
+    #[test]
+    fn a_write_wakes_only_the_watches_of_its_key() {
+        let woken = |write| watching(&["k", "ka", "kab", "kb", "kb"]).publish(&StdEnv, 1, &[entry(1, &[write])]).len();
+        assert_eq!(woken(Write::Put(b"kc", b"")), 1);
+        assert_eq!(woken(Write::Delete(b"kabc")), 3);
+        assert_eq!(woken(Write::DeleteRange(b"kaa", Some(b"kb"))), 3);
+        assert_eq!(woken(Write::DeleteRange(b"k", Some(b"l"))), 5);
+        assert_eq!(woken(Write::Put(b"s1", b"")), 0);
+    }
+
+    #[test]
+    fn a_full_buffer_is_cut_before_an_entry() {
+        let mut dispatch = watching(&["ka", "kb"]);
+        let half = [0; BUFFER_BYTES as usize / 2];
+        let entries =
+            [entry(1, &[Write::Put(b"ka", &half)]), entry(2, &[Write::Delete(b"ka"), Write::Put(b"ka", &half)])];
+        dispatch.publish(&StdEnv, 2, &entries);
+
+        let delivery = dispatch.take(1, 1, Waker::noop()).unwrap();
+        assert_eq!((delivery.changes.len(), delivery.end_index, delivery.is_current), (1, 2, false));
+        assert!(dispatch.take(1, 2, Waker::noop()).is_none(), "the watch reads entry 2 from the log");
+        assert_eq!(dispatch.quiet_until(2, 1), 3, "the quiet watch needs no log");
+    }
+}

@@ -1,0 +1,211 @@
+//! [`Feed`]: delivers this node's applied entries to watches and views.
+//!
+//! The Raft log serves as the map's history, so watches cause no extra writes. Each applied entry goes to the
+//! [`Dispatch`]. While any watch exists, recent entries are also cached for watches that lag slightly, and those
+//! further behind read the log.
+//!
+//! A follower normally learns of a commit from the next entry or heartbeat. While it has waiting readers, it asks all
+//! nodes to be *prompt*, that is, to announce and apply each commit immediately.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Waker;
+use std::time::Duration;
+
+use super::dispatch::{Delivery, Dispatch, WatchedKeys};
+use crate::base::Error;
+use crate::cluster::bus::format::FrameKind;
+use crate::env::{Mono, Mutex};
+use crate::raft::{Entry, GroupId};
+use crate::replicated::format::EXPIRY;
+use crate::replicated::node::{GROUP, MapNode};
+use crate::replicated::sync::promise::Call;
+use crate::replicated::sync::wakeup::Wakeup;
+use crate::runtime::Platform;
+use crate::runtime::tasks::{Changes, run_blocking};
+
+/// Maximum size of the recent entry cache.
+const RECENT_BYTES_MAX: u64 = 4 << 20;
+/// Log read size for a lagging watch. At least one entry is always read.
+const READ_BYTES: u64 = 256 << 10;
+/// How long a node stays prompt after a request, and how often a node with readers repeats the request.
+const PROMPT_TIME: Duration = Duration::from_secs(3);
+const PROMPT_PAUSE: Duration = Duration::from_millis(500);
+
+/// Consecutive entries, and their memory.
+#[derive(Default)]
+struct Recent {
+    entries: VecDeque<Entry>,
+    bytes: usize,
+}
+
+/// The stream of applied entries. It survives when the node is reopened.
+#[derive(Default)]
+pub(crate) struct Feed<P: Platform> {
+    applied: AtomicU64,
+    recent: Mutex<P, Recent>,
+    dispatch: Mutex<P, Dispatch>,
+    /// The number of watches.
+    pub(crate) watches: AtomicU64,
+    /// Wakes the watches that are behind, or wait for the node to open.
+    pub(crate) wakeup: Wakeup<P>,
+    /// Wakes the tasks that wait for an index.
+    advanced: Changes,
+    /// Held during a read of the log, which delays the rounds.
+    reading: tokio::sync::Mutex<()>,
+}
+
+impl<P: Platform> Feed<P> {
+    /// Records the applied index, with the last `entries` up to it.
+    pub(crate) fn publish(&self, applied: u64, entries: &[Entry]) {
+        let env = P::current();
+        for entry in entries {
+            env.observe(entry);
+        }
+        self.remember(applied, entries);
+
+        let wakers = self.dispatch.lock().publish(&env, applied, entries);
+        for waker in wakers {
+            waker.wake();
+        }
+        self.wakeup.notify();
+        self.advanced.notify();
+    }
+
+    fn remember(&self, applied: u64, entries: &[Entry]) {
+        let size = |entry: &Entry| size_of::<Entry>() + entry.data.len();
+        let mut recent = self.recent.lock();
+        let is_watched = self.watches.load(Ordering::Relaxed) > 0;
+        let has_gap = self.applied() + entries.len() as u64 != applied;
+        if !is_watched || has_gap {
+            *recent = Recent::default();
+        }
+
+        if is_watched {
+            recent.entries.extend(entries.iter().cloned());
+            recent.bytes += entries.iter().map(size).sum::<usize>();
+            while recent.bytes as u64 > P::current().limit("replicated.recent_bytes", RECENT_BYTES_MAX) {
+                let Some(oldest) = recent.entries.pop_front() else { break };
+                recent.bytes -= size(&oldest);
+            }
+        }
+        self.applied.store(applied, Ordering::Release);
+    }
+
+    /// As [`Dispatch::subscribe`].
+    pub(crate) fn subscribe(&self, keys: WatchedKeys) -> u64 {
+        let mut dispatch = self.dispatch.lock();
+        let subscription = dispatch.subscribe(keys);
+        self.watches.store(dispatch.len() as u64, Ordering::Relaxed);
+        subscription
+    }
+
+    pub(crate) fn unsubscribe(&self, subscription: u64) {
+        let mut dispatch = self.dispatch.lock();
+        let waker = dispatch.unsubscribe(subscription);
+        self.watches.store(dispatch.len() as u64, Ordering::Relaxed);
+        drop(dispatch);
+        drop(waker);
+    }
+
+    /// As [`Dispatch::take`].
+    pub(crate) fn take(&self, subscription: u64, index: u64, waker: &Waker) -> Option<Delivery> {
+        self.dispatch.lock().take(subscription, index, waker)
+    }
+
+    /// As [`Dispatch::quiet_until`].
+    pub(crate) fn quiet_until(&self, subscription: u64, index: u64) -> u64 {
+        self.dispatch.lock().quiet_until(subscription, index)
+    }
+
+    /// Wakes all watches, after an event that may end them.
+    pub(crate) fn wake_all(&self) {
+        let wakers = self.dispatch.lock().take_wakers();
+        for waker in wakers {
+            waker.wake();
+        }
+        self.wakeup.notify();
+    }
+
+    pub(crate) fn applied(&self) -> u64 {
+        self.applied.load(Ordering::Acquire)
+    }
+
+    /// Completes when the entry at `index` is applied.
+    pub(crate) async fn reach(&self, index: u64) {
+        self.advanced.until(|| self.applied() >= index).await;
+    }
+
+    /// Returns the entry at `index`, if it is in memory.
+    pub(crate) fn recent(&self, index: u64) -> Option<Entry> {
+        let recent = self.recent.lock();
+        let first_index = recent.entries.front()?.mark.index;
+        let offset = usize::try_from(index.checked_sub(first_index)?).ok()?;
+        recent.entries.get(offset).cloned()
+    }
+}
+
+/// The moment until which a node is prompt, and that of its next request to the others.
+#[derive(Default)]
+pub(crate) struct Promptness {
+    until: Mono,
+    asks_at: Mono,
+}
+
+impl<P: Platform> MapNode<P> {
+    /// Starts reading applied entries from `index`, yielding `None` if the log has dropped them. Fails with a closed
+    /// error if the node closes first.
+    pub(crate) fn read_log(self: &Arc<Self>, index: u64) -> Call<Option<Vec<Entry>>, P> {
+        let (promise, call) = Call::or_else(Error::closed);
+        let node = self.clone();
+        self.spawn("history", async move {
+            let _alone = node.feed.reading.lock().await;
+            let bytes = P::current().limit("replicated.read_bytes", READ_BYTES);
+            let entries =
+                run_blocking::<P, _>(|| node.membership.node.raft().applied_entries(GroupId::at(GROUP), index, bytes));
+            promise.keep(entries);
+        });
+        call
+    }
+
+    /// Makes this node prompt for a while.
+    pub(crate) fn be_prompt(&self) {
+        let mut promptness = self.promptness.lock();
+        promptness.until = P::current().now().after(PROMPT_TIME);
+        self.membership.node.raft().set_prompt(GroupId::at(GROUP), true);
+    }
+
+    /// Makes all nodes prompt for a while, unless this one leads.
+    pub(crate) fn ask_for_promptness(&self) {
+        let now = P::current().now();
+        let mut promptness = self.promptness.lock();
+        if now < promptness.asks_at {
+            return;
+        }
+        let follows = self.membership.reached_leader(GROUP).is_some_and(|leader| leader != self.membership.number);
+        if !follows {
+            return;
+        }
+        promptness.asks_at = now.after(PROMPT_PAUSE);
+        drop(promptness);
+
+        self.be_prompt();
+        for node in self.membership.links.members().others() {
+            if self.has(node, EXPIRY) {
+                self.membership.links.ask(node, FrameKind::Ask, Vec::new());
+            }
+        }
+    }
+
+    /// Keeps the nodes prompt while this one has watches. Ends the promptness for which no node asks any more.
+    pub(crate) fn review_promptness(&self) {
+        if self.feed.watches.load(Ordering::Relaxed) > 0 {
+            self.ask_for_promptness();
+        }
+
+        let promptness = self.promptness.lock();
+        let is_prompt = P::current().now() < promptness.until;
+        self.membership.node.raft().set_prompt(GroupId::at(GROUP), is_prompt);
+    }
+}

@@ -1,0 +1,6 @@
+//! Delivers applied writes to watches and caches.
+
+pub(super) mod cache;
+pub(super) mod dispatch;
+pub(super) mod feed;
+pub(super) mod stream;
