@@ -1,6 +1,6 @@
 //! Compatibility aliases for names from the first release.
-#![expect(non_upper_case_globals, reason = "programs write the constants as variants")]
-#![allow(missing_docs, reason = "the present names have the documentation")]
+#![expect(non_upper_case_globals, reason = "applications use these constants like enum variants")]
+#![allow(missing_docs, reason = "documented under the current names")]
 
 pub use super::Bootstrap as Founding;
 use super::bus::format::{FrameKind, Greeting};

@@ -75,7 +75,7 @@ impl<E: Env> ReplicaStore<E> {
         self.mark_for(&entry.data)?;
         let generation = self.generation();
         for write in format::writes(&entry.data) {
-            match write.ok_or_else(|| self.damaged("an entry that a later version has written"))? {
+            match write.ok_or_else(|| self.damaged("log entry written by a newer version"))? {
                 Write::Put(key, value) => batch.put(format::engine_key(generation, key), value),
                 Write::Delete(key) => batch.delete(format::engine_key(generation, key)),
                 Write::DeleteRange(from, to) => {

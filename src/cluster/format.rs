@@ -143,7 +143,7 @@ pub fn engine_key(generation: Generation, store_key: &[u8]) -> Vec<u8> {
 /// # Panics
 /// `generation` is the last of 4 billion.
 pub fn engine_end(generation: Generation) -> Vec<u8> {
-    generation.0.checked_add(1).expect("generations are used up").to_be_bytes().to_vec()
+    generation.0.checked_add(1).expect("generation counter overflow").to_be_bytes().to_vec()
 }
 
 /// Returns the generation of an engine key; none if it is malformed.
@@ -171,7 +171,7 @@ impl Applied {
         let mut out = Vec::new();
         put_u64(&mut out, self.last.index);
         put_u64(&mut out, self.last.term);
-        let count = u16::try_from(self.members.roles().len()).expect("a few members");
+        let count = u16::try_from(self.members.roles().len()).expect("the member count is small");
         out.extend_from_slice(&[count as u8, (count >> 8) as u8]);
         for (replica, roles) in self.members.roles() {
             put_u64(&mut out, replica.0);

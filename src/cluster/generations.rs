@@ -175,7 +175,7 @@ impl<E: Env> ReplicaStore<E> {
         for write in format::writes(part) {
             match write {
                 Some(Write::Put(key, value)) => entries.push((format::engine_key(generation, key), value.to_vec())),
-                _ => return Err(self.damaged("a part of a snapshot that a later version has written")),
+                _ => return Err(self.damaged("snapshot chunk written by a newer version")),
             }
         }
 
@@ -200,8 +200,7 @@ impl<E: Env> ReplicaStore<E> {
         let own = self.nodes;
         if nodes != own && own != 0 && members.changed_at() == 0 {
             let dir = self.engine.path().display();
-            let what =
-                format_args!("{dir} has the data of a cluster of {nodes} nodes, and --cluster-nodes lists {own}");
+            let what = format_args!("{dir} belongs to a cluster of {nodes} nodes, but --cluster-nodes lists {own}");
             return Err(crate::Error::invalid_argument(what));
         }
         Ok(last)
@@ -216,7 +215,7 @@ impl<E: Env> ReplicaStore<E> {
     pub(super) fn read_applied(&self, generation: Generation) -> Result<Option<Applied>> {
         let Some(stored) = self.engine.get(format::applied_key(generation))? else { return Ok(None) };
         let applied = Applied::decode(&stored);
-        applied.map(Some).ok_or_else(|| self.damaged("unknown record of what was applied"))
+        applied.map(Some).ok_or_else(|| self.damaged("unrecognized applied-index record"))
     }
 }
 

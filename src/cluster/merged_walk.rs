@@ -72,11 +72,11 @@ impl MergedWalk {
     }
 
     fn engine_key(&self, key: &[u8]) -> Vec<u8> {
-        engine_key(self.generation.expect("it stands on something"), key)
+        engine_key(self.generation.expect("the engine cursor is valid"), key)
     }
 
     fn step_stored(&mut self) -> Result<()> {
-        let cursor = self.stored.as_mut().expect("it stands on something");
+        let cursor = self.stored.as_mut().expect("the engine cursor is valid");
         if self.backward { cursor.prev() } else { cursor.next() }
     }
 
@@ -87,7 +87,7 @@ impl MergedWalk {
             let Some((from, to)) = self.deleted.iter().find(covers) else { return Ok(()) };
             let border = if self.backward { Some(from.clone()) } else { to.clone() };
             let border = border.map(|border| self.engine_key(&border));
-            let cursor = self.stored.as_mut().expect("it stands on something");
+            let cursor = self.stored.as_mut().expect("the engine cursor is valid");
             match border {
                 Some(from) if self.backward => {
                     cursor.seek_for_prev(&from)?;
@@ -147,9 +147,9 @@ impl Walk for MergedWalk {
 
     fn value(&self) -> Result<&[u8]> {
         match self.at {
-            At::End => panic!("a walk that stands on no entry"),
-            At::Stored => self.stored.as_ref().expect("it stands there").value(),
-            At::Changed => Ok(self.changed[self.next].1.as_deref().expect("deleted keys are passed over")),
+            At::End => panic!("the cursor is not positioned on an entry"),
+            At::Stored => self.stored.as_ref().expect("the engine cursor is valid").value(),
+            At::Changed => Ok(self.changed[self.next].1.as_deref().expect("deleted keys are skipped")),
         }
     }
 
@@ -167,7 +167,7 @@ impl Walk for MergedWalk {
         let lies_before = |other: &[u8]| if backward { other > key } else { other < key };
         if self.stored_key().is_some_and(lies_before) {
             let key = self.engine_key(key);
-            let cursor = self.stored.as_mut().expect("it stands on something");
+            let cursor = self.stored.as_mut().expect("the engine cursor is valid");
             if backward { cursor.seek_for_prev(&key)? } else { cursor.seek(&key)? }
         }
         while self.changed.get(self.next).is_some_and(|(changed, _)| lies_before(changed)) {

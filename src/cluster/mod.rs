@@ -69,18 +69,15 @@ pub use stopped::{Latest, Stopped, find_node};
 /// Bugs that a test can switch on in this layer, each with its effect.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cluster_copy_dropped_early", "a node drops its copy of a group while it is still a voter there (D16)"),
-    ("cluster_generation_reused", "two copies on a node get the same number"),
+    ("cluster_generation_reused", "two generations on a node get the same number"),
     ("cluster_leader_opens_once", "a leader that could not read its databases never tries again"),
-    ("cluster_load_not_flushed", "a cluster begins before the data that was loaded for it is durable"),
-    ("cluster_moment_in_batch", "the snapshot of a cut has entries behind it, which were applied with it"),
-    ("cluster_moment_not_held", "replies behind a cut leave although other groups have none yet (D15)"),
-    ("raft_applied_apart", "what was applied and how far that goes are not one batch of the engine (D5)"),
-    ("raft_members_apart_from_applied", "a change of the members and its index are not one batch of the engine (D8)"),
-    ("raft_old_life_applied", "after a snapshot, entries go on to the data from before"),
-    ("raft_part_begins_late", "a part of a snapshot lacks the entry behind the part before it"),
-    ("raft_pending_survives_lead", "writes that were not decided when a lead was lost are still seen in the next one"),
-    (
-        "raft_unknown_repeated",
-        "writes that were not decided when a lead was lost are written again in the next one (D10)",
-    ),
+    ("cluster_load_not_flushed", "a cluster bootstraps before its seed data is durable"),
+    ("cluster_moment_in_batch", "a cut's snapshot includes later entries from the same batch"),
+    ("cluster_moment_not_held", "replies after a cut are sent before all groups have marked it (D15)"),
+    ("raft_applied_apart", "applied writes and the applied index are not written atomically (D5)"),
+    ("raft_members_apart_from_applied", "a membership change and its index are not written atomically (D8)"),
+    ("raft_old_life_applied", "entries after a snapshot are applied to the previous generation"),
+    ("raft_part_begins_late", "a snapshot chunk skips the first key after the previous chunk"),
+    ("raft_pending_survives_lead", "uncommitted writes stay visible in the node's next term as leader"),
+    ("raft_unknown_repeated", "uncommitted writes are proposed again in the node's next term as leader (D10)"),
 ];

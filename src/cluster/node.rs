@@ -136,7 +136,7 @@ impl<E: Env> Node<E> {
     /// # Panics
     /// There is one already.
     pub fn before_serving(&self, prepare: impl Fn(&Databases<E>) -> Result<()> + Send + Sync + 'static) {
-        assert!(self.prepare.set(Box::new(prepare)).is_ok(), "one function prepares the databases");
+        assert!(self.prepare.set(Box::new(prepare)).is_ok(), "`before_serving` may be called only once");
     }
 
     /// Returns the number of groups.
@@ -347,18 +347,18 @@ impl<E: Env> Node<E> {
         databases: Vec<Arc<Databases<E>>>,
         changed: impl Fn() + Send + Sync + 'static,
     ) -> std::io::Result<()> {
-        assert!(databases.len() <= self.groups.len(), "databases belong to a group");
+        assert!(databases.len() <= self.groups.len(), "more database sets than groups");
         let changed = Arc::new(changed);
         for worker in 0..self.raft.workers() {
             let told = changed.clone();
-            self.spawn("aikv-raft", "agrees with other nodes", move |node| {
+            self.spawn("aikv-raft", "runs Raft", move |node| {
                 node.note(node.raft.run(worker));
                 told();
                 Ok(())
             })?;
         }
-        self.spawn("aikv-raft-aside", "keeps the log short", |node| node.raft.run_background())?;
-        self.spawn("aikv-lead", "reads the databases", move |node| node.run_follow(&databases, &*changed))
+        self.spawn("aikv-raft-aside", "truncates the Raft log", |node| node.raft.run_background())?;
+        self.spawn("aikv-lead", "opens the databases", move |node| node.run_follow(&databases, &*changed))
     }
 
     /// Starts a thread. If it fails, the node ends.

@@ -229,8 +229,11 @@ impl Pending {
 
     /// Drops the writes of the oldest proposed entry, which the engine has applied.
     fn applied(&mut self, entry: &Entry) {
-        let proposed = self.proposed.pop_front().expect("entries of a lead are applied as they were proposed");
-        assert!(proposed.index.is_none_or(|index| index == entry.mark.index), "an entry has the index that it names");
+        let proposed = self.proposed.pop_front().expect("a leader applies its entries in proposal order");
+        assert!(
+            proposed.index.is_none_or(|index| index == entry.mark.index),
+            "an entry's index must match the index embedded in it"
+        );
         let last = proposed.last_batch;
         self.bytes -= proposed.bytes;
 
@@ -313,7 +316,7 @@ impl<E: Env> ReplicaStore<E> {
         self.generation.store(generation.0, Ordering::Release);
         let mut pending = self.pending.write();
         pending.phase = Phase::Leading(LeaderTerm(u64::MAX));
-        if pending.show(entries) { Ok(()) } else { Err(self.damaged("an entry that a later version has written")) }
+        if pending.show(entries) { Ok(()) } else { Err(self.damaged("log entry written by a newer version")) }
     }
 
     /// Takes a snapshot of the data as this node has applied it, whichever node leads.
@@ -442,11 +445,11 @@ impl<E: Env> ReplicaStore<E> {
         }
 
         if bytes > BATCH_BYTES_MAX {
-            let what = format!("a write of {bytes} bytes is too large: a cluster takes {BATCH_BYTES_MAX} at once");
+            let what = format!("a write of {bytes} bytes is too large: the limit in a cluster is {BATCH_BYTES_MAX}");
             return Err(Error::invalid_argument(what));
         }
         if pending.bytes + bytes > PENDING_BYTES_MAX {
-            return Err(Error::timed_out("too many writes wait for a majority of the nodes"));
+            return Err(Error::timed_out("too many writes are waiting for a majority of the nodes"));
         }
         if let Some(long) = writes.iter().find(|write| write.key.len() > KEY_BYTES_MAX - GENERATION_BYTES) {
             return Err(Error::invalid_argument(format_args!("a key of {} bytes is too long", long.key.len())));
@@ -460,9 +463,9 @@ impl<E: Env> ReplicaStore<E> {
         }
 
         if let Some(placed) = placed {
-            assert!(self.has_places.load(Ordering::SeqCst), "the store counts its entries");
+            assert!(self.has_places.load(Ordering::SeqCst), "index tracking must be enabled first");
             let index = self.next_index.load(Ordering::SeqCst) + pending.staged.len() as u64 - 1;
-            let staged = pending.staged.back_mut().expect("one was begun");
+            let staged = pending.staged.back_mut().expect("an entry is staged");
             staged.index = Some(index);
             (placed.add)(index, staged.writes, writes);
         }
@@ -475,7 +478,7 @@ impl<E: Env> ReplicaStore<E> {
                 kind => unreachable!("databases do not write {kind:?}"),
             };
             pending.see(write);
-            let staged = pending.staged.back_mut().expect("one was begun");
+            let staged = pending.staged.back_mut().expect("an entry is staged");
             let before = staged.data.len();
             format::put_write(&mut staged.data, write);
             staged.writes += 1;
@@ -484,7 +487,7 @@ impl<E: Env> ReplicaStore<E> {
         }
 
         let batch = pending.batch;
-        pending.staged.back_mut().expect("one was begun").last_batch = batch;
+        pending.staged.back_mut().expect("an entry is staged").last_batch = batch;
         writes.clear();
         Ok(Position(batch))
     }

@@ -15,7 +15,7 @@ pub(super) struct SplicedStore(pub(super) Vec<Arc<dyn Store>>);
 impl SplicedStore {
     /// Returns the result of the first copy that can be read, or else the first error.
     fn of_any<'s, T>(&'s self, read: impl Fn(&'s dyn Store) -> Result<T>) -> Result<T> {
-        let (first, others) = self.0.split_first().expect("there is a copy");
+        let (first, others) = self.0.split_first().expect("there is at least one replica");
         match read(&**first) {
             Err(error) if error.damaged_file().is_some() => {
                 others.iter().find_map(|other| read(&**other).ok()).ok_or(error)

@@ -24,7 +24,8 @@ impl ListedNode {
     /// Reads the address of a server.
     pub fn parse(text: &str) -> Result<ListedNode, Failure> {
         let (address, link_port) = text.split_once('@').map_or((text, None), |(address, port)| (address, Some(port)));
-        let no_address = || failure!("{text} is no address; expected is a list such as db1:6379,db2:6379,db3:6379");
+        let no_address =
+            || failure!("{text} is not a valid address; expected a list such as db1:6379,db2:6379,db3:6379");
         let (host, port) = host_and_port(address).ok_or_else(no_address)?;
         let link_port = match link_port {
             Some(link_port) => link_port.parse().ok(),
@@ -33,7 +34,8 @@ impl ListedNode {
         let Some(link_port) = link_port.filter(|link_port| port != 0 && *link_port != 0 && *link_port != port) else {
             let most = u16::MAX - PORT_OFFSET;
             return Err(failure!(
-                "{text}: nodes reach each other at the port + {PORT_OFFSET}; use one from 1 to {most}, or HOST:PORT@PORT_FOR_NODES"
+                "{text}: the cluster bus uses the port + {PORT_OFFSET}; use a port from 1 to {most}, or \
+                 HOST:PORT@PORT_FOR_NODES"
             ));
         };
         Ok(ListedNode { host, port, link_port })
@@ -43,7 +45,8 @@ impl ListedNode {
     #[cfg(target_os = "linux")]
     pub(crate) fn without_clients(text: &str) -> Result<ListedNode, Failure> {
         let address = host_and_port(text).filter(|(_, port)| *port != 0);
-        let (host, port) = address.ok_or_else(|| failure!("{text:?} is no address, such as db1:7000 or [::1]:7000"))?;
+        let (host, port) = address
+            .ok_or_else(|| failure!("{text:?} is not a valid address; expected one such as db1:7000 or [::1]:7000"))?;
         Ok(ListedNode { host, port, link_port: port })
     }
 
@@ -122,13 +125,13 @@ pub(super) fn parse_list(
     for entry in text.split([',', ' ']).filter(|entry| !entry.is_empty()) {
         let node = parse(entry)?;
         if nodes.iter().any(|other| (&other.host, other.port) == (&node.host, node.port)) {
-            return Err(failure!("{entry} is there twice"));
+            return Err(failure!("{entry} is listed twice"));
         }
         nodes.push(node);
     }
     match nodes.len() {
         0 | 1 | 3..=7 => Ok(nodes),
-        count => Err(failure!("{count} nodes; a cluster has 1, or 3 to 7, of which a majority has to run")),
+        count => Err(failure!("{count} nodes are listed, but a cluster needs 1, or 3 to 7")),
     }
 }
 

@@ -47,11 +47,11 @@ const OTHERS_TIME: Duration = Duration::from_secs(1);
 const FIRST_CONTACT_MS: u64 = 3000;
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(20);
-const NOT_UNDERSTOOD: &str = "a request that is not understood";
+const NOT_UNDERSTOOD: &str = "unrecognized request";
 /// The refusal of a change that is based on an older state.
 pub const CONFLICT: &str = "another node has made a change meanwhile";
 /// The rejection message for a request that some node does not support yet.
-pub const NOT_UPGRADED: &str = "all nodes have to run a version that knows this: see CLUSTER INFO";
+pub const NOT_UPGRADED: &str = "all nodes must be upgraded to a version that supports this: see CLUSTER INFO";
 
 /// Why the metadata was not changed.
 pub enum Unchanged {
@@ -158,11 +158,12 @@ impl<P: Platform> Membership<P> {
         let needing: Vec<usize> = kept.filter(|group| !works(*group)).collect();
         let groups = match needing.iter().filter(|group| **group != metadata.meta_group()).count() {
             _ if needing.is_empty() => return Ok(()),
-            0 => "the list of nodes has".to_owned(),
-            count => format!("{count} groups of slots have"),
+            0 => "the metadata group has".to_owned(),
+            count => format!("{count} slot groups have"),
         };
         Err(Unchanged::Waits(format!(
-            "{groups} no majority without {}: start it or another of their nodes again; {} saves the data of the survivors",
+            "{groups} no majority without {}: restart it or another member; {} can rescue the data on the \
+             surviving nodes",
             metadata.nodes[&node].address,
             self.links.members().program.names().rescue
         )))

@@ -14,17 +14,19 @@ pub const TOO_OLD: Template = Template(
 
 /// The data directory is stale. Arguments: the directory and the name of its setting.
 pub const PUT_BACK: Template = Template(
-    "{} was put back from an older copy: others have met a later state of this node, and it has forgotten what it acknowledged since. \
-     Start it with an empty {}: it gets all data from the others",
+    "{} is stale: it was restored from an older copy and is missing writes that this node \
+     acknowledged. Start the node with an empty {} to resync from the others",
 );
 
 /// The node's directory was replaced. Argument: the name of the directory setting.
 pub const ANOTHER_DIRECTORY: Template = Template(
-    "another directory was here before, so that this one has to join the cluster as a new node: start it with an empty {}",
+    "this node previously used a different directory, so it must join the cluster as a new node: start \
+     it with an empty {}",
 );
 
 /// The node bootstrapped a second cluster. Arguments: the other cluster's address, the names of the directory and seed
 /// settings, and the address again.
 pub const SECOND_CLUSTER: Template = Template(
-    "this node has founded a second cluster: its address belongs to the cluster of {}. Start it with an empty {} and {} {}",
+    "this node has bootstrapped a second cluster: its address belongs to the cluster of {}. Start it \
+     with an empty {} and {} {}",
 );

@@ -182,7 +182,7 @@ impl<P: Platform> Membership<P> {
         let mut lack = self.lacking_copies(watch.was_complete);
         let is_behind = lack.is_none() && !watch.is_close;
         if is_behind {
-            lack = Some(format!("it is {behind} entries behind, or reaches no leader"));
+            lack = Some(format!("it is {behind} entries behind, or cannot reach a leader"));
         }
         watch.was_complete |= lack.is_none();
         self.has_caught_up.store(lack.is_none(), Ordering::Relaxed);
@@ -195,11 +195,17 @@ impl<P: Platform> Membership<P> {
         let findings = [
             (HealthState::Stalled, stall),
             (HealthState::Damaged, self.damage()),
-            (HealthState::Full, raft.is_full().then(|| "the disk has no space for more entries: free some".to_owned())),
+            (
+                HealthState::Full,
+                raft.is_full().then(|| "the disk has no space for more log entries: free some space".to_owned()),
+            ),
             (HealthState::CatchingUp, lack),
             (
                 HealthState::Slow,
-                watch.syncs.is_slow.then(|| format!("a sync takes {} ms, so faster nodes lead", mean.as_millis())),
+                watch
+                    .syncs
+                    .is_slow
+                    .then(|| format!("a sync takes {} ms, so leadership moves to faster nodes", mean.as_millis())),
             ),
         ];
 
@@ -260,7 +266,7 @@ impl<P: Platform> Membership<P> {
         };
         let lacking = (0..self.node.groups()).filter(lacks).count();
         if lacking > 0 {
-            return Some(format!("it lacks its copy of {lacking} groups"));
+            return Some(format!("it is missing its replicas of {lacking} groups"));
         }
 
         // The planner assigns groups to a new node a few at a time, and an unresponsive node may block it indefinitely.
@@ -270,7 +276,7 @@ impl<P: Platform> Membership<P> {
                 let may_get_more = metadata.copies_to_come() > 0 || metadata.staying().all(|node| self.answers(node));
                 has_joined && self.is_changing(&metadata) && may_get_more
             });
-        awaits_plan.then(|| "the cluster still gives it copies".to_owned())
+        awaits_plan.then(|| "the cluster is still assigning replicas to it".to_owned())
     }
 }
 

@@ -66,7 +66,7 @@ pub fn founder<P: Platform>(dir: &NodeDir<P>) -> Result<Option<NodeList>, Failur
 pub fn found<P: Platform>(dir: &NodeDir<P>, own: &ListedNode) -> Result<(), Failure> {
     dir.create()?;
     dir.write(NodeFile::Founder, format!("{own}\n"))?;
-    tracing::info!("this server creates a cluster, as {own}");
+    tracing::info!(address = %own, "bootstrapping a new cluster");
     Ok(())
 }
 
@@ -179,8 +179,9 @@ impl<'g, P: Platform> Applicant<'g, P> {
         let own = self.settings.own_address(self.local_ip(&seed).await?)?;
         self.check_reach(&own, &seed)?;
         let admission = self.join(&own, std::slice::from_ref(&seed)).await?;
-        admission
-            .ok_or_else(|| failure!("{seed} has recovered, and waits for the nodes on its list: join once it serves"))
+        admission.ok_or_else(|| {
+            failure!("{seed} has recovered and is waiting for the nodes on its list: join once it is serving")
+        })
     }
 
     /// Checks that a node at `other` can reach this process at `own`, and is let in.
@@ -272,17 +273,15 @@ impl<'g, P: Platform> Applicant<'g, P> {
                     Ok(None) => return Ok(None),
                     Ok(Some(Outcome::Done(text))) => {
                         let admission = std::str::from_utf8(&text).ok().and_then(Admission::parse);
-                        return admission
-                            .map(Some)
-                            .ok_or_else(|| failure!("{address} has answered in a way that is not understood"));
+                        return admission.map(Some).ok_or_else(|| failure!("{address} sent an unrecognized reply"));
                     }
                     Ok(Some(Outcome::Refused(why))) => return Err(why.into()),
-                    Ok(Some(Outcome::Elsewhere(_))) => format!("{address} waits for a majority of its cluster"),
+                    Ok(Some(Outcome::Elsewhere(_))) => format!("{address} is waiting for a majority of its cluster"),
                     Err(error) => format!("{address}: {}", reason(&error).unwrap_or(error.to_string())),
                 };
 
                 if last != reported {
-                    tracing::info!("this process wants to join a cluster: {last}");
+                    tracing::info!(reason = %last, "waiting to join a cluster");
                     reported.clone_from(&last);
                 }
             }
@@ -300,7 +299,7 @@ pub(super) fn unless_stopped<P: Platform, T>(
     let done = async {
         tokio::select! {
             biased;
-            () = stopping.wait() => Err("told to stop".into()),
+            () = stopping.wait() => Err("interrupted by shutdown".into()),
             done = work => done,
         }
     };

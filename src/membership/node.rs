@@ -448,7 +448,7 @@ impl<P: Platform> Membership<P> {
     /// Returns why the node had to stop, if it had to. A node that was removed while it ran has not failed.
     pub fn failure(&self) -> Option<Failure> {
         if self.is_replaced() {
-            return Some("this node has to open its directory anew: start it again, and it joins the others".into());
+            return Some("this node must reopen its directory: restart it, and it will rejoin the cluster".into());
         }
         if let Some(why) = self.rivals.verdict.get() {
             return Some(why.as_str().into());
@@ -470,7 +470,7 @@ impl<P: Platform> Membership<P> {
         {
             return Some(recovery::several_have_recovered(&self.dir, &self.links.members().program.names()));
         }
-        Some(failure!("this node ends, the others go on without it: {error}"))
+        Some(failure!("this node is stopping, and the others continue without it: {error}"))
     }
 
     /// Stops the node and closes its data.

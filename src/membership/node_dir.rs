@@ -138,10 +138,7 @@ impl<P: Platform> NodeDir<P> {
         let path = self.path(file);
         let bytes = self.read_bytes(file).map_err(|error| failure!("cannot read {}: {error}", path.display()))?;
         let damaged = || {
-            failure!(
-                "{} is damaged: start this node with an empty directory, and it gets all data from the others",
-                path.display()
-            )
+            failure!("{} is damaged: start this node with an empty directory to resync from the others", path.display())
         };
         bytes.map(|bytes| checked_text(&bytes).and_then(parse).ok_or_else(damaged)).transpose()
     }

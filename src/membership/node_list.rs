@@ -156,7 +156,7 @@ impl NodeList {
     }
 
     /// Returns the number of nodes.
-    #[expect(clippy::len_without_is_empty, reason = "a list has this node at least")]
+    #[expect(clippy::len_without_is_empty, reason = "the list always contains this node")]
     pub fn len(&self) -> usize {
         self.nodes.len()
     }
@@ -285,7 +285,7 @@ impl Admission {
         dir.create()?;
         dir.write(NodeFile::Member, self.text())?;
         P::current().reached("server.joined");
-        tracing::info!("this process joins a cluster as node {}", self.own);
+        tracing::info!(node = %self.own, "joining a cluster");
         Ok(())
     }
 }

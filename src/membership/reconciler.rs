@@ -464,7 +464,7 @@ impl<P: Platform> Membership<P> {
         let Some(service) = self.service() else { return false };
         let inherited = recovery::inherit(&mut metadata, store);
         if let Err(why) = inherited.and_then(|()| service.first_settings(&mut metadata, store)) {
-            tracing::warn!("the cluster cannot begin yet: {why}");
+            tracing::warn!(reason = %why, "cannot bootstrap the cluster yet");
             return false;
         }
 

@@ -110,8 +110,9 @@ pub fn tidy_up<P: Platform>(dir: &NodeDir<P>, is_ordered: bool) -> Result<(), Fa
 /// Explains how to undo the recoveries of several nodes, each of which has made a cluster of its own.
 pub(super) fn several_have_recovered<P: Platform>(dir: &NodeDir<P>, names: &SettingNames) -> Failure {
     failure!(
-        "several nodes have recovered, and their data may differ. Stop all nodes. At each of those, replace {dir} by the newest {}, which \
-         has its former data. Then start them without {}. If they are no majority, recover at one, with {} for the others",
+        "several nodes have recovered, and their data may differ. Stop all nodes. On each recovered node, \
+         replace {dir} with the newest {}, which holds its previous data. Then start them without {}. If \
+         they do not form a majority, recover on one node only, with {} for the others",
         beside(dir, ".former"),
         names.recover,
         names.recover_with
@@ -149,7 +150,7 @@ pub(super) fn inherit(first: &mut ClusterMetadata, store: &dyn Store) -> Result<
     }
 
     let former = format::decode(entries.iter().map(|(key, value)| (&key[..], &value[..])));
-    let former = former.ok_or("a later version has recovered this cluster: start a newer one")?;
+    let former = former.ok_or("this cluster was recovered by a newer version: upgrade this node")?;
     for (name, value) in &former.settings {
         first.set(name, Some(value));
     }
@@ -169,9 +170,7 @@ impl<P: Platform> Recovery<'_, P> {
     pub fn run(self) -> Result<(), Failure> {
         let setting = self.applicant.settings.program().names().recover;
         if is_recovered(self.dir) {
-            tracing::warn!(
-                "{setting} has no effect, since this node has recovered already: start it once without that"
-            );
+            tracing::warn!(%setting, "the setting has no effect because this node has already recovered: start it once without the setting");
             return Ok(());
         }
         self.recover().map_err(|why| why.about(setting))
@@ -181,7 +180,7 @@ impl<P: Platform> Recovery<'_, P> {
         let env = P::current();
         let dir = self.dir;
         if !dir.has(NodeFile::Engine) {
-            return Err(failure!("{dir} has no data of a node: only the survivor gets this setting"));
+            return Err(failure!("{dir} contains no node data: use this setting only on the surviving node"));
         }
 
         if self.options.cold.is_some() {
@@ -193,7 +192,7 @@ impl<P: Platform> Recovery<'_, P> {
         bring_back(dir, &SetAside::of(env.clone(), &dir.0, &self.options), &self.options, Losses::Accepted)?;
         let mut nodes = vec![Stopped::open(&env, &dir.0, self.options.clone())?];
         for other in &self.others {
-            let found = find_node(&env, other).ok_or_else(|| failure!("{} has no data of a node", other.display()))?;
+            let found = find_node(&env, other).ok_or_else(|| failure!("{} contains no node data", other.display()))?;
             nodes.push(Stopped::open(&env, &found, self.options.clone())?);
         }
 
@@ -225,19 +224,17 @@ impl<P: Platform> Recovery<'_, P> {
         rename(dir, &kept)?;
         rename(&new, dir)?;
         env.reached("server.recovered");
-        tracing::warn!(
-            "this node founds its cluster anew, with the groups up to these entries: {}. Later writes are lost, even if they were \
-             acknowledged, and writes without a reply may be there. Start all other nodes with empty directories. {kept} has the former \
-             data: delete it once the cluster serves",
-            last_entries.join(" ")
-        );
+        tracing::warn!(last_entries = %last_entries.join(" "), previous_data = %kept, "recovering the cluster from this node. Writes after each group's last entry are lost, even if \
+            they were acknowledged, and unacknowledged writes may be present. Start all other nodes with empty \
+            directories, and delete the previous data once the cluster is serving");
         Ok(())
     }
 
     fn lacks(&self, what: &str) -> Failure {
         let names = self.applicant.settings.program().names();
         failure!(
-            "this node lacks {what}: add the directories of other stopped nodes with {}. If none is left, {} saves the rest",
+            "this node lacks {what}: add the directories of other stopped nodes with {}. If there are none, {} \
+             can rescue the remaining data",
             names.recover_with,
             names.rescue
         )
@@ -287,13 +284,12 @@ impl<P: Platform> Recovery<'_, P> {
         let voters = former.present().filter(|(node, _)| votes(*node)).count();
         if running_voters > 0 && running_voters + 1 > voters / 2 {
             return Err(failure!(
-                "with {running}, this node has a majority: start it without this setting. To recover all the same, stop the others first"
+                "with {running}, this node has a majority: start it without this setting. To recover anyway, stop \
+                 the others first"
             ));
         }
 
-        tracing::warn!(
-            "the former cluster still runs at {running}: it has no part in the new one, and stops when they meet"
-        );
+        tracing::warn!(nodes = %running, "the previous cluster is still running; its nodes will stop when they contact the new one");
         Ok(())
     }
 
@@ -343,7 +339,7 @@ impl<P: Platform> Recovery<'_, P> {
             return error.into();
         }
         let setting = self.applicant.settings.program().names().recover_with;
-        failure!("{error}. Before that, try {setting} with the directory of another node: it fills the damaged parts")
+        failure!("{error}. First try {setting} with another node's directory, which can supply the corrupt ranges")
     }
 }
 

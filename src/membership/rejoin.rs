@@ -73,7 +73,7 @@ fn is_damaged<P: Platform>(dir: &NodeDir<P>, file: NodeFile, stopping: &Latch) -
     let path = dir.path(file);
     let check = || match dir.read_bytes(file) {
         Ok(Some(bytes)) if !checked_text(&bytes).is_some_and(is_valid) => {
-            Err(Error::corruption(&path, 0, "its check fails"))
+            Err(Error::corruption(&path, 0, "checksum mismatch or invalid content"))
         }
         Ok(_) => Ok(()),
         Err(error) => Err(Error::read(&path, error)),
@@ -103,11 +103,11 @@ pub(super) fn replace<P: Platform>(
 ) -> Result<Admission, Failure> {
     let why = finding.trim_start_matches(FOR_GOOD);
     let lock = P::current().disk().lock_dir(&dir.0).map_err(|error| failure!("cannot lock {dir}: {error}"))?;
-    tracing::error!("{why}; to repair that, this node joins its cluster anew");
+    tracing::error!(reason = %why, "rejoining the cluster as a new node to repair the data directory");
     let apply = async {
         let contacts = contacts(dir, &**settings)?;
-        let met = applicant.find_cluster(&contacts).await.or(contacts.first()).ok_or("it knows no other node")?;
-        applicant.apply(Some(met.clone())).await?.ok_or_else(|| "it finds no cluster".into())
+        let met = applicant.find_cluster(&contacts).await.or(contacts.first()).ok_or("no other node is known")?;
+        applicant.apply(Some(met.clone())).await?.ok_or_else(|| "no cluster was found".into())
     };
     let admission = unless_stopped::<P, _>(stopping, apply).map_err(|refusal| {
         if why == finding {
@@ -116,8 +116,9 @@ pub(super) fn replace<P: Platform>(
         }
         let rescue = settings.program().names().rescue;
         failure!(
-            "{why}, and this node cannot join anew: {refusal}. Start it again while a majority of healthy nodes runs. If there is none, \
-             restore a backup; {rescue} saves the data of a healthy node"
+            "{why}, and this node cannot rejoin: {refusal}. Restart it while a majority of healthy nodes is \
+             running. If there is no such majority, restore a backup; {rescue} can rescue the data on a healthy \
+             node"
         )
     })?;
 
@@ -142,7 +143,7 @@ impl<P: Platform> Membership<P> {
 
         let mut is_replaced = self.is_replaced.lock();
         if !*is_replaced {
-            let finding = "the cluster does not take this node back with its directory";
+            let finding = "the cluster will not readmit this node with its current directory";
             *is_replaced = run_blocking::<P, _>(|| self.dir.write(NodeFile::Lost, finding)).is_ok();
         }
         if *is_replaced {
@@ -160,7 +161,7 @@ impl<P: Platform> Membership<P> {
                 let written = run_blocking::<P, _>(|| self.dir.write(NodeFile::Lost, format!("{FOR_GOOD}{error}")));
                 *is_replaced = written.is_ok();
             } else {
-                tracing::error!("{error}; this node reads its log again");
+                tracing::error!(%error, "reopening the node to reread its Raft log");
                 *is_replaced = true;
             }
         }

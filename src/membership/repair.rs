@@ -116,7 +116,7 @@ impl<P: Platform> Repairs<P> {
 
         if lossy_marker::is_lossy(&env, &dir.0) {
             if has_copies {
-                move_engine(&set_aside, "`aidb repair` has dropped entries:")?;
+                move_engine(&set_aside, "`aidb repair` has dropped entries")?;
             } else {
                 lossy_marker::unmark(&env, &dir.0)?;
             }
@@ -130,7 +130,7 @@ impl<P: Platform> Repairs<P> {
             && error.damaged_file().is_some()
             && !rejoin::is_of_log(dir, error)
         {
-            move_engine(&set_aside, format_args!("{error}; to repair that,"))?;
+            move_engine(&set_aside, &error)?;
             env.reached("server.engine_set_aside");
             opened = open_with_retries();
         }
@@ -158,7 +158,7 @@ impl<P: Platform> Repairs<P> {
 /// Quarantines the engine's files and logs this along with the `cause`.
 fn move_engine<P: Platform>(set_aside: &SetAside<P>, cause: impl std::fmt::Display) -> Result<()> {
     let place = set_aside.path();
-    tracing::error!("{cause} this node moves its tables to {} and gets the data anew", place.display());
+    tracing::error!(%cause, path = %place.display(), "quarantining the tables; the repair will resync from other nodes");
     set_aside.move_engine()?;
     Ok(())
 }
@@ -181,10 +181,12 @@ pub(super) fn bring_back<P: Platform>(
 
     let place = set_aside.path();
     match take_back(&P::current(), &dir.0, set_aside, options, losses) {
-        Ok(true) => tracing::warn!("the tables in {} can be read: this node has taken them back", place.display()),
+        Ok(true) => {
+            tracing::warn!(path = %place.display(), "restored the quarantined tables, which are readable again")
+        }
         Ok(false) => {}
         Err(error) => {
-            tracing::warn!("the tables in {} stay there: {error}", place.display());
+            tracing::warn!(path = %place.display(), %error, "failed to restore the quarantined tables");
             // A partially restored engine must not be mistaken for a complete one.
             set_aside.finish_return()?;
             return Ok(error.damaged_file().is_some());
@@ -231,7 +233,7 @@ impl<P: Platform> Membership<P> {
         let what = match self.node.engine().damage().first() {
             Some(error) => error.to_string(),
             None if state.set_aside_bytes.is_some() => {
-                format!("damaged files wait in {}", self.repairs.set_aside.path().display())
+                format!("damaged files are quarantined in {}", self.repairs.set_aside.path().display())
             }
             None if state.is_under_way => "damaged data is being replaced".to_owned(),
             None => return None,
@@ -259,20 +261,20 @@ impl<P: Platform> Membership<P> {
         let has_set_aside = state.set_aside_bytes.is_some();
 
         if state.groups_left == Some(0) && !has_set_aside {
-            "the copy is complete, and the damaged files go once no backup or view reads them"
+            "the resync is complete, and the damaged files will be deleted once no backup or view is reading them"
         } else if self.node.raft().is_splicing() {
-            "the repair joins the readable parts of several damaged copies"
+            "the repair is combining the readable parts of several damaged replicas"
         } else if lacks_source() && has_set_aside && self.repairs.has_engine_set_aside {
             "no healthy node with current data is connected for a repair: start one. If none is left, restore a backup, or run \
              `aidb repair` on the newest directory in damaged/ of each node. If that loses entries, recover the cluster"
         } else if lacks_source() {
             "no healthy node with current data is connected for a repair: start one, upgrade all nodes, or restore a backup"
         } else if state.lacks_space {
-            "the repair lacks space for a copy: free some"
+            "the repair lacks space for a resync: free some disk space"
         } else if state.is_pausing {
-            "the repair pauses, since this disk has damaged data again: replace it"
+            "the repair is paused because this disk has corrupted data again: replace it"
         } else {
-            "the repair copies the data of other nodes"
+            "the repair is copying data from other nodes"
         }
     }
 
@@ -285,7 +287,7 @@ impl<P: Platform> Membership<P> {
             if let Err(error) = run_blocking::<P, _>(|| self.repair_step(&mut survey, &mut episode))
                 && *error.kind() != ErrorKind::Closed
             {
-                self.links.warn(format!("the repair tries again: {error}"));
+                self.links.warn(format!("retrying the repair: {error}"));
             }
             sleep::<P>(STEP).await;
         }
@@ -328,8 +330,9 @@ impl<P: Platform> Membership<P> {
         let order = self.confirm_before_discard(episode, order);
         survey.give_order(&self.node, order);
         if order == RepairOrder::Discard {
-            self.links
-                .warn("the disk has no space for both, so the damaged data is deleted before its copy".to_owned());
+            self.links.warn(
+                "deleting the damaged data before the resync, because the disk has no space for both copies".to_owned(),
+            );
             self.remove_set_aside()?;
         }
 
@@ -390,7 +393,7 @@ impl<P: Platform> Membership<P> {
         episode.reopen_pause = (episode.reopen_pause * 2).min(REOPEN_PAUSE_MAX);
 
         if self.node.could_take_back(&self.repairs.set_aside, options) {
-            tracing::warn!("the tables in {} can be read again", self.repairs.set_aside.path().display());
+            tracing::warn!(path = %self.repairs.set_aside.path().display(), "the quarantined tables are readable again");
             *self.is_replaced.lock() = true;
             self.stopping.set();
         }

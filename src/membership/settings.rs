@@ -47,9 +47,11 @@ impl Program {
     pub(crate) fn stranger(self, version: u32) -> Option<&'static str> {
         match self {
             Program::Server if version == Program::Library.protocol() => {
-                Some("it is a program with the library, and no aikv")
+                Some("the peer is an application that embeds the library, not an aikv server")
             }
-            Program::Library if version != self.protocol() => Some("it is an aikv, and no program with the library"),
+            Program::Library if version != self.protocol() => {
+                Some("the peer is an aikv server, not an application that embeds the library")
+            }
             _ => None,
         }
     }
@@ -74,7 +76,7 @@ impl Program {
                 list: "cluster-nodes",
                 seed: "cluster-join",
                 secret: "--cluster-secret-file",
-                alike: "list of --cluster-nodes, or other --cluster-groups",
+                alike: "--cluster-nodes or --cluster-groups",
                 rescue: "`aidb export`",
                 recover: "cluster-recover",
                 recover_with: "--cluster-recover-with",

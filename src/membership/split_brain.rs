@@ -65,7 +65,8 @@ fn explain<P: Platform>(program: Program, dir: &NodeDir<P>, rival: Rival, addres
     };
 
     failure!(
-        "{finding}; {} saves the writes that only it has. To keep this cluster instead, stop all nodes of the other one, and remove {}",
+        "{finding}; {} can rescue the writes that only this node has. To keep this cluster instead, stop \
+         all nodes of the other one and remove {}",
         names.rescue,
         dir.path(NodeFile::Rival).display()
     )

@@ -68,7 +68,7 @@ pub(super) fn entry_to_proto(entry: Entry) -> proto::Entry {
 
 pub(super) fn entry_from_proto(entry: proto::Entry) -> Entry {
     let is_typed = entry.entry_type == EntryType::EntryConfChangeV2;
-    assert_eq!(is_typed, is_change(&entry.data), "the crate makes no changes of its own");
+    assert_eq!(is_typed, is_change(&entry.data), "raft-rs never proposes membership changes itself");
     Entry { mark: EntryId { index: entry.index, term: entry.term }, data: entry.data }
 }
 
@@ -107,7 +107,7 @@ pub(super) fn message_to_proto(message: Message) -> proto::Message {
 
 pub(super) fn message_from_proto(mut message: proto::Message) -> Message {
     let Some((kind, _)) = KINDS.iter().find(|(_, known)| *known == message.msg_type) else {
-        unreachable!("{:?} is sent to nobody", message.msg_type);
+        unreachable!("{:?} is never sent to a peer", message.msg_type);
     };
 
     // An offer carries only the last entry of its snapshot.

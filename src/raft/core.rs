@@ -138,7 +138,7 @@ impl<E: Env> RaftCore<E> {
         let base = log.entries().base().index;
         let last = log.entries().last().index;
         if applied > last {
-            let what = format!("the data has everything up to entry {applied}, the log ends with entry {last}");
+            let what = format!("the data is applied up to entry {applied}, but the log ends with entry {last}");
             return Err(log.lost_entries(format_args!("log and data do not belong together: {what}")));
         }
 
@@ -279,8 +279,8 @@ impl<E: Env> RaftCore<E> {
         let was_given_data = self.node.raft.term == BASE.term && base > BASE.index;
         if was_given_data && recovering.past().is_some() {
             return Err(Error::invalid_argument(
-                "the other nodes have a cluster already, which does not take the data that this node was given: start it with an empty \
-                 directory and without --cluster-load or Cluster::founded_on, and it gets theirs",
+                "the other nodes have formed a cluster already, so this node's seed data cannot be used: start it \
+                 with an empty directory and without --cluster-load or Cluster::founded_on to sync from them",
             ));
         }
         Ok(())
@@ -474,9 +474,11 @@ impl<E: Env> RaftCore<E> {
         }
 
         let leader = heartbeat.sender().node();
-        let what = format!("node {leader} knows that this one had entry {commit}, and its log ends with entry {last}");
+        let what =
+            format!("node {leader} knows that this node had entry {commit}, but the local log ends with entry {last}");
         let log = self.log();
-        Err(log.lost_entries(format_args!("data was lost here: {what}; its directory is an older copy, or damaged")))
+        Err(log
+            .lost_entries(format_args!("this node has lost data: {what}; its directory is an older copy, or damaged")))
     }
 
     /// Skips this replica's next turn in a succession, if the sender of `pre_vote` may win.
@@ -703,7 +705,7 @@ impl<E: Env> RaftCore<E> {
     /// The node does not [lead](Self::lead).
     pub(super) fn propose(&mut self, data: Vec<u8>) -> u64 {
         assert!(self.lead().is_some(), "only a leader proposes");
-        self.node.propose(Vec::new(), data).expect("a leader that hands its lead to nobody takes proposals");
+        self.node.propose(Vec::new(), data).expect("a leader accepts proposals unless it is transferring leadership");
         self.last()
     }
 
@@ -713,7 +715,7 @@ impl<E: Env> RaftCore<E> {
     /// # Panics
     /// The node does not [lead](Self::lead).
     pub(super) fn read_index(&mut self) -> u64 {
-        assert!(self.lead().is_some(), "only a leader has something to prove");
+        assert!(self.lead().is_some(), "only a leader requests a read index");
 
         self.last_read_context += 1;
         let mut context = Vec::new();

@@ -159,7 +159,11 @@ impl EntryIndex {
     /// Appends an entry whose data begins at `start` in the payload of a frame.
     pub(super) fn push(&mut self, entry: &Entry, frame: Lsn, start: usize) {
         let last = self.last();
-        assert!(entry.mark.index == last.index + 1 && entry.mark.term >= last.term, "{:?} behind {last:?}", entry.mark);
+        assert!(
+            entry.mark.index == last.index + 1 && entry.mark.term >= last.term,
+            "{:?} cannot follow {last:?}",
+            entry.mark
+        );
 
         let start = u32::try_from(start).expect("a frame below 4 GiB");
         let bytes = u32::try_from(entry.data.len()).expect("a frame below 4 GiB");
@@ -171,7 +175,7 @@ impl EntryIndex {
         self.recent_bytes += entry.data.len();
         self.recent.push_back(entry.data.clone());
         self.trim_recent();
-        debug_assert!(self.recent.len() <= self.locations.len(), "memory has only entries of the log");
+        debug_assert!(self.recent.len() <= self.locations.len(), "every cached entry must be in the log");
     }
 
     fn trim_recent(&mut self) {

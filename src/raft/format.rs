@@ -141,11 +141,11 @@ pub fn put_entries(out: &mut Vec<u8>, group: GroupId, term_before: u64, entries:
     put_head(out, group, ENTRIES);
     put_u64(out, term_before);
     put_u64(out, first);
-    put_u32(out, u32::try_from(entries.len()).expect("entries of one round"));
+    put_u32(out, u32::try_from(entries.len()).expect("one round has few entries"));
 
     let mut offsets = Vec::with_capacity(entries.len());
     for (index, entry) in (first..).zip(entries) {
-        assert_eq!(entry.mark.index, index, "entries follow each other");
+        assert_eq!(entry.mark.index, index, "entries must be consecutive");
         offsets.push(put_entry(out, entry.mark.term, &entry.data));
     }
     offsets
@@ -185,7 +185,7 @@ pub fn decode(payload: &[u8]) -> Result<Vec<(GroupId, Record)>, &'static str> {
     let mut from = Decoder::new(payload);
     let mut records = Vec::new();
     while !from.is_empty() {
-        records.push(take_record(&mut from).ok_or("unknown record of a group")?);
+        records.push(take_record(&mut from).ok_or("unknown group record")?);
     }
     Ok(records)
 }

@@ -276,7 +276,7 @@ impl<E: Env> GroupDriver<E> {
         if let Some(offer) = self.core.bootstrap_offer() {
             let empty = (self.group.machine.new_life(), self.core.members().clone());
             let is_installed = self.core.install_snapshot(offer, empty);
-            assert!(is_installed, "nobody was elected before all nodes have met");
+            assert!(is_installed, "no leader is elected before all nodes have connected");
         }
 
         let Some((offer, generation)) = self.group.snapshots.completed() else { return Ok(()) };
@@ -441,7 +441,7 @@ impl<E: Env> GroupDriver<E> {
 
             let transfer = self.transfer.take();
             let is_transferred = transfer.is_some_and(|transfer| transfer.is_handed_over);
-            tracing::debug!(group = group.id.0, term = lost.0, is_transferred, "the leadership has ended");
+            tracing::debug!(group = group.id.0, term = lost.0, is_transferred, "lost leadership");
             group.is_transferring.store(false, Ordering::Release);
             self.confirms.fail_queued();
         }
@@ -477,7 +477,7 @@ impl<E: Env> GroupDriver<E> {
 
         let mut has_proposed = false;
         while let Some(data) = self.group.machine.staged(lead) {
-            assert!(!data.is_empty(), "entries without data are Raft's own");
+            assert!(!data.is_empty(), "empty entries are reserved for Raft");
             if !reserve(data.len())? {
                 self.core.resign();
                 self.publish_state();
@@ -552,7 +552,7 @@ impl<E: Env> GroupDriver<E> {
 
     /// Switches the state machine to the snapshot at `base`. The durable log names its `generation` by now (D6).
     fn switch_to_snapshot(&mut self, generation: Generation, base: EntryId) -> Result<()> {
-        assert_eq!(self.core.log().generation(), generation, "the log names the data before it is used (D6)");
+        assert_eq!(self.core.log().generation(), generation, "the log must record a generation before it is used (D6)");
 
         // The snapshot contains these entries.
         self.committed.clear();
@@ -600,7 +600,7 @@ impl<E: Env> GroupDriver<E> {
         let change = self.core.changed_by(last_entry)?;
         debug_assert!(
             self.lead.is_none_or(|lead| last.term <= lead.0),
-            "a leadership ends before entries of a later one"
+            "a leader must step down before applying entries from a later term"
         );
 
         let applied = match &change {
@@ -680,6 +680,6 @@ fn no_room(shortage: Option<&Error>, others: &[ReplicaId]) -> Error {
     }
 
     let others: Vec<String> = others.iter().map(|other| format!("node {}", other.node())).collect();
-    let what = format!("the disk is full at {}: no majority takes writes", others.join(" and "));
+    let what = format!("the disk is full at {}: no majority can accept writes", others.join(" and "));
     Error::wrap(ErrorKind::NoSpace, std::io::Error::new(std::io::ErrorKind::StorageFull, what))
 }

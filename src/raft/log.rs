@@ -487,7 +487,7 @@ impl<E: Env> GroupLog<E> {
     /// Returns the log of an empty `replica` that takes the place of this one, and adds its tombstone to `frame`. The
     /// frame must be durable before any other one of the group, and before the data of this log is dropped (D7).
     pub(super) fn successor(&self, frame: &mut Vec<u8>, replica: ReplicaId, generation: Generation) -> GroupLog<E> {
-        assert!(generation > self.state.life && self.staged.is_none(), "{generation:?} behind {:?}", self.state);
+        assert!(generation > self.state.life && self.staged.is_none(), "{generation:?} cannot follow {:?}", self.state);
 
         let state = State::tombstone(replica, generation);
         format::put_state(frame, self.group, &state);
@@ -614,7 +614,11 @@ impl<E: Env> GroupLog<E> {
         (generation, base): (Generation, EntryId),
         entries: Vec<Entry>,
     ) {
-        assert!(generation > self.state.life && hard.commit >= base.index, "{generation:?} behind {:?}", self.state);
+        assert!(
+            generation > self.state.life && hard.commit >= base.index,
+            "{generation:?} cannot follow {:?}",
+            self.state
+        );
         self.put(frame, Some(State { hard, life: generation, base, ..self.state }), entries);
     }
 
@@ -628,7 +632,7 @@ impl<E: Env> GroupLog<E> {
     }
 
     fn put(&mut self, frame: &mut Vec<u8>, mut state: Option<State>, entries: Vec<Entry>) {
-        assert!(self.staged.is_none(), "a frame is written before the next one");
+        assert!(self.staged.is_none(), "the previous frame must be written first");
 
         if let Some(state) = &mut state {
             assert!(state.hard.term >= self.state.hard.term, "terms only grow");
@@ -729,7 +733,11 @@ impl<E: Env> GroupLog<E> {
     /// Returns the number of the segment with an entry.
     fn segment_of(&self, location: EntryLocation) -> u64 {
         let segments = self.log.segments();
-        segments.iter().rfind(|segment| segment.base_lsn <= location.frame).expect("what is needed is there").number
+        segments
+            .iter()
+            .rfind(|segment| segment.base_lsn <= location.frame)
+            .expect("segments that are still needed exist")
+            .number
     }
 
     /// Reads data from disk. Checksum and encryption cover a whole frame, which often has several entries.

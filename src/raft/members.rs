@@ -210,7 +210,7 @@ impl TargetMembership {
 
     /// Returns the change from `members` to the target. All target replicas must be members.
     pub(super) fn change(&self, members: &Members) -> MemberChange {
-        assert_eq!(self.missing(members), None, "a new member learns before it votes (D14)");
+        assert_eq!(self.missing(members), None, "a new member must be a learner before it becomes a voter (D14)");
 
         let is_unwanted = |replica: &ReplicaId| self.all().all(|wanted| wanted != *replica);
         let voters = self.voters.iter().map(|replica| (*replica, NewRole::Votes));
@@ -259,7 +259,7 @@ impl MemberChange {
     /// Returns the data of its entry.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = CHANGE.to_vec();
-        out.push(u8::try_from(self.0.len()).expect("a few members"));
+        out.push(u8::try_from(self.0.len()).expect("the member count is small"));
         for (replica, role) in &self.0 {
             out.push(*role as u8);
             put_u64(&mut out, replica.0);

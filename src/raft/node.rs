@@ -275,7 +275,7 @@ impl<E: Env> Node<E> {
 
         if lacking > 0 {
             let dir = dir.display();
-            tracing::warn!("{dir}: the data ends before the log begins, and is copied anew (groups: {lacking})");
+            tracing::warn!(%dir, groups = %lacking, "the data ends before the log begins; resyncing from other nodes");
         }
 
         let now = env.now();
@@ -434,7 +434,7 @@ impl<E: Env> Node<E> {
     /// # Panics
     /// `replica` belongs to another node.
     pub fn renew(&self, group: GroupId, replica: ReplicaId) {
-        assert_eq!(replica.node(), self.number(), "a replica of this node");
+        assert_eq!(replica.node(), self.number(), "the replica must belong to this node");
         if replica > self.replica(group) && self.has_begun(group) {
             let mut inbox = self.worker_of(group).inbox.lock();
             let next = inbox.renewals.entry(group).or_default();
@@ -453,7 +453,7 @@ impl<E: Env> Node<E> {
         let target = target.into();
         let shared = self.group(group);
         assert!(!target.voters.is_empty(), "a group needs a voter");
-        assert!(shared.machine.keeps_members(), "the members of this state machine never change");
+        assert!(shared.machine.keeps_members(), "this state machine does not support membership changes");
 
         // The lock is held until the inbox has the target, so that targets arrive in the order of their numbers.
         let mut last = shared.target.lock();

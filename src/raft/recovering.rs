@@ -96,8 +96,8 @@ impl RecoveringReplica {
 
         if let Some((other, _)) = bases.find(|(_, other_base)| *other_base != base) {
             return Err(Error::invalid_argument(format_args!(
-                "nodes {source} and {other} of this cluster both begin with data of their own: only one may be given some, the others \
-                 begin with an empty directory"
+                "nodes {source} and {other} both have seed data: only one node may be seeded, and the others must \
+                 start with an empty directory"
             )));
         }
         Ok(Some((source, base)))

@@ -45,7 +45,7 @@ impl<'a, E: Env> Replays<'a, E> {
 
         for (group, record) in format::decode(payload).map_err(damaged)? {
             let Some(replay) = self.groups.get_mut(group.index()) else {
-                return Err(damaged(&format!("group {}, and there are {group_count}", group.0)));
+                return Err(damaged(&format!("found group {}, but there are only {group_count}", group.0)));
             };
 
             match record {
@@ -92,7 +92,7 @@ impl<'a, E: Env> Replays<'a, E> {
                 (None, None) => None,
                 (Some(state), None) => Some((state, EntryIndex::new(state.base))),
                 (Some(state), Some(entries)) if entries.base() == state.base => Some((state, entries)),
-                _ => return Err(damaged("the log begins behind what is needed of it")),
+                _ => return Err(damaged("the log is missing segments that are still needed")),
             };
             found.push(group);
         }
@@ -100,7 +100,7 @@ impl<'a, E: Env> Replays<'a, E> {
         // The first frame has all initial groups, so only a new log lacks any.
         let found_count = found.iter().flatten().count();
         if found_count > 0 && found[..initial_count].iter().any(Option::is_none) {
-            return Err(damaged(&format!("{found_count} groups, and there should be {initial_count}")));
+            return Err(damaged(&format!("found {found_count} groups, expected {initial_count}")));
         }
         Ok(found)
     }
@@ -113,7 +113,7 @@ fn check_owner(dir: &Path, state: &State, own: NodeId) -> Result<()> {
         return Ok(());
     }
 
-    let what = format!("this is the data of node {owner}, and here is node {own} of --cluster-nodes");
+    let what = format!("this is the data of node {owner}, but this process is node {own} in --cluster-nodes");
     Err(Error::invalid_argument(format_args!("{}: {what}", dir.display())))
 }
 

@@ -217,7 +217,7 @@ impl<E: Env> Snapshots<E> {
 
     fn forget(&self, generation: Generation) {
         if let Err(error) = self.machine.forget(generation) {
-            tracing::warn!(%error, "what was copied of a snapshot stays until the node starts again");
+            tracing::warn!(%error, "failed to delete a partial snapshot; it remains until the node restarts");
         }
     }
 
@@ -244,7 +244,7 @@ impl<E: Env> Snapshots<E> {
 
         let generation = self.machine.new_life();
         let now = self.env.now();
-        tracing::debug!(entry = offer.index, "the log was cut where this node's ends: copying the data of the leader");
+        tracing::debug!(entry = offer.index, "fetching a snapshot from the leader");
         let snapshot = IncomingSnapshot {
             offer,
             generation,
@@ -282,7 +282,7 @@ impl<E: Env> Snapshots<E> {
                 self.is_unreadable.store(true, Ordering::Relaxed);
                 self.ask_holders(request);
             }
-            Err(error) => tracing::error!(%error, "cannot read what another node lacks"),
+            Err(error) => tracing::error!(%error, "cannot read a snapshot chunk for another node"),
         }
     }
 
@@ -314,7 +314,7 @@ impl<E: Env> Snapshots<E> {
                 if *error.kind() == ErrorKind::NoSpace {
                     self.lacks_space.store(true, Ordering::Relaxed);
                 }
-                warn_unless_fatal(error, "cannot take in the data of the leader; it is tried again")?;
+                warn_unless_fatal(error, "failed to store the leader's snapshot; retrying")?;
                 self.forget(generation);
             }
         }
@@ -333,7 +333,7 @@ impl<E: Env> Snapshots<E> {
         let offered = EntryId { index: incoming.offer.index, term: incoming.offer.log_term };
         planted!(self.env, "raft_snapshot_beside_index" => let found = offered);
         if found != offered {
-            let what = format_args!("a snapshot of {offered:?} was offered, and this is one of {found:?}");
+            let what = format_args!("the snapshot was offered at {offered:?}, but its data is at {found:?}");
             return Err(Error::invalid_argument(what));
         }
 

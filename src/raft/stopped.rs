@@ -52,7 +52,7 @@ impl<E: Env> StoppedLog<E> {
         })?;
         log.close()?;
         let Some(replica) = replica else {
-            return Err(Error::invalid_argument(format_args!("{} has no log of a node", dir.display())));
+            return Err(Error::invalid_argument(format_args!("{} contains no Raft log", dir.display())));
         };
 
         let log_config = LogConfig { replica, joins: false, groups, later: 0, workers: 1, bytes_max: u64::MAX };

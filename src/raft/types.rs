@@ -17,7 +17,7 @@ impl GroupId {
     /// # Panics
     /// The index is above 4 billion.
     pub fn at(index: usize) -> GroupId {
-        GroupId(u32::try_from(index + 1).expect("a few groups"))
+        GroupId(u32::try_from(index + 1).expect("the group count is small"))
     }
 
     /// Returns the index in the list of all groups.

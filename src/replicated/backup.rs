@@ -131,13 +131,14 @@ pub(crate) fn write<P: Platform>(view: &View, median_ms: Option<u64>, dir: &Path
     let remaining = RemainingTimes::<P>::of(view, median_ms)?;
     let dir: PathBuf = env.disk().absolute(dir).components().collect();
     if env.disk().list(&dir).is_ok_and(|entries| !entries.is_empty()) {
-        return Err(Error::invalid_argument(format_args!("{} is not empty: name a new directory", dir.display())));
+        return Err(Error::invalid_argument(format_args!("{} is not empty: specify a new directory", dir.display())));
     }
 
     let partial = partial_of::<P>(&dir);
     if has_files(env.disk(), &partial.0) {
         let what = format!(
-            "{partial} has files, as of a backup that runs or was cut off: remove it, or name another directory"
+            "{partial} contains files, possibly from a running or interrupted backup: remove it, or specify \
+             another directory"
         );
         return Err(Error::invalid_argument(what));
     }
@@ -167,7 +168,8 @@ pub(crate) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
     let options = Options { merge_operator: shared.options.merge_operator.clone(), ..plain(&shared.options) };
     let source = Engine::open_read_only_in(P::current(), backup, options)?;
     if let Some(name) = source.keyspaces().first() {
-        let what = format!("{} has the keyspace {name}, and a replicated map has none", backup.display());
+        let what =
+            format!("{} has the keyspace {name}, but a replicated map does not support keyspaces", backup.display());
         return Err(Error::invalid_argument(what));
     }
 
@@ -218,13 +220,13 @@ fn read_stopped<P: Platform, T>(
     let mut stopped = Vec::new();
     for (env, dir) in nodes {
         if !has_node(&env, &dir) {
-            return Err(Error::not_found(format_args!("{} is not the directory of a node", dir.display())));
+            return Err(Error::not_found(format_args!("{} is not a node's data directory", dir.display())));
         }
         stopped.push(Stopped::open(&env, &node_dir::<P>(&dir).0, options.clone())?);
     }
 
     let Some((store, index)) = Stopped::latest_store(&stopped, GROUP)? else {
-        return Err(Error::not_found("none of these nodes had got the data of its cluster: name another one"));
+        return Err(Error::not_found("none of these nodes had received the cluster's data: specify another node"));
     };
     let outcome = read(View { store: Ok(store), revision: Revision::after(0, index) })?;
 

@@ -271,7 +271,7 @@ impl Cluster {
         let own = address(&self.own)?;
         if own.ip().is_some_and(|ip| ip.is_unspecified()) {
             return Err(failure!(
-                "no node can connect to {}: name the address at which the others reach this one",
+                "no node can connect to {}: specify an address at which peers can reach this node",
                 self.own
             ));
         }
@@ -312,7 +312,9 @@ impl NodeSettings for Cluster {
         let own = self.own()?;
         let nodes = self.first_nodes()?;
         let Some(at) = nodes.iter().position(|node| *node == own) else {
-            return Err(failure!("{own} is not on the list of nodes, and no cluster runs there"));
+            return Err(failure!(
+                "{own} is not on the list of nodes, and no cluster is running at the listed addresses"
+            ));
         };
         Ok(Some(NodeList::founding(Program::Library, nodes, NodeId(at as u64 + 1))))
     }
@@ -329,7 +331,7 @@ impl NodeSettings for Cluster {
         if let Some(open) = nodes.open_address()
             && self.secret_file.is_none()
         {
-            return Err(failure!("{open} is no loopback address: give all nodes the same Cluster::secret_file"));
+            return Err(failure!("{open} is not a loopback address: give all nodes the same Cluster::secret_file"));
         }
         Ok(())
     }

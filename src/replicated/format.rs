@@ -154,7 +154,7 @@ pub(crate) const LEASES: Need<'static> = Need { release: Release::V0_2_0, featur
 
 /// Returns the error for bytes that this version cannot read.
 pub(crate) fn malformed(what: &str) -> Error {
-    Error::invalid_argument(format_args!("{what} is not understood: a later version has written it"))
+    Error::invalid_argument(format_args!("cannot decode {what}: it was written by a newer version"))
 }
 
 /// Maps a [`user_key`] to its deadline key, and the end of the user key range to the end of the deadline range.

@@ -109,28 +109,28 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("replicated_repeated_after_expiry", "a call is executed again under a new session"),
     ("replicated_reply_unconfirmed", "a leader answers a read before a majority has confirmed it"),
     ("replicated_session_not_recorded", "a repeated call is executed again"),
-    ("replicated_watch_repeats_entry", "a watch that goes on within an entry repeats the first writes of that"),
+    ("replicated_watch_repeats_entry", "a watch that resumes within an entry repeats its first writes"),
     ("replicated_watch_skips_gap", "a watch leaves out the entries that are not in memory"),
     ("replicated_expiry_early", "a key expires before its deadline"),
     ("replicated_equal_value_keeps_deadline", "a put without a time to live keeps the deadline of an equal value"),
-    ("replicated_schedule_not_loaded", "a leader lets no key of an earlier one expire"),
-    ("replicated_time_not_stored", "the time of a new leader may lie before that of the last write"),
+    ("replicated_schedule_not_loaded", "keys written under an earlier leader never expire"),
+    ("replicated_time_not_stored", "a new leader's time may be earlier than the last write"),
     ("repair_counts_empty_peer", "a damaged node sends its clients to one that has no data"),
     ("repair_discards_last_copy", "damaged data is deleted although no healthy majority has it"),
-    ("repair_trusts_lossy_tables", "a node serves tables from which a repair by hand has dropped entries"),
-    ("repair_copies_at_once", "a node replaces data whose damage it has not read again after a pause"),
-    ("recovery_spares_former_nodes", "the nodes from before a recovery go on beside the new cluster"),
-    ("repair_forgets_set_aside", "a node never looks again at the tables that it has set aside"),
+    ("repair_trusts_lossy_tables", "a node serves tables from which a manual repair has dropped entries"),
+    ("repair_copies_at_once", "a node resyncs without confirming the corruption by a second read"),
+    ("recovery_spares_former_nodes", "nodes from before a recovery keep running alongside the new cluster"),
+    ("repair_forgets_set_aside", "a node never rechecks its quarantined tables"),
     ("repair_keeps_last_entries", "a node without tables never passes on the entries that only its log has"),
-    ("repair_stops_logging", "a damaged node acknowledges no entry during its copy"),
+    ("repair_stops_logging", "a corrupt node acknowledges no entries during its resync"),
     ("replicated_writes_under_later_lead", "a command writes what it has computed under an earlier leadership"),
     ("replicated_overdue_key_seen", "a call sees an expired key that waits for its removal"),
     ("replicated_revision_kept", "a put leaves the revision of its key as it was"),
-    ("replicated_lease_not_restarted", "a new leader gives the leases no time"),
+    ("replicated_lease_not_restarted", "a new leader does not restart the lease timers"),
     ("replicated_silence_forgotten", "a lease that nobody renews outlasts repeated elections"),
     ("replicated_holder_trusts_too_long", "a holder relies on its lease after the leader may have ended it"),
     ("replicated_lock_jumps_queue", "a waiter takes the lock when the one before it gives up"),
-    ("replicated_cache_never_reloads", "a cache stays as it is after its revision is gone"),
+    ("replicated_cache_never_reloads", "a cache does not reload after its revision is compacted away"),
     ("replicated_dispatch_misses_range", "a watch misses a deleted range that begins before its prefix"),
 ];
 
@@ -198,7 +198,7 @@ impl Replicated {
         db.close()?;
 
         if !node.has(NodeFile::Addresses) {
-            let what = format!("cannot write to {node}: free space, and repeat the call");
+            let what = format!("cannot write to {node}: free some disk space and retry");
             return Err(Error::new(crate::ErrorKind::Io, what));
         }
         Ok(())

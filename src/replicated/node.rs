@@ -108,7 +108,7 @@ impl<P: Platform> MapNode<P> {
         recovery::tidy_up(&dir, cluster.recovery.is_some()).map_err(refused)?;
         if let Some(others) = &cluster.recovery {
             let Some(members) = cluster.find_own().map_err(invalid)? else {
-                return Err(Error::invalid_argument("Cluster::recover needs the list of Cluster::new"));
+                return Err(Error::invalid_argument("Cluster::recover requires the node list from Cluster::new"));
             };
             let recovery = Recovery {
                 dir: &dir,
@@ -121,7 +121,8 @@ impl<P: Platform> MapNode<P> {
             recovery.run().map_err(refused)?;
         }
 
-        let founders = || cluster.find_own()?.ok_or_else(|| failure!("{dir} is of a first node: use Cluster::new"));
+        let founders =
+            || cluster.find_own()?.ok_or_else(|| failure!("{dir} belongs to an initial node: use Cluster::new"));
         let place = Place::find(
             cluster.clone(),
             (&dir, &shared.options, &guard),
@@ -226,7 +227,7 @@ impl<P: Platform> MapNode<P> {
                 return Err(Error::invalid_argument("this cluster has no other node that could lead"));
             }
             if since.elapsed() >= time {
-                return Err(Error::timed_out(format_args!("no other node has taken the leadership in {time:?}")));
+                return Err(Error::timed_out(format_args!("no other node took over leadership within {time:?}")));
             }
 
             raft.hand_over(group, lead);
@@ -438,7 +439,7 @@ fn words_for(need: Need<'_>) -> &'static str {
 pub(crate) fn node_options(options: Options) -> Result<Options> {
     if options.compaction_filter.is_some() {
         return Err(Error::invalid_argument(
-            "Options::compaction_filter would change the data of each node at another time: leave it out, and delete keys by calls",
+            "Options::compaction_filter would make the replicas diverge: remove it and delete keys explicitly",
         ));
     }
 
@@ -451,8 +452,8 @@ pub(crate) fn node_options(options: Options) -> Result<Options> {
 /// Applies the options about an existing or missing node, before a cluster admits it.
 pub(crate) fn check_presence<P: Platform>(dir: &Path, options: &Options) -> Result<()> {
     let what = match node_dir::<P>(dir).has_cluster() {
-        true if options.error_if_exists => "has a node, and Options::error_if_exists is set",
-        false if !options.create_if_missing => "has no node, and Options::create_if_missing is off",
+        true if options.error_if_exists => "already contains a node, and Options::error_if_exists is set",
+        false if !options.create_if_missing => "contains no node, and Options::create_if_missing is off",
         _ => return Ok(()),
     };
     Err(Error::invalid_argument(format_args!("{} {what}", dir.display())))
@@ -466,15 +467,15 @@ fn check_dir<P: Platform>(dir: &Path) -> Result<()> {
 
     let has = |file: &str| P::current().disk().open(&dir.join(file), OpenMode::Read).is_ok();
     let what = if has("NODES") || has("STARTS") {
-        "the files of a node: name the directory above it"
+        "a node's internal files: specify the directory above it"
     } else if has("CURRENT") {
-        "a database: name an empty directory, and this one in Cluster::founded_on"
+        "a database: specify an empty directory, and pass this one to Cluster::founded_on"
     } else if NodeDir::<P>::within(dir).has_cluster() {
-        "a node of aikv: name another directory"
+        "an aikv node: specify another directory"
     } else {
         return Ok(());
     };
-    Err(Error::invalid_argument(format_args!("{} has {what}", dir.display())))
+    Err(Error::invalid_argument(format_args!("{} contains {what}", dir.display())))
 }
 
 impl<P: Platform> Service<P> for MapNode<P> {

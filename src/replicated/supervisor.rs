@@ -99,10 +99,10 @@ impl<P: Platform> Shared<P> {
         }
 
         let why = match &state.setback {
-            Some(error) => format!("after: {error}"),
-            None => "to repair it or to join its cluster anew".to_owned(),
+            Some(error) => format!("after an error: {error}"),
+            None => "to repair it or to rejoin its cluster".to_owned(),
         };
-        Err(Error::timed_out(format_args!("this node opens its directory again, {why}")))
+        Err(Error::timed_out(format_args!("this node is reopening its directory {why}")))
     }
 
     pub(crate) fn failure(&self) -> Option<Error> {

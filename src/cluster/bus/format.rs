@@ -114,7 +114,7 @@ pub fn frame_head(kind: FrameKind, body: &[u8]) -> [u8; FRAME_HEAD_BYTES] {
     put_u32(&mut head, body.len() as u32);
     put_u32(&mut head, crc32c(&[], &[&checked, body]));
     head.extend_from_slice(&checked);
-    head.try_into().expect("the sizes of the fields")
+    head.try_into().expect("the fields add up to the header size")
 }
 
 /// Decodes a frame header into its kind and body length. Returns `None` if it is malformed.
@@ -244,7 +244,7 @@ impl Greeting {
 
     /// Appends the fields to a [`Hello`].
     pub fn put(&self, hello: &mut Vec<u8>) {
-        assert_eq!(hello.len(), HELLO_BYTES, "it stands behind a hello");
+        assert_eq!(hello.len(), HELLO_BYTES, "a greeting must follow a hello");
         put_u32(hello, self.speaks);
         put_u32(hello, self.purpose as u32);
         for number in &[self.cluster, self.start.0, self.met.0] {

@@ -58,7 +58,7 @@ fn take_text(from: &mut Decoder<'_>) -> Option<String> {
 }
 
 fn number_of(node: NodeId) -> u16 {
-    u16::try_from(node.0).expect("numbers of nodes have 16 bits")
+    u16::try_from(node.0).expect("node IDs fit in 16 bits")
 }
 
 /// Returns the keys and values of the metadata, in the order of the keys.
@@ -89,7 +89,7 @@ pub fn encode(metadata: &ClusterMetadata) -> BTreeMap<Vec<u8>, Vec<u8>> {
         let mut value = Vec::new();
         put_u16(&mut value, number_of(placement.home));
         for replicas in [&placement.replicas, &placement.former] {
-            value.push(u8::try_from(replicas.len()).expect("a few replicas"));
+            value.push(u8::try_from(replicas.len()).expect("the replica count is small"));
             for replica in replicas {
                 put_u64(&mut value, replica.0);
             }

@@ -264,7 +264,7 @@ impl ClusterMetadata {
         if let Some((node, member)) = self.nodes.iter().find(|(_, member)| member.token == token && token != 0) {
             return match member.standing {
                 NodeState::Removed => {
-                    Err(format!("{address} was forgotten before it had joined: start it with an empty directory"))
+                    Err(format!("{address} was removed before it finished joining: start it with an empty directory"))
                 }
                 _ => Ok(*node),
             };
@@ -273,12 +273,12 @@ impl ClusterMetadata {
         let before = self.present().find(|(_, member)| member.address == address).map(|(node, _)| node);
         if let Some(before) = before.filter(|before| !is_dead(*before)) {
             return Err(format!(
-                "{address} is node {before} of this cluster, and runs: stop it first, or use another port"
+                "{address} is node {before} of this cluster and is still running: stop it first, or use another port"
             ));
         }
 
         if self.present().count() - usize::from(before.is_some()) >= NODES_MAX {
-            return Err(format!("the cluster has {NODES_MAX} nodes, which is the most: forget one first"));
+            return Err(format!("the cluster already has the maximum of {NODES_MAX} nodes: forget one first"));
         }
         if let Some(before) = before {
             self.set_state(before, NodeState::Removed, now_ms);
@@ -302,7 +302,7 @@ impl ClusterMetadata {
             None => return Err(format!("node {node} is not in the cluster metadata")),
             Some(NodeState::Active) if left < NODES_MIN => {
                 let left = if left == 2 { "two nodes".to_owned() } else { format!("{left} node") };
-                return Err(format!("{left} would be left, which stop when one does: add one first"));
+                return Err(format!("only {left} would be left, too few to survive a node failure: add one first"));
             }
             Some(NodeState::Active | NodeState::Draining) if is_dead => {
                 self.set_state(node, NodeState::Removed, now_ms)

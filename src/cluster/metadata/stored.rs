@@ -21,8 +21,7 @@ pub fn read(store: &dyn Store) -> Result<Option<ClusterMetadata>> {
         return Ok(None);
     }
     let metadata = format::decode(entries.iter().map(|(key, value)| (&key[..], &value[..])));
-    let unknown =
-        || Error::invalid_argument("a later version has written the metadata of this cluster: start a newer one");
+    let unknown = || Error::invalid_argument("the cluster metadata was written by a newer version: upgrade this node");
     metadata.map(Some).ok_or_else(unknown)
 }
 

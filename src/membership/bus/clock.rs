@@ -186,8 +186,8 @@ impl Reports {
         let way = if correction < 0 { "ahead of" } else { "behind" };
         let seconds = distance as f64 / 1000.0;
         Some(format!(
-            "this node's clock is {seconds:.1} s {way} those of the other nodes: keys expire by theirs, and times in logs differ; set it \
-             right, for example with NTP"
+            "this node's clock is {seconds:.1} s {way} those of the other nodes: keys expire by their clocks, \
+             and log timestamps will differ; synchronize it, for example with NTP"
         ))
     }
 }

@@ -104,12 +104,12 @@ pub(super) async fn read_frame<P: Platform>(
     bytes_max: usize,
 ) -> io::Result<FrameKind> {
     read::<P>(reader, body, FRAME_HEAD_BYTES).await?;
-    let head = body[..].try_into().expect("so many bytes");
+    let head = body[..].try_into().expect("the slice has the right length");
     body.clear();
     let known = decode_frame_head(&head).filter(|(_, len)| *len <= bytes_max);
-    let (kind, len) = known.ok_or_else(|| broken("it does not speak as a node does"))?;
+    let (kind, len) = known.ok_or_else(|| broken("the peer does not speak the cluster bus protocol"))?;
     read::<P>(reader, body, len).await?;
-    if is_intact(&head, body) { Ok(kind) } else { Err(broken("a message was damaged on its way")) }
+    if is_intact(&head, body) { Ok(kind) } else { Err(broken("a message was corrupted in transit")) }
 }
 
 /// Appends the next `len` bytes to `body`. This may take any time, as long as some bytes arrive.
@@ -159,7 +159,7 @@ pub async fn read_hello<P: Platform>(reader: &mut BufReader<impl AsyncRead + Unp
     let kind = timeout::<P, _>(HELLO_TIME, read_frame::<P>(reader, &mut body, HELLO_BYTES_MAX)).await??;
     let hello = match Hello::decode(&body) {
         Some(hello) if kind == FrameKind::Hello => hello,
-        _ => return Err(broken("it is no node")),
+        _ => return Err(broken("the peer is not a cluster node")),
     };
 
     let greeting = Greeting::decode(&body);

@@ -123,25 +123,25 @@ impl<P: Platform> Links<P> {
         }
 
         if !self.trusts(other) {
-            return Err(broken("it lacks the password of this node: give it the same --requirepass or users"));
+            return Err(broken("the peer lacks the password of this node: give it the same --requirepass or users"));
         }
         let address = program.address(&credentials.address).ok().map(|address| address.seen_at(ip));
         if self.is_successor(other)
             && let Some((owner, address)) = self.owner().zip(address.as_ref())
         {
             owner.has_met_successor(address);
-            return Err(broken("its cluster has taken the place of this one"));
+            return Err(broken("the peer's cluster has replaced this one"));
         }
 
         if self.is_of_former_cluster(greeting) {
-            return Err(broken(format!("it has the data from before the recovery: start it with an empty {dir}")));
+            return Err(broken(format!("the peer has data from before the recovery: start it with an empty {dir}")));
         }
         planted!(P::current(), "link_stranger_admitted" => let hello = &Hello { list: self.members().hash(), ..*hello });
         if hello.list != self.members().hash() {
-            return Err(broken(format!("it was started with another {alike}")));
+            return Err(broken(format!("the peer was started with a different {alike}")));
         }
         if self.cluster() != 0 && ![0, self.cluster()].contains(&greeting.cluster) {
-            return Err(broken("it belongs to another cluster with the same list of nodes"));
+            return Err(broken("the peer belongs to another cluster with the same node list"));
         }
 
         if greeting.cluster != 0
@@ -153,14 +153,14 @@ impl<P: Platform> Links<P> {
         self.check_version(node, greeting.speaks)?;
         if ![0, identities.own].contains(&hello.receiver) && !identities.is_new() {
             return Err(broken(format!(
-                "it has met this node with other data: start this one with that {dir}, or an empty one"
+                "the peer knew this node with other data: start this node with its original {dir}, or an empty one"
             )));
         }
 
         let is_replacement = self.is_replacement(hello);
         planted!(P::current(), "cluster_empty_node_stays" => let is_replacement = false);
         if is_replacement {
-            return Err(broken("it has an empty directory, and has to join as a new node"));
+            return Err(broken("the peer has an empty directory and must join as a new node"));
         }
 
         run_blocking::<P, _>(|| identities.check(node, hello.identity, hello.is_new)).map_err(broken)?;
@@ -168,7 +168,7 @@ impl<P: Platform> Links<P> {
             self.is_outdated.store(true, Ordering::Release);
         }
         if self.is_outdated() {
-            return Err(broken("it has met a later state of this node's directory, which is an older copy"));
+            return Err(broken("this node's directory is an older copy: the peer has seen a later state of it"));
         }
 
         run_blocking::<P, _>(|| identities.meet(node, greeting)).map_err(broken)?;
@@ -182,8 +182,8 @@ impl<P: Platform> Links<P> {
             && let Some(difference) = difference(clock_ms::<P>(), hello.clock_ms)
         {
             self.warn(format!(
-                "the clock of node {node} is {difference} this node's: keys expire by the clock of the node that leads their \
-                 slot, so set both right, for example with NTP"
+                "the clock of node {node} is {difference} this node's: keys expire by the clock of their slot's \
+                 leader, so synchronize both, for example with NTP"
             ));
         }
         Ok(node)
@@ -216,7 +216,7 @@ impl<P: Platform> Links<P> {
             && let Ok(address) = self.members().program.address(&credentials.address)
             && self.owner().is_some_and(|owner| owner.has_met_rival(hello, &address.seen_at(ip)))
         {
-            return Err(broken("its cluster had a node at this address"));
+            return Err(broken("the peer's cluster had a node at this address"));
         }
         Ok(())
     }
@@ -237,7 +237,7 @@ impl<P: Platform> Links<P> {
             };
             self.change_members(|members| members.with_address(node, address.clone()));
         } else if hello.version != protocol || !members.others().any(|other| other == node) {
-            return Err(broken(format!("it says to be node {node} of version {}", hello.version)));
+            return Err(broken(format!("the peer claims to be node {node} with protocol version {}", hello.version)));
         }
         Ok(node)
     }

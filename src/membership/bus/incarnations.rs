@@ -118,7 +118,10 @@ impl<P: Platform> Incarnations<P> {
         let own = self.own.iter().map(|start| (OWN, *start));
         let all = own.chain(self.met.iter().map(|(node, start)| (*node, *start)));
         let text: String = all.map(|(node, start)| format!("{node} {:016x}\n", start.0)).collect();
-        self.dir.write(NodeFile::Incarnations, text).inspect_err(|error| tracing::warn!("{error}")).is_ok()
+        self.dir
+            .write(NodeFile::Incarnations, text)
+            .inspect_err(|error| tracing::warn!(%error, "failed to record node incarnations"))
+            .is_ok()
     }
 }
 
@@ -164,7 +167,7 @@ mod tests {
         assert!(others.meet(node, first));
         running.renew(&[]);
         others.renew(&[(node, running.last())]);
-        assert!(others.meet(node, first), "a HELLO was on its way");
+        assert!(others.meet(node, first), "a HELLO may still be in flight");
 
         std::fs::write(file, copy).unwrap();
         let restored = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
@@ -181,6 +184,6 @@ mod tests {
         }
         let starts = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
         assert!(starts.has(met) && starts.has(Start::default()));
-        assert!(!starts.has(starts.last().next(7)), "it never came to that");
+        assert!(!starts.has(starts.last().next(7)), "that start never happened");
     }
 }

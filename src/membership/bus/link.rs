@@ -311,7 +311,7 @@ impl<P: Platform> Links<P> {
     pub(super) fn relocate(&self, node: NodeId, address: ListedNode) {
         let has_moved = |members: &NodeList| members.has(node) && *members.node(node) != address;
         if has_moved(&self.members()) {
-            tracing::info!("node {node} is at {address} now");
+            tracing::info!(%node, %address, "node address changed");
             self.change_members(
                 |now| if has_moved(now) { now.with_address(node, address.clone()) } else { now.clone() },
             );
@@ -330,7 +330,7 @@ impl<P: Platform> Links<P> {
 
     /// Sets the node that the links belong to. Call it before [`start`](Self::start).
     pub(crate) fn belong_to(&self, owner: Weak<dyn LinkOwner>) {
-        assert!(self.owner.set(owner).is_ok(), "links have one node");
+        assert!(self.owner.set(owner).is_ok(), "the owner is set only once");
     }
 
     pub(super) fn owner(&self) -> Option<Arc<dyn LinkOwner>> {
@@ -677,7 +677,7 @@ impl<P: Platform> Links<P> {
         }
 
         if self.check(&answer, ip)? != node {
-            return Err(broken("another node listens there"));
+            return Err(broken("a different node is listening at that address"));
         }
         self.wait_for_hellos().await;
         peer.version.store(answer.greeting.speaks.min(self.own_version()), Ordering::Relaxed);
@@ -707,7 +707,7 @@ impl<P: Platform> Links<P> {
             match read_frame::<P>(reader, &mut body, STATUS_BYTES_MAX).await? {
                 FrameKind::Raft if body.is_empty() => {}
                 FrameKind::Status => {
-                    let report = Gossip::decode(&body).ok_or_else(|| broken("a report that is not understood"))?;
+                    let report = Gossip::decode(&body).ok_or_else(|| broken("unrecognized status report"))?;
                     *peer.vitals.lock() = Vitals::decode(&body);
                     has_reported = true;
                     if self.note_report(node, peer, report) {
@@ -721,7 +721,7 @@ impl<P: Platform> Links<P> {
                     let _ = self.dismissal.set(Dismissal { why, is_orderly: has_reported });
                     changed();
                 }
-                _ => return Err(broken("a message that is not understood")),
+                _ => return Err(broken("unrecognized message")),
             }
         }
     }
@@ -774,7 +774,7 @@ impl<P: Platform> Links<P> {
         writer.write_all(&hello.concat()).await?;
         writer.flush().await?;
         if self.check(&read_hello::<P>(&mut reader).await?, ip)? != node {
-            return Err(broken("another node listens there"));
+            return Err(broken("a different node is listening at that address"));
         }
 
         let mut body = Vec::new();
@@ -809,7 +809,7 @@ pub async fn connect<P: Platform, N: Network>(
 ) -> io::Result<(Wire, IpAddr)> {
     let found = timeout::<P, _>(LOOK_UP_TIME, network.look_up(&listed.host, listed.link_port)).await?;
     let mut failure = io::Error::from(io::ErrorKind::NotFound);
-    for address in found.map_err(|error| broken(format!("its name is not known ({error})")))? {
+    for address in found.map_err(|error| broken(format!("cannot resolve its host name ({error})")))? {
         match timeout::<P, _>(HELLO_TIME, network.connect(address)).await {
             Ok(Ok(stream)) => {
                 network.prepare(&stream, Duration::ZERO);

@@ -87,7 +87,7 @@ impl<P: Platform> PeerIdentities<P> {
     pub(super) fn meet(&self, node: NodeId, greeting: &Greeting) -> Result<(), Failure> {
         match self.starts.lock().meet(node, greeting.start) {
             true => Ok(()),
-            false => Err("its directory was put back from an older copy: start it with an empty one".into()),
+            false => Err("its directory was restored from an older copy: start it with an empty one".into()),
         }
     }
 
@@ -109,8 +109,7 @@ impl<P: Platform> PeerIdentities<P> {
             Some(known) if *known == identity => return Ok(()),
             Some(_) if !is_new => {
                 return Err(
-                    "it has other data than when it was here last: start it with that directory, or an empty one"
-                        .into(),
+                    "it last connected with other data: start it with its original directory, or an empty one".into()
                 );
             }
             _ => {}

@@ -39,7 +39,7 @@ pub async fn read_request<P: Platform>(
     let kind = read_frame::<P>(reader, &mut body, REQUEST_BYTES_MAX).await?;
     match decode_request(&body) {
         Some((request, data)) if kind == FrameKind::Request => Ok((request, Bytes::copy_from_slice(data))),
-        _ => Err(broken("a request that is not understood")),
+        _ => Err(broken("unrecognized request")),
     }
 }
 
@@ -95,7 +95,7 @@ impl<P: Platform> Requester<P> {
     /// The connection breaks, or the node understands no requests.
     pub async fn ask(&mut self, kind: RequestKind, data: &[u8]) -> io::Result<Outcome> {
         if self.other.greeting.speaks < VERSION_WITH_REQUESTS {
-            return Err(broken("it runs an older version, which takes no requests: start a newer aikv there"));
+            return Err(broken("the peer runs an older version that does not support requests: upgrade aikv there"));
         }
         let asked = async {
             write_frame(&mut self.wire, FrameKind::Request, &encode_request(kind, data)).await?;
@@ -115,9 +115,9 @@ impl<P: Platform> Requester<P> {
             match read_frame::<P>(&mut self.wire, &mut body, REQUEST_BYTES_MAX).await? {
                 FrameKind::Raft if body.is_empty() => {}
                 FrameKind::Reply => {
-                    return Outcome::decode(&body).ok_or_else(|| broken("a reply that is not understood"));
+                    return Outcome::decode(&body).ok_or_else(|| broken("unrecognized reply"));
                 }
-                _ => return Err(broken("a message that is not understood")),
+                _ => return Err(broken("unrecognized message")),
             }
         }
     }
@@ -133,7 +133,7 @@ impl<P: Platform> Links<P> {
         let requester = Requester::<P>::greet(wire, &self.handshake(node, Purpose::Request)).await?;
         match self.check(&requester.other, ip)? == node {
             true => Ok(requester),
-            false => Err(broken("another node listens there")),
+            false => Err(broken("a different node is listening at that address")),
         }
     }
 

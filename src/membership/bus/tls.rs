@@ -88,13 +88,15 @@ impl ClusterSecrets {
         let is_short = |line: &str| line != NO_SECRET && line.chars().count() < SECRET_CHARS_MIN;
         if let Some((index, _)) = lines().find(|(_, line)| is_short(line)) {
             return Err(format!(
-                "line {} is no secret of {SECRET_CHARS_MIN} characters or more; make one with: head -c 24 /dev/urandom | base64",
+                "line {} is not a secret of {SECRET_CHARS_MIN} characters or more; generate one with: head -c 24 \
+                 /dev/urandom | base64",
                 index + 1
             ));
         }
 
-        let (_, first) =
-            lines().next().ok_or("there is no secret in it; make one with: head -c 24 /dev/urandom | base64")?;
+        let (_, first) = lines()
+            .next()
+            .ok_or("there is no secret in the file; generate one with: head -c 24 /dev/urandom | base64")?;
         let keys = lines().filter(|(_, line)| *line != NO_SECRET).map(|(_, line)| key_of(line));
         let keys = keys.collect::<Result<Vec<_>, Error>>().map_err(|error| error.to_string())?;
         let accepts_plain = lines().any(|(_, line)| line == NO_SECRET);
@@ -196,7 +198,7 @@ impl KnownKeys {
 }
 
 fn old_version() -> Error {
-    Error::General("nodes speak TLS 1.3".to_owned())
+    Error::General("the cluster bus requires TLS 1.3".to_owned())
 }
 
 fn verify_with_raw_key(

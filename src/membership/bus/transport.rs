@@ -148,7 +148,7 @@ impl<P: Platform> Guard<P> {
         let mut last = self.last.lock();
         match read {
             Ok(secrets) => *last = Some(secrets),
-            Err(why) => tracing::warn!("{why}; the secrets from before stay in use"),
+            Err(why) => tracing::warn!(error = %why, "failed to reload the cluster secrets; keeping the previous ones"),
         }
         last.clone()
     }
@@ -172,10 +172,10 @@ impl<P: Platform> Guard<P> {
                 Ok(Box::new(timeout::<P, _>(HANDSHAKE_TIME, TlsAcceptor::from(config).accept(stream)).await??))
             }
             None if head == TLS_HEAD => {
-                Err(broken(format!("it proves a secret, and this node has none in its {file}")))
+                Err(broken(format!("the peer uses a secret, but this node has none in its {file}")))
             }
             _ if secrets.accepts_plain() && from.to_canonical().is_loopback() => Ok(Box::new(stream)),
-            _ => Err(broken(format!("it proves no secret: give it the same {file}"))),
+            _ => Err(broken(format!("the peer presented no secret: give it the same {file}"))),
         }
     }
 }
@@ -184,7 +184,7 @@ impl<P: Platform> Guard<P> {
 pub fn reason(error: &io::Error) -> Option<String> {
     let is_secret = error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
     match error.kind() {
-        _ if is_secret => Some(format!("it has another secret in its secret file ({error})")),
+        _ if is_secret => Some(format!("the peer has a different secret in its secret file ({error})")),
         io::ErrorKind::InvalidData => Some(error.to_string()),
         _ => None,
     }

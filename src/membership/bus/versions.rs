@@ -33,7 +33,7 @@ pub(crate) fn spoken_version<P: Platform>(compatible_with: Option<Release>) -> u
 impl<P: Platform> Links<P> {
     /// Sets the bounds. Call it before [`start`](Self::start).
     pub(crate) fn bound_versions(&self, versions: Versions) {
-        assert!(self.versions.set(versions).is_ok(), "links have one node");
+        assert!(self.versions.set(versions).is_ok(), "the version bounds are set only once");
     }
 
     /// Returns the version of the protocol that this node speaks.

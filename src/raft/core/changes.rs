@@ -42,7 +42,7 @@ impl<E: Env> RaftCore<E> {
         let raft = &mut self.node.raft;
         let entry = Entry { data: change.encode().into(), ..Entry::default() };
         let is_appended = raft.append_entry(&mut [entry_to_proto(entry)]);
-        assert!(is_appended, "there is no limit");
+        assert!(is_appended, "uncommitted entries have no size limit");
 
         raft.pending_conf_index = raft.raft_log.last_index();
         raft.bcast_append();
@@ -57,7 +57,7 @@ impl<E: Env> RaftCore<E> {
         let index = entry.mark.index;
         if !self.members().allow(&change) {
             return Err(Error::invalid_argument(format_args!(
-                "entry {index} is a change that does not fit the members of its group: start this node with an empty directory"
+                "entry {index} is an invalid membership change for its group: start this node with an empty directory"
             )));
         }
 

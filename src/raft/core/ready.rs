@@ -137,7 +137,7 @@ impl<E: Env> RaftCore<E> {
         let snapshot = ready.snapshot().get_metadata();
         let base = EntryId { index: snapshot.index, term: snapshot.term };
         let installed = self.next_generation.take();
-        assert_eq!(installed.is_some(), base.index > 0, "snapshots come by way of `install_snapshot`");
+        assert_eq!(installed.is_some(), base.index > 0, "snapshots must go through `install_snapshot`");
 
         let replacement = self.repair.replacement.take();
         let Some(generation) = installed else { return replacement };
@@ -169,7 +169,7 @@ impl<E: Env> RaftCore<E> {
         self.log().written(lsn);
         debug_assert!(
             ready.hs().is_none_or(|hard| hard.term == self.node.store().log.hard_state().term),
-            "a term is durable before its messages leave (D1)"
+            "a term must be durable before its messages are sent (D1)"
         );
         for message in held_back.into_iter().chain(ready.take_persisted_messages()) {
             self.send(message, send);

@@ -361,7 +361,7 @@ impl<E: Env> RaftCore<E> {
         generation: Generation,
         members: Members,
     ) -> Result<()> {
-        assert!(self.is_repaired_by(&offer), "the data never goes back, and the log keeps all later entries");
+        assert!(self.is_repaired_by(&offer), "a repair must not roll back data or drop later log entries");
 
         let base = EntryId { index: offer.index, term: offer.log_term };
         self.restart(base.index, members.clone(), false)?;
@@ -369,7 +369,7 @@ impl<E: Env> RaftCore<E> {
 
         // The leader may wait for a reply.
         let is_installed = self.install_snapshot(offer, (generation, members));
-        assert!(!is_installed, "the log has the entry, so the crate keeps it");
+        assert!(!is_installed, "raft-rs keeps a log that contains the snapshot's entry");
         Ok(())
     }
 

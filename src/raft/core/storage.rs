@@ -53,7 +53,7 @@ impl<E: Env> Stored<E> {
         };
 
         let node = RawNode::new(&config, self, &slog::Logger::root(slog::Discard, slog::o!()));
-        node.map_err(|error| Error::invalid_argument(format_args!("cannot begin with this log: {error}")))
+        node.map_err(|error| Error::invalid_argument(format_args!("cannot start Raft from this log: {error}")))
     }
 }
 

@@ -121,7 +121,7 @@ impl<E: Env> GroupDriver<E> {
     /// Offers the snapshot at `entry`, which is the applied one or the anchor.
     pub(super) fn offer_to(&self, follower: ReplicaId, entry: EntryId) {
         let is_held = entry.index == self.core.applied_to() || Some(entry) == self.core.anchor();
-        assert!(is_held, "the data of an offer is that of its index");
+        assert!(is_held, "an offered snapshot must match its index");
 
         let (_, term) = self.core.leader();
         let offer = Message::new(MessageKind::InstallSnapshot, NodeId(self.core.own().0), NodeId(follower.0), term);

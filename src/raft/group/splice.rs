@@ -63,7 +63,7 @@ impl<E: Env> GroupDriver<E> {
 
     /// Holds the data, which has just reached the anchor.
     pub(super) fn hold_anchor(&mut self, anchor: EntryId) {
-        assert_eq!(anchor.index, self.core.applied_to(), "all parts of a snapshot are of one index");
+        assert_eq!(anchor.index, self.core.applied_to(), "all snapshot chunks must be from the same index");
 
         self.group.snapshots.hold_anchor(anchor.index);
         self.core.set_anchor(Some(anchor));

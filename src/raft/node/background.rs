@@ -80,11 +80,11 @@ impl<E: Env> Node<E> {
         if let Some(group) = self.background.take_flush_request()
             && let Err(error) = self.group(group).machine.flush()
         {
-            warn_unless_fatal(error, "the log cannot be cut yet")?;
+            warn_unless_fatal(error, "cannot truncate the Raft log yet")?;
         }
 
         if let Err(error) = self.log.maintain_files() {
-            tracing::debug!(%error, "the next file of the log waits");
+            tracing::debug!(%error, "cannot prepare the next log segment yet");
         }
 
         let messages = std::mem::take(&mut self.background.queue.lock().snapshot_messages);

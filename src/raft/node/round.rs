@@ -251,7 +251,7 @@ impl<E: Env> Node<E> {
         drivers: &mut [&mut GroupDriver<E>],
         pending: &mut Option<PendingFrame>,
     ) -> Result<bool> {
-        debug_assert!(pending.is_none(), "a frame is written before the next one");
+        debug_assert!(pending.is_none(), "the previous frame must be written first");
 
         let mut outbox = Outbox::new(&*self.net);
         let mut bytes = Vec::new();
@@ -320,7 +320,7 @@ impl<E: Env> Node<E> {
             Err(error) if error.is_transient() => return Ok(false),
             Err(error) => return Err(error),
         };
-        let PendingFrame { readies, renewed, .. } = pending.take().expect("it was written");
+        let PendingFrame { readies, renewed, .. } = pending.take().expect("the pending frame was just written");
 
         let mut outbox = Outbox::new(&*self.net);
         for (group, ready) in readies {
@@ -352,6 +352,6 @@ fn active_drivers<E: Env>(drivers: &mut [GroupDriver<E>], round: Round) -> Vec<&
 
 /// Returns the driver of `group` among `drivers`, which are in order.
 fn find_driver<'a, E: Env>(drivers: &'a mut [&mut GroupDriver<E>], group: GroupId) -> &'a mut GroupDriver<E> {
-    let at = drivers.binary_search_by_key(&group, |driver| driver.group.id).expect("a group of the round");
+    let at = drivers.binary_search_by_key(&group, |driver| driver.group.id).expect("the group is part of this round");
     &mut *drivers[at]
 }

@@ -102,7 +102,7 @@ impl MessageKind {
 
 /// The names of the first release.
 #[doc(hidden)]
-#[expect(non_upper_case_globals, reason = "programs write them as variants")]
+#[expect(non_upper_case_globals, reason = "applications use these constants like enum variants")]
 impl MessageKind {
     pub const Append: MessageKind = MessageKind::AppendEntries;
     pub const Appended: MessageKind = MessageKind::AppendEntriesReply;

@@ -130,7 +130,7 @@ impl<P: Platform> AsyncReplicated<P> {
         let Some(time) = self.time else { return Wait::new(work) };
         let until = P::current().now().after(time);
         let shared = self.shared.clone();
-        let late = move || Error::timed_out(format_args!("the wait has passed its deadline of {time:?}"));
+        let late = move || Error::timed_out(format_args!("the wait exceeded its deadline of {time:?}"));
 
         Wait::new(async move {
             tokio::select! {
@@ -171,7 +171,7 @@ impl<P: Platform> AsyncReplicated<P> {
             check_size(request.len()).and_then(|()| queue.backlog.charge(bytes, self.waiting_bytes_max, drain));
 
         // A read has no effect, so its outcome is never unknown.
-        let stopped = || Error::timed_out("the node has stopped before it had caught up with the leader");
+        let stopped = || Error::timed_out("the node stopped before it caught up with the leader");
         let (promise, mut call) = if queue.writes { Call::new() } else { Call::or_else(stopped) };
 
         match charge {
@@ -333,7 +333,7 @@ impl<P: Platform> AsyncReplicated<P> {
     pub fn query(&self, name: &str, argument: impl AsRef<[u8]>) -> Call<Vec<u8>, P> {
         let Some(query) = self.shared.cluster.queries.get(name).cloned() else {
             return Call::failed(Error::invalid_argument(format_args!(
-                "this node has no query {name:?}: add it by Cluster::query"
+                "this node has no query {name:?}: register it with Cluster::query"
             )));
         };
 
@@ -379,7 +379,7 @@ impl<P: Platform> AsyncReplicated<P> {
                 let outcome = within::<P, _>(left, work).await;
 
                 drop(charge);
-                promise.keep(outcome.unwrap_or_else(|| Err(Error::timed_out("the read has passed its deadline"))));
+                promise.keep(outcome.unwrap_or_else(|| Err(Error::timed_out("the read exceeded its deadline"))));
             });
         })
     }
@@ -471,7 +471,10 @@ impl<P: Platform> MapNode<P> {
         }
 
         let known: Vec<String> = members.all().map(|node| members.node(node).to_string()).collect();
-        Err(Error::not_found(format_args!("{wanted} is no node of this cluster, which has {}", known.join(", "))))
+        Err(Error::not_found(format_args!(
+            "{wanted} is not a member of this cluster, whose nodes are {}",
+            known.join(", ")
+        )))
     }
 }
 

@@ -27,7 +27,7 @@ const WRITE_BYTES: usize = 9;
 pub(crate) fn checked(key: &[u8]) -> Result<&[u8]> {
     match key.len() {
         ..=KEY_BYTES_MAX => Ok(key),
-        len => Err(Error::invalid_argument(format_args!("a key of {len} bytes; the most is {KEY_BYTES_MAX}"))),
+        len => Err(Error::invalid_argument(format_args!("a key of {len} bytes exceeds the limit of {KEY_BYTES_MAX}"))),
     }
 }
 
@@ -37,7 +37,7 @@ pub(crate) fn check_size(bytes: usize) -> Result<()> {
         return Ok(());
     }
     let most = CALL_BYTES_MAX >> 20;
-    Err(Error::invalid_argument(format_args!("a call of {bytes} bytes; a cluster takes {most} MiB at once: split it")))
+    Err(Error::invalid_argument(format_args!("a call of {bytes} bytes exceeds the limit of {most} MiB: split it")))
 }
 
 /// A [command](crate::replicated::Cluster::command)'s view of the map, which includes all earlier writes and its own.

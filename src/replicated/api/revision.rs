@@ -89,6 +89,8 @@ impl FromStr for Revision {
                 writes: writes.parse().ok()?,
             })
         };
-        parse().ok_or_else(|| Error::invalid_argument(format_args!("{text:?} is no revision, such as 17.2@5f3a")))
+        parse().ok_or_else(|| {
+            Error::invalid_argument(format_args!("{text:?} is not a valid revision; expected one such as 17.2@5f3a"))
+        })
     }
 }

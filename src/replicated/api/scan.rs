@@ -53,7 +53,7 @@ impl Hidden {
 
 /// Reads the deadline and the value of a command's put.
 pub(crate) fn split_put(put: &[u8]) -> (u64, &[u8]) {
-    split_number(put).expect("each put has its deadline in front")
+    split_number(put).expect("each put is prefixed with its deadline")
 }
 
 /// Converts the bounds to store keys. Truncating them is safe because no key is that long.
@@ -161,7 +161,7 @@ impl<'a> Scan<'a> {
 
         let stored = self.next_stored(backward)?;
         let put = self.next_put(backward, stored.as_deref());
-        let walk = self.walks[usize::from(backward)].as_mut().expect("it has begun");
+        let walk = self.walks[usize::from(backward)].as_mut().expect("the cursor is open");
         let (key, value) = match (put, stored) {
             (Some(put), _) => put,
             (None, Some(key)) => (key, Value::from(walk.value()?)),

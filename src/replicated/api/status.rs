@@ -234,13 +234,16 @@ impl<P: Platform> MapNode<P> {
         let leader = membership.reached_leader(GROUP).and_then(|leader| members.address(leader));
 
         if membership.links.cluster() == 0 && !missing.is_empty() {
-            return format!("a new cluster needs all its nodes, and this one waits for {missing}{refusal}");
+            return format!("a new cluster needs all its nodes, and this one is waiting for {missing}{refusal}");
         }
         match leader {
-            Some(leader) => format!("{leader} leads, and is busy or lacks a majority; see Cluster::timeout"),
-            None if missing.is_empty() => "the nodes choose a leader".to_owned(),
+            Some(leader) => format!("the leader {leader} is busy or lacks a majority; see Cluster::timeout"),
+            None if missing.is_empty() => "a leader election is in progress".to_owned(),
             None => {
-                format!("a majority of {} nodes has to run, and this one waits for {missing}{refusal}", members.len())
+                format!(
+                    "a majority of {} nodes must be running, and this one is waiting for {missing}{refusal}",
+                    members.len()
+                )
             }
         }
     }

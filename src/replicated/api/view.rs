@@ -44,7 +44,7 @@ impl View {
         let store = self.store.clone()?;
         let Some(recording) = recording_of(&*store, self.revision.cluster)? else {
             return Err(Error::invalid_argument(
-                "this view is from before the map has recorded revisions: call Replicated::get_versioned once, and take a new one",
+                "this view predates revision tracking: call Replicated::get_versioned once, then take a new view",
             ));
         };
 

@@ -77,7 +77,7 @@ impl Backlog {
     /// Returns the reason, if any, why the backlog must not exceed its limit by `excess_bytes`.
     fn refusal(&self, excess_bytes: u64, bytes_max: u64, drain: Drain) -> Option<&'static str> {
         match drain {
-            Drain::Stalled => Some("the leader makes no progress"),
+            Drain::Stalled => Some("the leader is making no progress"),
             _ if excess_bytes <= bytes_max / 4 => None,
             Drain::NoQuorum => Some("this node cannot reach a quorum"),
             Drain::Progressing => {

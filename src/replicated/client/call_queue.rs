@@ -247,7 +247,7 @@ impl<P: Platform> CallQueue<P> {
     /// Begins an attempt with the first calls, as long as `take` accepts their requests.
     pub(crate) fn begin_attempt(&self, mut take: impl FnMut(u64, &[u8]) -> bool) {
         let mut calls = self.calls.lock();
-        debug_assert_eq!(calls.sent_to, 0, "a queue has one attempt under way");
+        debug_assert_eq!(calls.sent_to, 0, "only one attempt may be in flight");
 
         let mut sent_to = 0;
         for (ticket, call) in &calls.waiting {
@@ -288,7 +288,7 @@ impl<P: Platform> CallQueue<P> {
     /// Removes the first call if its caller has an outcome. Returns whether it has.
     pub(crate) fn pop_ended(&self) -> bool {
         let mut calls = self.calls.lock();
-        debug_assert_eq!(calls.sent_to, 0, "the calls of an attempt keep their places until it ends");
+        debug_assert_eq!(calls.sent_to, 0, "calls must stay queued while their attempt is in flight");
 
         let Some(first) = calls.waiting.first_entry() else { return false };
         if first.get().finish.is_some() {
@@ -303,7 +303,7 @@ impl<P: Platform> CallQueue<P> {
         let mut calls = self.calls.lock();
         let finish = calls.take_finish(ticket);
         let first = calls.waiting.pop_first().map(|(first, _)| first);
-        assert_eq!(first, Some(ticket), "calls end in their order");
+        assert_eq!(first, Some(ticket), "calls must complete in order");
         calls.progress_at = P::current().now();
         drop(calls);
 

@@ -202,7 +202,7 @@ impl<'s, P: Platform> Driver<'s, P> {
             self.session = NO_SESSION;
             planted!(P::current(), "replicated_repeated_after_expiry" => return true);
             // A new session would execute the open calls again.
-            let error = Error::timed_out("the cluster has forgotten this handle's earlier calls");
+            let error = Error::timed_out("this handle's session has expired");
             for ticket in self.queue.open() {
                 self.queue.withdraw(ticket, error.clone(), true);
             }
@@ -223,5 +223,5 @@ fn granted_session(reply: Reply) -> Option<u64> {
 }
 
 fn understood(reply: Option<Reply>) -> Reply {
-    reply.unwrap_or_else(|| Err(Error::unknown("the leader runs a later version, whose reply is not understood")))
+    reply.unwrap_or_else(|| Err(Error::unknown("cannot decode the reply: the leader runs a newer version")))
 }

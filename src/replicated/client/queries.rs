@@ -64,7 +64,8 @@ pub(crate) async fn run_query<P: Platform>(
     let time = shared.cluster.command_time();
     let Some(permit) = shared.queries.acquire::<P>(time).await else {
         return Err(Error::timed_out(format_args!(
-            "{QUERIES_MAX} earlier queries have not returned in {time:?}, and keep their threads: restart this process if they never do"
+            "{QUERIES_MAX} earlier queries have not returned in {time:?} and still hold their threads: restart \
+             this process if they are stuck"
         )));
     };
 

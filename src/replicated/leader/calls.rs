@@ -490,7 +490,7 @@ impl<'n, P: Platform> Leader<'n, P> {
     ) -> Result<CallEffect> {
         match (request, operation) {
             (_, Some(Operation::Transaction { lease, checks, then, otherwise })) => {
-                let recording = context.recording.expect("an operation starts the records");
+                let recording = context.recording.expect("an operation enables revision tracking");
                 let mut succeeded = true;
                 for check in &checks {
                     if !self.read_visible(context.hidden_ms, |store| holds(store, check, recording))? {
@@ -532,7 +532,7 @@ impl<'n, P: Platform> Leader<'n, P> {
                 staging.batch.put(format::expiry_key(context.now_ms, key), []);
                 return Ok(CallEffect::of(reply));
             }
-            (Request::Begin | Request::Get(_) | Request::Index, None) => unreachable!("they have no session"),
+            (Request::Begin | Request::Get(_) | Request::Index, None) => unreachable!("these requests have no session"),
         }
         Ok(CallEffect::default())
     }
@@ -568,7 +568,7 @@ impl<'n, P: Platform> Leader<'n, P> {
             let len = reply.len();
             let most = REPLY_BYTES_MAX >> 20;
             return Err(Error::invalid_argument(format!(
-                "the command {name:?} returns {len} bytes; the most is {most} MiB"
+                "the command {name:?} returned {len} bytes; the limit is {most} MiB"
             )));
         }
 
@@ -583,7 +583,8 @@ impl<'n, P: Platform> Leader<'n, P> {
     fn give_up(&self, name: &str, time: Duration) -> Error {
         let leader = self.node.own_address();
         let what = format!(
-            "the command {name:?} has not returned at {leader} in {time:?}, and changes nothing; see Cluster::command_timeout"
+            "the command {name:?} has not returned at {leader} in {time:?} and will have no effect; see \
+             Cluster::command_timeout"
         );
 
         if !self.node.commands.is_closed() {
@@ -619,7 +620,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         while batch.bytes() < PORTION_BYTES
             && let Some(key) = walk.key()
         {
-            let once = format::once_of(key).ok_or_else(|| malformed("a key of call_once"))?;
+            let once = format::once_of(key).ok_or_else(|| malformed("a call_once key"))?;
             batch.delete(format::once_key(once));
             batch.delete(key);
             walk.next()?;

@@ -150,7 +150,7 @@ impl LeaderTime {
 
     /// Records that a write has stored the time.
     pub(crate) fn note_stored(&mut self) {
-        assert!(self.now_ms >= self.stored_ms, "the time never goes back");
+        assert!(self.now_ms >= self.stored_ms, "cluster time must be monotonic");
         self.stored_ms = self.now_ms;
         self.expired_ms = self.expiring_ms();
     }

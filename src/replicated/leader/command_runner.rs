@@ -30,7 +30,7 @@ pub(crate) fn guarded<P: Platform, T>(kind: &str, name: &str, run: impl FnOnce()
         if P::is_crash(&*payload) {
             resume_unwind(payload);
         }
-        let what = format!("the {kind} {name:?} has panicked, and changed nothing: {}", message(&*payload));
+        let what = format!("the {kind} {name:?} panicked and changed nothing: {}", message(&*payload));
         Err(Error::new(ErrorKind::Panicked, what))
     })
 }

@@ -174,7 +174,7 @@ impl<'a, P: Platform> Term<'a, P> {
         if self.state.recording.is_some() {
             return Ok(());
         }
-        assert!(!self.state.is_in_call, "a call knows whether its writes are recorded");
+        assert!(!self.state.is_in_call, "revision tracking must not start during a call");
         self.node.admit(LEASES)?;
 
         let mut start = None;
@@ -231,7 +231,7 @@ impl<'a, P: Platform> Term<'a, P> {
 
     /// Shifts one batch of provisional deadlines. The time jumps after the last batch.
     fn settle_portion(&mut self, jump_ms: u64) -> Result<()> {
-        assert!(!self.state.is_in_call, "no deadline changes under a call");
+        assert!(!self.state.is_in_call, "deadlines must not change during a call");
         let mut staging = Staging::new(self.store, StagingRules { is_provisional: false, ..self.rules() });
         let has_more = expiry::settle_provisional(&mut staging, jump_ms, portion_bytes(&P::current()))?;
         self.write(staging.batch, None)?;
@@ -280,7 +280,7 @@ impl<'a, P: Platform> Term<'a, P> {
     /// Removes one batch of ended leases and their keys. A lease with more keys moves to the back so that it does not
     /// delay the others.
     fn remove_ended_leases(&mut self) -> Result<()> {
-        assert!(!self.state.is_in_call, "no key changes under a call");
+        assert!(!self.state.is_in_call, "keys must not change during a call");
         let bytes_max = portion_bytes(&P::current());
         let mut batch = WriteBatch::new();
         let mut begun = 0;

@@ -29,7 +29,7 @@ impl<E: Env> TermStore<E> {
     /// Returns the result of a read that has ended, if the leadership has lasted until now.
     fn checked<T>(&self, read: Result<T>) -> Result<T> {
         if self.is_revoked.as_ref().is_some_and(|is_revoked| is_revoked.load(Ordering::SeqCst)) {
-            return Err(Error::timed_out("the leader has given this command up"));
+            return Err(Error::timed_out("the leader has abandoned this command"));
         }
         self.replica.check_lead(self.lead)?;
         read

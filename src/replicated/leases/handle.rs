@@ -26,7 +26,7 @@ impl LeaseId {
     /// Returns the number. No lease has 0, which stands for none in a request.
     pub(crate) fn checked(self) -> Result<u64> {
         if self.0 == NO_LEASE {
-            return Err(Error::not_found("no lease has the number 0"));
+            return Err(Error::not_found("0 is not a valid lease ID"));
         }
         Ok(self.0)
     }
@@ -135,7 +135,7 @@ impl<P: Platform> Lease<P> {
         };
 
         if !is_valid {
-            let expired = || Error::timed_out("the lease has expired before its first renewal: give it more time");
+            let expired = || Error::timed_out("the lease expired before its first renewal: use a longer TTL");
             return Err(shared.failure().unwrap_or_else(expired));
         }
         Ok(self)
@@ -175,7 +175,9 @@ pub(crate) struct LockOrder {
 
 fn grant_request(ttl: Duration, lock: Option<&LockOrder>) -> Result<Vec<u8>> {
     if !(TTL_MIN..=TTL_MAX).contains(&ttl) {
-        return Err(Error::invalid_argument(format_args!("a lease of {ttl:?}; it lasts from {TTL_MIN:?} to a year")));
+        return Err(Error::invalid_argument(format_args!(
+            "invalid lease TTL {ttl:?}: it must be between {TTL_MIN:?} and one year"
+        )));
     }
 
     let mut order = LeaseOrder { ttl_ms: millis(ttl), lock: None, value: &[][..], only_if_free: false };

@@ -276,7 +276,7 @@ impl<P: Platform> LeaseKeeper<P> {
     pub(crate) fn receive(&self, answer: &Answer) {
         let mut kept = self.kept.lock();
         let Some(at) = kept.sent.iter().rposition(|sent| sent.attempt == answer.attempt) else { return };
-        let sent = kept.sent.remove(at).expect("it was found");
+        let sent = kept.sent.remove(at).expect("the position was just found");
 
         let Some(ended) = ended_leases(answer) else {
             let retry_at = P::current().now().after(RETRY_PAUSE);

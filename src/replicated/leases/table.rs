@@ -85,7 +85,7 @@ impl LeaseTable {
         }
         self.agenda.insert((measured.due(), lease));
         let replaced = self.leases.insert(lease, measured);
-        assert!(replaced.is_none(), "each lease has a new number");
+        assert!(replaced.is_none(), "lease IDs are unique");
     }
 
     /// Changes a lease, and its place in the agenda. Returns false if it has ended.
@@ -179,7 +179,7 @@ impl LeaseTable {
             });
         }
 
-        debug_assert_eq!(self.agenda.len(), self.leases.len(), "each lease has one place in the agenda");
+        debug_assert_eq!(self.agenda.len(), self.leases.len(), "each lease is scheduled exactly once");
         silences
     }
 

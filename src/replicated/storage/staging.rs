@@ -285,7 +285,7 @@ impl<'s> Staging<'s> {
             return Ok(());
         }
         if deadline_ms != NEVER {
-            return Err(Error::invalid_argument("a key has a lease or a time to live, not both"));
+            return Err(Error::invalid_argument("a key can have a lease or a time to live, but not both"));
         }
 
         if lease != self.checked_lease && !lease_lasts(self.store, lease)? {

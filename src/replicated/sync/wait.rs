@@ -35,7 +35,7 @@ impl<'a, T, P: Platform> Wait<'a, T, P> {
 
     /// Blocks until the future completes.
     pub fn wait(self) -> T {
-        block_on::<P, _>(None, self).expect("it has no time limit")
+        block_on::<P, _>(None, self).expect("the wait has no timeout")
     }
 
     /// Blocks for at most `time`. On timeout, cancels the future and returns `None`.

@@ -107,7 +107,7 @@ struct Subscription {
 impl Subscription {
     /// Buffers a change, or on overflow cuts the subscription before the change's entry.
     fn push(&mut self, change: Change, bytes_max: usize) {
-        debug_assert!(self.cut_index.is_none(), "a subscription has no change after its cut");
+        debug_assert!(self.cut_index.is_none(), "a subscription gets no changes after it is cut off");
         let value_bytes = change.value.as_ref().map_or(0, |value| value.len());
         self.bytes += size_of::<Change>() + change.key.len() + value_bytes;
 
@@ -190,7 +190,10 @@ impl Dispatch {
             }
         }
 
-        debug_assert!(self.by_prefix.len() <= self.subscriptions.len(), "a prefix goes with its last subscription");
+        debug_assert!(
+            self.by_prefix.len() <= self.subscriptions.len(),
+            "a prefix is removed with its last subscription"
+        );
         subscription.waker
     }
 
@@ -278,7 +281,7 @@ impl Dispatch {
             let mut logged = logged?;
             self.find_watchers(env, logged.write, &mut numbers);
             for number in numbers.drain(..) {
-                let subscription = self.subscriptions.get_mut(&number).expect("the index has no other numbers");
+                let subscription = self.subscriptions.get_mut(&number).expect("every indexed subscription exists");
                 if subscription.cut_index.is_none()
                     && let Some(change) = subscription.keys.change_of(&mut logged)
                 {
@@ -289,7 +292,7 @@ impl Dispatch {
         }
 
         for number in touched {
-            let subscription = self.subscriptions.get_mut(&number).expect("it was touched");
+            let subscription = self.subscriptions.get_mut(&number).expect("the subscription was just updated");
             if let Some(last) = subscription.changes.back_mut() {
                 last.ends_batch = true;
             }

@@ -233,7 +233,7 @@ impl<P: Platform> Watch<P> {
         if self.read.cluster == 0 {
             self.read.cluster = cluster;
         } else if self.read.cluster != cluster {
-            return Err(self.gone("it is of another cluster"));
+            return Err(self.gone("it belongs to another cluster"));
         }
         Ok(Some(node))
     }
@@ -261,7 +261,7 @@ impl<P: Platform> Watch<P> {
             self.reading = None;
             return Poll::Ready(match read {
                 Ok(Some(entries)) => self.add_all(&entries),
-                Ok(None) => Err(self.gone("the log of this node begins later")),
+                Ok(None) => Err(self.gone("this node's log has been truncated past it")),
                 // The node has opened its directory again.
                 Err(error) if *error.kind() == ErrorKind::Closed => Ok(()),
                 Err(error) => Err(error),
@@ -282,7 +282,7 @@ impl<P: Platform> Watch<P> {
 
     fn gone(&self, why: &str) -> Error {
         Error::not_found(format_args!(
-            "the revision {} is gone, since {why}: read a snapshot, and watch from its revision",
+            "the revision {} is gone because {why}: take a snapshot and watch from its revision",
             self.read
         ))
     }

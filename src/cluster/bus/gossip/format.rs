@@ -61,7 +61,7 @@ pub struct Credentials {
 impl Credentials {
     /// Appends the fields to a HELLO with its greeting.
     pub fn put(&self, hello: &mut Vec<u8>) {
-        assert_eq!(hello.len(), GREETED_BYTES, "they follow a greeting");
+        assert_eq!(hello.len(), GREETED_BYTES, "credentials must follow a greeting");
         put_text(hello, &self.address);
         let proofs = &self.proofs[..self.proofs.len().min(PROOFS_MAX)];
         hello.push(proofs.len() as u8);
@@ -164,11 +164,11 @@ impl Vitals {
 }
 
 fn put_count(out: &mut Vec<u8>, count: usize) {
-    out.push(u8::try_from(count).expect("a few groups and nodes"));
+    out.push(u8::try_from(count).expect("group and node counts are small"));
 }
 
 fn put_node(out: &mut Vec<u8>, node: NodeId) {
-    out.extend_from_slice(&u16::try_from(node.0).expect("numbers of nodes have 16 bits").to_le_bytes());
+    out.extend_from_slice(&u16::try_from(node.0).expect("node IDs fit in 16 bits").to_le_bytes());
 }
 
 fn take_node(from: &mut Decoder<'_>) -> Option<NodeId> {

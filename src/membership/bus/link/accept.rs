@@ -150,7 +150,7 @@ impl<P: Platform> Links<P> {
         let kind = timeout::<P, _>(HELLO_TIME, read_frame::<P>(&mut reader, &mut body, STATUS_BYTES_MAX)).await??;
         let client = match PassedClient::decode(&body) {
             Some(client) if kind == FrameKind::Client => client,
-            _ => return Err(broken("a client that is not understood")),
+            _ => return Err(broken("unrecognized proxied client frame")),
         };
 
         let serve = self.owner().and_then(|owner| owner.admit_client(from, client));
@@ -184,7 +184,7 @@ impl<P: Platform> Links<P> {
                 FrameKind::Published => self.deliver_published(&body),
             };
             if !is_understood {
-                return Err(broken("a message that is not understood"));
+                return Err(broken("unrecognized message"));
             }
 
             if !body.is_empty() {
