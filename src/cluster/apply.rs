@@ -39,7 +39,7 @@ impl<E: Env> ReplicaStore<E> {
         Error::corruption(self.engine.path(), 0, what)
     }
 
-    /// Applies entries as one batch. The last of all entries may have changed the `members`.
+    /// Applies entries as one batch. `members` is the membership as of the last entry.
     fn apply_batch(&self, entries: &[Entry], members: &Members) -> Result<()> {
         let mut batch = WriteBatch::new();
         for entry in entries {
@@ -153,7 +153,7 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
     }
 
     fn apply_with(&self, mut entries: &[Entry], members: &Members) -> Result<()> {
-        // When the disk was full, the caller repeats entries, and those before a cut may be applied.
+        // After a full-disk error the caller retries all entries, but those before a cut may already be applied.
         let applied = self.tabled.lock().applied();
         if applied == 0 {
             self.note_filled(self.generation());

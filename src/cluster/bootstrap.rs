@@ -66,7 +66,7 @@ impl<E: Env> Bootstrap<E> {
     /// Makes the data durable and initializes the directory for node `member`.
     ///
     /// # Errors
-    /// The device fails.
+    /// Fails on an I/O error.
     pub fn finish(self, member: NodeConfig) -> Result<()> {
         self.commit(member)?;
         self.engine.close()

@@ -61,7 +61,7 @@ impl<E: Env> ReplicaStore<E> {
         Ok(())
     }
 
-    /// Marks the directory for the first `count` applied keys of a range.
+    /// Adds format markers for the first `count` applied keys in a range.
     fn mark_for_first(&self, count: usize, from: &[u8], to: &[u8]) -> Result<()> {
         let generation = self.generation();
         let range = format::engine_key(generation, from)..format::engine_key(generation, to);

@@ -146,7 +146,7 @@ pub fn engine_end(generation: Generation) -> Vec<u8> {
     generation.0.checked_add(1).expect("generation counter overflow").to_be_bytes().to_vec()
 }
 
-/// Returns the generation of an engine key; none if it is malformed.
+/// Returns the generation of an engine key, or `None` if it is malformed.
 pub fn generation_of(engine_key: &[u8]) -> Option<Generation> {
     engine_key.first_chunk().map(|bytes| Generation(u32::from_be_bytes(*bytes)))
 }

@@ -22,7 +22,7 @@ const PART_BYTES: u64 = 1 << 20;
 /// Number of chunks ingested as one table. Each ingest costs several syncs and waits for running compactions.
 const PARTS_AT_ONCE: u64 = 8;
 
-/// Parts of a snapshot that are not in the engine yet.
+/// Snapshot chunks that have not been ingested yet.
 #[derive(Default)]
 pub(super) struct Received {
     entries: Vec<(Vec<u8>, Vec<u8>)>,
@@ -39,7 +39,7 @@ pub(super) struct Numbers {
 }
 
 impl Numbers {
-    /// Finds the highest number in the tables of `engine`, of a node with `groups` groups.
+    /// Finds the highest generation in `engine`, for a node with `groups` groups.
     pub(super) fn of<E: Env>(engine: &Engine<E>, groups: usize) -> Numbers {
         let last = engine.last_stored_key().and_then(|last| format::generation_of(&last));
         let first = Generation::first_of(GroupId::at(groups - 1));
@@ -206,7 +206,7 @@ impl<E: Env> ReplicaStore<E> {
         Ok(last)
     }
 
-    /// As [`applied_to`](Self::applied_to), in a cluster of any size.
+    /// Like [`applied_to`](Self::applied_to), in a cluster of any size.
     pub(super) fn marked(&self, generation: Generation) -> Result<EntryId> {
         Ok(self.read_applied(generation)?.map_or(EntryId::default(), |applied| applied.last))
     }

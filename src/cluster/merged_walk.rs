@@ -18,7 +18,7 @@ pub(super) type Deleted = (Bytes, Option<Bytes>);
 /// A cursor over the engine with pending writes layered on top. The default is empty.
 #[derive(Default)]
 pub(super) struct MergedWalk {
-    /// The prefix of the engine's keys, and its side of the walk.
+    /// The engine's key prefix and its cursor.
     generation: Option<Generation>,
     stored: Option<Cursor>,
     /// In the direction of the walk.

@@ -37,7 +37,7 @@ use crate::raft::Confirmation;
 const UNREAD: u64 = u64::MAX;
 /// The Raft log's subdirectory within the engine directory.
 pub(crate) const LOG_DIR: &str = "raft";
-/// The pause before another attempt to open the databases of a group.
+/// Delay before another attempt to open the databases of a group.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 /// The longest time that a closing node waits for others to take over.
 const LEAVE_TIME: Duration = Duration::from_millis(500);
@@ -285,7 +285,7 @@ impl<E: Env> Node<E> {
         self.term(group) > raft::BASE.term
     }
 
-    /// Receives messages of another node; see [`raft::Node::receive`].
+    /// Receives messages from another node; see [`raft::Node::receive`].
     pub fn receive(&self, message: &[u8]) -> bool {
         self.raft.receive(message)
     }
@@ -439,7 +439,7 @@ impl<E: Env> Node<E> {
     /// Transfers leadership to other nodes, stops the threads and closes the storage.
     ///
     /// # Errors
-    /// The device fails.
+    /// Fails on an I/O error.
     pub fn close(&self) -> Result<()> {
         self.leave();
         self.raft.close();

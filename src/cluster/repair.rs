@@ -29,7 +29,7 @@ pub(crate) struct DamageSurvey {
     confirmed: BTreeSet<Generation>,
     /// The tables without any live generation.
     replaced: Vec<u64>,
-    /// Replaced tables that wait for older snapshots, with the commit that has deleted their keys.
+    /// Replaced tables that older snapshots still read, and the sequence number at which their keys were deleted.
     deleted: Option<(Vec<u64>, SeqNum)>,
 }
 
@@ -104,7 +104,7 @@ impl DamageSurvey {
         self.generations.iter().map(bytes).sum()
     }
 
-    /// Drops the tables that are replaced, unless a snapshot still reads them. Blocks on the disk.
+    /// Drops the tables that are replaced, unless a snapshot still reads them. Blocks on disk I/O.
     pub(crate) fn drop_replaced<E: Env>(&mut self, node: &Node<E>) -> Result<()> {
         if self.deleted.is_none() && !self.replaced.is_empty() {
             // The tombstones of earlier generations may go with the tables.
@@ -126,7 +126,7 @@ impl DamageSurvey {
 }
 
 impl<E: Env> Node<E> {
-    /// Returns the highest number that a generation has had.
+    /// Returns the highest generation ever used.
     pub(crate) fn highest_generation(&self) -> Generation {
         self.store(0).numbers.lock().highest
     }

@@ -73,7 +73,7 @@ pub struct ReplicaStore<E: Env> {
     pub(super) feature_keys: OnceLock<&'static [FeatureKeys]>,
     /// The index that the next proposed entry gets, while this node leads.
     pub(super) next_index: AtomicU64,
-    /// Batches may contain their places. `next_index` then changes only under the lock of the pending writes.
+    /// Batches may embed their log positions. If so, `next_index` changes only under the pending writes lock.
     has_places: AtomicBool,
     pending: RwLock<E, Pending>,
 }
@@ -82,7 +82,7 @@ pub struct ReplicaStore<E: Env> {
 /// Raft worker and must not block.
 type OnApplied = dyn Fn(u64, &[Entry]) + Send + Sync;
 
-/// The last writes of a batch, which depend on its place in the log.
+/// A batch's final writes, whose contents depend on its log position.
 pub(crate) struct PlacedWrites<'a> {
     /// Upper bound on their size.
     pub(crate) bytes_max: usize,
@@ -127,7 +127,7 @@ struct Staged {
     last_batch: u64,
     /// The number of writes in `data`.
     writes: u32,
-    /// Its index, if its writes contain that.
+    /// The entry's index, if its writes embed it.
     index: Option<u64>,
     /// The entry is a cut marker and accepts no other writes.
     is_cut: bool,
@@ -220,7 +220,7 @@ impl Pending {
         self.gone.iter().any(|gone| gone.covers(key)).then_some(None)
     }
 
-    /// Lists the pending changes from `from` to below `to`, in the direction of a walk.
+    /// Lists the pending changes in `from..to`, in the direction of a walk.
     pub(super) fn changes(&self, from: &[u8], to: &[u8], backward: bool) -> (Vec<Changed>, Vec<Deleted>) {
         let changed = between(&self.new, from, Some(to)).map(|(key, new)| (key.clone(), new.value.clone()));
         let changed = if backward { changed.rev().collect() } else { changed.collect() };
@@ -248,7 +248,7 @@ impl Pending {
     }
 }
 
-/// Lists entries from `from` to below `to`, or to the end.
+/// Lists entries in `from..to`, or to the end.
 fn between<'n>(new: &'n BTreeMap<Bytes, New>, from: &[u8], to: Option<&[u8]>) -> btree_map::Range<'n, Bytes, New> {
     use std::ops::Bound::{Excluded, Included, Unbounded};
     // `BTreeMap` panics if a range ends before it begins.
@@ -256,8 +256,8 @@ fn between<'n>(new: &'n BTreeMap<Bytes, New>, from: &[u8], to: Option<&[u8]>) ->
 }
 
 impl<E: Env> ReplicaStore<E> {
-    /// Creates the stores of `groups` groups on `engine`, the last `later` of which may have begun after others got
-    /// snapshots. Each of `nodes` nodes has the same.
+    /// Creates the stores for `groups` groups on `engine`, in a cluster of `nodes` nodes. The last `later` groups are
+    /// deferred, and may have started after others received snapshots.
     pub(super) fn all(engine: &Engine<E>, groups: usize, later: usize, nodes: u64) -> Vec<Arc<ReplicaStore<E>>> {
         let numbers = Arc::new(Mutex::<E, _>::new(Numbers::of(engine, groups)));
         let cuts = Arc::new(Cuts::new(engine.env().clone()));
@@ -285,7 +285,7 @@ impl<E: Env> ReplicaStore<E> {
         stores
     }
 
-    /// Starts a leadership, or the state without one. The caller reopens the databases at the same moment.
+    /// Starts a term as leader, or switches to not leading. The caller reopens the databases at the same time.
     pub(super) fn begin(&self, lead: Option<LeaderTerm>) {
         let mut pending = self.pending.write();
         let phase = match lead {
@@ -324,7 +324,7 @@ impl<E: Env> ReplicaStore<E> {
         loop {
             let generation = self.generation();
             let data = self.engine.snapshot();
-            // Otherwise the data of another node has replaced this meanwhile.
+            // Otherwise a snapshot has replaced this generation in the meantime.
             if generation == self.generation() {
                 return Arc::new(Frozen { data, generation, pending: Pending::default() });
             }
@@ -385,7 +385,7 @@ impl<E: Env> ReplicaStore<E> {
         self.write_placed(lead, writes, None)
     }
 
-    /// As [`write_under`](Self::write_under), with further writes that depend on the place of the batch.
+    /// Like [`write_under`](Self::write_under), with extra writes that depend on the batch's log position.
     #[cfg(feature = "replicated")]
     pub(crate) fn write_placed(
         &self,

@@ -35,7 +35,7 @@ pub struct Stopped<E: Env> {
     groups: Vec<Option<GroupCopy<E>>>,
     /// How many of them have slots.
     with_slots: usize,
-    /// The number of the cluster, if it has metadata.
+    /// The cluster ID, if it has metadata.
     cluster: Option<u64>,
     lacks_past: bool,
     /// A repair has dropped entries of its tables.
@@ -55,7 +55,7 @@ struct GroupCopy<E: Env> {
 pub struct Latest {
     /// Snapshots of every group found on any node, and of the function libraries.
     pub moments: Vec<DatabaseSnapshot>,
-    /// The last entry of each group of slots; none if no node has it.
+    /// The last entry of each group of slots, or `None` if no node has it.
     pub last: Vec<Option<EntryId>>,
 }
 
@@ -201,7 +201,7 @@ impl<E: Env> Stopped<E> {
     /// Releases the directory.
     ///
     /// # Errors
-    /// The device fails.
+    /// Fails on an I/O error.
     pub fn close(self) -> Result<()> {
         self.engine.close()
     }

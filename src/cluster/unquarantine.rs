@@ -18,7 +18,7 @@ use crate::planted;
 use crate::raft::{BASE, Generation, GroupId, StoppedLog};
 use std::path::Path;
 
-/// The bytes of one write while a group moves.
+/// Write batch size for copying a group.
 const BATCH_BYTES: usize = 1 << 20;
 
 /// Whether [lossy](super::lossy_marker) tables may be restored.
@@ -122,7 +122,7 @@ pub(crate) fn take_back<E: Env>(
     Ok(true)
 }
 
-/// Replaces the data of a generation in `to`. Its applied index goes last, so that half a copy counts as none.
+/// Replaces a generation's data in `to`. The applied index is written last, so that a partial copy is ignored.
 fn copy_generation<E: Env>(from: &Engine<E>, to: &Engine<E>, generation: Generation) -> Result<()> {
     let range = format::engine_key(generation, b"")..format::engine_end(generation);
     let applied_key = format::applied_key(generation);
@@ -145,7 +145,7 @@ fn copy_generation<E: Env>(from: &Engine<E>, to: &Engine<E>, generation: Generat
 }
 
 impl<E: Env> Node<E> {
-    /// Returns whether the next start would [take back](take_back) an engine. Blocks on the disk.
+    /// Returns whether the next start would [restore](take_back) a quarantined engine. Blocks on disk I/O.
     pub(crate) fn could_take_back(&self, aside: &SetAside<E>, options: &Options) -> bool {
         planted!(self.engine().env(), "repair_forgets_set_aside" => return false);
         let lacking = (0..self.groups()).filter(|group| self.raft().lacks_data_of(GroupId::at(*group)));

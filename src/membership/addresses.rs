@@ -26,7 +26,7 @@ use crate::runtime::Platform;
 use crate::runtime::tasks::{resolve, run_blocking, sleep};
 
 const HERE: &str = "here";
-/// The pause between two searches for missing nodes.
+/// Delay between searches for missing nodes.
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// The contents of the `PLACE` file: the node list, and whether this node's address was local.
@@ -68,7 +68,7 @@ impl NodeAddresses {
 }
 
 impl<P: Platform> Membership<P> {
-    /// Writes the file, unless it has the text `written` already. Blocks on the disk.
+    /// Writes the file, unless it has the text `written` already. Blocks on disk I/O.
     pub(crate) fn store_addresses(&self, settings: &dyn NodeSettings, written: &mut String) {
         let members = self.links.members();
         let cluster = self.links.cluster();

@@ -40,12 +40,12 @@ use crate::runtime::tasks::{Instant, run_blocking, sleep};
 
 /// How long a request waits for elections.
 const ELECTIONS_TIME: Duration = Duration::from_secs(6);
-/// How long its reply then waits until this node follows the change, and until connected nodes without leases do.
+/// How long a reply waits for this node to apply the change, and for connected nodes without leases to do so.
 const FOLLOW_TIME: Duration = Duration::from_secs(5);
 const OTHERS_TIME: Duration = Duration::from_secs(1);
 /// How long a node that was just admitted may take to connect, before another one can take its address.
 const FIRST_CONTACT_MS: u64 = 3000;
-/// The pause between two attempts.
+/// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(20);
 const NOT_UNDERSTOOD: &str = "unrecognized request";
 /// The refusal of a change that is based on an older state.
@@ -139,7 +139,7 @@ impl<P: Platform> Membership<P> {
         Ok(Changed { result, metadata: after, lead })
     }
 
-    /// Checks that all groups of a node work without it, by the reports since `asked`.
+    /// Checks that every group on `node` can work without it, using only reports received since `asked`.
     fn may_go(&self, metadata: &ClusterMetadata, node: NodeId, asked: Instant<P>) -> Result<(), Unchanged> {
         let answers = |voter: NodeId| voter == self.number || self.links.has_reported_since(voter, asked);
         let has_majority = |voters: &Vec<NodeId>| {
@@ -286,7 +286,7 @@ impl<P: Platform> Membership<P> {
         decided
     }
 
-    /// As [`ask_once`](Self::ask_once), at this node. A request that an election may allow waits for that.
+    /// Like [`ask_once`](Self::ask_once), at this node. A request that an election may allow waits for that.
     async fn decide_here(&self, kind: RequestKind, data: &[u8], is_open: &mut bool) -> Option<Outcome> {
         let asked = Instant::<P>::now();
         loop {
@@ -303,7 +303,7 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Repeats a request until a leader has decided, or the time for elections is over.
+    /// Retries a request until a leader decides it or the wait for an election times out.
     async fn decide(&self, kind: RequestKind, data: &[u8], is_open: &mut bool) -> Option<Outcome> {
         let until = Instant::<P>::now() + ELECTIONS_TIME;
         loop {
@@ -382,7 +382,7 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Waits until this node and the connected ones follow a revision, or the time for that is over.
+    /// Waits, with a timeout, until this node and its connected peers have applied `revision`.
     async fn await_revision(&self, revision: u64) {
         let is_late = |node| self.links.is_up(node) && self.links.status(node).is_some_and(|of| of.roster < revision);
         let began = Instant::<P>::now();

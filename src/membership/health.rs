@@ -47,7 +47,7 @@ const SLOW_PAUSE: Duration = Duration::from_secs(300);
 /// The recent syncs of a node.
 #[derive(Default)]
 struct SyncWatch {
-    /// The number and time of all syncs at the last sample, and its moment.
+    /// The total sync count and duration at the last sample, and when it was taken.
     totals: (u64, Duration),
     sampled: Mono,
     mean: Duration,
@@ -87,7 +87,7 @@ impl SyncWatch {
 #[derive(Default)]
 pub(super) struct HealthWatch {
     syncs: SyncWatch,
-    /// The applied index of each leader at some moment, until this node has reached all.
+    /// A sample of each leader's applied index, kept until this node has reached them all.
     target: Option<(Mono, Vec<u64>)>,
     is_close: bool,
     /// Once complete, the node stays ready while it copies more groups. Otherwise a rebalance would fail every

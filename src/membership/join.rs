@@ -196,7 +196,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
         let reach = async || {
             let found = network.look_up(&seed.host, seed.link_port).await?;
             let address = found.into_iter().next().ok_or(std::io::ErrorKind::NotFound)?;
-            // A machine that is gone does not answer, and its name may soon lead elsewhere.
+            // A dead machine never answers, and its name may soon resolve to a new one.
             P::Runtime::local_address(&timeout::<P, _>(HELLO_TIME, network.connect(address)).await??)
         };
 
@@ -218,7 +218,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
         self.cluster_at(address).await.map(|cluster| cluster != 0)
     }
 
-    /// Returns the number of the cluster of the node at `address`, 0 for none; `None` if it is silent.
+    /// Returns the cluster ID of the node at `address`, 0 for none; `None` if it is silent.
     pub(super) async fn cluster_at(&self, address: &ListedNode) -> Option<u64> {
         self.hello_of(address).await.map(|other| other.greeting.cluster)
     }
@@ -348,7 +348,7 @@ impl<P: Platform> Membership<P> {
         }
     }
 
-    /// Stops this node, which has no entry. Its next start joins the cluster of the node at `address`.
+    /// Stops this node, whose log is empty, so that its next start joins the cluster at `address`.
     pub(super) fn join_anew(&self, address: &ListedNode) {
         let mut is_replaced = self.is_replaced.lock();
         if !*is_replaced {

@@ -41,9 +41,9 @@ use crate::{failure, planted};
 const OUTCOME_TIME: Duration = Duration::from_secs(5);
 /// That time grows by one second for this many bytes of pending writes.
 const OUTCOME_BYTES: u64 = 4 << 20;
-/// The pause between two checks whether a pending write still can commit.
+/// Interval between checks of whether a pending write still can commit.
 const OUTCOME_PAUSE: Duration = Duration::from_millis(50);
-/// The pause between two checks whether a write stall has ended.
+/// Interval between checks of whether a write stall has ended.
 pub(crate) const STALL_PAUSE: Duration = Duration::from_millis(10);
 /// Runtime threads per Raft worker, and the maximum number of workers. More workers mean smaller frames and packets.
 const THREADS_PER_WORKER: u64 = 4;
@@ -105,7 +105,7 @@ pub struct Membership<P: Platform> {
     pub adoptions: Changes,
     /// Set when the node has to stop.
     pub(super) stopping: Arc<Latch>,
-    /// The reason for that is logged.
+    /// The reason for stopping has been logged.
     has_logged_end: AtomicBool,
     pub(super) reconciler: Reconciler<P>,
     /// The node is stopping in order to reopen, because its directory was replaced (see `join`) or must be rechecked.
@@ -306,7 +306,7 @@ impl<P: Platform> Membership<P> {
         self.now_us() / 1000
     }
 
-    /// As [`now_ms`](Self::now_ms), in microseconds.
+    /// Like [`now_ms`](Self::now_ms), in microseconds.
     pub fn now_us(&self) -> u64 {
         planted!(P::current(), "cluster_own_clock" => return P::current().wall().0);
         self.links.clocks.now_us()
@@ -440,7 +440,7 @@ impl<P: Platform> Membership<P> {
         lost
     }
 
-    /// As [`confirm`](Self::confirm), for one group. Returns whether it succeeds.
+    /// Like [`confirm`](Self::confirm), for one group. Returns whether it succeeds.
     pub async fn is_confirmed(&self, group: usize, lead: LeaderTerm) -> bool {
         self.confirm(&[(group, lead)]).await.is_empty()
     }
@@ -476,7 +476,7 @@ impl<P: Platform> Membership<P> {
     /// Stops the node and closes its data.
     ///
     /// # Errors
-    /// The device fails.
+    /// Fails on an I/O error.
     pub fn close(&self) -> crate::base::Result<()> {
         self.node.close()
     }

@@ -55,7 +55,7 @@ fn check_line(content: &[u8]) -> String {
     format!("{CHECK}{:016x}\n", hash64(content, 0))
 }
 
-/// Returns the text of a file without its checksum; none if that is wrong.
+/// Returns the text of a file without its checksum, or `None` if that is wrong.
 pub(super) fn checked_text(bytes: &[u8]) -> Option<&str> {
     let text = str::from_utf8(bytes).ok()?;
     if !text.starts_with(CHECK) {
@@ -125,7 +125,7 @@ impl<P: Platform> NodeDir<P> {
         [NodeFile::Engine, NodeFile::Member, NodeFile::Founder, NodeFile::Lost].into_iter().any(|file| self.has(file))
     }
 
-    /// Reads a file; none if it does not exist.
+    /// Reads a file, or `None` if it does not exist.
     pub fn read_bytes(&self, file: NodeFile) -> io::Result<Option<Vec<u8>>> {
         match read_file(P::current().disk(), &self.path(file)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -133,7 +133,7 @@ impl<P: Platform> NodeDir<P> {
         }
     }
 
-    /// Reads and parses a file of text; none if it does not exist.
+    /// Reads and parses a file of text, or `None` if it does not exist.
     pub fn read<T>(&self, file: NodeFile, parse: impl FnOnce(&str) -> Option<T>) -> Result<Option<T>, Failure> {
         let path = self.path(file);
         let bytes = self.read_bytes(file).map_err(|error| failure!("cannot read {}: {error}", path.display()))?;

@@ -174,7 +174,7 @@ impl NodeList {
         &self.nodes[&node].listed
     }
 
-    /// As [`node`](Self::node), for a node that may be gone.
+    /// Like [`node`](Self::node), for a node that may be gone.
     pub fn address(&self, node: NodeId) -> Option<&ListedNode> {
         self.nodes.get(&node).map(|known| &known.listed)
     }

@@ -48,12 +48,12 @@ use crate::runtime::tasks::{run_blocking, sleep, timeout};
 
 /// The setting for how many seconds a node may be unresponsive before its replicas are rebuilt elsewhere.
 const REPLACE_AFTER: &str = "cluster-replace-after";
-/// The pause while a change is awaited, and the longest one otherwise.
+/// Polling interval while a change is expected, and the maximum interval otherwise.
 const STEP: Duration = Duration::from_millis(100);
 const REST: Duration = Duration::from_millis(500);
 /// The interval at which a node measures its disk, and consults the plan although nothing has changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a node waits for a revision that another node has, before it fetches that.
+/// How long a node waits for a metadata revision that a peer has before fetching it.
 const LAG_TIME: Duration = Duration::from_millis(400);
 
 /// The state of a node that follows the metadata.
@@ -88,7 +88,7 @@ impl<P: Platform> Membership<P> {
         self.groups()
     }
 
-    /// Returns this node's copy of the metadata; none if the cluster has none yet.
+    /// Returns this node's copy of the metadata, or `None` if the cluster has none yet.
     pub fn metadata(&self) -> Option<Arc<ClusterMetadata>> {
         self.reconciler.metadata.lock().clone()
     }
@@ -120,7 +120,7 @@ impl<P: Platform> Membership<P> {
 
     /// Adds to `status` the revision that this node follows, the groups that it leads, and the state of its disk.
     pub(crate) fn with_state(&self, status: Status) -> Status {
-        // The groups know the target memberships before this shows their revision.
+        // Pass the target memberships to the groups before reporting their revision.
         let revision = self.revision();
         let is_whole = |node: &NodeId| self.answers(*node) && self.state_of(*node).is_none_or(|state| state.is_ready());
         let whole: Vec<NodeId> = self.links.members().all().filter(is_whole).collect();
@@ -219,7 +219,7 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Lists the groups in which the replica of any node is recovering; `None` if a node has not reported on its
-    /// present connection.
+    /// current connection.
     fn recovering_anywhere(&self) -> Option<BTreeSet<GroupId>> {
         let members = self.links.members();
         members.others().try_fold(self.recovering(), |groups, node| Some(&groups | &self.links.recovering(node)?))
@@ -332,8 +332,8 @@ impl<P: Platform> Membership<P> {
         stored::read(&data)?.map_or(Ok(()), |metadata| self.adopt(&Arc::new(metadata), &data))
     }
 
-    /// Answers a request for this node's copy of the metadata; none if it has no copy, or that is too long. Blocks on
-    /// the disk.
+    /// Answers a request for this node's copy of the metadata, or `None` if it has no copy, or that is too long. Blocks
+    /// on disk I/O.
     pub(crate) fn copy_of_metadata(&self, request: &[u8]) -> Option<Outcome> {
         let data = self.node.store(self.meta_group()).applied_data();
         let functions = function_keys();
@@ -420,8 +420,7 @@ impl<P: Platform> Membership<P> {
         changed.await.is_ok()
     }
 
-    /// Returns the version of the protocol that all nodes understand. A node that this one has not met counts as
-    /// `assumed`.
+    /// Returns the protocol version that all nodes understand. A node that this one has not met counts as `assumed`.
     pub(crate) fn common_version(&self, assumed: u32) -> u32 {
         let members = self.links.members();
         let versions = members.others().map(|node| self.links.last_version(node).unwrap_or(assumed));

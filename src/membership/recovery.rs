@@ -47,7 +47,7 @@ use crate::runtime::tasks::Latch;
 pub(super) const RECOVERED: &str = "RECOVERED";
 /// The setting that lists the IDs of clusters replaced by recoveries, in hexadecimal, oldest first.
 const FORMER_CLUSTERS: &str = "former-clusters";
-/// The bytes of one write while data is copied.
+/// Write batch size for copying data.
 const BATCH_BYTES: usize = 1 << 20;
 /// No store key begins with this byte.
 const KEYS_END: &[u8] = b"\xff";

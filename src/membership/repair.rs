@@ -37,7 +37,7 @@ use crate::raft::{Generation, GroupId, RepairOrder};
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Latch, run_blocking, sleep};
 
-/// The pause between two steps of a repair.
+/// Delay between steps of a repair.
 const STEP: Duration = Duration::from_millis(200);
 /// Minimum delay between finding corruption and discarding data, so that nodes corrupted together learn of each other.
 const GOSSIP_TIME: Duration = Duration::from_secs(3);
@@ -72,7 +72,7 @@ pub(super) struct RepairState {
     lacks_space: bool,
     /// The disk is failing, so the next resync is delayed.
     is_pausing: bool,
-    /// The groups that need a copy, if the present repair has counted them.
+    /// The groups that need a copy, if the current repair has counted them.
     groups_left: Option<usize>,
     /// Snapshot bytes received before this repair and in total, and the time of the last chunk.
     received_before: u64,
@@ -475,8 +475,7 @@ impl<P: Platform> Membership<P> {
                 return RepairOrder::Wait;
             }
 
-            // Without space for a copy beside the data, a healthy majority elsewhere has to confirm that better data
-            // exists.
+            // With no space for a second copy, discard the data only if a healthy majority exists elsewhere.
             let is_safe_elsewhere = |group| self.has_majority_elsewhere(group, HealthState::is_ready);
             if (0..self.node.groups()).all(is_safe_elsewhere) {
                 episode.retries_at = now.after(DISCARD_PAUSE);

@@ -35,7 +35,7 @@ pub(crate) struct SettingNames {
 }
 
 impl Program {
-    /// Returns the version of the protocol in its HELLO.
+    /// Returns the protocol version in its HELLO.
     pub(crate) fn protocol(self) -> u32 {
         match self {
             Program::Server => VERSION,

@@ -89,7 +89,7 @@ impl<P: Platform> Membership<P> {
         let has_own_list = hello.list == members.hash();
         let is_formed = self.links.cluster() != 0;
 
-        // Several first nodes that have not formed a cluster yet join by themselves.
+        // Initial nodes that have not formed a cluster yet will join on their own.
         if self.number.0 > members.founder_count() as u64 || !(is_alone || has_own_list && is_formed) {
             return false;
         }
@@ -98,7 +98,7 @@ impl<P: Platform> Membership<P> {
             return true;
         }
         if is_formed && self.known_metadata().is_none() {
-            // Only the metadata tells a rival from a node before a recovery. A rival connects again.
+            // Only the metadata can distinguish a rival from a node that predates a recovery. A rival will reconnect.
             return false;
         }
 

@@ -24,7 +24,7 @@ pub fn first_entry<E: Env>(env: &E) -> EntryId {
 /// The log survives a power loss once this returns, so the data must already be durable.
 ///
 /// # Errors
-/// The device fails.
+/// Fails on an I/O error.
 pub fn bootstrap<E: Env>(
     env: &E,
     dir: &Path,

@@ -31,7 +31,7 @@ pub(super) fn members_to_proto(members: &Members) -> proto::ConfState {
     state
 }
 
-/// Returns whether the crate has derived the same members.
+/// Returns whether raft-rs has derived the same members.
 pub(super) fn are_same(state: &proto::ConfState, members: &Members) -> bool {
     let sorted = |ids: &[u64]| ids.iter().copied().map(ReplicaId).collect::<BTreeSet<_>>();
     sorted(state.get_voters()) == members.voters().collect()

@@ -85,7 +85,7 @@ pub(super) struct ReplicaConfig {
     pub(super) replica: ReplicaId,
     /// The nodes `1..=nodes` are the initial members of the group. 0 for a replica that joins one.
     pub(super) nodes: u64,
-    /// The members as of the applied index; none if the replica joins and has no data yet.
+    /// The members as of the applied index, or `None` if the replica joins and has no data yet.
     pub(super) members: Members,
     /// The preferred leader.
     pub(super) preferred: NodeId,
@@ -218,7 +218,7 @@ impl<E: Env> RaftCore<E> {
         self.log().join();
     }
 
-    /// Returns whether the replica is recovering. The end of that need not be durable yet.
+    /// Returns whether the replica is recovering. The end of recovery may not be durable yet.
     pub(super) fn is_recovering(&self) -> bool {
         self.recovering.is_some()
     }
@@ -255,7 +255,7 @@ impl<E: Env> RaftCore<E> {
         self.recovery_messages.push(reply_to(request, self.node.raft.term, base));
     }
 
-    /// Records the reply of another node. If all replies show a new cluster, the recovery ends.
+    /// Records the reply from another node. If all replies show a new cluster, the recovery ends.
     ///
     /// # Errors
     /// The data that this node was given is not that with which the cluster begins.
@@ -398,12 +398,12 @@ impl<E: Env> RaftCore<E> {
         if leader.is_some() || succession.term != term || !is_voter {
             self.succession = None;
         } else if succession.has_turn() {
-            // The crate refuses only messages of other nodes.
+            // raft-rs refuses only messages from other nodes.
             let _ = self.node.campaign();
         }
     }
 
-    /// Handles a message of another node.
+    /// Handles a message from another node.
     ///
     /// # Errors
     /// This node has lost entries that it had acknowledged, and must stop.
@@ -436,10 +436,10 @@ impl<E: Env> RaftCore<E> {
         let sender = message.sender();
         let index = message.index;
         let is_acknowledgement = message.kind == MessageKind::AppendEntriesReply && !message.refuses;
-        // The crate refuses only messages of other terms and of unknown nodes.
+        // raft-rs refuses only messages of other terms and of unknown nodes.
         let _ = self.node.step(message_to_proto(message));
 
-        // The crate misses the end of a snapshot if the follower had acknowledged its index before.
+        // raft-rs misses the end of a snapshot if the follower had acknowledged its index before.
         if is_acknowledgement && self.offered(sender).is_some_and(|offered| offered <= index) {
             self.node.report_snapshot(sender.0, SnapshotStatus::Finish);
         }
@@ -465,7 +465,7 @@ impl<E: Env> RaftCore<E> {
         self.record_condition(message);
     }
 
-    /// Fails if a current leader has committed entries here that the log lacks. The crate would panic.
+    /// Fails if a current leader has committed entries here that the log lacks. raft-rs would panic.
     fn check_commit_index(&mut self, heartbeat: &Message) -> Result<()> {
         let last = self.last();
         let commit = heartbeat.commit;
@@ -504,7 +504,7 @@ impl<E: Env> RaftCore<E> {
 
         let offered = self.node.raft.prs().get(replica.0)?.pending_snapshot;
         match self.anchor() {
-            // The crate does not know that the snapshot of an anchor is older than the applied data.
+            // raft-rs does not know that the snapshot of an anchor is older than the applied data.
             Some(anchor) => Some(offered.min(anchor.index)),
             None => Some(offered),
         }
@@ -554,7 +554,7 @@ impl<E: Env> RaftCore<E> {
         self.node.store().lacks_data
     }
 
-    /// Fails if an entry could not be read. No message may leave then.
+    /// Fails if an entry could not be read, in which case no message may be sent.
     pub(super) fn check_log(&self) -> Result<()> {
         match self.node.store().failure.get() {
             Some(error) => Err(error.clone()),
@@ -655,7 +655,7 @@ impl<E: Env> RaftCore<E> {
         self.node.raft.prs().get(replica.0).map_or(0, |progress| progress.matched)
     }
 
-    /// Returns the last index known to be in the log of every other replica; none if this one does not lead.
+    /// Returns the last index known to be in the log of every other replica, or `None` if this one does not lead.
     pub(super) fn match_index_min(&self) -> Option<u64> {
         if !self.is_leader() {
             return None;

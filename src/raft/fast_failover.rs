@@ -12,7 +12,7 @@
 
 /// The ticks after which the election timeout takes over.
 const TICKS_MAX: usize = 8;
-/// The ticks that a voter leaves to another one which may win.
+/// Ticks for which a voter defers to another candidate that may win.
 const YIELD_TICKS: usize = 2;
 
 /// Tracks when it is one voter's turn to campaign.

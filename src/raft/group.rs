@@ -43,7 +43,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Ticks between two attempts to apply committed entries when the disk is full.
 const APPLY_AGAIN_TICKS: u32 = 10;
-/// Ticks for which a node with readers keeps its log short after the disk has refused it space.
+/// Ticks for which a node with readers keeps its log short after running out of disk space.
 const THRIFT_TICKS: u32 = 50;
 /// Maximum count and size of the committed entries that a follower buffers until the next tick. Applying a batch is as
 /// fast as applying one entry.
@@ -93,7 +93,7 @@ pub(super) struct GroupShared<E: Env> {
     pub(super) history_bytes: AtomicU64,
     /// Readers wait at a follower. So the leader announces each commit, and followers apply it at once.
     pub(super) is_prompt: AtomicBool,
-    /// The leadership that the next tick tries to transfer.
+    /// The term whose leadership the next tick tries to transfer.
     pub(super) unwanted_lead: AtomicU64,
     pub(super) repair: RepairFlags,
 }
@@ -176,7 +176,7 @@ pub(super) struct GroupDriver<E: Env> {
     pub(super) preferred: NodeId,
     /// The target membership, with its number.
     pub(super) target: Option<(u64, TargetMembership)>,
-    /// The entry that changed the members which other threads see.
+    /// Index of the last membership change published to other threads.
     published_change: u64,
     pub(super) lead: Option<LeaderTerm>,
     /// The last entry proposed, or the last one in the log when the leadership began.
@@ -236,7 +236,7 @@ impl<E: Env> GroupDriver<E> {
         let group = self.group.clone();
         planted!(group.env, "raft_replica_number_reused" => let replica = self.core.own());
 
-        // End all work of the present replica.
+        // End all work of the current replica.
         self.end();
         group.snapshots.withdraw();
         group.snapshots.drop_anchor();
@@ -248,7 +248,7 @@ impl<E: Env> GroupDriver<E> {
         let core = RaftCore::new(log, config, 0, group.env.rand_u64())?;
         *self = GroupDriver { target: self.target.take(), ..GroupDriver::new(group.clone(), core, self.preferred) };
 
-        // Show it to all threads.
+        // Publish it to other threads.
         *group.members.lock() = Members::default();
         group.env.observe(&(group.id, MemberEvent::Renewed(replica)));
         group.applied.store(0, Ordering::Relaxed);
@@ -263,7 +263,7 @@ impl<E: Env> GroupDriver<E> {
     /// Drops the data of the replica that this one has [replaced](Self::renew).
     ///
     /// # Errors
-    /// The device fails.
+    /// Fails on an I/O error.
     pub(super) fn drop_former_data(&mut self) -> Result<()> {
         self.group.machine.switch_to(self.core.log().generation())
     }
@@ -271,7 +271,7 @@ impl<E: Env> GroupDriver<E> {
     /// Switches the log to the data of a completed snapshot, or to the entry after which the cluster begins.
     ///
     /// # Errors
-    /// The device fails.
+    /// Fails on an I/O error.
     pub(super) fn install_snapshot(&mut self) -> Result<()> {
         if let Some(offer) = self.core.bootstrap_offer() {
             let empty = (self.group.machine.new_life(), self.core.members().clone());
@@ -295,13 +295,13 @@ impl<E: Env> GroupDriver<E> {
         Ok(())
     }
 
-    /// Returns the members that a received snapshot records, or else the present ones.
+    /// Returns the members that a received snapshot records, or else the current ones.
     fn members_of(&self, generation: Generation) -> Result<Members> {
         let recorded = self.group.machine.members(generation)?;
         Ok(recorded.unwrap_or_else(|| self.core.members().clone()))
     }
 
-    /// Handles a message of another node, unless it is for a replica that was replaced since it arrived.
+    /// Handles a message from another node, unless it is for a replica that was replaced since it arrived.
     pub(super) fn step(&mut self, message: Message) -> Result<()> {
         if message.receiver() != self.core.own() {
             return Ok(());
@@ -430,7 +430,7 @@ impl<E: Env> GroupDriver<E> {
         }
     }
 
-    /// Ends the present leadership, if there is one, and begins `lead`.
+    /// Ends the current leadership, if there is one, and begins `lead`.
     fn change_leadership(&mut self, lead: Option<LeaderTerm>) {
         let group = &self.group;
         if let Some(lost) = self.lead {
@@ -461,7 +461,7 @@ impl<E: Env> GroupDriver<E> {
     /// steps down, so that writers see an unknown outcome and the other nodes can serve reads.
     ///
     /// # Errors
-    /// The device fails.
+    /// Fails on an I/O error.
     pub(super) fn propose(&mut self, always: bool, reserve: &mut dyn FnMut(usize) -> Result<bool>) -> Result<()> {
         if self.confirms.queued_count() == 0 && !always {
             return Ok(());
@@ -471,7 +471,7 @@ impl<E: Env> GroupDriver<E> {
             return Ok(());
         };
         if self.core.is_transferring() {
-            // The crate would drop the proposals. The requests wait for the end of the transfer.
+            // raft-rs would drop the proposals. The requests wait for the end of the transfer.
             return Ok(());
         }
 
@@ -529,7 +529,7 @@ impl<E: Env> GroupDriver<E> {
         let Committed { restored, entries, read_indexes } =
             self.core.end(ready, lsn, &mut |message| group.send(message, catching_up, send));
 
-        // The state machine learns of a lost leadership before it gets an entry of another leader.
+        // The state machine learns of a lost leadership before it gets an entry from another leader.
         self.publish_state();
 
         for (context, index) in read_indexes {
@@ -647,7 +647,7 @@ impl<E: Env> GroupDriver<E> {
         planted!(self.group.env, "raft_reply_with_earlier_entry" => let applied = applied + 1);
         planted!(self.group.env, "raft_reply_before_commit" => let applied = u64::MAX);
 
-        // No entry commits after one of a later term. An idle log may never reach its index again.
+        // An entry cannot commit after one from a later term, and an idle log may never reach its index again.
         let is_overtaken = |lead: LeaderTerm| self.lead != Some(lead) && self.core.applied_entry().term > lead.0;
         let is_decided = |pending: &PendingConfirms| {
             pending.read_context.is_none() && (pending.entry <= applied || is_overtaken(pending.lead))

@@ -143,7 +143,7 @@ pub(super) struct LogConfig {
     /// A new log belongs to replicas that join their groups: it has no entries before the first snapshot.
     pub(super) joins: bool,
     pub(super) groups: usize,
-    /// The last groups, which [begin](NodeLog::begin) later.
+    /// Number of trailing groups that [start](NodeLog::begin) later.
     pub(super) later: usize,
     pub(super) workers: usize,
     /// The approximate limit of its size.
@@ -249,7 +249,7 @@ impl<E: Env> NodeLog<E> {
             }
         }
 
-        // The worker may have needed nothing of the log so far.
+        // The worker may not have needed any of the log until now.
         group.has_begun = true;
         self.needed[worker].fetch_min(group.log.position().0.0, Ordering::AcqRel);
         Ok(())
@@ -258,7 +258,7 @@ impl<E: Env> NodeLog<E> {
     /// Closes the log, for all groups.
     ///
     /// # Errors
-    /// The device fails.
+    /// Fails on an I/O error.
     pub(super) fn close(&self) -> Result<()> {
         self.log.close()
     }
@@ -277,7 +277,7 @@ impl<E: Env> NodeLog<E> {
     /// Reserves space for entries of `bytes` bytes, and returns what is available.
     ///
     /// # Errors
-    /// The device fails.
+    /// Fails on an I/O error.
     pub(super) fn make_room(&self, bytes: usize) -> Result<Room> {
         // After a start on a full disk, the log runs in its reserve.
         let reserved = self.log.check_reserve().and_then(|()| self.log.reserve(bytes + self.ahead_bytes));
@@ -316,14 +316,14 @@ impl<E: Env> NodeLog<E> {
         self.sync(appended)
     }
 
-    /// As [`write`](Self::write), for a frame of [tombstones](GroupLog::successor).
+    /// Like [`write`](Self::write), for a frame of [tombstones](GroupLog::successor).
     pub(super) fn write_tombstones(&self, frame: &[u8]) -> Result<Lsn> {
         let appended = self.append(frame)?;
         planted!(self.env, "raft_tombstone_not_synced" => return Ok(appended.lsn));
         self.sync(appended)
     }
 
-    /// As [`write`](Self::write), for a frame of new bases.
+    /// Like [`write`](Self::write), for a frame of new bases.
     fn write_bases(&self, frame: &[u8]) -> Result<Lsn> {
         let appended = self.append(frame)?;
         planted!(self.env, "raft_rewrite_not_synced" => return Ok(appended.lsn));
@@ -357,7 +357,7 @@ impl<E: Env> NodeLog<E> {
     /// there is space to record it.
     ///
     /// # Errors
-    /// The device fails.
+    /// Fails on an I/O error.
     pub(super) fn compact(&self, worker: usize, mut groups: Vec<(&mut GroupLog<E>, u64)>) -> Result<()> {
         groups.retain(|(group, _)| group.has_begun);
         if groups.is_empty() {
@@ -372,7 +372,7 @@ impl<E: Env> NodeLog<E> {
         };
         let needed = groups.iter().map(first_kept).min().unwrap_or(0);
 
-        // Only whole files are deleted. So on a full disk, a last file with many unneeded bytes has to end.
+        // Only whole segments are deleted, so on a full disk, roll the active one if much of it is obsolete.
         let files = self.log.segments();
         let unneeded_of_last = files.last().map_or(0, |last| needed.saturating_sub(last.base_lsn.0));
         if unneeded_of_last > 2 * self.ahead_bytes as u64 && self.was_full.load(Ordering::Relaxed) {
@@ -450,7 +450,7 @@ impl<E: Env> NodeLog<E> {
         if self.wants_roll.swap(false, Ordering::Relaxed) {
             let sealed = self.log.seal();
             if sealed.is_err() {
-                // The space that the last file has ahead is enough for the next one.
+                // The active segment's preallocated space is enough for the next one.
                 self.log.release_space();
                 self.log.seal()?;
             }
@@ -572,7 +572,7 @@ impl<E: Env> GroupLog<E> {
         self.log.end().0.saturating_sub(self.location(index))
     }
 
-    /// Returns the last index that at least `bytes` bytes of log follow, or else that of the base.
+    /// Returns the last index followed by at least `bytes` bytes of log, or the base index if there is none.
     pub(super) fn index_before_last(&self, bytes: u64) -> u64 {
         let position = self.log.end().0.saturating_sub(bytes);
 
@@ -605,7 +605,7 @@ impl<E: Env> GroupLog<E> {
         self.put(frame, hard_state.map(|hard| State { hard, ..self.state }), entries);
     }
 
-    /// As [`stage`](Self::stage), for an installed snapshot: the log restarts after `base` with the data of
+    /// Like [`stage`](Self::stage), for an installed snapshot: the log restarts after `base` with the data of
     /// `generation`, which is durable (D6).
     pub(super) fn stage_restored(
         &mut self,
@@ -622,7 +622,7 @@ impl<E: Env> GroupLog<E> {
         self.put(frame, Some(State { hard, life: generation, base, ..self.state }), entries);
     }
 
-    /// As [`stage`](Self::stage), to drop the entries up to `index`, if there are any.
+    /// Like [`stage`](Self::stage), to drop the entries up to `index`, if there are any.
     fn stage_base(&mut self, frame: &mut Vec<u8>, index: u64) {
         let base = match self.entries.term(index) {
             Some(term) if index > self.state.base.index => EntryId { index, term },
@@ -684,10 +684,10 @@ impl<E: Env> GroupLog<E> {
         }
     }
 
-    /// Returns the entries from `from` to below `to`, limited to `bytes_max` bytes, but at least one.
+    /// Returns the entries in `from..to`, limited to `bytes_max` bytes, but at least one.
     ///
     /// # Errors
-    /// The device fails.
+    /// Fails on an I/O error.
     ///
     /// # Panics
     /// The log lacks one of them.

@@ -33,14 +33,14 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Switches to the data of `generation`, and drops all other generations.
     ///
     /// # Errors
-    /// The device fails.
+    /// Fails on an I/O error.
     fn switch_to(&self, generation: Generation) -> Result<()>;
 
     /// Returns the last entry applied to `generation`, or the default for none. Entries lost in a crash are applied
     /// again. Any thread may call it.
     ///
     /// # Errors
-    /// The device fails.
+    /// Fails on an I/O error.
     fn applied(&self, generation: Generation) -> Result<EntryId>;
 
     /// Returns the index up to which the applied entries survive a crash.
@@ -58,8 +58,8 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Returns a generation that was never used. The background thread calls it.
     fn new_life(&self) -> Generation;
 
-    /// Adds a part returned by [`SnapshotReader::read`] to `generation`. Returns where the next part begins, or none at
-    /// the end. By then all parts must be durable. The background thread calls it.
+    /// Adds a chunk returned by [`SnapshotReader::read`] to `generation`. Returns where the next chunk begins, or none
+    /// at the end. By then all chunks must be durable. The background thread calls it.
     ///
     /// # Errors
     /// The part is malformed, or the device fails or is full.
@@ -68,7 +68,7 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Drops the data of `generation`, which was never [switched to](Self::switch_to). Any thread may call it.
     ///
     /// # Errors
-    /// The device fails. The next [`switch_to`](Self::switch_to) drops the rest.
+    /// Fails on an I/O error. The next [`switch_to`](Self::switch_to) drops the rest.
     fn forget(&self, generation: Generation) -> Result<()>;
 
     /// Prepares for an entry received from another node, before it is appended to the log.
@@ -90,11 +90,11 @@ pub trait StateMachine: Send + Sync + 'static {
         false
     }
 
-    /// Returns the members that were recorded with the [applied](Self::applied) entry of `generation`; none if no entry
-    /// was applied.
+    /// Returns the members that were recorded with the [applied](Self::applied) entry of `generation`, or `None` if no
+    /// entry was applied.
     ///
     /// # Errors
-    /// The device fails.
+    /// Fails on an I/O error.
     fn members(&self, _: Generation) -> Result<Option<Members>> {
         Ok(None)
     }

@@ -59,7 +59,7 @@ use std::time::Duration;
 #[doc(hidden)]
 pub use self::NodeConfig as Member;
 
-/// The time between two ticks of the algorithm. An election starts after ten to twenty ticks without a leader.
+/// The time between two ticks of raft-rs. An election starts after ten to twenty ticks without a leader.
 const TICK: Duration = Duration::from_millis(100);
 /// How often a stopping node checks whether any group it leads is still pinned.
 const PIN_PAUSE: Duration = Duration::from_millis(5);
@@ -78,7 +78,7 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
-    /// Returns the preferred leader of the group at `index` of `groups`. Neighbours have the same.
+    /// Returns the preferred leader for the group at `index` out of `groups`. Adjacent groups share a leader.
     fn preferred_leader(&self, index: usize, groups: usize) -> NodeId {
         NodeId((1 + index as u64 * self.nodes / groups as u64).min(self.nodes))
     }
@@ -199,7 +199,7 @@ pub struct Node<E: Env> {
     background: Background<E>,
     watch: Arc<Notifier<E>>,
     large_entries: LargeEntries,
-    /// No leadership moves only because another node is preferred.
+    /// Disables transfers whose only purpose is to reach the preferred leader.
     keeps_leads: AtomicBool,
     /// The node is transferring leadership of all groups.
     is_stopping: AtomicBool,
@@ -232,7 +232,7 @@ impl<E: Env> Node<E> {
     /// during a rolling upgrade, while some nodes do not know about them yet.
     ///
     /// # Errors
-    /// As [`open`](Self::open), or a key is missing.
+    /// Like [`open`](Self::open), or a key is missing.
     pub fn open_with(
         env: E,
         dir: &Path,
@@ -525,7 +525,7 @@ impl<E: Env> Node<E> {
         true
     }
 
-    /// Returns whether `group` has begun on this node, and `replica` is its present replica here.
+    /// Returns whether `group` has begun on this node, and `replica` is its current replica here.
     fn runs_replica(&self, group: GroupId, replica: ReplicaId) -> bool {
         let Some(group) = self.groups.get(group.index()) else { return false };
         group.has_begun.load(Ordering::Acquire) && group.replica() == replica
@@ -628,8 +628,8 @@ impl<E: Env> Node<E> {
     }
 }
 
-/// Switches `machine` to the data that `log` names, and starts the algorithm on both. The cluster began with
-/// `initial_nodes` nodes.
+/// Switches `machine` to the data that `log` names, and starts raft-rs on both. The cluster began with `initial_nodes`
+/// nodes.
 fn start_replica<E: Env>(
     machine: &dyn StateMachine,
     mut log: GroupLog<E>,

@@ -56,7 +56,7 @@ impl<E: Env> GroupDriver<E> {
         self.core.change(&change);
     }
 
-    /// Returns the next change on the way to `target`; none if it has to wait.
+    /// Returns the next change on the way to `target`, or `None` if it has to wait.
     fn next_change(&self, target: &TargetMembership) -> Option<MemberChange> {
         let core = &self.core;
         let members = core.members();

@@ -56,7 +56,7 @@ impl RecoveringReplica {
         RecoveringReplica { own, others, context: context.into(), terms: BTreeMap::new(), bases: BTreeMap::new() }
     }
 
-    /// Returns the requests to all other nodes. They also carry the past, so that the leader learns of it.
+    /// Returns a request for each peer. Each carries the [past term](Self::past), so that the leader learns it.
     pub(super) fn requests(&self) -> impl Iterator<Item = Message> + '_ {
         let index = self.past().unwrap_or(0);
         let context = &self.context;
@@ -123,7 +123,7 @@ impl RecoveringReplica {
         self.past() == Some(BASE.term)
     }
 
-    /// Returns whether `term` is later than the past.
+    /// Returns whether `term` is later than the [past term](Self::past).
     pub(super) fn is_later(&self, term: u64) -> bool {
         self.past().is_some_and(|past| term > past)
     }
@@ -149,7 +149,7 @@ pub(super) fn reply_to(request: &Message, term: u64, base: u64) -> Message {
     reply
 }
 
-/// Returns the past of the node that sent a recovery request; 0 if it does not know it yet.
+/// Returns the past term in a recovery request, or 0 if its sender does not know it yet.
 pub(super) fn past_of(request: &Message) -> u64 {
     request.index
 }

@@ -80,7 +80,7 @@ impl<'a, E: Env> Replays<'a, E> {
         Ok(())
     }
 
-    /// Returns the state and the entries of each group after the last frame; none for a group that has not begun.
+    /// Returns the state and the entries of each group after the last frame, or `None` for a group that has not begun.
     pub(super) fn end(self) -> Result<Vec<Option<(State, EntryIndex)>>> {
         let dir = self.dir;
         let initial_count = self.groups.len() - self.later;
@@ -134,7 +134,7 @@ impl Replay {
         }
     }
 
-    /// Returns the entries, which contain `before`; none if `before` is missing but should exist.
+    /// Returns the entries, which contain `before`, or `None` if `before` is missing but should exist.
     fn entries_with(&mut self, before: EntryId) -> Option<&mut EntryIndex> {
         let is_truncated = self.state.is_some_and(|state| state.base.index > before.index);
         let entries = self.entries.get_or_insert_with(|| EntryIndex::new(before));

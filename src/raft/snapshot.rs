@@ -48,7 +48,7 @@ pub(super) struct Snapshots<E: Env> {
     outgoing: Mutex<E, BTreeMap<ReplicaId, OutgoingSnapshot>>,
     incoming: Mutex<E, Option<IncomingSnapshot>>,
     anchored: Mutex<E, Option<Anchored>>,
-    /// The bytes of all parts that have arrived.
+    /// The bytes of all chunks that have arrived.
     pub(super) received_bytes: AtomicU64,
     /// Reading a snapshot ran into corruption.
     pub(super) is_unreadable: AtomicBool,
@@ -69,10 +69,10 @@ struct OutgoingSnapshot {
 struct IncomingSnapshot {
     offer: Message,
     generation: Generation,
-    /// The position of the next part.
+    /// The position of the next chunk.
     next: Bytes,
     requested_at: Mono,
-    /// The time of the leader's last part.
+    /// The time of the leader's last chunk.
     contact_at: Mono,
     is_complete: bool,
 }
@@ -155,7 +155,7 @@ impl<E: Env> Snapshots<E> {
         self.outgoing.lock().clear();
     }
 
-    /// Returns the completed, durable snapshot with its generation. It does not wait for a part that is being written.
+    /// Returns the completed, durable snapshot with its generation. It does not wait for a chunk that is being written.
     pub(super) fn completed(&self) -> Option<(Message, Generation)> {
         let incoming = self.incoming.try_lock()?;
         let snapshot = incoming.as_ref()?;
@@ -268,7 +268,7 @@ impl<E: Env> Snapshots<E> {
         Some(snapshot.data.clone())
     }
 
-    /// Answers the request for a part.
+    /// Answers the request for a chunk.
     fn send_part(&self, request: &Message) {
         let Some(data) = self.offered_data(request) else {
             // Without an offer, the sender may be a leader that splices a snapshot.
@@ -286,7 +286,7 @@ impl<E: Env> Snapshots<E> {
         }
     }
 
-    /// Stores a part, if it is the one requested last, and requests the next one.
+    /// Stores a chunk, if it is the one requested last, and requests the next one.
     fn receive_part(&self, chunk: &Message) -> Result<()> {
         let mut incoming = self.incoming.lock();
         let Some(current) = incoming.as_mut() else { return Ok(()) };
@@ -321,14 +321,14 @@ impl<E: Env> Snapshots<E> {
         Ok(())
     }
 
-    /// Stores a part. Returns where the next one begins, or none at the end.
+    /// Stores a chunk. Returns where the next one begins, or none at the end.
     fn store_part(&self, incoming: &IncomingSnapshot, part: &[u8]) -> Result<Option<Bytes>> {
         if let Some(next) = self.machine.restore(incoming.generation, part)? {
             planted!(self.env, "raft_life_named_early" => return Ok(None));
             return Ok(Some(next));
         }
 
-        // The log will name this data as that of the offered entry.
+        // The log will record this generation as the state at the offered entry.
         let found = self.machine.applied(incoming.generation)?;
         let offered = EntryId { index: incoming.offer.index, term: incoming.offer.log_term };
         planted!(self.env, "raft_snapshot_beside_index" => let found = offered);

@@ -30,7 +30,7 @@ impl<E: Env> StoppedLog<E> {
     /// Like [`open`](Self::open), for a log encrypted with `keys`.
     ///
     /// # Errors
-    /// As [`open`](Self::open), or a key is missing.
+    /// Like [`open`](Self::open), or a key is missing.
     pub fn open_encrypted(env: &E, dir: &Path, keys: Option<KeyRing>) -> Result<StoppedLog<E>> {
         // The log is read twice, since the replay has to know the node and the number of its groups.
         let mut replica = None;
@@ -106,7 +106,7 @@ impl<E: Env> StoppedGroup<E> {
     /// Reads the entries after `index`. Membership changes are returned with empty data.
     ///
     /// # Errors
-    /// The device fails.
+    /// Fails on an I/O error.
     pub fn behind(&self, index: u64) -> Result<Vec<Entry>> {
         let first = index.max(self.base().index) + 1;
         let entries = self.0.read(first, self.last().index + 1, u64::MAX)?;

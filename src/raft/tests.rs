@@ -57,7 +57,7 @@ impl Truth {
         self.applied.range(..=index).flat_map(|(_, (_, data))| numbers(data)).collect()
     }
 
-    /// Returns the members as of an entry; none if they are the initial ones.
+    /// Returns the members as of an entry, or `None` if they are the initial ones.
     fn members_at(&self, index: u64) -> Option<Members> {
         self.members.range(..=index).next_back().map(|(_, members)| members.clone())
     }

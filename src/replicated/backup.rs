@@ -46,7 +46,7 @@ fn copy(
     write(batch)
 }
 
-/// Returns the directory that is filled, and then becomes `dir`.
+/// Returns the temporary directory that is renamed to `dir` when complete.
 fn partial_of<P: Platform>(dir: &Path) -> NodeDir<P> {
     let mut name = dir.as_os_str().to_owned();
     name.push(".partial");
@@ -80,7 +80,7 @@ fn create<P: Platform>(dir: &Path, fill: impl FnOnce(&Path) -> Result<()>) -> Re
 struct RemainingTimes<P: Platform> {
     store: Arc<dyn Store>,
     has_leases: bool,
-    /// The time of the cluster when the backup began, and that moment.
+    /// Cluster time and monotonic time at the start of the backup.
     begun_ms: u64,
     begun: Mono,
     /// The time by which this machine's clock is behind those of the other nodes.
@@ -89,7 +89,7 @@ struct RemainingTimes<P: Platform> {
 }
 
 impl<P: Platform> RemainingTimes<P> {
-    /// `median_ms` is the median of the nodes' clocks, if other nodes have a part in that.
+    /// `median_ms` is the median of the nodes' clocks, if it includes any peer's.
     fn of(view: &View, median_ms: Option<u64>) -> Result<RemainingTimes<P>> {
         let env = P::current();
         let store = view.store.clone()?;
@@ -163,7 +163,7 @@ fn plain(options: &Options) -> Options {
     Options { encryption: options.encryption.clone(), compression: options.compression, ..Options::default() }
 }
 
-/// Creates the directory of the first of `nodes` nodes, with the data of `backup`.
+/// Creates the first node's directory for a cluster of `nodes` nodes, seeded from `backup`.
 pub(crate) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize) -> Result<()> {
     let options = Options { merge_operator: shared.options.merge_operator.clone(), ..plain(&shared.options) };
     let source = Engine::open_read_only_in(P::current(), backup, options)?;

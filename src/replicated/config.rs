@@ -66,7 +66,7 @@ pub struct Cluster {
     pub(crate) timeout: Duration,
     command_timeout: Option<Duration>,
     pub(crate) waiting_bytes_max: u64,
-    /// The program has set that limit.
+    /// The application set the limit explicitly.
     has_waiting_limit: bool,
     pub(crate) memory: Duration,
     pub(crate) log_bytes: u64,
@@ -120,7 +120,7 @@ impl Cluster {
         Cluster { seed: Some(any_node.as_ref().to_owned()), ..Cluster::new(own, [""; 0]) }
     }
 
-    /// As [`new`](Self::new), with the addresses of a network. A simulated test passes `node.net()`.
+    /// Like [`new`](Self::new), with the addresses of a network. A simulated test passes `node.net()`.
     pub fn over(network: impl KnownNodes) -> Cluster {
         Cluster::new(network.own_address(), network.addresses())
     }
@@ -255,7 +255,7 @@ impl Cluster {
         Cluster { history_bytes: bytes, ..self }
     }
 
-    /// Returns the same settings for the only first node of a cluster.
+    /// Returns these settings with this node as the only initial member.
     pub(crate) fn alone(self) -> Cluster {
         Cluster { first_nodes: vec![self.own.clone()], seed: None, ..self }
     }

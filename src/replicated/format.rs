@@ -93,10 +93,10 @@ pub(crate) const SCHEDULE_KEYS: (&[u8], &[u8]) = (b"e", b"f");
 
 /// The keys of deadlines that were set while the clocks were in dispute.
 pub(crate) const PROVISIONAL_KEYS: (&[u8], &[u8]) = (b"p", b"q");
-/// The key of the revision since which the map records revisions, and that of the number of the last lease.
+/// Keys for the revision at which revision tracking started, and for the last lease ID.
 pub(crate) const RECORDING: &[u8] = b"u";
 pub(crate) const LAST_LEASE: &[u8] = b"ul";
-/// The keys of versions, leases, attachments, places in the queues of locks, and silences.
+/// Key ranges for versions, leases, attachments, lock queue entries and lease silences.
 const VERSION_KEYS: (&[u8], &[u8]) = (b"v", b"w");
 pub(crate) const LEASE_KEYS: (&[u8], &[u8]) = (b"w", b"x");
 const ATTACHMENT: &[u8] = b"x";
@@ -145,7 +145,7 @@ pub(crate) const TTL_OF_ENDED: u64 = 0;
 
 /// The deadline, or the time to live, of a key that does not expire.
 pub const NEVER: u64 = u64::MAX;
-/// The first version of the protocol whose leaders let keys expire.
+/// The first protocol version whose leaders let keys expire.
 pub const VERSION_WITH_EXPIRY: u32 = EXPIRY.release.protocol();
 /// The feature required by a map with TTLs. An older leader would never expire keys.
 pub(crate) const EXPIRY: Need<'static> = Need { release: Release::V0_1_1, feature: "keys-that-expire" };
@@ -186,7 +186,7 @@ pub(crate) fn provisional_key(key: &[u8]) -> Vec<u8> {
     [PROVISIONAL_KEYS.0, without_prefix(key)].concat()
 }
 
-/// Returns a key of the group without its first byte.
+/// Returns a store key without its first byte.
 pub(crate) fn without_prefix(key: &[u8]) -> &[u8] {
     key.get(1..).unwrap_or_default()
 }
@@ -214,7 +214,7 @@ pub fn lease_of(key: &[u8]) -> Option<u64> {
     key.last_chunk().copied().map(u64::from_be_bytes)
 }
 
-/// Returns the key that attaches a key of the group to a lease.
+/// Returns the key that attaches a store key to a lease.
 pub(crate) fn attachment_key(lease: u64, key: &[u8]) -> Vec<u8> {
     [ATTACHMENT, &lease.to_be_bytes(), key].concat()
 }
@@ -236,7 +236,7 @@ pub(crate) fn queue_key(name: &[u8], lease: u64) -> Vec<u8> {
     [&queue_prefix(name)[..], &lease.to_be_bytes()].concat()
 }
 
-/// Returns the key of the session that the handle of a node has.
+/// Returns the key that stores a node's current session.
 pub(crate) fn handle_key(node: u64) -> Vec<u8> {
     [b"h", &node.to_be_bytes()[..]].concat()
 }
@@ -318,7 +318,7 @@ impl SessionRecord {
         numbered(self.last_call, &self.used_ms.to_le_bytes())
     }
 
-    /// As [`encode`](Self::encode), with the first call whose reply is stored.
+    /// Like [`encode`](Self::encode), with the first call whose reply is stored.
     pub(crate) fn encode_with(self, first_stored: Option<u64>) -> Vec<u8> {
         let mut value = self.encode();
         if let Some(call) = first_stored {

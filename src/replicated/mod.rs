@@ -152,7 +152,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
 /// until they time out.
 pub struct Replicated<P: Platform = StdEnv> {
     calls: AsyncReplicated<P>,
-    /// The thread of the links, and the outcome of its work.
+    /// The network thread and its result.
     running: Option<(P::Join, Call<(), P>)>,
 }
 
@@ -194,7 +194,7 @@ impl Replicated {
 
         let db = Replicated::open(dir, cluster.alone(), options)?;
         db.snapshot()?;
-        // The node records its place in the step in which it begins to serve, and closing waits for that step.
+        // The node stores its addresses in the step in which it starts serving, and closing waits for that step.
         db.close()?;
 
         if !node.has(NodeFile::Addresses) {
@@ -292,7 +292,7 @@ impl<P: Platform> Replicated<P> {
         self.calls.compare_and_set(key, old, new).wait()
     }
 
-    /// As [`get`](Self::get), with the revisions and the lease of the key.
+    /// Like [`get`](Self::get), with the revisions and the lease of the key.
     ///
     /// # Errors
     /// Fails if a node runs a release before 0.2.0, or with any of the [common errors](Self#errors-of-all-calls).
@@ -300,7 +300,7 @@ impl<P: Platform> Replicated<P> {
         self.calls.get_versioned(key).wait()
     }
 
-    /// As [`put`](Self::put), and returns the revision of the write.
+    /// Like [`put`](Self::put), and returns the revision of the write.
     ///
     /// # Errors
     /// As [`transact`](Self::transact).
@@ -361,7 +361,7 @@ impl<P: Platform> Replicated<P> {
         self.calls.lock(name, ttl).wait()
     }
 
-    /// As [`lock`](Self::lock), but returns `None` at once if another caller holds the lock.
+    /// Like [`lock`](Self::lock), but returns `None` at once if another caller holds the lock.
     ///
     /// # Errors
     /// As [`grant`](Self::grant).

@@ -83,7 +83,7 @@ fn refused(why: Failure) -> Error {
     Error::new(ErrorKind::Io, why.into())
 }
 
-/// Binds the port for other nodes: at the node's address if that is one of this machine, and otherwise at all of them.
+/// Binds the cluster bus port on the node's address if it is local, and otherwise on all interfaces.
 fn listen<P: Platform>(own: &ListedNode) -> Result<Sockets<P>, Failure> {
     let addresses = match own.ip().filter(|ip| ip.is_loopback() || P::Runtime::has_address(*ip)) {
         Some(ip) => vec![ip.to_string()],
@@ -336,7 +336,7 @@ impl<P: Platform> MapNode<P> {
         Ok(View { store: Ok(data), revision: Revision::after(self.membership.links.cluster(), index) })
     }
 
-    /// Returns the version of the protocol that this node may use with another one, as that was last connected.
+    /// Returns the protocol version usable with `node`, as of its last connection.
     pub(crate) fn protocol_with(&self, node: NodeId) -> u32 {
         let own = self.cluster.compatible_with.unwrap_or(Release::CURRENT).protocol();
         own.min(self.membership.links.last_version(node).unwrap_or(own))
@@ -374,7 +374,7 @@ impl<P: Platform> MapNode<P> {
             return Err(self.lacks(node, need));
         }
 
-        // The metadata speaks for the nodes that this one has not met.
+        // Rely on the metadata for nodes that have not connected yet.
         let recorded = membership.metadata().map_or(0, |metadata| metadata.version);
         if membership.common_version(recorded) < need.release.protocol() {
             let feature = words_for(need);
@@ -459,7 +459,7 @@ pub(crate) fn check_presence<P: Platform>(dir: &Path, options: &Options) -> Resu
     Err(Error::invalid_argument(format_args!("{} {what}", dir.display())))
 }
 
-/// Refuses a directory with other data, beside which a node would begin empty.
+/// Rejects a directory that holds other data, because the node would ignore it and start empty.
 fn check_dir<P: Platform>(dir: &Path) -> Result<()> {
     if node_dir::<P>(dir).has_cluster() {
         return Ok(());
@@ -490,7 +490,7 @@ impl<P: Platform> Service<P> for MapNode<P> {
     }
 
     fn receive_question(self: Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {
-        // A frame without a body says that readers wait at the sender.
+        // An empty frame signals that readers are waiting on the sender.
         if body.is_empty() {
             self.be_prompt();
             return kind == FrameKind::Ask;

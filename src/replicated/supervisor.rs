@@ -24,7 +24,7 @@ use crate::lsm::Options;
 use crate::runtime::tasks::{Changes, Latch, timeout};
 use crate::runtime::{Platform, Runtime};
 
-/// The pause before a node that has failed opens again.
+/// Delay before a node that has failed opens again.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 /// How long a node must be without a leader to count as leaderless. This is longer than an election.
 const LEADERLESS_TIME: Duration = Duration::from_secs(3);
@@ -136,7 +136,7 @@ impl<P: Platform> Shared<P> {
         }
     }
 
-    /// Returns the error of a call whose time is over.
+    /// Returns the error for a call that timed out.
     pub(crate) fn timed_out(&self, time: Duration) -> Error {
         match self.node() {
             Ok(node) => Error::timed_out(format!("no leader has answered in {time:?}: {}", node.obstacle())),
@@ -177,7 +177,7 @@ impl<P: Platform> Shared<P> {
         Some(state.stopping.clone())
     }
 
-    /// Shows the calls an open node, or why there is none.
+    /// Publishes the open node to callers, or the reason why there is none.
     fn show(&self, node: Option<Arc<MapNode<P>>>, setback: Option<Error>) {
         let mut state = self.state.lock();
         state.node = node;

@@ -77,7 +77,7 @@ pub use self::{decode_published as decode_news, encode_published as encode_news}
 pub const FRAME_HEAD_BYTES: usize = 16;
 /// Maximum size of a frame body.
 pub const BODY_BYTES_MAX: usize = 128 << 20;
-/// The version of the protocol.
+/// The protocol version.
 pub const VERSION: u32 = 1;
 
 /// The kinds of frames.
@@ -143,7 +143,7 @@ pub fn is_intact(head: &[u8; FRAME_HEAD_BYTES], body: &[u8]) -> bool {
 /// Identifies the sender at the start of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// The version of the protocol that the sender uses.
+    /// The protocol version that the sender uses.
     pub version: u32,
     /// The sender's node ID.
     pub node: NodeId,

@@ -59,7 +59,7 @@ fn meta_target(metadata: &ClusterMetadata, members: &Members, is_silent: impl Fn
     let mut target = metadata.target(group);
     let has_copies = |node| metadata.groups[..group].iter().any(|placement| placement.is_on(node));
 
-    // A silent learner cannot catch up, so a target with its vote would hold up later changes.
+    // An unresponsive learner cannot catch up, so making it a voter would block later changes.
     let mut ranked = target.voters.clone();
     ranked.retain(|replica| members.votes(*replica) || !is_silent(replica.node()));
     ranked.sort_by_key(|replica| (!has_copies(replica.node()), is_silent(replica.node()), !members.votes(*replica)));

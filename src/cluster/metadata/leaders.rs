@@ -12,7 +12,7 @@ use crate::env::NodeId;
 use crate::raft::GroupId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Returns a group and its next preferred leader; none if `nodes` are as even as the replicas allow.
+/// Returns a group and its next preferred leader, or `None` if leaders are as balanced as replica placement allows.
 pub(super) fn next_preferred(groups: &[Placement], nodes: &BTreeSet<NodeId>) -> Option<(GroupId, NodeId)> {
     let led_by = |node: &NodeId| (*node, groups.iter().filter(|placement| placement.home == *node).count());
     let counts: BTreeMap<NodeId, usize> = nodes.iter().map(led_by).collect();

@@ -118,7 +118,7 @@ struct Planner<'p> {
     staying: BTreeSet<NodeId>,
     /// The active, responsive nodes.
     ready: BTreeSet<NodeId>,
-    /// How many groups of slots each node has.
+    /// How many slot groups each node has.
     counts: BTreeMap<NodeId, usize>,
 }
 
@@ -134,7 +134,7 @@ impl<'p> Planner<'p> {
         Planner { metadata, seen, staying, ready, counts }
     }
 
-    /// Lists the groups of slots.
+    /// Lists the slot groups.
     fn groups(&self) -> impl Iterator<Item = (GroupId, &'p Placement)> + use<'p> {
         (0..self.metadata.meta_group()).map(GroupId::at).zip(&self.metadata.groups)
     }

@@ -5,7 +5,7 @@ use crate::base::{Error, Result};
 use crate::command::store::Store;
 use crate::lsm::WriteBatch;
 
-/// Reads the metadata; none if the cluster has none yet.
+/// Reads the metadata, or `None` if the cluster has none yet.
 ///
 /// # Errors
 /// The store fails, or a later version has written something that this one does not know.

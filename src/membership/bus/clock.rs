@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use crate::env::{Mutex, NodeId};
 use crate::runtime::Platform;
 
-/// The reports of each node to keep.
+/// Number of clock reports kept per node.
 const KEPT: usize = 10;
 /// Number of reports needed from a node before warning about clock skew.
 const SETTLED: usize = 5;
@@ -27,7 +27,7 @@ const CHANGE_MIN: u64 = 100;
 /// Clocks within this many milliseconds agree. Larger skew logs a warning, which is re-armed once it falls below half
 /// this.
 const AGREED_WITHIN: u64 = 1000;
-/// The dispute once the nodes have agreed.
+/// Sentinel for `dispute` once the clocks agree.
 const NO_DISPUTE: u64 = u64::MAX;
 
 /// The two clocks of this node at one moment, in milliseconds.
@@ -60,7 +60,7 @@ impl Reading {
 struct Reports {
     /// The offsets to each node's last reports.
     offsets: BTreeMap<NodeId, VecDeque<i64>>,
-    /// The time rests on more than one clock, or the cluster has no other.
+    /// Cluster time is based on more than one clock, or this is the only node.
     is_agreed: bool,
     has_warned: bool,
 }
@@ -89,12 +89,12 @@ impl<P: Platform> Clocks<P> {
         mono_ms::<P>().saturating_add_signed(self.offset())
     }
 
-    /// As [`now_ms`](Self::now_ms), in microseconds.
+    /// Like [`now_ms`](Self::now_ms), in microseconds.
     pub fn now_us(&self) -> u64 {
         (P::current().now().0 / 1000).saturating_add_signed(self.offset().saturating_mul(1000))
     }
 
-    /// As [`now_ms`](Self::now_ms), or 0 until the nodes have agreed on that.
+    /// Like [`now_ms`](Self::now_ms), or 0 until the nodes have agreed on that.
     pub(super) fn agreed_ms(&self) -> u64 {
         if self.reports.lock().is_agreed { self.now_ms() } else { 0 }
     }

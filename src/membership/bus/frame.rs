@@ -167,7 +167,7 @@ pub async fn read_hello<P: Platform>(reader: &mut BufReader<impl AsyncRead + Unp
     Ok(Handshake { hello, greeting, credentials: Credentials::decode(&body), replaces: decode_replaced(&body) })
 }
 
-/// Returns the version of the protocol that this node speaks. A simulated node may pose as one of an earlier release.
+/// Returns the protocol version that this node speaks. A simulated node may pose as one of an earlier release.
 pub(crate) fn own_version<P: Platform>() -> u32 {
     let latest = Greeting::PROTOCOL_VERSION.into();
     P::current().limit("cluster_version", latest).min(latest) as u32

@@ -72,7 +72,7 @@ impl<P: Platform> Links<P> {
         let own = self.handshake(other.hello.node, other.greeting.purpose);
         if !is_trusted {
             let hello = Hello { version: WITHHELD, identity: 0, receiver: 0, ..own.hello };
-            // A node without the password must not restore a backup beside a survivor either.
+            // Even a node without the password must not restore a backup while a survivor exists.
             return Handshake { hello, credentials: Credentials::default(), ..own };
         }
         if self.is_of_former_cluster(&other.greeting) {
@@ -221,7 +221,7 @@ impl<P: Platform> Links<P> {
         Ok(())
     }
 
-    /// Checks that a peer has the number of another node. Adds a node that has joined while this one was away.
+    /// Checks that a peer's ID belongs to another member, and adds a node that joined while this one was down.
     fn check_number(&self, other: &Handshake, address: Option<&ListedNode>) -> io::Result<NodeId> {
         let Handshake { hello, greeting, .. } = other;
         let members = self.members();

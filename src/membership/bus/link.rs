@@ -93,7 +93,7 @@ pub struct Links<P: Platform> {
     peers: RwLock<P, BTreeMap<NodeId, Arc<Peer<P>>>>,
     /// Wakes the task that connects to new nodes.
     members_changed: Notify,
-    /// The number of the cluster, 0 without metadata.
+    /// The cluster ID, 0 without metadata.
     cluster: AtomicU64,
     dismissal: OnceLock<Dismissal>,
     pub(super) versions: OnceLock<Versions>,
@@ -107,7 +107,7 @@ pub struct Links<P: Platform> {
     reported: Mutex<P, BTreeSet<String>>,
     /// The last reason for which a peer was refused.
     refusal: Mutex<P, Option<String>>,
-    /// The nodes that have sent their hello since the start, and the time until which this one waits for the others.
+    /// The nodes that have sent a HELLO since startup, and the deadline for the rest.
     greeted: Mutex<P, BTreeSet<NodeId>>,
     /// Wakes its waiters in order, which keeps simulations deterministic.
     was_greeted: Notify,
@@ -121,10 +121,10 @@ pub struct Links<P: Platform> {
 
     pub(super) guard: Guard<P>,
     pub clocks: Clocks<P>,
-    /// The state that this node tells others.
+    /// The state that this node reports to its peers.
     own: Mutex<P, (Status, Gossip)>,
     own_vitals: Mutex<P, Vitals>,
-    /// Sends it at once, since other nodes wait for it.
+    /// Triggers an immediate report, because peers are waiting for it.
     own_changed: Notify,
 
     /// Count Raft messages, questions and published messages, without keep-alives.
@@ -153,7 +153,7 @@ struct Peer<P: Platform> {
     status: Mutex<P, Option<Status>>,
     /// Ends the connection, since the node is gone.
     is_gone: Notify,
-    /// The gossip of its last report on the present connection, and the time of that report.
+    /// The gossip of its last report on the current connection, and the time of that report.
     gossip: Mutex<P, Option<(Gossip, Instant<P>)>>,
     /// The vitals of that report. Earlier releases have none.
     vitals: Mutex<P, Option<Vitals>>,
@@ -161,7 +161,7 @@ struct Peer<P: Platform> {
     lost_at: Mutex<P, Option<Instant<P>>>,
     /// Ends the pause before the next attempt to connect.
     retry: Notify,
-    /// A task keeps the connection.
+    /// A task is maintaining the connection.
     has_task: AtomicBool,
 }
 
@@ -225,7 +225,7 @@ impl<P: Platform> Links<P> {
         Links::guarded(members, Guard::default())
     }
 
-    /// As [`new`](Self::new), for nodes that prove a secret to each other.
+    /// Like [`new`](Self::new), for nodes that prove a secret to each other.
     pub(crate) fn guarded(members: NodeList, guard: Guard<P>) -> Arc<Links<P>> {
         let peers = members.others().map(|node| (node, Arc::default())).collect();
         Arc::new(Links {
@@ -691,7 +691,8 @@ impl<P: Platform> Links<P> {
         }
     }
 
-    /// Receives the reports of another node until the connection breaks. It sends messages on its own connection only.
+    /// Receives the reports from another node until the connection breaks. It sends messages on its own connection
+    /// only.
     async fn receive_status(
         &self,
         node: NodeId,
@@ -789,7 +790,7 @@ impl<P: Platform> Links<P> {
         peer.map_or(0, |peer| peer.version.load(Ordering::Relaxed))
     }
 
-    /// Returns the version that a node understood on its last connection; none if it has had none since the start.
+    /// Returns the version that a node understood on its last connection, or `None` if it has had none since the start.
     pub(crate) fn last_version(&self, node: NodeId) -> Option<u32> {
         Some(self.peer(node)?.version.load(Ordering::Relaxed)).filter(|version| *version != 0)
     }

@@ -25,7 +25,7 @@ pub(crate) struct Versions {
     pub(crate) needs: Arc<Needs>,
 }
 
-/// Returns the version of the protocol that a node speaks with this setting.
+/// Returns the protocol version that a node speaks with this setting.
 pub(crate) fn spoken_version<P: Platform>(compatible_with: Option<Release>) -> u32 {
     own_version::<P>().min(compatible_with.map_or(u32::MAX, Release::protocol))
 }
@@ -36,7 +36,7 @@ impl<P: Platform> Links<P> {
         assert!(self.versions.set(versions).is_ok(), "the version bounds are set only once");
     }
 
-    /// Returns the version of the protocol that this node speaks.
+    /// Returns the protocol version that this node speaks.
     pub fn own_version(&self) -> u32 {
         spoken_version::<P>(self.versions.get().and_then(|versions| versions.compatible_with))
     }

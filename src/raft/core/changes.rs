@@ -34,7 +34,7 @@ impl<E: Env> RaftCore<E> {
     /// Appends a membership change, which takes effect when it is applied.
     ///
     /// # Panics
-    /// The node does not [lead](Self::lead), or an earlier change is not applied yet: the crate would append an empty
+    /// The node does not [lead](Self::lead), or an earlier change is not applied yet: raft-rs would append an empty
     /// entry instead.
     pub(in crate::raft) fn change(&mut self, change: &MemberChange) {
         assert!(self.lead().is_some() && !self.node.raft.has_pending_conf(), "one change at a time, by a leader (D14)");
@@ -68,7 +68,7 @@ impl<E: Env> RaftCore<E> {
     /// Activates a committed membership change for elections and commit quorums.
     pub(super) fn take_effect(&mut self, change: &MemberChange, members: Members) {
         if self.is_leader() && !members.contains(self.own()) {
-            // Another leader has appended the change. The crate would go on leading, and panic at its next entry.
+            // Another leader appended the change. raft-rs would keep leading and panic on its next entry.
             self.resign();
         }
 

@@ -101,7 +101,7 @@ impl<E: Env> RaftCore<E> {
         PendingReady { ready, restored, held_back }
     }
 
-    /// Returns term, vote and commit index as the algorithm has them, durable or not.
+    /// Returns term, vote and commit index as raft-rs has them, durable or not.
     fn current_hard_state(&self) -> HardState {
         let hard = self.node.raft.hard_state();
         HardState { term: hard.term, vote: hard.vote, commit: hard.commit }
@@ -115,7 +115,7 @@ impl<E: Env> RaftCore<E> {
             return Some(current);
         }
 
-        // Only a state records the end of a recovery, so the durable one is written again.
+        // Only a STATE record can end recovery, so rewrite the current one.
         let log = &self.node.store().log;
         log.joins().then_some(log.hard_state())
     }
@@ -185,7 +185,7 @@ impl<E: Env> RaftCore<E> {
         committed.extend(advanced.take_committed_entries());
 
         if self.is_paused() {
-            // The algorithm restarts when the pause ends, and returns these entries again.
+            // raft-rs restarts when the pause ends, and returns these entries again.
             committed.clear();
         }
         if restored.is_some() {

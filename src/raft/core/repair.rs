@@ -36,7 +36,7 @@ use std::collections::BTreeMap;
 /// After this many ticks, a leader that has not reported its condition is assumed to run an older release, and one that
 /// has sent no heartbeat is assumed dead.
 const ANSWER_TICKS: u64 = 20;
-/// The ticks between two requests, in which the leader drops its last offer.
+/// Ticks between snapshot requests, during which the leader drops its last offer.
 const BACK_OFF_TICKS: u64 = 10;
 /// An empty leader steps down after this many ticks without a successor.
 const RELAY_TICKS: u64 = 100;
@@ -125,7 +125,7 @@ impl<E: Env> RaftCore<E> {
         self.others().filter(|other| self.is_active(*other)).map(|other| (other, self.condition_of(other)))
     }
 
-    /// Returns whether `source` leads the present term, and has sent a heartbeat recently or announced its silence.
+    /// Returns whether `source` leads the current term, and has sent a heartbeat recently or announced its silence.
     fn is_source_active(&self, source: Source) -> bool {
         if source.term != self.node.raft.term {
             return false;
@@ -186,7 +186,7 @@ impl<E: Env> RaftCore<E> {
         self.node.store().log.entries().term(entry.index) == Some(entry.term)
     }
 
-    /// Adds the data for repairs to a message.
+    /// Attaches repair information to a message.
     pub(super) fn attach_condition(&self, message: &mut Message) {
         let own = Condition {
             fitness: self.fitness(),
@@ -217,7 +217,7 @@ impl<E: Env> RaftCore<E> {
         }
     }
 
-    /// Records the data for repairs in a message.
+    /// Records the repair information in a message.
     pub(super) fn record_condition(&mut self, message: &Message) {
         if message.term < self.node.raft.term {
             return;
@@ -283,7 +283,7 @@ impl<E: Env> RaftCore<E> {
         let has_earlier_leader = self.repair.source.is_some_and(|source| source.fitness.is_none());
         planted!(self.log(), "repair_stops_logging" => let has_earlier_leader = true);
         if is_first_copy || (has_earlier_leader && self.repair.requested_in.is_some()) {
-            // The crate refuses if there is no leader, or if the request is already pending; the next tick repeats it.
+            // raft-rs refuses if there is no leader, or if the request is already pending; the next tick repeats it.
             let _ = self.node.request_snapshot();
         }
 
@@ -297,8 +297,8 @@ impl<E: Env> RaftCore<E> {
         }
     }
 
-    /// Requests a snapshot while the replica `wants` one and the leader can provide it. Returns whether the algorithm
-    /// was restarted.
+    /// Requests a snapshot while the replica `wants` one and the leader can provide it. Returns whether raft-rs was
+    /// restarted.
     pub(in crate::raft) fn ask_for_snapshot(&mut self, wants: bool) -> Result<bool> {
         let (leader, term) = self.leader();
         let is_due = self.ticks >= self.repair.backs_off_until;
@@ -335,7 +335,7 @@ impl<E: Env> RaftCore<E> {
         }
     }
 
-    /// Makes the next tick end a request whose snapshot was of no use.
+    /// Makes the next tick cancel a request whose snapshot was unusable.
     pub(in crate::raft) fn back_off(&mut self) {
         self.repair.backs_off_until = self.ticks + BACK_OFF_TICKS;
     }
@@ -403,7 +403,7 @@ impl<E: Env> RaftCore<E> {
 
         self.restart(committed, members, true)?;
         self.repair.relays_until = self.ticks + RELAY_TICKS;
-        // The crate refuses only messages of other nodes.
+        // raft-rs refuses only messages from other nodes.
         let _ = self.node.campaign();
         self.set_timeout();
         Ok(())
@@ -426,7 +426,7 @@ impl<E: Env> RaftCore<E> {
         Ok(Some(members))
     }
 
-    /// Restarts the algorithm as a follower with `members` as of entry `applied`. All later entries are redelivered.
+    /// Restarts raft-rs as a follower with `members` as of entry `applied`. All later entries are redelivered.
     fn restart(&mut self, applied: u64, members: Members, lacks_data: bool) -> Result<()> {
         assert!(!self.node.has_ready(), "all state is durable");
 

@@ -18,7 +18,7 @@ const MESSAGES_IN_FLIGHT_MAX: usize = 64;
 /// Maximum bytes of committed entries that raft-rs returns at once, unless a single entry is larger.
 const COMMITTED_BYTES_MAX: u64 = 4 << 20;
 
-/// The log as the crate sees it.
+/// The log as raft-rs sees it.
 pub(super) struct Stored<E: Env> {
     pub(super) log: GroupLog<E>,
     /// The members as of `applied`.
@@ -26,7 +26,7 @@ pub(super) struct Stored<E: Env> {
     pub(super) applied: u64,
     /// The data ends before the log begins.
     pub(super) lacks_data: bool,
-    /// The error of a read that the replica cannot do without.
+    /// The error from a failed read that the replica cannot continue without.
     pub(super) failure: OnceCell<Error>,
 }
 
@@ -35,7 +35,7 @@ impl<E: Env> Stored<E> {
         Stored { log, members, applied, lacks_data, failure: OnceCell::new() }
     }
 
-    /// Starts the crate's algorithm on this state.
+    /// Starts raft-rs on this state.
     pub(super) fn start(self, own: ReplicaId) -> Result<RawNode<Stored<E>>> {
         let config = Config {
             id: own.0,
@@ -60,7 +60,7 @@ impl<E: Env> Stored<E> {
 impl<E: Env> Storage for Stored<E> {
     fn initial_state(&self) -> ::raft::Result<RaftState> {
         let HardState { term, vote, commit } = self.log.hard_state();
-        // Applied entries are committed, even if the durable commit index lags. The crate would panic.
+        // Applied entries are committed, even if the durable commit index lags. raft-rs would panic.
         let commit = commit.max(self.applied);
         let hard = proto::HardState { term, vote, commit, ..Default::default() };
         Ok(RaftState::new(hard, members_to_proto(&self.members)))
@@ -75,9 +75,9 @@ impl<E: Env> Storage for Stored<E> {
     ) -> ::raft::Result<Vec<proto::Entry>> {
         match self.log.read(low, high, bytes_max.into().unwrap_or(u64::MAX)) {
             Ok(entries) => Ok(entries.into_iter().map(entry_to_proto).collect()),
-            // They are for a follower, and a snapshot has them too.
+            // These entries are for a follower, which can get a snapshot instead.
             Err(_) if context.can_async() && low <= self.applied => Err(::raft::Error::Store(StorageError::Compacted)),
-            // The crate would panic on an error. `check_log` reports it, before any message leaves.
+            // raft-rs would panic on an error. `check_log` reports it, before any message leaves.
             Err(error) => {
                 self.failure.get_or_init(|| error);
                 Ok(Vec::new())

@@ -44,12 +44,12 @@ impl<E: Env> GroupDriver<E> {
     /// Takes the next step. Call it at each tick, before any message is handled.
     ///
     /// # Errors
-    /// The device fails.
+    /// Fails on an I/O error.
     pub(in crate::raft) fn repair(&mut self) -> Result<()> {
         let is_damaged = self.group.repair.damaged.load(Relaxed) == self.core.log().generation().0;
         self.update_fitness(is_damaged);
 
-        // The steps below may restart the algorithm, which needs all its state durable.
+        // The steps below may restart raft-rs, which needs all its state durable.
         if !self.core.has_begun() || self.core.has_work() {
             return Ok(());
         }
@@ -77,13 +77,13 @@ impl<E: Env> GroupDriver<E> {
             }
         }
 
-        // The algorithm has restarted, and returns these entries again.
+        // raft-rs has restarted, and returns these entries again.
         self.committed.clear();
         self.apply_error = None;
         Ok(())
     }
 
-    /// Passes the findings of the node's owner to the algorithm, and publishes whether the replica is empty.
+    /// Passes the detected corruption to the Raft core, and publishes whether the replica is empty.
     fn update_fitness(&mut self, is_damaged: bool) {
         let flags = &self.group.repair;
 

@@ -33,7 +33,7 @@ const PAUSE_TICKS_MAX: u64 = 18_000;
 /// Cap on the failure count, which bounds the backoff shift.
 const FAILURES_MAX: u32 = 16;
 
-/// The attempts of a replica. Times are counted in its ticks.
+/// State of a replica's attempts to splice a snapshot. Times are in ticks.
 #[derive(Default)]
 pub(super) struct Splice {
     ticks: u64,
@@ -75,13 +75,13 @@ impl<E: Env> GroupDriver<E> {
             // Earlier offers would fail on reaching the corruption.
             self.withdraw_offers();
         } else if self.group.repair.order.load(Relaxed) == RepairOrder::Copy as u8 {
-            // The algorithm returns the later entries again when the pause ends.
+            // raft-rs returns the later entries again when the pause ends.
             self.core.pause_at_anchor();
             self.committed.clear();
         }
     }
 
-    /// Begins, feeds or ends an attempt. Call it at each tick.
+    /// Starts, advances or ends a splice attempt. Call it on every tick.
     pub(super) fn tick_splice(&mut self) {
         self.splice.ticks += 1;
         let is_source = self.core.lead().is_some() && self.core.fitness() == Fitness::Unreadable;
@@ -181,7 +181,7 @@ impl<E: Env> GroupDriver<E> {
         self.group.snapshots.drop_anchor();
     }
 
-    /// Drops all offers. The algorithm makes new ones for the followers that need entries before its log.
+    /// Drops all offers. raft-rs makes new ones for the followers that need entries before its log.
     fn withdraw_offers(&mut self) {
         self.group.snapshots.withdraw();
 

@@ -27,7 +27,7 @@ pub(in crate::raft) struct LeaderTransfer {
     to: ReplicaId,
     /// Ticks since new work was blocked. Threads about to start some have one tick to finish.
     ticks: u32,
-    /// The algorithm has the transfer, and sends TimeoutNow once `to` has all entries.
+    /// raft-rs has the transfer, and sends TimeoutNow once `to` has all entries.
     pub(super) is_handed_over: bool,
 }
 
@@ -89,7 +89,7 @@ impl<E: Env> GroupDriver<E> {
         let core = &self.core;
         let best = core.best_successor();
 
-        // These reasons allow no delay.
+        // These reasons require an immediate transfer.
         let unwanted = LeaderTerm(self.group.unwanted_lead.swap(0, Ordering::Relaxed));
         let is_unwanted = self.lead == Some(unwanted);
         let is_full = self.group.is_full.load(Ordering::Relaxed);

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 impl<E: Env> Node<E> {
-    /// Returns the age of the oldest round under way.
+    /// Returns the age of the oldest round in progress.
     pub(crate) fn round_age(&self) -> Duration {
         let now = self.env.now();
         self.workers.iter().map(|worker| worker.round.age(now)).max().unwrap_or_default()
@@ -24,7 +24,7 @@ impl<E: Env> Node<E> {
         self.group(group).repair.lacks_data.load(Relaxed)
     }
 
-    /// Returns whether a snapshot has found no space since the last call.
+    /// Returns whether a snapshot ran out of disk space since the last call.
     pub(crate) fn take_lack_of_space(&self) -> bool {
         let mut lacks_space = false;
         for group in &self.groups {

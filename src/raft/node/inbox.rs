@@ -26,7 +26,7 @@ pub(super) struct Inbox {
     pub(super) begins: Vec<GroupId>,
     /// Other nodes whose processes have ended.
     pub(super) ended: Vec<NodeId>,
-    /// The replicas that take the place of the present ones.
+    /// The replicas that take the place of the current ones.
     pub(super) renewals: BTreeMap<GroupId, ReplicaId>,
     /// A message or other work cannot wait for the next tick.
     pub(super) is_called: bool,

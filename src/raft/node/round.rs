@@ -24,10 +24,10 @@ use std::time::Duration;
 
 /// A worker stops accepting entries once this many committed bytes are held up by a write stall.
 const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
-/// The pause before another attempt to write to a full disk.
+/// Delay before another attempt to write to a full disk.
 const SPACE_PAUSE: Duration = Duration::from_millis(50);
 
-/// The circumstances of a round, read once at its beginning.
+/// A round's parameters, read once when it starts.
 #[derive(Clone, Copy)]
 struct Round {
     now: Mono,
@@ -59,12 +59,12 @@ impl<E: Env> Node<E> {
         let round = Round { now, is_tick: now >= state.tick_at, is_stopping };
         let input = self.workers[worker].inbox.lock().take(round.is_tick);
 
-        // The groups take the requests before any step can fail, so that the end of the worker answers them.
+        // Queue the requests before any step can fail, so that they are answered if the worker stops.
         for (group, lead, answer) in input.confirms {
             state.driver(group).confirms.queue(lead, answer);
         }
 
-        // A repair may restart the algorithm. That needs all state durable, so it comes before any message.
+        // A repair may restart raft-rs. That needs all state durable, so it comes before any message.
         if round.is_tick {
             for driver in &mut state.drivers {
                 driver.repair()?;
@@ -268,7 +268,7 @@ impl<E: Env> Node<E> {
             return Ok(false);
         }
 
-        // The entries of leaders leave before the sync, so that the followers write at the same time.
+        // Leaders send entries before the sync, so that followers write in parallel.
         outbox.flush();
         self.repeat_announcement();
 

@@ -117,7 +117,7 @@ impl<E: Env> WorkerState<E> {
         self.drivers.iter().any(|driver| driver.core.lacks_data())
     }
 
-    /// Returns whether new requests should wait for more.
+    /// Returns whether new requests should wait for a larger batch.
     pub(super) fn gathers(&self, now: Mono) -> bool {
         let mut queued = 0;
         let mut in_flight = 0;

@@ -50,7 +50,7 @@ impl<E: Env> Snapshots<E> {
         }
     }
 
-    /// Returns whether all holders have refused a part that this leader cannot read either.
+    /// Returns whether all holders have refused a chunk that this leader cannot read either.
     pub(in crate::raft) fn lacks_a_part(&self) -> bool {
         let Some(Anchored { holders, relayed, .. }) = &*self.anchored.lock() else { return false };
         relayed.values().any(|relayed| holders.iter().all(|holder| relayed.refused_by.contains(holder)))
@@ -100,7 +100,7 @@ impl<E: Env> Snapshots<E> {
             return false;
         }
 
-        // A request stays open until some holder has sent its part.
+        // A request stays open until some holder has sent its chunk.
         anchored.relayed.retain(|_, relayed| {
             if relayed.request.context != chunk.context {
                 return true;

@@ -34,7 +34,7 @@ use crate::replicated::{
 use crate::runtime::Platform;
 use crate::runtime::tasks::{sleep, timeout};
 
-/// The pause between two checks whether this node has its copy of the map.
+/// Interval between checks of whether this node has its copy of the map.
 const COPY_PAUSE: Duration = Duration::from_millis(10);
 /// The keyspace of a batch that names none.
 const DEFAULT_KEYSPACE: u32 = 0;
@@ -61,7 +61,7 @@ const TASK_BYTES: usize = 8 << 10;
 #[derive(Clone)]
 pub struct AsyncReplicated<P: Platform = StdEnv> {
     pub(crate) shared: Arc<Shared<P>>,
-    /// The time from the beginning of a call to its deadline.
+    /// Per-call timeout, if set.
     pub(crate) time: Option<Duration>,
     pub(crate) waiting_bytes_max: u64,
 }
@@ -74,7 +74,7 @@ fn request_of(batch: &WriteBatch) -> Result<Vec<u8>> {
     Ok(request.encode())
 }
 
-/// Returns the writes of a batch as an entry has them. With `has_ttls`, each value has its time to live in front.
+/// Encodes a batch as a log entry. With `has_ttls`, each value is prefixed with its TTL.
 pub(crate) fn entry_of(batch: &WriteBatch, has_ttls: bool) -> Result<Vec<u8>> {
     batch.accepted()?;
     check_size(batch.bytes())?;
@@ -122,7 +122,7 @@ impl<P: Platform> AsyncReplicated<P> {
         AsyncReplicated { shared: self.shared.clone(), time: None, waiting_bytes_max: u64::MAX }
     }
 
-    /// Returns a wait for `work` that is given up at the deadline of these calls.
+    /// Wraps `work` in a wait that times out at this handle's deadline.
     pub(crate) fn within_deadline<T>(
         &self,
         work: impl Future<Output = Result<T>> + Send + 'static,
@@ -141,7 +141,7 @@ impl<P: Platform> AsyncReplicated<P> {
         })
     }
 
-    /// Returns whether the cluster is working off `queue`.
+    /// Returns whether the cluster is draining `queue`.
     fn drain_of(&self, queue: &CallQueue<P>) -> Drain {
         let shared = &self.shared;
         if shared.is_leaderless() || queue.stalled_for() >= shared.cluster.stall_time() {
@@ -194,7 +194,7 @@ impl<P: Platform> AsyncReplicated<P> {
         self.begin(&self.shared.writes, request, convert)
     }
 
-    /// As [`begin_write`](Self::begin_write), in any queue.
+    /// Like [`begin_write`](Self::begin_write), in any queue.
     fn begin<T: Send + 'static>(
         &self,
         queue: &Arc<CallQueue<P>>,
@@ -365,7 +365,7 @@ impl<P: Platform> AsyncReplicated<P> {
                 Err(error) => return promise.keep(Err(error)),
             };
 
-            // No node reaches the index that stands for a malformed reply, so that call times out.
+            // A malformed reply maps to an index that is never reached, so the call times out.
             let (index, rest) = reply.as_deref().and_then(split_number).unwrap_or((u64::MAX, &[]));
             let hidden_ms = split_number(rest).map(|(time_ms, _)| time_ms);
 
@@ -418,7 +418,7 @@ impl<P: Platform> AsyncReplicated<P> {
         })
     }
 
-    /// Begins a call that is a task of the open node.
+    /// Starts a call that runs as a task on the open node.
     fn at_node<F: Future<Output = Result<()>> + Send + 'static>(
         &self,
         name: &'static str,
@@ -445,7 +445,7 @@ async fn within<P: Platform, F: Future>(time: Option<Duration>, work: F) -> Opti
 }
 
 impl<P: Platform> MapNode<P> {
-    /// Returns a view once this node has applied the entry at `index`. Waits for `time` at most.
+    /// Returns a view once this node has applied the entry at `index`. Waits for at most `time`.
     async fn view_at(&self, index: u64, time: Duration) -> Result<View> {
         let wait = async {
             self.feed.reach(index).await;

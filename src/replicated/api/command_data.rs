@@ -52,12 +52,12 @@ pub struct Data<'a> {
     bytes: usize,
 }
 
-/// The writes of a command, by the keys of the group. They take effect in the order of these fields.
+/// A command's writes, by store key. They are applied in field order.
 #[derive(Default)]
 pub(crate) struct CommandWrites {
     ranges: Vec<(Vec<u8>, Vec<u8>)>,
     deletes: BTreeSet<Vec<u8>>,
-    /// Each value has its deadline in front.
+    /// Each value is prefixed with its deadline.
     puts: Tree,
     /// The leases of those puts that have one.
     leases: BTreeMap<Vec<u8>, u64>,
@@ -201,7 +201,7 @@ impl<'a> Data<'a> {
         Ok(())
     }
 
-    /// Counts the bytes of a write, in place of an earlier one of the same key. Returns the key of the group.
+    /// Accounts for a write's size, replacing any earlier write to the same key. Returns the store key.
     fn count_write(&mut self, key: &[u8], value_bytes: usize) -> Result<Vec<u8>> {
         let key = user_key(checked(key)?);
         let size = |value_bytes| WRITE_BYTES + key.len() + value_bytes;

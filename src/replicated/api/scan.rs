@@ -17,7 +17,7 @@ use crate::replicated::format::{USER_KEYS, split_number, successor, user_key};
 #[derive(Clone, Default)]
 pub(crate) struct Hidden(Tree);
 
-/// The present ranges of a command, which its scans extend. No operation of the environment runs under this lock.
+/// A command's hidden ranges, which its scans extend. No `Env` call is made under this lock.
 pub(crate) type SharedHidden = Arc<parking_lot::Mutex<Hidden>>;
 
 impl Hidden {
@@ -41,7 +41,7 @@ impl Hidden {
         self.reaching(&successor(key))
     }
 
-    /// Adds the keys from `low` to below `high`.
+    /// Adds the keys in `low..high`.
     pub(crate) fn add(&mut self, low: &[u8], high: &[u8]) {
         // The new range absorbs those that it touches.
         let low = self.reaching(low).map_or_else(|| low.to_vec(), |(low, _)| low);
@@ -62,7 +62,7 @@ pub(crate) fn span(Bounds { low, high }: Bounds) -> (Vec<u8>, Vec<u8>) {
     (key(low), high.map_or_else(|| USER_KEYS.1.to_vec(), key))
 }
 
-/// Moves a walk that is within the range from `low` to below `high` past that range.
+/// Moves a walk that is within the range in `low..high` past that range.
 fn skip_range(walk: &mut (dyn Walk + '_), low: &[u8], high: &[u8], backward: bool) -> Result<()> {
     if !backward {
         return walk.seek(high);
@@ -87,7 +87,7 @@ pub struct Scan<'a> {
     /// The writes of the command when the scan was created.
     puts: Option<Tree>,
     hidden: Option<(Hidden, SharedHidden)>,
-    /// The keys that are left: from `low` to below `high`.
+    /// The keys that are left: in `low..high`.
     low: Vec<u8>,
     high: Vec<u8>,
     /// The walks from the front and from the back, once they have begun.
@@ -105,7 +105,7 @@ impl<'a> Scan<'a> {
         Scan { puts: Some(puts.clone()), hidden: Some((hidden.lock().clone(), hidden.clone())), ..self }
     }
 
-    /// Moves a walk to its next key that is not hidden. Returns that key, if the scan has it left.
+    /// Advances a cursor to its next visible key, and returns that key if it is in the remaining range.
     fn next_stored(&mut self, backward: bool) -> Result<Option<Vec<u8>>> {
         let walk = match &mut self.walks[usize::from(backward)] {
             Some(walk) => walk,

@@ -121,7 +121,7 @@ impl<P: Platform> StatusChanges<P> {
         StatusChanges { shared, last: None, waker: WakerKey::default() }
     }
 
-    /// Awaits the next status; none once the node has ended.
+    /// Awaits the next status, or `None` once the node has ended.
     pub async fn recv(&mut self) -> Option<Status> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
@@ -224,7 +224,7 @@ impl<P: Platform> MapNode<P> {
         }
     }
 
-    /// Says why a call may have got no answer.
+    /// Explains why a call may have gone unanswered.
     pub(crate) fn obstacle(&self) -> String {
         let membership = &self.membership;
         let members = self.membership.links.members();

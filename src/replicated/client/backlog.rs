@@ -28,7 +28,7 @@ pub(crate) struct Backlog {
     emptied: Changes,
 }
 
-/// Whether the cluster is working off a backlog.
+/// Whether the cluster is draining a backlog.
 pub(crate) enum Drain {
     Progressing,
     NoQuorum,

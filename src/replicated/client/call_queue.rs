@@ -28,12 +28,12 @@ pub(crate) const THROUGH_OUTAGES: Duration = Duration::from_secs(366 * 24 * 3600
 /// The alarm of a queue in which no call can time out.
 const NO_ALARM: Mono = Mono(u64::MAX);
 
-/// Gets the outcome of a call.
+/// Callback that receives a call's outcome.
 pub(crate) type Finish = Box<dyn FnOnce(Reply) + Send>;
 
 struct Waiting {
     request: Vec<u8>,
-    /// The moment at which it was made, and its own time from then on.
+    /// When the call was made, and its own timeout if it has one.
     since: Mono,
     time: Option<Duration>,
     /// None once the caller has an outcome.
@@ -42,10 +42,10 @@ struct Waiting {
 
 #[derive(Default)]
 struct Calls {
-    /// By their tickets, which count from 1.
+    /// Keyed by ticket, starting at 1.
     waiting: BTreeMap<u64, Waiting>,
     last_ticket: u64,
-    /// The calls up to this ticket are in the attempt under way.
+    /// The calls up to this ticket are in the in-flight attempt.
     sent_to: u64,
     /// The calls up to this ticket are *open*: an attempt may have executed them, or still may.
     open_to: u64,
@@ -54,14 +54,14 @@ struct Calls {
     patient: BTreeSet<u64>,
     /// When the leader last made progress. The default timeout does not run while earlier calls keep completing.
     progress_at: Mono,
-    /// The moment until which the timer sleeps.
+    /// The time until which the timer sleeps.
     alarm: Option<Mono>,
     /// The error for all further calls.
     closed: Option<Error>,
 }
 
 impl Calls {
-    /// Returns the next moment at which a call times out, and its ticket.
+    /// Returns the next time at which a call times out, and its ticket.
     fn next_due(&self, patience: Duration) -> Option<(Mono, u64)> {
         let patient = self.patient.first().map(|ticket| {
             let waits_since = self.waiting[ticket].since.max(self.progress_at);
@@ -90,11 +90,11 @@ pub(crate) struct CallQueue<P: Platform> {
     patience: Duration,
     calls: Mutex<P, Calls>,
     pub(crate) backlog: Arc<Backlog>,
-    /// Announce a new call, a withdrawn one, and an earlier alarm.
+    /// Signal a new call, a withdrawn call and an earlier alarm, respectively.
     filled: Changes,
     thinned: Changes,
     rearmed: Changes,
-    /// The number of the attempt under way, and the way to its sender.
+    /// The in-flight attempt's number, and the channel for its answer.
     pub(crate) awaited: Mutex<P, Option<(u64, oneshot::Sender<Answer>)>>,
 }
 
@@ -142,7 +142,7 @@ impl<P: Platform> CallQueue<P> {
         P::current().now().since(waits_since)
     }
 
-    /// Refuses further calls. The earlier ones go on.
+    /// Rejects new calls. Queued calls continue.
     pub(crate) fn close(&self, error: Error) {
         let mut guard = self.calls.lock();
         let calls = &mut *guard;
@@ -178,7 +178,7 @@ impl<P: Platform> CallQueue<P> {
         }
 
         let Some(finish) = calls.take_finish(ticket) else { return false };
-        // A call that the leader may know keeps its place, which gives the later calls their numbers.
+        // A call that may have reached the leader stays queued, because later calls are numbered by position.
         if !leader_may_know {
             calls.waiting.remove(&ticket);
         }
@@ -190,7 +190,7 @@ impl<P: Platform> CallQueue<P> {
         true
     }
 
-    /// Ends each call whose time is over, with the error that `timed_out` returns for that time. Never completes.
+    /// Fails each call that times out with the error from `timed_out`. Never completes.
     pub(crate) async fn keep_time(&self, timed_out: impl Fn(Duration) -> Error) {
         loop {
             let now = P::current().now();
@@ -212,8 +212,7 @@ impl<P: Platform> CallQueue<P> {
         }
     }
 
-    /// Sets the alarm for the call that times out next. Returns that moment, with the ticket and the whole time of the
-    /// call.
+    /// Sets the alarm for the next timeout. Returns its deadline, along with the call's ticket and total timeout.
     fn set_alarm(&self) -> (Mono, Option<(u64, Duration)>) {
         let mut calls = self.calls.lock();
         let Some((due, ticket)) = calls.next_due(self.patience) else {
@@ -226,7 +225,7 @@ impl<P: Platform> CallQueue<P> {
         (due, Some((ticket, time)))
     }
 
-    /// Waits for a call. Returns the ticket of the first one; none if the queue is closed and empty.
+    /// Waits for a call. Returns the ticket of the first one, or `None` if the queue is closed and empty.
     pub(crate) async fn first(&self) -> Option<u64> {
         let mut first = None;
         let has_news = || {
@@ -259,7 +258,7 @@ impl<P: Platform> CallQueue<P> {
         calls.sent_to = sent_to;
     }
 
-    /// Records that the attempt under way may execute its calls without an answer.
+    /// Records that the in-flight attempt may execute its calls without an answer.
     pub(crate) fn leave_open(&self) {
         let mut calls = self.calls.lock();
         if self.writes {
@@ -267,7 +266,7 @@ impl<P: Platform> CallQueue<P> {
         }
     }
 
-    /// Ends the attempt under way. Its calls that have timed out are dropped, unless they are open.
+    /// Ends the in-flight attempt. Its calls that have timed out are dropped, unless they are open.
     pub(crate) fn end_attempt(&self) {
         let mut calls = self.calls.lock();
         let sent_to = std::mem::take(&mut calls.sent_to);
@@ -298,7 +297,7 @@ impl<P: Platform> CallQueue<P> {
         true
     }
 
-    /// Ends the first call, which is in the attempt under way, with the leader's reply.
+    /// Ends the first call, which is in the in-flight attempt, with the leader's reply.
     pub(crate) fn reply(&self, ticket: u64, reply: Reply) {
         let mut calls = self.calls.lock();
         let finish = calls.take_finish(ticket);
@@ -312,7 +311,7 @@ impl<P: Platform> CallQueue<P> {
         }
     }
 
-    /// Passes an answer to the attempt under way. Returns it if it is for another one.
+    /// Passes an answer to the in-flight attempt. Returns it if it is for another one.
     pub(crate) fn receive(&self, answer: Answer) -> Option<Answer> {
         let mut awaited = self.awaited.lock();
         if awaited.as_ref().is_none_or(|(attempt, _)| *attempt != answer.attempt) {

@@ -34,7 +34,7 @@ const ATTEMPT_BYTES: usize = 1 << 20;
 const PATIENCE: Duration = Duration::from_secs(1);
 const PATIENCE_BYTES: usize = 4 << 20;
 const PATIENCE_FACTOR_MAX: u32 = 4;
-/// The pause after an answer that has ended no call.
+/// Retry delay after an answer that completed no call.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The task that empties a queue.
@@ -144,7 +144,7 @@ impl<'s, P: Platform> Driver<'s, P> {
         unmet
     }
 
-    /// Sends an attempt, and repeats it while its answer can still come. The answer to any of the copies counts.
+    /// Sends an attempt, and resends it for as long as an answer is possible. An answer to any copy counts.
     async fn exchange(&self, node: &Arc<MapNode<P>>, leader: NodeId, body: Vec<u8>) -> Option<Answer> {
         let (sender, mut answer) = oneshot::channel();
         let shared = self.shared;

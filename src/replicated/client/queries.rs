@@ -26,7 +26,7 @@ const QUERIES_MAX: usize = 16;
 /// A semaphore that limits concurrent queries.
 pub(crate) struct QueryPermits {
     permits: Arc<Semaphore>,
-    /// The last moment at which a query has taken or returned a permit.
+    /// The last time at which a query has taken or returned a permit.
     last_used: Arc<AtomicU64>,
 }
 
@@ -37,7 +37,7 @@ impl Default for QueryPermits {
 }
 
 impl QueryPermits {
-    /// Waits for a permit. Returns none once all have been taken for longer than the `time` of a query.
+    /// Waits for a permit. Returns `None` once all permits have been held for longer than the query timeout `time`.
     async fn acquire<P: Platform>(&self, time: Duration) -> Option<OwnedSemaphorePermit> {
         let mut acquiring = pin!(self.permits.clone().acquire_owned());
         loop {

@@ -134,7 +134,7 @@ impl<'n, P: Platform> Leader<'n, P> {
 
         for (call, request) in (attempt.first_call..).zip(attempt.requests.iter().copied()) {
             let reply = if is_repeated {
-                // New calls wait for an attempt of their own, which shows that the handle has these replies.
+                // New calls wait for the next attempt, which proves that the handle received these replies.
                 if call > session.last_call {
                     break;
                 }
@@ -204,7 +204,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         let is_versioned_read = matches!(request, Request::Get(key) if !key.starts_with(format::USER_KEYS.0));
         let needs_revisions = operation.is_some() || is_versioned_read;
         if needs_revisions && term.state.recording.is_none() {
-            // A call that is under way stages its writes without revisions.
+            // A call that is in progress stages its writes without revisions.
             if term.state.is_in_call {
                 return Ok(Admission::AfterPause);
             }
@@ -272,7 +272,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         }
     }
 
-    /// Returns the end of the reply for a view: the time until which it hides keys, or nothing.
+    /// Returns the suffix of a view reply: the expiry cutoff for hiding keys, or nothing.
     fn view_time(&self, term: &Term<'_, P>, from: NodeId) -> Vec<u8> {
         match term.hidden_until(term.state.time.expired_ms()) {
             Some(hidden_ms) if self.node.has(from, LEASES) => numbered(hidden_ms, &[]),
@@ -280,7 +280,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         }
     }
 
-    /// Reads a session; none if it has expired.
+    /// Reads a session, or `None` if it has expired.
     fn session(&self, number: u64) -> Result<Option<OpenSession>> {
         if number == NO_SESSION {
             return Ok(Some(OpenSession::default()));
@@ -301,7 +301,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         // A repeated attempt gets the same session again.
         if begun_by != attempt {
             let mut batch = WriteBatch::new();
-            // Its range delete lets the batch pass on a full disk, where the handle needs a session to free space.
+            // The range delete lets this batch through on a full disk, where the handle needs a session to free space.
             end_session(session, &mut batch);
 
             let last_session = stored_number(&self.store, format::LAST_SESSION)?.unwrap_or(NO_SESSION);

@@ -39,7 +39,7 @@ pub(crate) struct ClockReading {
 /// A leader's view of cluster time, which never runs backward.
 #[derive(Default)]
 pub(crate) struct LeaderTime {
-    /// The last time that came from the store or from the nodes' clocks, and its moment.
+    /// The last time taken from the store or the nodes' clocks, and the monotonic time at which it was taken.
     base_ms: u64,
     base_at: Mono,
     /// The time of the last call or expiry, and the time in the store.
@@ -52,7 +52,7 @@ pub(crate) struct LeaderTime {
     is_disputed: bool,
     /// The store may have provisional deadlines.
     pub(crate) has_provisional: bool,
-    /// The jump that waits for them.
+    /// The time jump that is deferred until those deadlines have been shifted.
     held_jump_ms: Option<u64>,
 }
 
@@ -101,7 +101,7 @@ impl LeaderTime {
         self.held_jump_ms = None;
 
         if self.has_provisional && !self.is_disputed {
-            // The provisional deadlines move first, or the jump would end them early.
+            // Shift the provisional deadlines first, or the jump would expire them early.
             self.held_jump_ms = Some(best_ms.saturating_sub(slewed_ms));
         } else if best_ms > slewed_ms {
             self.base_ms = best_ms;
@@ -114,12 +114,12 @@ impl LeaderTime {
         self.now_ms
     }
 
-    /// Returns the time up to which keys are gone for a read.
+    /// Returns the expiry cutoff for reads.
     pub(crate) fn expired_ms(&self) -> u64 {
         self.expired_ms
     }
 
-    /// Returns the time up to which keys are gone for the next write.
+    /// Returns the expiry cutoff for the next write.
     pub(crate) fn expiring_ms(&self) -> u64 {
         if self.is_in_grace { self.expired_ms } else { self.now_ms }
     }
@@ -143,7 +143,7 @@ impl LeaderTime {
         self.now_ms > self.stored_ms
     }
 
-    /// Returns whether the store has a time from the grace.
+    /// Returns whether a time was stored during the grace period.
     pub(crate) fn has_stored_in_grace(&self) -> bool {
         self.stored_ms > self.expired_ms
     }

@@ -53,7 +53,7 @@ struct Slots<P: Platform> {
     effect: Option<Effect>,
 }
 
-/// The exchange with one thread.
+/// The state shared with one command thread.
 #[derive(Default)]
 struct CommandThread<P: Platform> {
     slots: Mutex<P, Slots<P>>,
@@ -109,7 +109,7 @@ impl<P: Platform> CommandThread<P> {
 
 struct Threads<P: Platform> {
     current: Option<(Arc<CommandThread<P>>, P::Join)>,
-    /// The command that runs, and its beginning.
+    /// The running command and its start time.
     running: Option<(String, Mono)>,
     /// The abandoned commands.
     stuck: Vec<(String, Weak<CommandThread<P>>)>,
@@ -127,7 +127,7 @@ impl<P: Platform> Default for Threads<P> {
 pub(crate) struct CommandRunner<P: Platform>(Mutex<P, Threads<P>>);
 
 impl<P: Platform> CommandRunner<P> {
-    /// Returns the effect of a command; none if it has exceeded `time`, or the runner is closed.
+    /// Returns the effect of a command, or `None` if it has exceeded `time`, or the runner is closed.
     pub(crate) fn run(&self, invocation: Invocation<P>, time: Duration) -> Option<Effect> {
         let now = P::current().now();
         let thread = match self.begin(&invocation.name, now) {
@@ -180,7 +180,7 @@ impl<P: Platform> CommandRunner<P> {
         Ok(threads.current.as_ref().map(|(thread, _)| thread.clone()))
     }
 
-    /// Returns the command that runs, and its time so far.
+    /// Returns the running command and its elapsed time.
     pub(crate) fn running(&self) -> Option<(String, Duration)> {
         let threads = self.0.lock();
         let (name, since) = threads.running.clone()?;

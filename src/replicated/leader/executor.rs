@@ -35,7 +35,7 @@ const STALL_WORD: Duration = Duration::from_millis(200);
 struct QueuedAttempt {
     from: NodeId,
     body: Vec<u8>,
-    /// The moment since which its node waits.
+    /// When the sender started waiting.
     since: Mono,
 }
 
@@ -134,7 +134,7 @@ impl<P: Platform> Executor<P> {
         }
     }
 
-    /// Waits for an attempt, for `time` at most. Returns `None` once it is closed.
+    /// Waits for an attempt, for at most `time`. Returns `None` once it is closed.
     fn next(&self, time: Duration) -> Option<Option<QueuedAttempt>> {
         let mut queue = self.queue.lock();
         if queue.attempts.is_empty() && !queue.is_closed && !queue.is_woken {
@@ -147,7 +147,7 @@ impl<P: Platform> Executor<P> {
         Some(queue.attempts.pop_front())
     }
 
-    /// Reports the end of a turn to the nodes that have waited long.
+    /// Sends a progress notice after each turn to the nodes that have been waiting a long time.
     fn reassure(&self, node: &MapNode<P>) {
         let now = P::current().now();
         let queue = self.queue.lock();
@@ -213,7 +213,7 @@ fn answer<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
             return own.tell(from, Answer { verdict: Verdict::Lost, replies: Vec::new(), ..answer });
         }
 
-        // All that was acknowledged before the call is applied by now.
+        // Every write acknowledged before the call has been applied by now.
         for (reply, wants_index) in answer.replies.iter_mut().zip(wants_index) {
             if wants_index {
                 *reply = encode_reply(Ok(Some(&numbered(own.applied(), reply))));

@@ -28,7 +28,7 @@ use crate::replicated::storage::staging::{Staging, StagingRules};
 use crate::replicated::storage::versions::recording_of;
 use crate::runtime::Platform;
 
-/// The pause before the leader looks again at keys that are due, and may not expire yet.
+/// Delay before rechecking keys that are due but not yet allowed to expire.
 const HELD_PAUSE: Duration = Duration::from_millis(20);
 /// No background expiry batch starts while this many bytes are uncommitted, because every call would wait for them too.
 const UNDECIDED_BYTES_MAX: usize = 2 * PORTION_BYTES;
@@ -44,13 +44,13 @@ pub(crate) struct TermState {
     pub(crate) is_in_call: bool,
     /// No command begins before this moment.
     pub(crate) commands_from: Mono,
-    /// The revision since which the map records revisions.
+    /// The revision at which revision tracking started.
     pub(crate) recording: Option<Revision>,
     pub(crate) leases: LeaseTable,
     pub(crate) holders: LastHolders,
 }
 
-/// The last writes of a batch, which get the place at which it begins.
+/// A batch's final writes, which are given the batch's log position.
 pub(crate) struct LateWrites<'a> {
     pub(crate) bytes_max: usize,
     pub(crate) add: &'a mut dyn FnMut(Revision, &mut WriteBatch),
@@ -64,7 +64,7 @@ pub(crate) struct Term<'a, P: Platform> {
 }
 
 impl<'a, P: Platform> Term<'a, P> {
-    /// Locks the state of the leadership of `store`. The first call reads it from there.
+    /// Locks the state for the term of `store`, loading it on first use.
     pub(crate) fn lock(node: &'a MapNode<P>, store: &'a TermStore<P>) -> Result<Term<'a, P>> {
         let mut term = Term { node, store, state: node.term_state.lock() };
         if term.state.lead != store.lead {
@@ -101,7 +101,7 @@ impl<'a, P: Platform> Term<'a, P> {
         ClockReading { median_ms, dispute_ms, at: P::current().now() }
     }
 
-    /// Advances the time, unless a call is under way.
+    /// Advances the time, unless a call is in progress.
     pub(crate) fn advance(&mut self) {
         if !self.state.is_in_call {
             let clocks = self.read_clocks();
@@ -142,7 +142,7 @@ impl<'a, P: Platform> Term<'a, P> {
         Ok(())
     }
 
-    /// Stages a batch with the time.
+    /// Stages a batch together with the current cluster time.
     pub(crate) fn write(&mut self, mut batch: WriteBatch, late: Option<LateWrites<'_>>) -> Result<()> {
         if self.state.time.is_unstored() {
             batch.put(format::TIME, numbered(self.state.time.now_ms(), &[]));
@@ -221,7 +221,7 @@ impl<'a, P: Platform> Term<'a, P> {
         // Readers hide the remaining keys only by a time that is stored.
         let has_write = !staging.batch.is_empty() || schedule.due_ms() <= now_ms;
         if has_write {
-            // This write also keeps a watch from taking the next delete for an expiry.
+            // This write also stops watches from mistaking the next delete for an expiry.
             staging.batch.put(format::TIME, numbered(self.state.time.now_ms(), &[]));
             self.write(staging.batch, None)?;
         }
@@ -241,7 +241,7 @@ impl<'a, P: Platform> Term<'a, P> {
         Ok(())
     }
 
-    /// Does the work that is due without a call. Returns whether it has staged a write, and the time until more is due.
+    /// Runs background maintenance. Returns whether it staged a write, and the time until more is due.
     pub(crate) fn tend(&mut self) -> Result<(bool, Duration)> {
         self.advance();
         let has_ended_leases = !self.state.leases.ended.is_empty();
@@ -333,7 +333,7 @@ impl<'a, P: Platform> Term<'a, P> {
         Ok(ended)
     }
 
-    /// Acts on a confirmed probe of the moment `probed_at`. Returns whether it has staged a write.
+    /// Handles confirmation of the probe sent at `probed_at`. Returns whether it staged a write.
     pub(crate) fn confirm_probe(&mut self, probed_at: Mono) -> Result<bool> {
         let silences = self.state.leases.confirm(probed_at, P::current().now());
         if silences.is_empty() {

@@ -26,7 +26,7 @@ pub(crate) struct TermStore<E: Env> {
 }
 
 impl<E: Env> TermStore<E> {
-    /// Returns the result of a read that has ended, if the leadership has lasted until now.
+    /// Returns a finished read's result if this node is still the leader in the same term.
     fn checked<T>(&self, read: Result<T>) -> Result<T> {
         if self.is_revoked.as_ref().is_some_and(|is_revoked| is_revoked.load(Ordering::SeqCst)) {
             return Err(Error::timed_out("the leader has abandoned this command"));

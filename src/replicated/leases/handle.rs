@@ -23,7 +23,7 @@ const TTL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 pub struct LeaseId(pub u64);
 
 impl LeaseId {
-    /// Returns the number. No lease has 0, which stands for none in a request.
+    /// Returns the ID, rejecting 0, which means "no lease" in a request.
     pub(crate) fn checked(self) -> Result<u64> {
         if self.0 == NO_LEASE {
             return Err(Error::not_found("0 is not a valid lease ID"));
@@ -146,7 +146,7 @@ impl<P: Platform> Drop for Lease<P> {
     fn drop(&mut self) {
         let was_kept = self.calls.shared.keeper.release(self.tenure.lease);
         if was_kept {
-            // Nobody could repeat this call, and a new leader would give the lease its full time.
+            // Nobody is left to retry this call, and a new leader would restart the lease's TTL.
             drop(self.revoke(&self.calls.with_timeout(THROUGH_OUTAGES)));
         }
     }

@@ -26,7 +26,7 @@ const MARGIN_PART: u32 = 10;
 /// Divisors of the TTL that give the renewal period, and how early a renewal may be sent in order to share a message.
 const PERIOD_PART: u32 = 3;
 const GRID_PART: u32 = 12;
-/// The pause before a refused renewal is repeated.
+/// Delay before a refused renewal is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(30);
 /// Maximum leases per message, and maximum messages in flight.
 const MESSAGE_LEASES_MAX: usize = 4096;
@@ -39,7 +39,7 @@ pub(crate) struct Tenure<P: Platform> {
     /// A reading of [`Env::uptime`](crate::env::Env::uptime), which keeps running while the machine is suspended.
     valid_until: AtomicU64,
     has_ended: AtomicBool,
-    /// Announces renewals and the end.
+    /// Signaled when the lease is renewed or ends.
     pub(crate) changed: Wakeup<P>,
 }
 
@@ -84,7 +84,7 @@ struct SentRenewal {
 
 #[derive(Default)]
 struct KeptLeases<P: Platform> {
-    /// The leases, each with the moment of its next renewal; and the same by those moments.
+    /// The leases with their next renewal times, and an index ordered by those times.
     tenures: BTreeMap<u64, (Arc<Tenure<P>>, Mono)>,
     agenda: BTreeSet<(Mono, u64)>,
     sent: VecDeque<SentRenewal>,
@@ -203,7 +203,7 @@ impl<P: Platform> LeaseKeeper<P> {
         loop {
             self.rescheduled.until(|| self.kept.lock().next_due().is_some()).await;
 
-            // Renewals under way may be lost, and a new leader knows none of the earlier ones.
+            // Renewals in progress may be lost, and a new leader knows none of the earlier ones.
             let former_route = route;
             route = route_of(shared);
             if route != former_route {
@@ -272,7 +272,7 @@ impl<P: Platform> LeaseKeeper<P> {
         true
     }
 
-    /// Acts on an answer, if it is that to a renewal.
+    /// Handles an answer if it belongs to a renewal.
     pub(crate) fn receive(&self, answer: &Answer) {
         let mut kept = self.kept.lock();
         let Some(at) = kept.sent.iter().rposition(|sent| sent.attempt == answer.attempt) else { return };
@@ -301,7 +301,7 @@ impl<P: Platform> LeaseKeeper<P> {
     }
 }
 
-/// Returns the leases that have ended by an answer; none if it has renewed no lease.
+/// Returns the leases that an answer reports as ended, or `None` if the renewal failed.
 fn ended_leases(answer: &Answer) -> Option<Vec<u64>> {
     if answer.verdict != Verdict::Done {
         return None;

@@ -21,7 +21,7 @@ use crate::replicated::format::{self, NO_LEASE, queue_key, queue_prefix};
 use crate::replicated::{AsyncReplicated, Call, Condition, Lease, Revision, View, Wait, Watch};
 use crate::runtime::Platform;
 
-/// The pause before a waiter repeats a call that has failed.
+/// Delay before a waiter repeats a call that has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A lock that this node holds, or the leadership of an [`Election`]; see
@@ -99,7 +99,7 @@ pub(crate) fn try_acquire<P: Platform>(
     })
 }
 
-/// Enters the queue of a lock, and waits for the turn.
+/// Joins a lock's queue and waits to reach the front.
 pub(crate) fn acquire<P: Platform>(
     calls: &AsyncReplicated<P>,
     name: &[u8],
@@ -169,7 +169,7 @@ async fn await_first_place<P: Platform>(calls: &AsyncReplicated<P>, name: &[u8],
             Ok((last_earlier.unwrap_or(NO_LEASE), view.revision))
         };
 
-        // Data from before the grant might lack earlier places.
+        // Data from before the grant might be missing earlier queue entries.
         let local = calls.shared.node().and_then(|node| node.view()).and_then(look);
         let found = match local {
             Ok((previous, local_revision)) if local_revision > revision => Ok((previous, local_revision)),
@@ -183,12 +183,12 @@ async fn await_first_place<P: Platform>(calls: &AsyncReplicated<P>, name: &[u8],
     Ok(())
 }
 
-/// Completes when a key of the group with `prefix` may have changed after a revision.
+/// Completes when a store key with `prefix` may have changed after a revision.
 async fn await_change<P: Platform>(calls: &AsyncReplicated<P>, prefix: Vec<u8>, after: Revision) -> Result<()> {
     match Watch::of_group_prefix(calls.shared.clone(), prefix, after).recv().await {
         Ok(_) => Ok(()),
         Err(error) if *error.kind() == ErrorKind::NotFound => Ok(()),
-        // The log could not be read, and the data tells the same.
+        // The log could not be read, so fall back to polling the data.
         Err(error) => pause_after(calls, Error::timed_out(error)).await,
     }
 }
@@ -263,7 +263,8 @@ impl<P: Platform> Election<P> {
                 match read {
                     Ok((leader, _)) if leader.as_ref().map(|leader| leader.token) != known => return Ok(leader),
                     Ok((_, revision)) => {
-                        // Only the end of the leader's place changes the leader. Without a leader, any new place does.
+                        // The leader changes only when its queue entry is removed or, if there is none, when any entry
+                        // is added.
                         let watched = match known {
                             Some(token) => queue_key(&name, token),
                             None => queue_prefix(&name),

@@ -21,7 +21,7 @@ use crate::runtime::Platform;
 
 /// Maximum number of queued messages. On overflow the oldest is dropped, and its holder retries.
 const MESSAGES_MAX: usize = 1024;
-/// The pause after an error of the store, or a probe that has failed.
+/// Delay after an error of the store, or a probe that has failed.
 const ERROR_PAUSE: Duration = Duration::from_millis(50);
 
 /// A quorum check that this node is still the leader.
@@ -37,7 +37,7 @@ struct RenewalInbox {
     answered_probes: Vec<(Probe, Confirmation)>,
     /// The leader or the leases may have changed.
     is_woken: bool,
-    /// The thread has a time for its next probe.
+    /// The thread's next probe is scheduled.
     has_timer: bool,
     is_closed: bool,
 }
@@ -79,7 +79,7 @@ impl<P: Platform> Renewals<P> {
         self.change(|inbox| inbox.is_closed = true);
     }
 
-    /// Waits for work, for `time` at most. Returns `None` once it is closed.
+    /// Waits for work, for at most `time`. Returns `None` once it is closed.
     fn next(&self, time: Option<Duration>) -> Option<RenewalInbox> {
         let mut inbox = self.inbox.lock();
         let has_work = !inbox.attempts.is_empty() || !inbox.answered_probes.is_empty() || inbox.is_woken;

@@ -26,7 +26,7 @@ use crate::replicated::storage::expiry::{leading_number, stored_number};
 /// Maximum number of locks whose holders the leader caches.
 const HOLDERS_MAX: usize = 4096;
 
-/// Reads the numbers that a range of keys has for its leases.
+/// Reads the number stored for each lease in a key range.
 fn numbers_by_lease(store: &dyn Store, (from, to): (&[u8], &[u8])) -> Result<BTreeMap<u64, u64>> {
     let mut numbers = BTreeMap::new();
     let mut walk = store.walk(from, to, false)?;
@@ -60,7 +60,7 @@ pub(crate) fn load_leases(env: &impl Env, store: &dyn Store) -> Result<LeaseTabl
     Ok(table)
 }
 
-/// Returns the first or the last lease in the queue of a lock, among those from `from` to below `to`.
+/// Returns the first or the last lease in the queue of a lock, among those in `from..to`.
 pub(crate) fn queued(store: &dyn Store, name: &[u8], (from, to): (u64, u64), is_last: bool) -> Result<Option<u64>> {
     let walk = store.walk(&queue_key(name, from), &queue_key(name, to), is_last)?;
     Ok(walk.key().and_then(format::lease_of))
@@ -135,10 +135,10 @@ pub(crate) fn remove_lease(
         let key = format::attached(attachment).ok_or_else(|| malformed("an attachment"))?;
         let is_of_user = key.starts_with(USER_KEYS.0);
         if is_of_user && attached_lease(store, key)? != lease {
-            // The key has left the lease, as by a range delete.
+            // The key is no longer attached to the lease, for example after a range delete.
             batch.delete(attachment);
         } else {
-            // A watch knows an expiry by the order of these two deletes.
+            // Watches recognize an expiry by the order of these two deletes.
             if ended.has_expired {
                 batch.delete(attachment);
                 batch.delete(key);

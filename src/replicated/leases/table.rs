@@ -34,7 +34,7 @@ struct Measured {
     /// When its TTL was last restarted, and its silence before then.
     since: Mono,
     earlier_silence: Duration,
-    /// The moment at which its silence is stored next; none once this leader has heard of it.
+    /// When its silence is next stored, or `None` once this leader has seen a renewal.
     store_at: Option<Mono>,
     has_stored_silence: bool,
 }
@@ -50,7 +50,7 @@ impl Measured {
         self.since.after(self.ttl.min(silence_left))
     }
 
-    /// Returns the moment at which the lease ends, or its silence is stored.
+    /// Returns the time at which the lease ends, or its silence is stored.
     fn due(&self) -> Mono {
         match self.store_at {
             Some(store_at) => self.deadline().min(store_at),
@@ -71,10 +71,10 @@ pub(crate) struct EndedLease {
 #[derive(Default)]
 pub(crate) struct LeaseTable {
     leases: BTreeMap<u64, Measured>,
-    /// The leases by the moment at which they are due.
+    /// The leases by the time at which they are due.
     agenda: BTreeSet<(Mono, u64)>,
     pub(crate) ended: VecDeque<EndedLease>,
-    /// The moment at which the last probe was confirmed, or the first lease came.
+    /// The time at which the last probe was confirmed, or the first lease came.
     confirmed_at: Mono,
 }
 
@@ -144,7 +144,7 @@ impl LeaseTable {
         }
     }
 
-    /// Returns the moment for the next probe; none without leases.
+    /// Returns the moment for the next probe, or `None` without leases.
     pub(crate) fn probe_at(&self) -> Option<Mono> {
         let (due, _) = self.agenda.first()?;
         let earliest = self.confirmed_at.after(PROBE_PAUSE_MIN);
@@ -152,8 +152,8 @@ impl LeaseTable {
         Some((*due).clamp(earliest, latest))
     }
 
-    /// Records that a majority has confirmed the probe of the moment `probed_at`. Ends the leases that were due by
-    /// then, and returns the silences to store.
+    /// Records that a majority confirmed the probe sent at `probed_at`. Expires the leases due by then, and returns the
+    /// silences to store.
     pub(crate) fn confirm(&mut self, probed_at: Mono, now: Mono) -> Vec<(u64, Duration)> {
         if now.since(self.confirmed_at) > GAP_MAX {
             self.restart_all(now);

@@ -57,18 +57,18 @@ pub(crate) fn system_time(time_ms: u64) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(time_ms)
 }
 
-/// Reads the number with which a stored value begins.
+/// Decodes the number at the start of a stored value.
 pub(crate) fn leading_number(value: &[u8]) -> Result<u64> {
     get_u64(value, 0).ok_or_else(|| malformed("a record of the map"))
 }
 
-/// Reads the number with which the value of a key begins.
+/// Reads the number at the start of a key's value.
 pub(crate) fn stored_number(store: &dyn Store, key: &[u8]) -> Result<Option<u64>> {
     let Some(value) = store.get(key)? else { return Ok(None) };
     leading_number(&value).map(Some)
 }
 
-/// Returns the deadline of a key's present value.
+/// Returns the deadline of a key's current value.
 pub(crate) fn deadline_of(store: &dyn Store, key: &[u8]) -> Result<Option<u64>> {
     let Some(record) = store.get(&deadline_key(key))? else { return Ok(None) };
     let deadline_ms = leading_number(&record)?;
@@ -84,7 +84,7 @@ pub(crate) fn put_deadline(batch: &mut WriteBatch, key: &[u8], value: &[u8], dea
     batch.put(schedule_key(deadline_ms, key), []);
 }
 
-/// Returns the first key from `from` to below `to`.
+/// Returns the first key in `from..to`.
 fn first_key(store: &dyn Store, from: &[u8], to: &[u8]) -> Result<Option<Vec<u8>>> {
     let walk = store.walk(from, to, false)?;
     Ok(walk.key().map(<[u8]>::to_vec))
@@ -136,7 +136,7 @@ impl ScheduleStart {
             return Ok(ScheduleStart(horizon));
         }
 
-        // The next deadline may lie behind any number of tombstones. Those wait until their own time.
+        // Any number of tombstones may precede the next deadline, so leave them until they are due.
         let horizon = store.horizon(&due_end, SCHEDULE_KEYS.1, 1, SEARCH_TOMBSTONES)?;
         let next = first_key(store, &due_end, horizon.as_deref().unwrap_or(SCHEDULE_KEYS.1))?;
         Ok(ScheduleStart(next.or(horizon)))

@@ -24,7 +24,7 @@ use crate::replicated::format::{
 /// Per-write overhead in a batch.
 const WRITE_BYTES: usize = 16;
 
-/// The state of the map that decides about further writes.
+/// The map state that determines which bookkeeping writes are needed.
 #[derive(Clone, Copy)]
 pub(crate) struct StagingRules {
     /// The store may have deadlines. Otherwise no write needs to read one.
@@ -33,7 +33,7 @@ pub(crate) struct StagingRules {
     pub(crate) expired_ms: u64,
     /// New deadlines are [provisional](crate::replicated::leader::clock).
     pub(crate) is_provisional: bool,
-    /// The revision since which the map records revisions.
+    /// The revision at which revision tracking started.
     pub(crate) recording: Option<Revision>,
 }
 
@@ -94,7 +94,7 @@ impl StagedVersions {
                 }
             }
 
-            // This write also keeps a watch from taking a following delete of the key for an expiry.
+            // This write also stops watches from mistaking a following delete of the key for an expiry.
             let created = match version.creation {
                 Some(Creation::Stored(revision)) => revision,
                 Some(Creation::Staged(put)) => place.later_by(put),
@@ -128,7 +128,7 @@ pub(crate) struct Staging<'s> {
     /// The ranges that the batch has deleted, and the overdue keys that it has removed for a write.
     cleared: Hidden,
     expired: BTreeSet<Vec<u8>>,
-    /// The last lease that was found to last.
+    /// The last lease that was verified to be live.
     checked_lease: u64,
     /// Set by a planted bug: a put of an equal value leaves the deadline as it is.
     pub(crate) overlooks_equal_puts: bool,
@@ -155,8 +155,7 @@ impl<'s> Staging<'s> {
         self.store
     }
 
-    /// Stages the writes of an entry, whose puts attach to `lease`. With `now_ms`, each value has its time to live in
-    /// front.
+    /// Stages the writes of an entry, whose puts attach to `lease`. With `now_ms`, each value is prefixed with its TTL.
     pub(crate) fn write_all(&mut self, entry: &[u8], now_ms: Option<u64>, lease: u64) -> Result<()> {
         for write in writes(entry) {
             let write = write.ok_or_else(|| malformed("a write"))?;
@@ -247,7 +246,7 @@ impl<'s> Staging<'s> {
 
         // A deadline counts only for the value with which it was set.
         if deadline_of(self.store, key)?.is_some() {
-            // A watch knows an expiry by the order of these two deletes.
+            // Watches recognize an expiry by the order of these two deletes.
             self.batch.delete(key);
             if self.rules.recording.is_some() {
                 self.batch.delete(version_key(key));
@@ -362,7 +361,7 @@ impl<'s> Staging<'s> {
             version.stored_lease = stored.lease;
             version.creation = Some(Creation::Stored(stored.created));
         } else if is_put && self.store.get(key)?.is_some() {
-            // The key is older than the records.
+            // The key predates revision tracking.
             version.creation = Some(Creation::Stored(recording));
         }
         Ok(version)

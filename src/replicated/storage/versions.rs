@@ -36,8 +36,8 @@ impl Versioned {
     }
 }
 
-/// Returns the revision since which a map records revisions, if it does. `cluster` is its present number, or 0 if that
-/// is not known.
+/// Returns the revision at which revision tracking started, if it has. `cluster` is the current cluster ID, or 0 if
+/// unknown.
 pub(crate) fn recording_of(store: &dyn Store, cluster: u64) -> Result<Option<Revision>> {
     let Some(record) = store.get(RECORDING)? else { return Ok(None) };
     let start = format::revision_of(&record).ok_or_else(|| malformed("a revision"))?;
@@ -70,7 +70,7 @@ pub(crate) fn read_versioned(
     Ok(Some((version, value)))
 }
 
-/// Returns the time to live of a lease; none if it has ended.
+/// Returns the time to live of a lease, or `None` if it has ended.
 pub(crate) fn lease_ttl_ms(store: &dyn Store, lease: u64) -> Result<Option<u64>> {
     let ttl_ms = stored_number(store, &lease_key(lease))?;
     Ok(ttl_ms.filter(|ttl_ms| *ttl_ms != TTL_OF_ENDED))

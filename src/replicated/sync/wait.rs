@@ -72,7 +72,7 @@ impl<P: Platform> Wake for Parker<P> {
     }
 }
 
-/// Blocks the calling thread until `future` completes, for `time` at most.
+/// Blocks the calling thread until `future` completes, for at most `time`.
 pub(crate) fn block_on<P: Platform, F: Future>(time: Option<Duration>, future: F) -> Option<F::Output> {
     let until = time.map(|time| P::current().now().after(time));
     let parker = Arc::new(Parker::<P>::default());
@@ -138,7 +138,7 @@ impl<P: Platform> Alarms<P> {
     pub(crate) async fn sleep(&self, time: Duration) {
         let (promise, rung) = Call::new();
         let Some(_armed) = self.arm(P::current().now().after(time), promise) else { return };
-        // Ignore the result: the promise is never kept.
+        // Ignore the result: the promise is only ever dropped.
         let _ = rung.await;
     }
 
@@ -160,25 +160,25 @@ impl<P: Platform> Alarms<P> {
         Some(ArmedAlarm { alarms: self, key })
     }
 
-    /// Rings all alarms, also later ones.
+    /// Fires all current and future alarms.
     pub(crate) fn close(&self) {
         let set = std::mem::replace(&mut *self.set.lock(), AlarmSet { is_closed: true, ..AlarmSet::default() });
-        // The alarms ring outside the lock.
+        // Fire the alarms outside the lock.
         drop(set);
     }
 
-    /// Rings each alarm at its time. Never completes.
+    /// Fires each alarm when it is due. Never completes.
     pub(crate) async fn run(&self) {
         loop {
             self.rearmed.until(|| self.set.lock().first().is_some()).await;
             let now = P::current().now();
             let due: Vec<_> = self.set.lock().promises.extract_if(..=(now, u64::MAX), |_, _| true).collect();
-            // The alarms ring outside the lock.
+            // Fire the alarms outside the lock.
             drop(due);
 
             let Some(next) = self.set.lock().first() else { continue };
             let rearmed = self.rearmed.until(|| self.set.lock().first().is_some_and(|first| first < next));
-            // Ignore the result: both events need a new look.
+            // Ignore the result: either event calls for a recheck.
             let _ = timeout::<P, _>(next.since(now), rearmed).await;
         }
     }

@@ -34,7 +34,7 @@ impl<P: Platform> Wakeup<P> {
         self.notifier.notify();
     }
 
-    /// Blocks until `step` is ready, for `time` at most.
+    /// Blocks until `step` is ready, for at most `time`.
     pub(crate) fn wait<T>(&self, time: Option<Duration>, mut step: impl FnMut() -> Poll<T>) -> Option<T> {
         let env = P::current();
         let until = time.map(|time| env.now().after(time));

@@ -19,7 +19,7 @@ use crate::replicated::{AsyncReplicated, Change, ChangeKind, Revision, View, Wai
 use crate::runtime::tasks::{Latch, run_blocking, sleep};
 use crate::runtime::{Platform, Runtime};
 
-/// The pause before a load that has failed is repeated.
+/// Delay before a load that has failed is repeated.
 const RELOAD_PAUSE: Duration = Duration::from_millis(200);
 
 type Entries = BTreeMap<Vec<u8>, Value>;
@@ -180,7 +180,7 @@ impl<P: Platform> fmt::Debug for Cache<P> {
     }
 }
 
-/// The task of a cache. It reports its end also if the runtime drops it.
+/// A cache's background task. It reports that it has stopped even if the runtime drops it.
 struct CacheFollower<P: Platform>(Arc<SharedCache<P>>);
 
 impl<P: Platform> CacheFollower<P> {

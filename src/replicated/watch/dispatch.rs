@@ -130,7 +130,7 @@ impl Subscription {
 /// The buffered changes of a subscription.
 pub(crate) struct Delivery {
     pub(crate) changes: VecDeque<Change>,
-    /// They are all those before the entry with this index.
+    /// The changes cover all entries before this index.
     pub(crate) end_index: u64,
     /// No later entry is applied yet. The next change wakes the watch.
     pub(crate) is_current: bool,

@@ -146,7 +146,7 @@ impl<P: Platform> Feed<P> {
     }
 }
 
-/// The moment until which a node is prompt, and that of its next request to the others.
+/// The time until which a node is prompt, and that of its next request to the others.
 #[derive(Default)]
 pub(crate) struct Promptness {
     until: Mono,

@@ -84,7 +84,7 @@ pub struct Watch<P: Platform = StdEnv> {
     changes: VecDeque<Change>,
     yielded: Revision,
     read: Revision,
-    /// The read of the log that is under way.
+    /// The read of the log that is in progress.
     reading: Option<Call<Option<Vec<Entry>>, P>>,
     /// Its place among the watches that wait for the node, and not for a change.
     waker: WakerKey,
@@ -146,7 +146,7 @@ impl<P: Platform> Watch<P> {
         self.read.max(Revision { index, writes: 0, ..self.read })
     }
 
-    /// Blocks until the next change, for `time` at most. Returns `None` if none has come.
+    /// Blocks until the next change, for at most `time`. Returns `None` if none has come.
     ///
     /// # Errors
     /// The error that [ends](Self) the watch, and afterwards [`Closed`](ErrorKind::Closed).

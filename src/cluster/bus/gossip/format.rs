@@ -81,7 +81,7 @@ impl Credentials {
     }
 }
 
-/// Reads the number of the cluster that the sender of a HELLO replaces, if there is one.
+/// Reads the cluster ID that the sender of a HELLO replaces, if there is one.
 #[cfg(all(feature = "replicated", target_os = "linux"))]
 pub(crate) fn decode_replaced(body: &[u8]) -> Option<u64> {
     let mut from = Decoder::new(body.get(GREETED_BYTES..)?);

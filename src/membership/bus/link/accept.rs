@@ -20,7 +20,7 @@ use crate::runtime::Platform;
 use crate::runtime::tasks::timeout;
 
 impl<P: Platform> Links<P> {
-    /// Receives the messages of another node until the connection breaks or a message is malformed. `from` has
+    /// Receives the messages from another node until the connection breaks or a message is malformed. `from` has
     /// connected to `local`.
     pub(super) async fn listen_to(
         self: Arc<Self>,
@@ -111,7 +111,7 @@ impl<P: Platform> Links<P> {
     async fn beat(&self, node: NodeId, writer: &mut WriteHalf<Wire>, version: u32) -> io::Result<()> {
         loop {
             let changed = self.own_changed.notified();
-            // The next hello of that node gets the reason.
+            // The peer is told the reason when it next connects.
             self.check_version(node, version)?;
             if let Some(why) = self.members().farewell(node) {
                 if version >= VERSION_WITH_REQUESTS {
