@@ -59,9 +59,9 @@ impl<E: Env> ReplicaStore<E> {
         let members = if members.changed_at() > last.index { unchanged()? } else { members.clone() };
         batch.put(format::applied_key(self.generation()), Applied { last, members }.encode());
         let commit = self.engine.write_opt(batch, buffered())?;
-        self.tabled.lock().since.push_back((commit.seq, last.index));
+        self.flushed.lock().since.push_back((commit.seq, last.index));
         for entry in entries {
-            self.saw_applied(entry);
+            self.record_applied(entry);
         }
 
         if let Some(on_applied) = self.on_applied.get() {
@@ -94,9 +94,9 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
         // After an open or a restored snapshot, all data is in tables.
         let index = self.applied_to(generation)?.index;
         if index > 0 {
-            self.note_filled(generation);
+            self.mark_filled(generation);
         }
-        *self.tabled.lock() = FlushedIndex { index, since: VecDeque::new() };
+        *self.flushed.lock() = FlushedIndex { index, since: VecDeque::new() };
         if let Some(on_applied) = self.on_applied.get() {
             on_applied(index, &[]);
         }
@@ -109,11 +109,11 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
 
     fn durable(&self) -> u64 {
         let in_tables = self.engine.flushed_seq();
-        let mut tabled = self.tabled.lock();
-        while let Some((_, index)) = tabled.since.pop_front_if(|(seq, _)| *seq <= in_tables) {
-            tabled.index = index;
+        let mut flushed = self.flushed.lock();
+        while let Some((_, index)) = flushed.since.pop_front_if(|(seq, _)| *seq <= in_tables) {
+            flushed.index = index;
         }
-        tabled.index
+        flushed.index
     }
 
     fn flush(&self) -> Result<()> {
@@ -129,7 +129,7 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
     }
 
     fn restore(&self, generation: Generation, part: &[u8]) -> Result<Option<Bytes>> {
-        self.restore_part(generation, part)
+        self.restore_chunk(generation, part)
     }
 
     fn forget(&self, generation: Generation) -> Result<()> {
@@ -154,9 +154,9 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
 
     fn apply_with(&self, mut entries: &[Entry], members: &Members) -> Result<()> {
         // After a full-disk error the caller retries all entries, but those before a cut may already be applied.
-        let applied = self.tabled.lock().applied();
+        let applied = self.flushed.lock().applied();
         if applied == 0 {
-            self.note_filled(self.generation());
+            self.mark_filled(self.generation());
         }
 
         entries = &entries[entries.partition_point(|entry| entry.mark.index <= applied)..];
@@ -199,7 +199,7 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
     }
 
     fn is_stalled(&self) -> bool {
-        !self.is_later && self.engine.is_overdrawn()
+        !self.is_deferred && self.engine.is_overdrawn()
     }
 
     fn lost(&self, lead: LeaderTerm) {

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_applied_comes_back() {
+    fn the_applied_record_round_trips() {
         let last = EntryId { index: 300, term: 7 };
         let bytes = encode_applied(last, 3);
         assert_eq!(decode_applied(&bytes), Some((last, 3)));

@@ -17,33 +17,33 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 /// Target size of the keys and values in a snapshot chunk. A larger value gets its own chunk.
-const PART_BYTES: u64 = 1 << 20;
+const CHUNK_BYTES: u64 = 1 << 20;
 
 /// Number of chunks ingested as one table. Each ingest costs several syncs and waits for running compactions.
-const PARTS_AT_ONCE: u64 = 8;
+const CHUNKS_PER_INGEST: u64 = 8;
 
 /// Snapshot chunks that have not been ingested yet.
 #[derive(Default)]
-pub(super) struct Received {
+pub(super) struct ReceivedChunks {
     entries: Vec<(Vec<u8>, Vec<u8>)>,
     parts: u64,
 }
 
 /// The generations of all groups on this node.
 #[derive(Clone)]
-pub(super) struct Numbers {
+pub(super) struct GenerationTable {
     /// The highest generation ever used.
     pub(super) highest: Generation,
     /// The generations that are current or being received. The flag is set before the first write to each.
     pub(super) live: BTreeMap<Generation, bool>,
 }
 
-impl Numbers {
+impl GenerationTable {
     /// Finds the highest generation in `engine`, for a node with `groups` groups.
-    pub(super) fn of<E: Env>(engine: &Engine<E>, groups: usize) -> Numbers {
+    pub(super) fn of<E: Env>(engine: &Engine<E>, groups: usize) -> GenerationTable {
         let last = engine.last_stored_key().and_then(|last| format::generation_of(&last));
         let first = Generation::first_of(GroupId::at(groups - 1));
-        Numbers { highest: last.map_or(first, |last| last.max(first)), live: BTreeMap::new() }
+        GenerationTable { highest: last.map_or(first, |last| last.max(first)), live: BTreeMap::new() }
     }
 
     /// Lists the ranges of keys between the live generations, up to the highest number.
@@ -120,7 +120,7 @@ impl<E: Env> ReplicaStore<E> {
     }
 
     /// Records that `generation` has data, or is about to.
-    pub(super) fn note_filled(&self, generation: Generation) {
+    pub(super) fn mark_filled(&self, generation: Generation) {
         self.numbers.lock().live.insert(generation, true);
     }
 
@@ -163,13 +163,13 @@ impl<E: Env> ReplicaStore<E> {
     /// Takes a snapshot of the current data.
     pub(super) fn hold_generation(&self) -> impl SnapshotReader + use<E> {
         let env = self.engine.env();
-        let part_bytes = env.limit("cluster.part_bytes", PART_BYTES) as usize;
+        let part_bytes = env.limit("cluster.part_bytes", CHUNK_BYTES) as usize;
         GenerationReader { data: self.engine.snapshot(), generation: self.generation(), part_bytes, env: env.clone() }
     }
 
     /// Adds a snapshot chunk to `generation` and returns where the next one starts. All chunks are durable after the
     /// final, empty one.
-    pub(super) fn restore_part(&self, generation: Generation, part: &[u8]) -> Result<Option<Bytes>> {
+    pub(super) fn restore_chunk(&self, generation: Generation, part: &[u8]) -> Result<Option<Bytes>> {
         self.mark_for(part)?;
         let mut entries = Vec::new();
         for write in format::writes(part) {
@@ -184,10 +184,10 @@ impl<E: Env> ReplicaStore<E> {
         let mut received = self.received.lock().remove(&generation).unwrap_or_default();
         received.entries.append(&mut entries);
         received.parts += 1;
-        if next.is_some() && received.parts < self.engine.env().limit("cluster.parts_at_once", PARTS_AT_ONCE) {
+        if next.is_some() && received.parts < self.engine.env().limit("cluster.parts_at_once", CHUNKS_PER_INGEST) {
             self.received.lock().insert(generation, received);
         } else {
-            self.note_filled(generation);
+            self.mark_filled(generation);
             self.engine.ingest(received.entries)?;
         }
         Ok(next)
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_takes_the_place_of_the_data() {
+    fn a_snapshot_replaces_the_data() {
         assert!(copy(None));
         assert!(!copy(Some("raft_old_life_applied")));
     }

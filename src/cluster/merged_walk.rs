@@ -28,12 +28,12 @@ pub(super) struct MergedWalk {
     /// These ranges hide stored keys.
     deleted: Vec<Deleted>,
     backward: bool,
-    at: At,
+    at: Source,
 }
 
 /// The side that has the current entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum At {
+enum Source {
     #[default]
     End,
     Stored,
@@ -61,7 +61,7 @@ impl MergedWalk {
             next: 0,
             deleted,
             backward,
-            at: At::End,
+            at: Source::End,
         };
         walk.settle()?;
         Ok(walk)
@@ -109,7 +109,7 @@ impl MergedWalk {
             let changed = self.changed.get(self.next);
             let order = match (self.stored_key(), changed) {
                 (None, None) => {
-                    self.at = At::End;
+                    self.at = Source::End;
                     return Ok(());
                 }
                 (Some(_), None) => Ordering::Less,
@@ -119,7 +119,7 @@ impl MergedWalk {
             };
 
             if order == Ordering::Less {
-                self.at = At::Stored;
+                self.at = Source::Stored;
                 return Ok(());
             }
 
@@ -128,7 +128,7 @@ impl MergedWalk {
                 self.step_stored()?;
             }
             if is_there {
-                self.at = At::Changed;
+                self.at = Source::Changed;
                 return Ok(());
             }
             self.next += 1;
@@ -139,25 +139,25 @@ impl MergedWalk {
 impl Walk for MergedWalk {
     fn key(&self) -> Option<&[u8]> {
         match self.at {
-            At::End => None,
-            At::Stored => self.stored_key(),
-            At::Changed => Some(&self.changed[self.next].0),
+            Source::End => None,
+            Source::Stored => self.stored_key(),
+            Source::Changed => Some(&self.changed[self.next].0),
         }
     }
 
     fn value(&self) -> Result<&[u8]> {
         match self.at {
-            At::End => panic!("the cursor is not positioned on an entry"),
-            At::Stored => self.stored.as_ref().expect("the engine cursor is valid").value(),
-            At::Changed => Ok(self.changed[self.next].1.as_deref().expect("deleted keys are skipped")),
+            Source::End => panic!("the cursor is not positioned on an entry"),
+            Source::Stored => self.stored.as_ref().expect("the engine cursor is valid").value(),
+            Source::Changed => Ok(self.changed[self.next].1.as_deref().expect("deleted keys are skipped")),
         }
     }
 
     fn next(&mut self) -> Result<()> {
         match self.at {
-            At::End => return Ok(()),
-            At::Stored => self.step_stored()?,
-            At::Changed => self.next += 1,
+            Source::End => return Ok(()),
+            Source::Stored => self.step_stored()?,
+            Source::Changed => self.next += 1,
         }
         self.settle()
     }

@@ -62,7 +62,7 @@ pub(crate) use features::FeatureKeys;
 pub use lossy_marker::{has_tables_of_node, repair_tables_of_node};
 pub use node::Node;
 #[cfg(feature = "replicated")]
-pub(crate) use replica::PlacedWrites;
+pub(crate) use replica::PositionedWrites;
 pub use replica::ReplicaStore;
 pub use stopped::{Latest, Stopped, find_node};
 

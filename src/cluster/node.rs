@@ -34,13 +34,13 @@ use std::time::Duration;
 use crate::raft::Confirmation;
 
 /// Marks databases that must be reopened.
-const UNREAD: u64 = u64::MAX;
+const NEEDS_REOPEN: u64 = u64::MAX;
 /// The Raft log's subdirectory within the engine directory.
 pub(crate) const LOG_DIR: &str = "raft";
 /// Delay before another attempt to open the databases of a group.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 /// The longest time that a closing node waits for others to take over.
-const LEAVE_TIME: Duration = Duration::from_millis(500);
+const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A cluster node, which hosts replicas and serves the databases of the groups that it leads.
 pub struct Node<E: Env> {
@@ -312,7 +312,7 @@ impl<E: Env> Node<E> {
             return Ok(false);
         }
 
-        served.store(UNREAD, Ordering::Release);
+        served.store(NEEDS_REOPEN, Ordering::Release);
         let leads = lead.0 != 0;
         let begin = || store.begin(leads.then_some(lead));
         let begun = match databases {
@@ -395,7 +395,7 @@ impl<E: Env> Node<E> {
             };
 
             // Retry, because the corruption that prevented opening may clear while this node is still the leader.
-            let has_unopened = self.groups.iter().any(|group| group.served.load(Ordering::Acquire) == UNREAD);
+            let has_unopened = self.groups.iter().any(|group| group.served.load(Ordering::Acquire) == NEEDS_REOPEN);
             let retry = has_unopened.then_some(REOPEN_PAUSE);
             planted!(self.env, "cluster_leader_opens_once" => let retry = None);
             self.raft.watch().wait(&self.env, retry, || seen.as_ref() != Some(&now()));
@@ -426,7 +426,7 @@ impl<E: Env> Node<E> {
 
     /// Permanently transfers leadership of all groups to other nodes. Blocks for at most half a second.
     pub fn leave(&self) {
-        self.raft.transfer_leads(LEAVE_TIME);
+        self.raft.transfer_leads(LEAVE_TIMEOUT);
     }
 
     /// Stops taking part at once, as in a crash.

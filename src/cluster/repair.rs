@@ -81,7 +81,7 @@ impl DamageSurvey {
     }
 
     /// Tells each replica whether it is corrupt and what to do next.
-    pub(crate) fn give_order<E: Env>(&self, node: &Node<E>, order: RepairOrder) {
+    pub(crate) fn set_repair_order<E: Env>(&self, node: &Node<E>, order: RepairOrder) {
         for group in 0..node.groups() {
             let id = GroupId::at(group);
             let damaged = self.generations.get(&node.store(group).generation()).copied();

@@ -13,8 +13,8 @@
 //!
 //! **Invariants:** writes are staged in the order in which readers see them. A successful read ran while the node was
 //! leader, so it saw the node's own writes and none from a later leader. A write stays pending until it is in the
-//! engine. **Tripped by** `raft_pending_survives_lead`. **Checked by** `a_leader_sees_what_a_map_has` and
-//! `who_leads_no_more_reads_and_writes_nothing`.
+//! engine. **Tripped by** `raft_pending_survives_lead`. **Checked by** `leader_reads_match_a_model_map` and
+//! `a_deposed_leader_cannot_read_or_write`.
 //!
 //! A batch may embed its own log position, or *place*: its entry's index and the number of earlier writes in that
 //! entry. Raft then appends no internal entry until that one is proposed. The index is asserted when the entry is
@@ -28,7 +28,7 @@ use super::cut::{CutId, Cuts};
 use super::features::FeatureKeys;
 use super::format::{self, GENERATION_BYTES, Write};
 use super::frozen::Frozen;
-use super::generations::{Numbers, Received};
+use super::generations::{GenerationTable, ReceivedChunks};
 use super::merged_walk::{Changed, Deleted, MergedWalk};
 use crate::base::key::ValueKind;
 use crate::base::limits::KEY_BYTES_MAX;
@@ -57,9 +57,9 @@ pub struct ReplicaStore<E: Env> {
     pub(super) engine: Engine<E>,
     pub(super) nodes: u64,
     pub(super) generation: AtomicU32,
-    pub(super) numbers: Arc<Mutex<E, Numbers>>,
-    pub(super) received: Mutex<E, BTreeMap<Generation, Received>>,
-    pub(super) tabled: Mutex<E, FlushedIndex>,
+    pub(super) numbers: Arc<Mutex<E, GenerationTable>>,
+    pub(super) received: Mutex<E, BTreeMap<Generation, ReceivedChunks>>,
+    pub(super) flushed: Mutex<E, FlushedIndex>,
     /// The index of the group.
     pub(super) group: usize,
     /// The number of groups on the engine.
@@ -67,14 +67,14 @@ pub struct ReplicaStore<E: Env> {
     /// The memory of the group's log.
     pub(super) log_bytes: AtomicUsize,
     /// The group holds cluster metadata. Its entries are rare and urgent, so write stalls do not defer them.
-    pub(super) is_later: bool,
+    pub(super) is_deferred: bool,
     pub(super) cuts: Arc<Cuts<E>>,
     pub(crate) on_applied: OnceLock<Box<OnApplied>>,
     pub(super) feature_keys: OnceLock<&'static [FeatureKeys]>,
     /// The index that the next proposed entry gets, while this node leads.
     pub(super) next_index: AtomicU64,
     /// Batches may embed their log positions. If so, `next_index` changes only under the pending writes lock.
-    has_places: AtomicBool,
+    embeds_positions: AtomicBool,
     pending: RwLock<E, Pending>,
 }
 
@@ -83,7 +83,7 @@ pub struct ReplicaStore<E: Env> {
 type OnApplied = dyn Fn(u64, &[Entry]) + Send + Sync;
 
 /// A batch's final writes, whose contents depend on its log position.
-pub(crate) struct PlacedWrites<'a> {
+pub(crate) struct PositionedWrites<'a> {
     /// Upper bound on their size.
     pub(crate) bytes_max: usize,
     /// Adds the writes, given the entry's index and the number of earlier writes in it. It runs under a lock and must
@@ -101,20 +101,20 @@ enum Phase {
 
 /// The new value of a key, or its deletion, and the batch that wrote it.
 #[derive(Clone)]
-struct New {
+struct PendingValue {
     batch: u64,
     value: Option<Bytes>,
 }
 
 /// A deleted range. It hides keys of the engine and of older pending writes.
 #[derive(Clone)]
-struct Gone {
+struct DeletedRange {
     batch: u64,
     from: Bytes,
     to: Option<Bytes>,
 }
 
-impl Gone {
+impl DeletedRange {
     fn covers(&self, key: &[u8]) -> bool {
         *self.from <= *key && self.to.as_ref().is_none_or(|to| *key < **to)
     }
@@ -146,8 +146,8 @@ pub(super) struct Pending {
     /// The last leadership that was lost.
     ended: LeaderTerm,
     batch: u64,
-    new: BTreeMap<Bytes, New>,
-    gone: Vec<Gone>,
+    new: BTreeMap<Bytes, PendingValue>,
+    gone: Vec<DeletedRange>,
     staged: VecDeque<Staged>,
     proposed: VecDeque<Proposed>,
     bytes: usize,
@@ -157,10 +157,10 @@ pub(super) struct Pending {
 
 impl Pending {
     /// Overlays the writes in `entries`, for reading a stopped node. Returns false if a later version wrote one.
-    pub(super) fn show(&mut self, entries: &[Entry]) -> bool {
+    pub(super) fn overlay(&mut self, entries: &[Entry]) -> bool {
         for write in entries.iter().flat_map(|entry| format::writes(&entry.data)) {
             let Some(write) = write else { return false };
-            self.see(write);
+            self.add_write(write);
         }
         true
     }
@@ -177,7 +177,7 @@ impl Pending {
         self.begin(phase);
         if repeats && matches!(phase, Phase::Leading(_)) && !new.is_empty() {
             let mut data = format::begin_entry();
-            for (key, New { value, .. }) in &new {
+            for (key, PendingValue { value, .. }) in &new {
                 format::put_write(&mut data, value.as_ref().map_or(Write::Delete(key), |value| Write::Put(key, value)));
             }
             self.bytes = data.len();
@@ -187,18 +187,19 @@ impl Pending {
         self.batch = batch;
     }
 
-    fn see(&mut self, write: Write<'_>) {
+    fn add_write(&mut self, write: Write<'_>) {
         let batch = self.batch;
         match write {
             Write::Put(key, value) => {
                 let value = Some(Bytes::copy_from_slice(value));
-                self.new.insert(Bytes::copy_from_slice(key), New { batch, value });
+                self.new.insert(Bytes::copy_from_slice(key), PendingValue { batch, value });
             }
             Write::Delete(key) => {
-                self.new.insert(Bytes::copy_from_slice(key), New { batch, value: None });
+                self.new.insert(Bytes::copy_from_slice(key), PendingValue { batch, value: None });
             }
             Write::DeleteRange(from, to) => {
-                let gone = Gone { batch, from: Bytes::copy_from_slice(from), to: to.map(Bytes::copy_from_slice) };
+                let gone =
+                    DeletedRange { batch, from: Bytes::copy_from_slice(from), to: to.map(Bytes::copy_from_slice) };
                 let covered: Vec<Bytes> = between(&self.new, from, to).map(|(key, _)| key.clone()).collect();
                 for key in &covered {
                     self.new.remove(key);
@@ -249,7 +250,11 @@ impl Pending {
 }
 
 /// Lists entries in `from..to`, or to the end.
-fn between<'n>(new: &'n BTreeMap<Bytes, New>, from: &[u8], to: Option<&[u8]>) -> btree_map::Range<'n, Bytes, New> {
+fn between<'n>(
+    new: &'n BTreeMap<Bytes, PendingValue>,
+    from: &[u8],
+    to: Option<&[u8]>,
+) -> btree_map::Range<'n, Bytes, PendingValue> {
     use std::ops::Bound::{Excluded, Included, Unbounded};
     // `BTreeMap` panics if a range ends before it begins.
     new.range::<[u8], _>((Included(from), to.map_or(Unbounded, |to| Excluded(to.max(from)))))
@@ -259,7 +264,7 @@ impl<E: Env> ReplicaStore<E> {
     /// Creates the stores for `groups` groups on `engine`, in a cluster of `nodes` nodes. The last `later` groups are
     /// deferred, and may have started after others received snapshots.
     pub(super) fn all(engine: &Engine<E>, groups: usize, later: usize, nodes: u64) -> Vec<Arc<ReplicaStore<E>>> {
-        let numbers = Arc::new(Mutex::<E, _>::new(Numbers::of(engine, groups)));
+        let numbers = Arc::new(Mutex::<E, _>::new(GenerationTable::of(engine, groups)));
         let cuts = Arc::new(Cuts::new(engine.env().clone()));
         let store = |index| ReplicaStore {
             engine: engine.clone(),
@@ -268,16 +273,16 @@ impl<E: Env> ReplicaStore<E> {
             generation: if index < groups - later { Generation::first_of(GroupId::at(index)).0 } else { 0 }.into(),
             numbers: numbers.clone(),
             received: Mutex::<E, _>::default(),
-            tabled: Mutex::<E, _>::default(),
+            flushed: Mutex::<E, _>::default(),
             group: index,
             groups,
             log_bytes: AtomicUsize::new(0),
-            is_later: index >= groups - later,
+            is_deferred: index >= groups - later,
             cuts: cuts.clone(),
             on_applied: OnceLock::new(),
             feature_keys: OnceLock::new(),
             next_index: AtomicU64::new(0),
-            has_places: AtomicBool::new(false),
+            embeds_positions: AtomicBool::new(false),
             pending: RwLock::<E, _>::new(Pending::default()),
         };
         let stores: Vec<_> = (0..groups).map(|index| Arc::new(store(index))).collect();
@@ -312,11 +317,11 @@ impl<E: Env> ReplicaStore<E> {
     }
 
     /// Overlays the writes in `entries` on `generation`, for reading a stopped node. They never reach the engine.
-    pub(super) fn show(&self, generation: Generation, entries: &[Entry]) -> Result<()> {
+    pub(super) fn overlay(&self, generation: Generation, entries: &[Entry]) -> Result<()> {
         self.generation.store(generation.0, Ordering::Release);
         let mut pending = self.pending.write();
         pending.phase = Phase::Leading(LeaderTerm(u64::MAX));
-        if pending.show(entries) { Ok(()) } else { Err(self.damaged("log entry written by a newer version")) }
+        if pending.overlay(entries) { Ok(()) } else { Err(self.damaged("log entry written by a newer version")) }
     }
 
     /// Takes a snapshot of the data as this node has applied it, whichever node leads.
@@ -372,7 +377,7 @@ impl<E: Env> ReplicaStore<E> {
 
         let data = format::encode_cut(id);
         pending.batch += 1;
-        pending.see(Write::Put(format::CUT, id));
+        pending.add_write(Write::Put(format::CUT, id));
         pending.bytes += data.len();
         let last_batch = pending.batch;
         pending.staged.push_back(Staged { data, last_batch, is_cut: true, ..Staged::default() });
@@ -382,31 +387,31 @@ impl<E: Env> ReplicaStore<E> {
     /// Like [`Store::write`], but only under `lead`. Success implies that all reads since that term began saw its data.
     #[cfg(feature = "replicated")]
     pub(crate) fn write_under(&self, lead: LeaderTerm, writes: &mut WriteBatch) -> Result<()> {
-        self.write_placed(lead, writes, None)
+        self.write_positioned(lead, writes, None)
     }
 
     /// Like [`write_under`](Self::write_under), with extra writes that depend on the batch's log position.
     #[cfg(feature = "replicated")]
-    pub(crate) fn write_placed(
+    pub(crate) fn write_positioned(
         &self,
         lead: LeaderTerm,
         writes: &mut WriteBatch,
-        placed: Option<PlacedWrites<'_>>,
+        placed: Option<PositionedWrites<'_>>,
     ) -> Result<()> {
         let under = Some(lead);
         planted!(self.engine.env(), "replicated_writes_under_later_lead" => let under = None);
         self.stage(under, writes, placed).map(drop)
     }
 
-    /// Allows [`PlacedWrites`]. Call it before the node starts.
+    /// Allows [`PositionedWrites`]. Call it before the node starts.
     #[cfg(feature = "replicated")]
-    pub(crate) fn allow_places(&self) {
-        self.has_places.store(true, Ordering::SeqCst);
+    pub(crate) fn allow_positioned_writes(&self) {
+        self.embeds_positions.store(true, Ordering::SeqCst);
     }
 
     /// Reserves the next index for a Raft-internal entry. Returns false if a staged entry embeds its own index.
     pub(super) fn skip_index(&self) -> bool {
-        if !self.has_places.load(Ordering::SeqCst) {
+        if !self.embeds_positions.load(Ordering::SeqCst) {
             return true;
         }
         let pending = self.pending.write();
@@ -428,7 +433,7 @@ impl<E: Env> ReplicaStore<E> {
         &self,
         under: Option<LeaderTerm>,
         writes: &mut WriteBatch,
-        placed: Option<PlacedWrites<'_>>,
+        placed: Option<PositionedWrites<'_>>,
     ) -> Result<Position> {
         writes.accepted()?;
         let bytes = writes.bytes() + placed.as_ref().map_or(0, |placed| placed.bytes_max);
@@ -463,7 +468,7 @@ impl<E: Env> ReplicaStore<E> {
         }
 
         if let Some(placed) = placed {
-            assert!(self.has_places.load(Ordering::SeqCst), "index tracking must be enabled first");
+            assert!(self.embeds_positions.load(Ordering::SeqCst), "index tracking must be enabled first");
             let index = self.next_index.load(Ordering::SeqCst) + pending.staged.len() as u64 - 1;
             let staged = pending.staged.back_mut().expect("an entry is staged");
             staged.index = Some(index);
@@ -477,7 +482,7 @@ impl<E: Env> ReplicaStore<E> {
                 ValueKind::RangeDelete => Write::DeleteRange(write.key, Some(write.value).filter(|to| !to.is_empty())),
                 kind => unreachable!("databases do not write {kind:?}"),
             };
-            pending.see(write);
+            pending.add_write(write);
             let staged = pending.staged.back_mut().expect("an entry is staged");
             let before = staged.data.len();
             format::put_write(&mut staged.data, write);
@@ -514,7 +519,7 @@ impl<E: Env> ReplicaStore<E> {
     }
 
     /// Records that the engine has applied an entry.
-    pub(super) fn saw_applied(&self, entry: &Entry) {
+    pub(super) fn record_applied(&self, entry: &Entry) {
         let mut pending = self.pending.write();
         if pending.phase == Phase::Leading(LeaderTerm(entry.mark.term)) && !entry.data.is_empty() {
             pending.applied(entry);

@@ -14,7 +14,7 @@ pub(super) struct SplicedStore(pub(super) Vec<Arc<dyn Store>>);
 
 impl SplicedStore {
     /// Returns the result of the first copy that can be read, or else the first error.
-    fn of_any<'s, T>(&'s self, read: impl Fn(&'s dyn Store) -> Result<T>) -> Result<T> {
+    fn read_from_any<'s, T>(&'s self, read: impl Fn(&'s dyn Store) -> Result<T>) -> Result<T> {
         let (first, others) = self.0.split_first().expect("there is at least one replica");
         match read(&**first) {
             Err(error) if error.damaged_file().is_some() => {
@@ -26,7 +26,7 @@ impl SplicedStore {
 
     /// Begins a walk in a copy that can read its first entry.
     fn begin(&self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + '_>> {
-        self.of_any(|copy| {
+        self.read_from_any(|copy| {
             let walk = copy.walk(from, to, backward)?;
             check_value(&*walk).map(|()| walk)
         })
@@ -40,7 +40,7 @@ fn check_value(walk: &dyn Walk) -> Result<()> {
 
 impl FixedStore for SplicedStore {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
-        self.of_any(|copy| copy.get(key))
+        self.read_from_any(|copy| copy.get(key))
     }
 
     fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {

@@ -95,7 +95,7 @@ impl<E: Env> Stopped<E> {
                 groups.push(None);
                 continue;
             }
-            store.show(group.generation(), &group.behind(applied)?)?;
+            store.overlay(group.generation(), &group.behind(applied)?)?;
             if index == with_slots {
                 cluster = stored::read(&*store)?.map(|metadata| metadata.cluster);
             }
@@ -110,7 +110,7 @@ impl<E: Env> Stopped<E> {
     /// # Errors
     /// The nodes belong to different clusters, or the data cannot be read.
     pub fn latest(nodes: &[Stopped<E>], now_ms: u64) -> Result<Latest> {
-        Stopped::check_alike(nodes)?;
+        Stopped::check_same_cluster(nodes)?;
         let with_slots = nodes.first().map_or(0, |node| node.with_slots);
         let all: Vec<&Stopped<E>> = nodes.iter().collect();
         let mut latest = Latest { moments: Vec::new(), last: Vec::new() };
@@ -129,7 +129,7 @@ impl<E: Env> Stopped<E> {
     /// Returns the latest copy of a group with its last index, among those of `nodes` that have got all data.
     #[cfg(feature = "replicated")]
     pub(crate) fn latest_store(nodes: &[Stopped<E>], group: usize) -> Result<Option<(Arc<dyn Store>, u64)>> {
-        Stopped::check_alike(nodes)?;
+        Stopped::check_same_cluster(nodes)?;
         let complete: Vec<&Stopped<E>> = nodes.iter().filter(|node| !node.lacks_past).collect();
         Ok(Stopped::latest_copy(&complete, group).map(|(store, last)| (store, last.index)))
     }
@@ -147,7 +147,7 @@ impl<E: Env> Stopped<E> {
         let log = &node.log.groups()[group];
         // A lossy replica would report lost keys as absent, so use it only as a last resort.
         let whole = copies.iter().filter(|(other, _)| !other.is_lossy);
-        let mut stores: Vec<_> = whole.filter_map(|(other, _)| other.brought_to_end_of(log, group)).collect();
+        let mut stores: Vec<_> = whole.filter_map(|(other, _)| other.rolled_forward_to(log, group)).collect();
         if !node.is_lossy || stores.is_empty() {
             stores.insert(0, latest.store.clone());
         }
@@ -155,7 +155,7 @@ impl<E: Env> Stopped<E> {
     }
 
     /// Rolls this node's replica forward to the end of the log `latest`. Returns `None` if the two logs leave a gap.
-    fn brought_to_end_of(&self, latest: &StoppedGroup<E>, group: usize) -> Option<Arc<dyn Store>> {
+    fn rolled_forward_to(&self, latest: &StoppedGroup<E>, group: usize) -> Option<Arc<dyn Store>> {
         let GroupCopy { store, applied, .. } = self.groups[group].as_ref()?;
         let own = &self.log.groups()[group];
         let base = latest.base();
@@ -175,13 +175,13 @@ impl<E: Env> Stopped<E> {
         }
 
         let mut pending = Pending::default();
-        if *applied > latest.last().index || !pending.show(&entries) {
+        if *applied > latest.last().index || !pending.overlay(&entries) {
             return None;
         }
         Some(Arc::new(Frozen { data: self.engine.snapshot(), generation: store.generation(), pending }))
     }
 
-    fn check_alike(nodes: &[Stopped<E>]) -> Result<()> {
+    fn check_same_cluster(nodes: &[Stopped<E>]) -> Result<()> {
         let differ = |one: &Stopped<E>, other: &Stopped<E>| {
             one.with_slots != other.with_slots
                 || one.cluster.zip(other.cluster).is_some_and(|(one, other)| one != other)

@@ -76,7 +76,7 @@ proptest! {
 
     /// A leader sees all its writes, whether they have committed or not.
     #[test]
-    fn a_leader_sees_what_a_map_has(ops in vec(op(), 1..80)) {
+    fn leader_reads_match_a_model_map(ops in vec(op(), 1..80)) {
         let dir = tempfile::tempdir().unwrap();
         let store = store(dir.path());
         let lead = LeaderTerm(2);
@@ -135,7 +135,7 @@ proptest! {
 }
 
 #[test]
-fn who_leads_no_more_reads_and_writes_nothing() {
+fn a_deposed_leader_cannot_read_or_write() {
     let dir = tempfile::tempdir().unwrap();
     let store = store(dir.path());
     let put = |key: &str| {
@@ -178,7 +178,7 @@ fn a_large_batch_is_taken_or_refused_for_what_it_is() {
 }
 
 #[test]
-fn full_nodes_take_only_what_gives_space_back() {
+fn full_nodes_accept_only_writes_that_free_space() {
     let dir = tempfile::tempdir().unwrap();
     let store = store(dir.path());
     store.begin(Some(LeaderTerm(2)));
@@ -249,7 +249,7 @@ fn serve(dir: &Path, number: u64, net: &Calls) -> Served {
 }
 
 #[test]
-fn another_node_goes_on_with_everything_that_was_confirmed() {
+fn failover_keeps_all_confirmed_writes() {
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
     let net = Calls::default();
     let open = |number: u64| serve(dirs[number as usize - 1].path(), number, &net);
@@ -319,7 +319,7 @@ fn a_cluster_begins_with_the_data_of_one_node() {
 }
 
 #[test]
-fn only_one_node_brings_data() {
+fn only_one_node_may_have_seed_data() {
     let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
     found(dirs[0].path(), 1, 1);
     found(dirs[1].path(), 2, 2);

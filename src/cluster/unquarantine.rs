@@ -75,7 +75,7 @@ fn find<E: Env>(
 
 /// Restores a quarantined engine into `dir` if it has a group that the current one lacks, and returns whether it did.
 /// The node must be stopped.
-pub(crate) fn take_back<E: Env>(
+pub(crate) fn restore_quarantined<E: Env>(
     env: &E,
     dir: &Path,
     aside: &SetAside<E>,
@@ -145,8 +145,8 @@ fn copy_generation<E: Env>(from: &Engine<E>, to: &Engine<E>, generation: Generat
 }
 
 impl<E: Env> Node<E> {
-    /// Returns whether the next start would [restore](take_back) a quarantined engine. Blocks on disk I/O.
-    pub(crate) fn could_take_back(&self, aside: &SetAside<E>, options: &Options) -> bool {
+    /// Returns whether the next start would [restore](restore_quarantined) a quarantined engine. Blocks on disk I/O.
+    pub(crate) fn can_restore_quarantined(&self, aside: &SetAside<E>, options: &Options) -> bool {
         planted!(self.engine().env(), "repair_forgets_set_aside" => return false);
         let lacking = (0..self.groups()).filter(|group| self.raft().lacks_data_of(GroupId::at(*group)));
         let need = |group| Need { generation: self.store(group).generation(), index: self.progress(group).0 };

@@ -123,7 +123,7 @@ impl<P: Platform> Membership<P> {
         let mut writes = WriteBatch::new();
         let result = change(&mut after, &mut writes)?;
         for (node, _) in before.present().filter(|(node, _)| !after.has(*node)) {
-            self.may_go(&after, node, asked.unwrap_or_else(Instant::<P>::now))?;
+            self.check_removable(&after, node, asked.unwrap_or_else(Instant::<P>::now))?;
         }
 
         if after != before {
@@ -140,7 +140,7 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Checks that every group on `node` can work without it, using only reports received since `asked`.
-    fn may_go(&self, metadata: &ClusterMetadata, node: NodeId, asked: Instant<P>) -> Result<(), Unchanged> {
+    fn check_removable(&self, metadata: &ClusterMetadata, node: NodeId, asked: Instant<P>) -> Result<(), Unchanged> {
         let answers = |voter: NodeId| voter == self.number || self.links.has_reported_since(voter, asked);
         let has_majority = |voters: &Vec<NodeId>| {
             voters.is_empty()

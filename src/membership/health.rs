@@ -179,7 +179,7 @@ impl<P: Platform> Membership<P> {
             .fold(0, u64::saturating_add);
         watch.follow(now, &applied, &leaders);
 
-        let mut lack = self.lacking_copies(watch.was_complete);
+        let mut lack = self.missing_replicas(watch.was_complete);
         let is_behind = lack.is_none() && !watch.is_close;
         if is_behind {
             lack = Some(format!("it is {behind} entries behind, or cannot reach a leader"));
@@ -246,7 +246,7 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Describes the replicas that this node should have but lacks.
-    fn lacking_copies(&self, was_complete: bool) -> Option<String> {
+    fn missing_replicas(&self, was_complete: bool) -> Option<String> {
         let metadata = self.metadata();
         // A node without data replicas is only a learner in the meta group.
         let is_spare = metadata.as_ref().is_some_and(|metadata| {

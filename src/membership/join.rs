@@ -50,9 +50,9 @@ use crate::runtime::{Network, Platform, Runtime};
 use crate::{failure, planted};
 
 /// How long a process tries to join before it ends.
-const JOIN_TIME: Duration = Duration::from_secs(30);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a process with a list of nodes looks for an existing cluster.
-const SEARCH_TIME: Duration = Duration::from_secs(2);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Returns the node list of the single-node cluster bootstrapped in this directory, if any.
@@ -200,7 +200,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
             P::Runtime::local_address(&timeout::<P, _>(HELLO_TIME, network.connect(address)).await??)
         };
 
-        let until = Instant::<P>::now() + JOIN_TIME;
+        let until = Instant::<P>::now() + JOIN_TIMEOUT;
         loop {
             match reach().await {
                 Ok(address) => return Ok(address.ip()),
@@ -234,7 +234,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
             let (wire, _) = connect(&Sockets::<P>::default(), self.guard, address).await.ok()?;
             Some(Requester::<P>::greet(wire, &self.hello()).await.ok()?.other)
         };
-        timeout::<P, _>(SEARCH_TIME, asked).await.ok()?
+        timeout::<P, _>(SEARCH_TIMEOUT, asked).await.ok()?
     }
 
     /// Returns the first of `contacts` that has metadata.
@@ -251,7 +251,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
     /// cluster.
     async fn join(&self, own: &ListedNode, addresses: &[ListedNode]) -> Result<Option<Admission>, Failure> {
         let network = Sockets::<P>::default();
-        let until = Instant::<P>::now() + JOIN_TIME;
+        let until = Instant::<P>::now() + JOIN_TIMEOUT;
         let request = format!("{:016x} {own}", self.token);
         let mut last = String::new();
         let mut reported = String::new();
@@ -260,7 +260,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
                 let asked = async {
                     let (wire, _) = connect(&network, self.guard, address).await?;
                     let mut requester = Requester::<P>::greet(wire, &self.hello()).await?;
-                    if let Some(why) = self.settings.program().stranger(requester.other.hello.version) {
+                    if let Some(why) = self.settings.program().program_mismatch(requester.other.hello.version) {
                         return Ok(Some(Outcome::Refused(format!("{address}: {why}"))));
                     }
                     if requester.other.replaces.is_some() && requester.other.greeting.cluster == 0 {
@@ -287,7 +287,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
             }
             sleep::<P>(PAUSE).await;
         }
-        Err(failure!("{last}; gave up after {} s", JOIN_TIME.as_secs()))
+        Err(failure!("{last}; gave up after {} s", JOIN_TIMEOUT.as_secs()))
     }
 }
 
@@ -344,12 +344,12 @@ impl<P: Platform> Membership<P> {
         let is_unborn = self.links.cluster() == 0 && self.node.is_new() && self.node.is_empty();
         planted!(P::current(), "cluster_empty_node_stays" => return);
         if is_unborn {
-            self.join_anew(address);
+            self.rejoin_as_new(address);
         }
     }
 
     /// Stops this node, whose log is empty, so that its next start joins the cluster at `address`.
-    pub(super) fn join_anew(&self, address: &ListedNode) {
+    pub(super) fn rejoin_as_new(&self, address: &ListedNode) {
         let mut is_replaced = self.is_replaced.lock();
         if !*is_replaced {
             let written = run_blocking::<P, _>(|| self.dir.write(NodeFile::Replaced, format!("{address}\n")));

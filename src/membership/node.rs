@@ -38,7 +38,7 @@ use crate::runtime::{Platform, Runtime};
 use crate::{failure, planted};
 
 /// After this time, the outcome of a write counts as unknown.
-const OUTCOME_TIME: Duration = Duration::from_secs(5);
+const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
 /// That time grows by one second for this many bytes of pending writes.
 const OUTCOME_BYTES: u64 = 4 << 20;
 /// Interval between checks of whether a pending write still can commit.
@@ -200,7 +200,7 @@ impl<P: Platform> Membership<P> {
         let listener = self.listener.lock().take().expect("a node starts once");
         let is_new = move || opened.upgrade().is_some_and(|node| node.is_new());
         let known = PeerIdentities::open(&self.dir.0, node.identity(), is_new)?;
-        self.links.belong_to(Arc::<Self>::downgrade(self));
+        self.links.set_owner(Arc::<Self>::downgrade(self));
 
         // A node without a replica of a group learns its leader from the reports of others.
         self.links.start(listener, known, move |message| node.receive(message), changed);
@@ -421,7 +421,7 @@ impl<P: Platform> Membership<P> {
         };
         let asked: Vec<_> = leads.iter().map(ask).collect();
         let waiting = leads.iter().map(|(group, _)| self.node.store(*group).undecided_bytes() as u64).sum::<u64>();
-        let time = OUTCOME_TIME + Duration::from_secs(waiting / OUTCOME_BYTES);
+        let time = OUTCOME_TIMEOUT + Duration::from_secs(waiting / OUTCOME_BYTES);
         let until = Instant::<P>::now() + time;
         let mut lost = Vec::new();
 

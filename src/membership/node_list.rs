@@ -295,7 +295,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_has_its_day() {
+    fn timestamps_format_as_dates() {
         assert_eq!(["1970-01-01", "2024-02-29", "2023-12-31"], [0, 1_709_164_800_000, 1_704_067_199_999].map(day_of));
     }
 }

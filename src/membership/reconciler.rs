@@ -50,7 +50,7 @@ use crate::runtime::tasks::{run_blocking, sleep, timeout};
 const REPLACE_AFTER: &str = "cluster-replace-after";
 /// Polling interval while a change is expected, and the maximum interval otherwise.
 const STEP: Duration = Duration::from_millis(100);
-const REST: Duration = Duration::from_millis(500);
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval at which a node measures its disk, and consults the plan although nothing has changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node waits for a metadata revision that a peer has before fetching it.
@@ -184,7 +184,7 @@ impl<P: Platform> Membership<P> {
         };
         // The nodes of a single group compare their applied indexes, which each step announces.
         if self.groups() > 1 && is_settled() {
-            let _ = timeout::<P, _>(REST, self.changes.until(|| !is_settled())).await;
+            let _ = timeout::<P, _>(IDLE_INTERVAL, self.changes.until(|| !is_settled())).await;
         } else {
             sleep::<P>(STEP).await;
         }

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use super::join::{Applicant, unless_stopped};
 use super::node_dir::{NodeDir, NodeFile};
 use super::node_list::NodeList;
-use super::repair::bring_back;
+use super::repair::try_restore_quarantined;
 use super::settings::SettingNames;
 use super::{Failure, Program};
 use crate::cluster::format::{APPLIED, Applied, CUT};
@@ -189,7 +189,12 @@ impl<P: Platform> Recovery<'_, P> {
             );
         }
 
-        bring_back(dir, &SetAside::of(env.clone(), &dir.0, &self.options), &self.options, Losses::Accepted)?;
+        try_restore_quarantined(
+            dir,
+            &SetAside::of(env.clone(), &dir.0, &self.options),
+            &self.options,
+            Losses::Accepted,
+        )?;
         let mut nodes = vec![Stopped::open(&env, &dir.0, self.options.clone())?];
         for other in &self.others {
             let found = find_node(&env, other).ok_or_else(|| failure!("{} contains no node data", other.display()))?;
@@ -308,10 +313,10 @@ impl<P: Platform> Recovery<'_, P> {
         }
 
         let bootstrap = Bootstrap::begin(env.clone(), &new.0, self.options.clone(), copies.len() + 1)?;
-        let is_of_log = |key: &[u8]| key == APPLIED || key == CUT;
+        let is_log_corruption = |key: &[u8]| key == APPLIED || key == CUT;
         for (group, (store, _)) in copies.iter().enumerate() {
             let new_store = bootstrap.store(group);
-            copy(&**store, &*new_store, is_of_log).map_err(|error| self.with_way_out(error))?;
+            copy(&**store, &*new_store, is_log_corruption).map_err(|error| self.with_remedy(error))?;
             if self.applicant.settings.program() == Program::Server {
                 // `aidb repair` may have dropped keys of the survivor.
                 recount_copy(&env, &*new_store)?;
@@ -320,7 +325,9 @@ impl<P: Platform> Recovery<'_, P> {
 
         // The meta group also holds the function libraries.
         let new_meta = bootstrap.store(copies.len());
-        copy(meta, &*new_meta, |key| is_of_log(key) || key.starts_with(format::KEYS.0) || key.starts_with(FIRST))?;
+        copy(meta, &*new_meta, |key| {
+            is_log_corruption(key) || key.starts_with(format::KEYS.0) || key.starts_with(FIRST)
+        })?;
         let mut batch = WriteBatch::new();
         for (key, value) in format::encode(former) {
             batch.put([FIRST_FORMER, &key].concat(), value);
@@ -334,7 +341,7 @@ impl<P: Platform> Recovery<'_, P> {
     }
 
     /// Adds the lossless remedy to a corruption error from a replica.
-    fn with_way_out(&self, error: crate::Error) -> Failure {
+    fn with_remedy(&self, error: crate::Error) -> Failure {
         if error.damaged_file().is_none() {
             return error.into();
         }

@@ -31,10 +31,10 @@ use crate::lsm::set_aside::SetAside;
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Latch, run_blocking};
 
-const FOR_GOOD: &str = "for good: ";
+const PERMANENT_PREFIX: &str = "for good: ";
 
 /// Returns whether `error` reports corruption in the Raft log in `dir`.
-pub(super) fn is_of_log<P: Platform>(dir: &NodeDir<P>, error: &Error) -> bool {
+pub(super) fn is_log_corruption<P: Platform>(dir: &NodeDir<P>, error: &Error) -> bool {
     let absolute = |path| P::current().disk().absolute(path);
     let log = dir.0.join(LOG_DIR);
     error.damaged_file().is_some_and(|file| absolute(file).starts_with(absolute(&log)))
@@ -44,7 +44,7 @@ pub(super) fn is_of_log<P: Platform>(dir: &NodeDir<P>, error: &Error) -> bool {
 pub(super) fn finding<P: Platform>(dir: &NodeDir<P>, stopping: &Latch) -> Option<String> {
     if dir.has(NodeFile::Lost) {
         let text = dir.read(NodeFile::Lost, |text| Some(text.to_owned()));
-        return text.unwrap_or_else(|why| Some(format!("{FOR_GOOD}{why}")));
+        return text.unwrap_or_else(|why| Some(format!("{PERMANENT_PREFIX}{why}")));
     }
     if !dir.has(NodeFile::Engine) || dir.has(NodeFile::Replaced) {
         return None;
@@ -101,7 +101,7 @@ pub(super) fn replace<P: Platform>(
     applicant: &Applicant<'_, P>,
     stopping: &Latch,
 ) -> Result<Admission, Failure> {
-    let why = finding.trim_start_matches(FOR_GOOD);
+    let why = finding.trim_start_matches(PERMANENT_PREFIX);
     let lock = P::current().disk().lock_dir(&dir.0).map_err(|error| failure!("cannot lock {dir}: {error}"))?;
     tracing::error!(reason = %why, "rejoining the cluster as a new node to repair the data directory");
     let apply = async {
@@ -122,7 +122,7 @@ pub(super) fn replace<P: Platform>(
         )
     })?;
 
-    dir.write(NodeFile::Lost, format!("{FOR_GOOD}{why}"))?;
+    dir.write(NodeFile::Lost, format!("{PERMANENT_PREFIX}{why}"))?;
     drop(lock);
     aside.move_all(|name| {
         [NodeFile::Lost.name(), NodeFile::Repairs.name(), RECOVERED].iter().all(|kept| name != *kept)
@@ -153,12 +153,13 @@ impl<P: Platform> Membership<P> {
 
     /// Reopens the node if log corruption stopped it. If the corruption persists, it rejoins as a new node.
     pub(super) fn check_log(&self) {
-        let Some(error) = self.node.failure().filter(|error| is_of_log(&self.dir, error)) else { return };
+        let Some(error) = self.node.failure().filter(|error| is_log_corruption(&self.dir, error)) else { return };
         let mut is_replaced = self.is_replaced.lock();
         if !*is_replaced && self.links.cluster() != 0 && self.links.members().len() > 1 {
             // A log that has lost its end names no file, and opens as after a crash.
             if error.damaged_file().is_some_and(|file| file.ends_with(LOG_DIR)) {
-                let written = run_blocking::<P, _>(|| self.dir.write(NodeFile::Lost, format!("{FOR_GOOD}{error}")));
+                let written =
+                    run_blocking::<P, _>(|| self.dir.write(NodeFile::Lost, format!("{PERMANENT_PREFIX}{error}")));
                 *is_replaced = written.is_ok();
             } else {
                 tracing::error!(%error, "reopening the node to reread its Raft log");
@@ -179,6 +180,6 @@ mod tests {
     /// Other releases read this text from disk, so it must not be reworded.
     #[test]
     fn marker_text_is_frozen() {
-        assert_eq!(FOR_GOOD, "for good: ");
+        assert_eq!(PERMANENT_PREFIX, "for good: ");
     }
 }

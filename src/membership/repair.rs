@@ -26,7 +26,7 @@ use super::{Membership, rejoin};
 use crate::base::health::{HealthState, RepairHistory, RepairStatus};
 use crate::base::{Error, ErrorKind, Result};
 use crate::cluster::repair::DamageSurvey;
-use crate::cluster::unquarantine::{Losses, take_back};
+use crate::cluster::unquarantine::{Losses, restore_quarantined};
 use crate::cluster::{Node, lossy_marker};
 use crate::env::{Disk, Mono, Mutex, NodeId};
 use crate::lsm::Options;
@@ -55,7 +55,7 @@ const PART_TIME: Duration = Duration::from_secs(5);
 pub(super) struct Repairs<P: Platform> {
     set_aside: SetAside<P>,
     /// The quarantine holds this node's engine, as opposed to a previous node's whole directory.
-    has_engine_set_aside: bool,
+    has_quarantined_engine: bool,
     /// The engine options, or `None` if the quarantined files cannot be restored even though they open.
     options: Option<Options>,
     pub(super) state: Mutex<P, RepairState>,
@@ -81,7 +81,7 @@ pub(super) struct RepairState {
 }
 
 /// One repair, from the first detected corruption until all replicas are healthy.
-struct Episode {
+struct RepairRun {
     began_at: Mono,
     /// No resync starts before this time.
     resumes_at: Mono,
@@ -112,7 +112,7 @@ impl<P: Platform> Repairs<P> {
     ) -> Result<(Node<P>, Repairs<P>)> {
         let env = P::current();
         let set_aside = SetAside::of(env.clone(), &dir.0, options);
-        let may_come_back = bring_back(dir, &set_aside, options, Losses::Refused)?;
+        let may_come_back = try_restore_quarantined(dir, &set_aside, options, Losses::Refused)?;
 
         if lossy_marker::is_lossy(&env, &dir.0) {
             if has_copies {
@@ -128,7 +128,7 @@ impl<P: Platform> Repairs<P> {
         if let Err(error) = &opened
             && has_copies
             && error.damaged_file().is_some()
-            && !rejoin::is_of_log(dir, error)
+            && !rejoin::is_log_corruption(dir, error)
         {
             move_engine(&set_aside, &error)?;
             env.reached("server.engine_set_aside");
@@ -138,7 +138,7 @@ impl<P: Platform> Repairs<P> {
         // Record log corruption for the next startup.
         if let Err(error) = &opened
             && has_copies
-            && rejoin::is_of_log(dir, error)
+            && rejoin::is_log_corruption(dir, error)
         {
             let recorded = dir.write(NodeFile::Lost, error.to_string());
             recorded.map_err(|why| Error::new(ErrorKind::Io, format!("{error}; {why}")))?;
@@ -149,9 +149,9 @@ impl<P: Platform> Repairs<P> {
         let history = dir.read(NodeFile::Repairs, parse_history).ok().flatten().unwrap_or_default();
         let state = RepairState { set_aside_bytes: set_aside.bytes(), history, ..RepairState::default() };
         let options = may_come_back.then(|| options.clone());
-        let has_engine_set_aside =
+        let has_quarantined_engine =
             state.set_aside_bytes.is_some() && set_aside.engines().is_ok_and(|engines| !engines.is_empty());
-        Ok((node, Repairs { set_aside, has_engine_set_aside, options, state: Mutex::<P, _>::new(state) }))
+        Ok((node, Repairs { set_aside, has_quarantined_engine, options, state: Mutex::<P, _>::new(state) }))
     }
 }
 
@@ -171,7 +171,7 @@ fn parse_history(text: &str) -> Option<RepairHistory> {
 
 /// Restores the quarantined files if they open and hold data that the node lacks. Returns false if retrying is
 /// pointless.
-pub(super) fn bring_back<P: Platform>(
+pub(super) fn try_restore_quarantined<P: Platform>(
     dir: &NodeDir<P>,
     set_aside: &SetAside<P>,
     options: &Options,
@@ -180,7 +180,7 @@ pub(super) fn bring_back<P: Platform>(
     set_aside.finish_return()?;
 
     let place = set_aside.path();
-    match take_back(&P::current(), &dir.0, set_aside, options, losses) {
+    match restore_quarantined(&P::current(), &dir.0, set_aside, options, losses) {
         Ok(true) => {
             tracing::warn!(path = %place.display(), "restored the quarantined tables, which are readable again")
         }
@@ -238,7 +238,7 @@ impl<P: Platform> Membership<P> {
             None if state.is_under_way => "damaged data is being replaced".to_owned(),
             None => return None,
         };
-        Some(format!("{what}; {}", self.repair_in_words(&state)))
+        Some(format!("{what}; {}", self.describe_repair(&state)))
     }
 
     /// Returns the state of the repair, if this node needs one.
@@ -249,13 +249,13 @@ impl<P: Platform> Membership<P> {
         }
 
         Some(RepairStatus {
-            words: self.repair_in_words(&state),
+            words: self.describe_repair(&state),
             groups_left: state.groups_left.unwrap_or(0),
             copied_bytes: state.received - state.received_before,
         })
     }
 
-    fn repair_in_words(&self, state: &RepairState) -> &'static str {
+    fn describe_repair(&self, state: &RepairState) -> &'static str {
         let is_receiving = state.received_at.is_some_and(|at| P::current().now().since(at) < PART_TIME);
         let lacks_source = || !is_receiving && !self.has_healthy_peer();
         let has_set_aside = state.set_aside_bytes.is_some();
@@ -264,7 +264,7 @@ impl<P: Platform> Membership<P> {
             "the resync is complete, and the damaged files will be deleted once no backup or view is reading them"
         } else if self.node.raft().is_splicing() {
             "the repair is combining the readable parts of several damaged replicas"
-        } else if lacks_source() && has_set_aside && self.repairs.has_engine_set_aside {
+        } else if lacks_source() && has_set_aside && self.repairs.has_quarantined_engine {
             "no healthy node with current data is connected for a repair: start one. If none is left, restore a backup, or run \
              `aidb repair` on the newest directory in damaged/ of each node. If that loses entries, recover the cluster"
         } else if lacks_source() {
@@ -281,10 +281,10 @@ impl<P: Platform> Membership<P> {
     /// Runs the repair loop until the node stops.
     pub(super) async fn repair(self: Arc<Self>) {
         let mut survey = DamageSurvey::default();
-        let mut episode = None;
+        let mut repair_run = None;
         loop {
-            self.changes.until(|| self.needs_repair() || episode.is_some()).await;
-            if let Err(error) = run_blocking::<P, _>(|| self.repair_step(&mut survey, &mut episode))
+            self.changes.until(|| self.needs_repair() || repair_run.is_some()).await;
+            if let Err(error) = run_blocking::<P, _>(|| self.repair_step(&mut survey, &mut repair_run))
                 && *error.kind() != ErrorKind::Closed
             {
                 self.links.warn(format!("retrying the repair: {error}"));
@@ -298,7 +298,7 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Surveys the corruption and tells the replicas what to do next. Blocks on disk I/O.
-    fn repair_step(&self, survey: &mut DamageSurvey, episode: &mut Option<Episode>) -> Result<()> {
+    fn repair_step(&self, survey: &mut DamageSurvey, repair_run: &mut Option<RepairRun>) -> Result<()> {
         survey.update(&self.node);
         let has_set_aside = self.repairs.state.lock().set_aside_bytes.is_some();
         let groups = (0..self.node.groups()).map(GroupId::at);
@@ -308,64 +308,69 @@ impl<P: Platform> Membership<P> {
         // Keep the quarantined files until the node has all its replicas.
         let is_repaired = survey.is_empty() && !lacks_data && (!has_set_aside || self.has_all_copies());
         if is_repaired {
-            return self.complete_repair(survey, episode, has_set_aside);
+            return self.complete_repair(survey, repair_run, has_set_aside);
         }
 
         // Corruption in resynced data ends this repair and starts another.
         let latest_damaged = survey.generations.last();
-        if episode.as_ref().is_some_and(|episode| latest_damaged > Some(&episode.highest_generation)) {
-            *episode = None;
-            self.end_episode(false);
+        if repair_run.as_ref().is_some_and(|repair_run| latest_damaged > Some(&repair_run.highest_generation)) {
+            *repair_run = None;
+            self.end_repair(false);
         }
-        let episode = episode.get_or_insert_with(|| self.begin_episode(survey));
+        let repair_run = repair_run.get_or_insert_with(|| self.begin_repair(survey));
 
         self.record_progress(empty_groups + survey.damaged_groups(&self.node));
-        episode.has_replaced |= has_set_aside || lacks_data || survey.has_replaced();
+        repair_run.has_replaced |= has_set_aside || lacks_data || survey.has_replaced();
         if has_set_aside && lacks_data {
-            self.retry_set_aside(episode);
+            self.retry_quarantined(repair_run);
         }
 
         let has_damaged_files = has_set_aside || !survey.is_empty();
-        let order = self.next_order(episode, has_damaged_files);
-        let order = self.confirm_before_discard(episode, order);
-        survey.give_order(&self.node, order);
+        let order = self.next_order(repair_run, has_damaged_files);
+        let order = self.confirm_before_discard(repair_run, order);
+        survey.set_repair_order(&self.node, order);
         if order == RepairOrder::Discard {
             self.links.warn(
                 "deleting the damaged data before the resync, because the disk has no space for both copies".to_owned(),
             );
-            self.remove_set_aside()?;
+            self.remove_quarantined()?;
         }
 
         survey.drop_replaced(&self.node)
     }
 
     /// Completes the repair once no corruption remains, and deletes the quarantined files.
-    fn complete_repair(&self, survey: &DamageSurvey, episode: &mut Option<Episode>, has_set_aside: bool) -> Result<()> {
-        survey.give_order(&self.node, RepairOrder::Copy);
-        self.remove_set_aside()?;
+    fn complete_repair(
+        &self,
+        survey: &DamageSurvey,
+        repair_run: &mut Option<RepairRun>,
+        has_set_aside: bool,
+    ) -> Result<()> {
+        survey.set_repair_order(&self.node, RepairOrder::Copy);
+        self.remove_quarantined()?;
 
-        let ended = episode.take();
-        let was_transient = !has_set_aside && ended.is_some_and(|episode| !episode.has_replaced);
+        let ended = repair_run.take();
+        let was_transient = !has_set_aside && ended.is_some_and(|repair_run| !repair_run.has_replaced);
         if !was_transient {
             tracing::info!("the repair is complete");
         }
-        self.end_episode(was_transient);
+        self.end_repair(was_transient);
         Ok(())
     }
 
     /// Returns `order`, but delays a discard by one step in order to reread the corrupt files.
-    fn confirm_before_discard(&self, episode: &mut Episode, order: RepairOrder) -> RepairOrder {
+    fn confirm_before_discard(&self, repair_run: &mut RepairRun, order: RepairOrder) -> RepairOrder {
         if order != RepairOrder::Discard {
-            episode.is_confirmed = false;
+            repair_run.is_confirmed = false;
             return order;
         }
-        if episode.is_confirmed {
+        if repair_run.is_confirmed {
             return RepairOrder::Discard;
         }
 
         // The next step surveys the marks that remain.
         self.node.engine().check_damage_again();
-        episode.is_confirmed = true;
+        repair_run.is_confirmed = true;
         RepairOrder::Wait
     }
 
@@ -382,24 +387,24 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Restarts the node to restore the quarantined files, if they now open and no peer has better data.
-    fn retry_set_aside(&self, episode: &mut Episode) {
+    fn retry_quarantined(&self, repair_run: &mut RepairRun) {
         let now = P::current().now();
         let Some(options) = &self.repairs.options else { return };
-        if now < episode.reopen_at || self.has_healthy_peer() {
+        if now < repair_run.reopen_at || self.has_healthy_peer() {
             return;
         }
 
-        episode.reopen_at = now.after(episode.reopen_pause);
-        episode.reopen_pause = (episode.reopen_pause * 2).min(REOPEN_PAUSE_MAX);
+        repair_run.reopen_at = now.after(repair_run.reopen_pause);
+        repair_run.reopen_pause = (repair_run.reopen_pause * 2).min(REOPEN_PAUSE_MAX);
 
-        if self.node.could_take_back(&self.repairs.set_aside, options) {
+        if self.node.can_restore_quarantined(&self.repairs.set_aside, options) {
             tracing::warn!(path = %self.repairs.set_aside.path().display(), "the quarantined tables are readable again");
             *self.is_replaced.lock() = true;
             self.stopping.set();
         }
     }
 
-    fn begin_episode(&self, survey: &DamageSurvey) -> Episode {
+    fn begin_repair(&self, survey: &DamageSurvey) -> RepairRun {
         let env = P::current();
         let copy_bytes = survey.copy_bytes(&self.node);
         let began_at = env.now();
@@ -416,7 +421,7 @@ impl<P: Platform> Membership<P> {
         let pause = state.history.begin(env.wall().millis());
         let is_tight = free_bytes < copy_bytes + state.set_aside_bytes.unwrap_or(0);
 
-        Episode {
+        RepairRun {
             began_at,
             resumes_at: began_at.after(pause),
             highest_generation: self.node.highest_generation(),
@@ -430,7 +435,7 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Records the end of a repair. `was_transient` says that the errors have ended without any change of the data.
-    fn end_episode(&self, was_transient: bool) {
+    fn end_repair(&self, was_transient: bool) {
         let mut state = self.repairs.state.lock();
         state.is_under_way = false;
         state.groups_left = None;
@@ -451,42 +456,42 @@ impl<P: Platform> Membership<P> {
     }
 
     /// Decides whether the corrupt replicas resync, discard their data to make space for a resync, or wait.
-    fn next_order(&self, episode: &mut Episode, has_damaged_files: bool) -> RepairOrder {
+    fn next_order(&self, repair_run: &mut RepairRun, has_damaged_files: bool) -> RepairOrder {
         let now = P::current().now();
         if self.node.raft().take_lack_of_space() {
-            episode.is_tight = true;
-            episode.retries_at = now.after(SPACE_PAUSE);
+            repair_run.is_tight = true;
+            repair_run.retries_at = now.after(SPACE_PAUSE);
         }
 
         let mut state = self.repairs.state.lock();
-        state.lacks_space = now < episode.retries_at;
-        state.is_pausing = now < episode.resumes_at;
+        state.lacks_space = now < repair_run.retries_at;
+        state.is_pausing = now < repair_run.resumes_at;
         drop(state);
 
-        let wants_space = has_damaged_files && (episode.is_tight || self.node.raft().is_full());
+        let wants_space = has_damaged_files && (repair_run.is_tight || self.node.raft().is_full());
         planted!(P::current(), "repair_discards_last_copy" => if has_damaged_files { return RepairOrder::Discard });
 
-        if now < episode.resumes_at {
+        if now < repair_run.resumes_at {
             return RepairOrder::Wait;
         }
 
         if wants_space {
-            if now.since(episode.began_at) < GOSSIP_TIME {
+            if now.since(repair_run.began_at) < GOSSIP_TIME {
                 return RepairOrder::Wait;
             }
 
             // With no space for a second copy, discard the data only if a healthy majority exists elsewhere.
             let is_safe_elsewhere = |group| self.has_majority_elsewhere(group, HealthState::is_ready);
             if (0..self.node.groups()).all(is_safe_elsewhere) {
-                episode.retries_at = now.after(DISCARD_PAUSE);
+                repair_run.retries_at = now.after(DISCARD_PAUSE);
                 return RepairOrder::Discard;
             }
         }
 
-        if now < episode.retries_at { RepairOrder::Wait } else { RepairOrder::Copy }
+        if now < repair_run.retries_at { RepairOrder::Wait } else { RepairOrder::Copy }
     }
 
-    fn remove_set_aside(&self) -> Result<()> {
+    fn remove_quarantined(&self) -> Result<()> {
         if self.repairs.state.lock().set_aside_bytes.is_some() {
             self.repairs.set_aside.remove()?;
             self.repairs.state.lock().set_aside_bytes = None;

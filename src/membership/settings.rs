@@ -44,7 +44,7 @@ impl Program {
     }
 
     /// Returns why it refuses a HELLO with this version, if that is from the other kind of program.
-    pub(crate) fn stranger(self, version: u32) -> Option<&'static str> {
+    pub(crate) fn program_mismatch(self, version: u32) -> Option<&'static str> {
         match self {
             Program::Server if version == Program::Library.protocol() => {
                 Some("the peer is an application that embeds the library, not an aikv server")

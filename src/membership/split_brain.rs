@@ -46,7 +46,7 @@ pub(super) struct Rivals<P: Platform> {
 #[derive(Clone, Copy)]
 pub(super) enum Rival {
     /// It existed before this node bootstrapped a second cluster.
-    Elder,
+    Original,
     /// A recovery created it to replace this node's cluster.
     Successor,
 }
@@ -57,7 +57,7 @@ const RECOVERED: &str = " recovered";
 fn explain<P: Platform>(program: Program, dir: &NodeDir<P>, rival: Rival, address: &str) -> Failure {
     let names = program.names();
     let finding = match rival {
-        Rival::Elder => super::exits::SECOND_CLUSTER.fill(&[&address, &names.dir, &names.seed, &address]),
+        Rival::Original => super::exits::SECOND_CLUSTER.fill(&[&address, &names.dir, &names.seed, &address]),
         Rival::Successor => format!(
             "this node has the data from before a recovery: the cluster of {address} has taken over. Start it with an empty {}",
             names.dir
@@ -76,7 +76,7 @@ fn explain<P: Platform>(program: Program, dir: &NodeDir<P>, rival: Rival, addres
 pub(super) fn check<P: Platform>(program: Program, dir: &NodeDir<P>) -> Result<(), Failure> {
     let refusal = |text: &str| match text.trim().strip_suffix(RECOVERED) {
         Some(address) => Some(explain(program, dir, Rival::Successor, address)),
-        None => Some(explain(program, dir, Rival::Elder, text.trim())),
+        None => Some(explain(program, dir, Rival::Original, text.trim())),
     };
     dir.read(NodeFile::Rival, refusal)?.map_or(Ok(()), Err)
 }
@@ -94,7 +94,7 @@ impl<P: Platform> Membership<P> {
             return false;
         }
         if self.is_replaced() || has_own_list && !is_formed && self.node.is_empty() {
-            self.join_anew(address);
+            self.rejoin_as_new(address);
             return true;
         }
         if is_formed && self.known_metadata().is_none() {
@@ -109,7 +109,7 @@ impl<P: Platform> Membership<P> {
         }
 
         drop(met);
-        self.stop_for(Rival::Elder, address);
+        self.stop_for(Rival::Original, address);
         true
     }
 
@@ -119,7 +119,7 @@ impl<P: Platform> Membership<P> {
         let verdict = explain(self.links.members().program, &self.dir, rival, &address.to_string());
         if self.rivals.verdict.set(verdict.into()).is_ok() {
             let text = match rival {
-                Rival::Elder => format!("{address}\n"),
+                Rival::Original => format!("{address}\n"),
                 Rival::Successor => format!("{address}{RECOVERED}\n"),
             };
             let written = run_blocking::<P, _>(|| self.dir.write(NodeFile::Rival, text));

@@ -50,9 +50,9 @@ pub(super) fn change_to_proto(change: &MemberChange) -> proto::ConfChangeV2 {
     let single = |(replica, role): &(ReplicaId, NewRole)| {
         let mut single = proto::ConfChangeSingle::default();
         single.set_change_type(match role {
-            NewRole::Votes => ConfChangeType::AddNode,
-            NewRole::Learns => ConfChangeType::AddLearnerNode,
-            NewRole::Goes => ConfChangeType::RemoveNode,
+            NewRole::Voter => ConfChangeType::AddNode,
+            NewRole::Learner => ConfChangeType::AddLearnerNode,
+            NewRole::Removed => ConfChangeType::RemoveNode,
         });
         single.node_id = replica.0;
         single

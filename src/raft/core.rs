@@ -49,9 +49,9 @@ mod storage;
 
 pub(super) use self::ready::{Committed, PendingReady};
 use self::repair::Repair;
-use self::storage::Stored;
+use self::storage::RaftStorage;
 use super::convert::{message_to_proto, snapshot_to_proto};
-use super::fast_failover::Succession;
+use super::fast_failover::FastFailover;
 use super::log::{BASE, GroupLog};
 use super::members::{MemberChange, Members};
 use super::recovering::{RecoveringReplica, past_of, reply_to};
@@ -93,7 +93,7 @@ pub(super) struct ReplicaConfig {
 
 /// A raft-rs node for one replica, plus the state that its guards need.
 pub(super) struct RaftCore<E: Env> {
-    node: RawNode<Stored<E>>,
+    node: RawNode<RaftStorage<E>>,
     is_preferred: bool,
     seed: u64,
     ticks: u64,
@@ -118,7 +118,7 @@ pub(super) struct RaftCore<E: Env> {
     /// Remaining ticks for which timeouts are suspended because a node is writing a large entry.
     suspended_ticks: u64,
     /// Set from the end of the leader's process until the next election.
-    succession: Option<Succession>,
+    failover: Option<FastFailover>,
     /// The last index at the previous tick, if the log [records the commit index](Self::record_commit).
     last_at_tick: Option<u64>,
     /// The next frame records the commit index, even without entries.
@@ -148,7 +148,7 @@ impl<E: Env> RaftCore<E> {
         let recovering = log.is_new().then(|| RecoveringReplica::new(own, initial.all(), seed));
         let is_alone = members.all().eq([own]);
 
-        let node = Stored::new(log, members, applied, lacks_data).start(own)?;
+        let node = RaftStorage::new(log, members, applied, lacks_data).start(own)?;
         let mut core = RaftCore {
             node,
             is_preferred: preferred == own.node(),
@@ -164,7 +164,7 @@ impl<E: Env> RaftCore<E> {
             past_elsewhere: 0,
             recovery_messages: Vec::new(),
             suspended_ticks: 0,
-            succession: None,
+            failover: None,
             last_at_tick: None,
             owes_commit: false,
             is_prompt: false,
@@ -312,10 +312,10 @@ impl<E: Env> RaftCore<E> {
         self.tick_repair();
         self.node.tick();
 
-        if let Some(succession) = &mut self.succession {
-            let goes_on = succession.tick();
+        if let Some(failover) = &mut self.failover {
+            let goes_on = failover.tick();
             if !goes_on {
-                self.succession = None;
+                self.failover = None;
             }
         }
         self.take_turn();
@@ -365,7 +365,7 @@ impl<E: Env> RaftCore<E> {
         self.node.store().log.hard_state().commit
     }
 
-    /// Starts a [`Succession`] if the leader was on `node`, whose process has exited. `first` selects the voter that
+    /// Starts a [`FastFailover`] if the leader was on `node`, whose process has exited. `first` selects the voter that
     /// campaigns first.
     pub(super) fn node_ended(&mut self, node: NodeId, first: usize) {
         let (leader, term) = self.leader();
@@ -378,10 +378,10 @@ impl<E: Env> RaftCore<E> {
         self.suspended_ticks = 0;
 
         let voters: Vec<ReplicaId> = self.members().voters().filter(|voter| voter.node() != node).collect();
-        self.succession = match voters.iter().position(|voter| *voter == self.own()) {
+        self.failover = match voters.iter().position(|voter| *voter == self.own()) {
             Some(position) if self.may_campaign() => {
                 let rank = (position + first) % voters.len();
-                Some(Succession::new(term, rank, voters.len()))
+                Some(FastFailover::new(term, rank, voters.len()))
             }
             _ => None,
         };
@@ -389,15 +389,15 @@ impl<E: Env> RaftCore<E> {
         self.set_timeout();
     }
 
-    /// Asks for pre-votes if this replica has the turn in a succession. A leader or a new term ends the succession.
+    /// Asks for pre-votes if this replica has the turn in a failover. A leader or a new term ends the failover.
     fn take_turn(&mut self) {
-        let Some(succession) = &self.succession else { return };
+        let Some(failover) = &self.failover else { return };
         let (leader, term) = self.leader();
         let is_voter = self.members().votes(self.own());
 
-        if leader.is_some() || succession.term != term || !is_voter {
-            self.succession = None;
-        } else if succession.has_turn() {
+        if leader.is_some() || failover.term != term || !is_voter {
+            self.failover = None;
+        } else if failover.has_turn() {
             // raft-rs refuses only messages from other nodes.
             let _ = self.node.campaign();
         }
@@ -429,7 +429,7 @@ impl<E: Env> RaftCore<E> {
             }
             // A replica that applies no entries cannot lead.
             MessageKind::TimeoutNow if self.is_paused() => return Ok(()),
-            MessageKind::PreVote => self.give_way_to(&message),
+            MessageKind::PreVote => self.defer_to_candidate(&message),
             _ => {}
         }
 
@@ -454,7 +454,7 @@ impl<E: Env> RaftCore<E> {
             self.contact_ticks.insert(sender, self.ticks);
         }
 
-        if let Some(is_full) = message.take_fullness() {
+        if let Some(is_full) = message.take_disk_full() {
             if is_full {
                 self.full.insert(sender);
             } else {
@@ -481,12 +481,12 @@ impl<E: Env> RaftCore<E> {
             .lost_entries(format_args!("this node has lost data: {what}; its directory is an older copy, or damaged")))
     }
 
-    /// Skips this replica's next turn in a succession, if the sender of `pre_vote` may win.
-    fn give_way_to(&mut self, pre_vote: &Message) {
-        if let Some(succession) = &mut self.succession
+    /// Skips this replica's next turn in a failover, if the sender of `pre_vote` may win.
+    fn defer_to_candidate(&mut self, pre_vote: &Message) {
+        if let Some(failover) = &mut self.failover
             && self.node.raft.raft_log.is_up_to_date(pre_vote.index, pre_vote.log_term)
         {
-            succession.give_way();
+            failover.skip_turn();
         }
     }
 

@@ -1,4 +1,4 @@
-//! [`Succession`]: fast failover, which holds an election without waiting for a timeout when the leader's process
+//! [`FastFailover`]: fast failover, which holds an election without waiting for a timeout when the leader's process
 //! exits.
 //!
 //! A follower that learns of the exit forgets its leader so that it can grant pre-votes. The voters then take turns
@@ -6,7 +6,7 @@
 //! immediately and again on the next tick, in case the others learned of the exit slightly later.
 //!
 //! A false report only costs messages: followers that still reach the leader ignore pre-votes, and its next heartbeat
-//! cancels the succession. A new term also cancels it, after which the normal election timeout applies.
+//! cancels the failover. A new term also cancels it, after which the normal election timeout applies.
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", 9.6.
 
@@ -17,7 +17,7 @@ const YIELD_TICKS: usize = 2;
 
 /// Tracks when it is one voter's turn to campaign.
 #[derive(Debug)]
-pub(super) struct Succession {
+pub(super) struct FastFailover {
     /// The term of the leader that exited.
     pub(super) term: u64,
     /// The position of this voter among the `voters` that are left.
@@ -27,10 +27,10 @@ pub(super) struct Succession {
     yields_until: usize,
 }
 
-impl Succession {
-    pub(super) fn new(term: u64, rank: usize, voters: usize) -> Succession {
+impl FastFailover {
+    pub(super) fn new(term: u64, rank: usize, voters: usize) -> FastFailover {
         assert!(rank < voters, "each voter has a turn");
-        Succession { term, rank, voters, ticks: 0, yields_until: 0 }
+        FastFailover { term, rank, voters, ticks: 0, yields_until: 0 }
     }
 
     /// Returns whether this voter asks for pre-votes now.
@@ -40,14 +40,14 @@ impl Succession {
         turn == self.rank && self.ticks >= self.yields_until
     }
 
-    /// Advances by one tick. Returns false once the succession is over.
+    /// Advances by one tick. Returns false once the failover is over.
     pub(super) fn tick(&mut self) -> bool {
         self.ticks += 1;
         self.ticks <= TICKS_MAX
     }
 
     /// Skips the next turn, since this voter has granted a pre-vote.
-    pub(super) fn give_way(&mut self) {
+    pub(super) fn skip_turn(&mut self) {
         self.yields_until = self.ticks + 1 + YIELD_TICKS;
     }
 }

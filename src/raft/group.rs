@@ -19,7 +19,7 @@ mod splice;
 mod transfer;
 mod truncation;
 
-use self::confirmations::{Confirms, PendingConfirms, answer_all};
+use self::confirmations::{ConfirmationQueue, PendingConfirmations, answer_all};
 use self::repair::RepairFlags;
 #[cfg(feature = "replicated")]
 pub(crate) use self::repair::RepairOrder;
@@ -42,9 +42,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Ticks between two attempts to apply committed entries when the disk is full.
-const APPLY_AGAIN_TICKS: u32 = 10;
+const APPLY_RETRY_TICKS: u32 = 10;
 /// Ticks for which a node with readers keeps its log short after running out of disk space.
-const THRIFT_TICKS: u32 = 50;
+const LOW_SPACE_TICKS: u32 = 50;
 /// Maximum count and size of the committed entries that a follower buffers until the next tick. Applying a batch is as
 /// fast as applying one entry.
 const HELD_ENTRIES: usize = 16;
@@ -88,7 +88,7 @@ pub(super) struct GroupShared<E: Env> {
     /// The application reads from this replica even without a leader.
     pub(super) has_readers: AtomicBool,
     /// The group keeps its log short on a full disk. That frees a file only if all groups of the node do so.
-    pub(super) has_thrift: AtomicBool,
+    pub(super) trims_log_when_full: AtomicBool,
     /// The bytes of log that stay for those readers, unless the disk is full.
     pub(super) history_bytes: AtomicU64,
     /// Readers wait at a follower. So the leader announces each commit, and followers apply it at once.
@@ -130,7 +130,7 @@ impl<E: Env> GroupShared<E> {
             target_number: AtomicU64::new(0),
             settled: AtomicU64::new(0),
             has_readers: AtomicBool::new(false),
-            has_thrift: AtomicBool::new(false),
+            trims_log_when_full: AtomicBool::new(false),
             history_bytes: AtomicU64::new(0),
             is_prompt: AtomicBool::new(false),
             unwanted_lead: AtomicU64::new(0),
@@ -163,7 +163,7 @@ impl<E: Env> GroupShared<E> {
         }
 
         if self.is_full.load(Ordering::Relaxed) {
-            message.put_fullness();
+            message.put_disk_full();
         }
         send(self.id, &message);
     }
@@ -183,7 +183,7 @@ pub(super) struct GroupDriver<E: Env> {
     proposed: u64,
     /// A membership change is waiting for the staged writes to be proposed.
     pub(super) is_change_deferred: bool,
-    pub(super) confirms: Confirms,
+    pub(super) confirms: ConfirmationQueue,
     /// A message has arrived for the next round.
     has_input: bool,
     /// Committed entries that are not applied yet.
@@ -193,8 +193,8 @@ pub(super) struct GroupDriver<E: Env> {
     apply_pause_ticks: u32,
     /// The state machine knows that writes cannot commit for lack of space.
     are_writes_blocked: bool,
-    /// The ticks that are left of [`THRIFT_TICKS`].
-    thrift_ticks: u32,
+    /// The ticks that are left of [`LOW_SPACE_TICKS`].
+    low_space_ticks: u32,
     /// Followers that were offered a snapshot and have not caught up since, with its index.
     catching_up: BTreeMap<ReplicaId, u64>,
     pub(super) transfer: Option<LeaderTransfer>,
@@ -213,13 +213,13 @@ impl<E: Env> GroupDriver<E> {
             lead: None,
             proposed: 0,
             is_change_deferred: false,
-            confirms: Confirms::default(),
+            confirms: ConfirmationQueue::default(),
             has_input: false,
             committed: Vec::new(),
             apply_error: None,
             apply_pause_ticks: 0,
             are_writes_blocked: false,
-            thrift_ticks: 0,
+            low_space_ticks: 0,
             catching_up: BTreeMap::new(),
             transfer: None,
             transfer_delay: TransferDelay::default(),
@@ -228,7 +228,7 @@ impl<E: Env> GroupDriver<E> {
     }
 
     /// Replaces the replica by an empty one with a higher number, and adds its tombstone to `frame`. Once that is
-    /// durable, the caller [drops](Self::drop_former_data) the data.
+    /// durable, the caller [drops](Self::drop_previous_data) the data.
     ///
     /// # Errors
     /// As [`RaftCore::new`].
@@ -264,7 +264,7 @@ impl<E: Env> GroupDriver<E> {
     ///
     /// # Errors
     /// Fails on an I/O error.
-    pub(super) fn drop_former_data(&mut self) -> Result<()> {
+    pub(super) fn drop_previous_data(&mut self) -> Result<()> {
         self.group.machine.switch_to(self.core.log().generation())
     }
 
@@ -353,8 +353,8 @@ impl<E: Env> GroupDriver<E> {
     pub(super) fn report_space(&mut self, shortage: Option<&Error>) {
         let is_full = shortage.is_some();
         self.group.is_full.store(is_full, Ordering::Relaxed);
-        if is_full && self.group.has_thrift.load(Ordering::Relaxed) {
-            self.thrift_ticks = THRIFT_TICKS;
+        if is_full && self.group.trims_log_when_full.load(Ordering::Relaxed) {
+            self.low_space_ticks = LOW_SPACE_TICKS;
         }
 
         // The state machine learns only of changes.
@@ -365,7 +365,7 @@ impl<E: Env> GroupDriver<E> {
 
         self.are_writes_blocked = blocked_by.is_some();
         match blocked_by {
-            Some(full_replicas) => self.group.machine.has_room(Err(no_room(shortage, &full_replicas))),
+            Some(full_replicas) => self.group.machine.has_room(Err(no_space_error(shortage, &full_replicas))),
             None => self.group.machine.has_room(Ok(())),
         }
     }
@@ -377,7 +377,7 @@ impl<E: Env> GroupDriver<E> {
         }
 
         self.apply_pause_ticks = self.apply_pause_ticks.saturating_sub(1);
-        self.thrift_ticks = self.thrift_ticks.saturating_sub(1);
+        self.low_space_ticks = self.low_space_ticks.saturating_sub(1);
         self.apply()?;
 
         self.core.tick();
@@ -505,7 +505,7 @@ impl<E: Env> GroupDriver<E> {
         // The commit of a new entry proves the leadership. Without one, a read index has to.
         let read_context = if has_proposed { None } else { Some(self.core.read_index()) };
         let answers = requests.into_iter().map(|(_, answer)| answer).collect();
-        self.confirms.add_in_flight(PendingConfirms { lead, entry: self.proposed, read_context, answers });
+        self.confirms.add_in_flight(PendingConfirmations { lead, entry: self.proposed, read_context, answers });
         Ok(())
     }
 
@@ -613,7 +613,7 @@ impl<E: Env> GroupDriver<E> {
         match applied {
             Ok(()) => self.apply_error = None,
             Err(error) if error.is_transient() => {
-                self.apply_pause_ticks = APPLY_AGAIN_TICKS;
+                self.apply_pause_ticks = APPLY_RETRY_TICKS;
                 self.apply_error = Some(error);
                 return Ok(());
             }
@@ -649,7 +649,7 @@ impl<E: Env> GroupDriver<E> {
 
         // An entry cannot commit after one from a later term, and an idle log may never reach its index again.
         let is_overtaken = |lead: LeaderTerm| self.lead != Some(lead) && self.core.applied_entry().term > lead.0;
-        let is_decided = |pending: &PendingConfirms| {
+        let is_decided = |pending: &PendingConfirmations| {
             pending.read_context.is_none() && (pending.entry <= applied || is_overtaken(pending.lead))
         };
 
@@ -674,7 +674,7 @@ impl<E: Env> GroupDriver<E> {
 }
 
 /// Explains why no write commits: this node has a `shortage` of space, or the disks of the `others` are full.
-fn no_room(shortage: Option<&Error>, others: &[ReplicaId]) -> Error {
+fn no_space_error(shortage: Option<&Error>, others: &[ReplicaId]) -> Error {
     if let Some(error) = shortage {
         return error.clone();
     }

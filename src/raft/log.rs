@@ -43,9 +43,9 @@ const FILE_BYTES_MIN: u64 = if cfg!(test) { 8 << 10 } else { 64 << 10 };
 const PAGE_BYTES: u64 = 4096;
 /// Space reserved for entries in flight when the disk fills up: the maximum, and the fraction of a file.
 const AHEAD_BYTES_MAX: u64 = 1 << 20;
-const AHEAD_PART: u64 = 16;
+const AHEAD_DIVISOR: u64 = 16;
 /// The fraction of it that is reserved for votes and terms.
-const VOTES_PART: usize = 4;
+const VOTES_DIVISOR: usize = 4;
 /// A log opened on a full disk has only 64 KiB, so entries up to this size (deletes, for example) may leave a smaller
 /// reserve for votes and terms.
 const SHORT_BYTES: usize = 32 << 10;
@@ -207,7 +207,7 @@ impl<E: Env> NodeLog<E> {
             env: env.clone(),
             log,
             needed: (0..log_config.workers).map(|_| AtomicU64::new(0)).collect(),
-            ahead_bytes: (options.segment_bytes / AHEAD_PART).min(AHEAD_BYTES_MAX) as usize,
+            ahead_bytes: (options.segment_bytes / AHEAD_DIVISOR).min(AHEAD_BYTES_MAX) as usize,
             was_full: AtomicBool::new(false),
             wants_roll: AtomicBool::new(false),
             sync_count: AtomicU64::new(0),
@@ -288,7 +288,7 @@ impl<E: Env> NodeLog<E> {
         }
 
         // The entries may still fit, if they leave space for votes and terms.
-        let mut votes_bytes = self.ahead_bytes / VOTES_PART;
+        let mut votes_bytes = self.ahead_bytes / VOTES_DIVISOR;
         if bytes <= SHORT_BYTES {
             votes_bytes = votes_bytes.min(SHORT_VOTES_BYTES);
         }

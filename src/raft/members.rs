@@ -23,16 +23,16 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use self::TargetMembership as Wish;
 
 /// A voter. During joint consensus, an incoming voter.
-const VOTES: u8 = 1;
+const VOTER: u8 = 1;
 /// Gets all data, and does not vote.
-const LEARNS: u8 = 2;
+const LEARNER: u8 = 2;
 /// An outgoing voter, until the joint state ends.
-const VOTED: u8 = 4;
+const OUTGOING_VOTER: u8 = 4;
 /// An outgoing voter that becomes a learner when the joint state ends.
-const LEARNS_LATER: u8 = 8;
+const NEXT_LEARNER: u8 = 8;
 /// The two valid role combinations, which only occur during joint consensus.
-const STAYS_VOTER: u8 = VOTED | VOTES;
-const BECOMES_LEARNER: u8 = VOTED | LEARNS_LATER;
+const STAYS_VOTER: u8 = OUTGOING_VOTER | VOTER;
+const BECOMES_LEARNER: u8 = OUTGOING_VOTER | NEXT_LEARNER;
 
 /// Prefix of a membership change entry. A state machine never proposes data with this prefix.
 const CHANGE: &[u8] = b"\0members";
@@ -47,13 +47,13 @@ pub struct Members {
 impl Members {
     /// Returns the initial membership, in which nodes `1..=nodes` are voters.
     pub fn initial(nodes: u64) -> Members {
-        Members { roles: (1..=nodes).map(|node| (ReplicaId(node), VOTES)).collect(), changed_at: 0 }
+        Members { roles: (1..=nodes).map(|node| (ReplicaId(node), VOTER)).collect(), changed_at: 0 }
     }
 
     /// Restores members from their [roles](Self::roles). Returns `None` if a role is unknown.
     pub fn from_roles(roles: impl IntoIterator<Item = (ReplicaId, u8)>, changed_at: u64) -> Option<Members> {
         let roles: BTreeMap<ReplicaId, u8> = roles.into_iter().collect();
-        let is_known = |role: &u8| matches!(*role, VOTES | LEARNS | VOTED | STAYS_VOTER | BECOMES_LEARNER);
+        let is_known = |role: &u8| matches!(*role, VOTER | LEARNER | OUTGOING_VOTER | STAYS_VOTER | BECOMES_LEARNER);
         roles.values().all(is_known).then_some(Members { roles, changed_at })
     }
 
@@ -73,22 +73,22 @@ impl Members {
 
     /// Lists the voters. During joint consensus, these are the incoming voters.
     pub fn voters(&self) -> impl Iterator<Item = ReplicaId> + '_ {
-        self.with(VOTES)
+        self.with(VOTER)
     }
 
     /// Lists the outgoing voters. Empty except during joint consensus.
     pub fn former_voters(&self) -> impl Iterator<Item = ReplicaId> + '_ {
-        self.with(VOTED)
+        self.with(OUTGOING_VOTER)
     }
 
     /// Lists the learners, which receive all data but do not vote.
     pub fn learners(&self) -> impl Iterator<Item = ReplicaId> + '_ {
-        self.with(LEARNS)
+        self.with(LEARNER)
     }
 
     /// Lists the outgoing voters that become learners when the joint state ends.
     pub(super) fn next_learners(&self) -> impl Iterator<Item = ReplicaId> + '_ {
-        self.with(LEARNS_LATER)
+        self.with(NEXT_LEARNER)
     }
 
     /// Returns whether the group is in joint consensus, where decisions need two majorities.
@@ -103,7 +103,7 @@ impl Members {
 
     /// Returns whether `replica` is a voter and will remain one after any joint state ends.
     pub fn votes(&self, replica: ReplicaId) -> bool {
-        self.roles.get(&replica).is_some_and(|role| role & VOTES != 0)
+        self.roles.get(&replica).is_some_and(|role| role & VOTER != 0)
     }
 
     /// Returns the index of the last membership change, or 0 if there was none.
@@ -142,24 +142,24 @@ impl Members {
         let mut roles = self.roles.clone();
         if change.ends_joint() {
             for role in roles.values_mut() {
-                *role = if *role & LEARNS_LATER != 0 { LEARNS } else { *role & !VOTED };
+                *role = if *role & NEXT_LEARNER != 0 { LEARNER } else { *role & !OUTGOING_VOTER };
             }
         } else if change.is_joint() {
             // The current voters become the outgoing voters.
-            for role in roles.values_mut().filter(|role| **role & VOTES != 0) {
-                *role |= VOTED;
+            for role in roles.values_mut().filter(|role| **role & VOTER != 0) {
+                *role |= OUTGOING_VOTER;
             }
         }
 
         // An outgoing voter keeps its vote until the joint state ends, whatever its new role is.
         for (replica, new_role) in &change.0 {
             let role = roles.entry(*replica).or_default();
-            let voted = *role & VOTED;
+            let voted = *role & OUTGOING_VOTER;
             *role = match new_role {
-                NewRole::Votes => voted | VOTES,
-                NewRole::Learns if voted != 0 => BECOMES_LEARNER,
-                NewRole::Learns => LEARNS,
-                NewRole::Goes => voted,
+                NewRole::Voter => voted | VOTER,
+                NewRole::Learner if voted != 0 => BECOMES_LEARNER,
+                NewRole::Learner => LEARNER,
+                NewRole::Removed => voted,
             };
         }
 
@@ -213,9 +213,9 @@ impl TargetMembership {
         assert_eq!(self.missing(members), None, "a new member must be a learner before it becomes a voter (D14)");
 
         let is_unwanted = |replica: &ReplicaId| self.all().all(|wanted| wanted != *replica);
-        let voters = self.voters.iter().map(|replica| (*replica, NewRole::Votes));
-        let learners = self.learners.iter().map(|replica| (*replica, NewRole::Learns));
-        let removed = members.all().filter(is_unwanted).map(|replica| (replica, NewRole::Goes));
+        let voters = self.voters.iter().map(|replica| (*replica, NewRole::Voter));
+        let learners = self.learners.iter().map(|replica| (*replica, NewRole::Learner));
+        let removed = members.all().filter(is_unwanted).map(|replica| (replica, NewRole::Removed));
         MemberChange(voters.chain(learners).chain(removed).collect())
     }
 }
@@ -223,13 +223,13 @@ impl TargetMembership {
 /// The role that a change gives to a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NewRole {
-    Votes = 1,
-    Learns = 2,
-    Goes = 3,
+    Voter = 1,
+    Learner = 2,
+    Removed = 3,
 }
 
 impl NewRole {
-    const ALL: [NewRole; 3] = [NewRole::Votes, NewRole::Learns, NewRole::Goes];
+    const ALL: [NewRole; 3] = [NewRole::Voter, NewRole::Learner, NewRole::Removed];
 }
 
 /// A membership change: a new role for each listed replica. See [`mod@format`](super::format) for the encoding.
@@ -244,7 +244,7 @@ impl MemberChange {
 
     /// Returns the change that adds a learner.
     pub(super) fn learner(replica: ReplicaId) -> MemberChange {
-        MemberChange(vec![(replica, NewRole::Learns)])
+        MemberChange(vec![(replica, NewRole::Learner)])
     }
 
     pub(super) fn ends_joint(&self) -> bool {
@@ -253,7 +253,7 @@ impl MemberChange {
 
     /// Returns whether the change begins a joint state. Only a single learner is added without one.
     pub(super) fn is_joint(&self) -> bool {
-        !self.ends_joint() && !matches!(self.0[..], [(_, NewRole::Learns)])
+        !self.ends_joint() && !matches!(self.0[..], [(_, NewRole::Learner)])
     }
 
     /// Returns the data of its entry.
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_learns_once_the_joint_state_ends() {
+    fn a_voter_becomes_a_learner_once_the_joint_state_ends() {
         let target = TargetMembership { voters: vec![ReplicaId(1)], learners: vec![ReplicaId(2)], count_max: None };
         let joint = Members::initial(2).after(&target.change(&Members::initial(2)), 5);
         assert_eq!((ids(joint.learners()), ids(joint.next_learners())), (vec![], vec![2]));
@@ -341,8 +341,8 @@ mod tests {
     }
 
     #[test]
-    fn changes_come_back_as_they_were_written() {
-        let change = MemberChange(vec![(ReplicaId(4), NewRole::Votes), (ReplicaId(3), NewRole::Goes)]);
+    fn membership_changes_round_trip() {
+        let change = MemberChange(vec![(ReplicaId(4), NewRole::Voter), (ReplicaId(3), NewRole::Removed)]);
         let data = change.encode();
         assert_eq!(MemberChange::decode(&data), Some(change));
         assert!(is_change(&data) && MemberChange::decode(&data[..data.len() - 1]).is_none());

@@ -370,7 +370,7 @@ impl<E: Env> Node<E> {
         for worker in &self.workers {
             let mut inbox = worker.inbox.lock();
             inbox.ended.push(node);
-            inbox.is_called = true;
+            inbox.has_urgent_input = true;
             drop(inbox);
             worker.called.notify_one();
         }
@@ -512,7 +512,7 @@ impl<E: Env> Node<E> {
             messages.into_iter().filter(|(group, message)| self.runs_replica(*group, message.receiver())).collect();
 
         let (for_background, mut for_workers): (Vec<_>, Vec<_>) =
-            messages.into_iter().partition(|(_, message)| message.is_of_snapshot());
+            messages.into_iter().partition(|(_, message)| message.is_snapshot_message());
         if !for_background.is_empty() {
             self.background.deliver(for_background);
         }
@@ -577,7 +577,7 @@ impl<E: Env> Node<E> {
 
         loop {
             for worker in &self.workers {
-                worker.inbox.lock().is_called = true;
+                worker.inbox.lock().has_urgent_input = true;
                 worker.called.notify_one();
             }
 

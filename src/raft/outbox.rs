@@ -6,7 +6,7 @@ use crate::env::{Net, NodeId};
 use std::collections::BTreeMap;
 
 /// Approximate maximum size of a message batch.
-const JOINED_BYTES: usize = 1 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 
 pub(super) struct Outbox<'n> {
     net: &'n dyn Net,
@@ -21,7 +21,7 @@ impl Outbox<'_> {
     pub(super) fn send(&mut self, group: GroupId, message: &Message) {
         let to = message.receiver().node();
         let joined = self.joined.entry(to).or_default();
-        if joined.len() >= JOINED_BYTES {
+        if joined.len() >= BATCH_BYTES {
             self.net.send(to, std::mem::take(joined).into());
         }
         put_message(joined, group, message);

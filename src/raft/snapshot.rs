@@ -35,9 +35,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The time after which an unanswered offer or request is repeated.
-const REPEAT: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Inactivity timeout for a transfer.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A group's incoming and outgoing snapshot transfers.
 pub(super) struct Snapshots<E: Env> {
@@ -131,13 +131,13 @@ impl<E: Env> Snapshots<E> {
         let now = self.env.now();
         let mut silent = Vec::new();
         self.outgoing.lock().retain(|replica, outgoing| {
-            if now.since(outgoing.contact_at) >= SILENCE_MAX {
+            if now.since(outgoing.contact_at) >= IDLE_TIMEOUT {
                 silent.push(*replica);
                 return false;
             }
 
             let last_activity = outgoing.offered_at.max(outgoing.contact_at);
-            if now.since(last_activity) >= REPEAT {
+            if now.since(last_activity) >= RETRY_INTERVAL {
                 outgoing.offered_at = now;
                 self.send(&outgoing.offer);
             }
@@ -179,13 +179,13 @@ impl<E: Env> Snapshots<E> {
     pub(super) fn handle(&self, message: Message) -> Result<()> {
         match message.kind {
             MessageKind::InstallSnapshot => self.accept_offer(message),
-            MessageKind::FetchSnapshot => self.send_part(&message),
+            MessageKind::FetchSnapshot => self.send_chunk(&message),
             _ => {
                 // The chunk may come from a holder and be destined for one of this node's followers. A refusal has no
                 // data.
-                let is_relayed = self.relay_part(&message);
+                let is_relayed = self.relay_chunk(&message);
                 if !is_relayed && !message.refuses {
-                    self.receive_part(&message)?;
+                    self.receive_chunk(&message)?;
                 }
             }
         }
@@ -201,16 +201,16 @@ impl<E: Env> Snapshots<E> {
         }
 
         let now = self.env.now();
-        if now.since(current.contact_at) >= SILENCE_MAX {
+        if now.since(current.contact_at) >= IDLE_TIMEOUT {
             let generation = current.generation;
             *incoming = None;
             self.forget(generation);
-        } else if now.since(current.requested_at) >= REPEAT {
-            self.request_part(current);
+        } else if now.since(current.requested_at) >= RETRY_INTERVAL {
+            self.request_chunk(current);
         }
     }
 
-    fn request_part(&self, incoming: &mut IncomingSnapshot) {
+    fn request_chunk(&self, incoming: &mut IncomingSnapshot) {
         incoming.requested_at = self.env.now();
         self.send(&reply(&incoming.offer, MessageKind::FetchSnapshot, incoming.next.clone(), Bytes::new()));
     }
@@ -235,7 +235,7 @@ impl<E: Env> Snapshots<E> {
         planted!(self.env, "raft_snapshot_keeps_unfinished" => if let Some(older) = incoming.as_mut() {
             older.offer = offer;
             older.next = Bytes::new();
-            return self.request_part(older);
+            return self.request_chunk(older);
         });
         if let Some(older) = incoming.take() {
             self.env.reached("raft.snapshot_given_up");
@@ -253,7 +253,7 @@ impl<E: Env> Snapshots<E> {
             contact_at: now,
             is_complete: false,
         };
-        self.request_part(incoming.insert(snapshot));
+        self.request_chunk(incoming.insert(snapshot));
     }
 
     /// Returns the offered data that `request` is for, and records that its follower is active.
@@ -269,10 +269,10 @@ impl<E: Env> Snapshots<E> {
     }
 
     /// Answers the request for a chunk.
-    fn send_part(&self, request: &Message) {
+    fn send_chunk(&self, request: &Message) {
         let Some(data) = self.offered_data(request) else {
             // Without an offer, the sender may be a leader that splices a snapshot.
-            return self.send_part_to_leader(request);
+            return self.send_chunk_to_leader(request);
         };
         planted!(self.env, "raft_snapshot_beside_index" => let data = self.machine.hold());
 
@@ -287,7 +287,7 @@ impl<E: Env> Snapshots<E> {
     }
 
     /// Stores a chunk, if it is the one requested last, and requests the next one.
-    fn receive_part(&self, chunk: &Message) -> Result<()> {
+    fn receive_chunk(&self, chunk: &Message) -> Result<()> {
         let mut incoming = self.incoming.lock();
         let Some(current) = incoming.as_mut() else { return Ok(()) };
         let is_of_offer = chunk.from == current.offer.from && chunk.index == current.offer.index;
@@ -298,7 +298,7 @@ impl<E: Env> Snapshots<E> {
         current.contact_at = self.env.now();
         self.received_bytes.fetch_add(chunk.data.len() as u64, Ordering::Relaxed);
 
-        match self.store_part(current, &chunk.data) {
+        match self.store_chunk(current, &chunk.data) {
             Ok(None) => {
                 self.env.observe(&(self.group, MemberEvent::Restored(chunk.receiver())));
                 current.is_complete = true;
@@ -306,7 +306,7 @@ impl<E: Env> Snapshots<E> {
             Ok(Some(next)) => {
                 self.env.reached("raft.snapshot_part_stored");
                 current.next = next;
-                self.request_part(current);
+                self.request_chunk(current);
             }
             Err(error) => {
                 let generation = current.generation;
@@ -322,7 +322,7 @@ impl<E: Env> Snapshots<E> {
     }
 
     /// Stores a chunk. Returns where the next one begins, or none at the end.
-    fn store_part(&self, incoming: &IncomingSnapshot, part: &[u8]) -> Result<Option<Bytes>> {
+    fn store_chunk(&self, incoming: &IncomingSnapshot, part: &[u8]) -> Result<Option<Bytes>> {
         if let Some(next) = self.machine.restore(incoming.generation, part)? {
             planted!(self.env, "raft_life_named_early" => return Ok(None));
             return Ok(Some(next));

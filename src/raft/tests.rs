@@ -522,7 +522,7 @@ const BY_UNITS: [&str; 9] = [
 ];
 
 #[test]
-fn a_node_that_comes_back_says_how_far_it_is() {
+fn a_returning_node_reports_its_progress() {
     let mut cluster = Cluster::new(1, None);
     for _ in 0..2_000 {
         cluster.step(true);
@@ -611,7 +611,7 @@ fn full_disks_cost_writes_and_nothing_else() {
 }
 
 #[test]
-fn who_has_no_space_leaves_the_lead_to_others() {
+fn a_node_with_a_full_disk_yields_leadership() {
     let mut cluster = Cluster::new(6, None);
     cluster.run_until([Some(1), Some(2)]);
     cluster.envs[0].set_room(Some(0));
@@ -631,7 +631,7 @@ fn who_has_no_space_leaves_the_lead_to_others() {
 }
 
 #[test]
-fn who_ends_hands_over_its_leads_in_no_time() {
+fn a_stopping_node_transfers_leadership_immediately() {
     let mut cluster = Cluster::new(4, None);
     cluster.run_until([Some(1), Some(2)]);
     cluster.is_quiet = true;
@@ -749,7 +749,7 @@ fn the_end_of_a_leader_starts_an_election_at_once() {
 }
 
 #[test]
-fn a_false_report_of_an_end_deposes_no_leader() {
+fn a_false_exit_report_deposes_no_leader() {
     for at in [0, 2] {
         let mut cluster = Cluster::at_rest();
         let group = GroupId(2);

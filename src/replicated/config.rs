@@ -28,9 +28,9 @@ const HISTORY_BYTES: u64 = 16 << 20;
 /// Minimum value of [`Cluster::log_bytes`].
 const LOG_BYTES_MIN: u64 = 1 << 20;
 /// The default of [`Cluster::remember`].
-const MEMORY_TIME: Duration = Duration::from_secs(24 * 3600);
+const REMEMBER_TIME: Duration = Duration::from_secs(24 * 3600);
 /// The default of [`Cluster::command_timeout`].
-const COMMAND_TIME: Duration = Duration::from_secs(20);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 /// An explicit limit on waiting calls applies after this long without progress.
 const STALL_TIME: Duration = Duration::from_millis(250);
 
@@ -107,7 +107,7 @@ impl Cluster {
             command_timeout: None,
             waiting_bytes_max: WAITING_BYTES_MAX,
             has_waiting_limit: false,
-            memory: MEMORY_TIME,
+            memory: REMEMBER_TIME,
             log_bytes: LOG_BYTES,
             history_bytes: HISTORY_BYTES,
             compatible_with: None,
@@ -204,7 +204,7 @@ impl Cluster {
     }
 
     pub(crate) fn command_time(&self) -> Duration {
-        self.command_timeout.unwrap_or(self.timeout.max(COMMAND_TIME))
+        self.command_timeout.unwrap_or(self.timeout.max(COMMAND_TIMEOUT))
     }
 
     /// Limits the memory of the writes that wait at this node, and separately that of the reads. The default is 256

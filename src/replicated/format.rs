@@ -943,7 +943,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stored_keys_stay() {
+    fn the_key_layout_is_frozen() {
         assert_eq!(reply_key(2, 257), b"r\0\0\0\0\0\0\0\x02\x01");
         assert_eq!((deadline_key(b"kx"), deadline_key(USER_KEYS.1)), (b"dx".to_vec(), b"e".to_vec()));
         assert_eq!(schedule_key(258, b"kx"), b"e\0\0\0\0\0\0\x01\x02x");

@@ -46,7 +46,7 @@ const FEATURES: &[FeatureKeys] = &[
 /// Delay between leadership transfer attempts.
 const HAND_OVER_PAUSE: Duration = Duration::from_millis(50);
 /// Opening waits for log replay until it has made no progress for this long, polling at the given interval.
-const REPLAY_PATIENCE: Duration = Duration::from_secs(2);
+const REPLAY_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 const REPLAY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Returns the node's subdirectory within the user's directory, which keeps it from being opened as a plain database.
@@ -150,7 +150,7 @@ impl<P: Platform> MapNode<P> {
         };
 
         membership.node.store(GROUP).watch_features(FEATURES)?;
-        membership.node.store(GROUP).allow_places();
+        membership.node.store(GROUP).allow_positioned_writes();
         let committed = membership.node.raft().serve_readers(GroupId::at(GROUP), cluster.history_bytes);
         let (_, last_index) = membership.node.progress(GROUP);
 
@@ -201,7 +201,7 @@ impl<P: Platform> MapNode<P> {
     pub(crate) async fn replay(&self) {
         let mut applied = self.applied();
         let mut since = Instant::<P>::now();
-        while applied < self.committed && since.elapsed() < REPLAY_PATIENCE && !self.membership.node.has_ended() {
+        while applied < self.committed && since.elapsed() < REPLAY_STALL_TIMEOUT && !self.membership.node.has_ended() {
             sleep::<P>(REPLAY_PAUSE).await;
             if self.applied() > applied {
                 applied = self.applied();
@@ -306,7 +306,7 @@ impl<P: Platform> MapNode<P> {
     }
 
     /// Returns whether `error` is corruption that the next leader will not have, so that the call can be retried there.
-    pub(crate) fn passes_on(&self, error: &Error) -> bool {
+    pub(crate) fn can_retry_elsewhere(&self, error: &Error) -> bool {
         error.is_repairable() && self.membership.has_healthy_peer()
     }
 
@@ -349,7 +349,7 @@ impl<P: Platform> MapNode<P> {
 
     /// Returns the error for a feature that this node or another one [lacks](Self::has).
     pub(crate) fn lacks(&self, node: NodeId, need: Need<'_>) -> Error {
-        let feature = words_for(need);
+        let feature = feature_name(need);
         let release = need.release;
         if let Some(limit) = self.cluster.compatible_with.filter(|limit| *limit < release) {
             return Error::invalid_argument(format_args!(
@@ -377,7 +377,7 @@ impl<P: Platform> MapNode<P> {
         // Rely on the metadata for nodes that have not connected yet.
         let recorded = membership.metadata().map_or(0, |metadata| metadata.version);
         if membership.common_version(recorded) < need.release.protocol() {
-            let feature = words_for(need);
+            let feature = feature_name(need);
             return Err(Error::invalid_argument(format_args!(
                 "a node that is not connected may run a release without {feature}: upgrade and start all nodes first"
             )));
@@ -416,7 +416,7 @@ impl<P: Platform> MapNode<P> {
     }
 
     /// Sends an answer to the node of its attempt. It may get lost.
-    pub(crate) fn tell(&self, to: NodeId, answer: Answer) {
+    pub(crate) fn send_answer(&self, to: NodeId, answer: Answer) {
         if to != self.membership.number {
             return self.membership.links.ask(to, FrameKind::Told, answer.encode());
         }
@@ -431,7 +431,7 @@ impl<P: Platform> MapNode<P> {
 }
 
 /// Names a feature in an error.
-fn words_for(need: Need<'_>) -> &'static str {
+fn feature_name(need: Need<'_>) -> &'static str {
     if need == EXPIRY { "keys that expire" } else { "leases and revisions of keys" }
 }
 
@@ -498,7 +498,7 @@ impl<P: Platform> Service<P> for MapNode<P> {
 
         if kind == FrameKind::Told {
             let Some(answer) = Answer::decode(body) else { return false };
-            self.tell(self.membership.number, answer);
+            self.send_answer(self.membership.number, answer);
             return true;
         }
 

@@ -56,7 +56,7 @@ struct State<P: Platform> {
     /// The call queues are closed and empty.
     is_drained: bool,
     /// Why the last node instance stopped.
-    setback: Option<Error>,
+    last_error: Option<Error>,
     /// Why the node stopped permanently.
     failure: Option<Error>,
 }
@@ -98,7 +98,7 @@ impl<P: Platform> Shared<P> {
             return Ok(node.clone());
         }
 
-        let why = match &state.setback {
+        let why = match &state.last_error {
             Some(error) => format!("after an error: {error}"),
             None => "to repair it or to rejoin its cluster".to_owned(),
         };
@@ -139,7 +139,7 @@ impl<P: Platform> Shared<P> {
     /// Returns the error for a call that timed out.
     pub(crate) fn timed_out(&self, time: Duration) -> Error {
         match self.node() {
-            Ok(node) => Error::timed_out(format!("no leader has answered in {time:?}: {}", node.obstacle())),
+            Ok(node) => Error::timed_out(format!("no leader has answered in {time:?}: {}", node.timeout_reason())),
             Err(error) => error,
         }
     }
@@ -178,10 +178,10 @@ impl<P: Platform> Shared<P> {
     }
 
     /// Publishes the open node to callers, or the reason why there is none.
-    fn show(&self, node: Option<Arc<MapNode<P>>>, setback: Option<Error>) {
+    fn show(&self, node: Option<Arc<MapNode<P>>>, last_error: Option<Error>) {
         let mut state = self.state.lock();
         state.node = node;
-        state.setback = setback;
+        state.last_error = last_error;
         drop(state);
         self.notify();
     }
@@ -244,7 +244,7 @@ async fn serve<P: Platform>(shared: &Arc<Shared<P>>, opened: &mut Option<Promise
         ended = serve_once(shared, stopping, opened).await;
         let has_opened = opened.is_none();
         match &ended {
-            Err(error) if has_opened && may_pass(error) => shared.show(None, Some(error.clone())),
+            Err(error) if has_opened && is_retryable(error) => shared.show(None, Some(error.clone())),
             Err(_) => break,
             Ok(()) => {}
         }
@@ -253,7 +253,7 @@ async fn serve<P: Platform>(shared: &Arc<Shared<P>>, opened: &mut Option<Promise
 }
 
 /// Returns whether reopening may fix the error. An earlier instance may still hold the directory lock.
-fn may_pass(error: &Error) -> bool {
+fn is_retryable(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Io | ErrorKind::NoSpace | ErrorKind::Poisoned | ErrorKind::Locked)
         || error.is_repairable()
 }
@@ -282,7 +282,7 @@ async fn serve_once<P: Platform>(
 
     let failure = started.err().or_else(|| node.failure());
     if let Some(failure) = &failure
-        && !may_pass(failure)
+        && !is_retryable(failure)
     {
         shared.fail(failure.clone());
     }

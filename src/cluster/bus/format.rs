@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn a_released_program_greets_and_is_greeted() {
+    fn greetings_are_compatible_with_released_versions() {
         let hello =
             Hello { version: VERSION, node: NodeId(3), list: 9, identity: 7, is_new: false, receiver: 0, clock_ms: 1 };
         let mut body = hello.encode();

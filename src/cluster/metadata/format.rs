@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_comes_back() {
+    fn metadata_round_trips() {
         let mut metadata = ClusterMetadata::bootstrap(4, 9, members(3), 32);
         metadata.change(&Change::Wish { group: GroupId(7), home: NodeId(3), nodes: [NodeId(2), NodeId(3)].into() });
         metadata.note_libraries();

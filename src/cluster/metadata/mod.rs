@@ -13,7 +13,7 @@
 //! **Invariants:** a node ID is never reused, even if the node never shows up, and neither is a replica ID (D7). A
 //! removed node stays in the metadata so that its old directory is recognized and rejected. A replica stays listed
 //! until its group has completed its removal (D16). **Tripped by** `raft_replica_number_reused` and
-//! `cluster_copy_dropped_early`. **Checked by** `a_number_is_given_once` and
+//! `cluster_copy_dropped_early`. **Checked by** `node_ids_are_never_reused` and
 //! `a_replica_keeps_its_number_until_it_is_released`.
 //!
 //! **The meta group** has a replica on every node, which is cheap because it is rarely written. Nodes serve only while
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_given_once() {
+    fn node_ids_are_never_reused() {
         let mut metadata = ClusterMetadata::bootstrap(4, 9, members(3), 32);
         let is_dead = |node| node == NodeId(2);
         assert_eq!(metadata.join(candidate("db4:6379", 7), 5, is_dead), Ok(NodeId(4)));

@@ -13,7 +13,7 @@
 //! 7. the preferred leaders are [spread](super::leaders).
 //!
 //! A replica goes to the emptiest responsive node that has twice the space it needs, preferring zones without a
-//! replica. Load is ignored because all groups have the same number of slots. Only [a few](AT_ONCE) groups change at a
+//! replica. Load is ignored because all groups have the same number of slots. Only [a few](CONCURRENT_CHANGES_MAX) groups change at a
 //! time.
 //!
 //! **Invariants**, tested from random metadata: planning terminates. A group gives up a replica on a responsive node
@@ -29,7 +29,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of groups that change concurrently.
-const AT_ONCE: usize = 8;
+const CONCURRENT_CHANGES_MAX: usize = 8;
 
 /// How long a node may take from joining until it answers, in milliseconds.
 const START_MS: u64 = 30_000;
@@ -84,7 +84,7 @@ pub enum Change {
 /// Returns the next change, or `None` if nothing needs to change or can change yet.
 pub fn plan(metadata: &ClusterMetadata, seen: &Seen) -> Option<Change> {
     let planner = Planner::new(metadata, seen);
-    let has_turn = seen.unsettled.len() < AT_ONCE;
+    let has_turn = seen.unsettled.len() < CONCURRENT_CHANGES_MAX;
     let each = |rule: fn(&Planner<'_>, &Placement) -> Option<Move>| {
         let mut settled = planner.groups().filter(|(group, _)| has_turn && planner.is_settled(*group));
         settled.find_map(|(group, placement)| Some(planner.retarget(group, rule(&planner, placement)?)))
@@ -144,7 +144,7 @@ impl<'p> Planner<'p> {
     }
 
     /// Returns whether all nodes of a group answer, except perhaps `leaving`.
-    fn is_whole_without(&self, placement: &Placement, leaving: NodeId) -> bool {
+    fn all_respond_except(&self, placement: &Placement, leaving: NodeId) -> bool {
         placement.nodes().all(|node| node == leaving || self.seen.answering.contains_key(&node))
     }
 
@@ -227,7 +227,7 @@ impl<'p> Planner<'p> {
 
     fn add_missing(&self, placement: &Placement) -> Option<Move> {
         let staying = placement.nodes().filter(|node| self.staying.contains(node)).count();
-        let leaves = |node: &NodeId| !self.staying.contains(node) && self.is_whole_without(placement, *node);
+        let leaves = |node: &NodeId| !self.staying.contains(node) && self.all_respond_except(placement, *node);
         let from = placement.nodes().find(leaves);
         let has_lost = placement.nodes().any(|node| !self.metadata.has(node));
         let to = self.destination(placement, from)?;
@@ -241,14 +241,15 @@ impl<'p> Planner<'p> {
             let is_silent = !self.seen.answering.contains_key(node);
             (!self.staying.contains(node), is_silent, self.shares_zone(placement, *node, None), self.counts[node])
         };
-        let from = placement.nodes().max_by_key(rank).filter(|node| self.is_whole_without(placement, *node))?;
+        let from = placement.nodes().max_by_key(rank).filter(|node| self.all_respond_except(placement, *node))?;
         let left = placement.nodes().filter(|node| *node != from && self.staying.contains(node)).count();
         (left >= self.metadata.copies().max(1)).then_some(Move { from: Some(from), to: None })
     }
 
     fn spread_zones(&self, placement: &Placement) -> Option<Move> {
         let sharing = placement.nodes().filter(|node| self.shares_zone(placement, *node, None));
-        let from = sharing.max_by_key(|node| self.counts[node]).filter(|node| self.is_whole_without(placement, *node));
+        let from =
+            sharing.max_by_key(|node| self.counts[node]).filter(|node| self.all_respond_except(placement, *node));
         let to = self.destination(placement, Some(from?)).filter(|to| !self.shares_zone(placement, *to, from));
         to.map(|_| Move { from, to })
     }
@@ -260,7 +261,7 @@ impl<'p> Planner<'p> {
         let moves = copies.filter_map(|(group, placement, from)| {
             let to = self.destination(placement, Some(from)).filter(|to| self.counts[to] + 2 <= self.counts[&from])?;
             let keeps_zones = !self.shares_zone(placement, to, Some(from)) || self.shares_zone(placement, from, None);
-            let may_move = keeps_zones && self.ready.contains(&from) && self.is_whole_without(placement, from);
+            let may_move = keeps_zones && self.ready.contains(&from) && self.all_respond_except(placement, from);
             // Prefer groups whose leader keeps its replica, because they move without interruption.
             let rank = (Reverse(self.counts[&from]), self.counts[&to], placement.home == from);
             may_move.then_some((rank, group, from, to))

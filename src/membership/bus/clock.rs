@@ -4,7 +4,7 @@
 //! plus an offset that changes only when the nodes agree, so a jump in one wall clock has no effect, even briefly. No
 //! data safety guarantee depends on clocks.
 //!
-//! Each node reports its wall clock twice a second. Of the last `KEPT` reports, the least delayed is the most accurate.
+//! Each node reports its wall clock twice a second. Of the last `REPORTS_KEPT` reports, the least delayed is the most accurate.
 //!
 //! | Median clocks | Cluster time |
 //! |---|---|
@@ -19,9 +19,9 @@ use crate::env::{Mutex, NodeId};
 use crate::runtime::Platform;
 
 /// Number of clock reports kept per node.
-const KEPT: usize = 10;
+const REPORTS_KEPT: usize = 10;
 /// Number of reports needed from a node before warning about clock skew.
-const SETTLED: usize = 5;
+const REPORTS_BEFORE_WARNING: usize = 5;
 /// Smaller changes of the offset are ignored, in milliseconds.
 const CHANGE_MIN: u64 = 100;
 /// Clocks within this many milliseconds agree. Larger skew logs a warning, which is re-armed once it falls below half
@@ -135,7 +135,7 @@ impl<P: Platform> Clocks<P> {
         }
 
         let of = reports.offsets.entry(node).or_default();
-        of.truncate(KEPT - 1);
+        of.truncate(REPORTS_KEPT - 1);
         of.push_front(own.offset_to(other_ms));
         // Network delay makes the peer's clock appear slow, so the highest offset is the most accurate.
         let others = reports.offsets.values().filter_map(|of| of.iter().max().copied());
@@ -157,7 +157,7 @@ impl<P: Platform> Clocks<P> {
         }
 
         // The first reports of a connection may have waited in its buffer.
-        let is_settled = reports.offsets[&node].len() >= SETTLED;
+        let is_settled = reports.offsets[&node].len() >= REPORTS_BEFORE_WARNING;
         if !is_settled {
             return None;
         }
@@ -215,7 +215,7 @@ mod tests {
         let wrong = Clocks::new(at(RIGHT - 60_000));
         let own = at(RIGHT - 60_000);
         assert_eq!(wrong.note(NodeId(1), RIGHT, 0, own), None, "two clocks cannot say which one is wrong");
-        for _ in 1..SETTLED {
+        for _ in 1..REPORTS_BEFORE_WARNING {
             assert_eq!(wrong.note(NodeId(2), RIGHT + 50, 0, own), None, "they may be old");
         }
         let warning = wrong.note(NodeId(2), RIGHT + 50, 0, own).unwrap();
@@ -235,7 +235,7 @@ mod tests {
                     clocks.note(NodeId(node), RIGHT, 0, at(RIGHT));
                 }
                 let (own, other) = if steps_here { (step, RIGHT) } else { (RIGHT, step) };
-                for _ in 0..2 * KEPT {
+                for _ in 0..2 * REPORTS_KEPT {
                     clocks.note(NodeId(0), other, 0, at(own));
                     assert_eq!(time(&clocks), RIGHT, "{others} others, {step}, {steps_here}");
                 }

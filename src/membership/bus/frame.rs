@@ -23,7 +23,7 @@ const OUTBOX_BYTES_MAX: usize = 16 << 20;
 /// Maximum bytes of pub/sub messages sent before Raft messages get another turn.
 const PUBLISHED_BYTES: usize = 64 << 10;
 /// Idle timeout after which a connection is considered broken.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 const HELLO_BYTES_MAX: usize = 1 << 10;
 /// Timeout for a peer to accept a connection or send its HELLO.
 pub const HELLO_TIME: Duration = Duration::from_secs(2);
@@ -121,7 +121,7 @@ async fn read<P: Platform>(
     let end = body.len() + len;
     while body.len() < end {
         planted!(P::current(), "link_silence_unnoticed" => reader.fill_buf().await?);
-        if reader.buffer().is_empty() && timeout::<P, _>(SILENCE_MAX, reader.fill_buf()).await??.is_empty() {
+        if reader.buffer().is_empty() && timeout::<P, _>(IDLE_TIMEOUT, reader.fill_buf()).await??.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let count = reader.buffer().len().min(end - body.len());

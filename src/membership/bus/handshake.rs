@@ -115,7 +115,7 @@ impl<P: Platform> Links<P> {
         let identities = self.identities();
         let program = self.members().program;
         let SettingNames { dir, alike, .. } = program.names();
-        if let Some(why) = program.stranger(hello.version) {
+        if let Some(why) = program.program_mismatch(hello.version) {
             return Err(broken(why));
         }
         if hello.version == WITHHELD {
@@ -279,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clocks_that_are_apart_are_told_of() {
+    fn clock_skew_is_reported() {
         assert_eq!(difference(100_000, 129_000), None);
         assert_eq!(difference(100_000, 40_000).unwrap(), "about 1 min behind");
         assert_eq!(difference(100_000, 3_702_000).unwrap(), "about 60 min ahead of");

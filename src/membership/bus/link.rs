@@ -5,7 +5,7 @@
 //! `handshake`). Each connection has its own task, and [`Net::send`] only queues the message in the peer's outbox.
 //!
 //! **Failure detection.** Silence is the only sign of a power loss or a network failure, so both ends send an empty
-//! keep-alive every `BEAT` and close the connection after two seconds without input. The accepting end sends its STATUS
+//! keep-alive every `KEEPALIVE_INTERVAL` and close the connection after two seconds without input. The accepting end sends its STATUS
 //! instead if the peer supports it. A refused connection means that the process has exited, so its groups need not wait
 //! for an election timeout.
 //!
@@ -66,18 +66,18 @@ pub(crate) const VERSION_WITH_REQUESTS: u32 = 5;
 /// The first version that has gossip and leases.
 pub const VERSION_WITH_GOSSIP: u32 = 6;
 /// How long a starting node waits for HELLOs from all peers, any of which may know that its directory is stale.
-const GREETING_TIME: Duration = Duration::from_secs(1);
+const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Initial and maximum reconnect backoff.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// DNS lookup timeout, which allows for the first of several name servers being down.
-const LOOK_UP_TIME: Duration = Duration::from_secs(15);
+const DNS_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a node must be unreachable before gossip about it is trusted. If it is dead, peers have noticed by then.
 const GOSSIP_DELAY: Duration = Duration::from_secs(1);
 /// The longest wait for the tasks to end.
-const CLOSE_TIME: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval of keep-alives on an idle connection.
-const BEAT: Duration = Duration::from_millis(500);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval at which a node renews its start; see `incarnations`.
 const RENEWAL_MS: u64 = 30_000;
 /// Maximum size of a STATUS or CLIENT frame.
@@ -187,7 +187,7 @@ impl<P: Platform> Peer<P> {
             }
 
             writer.flush().await?;
-            if is_idle && timeout::<P, _>(BEAT, self.filled.notified()).await.is_err() {
+            if is_idle && timeout::<P, _>(KEEPALIVE_INTERVAL, self.filled.notified()).await.is_err() {
                 write_frame(writer, FrameKind::Raft, &[]).await?;
             }
         }
@@ -329,7 +329,7 @@ impl<P: Platform> Links<P> {
     }
 
     /// Sets the node that the links belong to. Call it before [`start`](Self::start).
-    pub(crate) fn belong_to(&self, owner: Weak<dyn LinkOwner>) {
+    pub(crate) fn set_owner(&self, owner: Weak<dyn LinkOwner>) {
         assert!(self.owner.set(owner).is_ok(), "the owner is set only once");
     }
 
@@ -360,7 +360,7 @@ impl<P: Platform> Links<P> {
     /// ended.
     fn take_tasks(&self) -> (Vec<Task<P>>, Instant<P>) {
         let mut tasks = self.tasks.lock();
-        let until = Instant::<P>::now() + CLOSE_TIME;
+        let until = Instant::<P>::now() + CLOSE_TIMEOUT;
         (tasks.take().unwrap_or_default(), until)
     }
 
@@ -498,7 +498,7 @@ impl<P: Platform> Links<P> {
         changed: impl Fn() + Clone + Send + Sync + 'static,
     ) {
         assert!(self.identities.set(identities).is_ok(), "links start once");
-        let _ = self.greeting_ends.set(Instant::<P>::now() + GREETING_TIME);
+        let _ = self.greeting_ends.set(Instant::<P>::now() + GREETING_TIMEOUT);
         let network = Arc::new(network);
         self.spawn("connect", self.clone().connect_to_all(network.clone(), changed));
         self.spawn("renew", self.clone().renew_starts());
@@ -507,7 +507,7 @@ impl<P: Platform> Links<P> {
             let welcome = |(stream, peer)| {
                 network.prepare(&stream, Duration::ZERO);
                 let ends = (peer, network.address_of(&stream).ok());
-                links.spawn("link", links.clone().listen_to(Box::new(stream), ends, receive.clone()));
+                links.spawn("link", links.clone().run_incoming(Box::new(stream), ends, receive.clone()));
             };
             accept_each::<P, _, _>(|| network.accept(), welcome).await;
         });
@@ -539,7 +539,10 @@ impl<P: Platform> Links<P> {
     async fn renew_starts(self: Arc<Self>) {
         planted!(P::current(), "cluster_start_never_renewed" => return);
         loop {
-            sleep::<P>(Duration::from_millis(P::current().limit("cluster_renewal_ms", RENEWAL_MS)).max(BEAT)).await;
+            sleep::<P>(
+                Duration::from_millis(P::current().limit("cluster_renewal_ms", RENEWAL_MS)).max(KEEPALIVE_INTERVAL),
+            )
+            .await;
             let start = |node| Some((node, self.peer(node)?.gossip.lock().as_ref()?.0.start));
             let reported: Vec<_> = self.members().others().filter_map(start).collect();
             // A stale copy running alone must not advance its start. Older releases would mistake a delayed HELLO for a
@@ -587,7 +590,7 @@ impl<P: Platform> Links<P> {
             let result = tokio::select! {
                 biased;
                 () = peer.is_gone.notified() => Ok(()),
-                result = self.talk_to(&*network, node, &peer, &changed) => result,
+                result = self.run_outgoing(&*network, node, &peer, &changed) => result,
             };
 
             if peer.connected.load(Ordering::Acquire) {
@@ -654,7 +657,7 @@ impl<P: Platform> Links<P> {
     }
 
     /// Connects, and sends the hello and then messages until the connection breaks.
-    async fn talk_to<N: Network>(
+    async fn run_outgoing<N: Network>(
         &self,
         network: &N,
         node: NodeId,
@@ -808,7 +811,7 @@ pub async fn connect<P: Platform, N: Network>(
     guard: &Guard<P>,
     listed: &ListedNode,
 ) -> io::Result<(Wire, IpAddr)> {
-    let found = timeout::<P, _>(LOOK_UP_TIME, network.look_up(&listed.host, listed.link_port)).await?;
+    let found = timeout::<P, _>(DNS_TIMEOUT, network.look_up(&listed.host, listed.link_port)).await?;
     let mut failure = io::Error::from(io::ErrorKind::NotFound);
     for address in found.map_err(|error| broken(format!("cannot resolve its host name ({error})")))? {
         match timeout::<P, _>(HELLO_TIME, network.connect(address)).await {

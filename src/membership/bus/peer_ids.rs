@@ -132,7 +132,7 @@ mod tests {
     use crate::env::{Env, write_file_atomic};
 
     #[test]
-    fn who_comes_back_with_another_log_is_a_stranger() {
+    fn a_peer_that_returns_with_another_log_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let open = || PeerIdentities::<StdEnv>::open(dir.path(), 1, || false);
         let known = open().unwrap();

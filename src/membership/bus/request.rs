@@ -27,9 +27,9 @@ use crate::runtime::tasks::{sleep, timeout};
 /// Maximum size of a request or reply.
 pub const REQUEST_BYTES_MAX: usize = 16 << 20;
 /// The interval of keep-alives while a request is answered.
-const BEAT: Duration = Duration::from_millis(500);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest wait for a reply.
-const REPLY_TIME: Duration = Duration::from_secs(15);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Reads the next request of a connection.
 pub async fn read_request<P: Platform>(
@@ -61,7 +61,7 @@ pub(super) async fn serve_requests<P: Platform>(
                     Some(outcome) => write_frame(writer, FrameKind::Reply, &outcome.encode()).await?,
                     None => break,
                 },
-                () = sleep::<P>(BEAT) => write_frame(writer, FrameKind::Raft, &[]).await?,
+                () = sleep::<P>(KEEPALIVE_INTERVAL) => write_frame(writer, FrameKind::Raft, &[]).await?,
             }
             writer.flush().await?;
         }
@@ -102,7 +102,7 @@ impl<P: Platform> Requester<P> {
             self.wire.flush().await?;
             self.reply().await
         };
-        timeout::<P, _>(REPLY_TIME, asked).await?
+        timeout::<P, _>(REPLY_TIMEOUT, asked).await?
     }
 
     /// Returns the next reply. It may take any time, as long as keep-alives arrive.

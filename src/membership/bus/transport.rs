@@ -25,7 +25,7 @@ use crate::runtime::tasks::{resolve, run_blocking, timeout};
 use crate::runtime::{ListenOptions, Listener, Network, Platform, Replayed, Runtime};
 
 /// How long a handshake may take.
-const HANDSHAKE_TIME: Duration = Duration::from_secs(2);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Connections that wait to be accepted.
 const BACKLOG: u32 = 64;
 /// The first bytes of a TLS connection: the head of a handshake record.
@@ -157,7 +157,7 @@ impl<P: Platform> Guard<P> {
     pub(super) async fn connect(&self, stream: Wire) -> io::Result<Wire> {
         let Some(config) = self.secrets().and_then(|secrets| secrets.client_config()) else { return Ok(stream) };
         let handshake = TlsConnector::from(config).connect(ClusterSecrets::server_name(), stream);
-        Ok(Box::new(timeout::<P, _>(HANDSHAKE_TIME, handshake).await??))
+        Ok(Box::new(timeout::<P, _>(HANDSHAKE_TIMEOUT, handshake).await??))
     }
 
     /// Checks the proof of a node that has connected from `from`, and proves the secret to it.
@@ -165,11 +165,11 @@ impl<P: Platform> Guard<P> {
         let Some(secrets) = self.secrets() else { return Ok(stream) };
         let mut head = [0; TLS_HEAD.len()];
         let file = self.program.names().secret;
-        timeout::<P, _>(HANDSHAKE_TIME, stream.read_exact(&mut head)).await??;
+        timeout::<P, _>(HANDSHAKE_TIMEOUT, stream.read_exact(&mut head)).await??;
         let stream = Replayed::new(head.to_vec(), stream);
         match secrets.server_config() {
             Some(config) if head == TLS_HEAD => {
-                Ok(Box::new(timeout::<P, _>(HANDSHAKE_TIME, TlsAcceptor::from(config).accept(stream)).await??))
+                Ok(Box::new(timeout::<P, _>(HANDSHAKE_TIMEOUT, TlsAcceptor::from(config).accept(stream)).await??))
             }
             None if head == TLS_HEAD => {
                 Err(broken(format!("the peer uses a secret, but this node has none in its {file}")))

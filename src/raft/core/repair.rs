@@ -22,7 +22,7 @@
 //! **Limit:** a leader running an older release only understands the raft-rs snapshot request, and the replica
 //! acknowledges no entries until that request is answered.
 
-use super::{ELECTION_TICKS, RaftCore, Stored};
+use super::{ELECTION_TICKS, RaftCore, RaftStorage};
 use crate::base::Result;
 use crate::env::Env;
 use crate::planted;
@@ -435,7 +435,7 @@ impl<E: Env> RaftCore<E> {
         let committed = self.node.raft.raft_log.committed;
         let elapsed = self.node.raft.election_elapsed;
 
-        let stored = Stored::new(self.log().take(), members, applied, lacks_data);
+        let stored = RaftStorage::new(self.log().take(), members, applied, lacks_data);
         self.node = stored.start(self.own())?;
         self.node.raft.leader_id = leader;
         self.node.raft.election_elapsed = elapsed;
@@ -443,7 +443,7 @@ impl<E: Env> RaftCore<E> {
         self.node.skip_bcast_commit(!self.is_prompt);
 
         self.committed.clear();
-        self.succession = None;
+        self.failover = None;
         self.stop_asking();
         self.set_timeout();
         Ok(())

@@ -1,4 +1,4 @@
-//! [`Stored`]: exposes a replica's log and applied state to the `raft` crate.
+//! [`RaftStorage`]: exposes a replica's log and applied state to the `raft` crate.
 
 use super::{ELECTION_TICKS, HEARTBEAT_TICKS};
 use crate::base::{Error, Result};
@@ -19,7 +19,7 @@ const MESSAGES_IN_FLIGHT_MAX: usize = 64;
 const COMMITTED_BYTES_MAX: u64 = 4 << 20;
 
 /// The log as raft-rs sees it.
-pub(super) struct Stored<E: Env> {
+pub(super) struct RaftStorage<E: Env> {
     pub(super) log: GroupLog<E>,
     /// The members as of `applied`.
     pub(super) members: Members,
@@ -30,13 +30,13 @@ pub(super) struct Stored<E: Env> {
     pub(super) failure: OnceCell<Error>,
 }
 
-impl<E: Env> Stored<E> {
-    pub(super) fn new(log: GroupLog<E>, members: Members, applied: u64, lacks_data: bool) -> Stored<E> {
-        Stored { log, members, applied, lacks_data, failure: OnceCell::new() }
+impl<E: Env> RaftStorage<E> {
+    pub(super) fn new(log: GroupLog<E>, members: Members, applied: u64, lacks_data: bool) -> RaftStorage<E> {
+        RaftStorage { log, members, applied, lacks_data, failure: OnceCell::new() }
     }
 
     /// Starts raft-rs on this state.
-    pub(super) fn start(self, own: ReplicaId) -> Result<RawNode<Stored<E>>> {
+    pub(super) fn start(self, own: ReplicaId) -> Result<RawNode<RaftStorage<E>>> {
         let config = Config {
             id: own.0,
             applied: self.applied,
@@ -57,7 +57,7 @@ impl<E: Env> Stored<E> {
     }
 }
 
-impl<E: Env> Storage for Stored<E> {
+impl<E: Env> Storage for RaftStorage<E> {
     fn initial_state(&self) -> ::raft::Result<RaftState> {
         let HardState { term, vote, commit } = self.log.hard_state();
         // Applied entries are committed, even if the durable commit index lags. raft-rs would panic.

@@ -121,10 +121,10 @@ fn a_node_that_lost_entries_reports_damage() {
 }
 
 #[test]
-fn what_was_applied_counts_as_committed() {
+fn applied_entries_count_as_committed() {
     // The log only knows that its base is committed.
     assert_eq!(RaftCore::new(log(3).1, replica(), 3, 7).unwrap().applied_to(), 3);
-    let stored = Stored {
+    let stored = RaftStorage {
         lacks_data: false,
         failure: Default::default(),
         log: log(3).1,
@@ -161,7 +161,7 @@ fn a_node_that_takes_a_snapshot_of_what_it_has_confirmed_gets_entries_again() {
 }
 
 #[test]
-fn a_follower_passes_no_proposal_on() {
+fn a_follower_does_not_forward_proposals() {
     let mut node = core(0);
     node.step(message(MessageKind::Heartbeat, 2)).unwrap();
     settle(&mut node);
@@ -184,7 +184,7 @@ fn a_node_leads_when_the_first_entry_of_its_term_is_applied() {
 }
 
 #[test]
-fn each_proof_has_a_context_of_its_own() {
+fn each_read_index_has_a_unique_context() {
     let mut node = elected();
     confirm(&mut node);
     let confirm_read = |node: &mut Alone, context: u64| {
@@ -214,7 +214,7 @@ fn each_proof_has_a_context_of_its_own() {
 }
 
 #[test]
-fn who_writes_a_large_entry_is_not_missed() {
+fn writing_a_large_entry_suspends_timeouts() {
     let mut leader = elected();
     confirm(&mut leader);
     let is_elected_after = |heartbeat: Message, ticks: usize| {
@@ -345,9 +345,9 @@ fn a_change_that_no_leader_appends_is_an_error() {
         let change = MemberChange(roles.iter().map(|(replica, role)| (ReplicaId(*replica), *role)).collect());
         core(3).changed_by(&Entry { mark: EntryId { index: 5, term: 1 }, data: change.encode().into() })
     };
-    assert!(change(&[(4, NewRole::Learns)]).unwrap().is_some());
-    let all_go = [1, 2, 3].map(|replica| (replica, NewRole::Goes));
-    for roles in [&[(0, NewRole::Learns)][..], &[], &all_go, &[(4, NewRole::Votes), (4, NewRole::Goes)]] {
+    assert!(change(&[(4, NewRole::Learner)]).unwrap().is_some());
+    let all_go = [1, 2, 3].map(|replica| (replica, NewRole::Removed));
+    for roles in [&[(0, NewRole::Learner)][..], &[], &all_go, &[(4, NewRole::Voter), (4, NewRole::Removed)]] {
         assert!(change(roles).unwrap_err().to_string().contains("entry 5"), "{roles:?}");
     }
 }
@@ -423,7 +423,7 @@ fn a_replica_that_crashed_behind_its_first_snapshot_votes() {
 fn a_leader_steps_down_when_another_one_has_removed_it() {
     let mut node = elected();
     confirm(&mut node);
-    let gone = MemberChange(vec![(ReplicaId(1), NewRole::Goes)]);
+    let gone = MemberChange(vec![(ReplicaId(1), NewRole::Removed)]);
     for change in [gone, MemberChange::end_of_joint()] {
         let entry = Entry { mark: EntryId { index: node.last(), term: 2 }, data: change.encode().into() };
         let changed = node.changed_by(&entry).unwrap();

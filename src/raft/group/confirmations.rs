@@ -1,4 +1,4 @@
-//! [`Confirms`]: tracks one group's confirmation requests from arrival to completion.
+//! [`ConfirmationQueue`]: tracks one group's confirmation requests from arrival to completion.
 //!
 //! ```text
 //! queued -> a round proposes an entry, or asks for a read index -> in flight -> the entry is applied -> answered
@@ -13,14 +13,14 @@ use crate::raft::machine::{Confirmation, LeaderTerm, OnConfirmed};
 
 /// The requests of a group that have no answer yet.
 #[derive(Default)]
-pub(in crate::raft) struct Confirms {
-    in_flight: Vec<PendingConfirms>,
+pub(in crate::raft) struct ConfirmationQueue {
+    in_flight: Vec<PendingConfirmations>,
     /// Requests that no round has handled yet: new ones, and those that arrived during a transfer.
     queued: Vec<(LeaderTerm, OnConfirmed)>,
 }
 
 /// The callers that asked in one round for confirmation.
-pub(super) struct PendingConfirms {
+pub(super) struct PendingConfirmations {
     pub(super) lead: LeaderTerm,
     /// The entry that must be applied first.
     pub(super) entry: u64,
@@ -29,7 +29,7 @@ pub(super) struct PendingConfirms {
     pub(super) answers: Vec<OnConfirmed>,
 }
 
-impl Confirms {
+impl ConfirmationQueue {
     /// Queues a request under the leadership `lead`.
     pub(in crate::raft) fn queue(&mut self, lead: LeaderTerm, answer: OnConfirmed) {
         self.queued.push((lead, answer));
@@ -58,7 +58,7 @@ impl Confirms {
         current
     }
 
-    pub(super) fn add_in_flight(&mut self, pending: PendingConfirms) {
+    pub(super) fn add_in_flight(&mut self, pending: PendingConfirmations) {
         self.in_flight.push(pending);
     }
 
@@ -78,7 +78,10 @@ impl Confirms {
     }
 
     /// Removes the requests in flight that `is_taken` selects, and returns them in order.
-    pub(super) fn take_in_flight(&mut self, is_taken: impl Fn(&PendingConfirms) -> bool) -> Vec<PendingConfirms> {
+    pub(super) fn take_in_flight(
+        &mut self,
+        is_taken: impl Fn(&PendingConfirmations) -> bool,
+    ) -> Vec<PendingConfirmations> {
         let (taken, waiting) = std::mem::take(&mut self.in_flight).into_iter().partition(is_taken);
         self.in_flight = waiting;
         taken
@@ -103,7 +106,7 @@ impl Confirms {
 }
 
 /// Gives the same `outcome` to all callers of these rounds.
-pub(super) fn answer_all(rounds: Vec<PendingConfirms>, outcome: Confirmation) {
+pub(super) fn answer_all(rounds: Vec<PendingConfirmations>, outcome: Confirmation) {
     for pending in rounds {
         for answer in pending.answers {
             answer(outcome);

@@ -143,7 +143,7 @@ impl<E: Env> GroupDriver<E> {
         }
         snapshots.set_holders(holders);
 
-        let has_failed = now - self.splice.held_at >= CONDITION_TICKS && snapshots.lacks_a_part();
+        let has_failed = now - self.splice.held_at >= CONDITION_TICKS && snapshots.is_missing_chunk();
         // A follower needs all entries after its snapshot.
         let is_outrun = self.core.log().entries().base().index > anchor.index;
         let is_idle = now - self.splice.used_at >= IDLE_TICKS;

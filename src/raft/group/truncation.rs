@@ -47,12 +47,12 @@ impl<E: Env> GroupDriver<E> {
         planted!(self.group.env, "raft_cut_to_applied" => let durable = self.core.applied_to());
 
         // The log itself may have filled the disk, with data that is deleted by now.
-        let is_thrifty = self.thrift_ticks > 0 || self.core.log().is_damaged();
-        let has_spare_space = !is_thrifty && !machine.is_nearly_full();
+        let is_low_on_space = self.low_space_ticks > 0 || self.core.log().is_damaged();
+        let has_spare_space = !is_low_on_space && !machine.is_nearly_full();
 
         let unflushed_bytes = self.core.log().bytes_from(durable + 1);
         let has_unflushed = durable < self.core.applied_to();
-        let wants_flush = unflushed_bytes > log_bytes_max / 2 || (is_thrifty && has_unflushed);
+        let wants_flush = unflushed_bytes > log_bytes_max / 2 || (is_low_on_space && has_unflushed);
 
         // Keep the entries that any follower lacks.
         let mut index = durable;
@@ -72,12 +72,12 @@ impl<E: Env> GroupDriver<E> {
 
         // Keep the history for readers.
         let history_bytes = self.group.history_bytes.load(Ordering::Relaxed).min(log_bytes_max / 2);
-        if history_bytes > 0 && !is_thrifty {
+        if history_bytes > 0 && !is_low_on_space {
             index = index.min(self.core.log().index_before_last(history_bytes));
         }
 
         // A corrupt replica may be unable to send a snapshot, so the last healthy one may need all its entries.
-        if self.core.fitness() >= Fitness::Damaged && !is_thrifty && log_bytes <= log_bytes_max * SNAPSHOT_LOGS {
+        if self.core.fitness() >= Fitness::Damaged && !is_low_on_space && log_bytes <= log_bytes_max * SNAPSHOT_LOGS {
             index = 0;
         }
 

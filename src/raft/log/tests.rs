@@ -84,7 +84,7 @@ fn a_damaged_entry_is_not_read() {
 }
 
 #[test]
-fn a_frame_whose_terms_fall_is_damage() {
+fn a_frame_with_decreasing_terms_is_corrupt() {
     for falling in [&[entry(3, 4)][..], &[entry(3, 6), entry(4, 5)]] {
         let env = TestEnv::below();
         let mut log = open(&env, 2).unwrap();
@@ -99,7 +99,7 @@ fn a_frame_whose_terms_fall_is_damage() {
 }
 
 #[test]
-fn what_was_saved_survives_a_power_loss_and_is_read_from_the_disk() {
+fn saved_entries_survive_a_power_loss() {
     let env = TestEnv::below();
     let mut log = open(&env, 2).unwrap();
     assert_eq!((log.hard_state().term, log.entries().last()), (1, BASE));
@@ -202,7 +202,7 @@ fn an_entry_without_data_lies_in_its_frame() {
 }
 
 #[test]
-fn files_go_once_it_is_durable_what_the_log_begins_with() {
+fn segments_are_deleted_once_the_new_base_is_durable() {
     let bugs = ["raft_rewrite_not_synced", "raft_cut_past_quiet_group"].map(|bug| (Some(bug), false));
     for (bug, opens) in std::iter::once((None, true)).chain(bugs) {
         let env = TestEnv::below();

@@ -13,7 +13,7 @@ use std::time::Duration;
 /// Maximum number of snapshot messages queued for the background thread.
 const MESSAGES_MAX: usize = 256;
 /// The interval at which the background thread checks whether the log needs its next file.
-const UPKEEP: Duration = Duration::from_millis(200);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The input of the background thread.
 pub(super) struct Background<E: Env> {
@@ -65,7 +65,7 @@ impl<E: Env> Background<E> {
     fn wait(&self) -> ControlFlow<()> {
         let mut queue = self.queue.lock();
         if queue.snapshot_messages.is_empty() && !queue.closed {
-            self.called.wait_for(&mut queue, UPKEEP);
+            self.called.wait_for(&mut queue, MAINTENANCE_INTERVAL);
         }
         if queue.closed { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }

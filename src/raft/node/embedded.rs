@@ -23,7 +23,7 @@ impl<E: Env> Node<E> {
 
         // A short log frees a file only if all groups keep theirs short.
         for group in &self.groups {
-            group.has_thrift.store(true, Ordering::Relaxed);
+            group.trims_log_when_full.store(true, Ordering::Relaxed);
         }
 
         self.with_core(group, |core| core.durable_commit())

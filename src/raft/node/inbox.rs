@@ -29,7 +29,7 @@ pub(super) struct Inbox {
     /// The replicas that take the place of the current ones.
     pub(super) renewals: BTreeMap<GroupId, ReplicaId>,
     /// A message or other work cannot wait for the next tick.
-    pub(super) is_called: bool,
+    pub(super) has_urgent_input: bool,
     pub(super) closed: bool,
     /// Ticks since the last message other than a heartbeat.
     quiet_ticks: u32,
@@ -38,7 +38,7 @@ pub(super) struct Inbox {
 impl Inbox {
     /// Returns whether the worker's thread may sleep. Otherwise a caller that adds input need not wake it.
     pub(super) fn may_sleep(&self) -> bool {
-        self.confirms.is_empty() && !self.is_called
+        self.confirms.is_empty() && !self.has_urgent_input
     }
 
     pub(super) fn add(&mut self, messages: Vec<(GroupId, Message)>) {
@@ -51,7 +51,7 @@ impl Inbox {
             // A read waits for a heartbeat with a context.
             let is_awaited = !message.context.is_empty();
             if !is_idle || is_awaited {
-                self.is_called = true;
+                self.has_urgent_input = true;
             }
         }
         self.messages.extend(messages);

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 /// Entries of this size may take longer to write than an election timeout.
 pub(super) const LARGE_BYTES: usize = 4 << 20;
 /// Assumed minimum disk throughput, in bytes per tick.
-const BYTES_A_TICK: usize = 1 << 20;
+const BYTES_PER_TICK: usize = 1 << 20;
 
 /// The last large entries of a node.
 #[derive(Default)]
@@ -74,5 +74,5 @@ impl<E: Env> Node<E> {
 
 /// Returns an upper estimate of the ticks needed to write `bytes` bytes.
 pub(super) fn ticks_to_write(bytes: usize) -> u64 {
-    (bytes / BYTES_A_TICK) as u64
+    (bytes / BYTES_PER_TICK) as u64
 }

@@ -92,9 +92,9 @@ impl<E: Env> Node<E> {
         }
 
         // Propose the staged writes.
-        let gathers = !round.is_for_all() && state.gathers(now);
+        let is_batching = !round.is_for_all() && state.is_batching(now);
         let mut active = active_drivers(&mut state.drivers, round);
-        let entry_bytes_max = self.propose(&mut active, round, gathers)?;
+        let entry_bytes_max = self.propose(&mut active, round, is_batching)?;
         if entry_bytes_max >= LARGE_BYTES {
             // The other nodes send nothing in any group until they have written the entry.
             active = state.drivers.iter_mut().collect();
@@ -107,8 +107,8 @@ impl<E: Env> Node<E> {
         while self.persist_and_apply(&mut active, &mut state.pending_frame)? {}
         self.renew_replicas(state, input.renewals)?;
 
-        if gathers {
-            return Ok(state.gathers_until(now));
+        if is_batching {
+            return Ok(state.batch_deadline(now));
         }
         state.proposed_at = now;
         Ok(state.tick_at)
@@ -208,9 +208,9 @@ impl<E: Env> Node<E> {
         self.log.compact(worker, logs.zip(indexes).collect())
     }
 
-    /// Brings the groups up to date, and proposes their staged writes unless the worker `gathers` more. Returns the
+    /// Brings the groups up to date, and proposes their staged writes unless the worker `is_batching` more. Returns the
     /// size of the largest entry.
-    fn propose(&self, drivers: &mut [&mut GroupDriver<E>], round: Round, gathers: bool) -> Result<usize> {
+    fn propose(&self, drivers: &mut [&mut GroupDriver<E>], round: Round, is_batching: bool) -> Result<usize> {
         let mut entry_bytes_max = 0;
         let mut shortage = None;
         let mut reserve = |bytes: usize| -> Result<bool> {
@@ -231,7 +231,7 @@ impl<E: Env> Node<E> {
             if round.is_stopping {
                 driver.consider_transfer(round.is_stopping, false);
             }
-            if !gathers {
+            if !is_batching {
                 driver.propose(round.is_tick, &mut reserve)?;
             }
         }
@@ -330,7 +330,7 @@ impl<E: Env> Node<E> {
 
         // The tombstones are durable, so no crash brings back a log whose data is deleted (D7).
         for group in renewed {
-            find_driver(drivers, group).drop_former_data()?;
+            find_driver(drivers, group).drop_previous_data()?;
             // The space is free once the deletion is in a table.
             self.background.request_flush(group);
         }

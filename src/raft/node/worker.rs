@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// Maximum batching delay, which applies while there are fewer than half as many new requests as in-flight ones. A
 /// round with many requests costs little more than one with few.
-const GATHER: Duration = Duration::from_millis(1);
+const BATCH_DELAY: Duration = Duration::from_millis(1);
 /// Maximum size of the messages queued for a round.
 const INBOX_BYTES_MAX: usize = 64 << 20;
 
@@ -118,7 +118,7 @@ impl<E: Env> WorkerState<E> {
     }
 
     /// Returns whether new requests should wait for a larger batch.
-    pub(super) fn gathers(&self, now: Mono) -> bool {
+    pub(super) fn is_batching(&self, now: Mono) -> bool {
         let mut queued = 0;
         let mut in_flight = 0;
         for driver in &self.drivers {
@@ -126,12 +126,12 @@ impl<E: Env> WorkerState<E> {
             in_flight += driver.confirms.in_flight_count();
         }
 
-        queued > 0 && queued * 2 < in_flight && now < self.proposed_at.after(GATHER)
+        queued > 0 && queued * 2 < in_flight && now < self.proposed_at.after(BATCH_DELAY)
     }
 
     /// Returns when the next round is due, after one that has left new requests waiting.
-    pub(super) fn gathers_until(&self, now: Mono) -> Mono {
+    pub(super) fn batch_deadline(&self, now: Mono) -> Mono {
         // That round may have answered requests in flight, so that the wait is over.
-        if self.gathers(now) { self.proposed_at.after(GATHER) } else { now }
+        if self.is_batching(now) { self.proposed_at.after(BATCH_DELAY) } else { now }
     }
 }

@@ -51,7 +51,7 @@ impl<E: Env> Snapshots<E> {
     }
 
     /// Returns whether all holders have refused a chunk that this leader cannot read either.
-    pub(in crate::raft) fn lacks_a_part(&self) -> bool {
+    pub(in crate::raft) fn is_missing_chunk(&self) -> bool {
         let Some(Anchored { holders, relayed, .. }) = &*self.anchored.lock() else { return false };
         relayed.values().any(|relayed| holders.iter().all(|holder| relayed.refused_by.contains(holder)))
     }
@@ -83,7 +83,7 @@ impl<E: Env> Snapshots<E> {
     }
 
     /// Answers the request of a leader, if this replica holds the data of its anchor.
-    pub(super) fn send_part_to_leader(&self, request: &Message) {
+    pub(super) fn send_chunk_to_leader(&self, request: &Message) {
         let Some(data) = self.data_at_anchor(request.index) else { return };
         let chunk = match data.read(&request.context) {
             Ok(part) => Message { refuses: false, ..chunk_for(request, part) },
@@ -93,7 +93,7 @@ impl<E: Env> Snapshots<E> {
     }
 
     /// Forwards a holder's chunk to the followers waiting for it. Returns false if `chunk` is not from a holder.
-    pub(super) fn relay_part(&self, chunk: &Message) -> bool {
+    pub(super) fn relay_chunk(&self, chunk: &Message) -> bool {
         let mut anchored = self.anchored.lock();
         let Some(anchored) = anchored.as_mut() else { return false };
         if anchored.index != chunk.index || !anchored.holders.contains(&chunk.sender()) {

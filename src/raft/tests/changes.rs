@@ -197,7 +197,7 @@ fn a_replica_goes_and_comes_back_under_a_new_number() {
 }
 
 #[test]
-fn a_leader_from_before_does_not_reach_the_next_replica() {
+fn a_stale_leader_cannot_reach_a_replacement_replica() {
     for (bug, goes_on) in [(None, true), (Some("raft_replica_number_reused"), false)] {
         let cluster = with_dropped_replica(bug);
         let late = Message { commit: 5, ..Message::new(MessageKind::Heartbeat, NodeId(1), NodeId(3), 99) };

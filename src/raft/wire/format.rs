@@ -259,7 +259,7 @@ impl Message {
     }
 
     /// Returns whether it belongs to the transfer of a snapshot.
-    pub(crate) fn is_of_snapshot(&self) -> bool {
+    pub(crate) fn is_snapshot_message(&self) -> bool {
         matches!(self.kind, MessageKind::InstallSnapshot | MessageKind::FetchSnapshot | MessageKind::SnapshotChunk)
     }
 
@@ -291,14 +291,14 @@ impl Message {
     }
 
     /// Marks in a reply to a leader that the sender's disk is full.
-    pub(crate) fn put_fullness(&mut self) {
+    pub(crate) fn put_disk_full(&mut self) {
         if self.is_reply_to_leader() {
             self.commit_term = FULL;
         }
     }
 
     /// Takes the disk-full flag from a reply to a leader. Returns `None` for other messages.
-    pub(crate) fn take_fullness(&mut self) -> Option<bool> {
+    pub(crate) fn take_disk_full(&mut self) -> Option<bool> {
         if !self.is_reply_to_leader() {
             return None;
         }

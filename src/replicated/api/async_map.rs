@@ -412,8 +412,8 @@ impl<P: Platform> AsyncReplicated<P> {
             match within::<P, _>(time, changing).await {
                 Some(Ok(())) => Ok(()),
                 Some(Err(Unanswered::Refused(why))) => Err(Error::invalid_argument(why)),
-                Some(Err(Unanswered::NoLeader)) => Err(Error::timed_out(node.obstacle())),
-                Some(Err(Unanswered::Unknown)) | None => Err(Error::unknown(node.obstacle())),
+                Some(Err(Unanswered::NoLeader)) => Err(Error::timed_out(node.timeout_reason())),
+                Some(Err(Unanswered::Unknown)) | None => Err(Error::unknown(node.timeout_reason())),
             }
         })
     }

@@ -14,7 +14,7 @@ use crate::replicated::LeaseId;
 use crate::replicated::format::{NEVER, NO_LEASE, numbered, successor, user_key};
 use crate::replicated::storage::expiry::{deadline_of, millis, system_time};
 use crate::replicated::storage::staging::Staging;
-use crate::replicated::storage::versions::lease_lasts;
+use crate::replicated::storage::versions::is_lease_live;
 
 /// Maximum key length. The engine allows slightly more, which leaves room for prefixes.
 pub(crate) const KEY_BYTES_MAX: usize = 65_000;
@@ -171,7 +171,7 @@ impl<'a> Data<'a> {
     /// # Errors
     /// As [`get`](Self::get).
     pub fn has_lease(&self, lease: LeaseId) -> Result<bool> {
-        lease_lasts(self.store, lease.0)
+        is_lease_live(self.store, lease.0)
     }
 
     /// Removes a key.

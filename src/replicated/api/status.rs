@@ -225,7 +225,7 @@ impl<P: Platform> MapNode<P> {
     }
 
     /// Explains why a call may have gone unanswered.
-    pub(crate) fn obstacle(&self) -> String {
+    pub(crate) fn timeout_reason(&self) -> String {
         let membership = &self.membership;
         let members = self.membership.links.members();
         let missing = members.others().filter(|node| !membership.links.is_up(*node));

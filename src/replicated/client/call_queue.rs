@@ -62,10 +62,10 @@ struct Calls {
 
 impl Calls {
     /// Returns the next time at which a call times out, and its ticket.
-    fn next_due(&self, patience: Duration) -> Option<(Mono, u64)> {
+    fn next_due(&self, default_timeout: Duration) -> Option<(Mono, u64)> {
         let patient = self.patient.first().map(|ticket| {
             let waits_since = self.waiting[ticket].since.max(self.progress_at);
-            (waits_since.after(patience), *ticket)
+            (waits_since.after(default_timeout), *ticket)
         });
         let with_deadline = self.deadlines.first().copied();
         [patient, with_deadline].into_iter().flatten().min()
@@ -87,7 +87,7 @@ impl Calls {
 pub(crate) struct CallQueue<P: Platform> {
     pub(crate) writes: bool,
     /// The timeout for calls without their own deadline.
-    patience: Duration,
+    default_timeout: Duration,
     calls: Mutex<P, Calls>,
     pub(crate) backlog: Arc<Backlog>,
     /// Signal a new call, a withdrawn call and an earlier alarm, respectively.
@@ -99,8 +99,8 @@ pub(crate) struct CallQueue<P: Platform> {
 }
 
 impl<P: Platform> CallQueue<P> {
-    pub(crate) fn new(writes: bool, patience: Duration) -> Arc<CallQueue<P>> {
-        Arc::new(CallQueue { writes, patience, ..CallQueue::default() })
+    pub(crate) fn new(writes: bool, default_timeout: Duration) -> Arc<CallQueue<P>> {
+        Arc::new(CallQueue { writes, default_timeout, ..CallQueue::default() })
     }
 
     /// Adds a call after all earlier ones, with a deadline after `time`. Returns its ticket, unless the queue is
@@ -116,7 +116,7 @@ impl<P: Platform> CallQueue<P> {
         calls.last_ticket += 1;
         let ticket = calls.last_ticket;
         let since = P::current().now();
-        let due = since.after(time.unwrap_or(self.patience));
+        let due = since.after(time.unwrap_or(self.default_timeout));
         calls.waiting.insert(ticket, Waiting { request, since, time, finish: Some(finish) });
         if time.is_some() {
             calls.deadlines.insert((due, ticket));
@@ -191,7 +191,7 @@ impl<P: Platform> CallQueue<P> {
     }
 
     /// Fails each call that times out with the error from `timed_out`. Never completes.
-    pub(crate) async fn keep_time(&self, timed_out: impl Fn(Duration) -> Error) {
+    pub(crate) async fn run_timeouts(&self, timed_out: impl Fn(Duration) -> Error) {
         loop {
             let now = P::current().now();
             let (due, next) = self.set_alarm();
@@ -215,13 +215,13 @@ impl<P: Platform> CallQueue<P> {
     /// Sets the alarm for the next timeout. Returns its deadline, along with the call's ticket and total timeout.
     fn set_alarm(&self) -> (Mono, Option<(u64, Duration)>) {
         let mut calls = self.calls.lock();
-        let Some((due, ticket)) = calls.next_due(self.patience) else {
+        let Some((due, ticket)) = calls.next_due(self.default_timeout) else {
             calls.alarm = Some(NO_ALARM);
             return (NO_ALARM, None);
         };
 
         calls.alarm = Some(due);
-        let time = calls.waiting[&ticket].time.unwrap_or(self.patience);
+        let time = calls.waiting[&ticket].time.unwrap_or(self.default_timeout);
         (due, Some((ticket, time)))
     }
 
@@ -238,8 +238,8 @@ impl<P: Platform> CallQueue<P> {
     }
 
     /// Completes when the queue is closed, and no caller waits for an outcome.
-    pub(crate) async fn deserted(&self) {
-        let is_deserted = |calls: &Calls| calls.closed.is_some() && calls.next_due(self.patience).is_none();
+    pub(crate) async fn closed_and_idle(&self) {
+        let is_deserted = |calls: &Calls| calls.closed.is_some() && calls.next_due(self.default_timeout).is_none();
         self.thinned.until(|| is_deserted(&self.calls.lock())).await;
     }
 

@@ -30,10 +30,10 @@ use crate::runtime::tasks::{sleep, timeout};
 
 /// Maximum size of an attempt, unless its first call is larger.
 const ATTEMPT_BYTES: usize = 1 << 20;
-/// Initial retry timeout. It is extended by the same amount per `PATIENCE_BYTES`, and doubles on the first retries.
-const PATIENCE: Duration = Duration::from_secs(1);
-const PATIENCE_BYTES: usize = 4 << 20;
-const PATIENCE_FACTOR_MAX: u32 = 4;
+/// Initial retry timeout. It is extended by the same amount per `RETRY_TIMEOUT_BYTES`, and doubles on the first retries.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY_TIMEOUT_BYTES: usize = 4 << 20;
+const RETRY_FACTOR_MAX: u32 = 4;
 /// Retry delay after an answer that completed no call.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -59,9 +59,9 @@ impl<'s, P: Platform> Driver<'s, P> {
 
         tokio::select! {
             biased;
-            () = queue.keep_time(|time| shared.timed_out(time)) => {}
+            () = queue.run_timeouts(|time| shared.timed_out(time)) => {}
             () = driver.drive() => {}
-            () = queue.deserted() => {}
+            () = queue.closed_and_idle() => {}
         }
     }
 
@@ -159,13 +159,13 @@ impl<'s, P: Platform> Driver<'s, P> {
                 || !shared.node().is_ok_and(|now| Arc::ptr_eq(&now, node))
         };
 
-        let patience = PATIENCE * (1 + (body.len() / PATIENCE_BYTES) as u32);
+        let retry_timeout = RETRY_TIMEOUT * (1 + (body.len() / RETRY_TIMEOUT_BYTES) as u32);
         let mut factor = 1;
         loop {
             node.send(leader, self.queue.writes, body.clone());
             tokio::select! {
                 biased;
-                answer = timeout::<P, _>(patience * factor, &mut answer) => if let Ok(answer) = answer {
+                answer = timeout::<P, _>(retry_timeout * factor, &mut answer) => if let Ok(answer) = answer {
                     return answer.ok();
                 },
                 () = shared.changes.until(is_lost) => return None,
@@ -173,13 +173,13 @@ impl<'s, P: Platform> Driver<'s, P> {
 
             // This copy may still be executed, whatever the answer to a later one says.
             self.queue.leave_open();
-            factor = (factor * 2).min(PATIENCE_FACTOR_MAX);
+            factor = (factor * 2).min(RETRY_FACTOR_MAX);
         }
     }
 
     /// Acts on the answer to an attempt with the calls `tickets`. Returns as [`attempt`](Self::attempt).
     fn conclude(&mut self, Answer { verdict, replies, .. }: Answer, first: u64, tickets: &[u64]) -> bool {
-        let mut replies: Vec<Reply> = replies.iter().map(|reply| understood(decode_reply(reply))).collect();
+        let mut replies: Vec<Reply> = replies.iter().map(|reply| decode_or_unknown(decode_reply(reply))).collect();
         let refusal = if verdict == Verdict::Refused { replies.pop().and_then(Result::err) } else { None };
 
         if tickets.is_empty() {
@@ -222,6 +222,6 @@ fn granted_session(reply: Reply) -> Option<u64> {
     split_number(&reply).map(|(session, _)| session)
 }
 
-fn understood(reply: Option<Reply>) -> Reply {
+fn decode_or_unknown(reply: Option<Reply>) -> Reply {
     reply.unwrap_or_else(|| Err(Error::unknown("cannot decode the reply: the leader runs a newer version")))
 }

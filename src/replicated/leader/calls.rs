@@ -35,7 +35,7 @@ use crate::replicated::format::{
 };
 use crate::replicated::node::{GROUP, MapNode};
 use crate::replicated::storage::expiry::{
-    PORTION_BYTES, Unexpired, deadline_after, deadline_of, millis, stored_number,
+    EXPIRY_BATCH_BYTES, Unexpired, deadline_after, deadline_of, millis, stored_number,
 };
 use crate::replicated::storage::staging::Staging;
 use crate::replicated::storage::versions::{holds, read_versioned};
@@ -189,7 +189,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         term.advance();
         let mut has_expired = false;
         if is_first {
-            match term.expire_portion() {
+            match term.expire_batch() {
                 Ok(has_staged) => has_expired = has_staged,
                 // Reads go on, and so do the deletes that free the disk.
                 Err(error) if *error.kind() == ErrorKind::NoSpace => {}
@@ -402,7 +402,9 @@ impl<'n, P: Platform> Leader<'n, P> {
         let effect = match admitted {
             Ok(effect) => effect,
             // The next leader runs the command again.
-            Err(error) if self.node.commands.is_closed() || self.node.passes_on(&error) => return Err(not_leader()),
+            Err(error) if self.node.commands.is_closed() || self.node.can_retry_elsewhere(&error) => {
+                return Err(not_leader());
+            }
             // The call has no effect, and its error is recorded like any reply.
             Err(error) => {
                 staging = Staging::new(&self.store, rules);
@@ -561,7 +563,9 @@ impl<'n, P: Platform> Leader<'n, P> {
         };
 
         let time = self.node.cluster.command_time();
-        let Some(effect) = self.node.commands.run(invocation, time) else { return Err(self.give_up(&name, time)) };
+        let Some(effect) = self.node.commands.run(invocation, time) else {
+            return Err(self.abandon_command(&name, time));
+        };
         let (reply, writes) = effect?;
 
         if reply.len() > REPLY_BYTES_MAX {
@@ -580,7 +584,7 @@ impl<'n, P: Platform> Leader<'n, P> {
 
     /// Transfers leadership, since the cause of a stuck command may be local to this process. Returns the call's reply,
     /// which is recorded so that the same call does not also block the next leader.
-    fn give_up(&self, name: &str, time: Duration) -> Error {
+    fn abandon_command(&self, name: &str, time: Duration) -> Error {
         let leader = self.node.own_address();
         let what = format!(
             "the command {name:?} has not returned at {leader} in {time:?} and will have no effect; see \
@@ -601,13 +605,13 @@ impl<'n, P: Platform> Leader<'n, P> {
 
     /// Removes some keys whose TTL or lease has expired. Returns the time until more are due.
     pub(crate) fn expire_keys(&self) -> Result<Duration> {
-        let tended = self.term()?.tend();
+        let maintained = self.term()?.maintain();
         // An error may have come after a write.
-        let may_have_staged = !matches!(tended, Ok((false, _)));
+        let may_have_staged = !matches!(maintained, Ok((false, _)));
         if may_have_staged {
             self.propose();
         }
-        tended.map(|(_, due_in)| due_in)
+        maintained.map(|(_, due_in)| due_in)
     }
 
     /// Removes some expired sessions and keys of `call_once`. Returns whether there are more.
@@ -617,7 +621,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         let mut batch = WriteBatch::new();
 
         let mut walk = self.store.walk(&format::expiry_key(0, &[]), &format::expiry_key(before_ms, &[]), false)?;
-        while batch.bytes() < PORTION_BYTES
+        while batch.bytes() < EXPIRY_BATCH_BYTES
             && let Some(key) = walk.key()
         {
             let once = format::once_of(key).ok_or_else(|| malformed("a call_once key"))?;
@@ -627,7 +631,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         }
 
         let mut walk = self.store.walk(format::SESSION_KEYS.0, format::SESSION_KEYS.1, false)?;
-        while batch.bytes() < PORTION_BYTES
+        while batch.bytes() < EXPIRY_BATCH_BYTES
             && let Some(key) = walk.key()
         {
             if let Some(session) = format::session_of(key)
@@ -638,7 +642,7 @@ impl<'n, P: Platform> Leader<'n, P> {
             walk.next()?;
         }
 
-        let has_more = batch.bytes() >= PORTION_BYTES;
+        let has_more = batch.bytes() >= EXPIRY_BATCH_BYTES;
         if !batch.is_empty() {
             self.term()?.write(batch, None)?;
             self.propose();

@@ -21,7 +21,7 @@ use crate::env::Mono;
 const SLEW: u32 = 16;
 /// The grace period is the time since the last write divided by this, up to a limit, so it is short after a planned
 /// leadership transfer.
-const GRACE_PART: u32 = 4;
+const GRACE_DIVISOR: u32 = 4;
 const GRACE_MAX: Duration = Duration::from_secs(1);
 /// A clock that is further behind the stored time is wrong.
 const BEHIND_MS_MAX: u64 = 1000;
@@ -73,7 +73,7 @@ impl LeaderTime {
     /// Starts the grace period.
     pub(crate) fn grant_grace(&mut self, clocks: ClockReading) {
         let idle = Duration::from_millis(self.best_of(clocks).saturating_sub(self.stored_ms));
-        self.grace_until = clocks.at.after((idle / GRACE_PART).min(GRACE_MAX));
+        self.grace_until = clocks.at.after((idle / GRACE_DIVISOR).min(GRACE_MAX));
     }
 
     /// Returns the median of the clocks. In a dispute it returns the later clock, if the earlier one is far behind the
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_goes_on_slowly_until_the_clocks_have_caught_up() {
+    fn time_slews_until_the_clocks_catch_up() {
         let mut time = LeaderTime::after(10_000, false, Mono(0));
         let times = [0, 1600, 16_000, 32_000].map(|ms| read(&mut time, clocks(9000 + ms, None, ms)));
         assert_eq!(times, [10_000, 11_500, 25_000, 41_000]);

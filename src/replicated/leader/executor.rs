@@ -22,7 +22,7 @@ use crate::replicated::node::{GROUP, MapNode};
 use crate::runtime::Platform;
 
 /// The session expiry interval is the session lifetime divided by this, clamped to these limits.
-const SESSIONS_PAUSE_PART: u32 = 4;
+const SESSIONS_PAUSE_DIVISOR: u32 = 4;
 const SESSIONS_PAUSE_MIN: Duration = Duration::from_millis(100);
 const SESSIONS_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The shortest pause between two batches of expired keys.
@@ -30,7 +30,7 @@ const BATCH_PAUSE: Duration = Duration::from_millis(2);
 /// A node receives progress notices after waiting this long.
 const LONG_WAIT: Duration = Duration::from_millis(20);
 /// Interval between progress notices during a write stall.
-const STALL_WORD: Duration = Duration::from_millis(200);
+const STALL_NOTICE_INTERVAL: Duration = Duration::from_millis(200);
 
 struct QueuedAttempt {
     from: NodeId,
@@ -81,7 +81,7 @@ impl<P: Platform> Executor<P> {
     /// Executes attempts until it is closed. With `expires` they are writes, and it removes expired keys in between.
     pub(crate) fn run(&self, node: &Arc<MapNode<P>>, expires: bool) {
         let env = P::current();
-        let pause = (node.cluster.memory / SESSIONS_PAUSE_PART).clamp(SESSIONS_PAUSE_MIN, SESSIONS_PAUSE_MAX);
+        let pause = (node.cluster.memory / SESSIONS_PAUSE_DIVISOR).clamp(SESSIONS_PAUSE_MIN, SESSIONS_PAUSE_MAX);
         let mut sessions_at = env.now().after(pause);
         let mut wait = pause;
 
@@ -91,7 +91,7 @@ impl<P: Platform> Executor<P> {
                     self.await_disks(node, from, &body);
                 }
                 answer(node, from, &body);
-                self.reassure(node);
+                self.send_progress_notices(node);
             }
 
             wait = SESSIONS_PAUSE_MAX;
@@ -121,15 +121,15 @@ impl<P: Platform> Executor<P> {
             env.sleep(delay);
         }
 
-        let mut word_at = env.now().after(STALL_WORD);
+        let mut word_at = env.now().after(STALL_NOTICE_INTERVAL);
         while node.membership.is_stalled() && !self.queue.lock().is_closed {
             env.sleep(STALL_PAUSE);
             if env.now() >= word_at {
-                word_at = env.now().after(STALL_WORD);
+                word_at = env.now().after(STALL_NOTICE_INTERVAL);
                 if let Some((attempt, _)) = split_number(body) {
-                    tell_queued(node, from, attempt);
+                    send_queued_notice(node, from, attempt);
                 }
-                self.reassure(node);
+                self.send_progress_notices(node);
             }
         }
     }
@@ -148,7 +148,7 @@ impl<P: Platform> Executor<P> {
     }
 
     /// Sends a progress notice after each turn to the nodes that have been waiting a long time.
-    fn reassure(&self, node: &MapNode<P>) {
+    fn send_progress_notices(&self, node: &MapNode<P>) {
         let now = P::current().now();
         let queue = self.queue.lock();
         let mut waiting = Vec::new();
@@ -162,14 +162,14 @@ impl<P: Platform> Executor<P> {
         drop(queue);
 
         for (to, attempt) in waiting {
-            tell_queued(node, to, attempt);
+            send_queued_notice(node, to, attempt);
         }
     }
 }
 
-fn tell_queued<P: Platform>(node: &MapNode<P>, to: NodeId, attempt: u64) {
+fn send_queued_notice<P: Platform>(node: &MapNode<P>, to: NodeId, attempt: u64) {
     if node.has(to, EXPIRY) && node.membership.lead(GROUP).is_some() {
-        node.tell(to, Answer { attempt, verdict: Verdict::Queued, replies: Vec::new() });
+        node.send_answer(to, Answer { attempt, verdict: Verdict::Queued, replies: Vec::new() });
     }
 }
 
@@ -178,7 +178,7 @@ fn answer<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
     let Some(attempt) = Attempt::decode(body) else { return };
     let mut answer = Answer { attempt: attempt.number, verdict: Verdict::NotLeader, replies: Vec::new() };
     let Some((lead, pin)) = node.pin_lead() else {
-        return node.tell(from, answer);
+        return node.send_answer(from, answer);
     };
 
     let outcome = Leader::under(node, lead).execute(from, &attempt, &mut answer.replies);
@@ -186,21 +186,21 @@ fn answer<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
         Ok(verdict) => verdict,
         Err(refusal) => {
             answer.replies.push(encode_reply(Err(&refusal)));
-            let is_for_next_leader = *refusal.kind() == ErrorKind::NotLeader || node.passes_on(&refusal);
+            let is_for_next_leader = *refusal.kind() == ErrorKind::NotLeader || node.can_retry_elsewhere(&refusal);
             if is_for_next_leader { Verdict::Lost } else { Verdict::Refused }
         }
     };
 
     if answer.verdict == Verdict::Done && answer.replies.is_empty() {
         // This turn was spent removing keys.
-        tell_queued(node, from, attempt.number);
+        send_queued_notice(node, from, attempt.number);
     }
 
     let executed = answer.replies.len() - usize::from(answer.verdict == Verdict::Refused);
     let wants_index: Vec<bool> =
         attempt.requests.iter().take(executed).map(|request| *request == Request::Index).collect();
     planted!(P::current(), "replicated_reply_unconfirmed" => if matches!(attempt.requests[..], [Request::Get(_)]) {
-        return node.tell(from, answer);
+        return node.send_answer(from, answer);
     });
 
     let has_ttls = attempt.requests.iter().take(executed).any(|request| matches!(request, Request::Expiring(_)));
@@ -210,7 +210,7 @@ fn answer<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
         // The TTLs may have run out during an election. Retrying the attempt restarts them.
         let is_outdated = has_ttls && own.membership.node.term(GROUP) != lead.0;
         if confirmation != Confirmation::Reached || answer.verdict == Verdict::Lost || is_outdated {
-            return own.tell(from, Answer { verdict: Verdict::Lost, replies: Vec::new(), ..answer });
+            return own.send_answer(from, Answer { verdict: Verdict::Lost, replies: Vec::new(), ..answer });
         }
 
         // Every write acknowledged before the call has been applied by now.
@@ -219,7 +219,7 @@ fn answer<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
                 *reply = encode_reply(Ok(Some(&numbered(own.applied(), reply))));
             }
         }
-        own.tell(from, answer);
+        own.send_answer(from, answer);
     };
     node.membership.node.ask(GROUP, lead, Box::new(confirmed));
 }

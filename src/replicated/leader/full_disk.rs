@@ -12,7 +12,7 @@ use crate::replicated::format::{USER_KEYS, is_reply_key, successor};
 
 /// The budget is the log size divided by this, clamped to these limits. The log has more than that left, even after a
 /// restart.
-const LOG_PART: u64 = 1024;
+const LOG_DIVISOR: u64 = 1024;
 const BYTES_MIN: u64 = 4 << 10;
 const BYTES_MAX: u64 = 32 << 10;
 /// The longest batch whose deletes become ranges while the log has space.
@@ -86,7 +86,7 @@ impl Allowance {
         };
 
         let bytes = (ranged.batch.bytes() + late_bytes) as u64 + ENTRY_BYTES;
-        let bytes_max = (log_bytes / LOG_PART).clamp(BYTES_MIN, BYTES_MAX);
+        let bytes_max = (log_bytes / LOG_DIVISOR).clamp(BYTES_MIN, BYTES_MAX);
         let is_short_range_delete = ranged.has_range && !ranged.has_user_put && bytes <= bytes_max;
         if is_short_range_delete {
             return Ok(ranged.batch);

@@ -4,7 +4,7 @@
 //! The write, read and renewal threads share the lock. It is released while a write call does its reads, and cluster
 //! time is frozen meanwhile.
 //!
-//! **Invariant:** no user key changes between a call's reads and its writes. **Asserted in** `settle_portion` and
+//! **Invariant:** no user key changes between a call's reads and its writes. **Asserted in** `shift_provisional_batch` and
 //! `remove_ended_leases`.
 
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::clock::{ClockReading, LeaderTime};
 use super::full_disk::Allowance;
 use super::term_store::TermStore;
 use crate::base::Result;
-use crate::cluster::PlacedWrites;
+use crate::cluster::PositionedWrites;
 use crate::env::{Mono, MutexGuard};
 use crate::lsm::WriteBatch;
 use crate::planted;
@@ -23,7 +23,7 @@ use crate::replicated::format::{self, EXPIRY, LEASES, NEVER, REVISION_BYTES, num
 use crate::replicated::leases::store::{LastHolders, load_leases, remove_lease};
 use crate::replicated::leases::table::{EndedLease, LeaseTable};
 use crate::replicated::node::MapNode;
-use crate::replicated::storage::expiry::{self, PORTION_BYTES, ScheduleStart, portion_bytes, stored_number};
+use crate::replicated::storage::expiry::{self, EXPIRY_BATCH_BYTES, ScheduleStart, expiry_batch_bytes, stored_number};
 use crate::replicated::storage::staging::{Staging, StagingRules};
 use crate::replicated::storage::versions::recording_of;
 use crate::runtime::Platform;
@@ -31,7 +31,7 @@ use crate::runtime::Platform;
 /// Delay before rechecking keys that are due but not yet allowed to expire.
 const HELD_PAUSE: Duration = Duration::from_millis(20);
 /// No background expiry batch starts while this many bytes are uncommitted, because every call would wait for them too.
-const UNDECIDED_BYTES_MAX: usize = 2 * PORTION_BYTES;
+const UNCOMMITTED_BYTES_MAX: usize = 2 * EXPIRY_BATCH_BYTES;
 
 /// The state of a leadership.
 #[derive(Default)]
@@ -160,8 +160,8 @@ impl<'a, P: Platform> Term<'a, P> {
                 let cluster = self.node.membership.links.cluster();
                 let mut add =
                     |index, writes, batch: &mut WriteBatch| (late.add)(Revision { cluster, index, writes }, batch);
-                let placed = PlacedWrites { bytes_max: late_bytes, add: &mut add };
-                replica.write_placed(self.store.lead, &mut batch, Some(placed))?;
+                let placed = PositionedWrites { bytes_max: late_bytes, add: &mut add };
+                replica.write_positioned(self.store.lead, &mut batch, Some(placed))?;
             }
         }
 
@@ -190,12 +190,12 @@ impl<'a, P: Platform> Term<'a, P> {
     }
 
     /// Processes one batch of deadlines at the current time. Returns whether it staged a write.
-    pub(crate) fn expire_portion(&mut self) -> Result<bool> {
+    pub(crate) fn expire_batch(&mut self) -> Result<bool> {
         if self.state.is_in_call {
             return Ok(false);
         }
         if let Some(jump_ms) = self.state.time.held_jump_ms() {
-            self.settle_portion(jump_ms)?;
+            self.shift_provisional_batch(jump_ms)?;
             return Ok(true);
         }
 
@@ -216,7 +216,7 @@ impl<'a, P: Platform> Term<'a, P> {
         }
 
         let mut staging = Staging::new(self.store, self.rules());
-        let schedule = self.state.schedule.expire(&mut staging, now_ms, portion_bytes(&P::current()))?;
+        let schedule = self.state.schedule.expire(&mut staging, now_ms, expiry_batch_bytes(&P::current()))?;
 
         // Readers hide the remaining keys only by a time that is stored.
         let has_write = !staging.batch.is_empty() || schedule.due_ms() <= now_ms;
@@ -230,10 +230,10 @@ impl<'a, P: Platform> Term<'a, P> {
     }
 
     /// Shifts one batch of provisional deadlines. The time jumps after the last batch.
-    fn settle_portion(&mut self, jump_ms: u64) -> Result<()> {
+    fn shift_provisional_batch(&mut self, jump_ms: u64) -> Result<()> {
         assert!(!self.state.is_in_call, "deadlines must not change during a call");
         let mut staging = Staging::new(self.store, StagingRules { is_provisional: false, ..self.rules() });
-        let has_more = expiry::settle_provisional(&mut staging, jump_ms, portion_bytes(&P::current()))?;
+        let has_more = expiry::settle_provisional(&mut staging, jump_ms, expiry_batch_bytes(&P::current()))?;
         self.write(staging.batch, None)?;
 
         self.state.time.has_provisional = has_more;
@@ -242,7 +242,7 @@ impl<'a, P: Platform> Term<'a, P> {
     }
 
     /// Runs background maintenance. Returns whether it staged a write, and the time until more is due.
-    pub(crate) fn tend(&mut self) -> Result<(bool, Duration)> {
+    pub(crate) fn maintain(&mut self) -> Result<(bool, Duration)> {
         self.advance();
         let has_ended_leases = !self.state.leases.ended.is_empty();
         if has_ended_leases {
@@ -250,8 +250,8 @@ impl<'a, P: Platform> Term<'a, P> {
         }
 
         let mut has_expired = false;
-        if self.store.replica.undecided_bytes() < UNDECIDED_BYTES_MAX {
-            has_expired = self.expire_portion()?;
+        if self.store.replica.undecided_bytes() < UNCOMMITTED_BYTES_MAX {
+            has_expired = self.expire_batch()?;
         }
 
         let time = &self.state.time;
@@ -281,7 +281,7 @@ impl<'a, P: Platform> Term<'a, P> {
     /// delay the others.
     fn remove_ended_leases(&mut self) -> Result<()> {
         assert!(!self.state.is_in_call, "keys must not change during a call");
-        let bytes_max = portion_bytes(&P::current());
+        let bytes_max = expiry_batch_bytes(&P::current());
         let mut batch = WriteBatch::new();
         let mut begun = 0;
         let mut unfinished = None;

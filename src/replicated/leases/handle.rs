@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::keeper::Tenure;
+use super::keeper::HeldLease;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::StdEnv;
 use crate::replicated::api::command_data::checked;
@@ -51,42 +51,42 @@ impl fmt::Display for LeaseId {
 pub struct Lease<P: Platform = StdEnv> {
     /// Calls without a deadline and a limit, so that no revoke is refused.
     calls: AsyncReplicated<P>,
-    pub(crate) tenure: Arc<Tenure<P>>,
+    pub(crate) held_lease: Arc<HeldLease<P>>,
 }
 
 impl<P: Platform> Lease<P> {
     /// Returns the lease ID, which is used to attach keys.
     pub fn id(&self) -> LeaseId {
-        LeaseId(self.tenure.lease)
+        LeaseId(self.held_lease.lease)
     }
 
     /// Returns whether the lease is guaranteed to be live right now. It only reads the clock, so it is correct even
     /// after a process pause.
     pub fn is_valid(&self) -> bool {
-        self.tenure.is_valid()
+        self.held_lease.is_valid()
     }
 
     /// Returns how long the lease is guaranteed to last without another renewal.
     pub fn remaining(&self) -> Duration {
-        self.tenure.remaining()
+        self.held_lease.remaining()
     }
 
     /// Returns whether the leader has ended the lease, or this node is closed.
     pub fn has_ended(&self) -> bool {
-        self.tenure.has_ended()
+        self.held_lease.has_ended()
     }
 
     /// Waits until the lease is no longer [valid](Self::is_valid), which happens a tenth of its TTL before any leader
     /// can expire it.
     pub fn lost(&self) -> Wait<'static, (), P> {
         let shared = self.calls.shared.clone();
-        let tenure = self.tenure.clone();
+        let held_lease = self.held_lease.clone();
         Wait::new(async move {
-            while tenure.is_valid() {
+            while held_lease.is_valid() {
                 tokio::select! {
                     biased;
-                    () = tenure.changed.until(|| tenure.has_ended()) => {}
-                    () = shared.alarms.sleep(tenure.remaining()) => {}
+                    () = held_lease.changed.until(|| held_lease.has_ended()) => {}
+                    () = shared.alarms.sleep(held_lease.remaining()) => {}
                 }
             }
         })
@@ -94,8 +94,8 @@ impl<P: Platform> Lease<P> {
 
     /// Waits until the lease [has ended](Self::has_ended).
     pub fn ended(&self) -> Wait<'static, (), P> {
-        let tenure = self.tenure.clone();
-        Wait::new(async move { tenure.changed.until(|| tenure.has_ended()).await })
+        let held_lease = self.held_lease.clone();
+        Wait::new(async move { held_lease.changed.until(|| held_lease.has_ended()).await })
     }
 
     /// Revokes the lease, and blocks until its keys are deleted.
@@ -108,18 +108,18 @@ impl<P: Platform> Lease<P> {
 
     /// Begins a [`close`](Self::close).
     pub fn close_async(self) -> Call<(), P> {
-        self.calls.shared.keeper.release(self.tenure.lease);
+        self.calls.shared.keeper.release(self.held_lease.lease);
         self.revoke(&self.calls)
     }
 
     fn revoke(&self, calls: &AsyncReplicated<P>) -> Call<(), P> {
-        let request = Operation::<&[u8]>::Revoke(self.tenure.lease).request();
+        let request = Operation::<&[u8]>::Revoke(self.held_lease.lease).request();
         calls.begin_write(Ok(request), |_| Ok(()))
     }
 
     /// Completes when the lease is valid or has ended. Returns whether it is valid.
     pub(crate) async fn settled(&self) -> bool {
-        self.tenure.changed.until(|| self.is_valid() || self.has_ended()).await;
+        self.held_lease.changed.until(|| self.is_valid() || self.has_ended()).await;
         !self.has_ended()
     }
 
@@ -144,7 +144,7 @@ impl<P: Platform> Lease<P> {
 
 impl<P: Platform> Drop for Lease<P> {
     fn drop(&mut self) {
-        let was_kept = self.calls.shared.keeper.release(self.tenure.lease);
+        let was_kept = self.calls.shared.keeper.release(self.held_lease.lease);
         if was_kept {
             // Nobody is left to retry this call, and a new leader would restart the lease's TTL.
             drop(self.revoke(&self.calls.with_timeout(THROUGH_OUTAGES)));
@@ -154,7 +154,7 @@ impl<P: Platform> Drop for Lease<P> {
 
 impl<P: Platform> fmt::Debug for Lease<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Lease").field("id", &self.id()).field("ttl", &self.tenure.ttl).finish_non_exhaustive()
+        f.debug_struct("Lease").field("id", &self.id()).field("ttl", &self.held_lease.ttl).finish_non_exhaustive()
     }
 }
 
@@ -201,8 +201,8 @@ pub(crate) fn begin_grant<P: Platform>(
     let keep = move |reply: Option<Vec<u8>>| {
         let Some(reply) = reply else { return Ok(None) };
         let (granted, revision) = Granted::decode(&reply).ok_or_else(|| malformed("the reply to a grant"))?;
-        let tenure = patient.shared.keeper.keep(granted.lease, ttl, asked_at);
-        Ok(Some(NewLease { lease: Lease { calls: patient, tenure }, granted, revision }))
+        let held_lease = patient.shared.keeper.keep(granted.lease, ttl, asked_at);
+        Ok(Some(NewLease { lease: Lease { calls: patient, held_lease }, granted, revision }))
     };
 
     // The call outlives a caller that gives up. Only its reply names the lease, which would otherwise block its lock

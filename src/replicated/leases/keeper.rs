@@ -22,10 +22,10 @@ use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, sleep};
 
 /// Divisor of the TTL that gives the holder's safety margin, which covers clock drift and stopping its work.
-const MARGIN_PART: u32 = 10;
+const MARGIN_DIVISOR: u32 = 10;
 /// Divisors of the TTL that give the renewal period, and how early a renewal may be sent in order to share a message.
-const PERIOD_PART: u32 = 3;
-const GRID_PART: u32 = 12;
+const PERIOD_DIVISOR: u32 = 3;
+const GRID_DIVISOR: u32 = 12;
 /// Delay before a refused renewal is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(30);
 /// Maximum leases per message, and maximum messages in flight.
@@ -33,7 +33,7 @@ const MESSAGE_LEASES_MAX: usize = 4096;
 const MESSAGES_MAX: usize = 1024;
 
 /// A lease as its holder knows it.
-pub(crate) struct Tenure<P: Platform> {
+pub(crate) struct HeldLease<P: Platform> {
     pub(crate) lease: u64,
     pub(crate) ttl: Duration,
     /// A reading of [`Env::uptime`](crate::env::Env::uptime), which keeps running while the machine is suspended.
@@ -43,7 +43,7 @@ pub(crate) struct Tenure<P: Platform> {
     pub(crate) changed: Wakeup<P>,
 }
 
-impl<P: Platform> Tenure<P> {
+impl<P: Platform> HeldLease<P> {
     /// Returns the time for which the lease is sure to last.
     pub(crate) fn remaining(&self) -> Duration {
         if self.has_ended() {
@@ -62,7 +62,7 @@ impl<P: Platform> Tenure<P> {
 
     /// Records that the leader has acknowledged a grant or a renewal that was sent at the uptime `sent_at`.
     fn extend(&self, sent_at: Mono) {
-        let time = self.ttl - self.ttl / MARGIN_PART;
+        let time = self.ttl - self.ttl / MARGIN_DIVISOR;
         planted!(P::current(), "replicated_holder_trusts_too_long" => let time = 4 * self.ttl);
         self.valid_until.fetch_max(sent_at.after(time).0, Ordering::SeqCst);
         self.changed.notify();
@@ -85,7 +85,7 @@ struct SentRenewal {
 #[derive(Default)]
 struct KeptLeases<P: Platform> {
     /// The leases with their next renewal times, and an index ordered by those times.
-    tenures: BTreeMap<u64, (Arc<Tenure<P>>, Mono)>,
+    held_leases: BTreeMap<u64, (Arc<HeldLease<P>>, Mono)>,
     agenda: BTreeSet<(Mono, u64)>,
     sent: VecDeque<SentRenewal>,
     is_closed: bool,
@@ -93,17 +93,17 @@ struct KeptLeases<P: Platform> {
 
 impl<P: Platform> KeptLeases<P> {
     fn schedule(&mut self, lease: u64, at: Mono) {
-        if let Some((_, due)) = self.tenures.get_mut(&lease) {
+        if let Some((_, due)) = self.held_leases.get_mut(&lease) {
             self.agenda.remove(&(*due, lease));
             self.agenda.insert((at, lease));
             *due = at;
         }
     }
 
-    fn remove(&mut self, lease: u64) -> Option<Arc<Tenure<P>>> {
-        let (tenure, due) = self.tenures.remove(&lease)?;
+    fn remove(&mut self, lease: u64) -> Option<Arc<HeldLease<P>>> {
+        let (held_lease, due) = self.held_leases.remove(&lease)?;
         self.agenda.remove(&(due, lease));
-        Some(tenure)
+        Some(held_lease)
     }
 
     fn next_due(&self) -> Option<Mono> {
@@ -113,8 +113,8 @@ impl<P: Platform> KeptLeases<P> {
 
 /// Returns the moment of the next renewal, for a lease that is renewed at `now`.
 fn renewal_after(now: Mono, ttl: Duration) -> Mono {
-    let due = now.after(ttl / PERIOD_PART);
-    let grid_nanos = (ttl / GRID_PART).as_nanos() as u64;
+    let due = now.after(ttl / PERIOD_DIVISOR);
+    let grid_nanos = (ttl / GRID_DIVISOR).as_nanos() as u64;
     Mono(due.0 - due.0 % grid_nanos)
 }
 
@@ -141,56 +141,56 @@ pub(crate) struct LeaseKeeper<P: Platform> {
 
 impl<P: Platform> LeaseKeeper<P> {
     /// Begins to renew a lease that was asked for at the uptime `asked_at`.
-    pub(crate) fn keep(&self, lease: u64, ttl: Duration, asked_at: Mono) -> Arc<Tenure<P>> {
-        let tenure = Arc::new(Tenure {
+    pub(crate) fn keep(&self, lease: u64, ttl: Duration, asked_at: Mono) -> Arc<HeldLease<P>> {
+        let held_lease = Arc::new(HeldLease {
             lease,
             ttl,
             valid_until: AtomicU64::new(0),
             has_ended: AtomicBool::new(false),
             changed: Wakeup::default(),
         });
-        tenure.extend(asked_at);
+        held_lease.extend(asked_at);
 
         let env = P::current();
         let now = env.now();
         // The lease counts from its request, so after a slow grant it is renewed at once.
         let waited = env.uptime().since(asked_at);
-        let due = if waited < ttl / GRID_PART { renewal_after(now, ttl) } else { now };
+        let due = if waited < ttl / GRID_DIVISOR { renewal_after(now, ttl) } else { now };
 
         let mut kept = self.kept.lock();
         if kept.is_closed {
-            tenure.has_ended.store(true, Ordering::SeqCst);
-            return tenure;
+            held_lease.has_ended.store(true, Ordering::SeqCst);
+            return held_lease;
         }
 
         let is_first = kept.next_due().is_none_or(|next| due < next);
-        kept.tenures.insert(lease, (tenure.clone(), due));
+        kept.held_leases.insert(lease, (held_lease.clone(), due));
         kept.agenda.insert((due, lease));
         drop(kept);
 
         if is_first {
             self.rescheduled.notify();
         }
-        tenure
+        held_lease
     }
 
     /// Stops renewing a lease. Returns false if it had already ended.
     pub(crate) fn release(&self, lease: u64) -> bool {
         let removed = self.kept.lock().remove(lease);
-        let Some(tenure) = removed else { return false };
-        tenure.end();
+        let Some(held_lease) = removed else { return false };
+        held_lease.end();
         true
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.kept.lock().tenures.len()
+        self.kept.lock().held_leases.len()
     }
 
     /// Ends all leases for their holders. The leader lets them expire.
     pub(crate) fn close(&self) {
         let kept = std::mem::replace(&mut *self.kept.lock(), KeptLeases { is_closed: true, ..KeptLeases::default() });
-        for (tenure, _) in kept.tenures.values() {
-            tenure.end();
+        for (held_lease, _) in kept.held_leases.values() {
+            held_lease.end();
         }
     }
 
@@ -204,9 +204,9 @@ impl<P: Platform> LeaseKeeper<P> {
             self.rescheduled.until(|| self.kept.lock().next_due().is_some()).await;
 
             // Renewals in progress may be lost, and a new leader knows none of the earlier ones.
-            let former_route = route;
+            let previous_route = route;
             route = route_of(shared);
-            if route != former_route {
+            if route != previous_route {
                 self.make_all_due();
             }
 
@@ -234,7 +234,7 @@ impl<P: Platform> LeaseKeeper<P> {
     fn make_all_due(&self) {
         let kept = &mut *self.kept.lock();
         kept.agenda.clear();
-        for (lease, (_, due)) in &mut kept.tenures {
+        for (lease, (_, due)) in &mut kept.held_leases {
             *due = Mono(0);
             kept.agenda.insert((*due, *lease));
         }
@@ -254,8 +254,8 @@ impl<P: Platform> LeaseKeeper<P> {
         }
 
         for lease in &leases {
-            let (tenure, _) = &kept.tenures[lease];
-            let next = renewal_after(now, tenure.ttl);
+            let (held_lease, _) = &kept.held_leases[lease];
+            let next = renewal_after(now, held_lease.ttl);
             kept.schedule(*lease, next);
         }
 
@@ -288,15 +288,15 @@ impl<P: Platform> LeaseKeeper<P> {
         };
 
         let ended: Vec<_> = ended.into_iter().filter_map(|lease| kept.remove(lease)).collect();
-        let still_kept = sent.leases.iter().filter_map(|lease| kept.tenures.get(lease));
-        let renewed: Vec<_> = still_kept.map(|(tenure, _)| tenure.clone()).collect();
+        let still_kept = sent.leases.iter().filter_map(|lease| kept.held_leases.get(lease));
+        let renewed: Vec<_> = still_kept.map(|(held_lease, _)| held_lease.clone()).collect();
         drop(kept);
 
-        for tenure in ended {
-            tenure.end();
+        for held_lease in ended {
+            held_lease.end();
         }
-        for tenure in renewed {
-            tenure.extend(sent.sent_at);
+        for held_lease in renewed {
+            held_lease.extend(sent.sent_at);
         }
     }
 }

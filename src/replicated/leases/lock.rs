@@ -148,13 +148,13 @@ async fn await_turn<P: Platform>(calls: &AsyncReplicated<P>, name: &[u8], waiter
     tokio::select! {
         biased;
         () = waiter.lease.ended() => return Ok(false),
-        first = await_first_place(calls, name, waiter) => first?,
+        first = await_queue_front(calls, name, waiter) => first?,
     }
     Ok(waiter.lease.settled().await)
 }
 
 /// Completes when the waiter is at the front of the queue.
-async fn await_first_place<P: Platform>(calls: &AsyncReplicated<P>, name: &[u8], waiter: &NewLease<P>) -> Result<()> {
+async fn await_queue_front<P: Platform>(calls: &AsyncReplicated<P>, name: &[u8], waiter: &NewLease<P>) -> Result<()> {
     let earlier = (waiter.granted.first, waiter.granted.lease);
     let mut previous = waiter.granted.previous;
     let mut revision = waiter.revision;

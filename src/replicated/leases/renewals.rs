@@ -100,7 +100,7 @@ impl<P: Platform> Renewals<P> {
 
     /// Works until it is closed.
     pub(crate) fn run(&self, node: &Arc<MapNode<P>>) {
-        let mut under_way: Option<Probe> = None;
+        let mut in_flight: Option<Probe> = None;
         let mut wait = None;
 
         while let Some(inbox) = self.next(wait) {
@@ -109,9 +109,9 @@ impl<P: Platform> Renewals<P> {
                 answer_renewal(node, *from, attempt);
             }
 
-            let answered = inbox.answered_probes.into_iter().find(|(probe, _)| under_way == Some(*probe));
+            let answered = inbox.answered_probes.into_iter().find(|(probe, _)| in_flight == Some(*probe));
             if let Some((_, confirmation)) = answered {
-                under_way = None;
+                in_flight = None;
                 // A node that is ending fails each probe at once.
                 if confirmation != Confirmation::Reached {
                     wait = Some(ERROR_PAUSE);
@@ -122,22 +122,22 @@ impl<P: Platform> Renewals<P> {
             wait = None;
             if let Some((lead, pin)) = node.pin_lead() {
                 // A probe counts only for the leadership under which it was sent.
-                if under_way.is_some_and(|probe| probe.lead != lead) {
-                    under_way = None;
+                if in_flight.is_some_and(|probe| probe.lead != lead) {
+                    in_flight = None;
                 }
                 let confirmed = answered.map(|(probe, _)| probe).filter(|probe| probe.lead == lead);
-                wait = tend(node, (lead, pin), confirmed, &mut under_way).unwrap_or(Some(ERROR_PAUSE));
+                wait = maintain(node, (lead, pin), confirmed, &mut in_flight).unwrap_or(Some(ERROR_PAUSE));
             }
         }
     }
 }
 
 /// Acts on a `confirmed` probe, and sends the next one if it is due. Otherwise returns the time until then.
-fn tend<P: Platform>(
+fn maintain<P: Platform>(
     node: &Arc<MapNode<P>>,
     (lead, pin): (LeaderTerm, LeadPin),
     confirmed: Option<Probe>,
-    under_way: &mut Option<Probe>,
+    in_flight: &mut Option<Probe>,
 ) -> Result<Option<Duration>> {
     let leader = Leader::under(node, lead);
     let mut term = leader.term()?;
@@ -159,7 +159,7 @@ fn tend<P: Platform>(
 
     let Some(probe_at) = probe_at else { return Ok(None) };
     let now = P::current().now();
-    if under_way.is_some() {
+    if in_flight.is_some() {
         return Ok(None);
     }
     if now < probe_at {
@@ -167,7 +167,7 @@ fn tend<P: Platform>(
     }
 
     let probe = Probe { lead, at: now };
-    *under_way = Some(probe);
+    *in_flight = Some(probe);
     let own = node.clone();
     let answered = move |confirmation| {
         drop(pin);
@@ -184,18 +184,18 @@ fn answer_renewal<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]
     let Some(Lookup::Renewal(leases)) = Lookup::decode(key) else { return };
     let refusal = Answer { attempt: attempt.number, verdict: Verdict::NotLeader, replies: Vec::new() };
 
-    let Some((lead, pin)) = node.pin_lead() else { return node.tell(from, refusal) };
+    let Some((lead, pin)) = node.pin_lead() else { return node.send_answer(from, refusal) };
     let renewed = Leader::under(node, lead).term().and_then(|mut term| term.renew(&leases));
-    let Ok(ended) = renewed else { return node.tell(from, refusal) };
+    let Ok(ended) = renewed else { return node.send_answer(from, refusal) };
 
     let own = node.clone();
     let confirmed = move |confirmation| {
         drop(pin);
         if confirmation != Confirmation::Reached {
-            return own.tell(from, refusal);
+            return own.send_answer(from, refusal);
         }
         let replies = vec![encode_reply(Ok(Some(&encode_leases(&ended))))];
-        own.tell(from, Answer { verdict: Verdict::Done, replies, ..refusal });
+        own.send_answer(from, Answer { verdict: Verdict::Done, replies, ..refusal });
     };
     node.membership.node.ask(GROUP, lead, Box::new(confirmed));
 }

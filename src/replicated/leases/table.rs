@@ -29,7 +29,7 @@ const SILENCE_MIN: Duration = Duration::from_millis(50);
 /// Maximum number of leases that one probe expires or stores silence for.
 const PROBE_LEASES_MAX: usize = 4096;
 
-struct Measured {
+struct LeaseTimer {
     ttl: Duration,
     /// When its TTL was last restarted, and its silence before then.
     since: Mono,
@@ -39,7 +39,7 @@ struct Measured {
     has_stored_silence: bool,
 }
 
-impl Measured {
+impl LeaseTimer {
     /// Returns the silence, under all leaders together, at which the lease ends.
     fn silence_max(&self) -> Duration {
         2 * self.ttl
@@ -70,7 +70,7 @@ pub(crate) struct EndedLease {
 /// The current leader's lease deadlines, and the ended leases that await removal.
 #[derive(Default)]
 pub(crate) struct LeaseTable {
-    leases: BTreeMap<u64, Measured>,
+    leases: BTreeMap<u64, LeaseTimer>,
     /// The leases by the time at which they are due.
     agenda: BTreeSet<(Mono, u64)>,
     pub(crate) ended: VecDeque<EndedLease>,
@@ -79,67 +79,67 @@ pub(crate) struct LeaseTable {
 }
 
 impl LeaseTable {
-    fn insert(&mut self, lease: u64, measured: Measured) {
+    fn insert(&mut self, lease: u64, timer: LeaseTimer) {
         if self.leases.is_empty() {
-            self.confirmed_at = measured.since;
+            self.confirmed_at = timer.since;
         }
-        self.agenda.insert((measured.due(), lease));
-        let replaced = self.leases.insert(lease, measured);
+        self.agenda.insert((timer.due(), lease));
+        let replaced = self.leases.insert(lease, timer);
         assert!(replaced.is_none(), "lease IDs are unique");
     }
 
-    /// Changes a lease, and its place in the agenda. Returns false if it has ended.
-    fn change(&mut self, lease: u64, change: impl FnOnce(&mut Measured)) -> bool {
-        let Some(measured) = self.leases.get_mut(&lease) else { return false };
-        self.agenda.remove(&(measured.due(), lease));
-        change(measured);
-        self.agenda.insert((measured.due(), lease));
+    /// Changes a lease, and its position in `agenda`. Returns false if it has ended.
+    fn change(&mut self, lease: u64, change: impl FnOnce(&mut LeaseTimer)) -> bool {
+        let Some(timer) = self.leases.get_mut(&lease) else { return false };
+        self.agenda.remove(&(timer.due(), lease));
+        change(timer);
+        self.agenda.insert((timer.due(), lease));
         true
     }
 
     /// Adds a new lease.
     pub(crate) fn grant(&mut self, lease: u64, ttl: Duration, now: Mono) {
-        let measured =
-            Measured { ttl, since: now, earlier_silence: Duration::ZERO, store_at: None, has_stored_silence: false };
-        self.insert(lease, measured);
+        let timer =
+            LeaseTimer { ttl, since: now, earlier_silence: Duration::ZERO, store_at: None, has_stored_silence: false };
+        self.insert(lease, timer);
     }
 
     /// Adds a lease of an earlier leader, with its stored silence.
     pub(crate) fn inherit(&mut self, lease: u64, ttl: Duration, silence: Option<Duration>, now: Mono) {
-        let measured = Measured {
+        let timer = LeaseTimer {
             ttl,
             since: now,
             earlier_silence: silence.unwrap_or_default(),
             store_at: Some(now.after(SILENCE_MIN)),
             has_stored_silence: silence.is_some(),
         };
-        self.insert(lease, measured);
+        self.insert(lease, timer);
     }
 
     /// Restarts a lease's TTL. Returns false if it has ended.
     pub(crate) fn renew(&mut self, lease: u64, now: Mono) -> bool {
-        self.change(lease, |measured| {
-            measured.since = now;
-            measured.earlier_silence = Duration::ZERO;
-            measured.store_at = None;
+        self.change(lease, |timer| {
+            timer.since = now;
+            timer.earlier_silence = Duration::ZERO;
+            timer.store_at = None;
         })
     }
 
     pub(crate) fn has_stored_silence(&self, lease: u64) -> bool {
-        self.leases.get(&lease).is_some_and(|measured| measured.has_stored_silence)
+        self.leases.get(&lease).is_some_and(|timer| timer.has_stored_silence)
     }
 
     /// Records whether the store has the silence of a lease.
     pub(crate) fn note_stored_silence(&mut self, lease: u64, is_stored: bool) {
-        if let Some(measured) = self.leases.get_mut(&lease) {
-            measured.has_stored_silence = is_stored;
+        if let Some(timer) = self.leases.get_mut(&lease) {
+            timer.has_stored_silence = is_stored;
         }
     }
 
     /// Ends a lease, unless it has ended.
     pub(crate) fn end(&mut self, lease: u64, has_expired: bool) {
-        if let Some(measured) = self.leases.remove(&lease) {
-            self.agenda.remove(&(measured.due(), lease));
+        if let Some(timer) = self.leases.remove(&lease) {
+            self.agenda.remove(&(timer.due(), lease));
             self.ended.push_back(EndedLease { lease, has_expired, resume_at: None });
         }
     }
@@ -172,10 +172,10 @@ impl LeaseTable {
                 continue;
             }
 
-            self.change(lease, |measured| {
-                let silence = probed_at.since(measured.since);
-                silences.push((lease, measured.earlier_silence + silence));
-                measured.store_at = Some(probed_at.after(SILENCE_MIN.max(silence / 2)));
+            self.change(lease, |timer| {
+                let silence = probed_at.since(timer.since);
+                silences.push((lease, timer.earlier_silence + silence));
+                timer.store_at = Some(probed_at.after(SILENCE_MIN.max(silence / 2)));
             });
         }
 
@@ -187,14 +187,14 @@ impl LeaseTable {
     /// disks.
     fn restart_all(&mut self, now: Mono) {
         let counted_until = self.confirmed_at.after(GAP_MAX);
-        for measured in self.leases.values_mut() {
-            measured.earlier_silence += counted_until.since(measured.since);
+        for timer in self.leases.values_mut() {
+            timer.earlier_silence += counted_until.since(timer.since);
             // A lease that has used up its silence keeps its past deadline, and ends with this probe.
-            if measured.earlier_silence < measured.silence_max() {
-                measured.since = now;
+            if timer.earlier_silence < timer.silence_max() {
+                timer.since = now;
             }
         }
-        self.agenda = self.leases.iter().map(|(lease, measured)| (measured.due(), *lease)).collect();
+        self.agenda = self.leases.iter().map(|(lease, timer)| (timer.due(), *lease)).collect();
     }
 }
 
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_ends_its_time_after_the_last_renewal() {
+    fn a_lease_expires_one_ttl_after_the_last_renewal() {
         let mut table = LeaseTable::default();
         table.grant(1, TTL, at(0));
         lead(&mut table, 1500);

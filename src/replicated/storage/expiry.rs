@@ -29,18 +29,18 @@ use crate::replicated::format::{self, NEVER, PROVISIONAL_KEYS, SCHEDULE_KEYS, US
 use crate::replicated::format::{deadline_key, deadline_record, malformed, schedule_key, scheduled, successor};
 
 /// Target size of an expiry batch.
-pub(crate) const PORTION_BYTES: usize = 64 << 10;
+pub(crate) const EXPIRY_BATCH_BYTES: usize = 64 << 10;
 /// Maximum schedule entries scanned per batch, and maximum tombstones (left by TTL refreshes) skipped.
-const PORTION_PLACES: usize = 1024;
-const PORTION_TOMBSTONES: usize = 4096;
+const EXPIRY_BATCH_ENTRIES: usize = 1024;
+const EXPIRY_BATCH_TOMBSTONES: usize = 4096;
 /// Maximum tombstones skipped when looking for the next deadline.
 const SEARCH_TOMBSTONES: usize = 64;
 /// Time jumps smaller than this leave provisional deadlines unchanged.
 const JUMP_MS_MIN: u64 = 100;
 
-/// Returns [`PORTION_BYTES`], or less in a simulated world.
-pub(crate) fn portion_bytes(env: &impl Env) -> usize {
-    env.limit("replicated.portion_bytes", PORTION_BYTES as u64) as usize
+/// Returns [`EXPIRY_BATCH_BYTES`], or less in a simulated world.
+pub(crate) fn expiry_batch_bytes(env: &impl Env) -> usize {
+    env.limit("replicated.portion_bytes", EXPIRY_BATCH_BYTES as u64) as usize
 }
 
 /// Returns a duration in milliseconds, rounded up. One that is too long for that is [`NEVER`].
@@ -117,12 +117,12 @@ impl ScheduleStart {
         let store = staging.store();
         let start = self.0.as_deref().unwrap_or(SCHEDULE_KEYS.0);
         let due_end = schedule_key(now_ms.saturating_add(1), &[]);
-        let horizon = store.horizon(start, &due_end, PORTION_PLACES + 1, PORTION_TOMBSTONES)?;
+        let horizon = store.horizon(start, &due_end, EXPIRY_BATCH_ENTRIES + 1, EXPIRY_BATCH_TOMBSTONES)?;
 
         let mut walk = store.walk(start, horizon.as_ref().unwrap_or(&due_end), false)?;
         let mut places = 0;
         while let Some(place) = walk.key() {
-            if places == PORTION_PLACES || staging.batch.bytes() >= bytes_max {
+            if places == EXPIRY_BATCH_ENTRIES || staging.batch.bytes() >= bytes_max {
                 return Ok(ScheduleStart(Some(place.to_vec())));
             }
 
@@ -165,7 +165,7 @@ pub(crate) fn settle_provisional(staging: &mut Staging<'_>, jump_ms: u64, bytes_
         }
 
         places += 1;
-        if places == PORTION_PLACES || staging.batch.bytes() >= bytes_max {
+        if places == EXPIRY_BATCH_ENTRIES || staging.batch.bytes() >= bytes_max {
             end = successor(record);
             break;
         }
@@ -301,9 +301,9 @@ mod tests {
         });
 
         let start =
-            write(&store, RULES, |staging| ScheduleStart::default().expire(staging, 10, PORTION_BYTES).unwrap());
+            write(&store, RULES, |staging| ScheduleStart::default().expire(staging, 10, EXPIRY_BATCH_BYTES).unwrap());
         assert_eq!(keys.map(|key| store.get(key).unwrap().is_some()), [false, true, true, true, true, true]);
-        write(&store, RULES, |staging| start.expire(staging, start.due_ms(), PORTION_BYTES).unwrap());
+        write(&store, RULES, |staging| start.expire(staging, start.due_ms(), EXPIRY_BATCH_BYTES).unwrap());
         assert_eq!(store.walk(b"d", b"f", false).unwrap().key(), None, "no record stays");
     }
 

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::expiry::{deadline_of, put_deadline, stored_number};
-use super::versions::{lease_lasts, stored_version};
+use super::versions::{is_lease_live, stored_version};
 use crate::base::{Error, Result};
 use crate::cluster::format::{Write, writes};
 use crate::command::store::Store;
@@ -175,18 +175,18 @@ impl<'s> Staging<'s> {
     /// Stages a put with a deadline or [`NEVER`], and with a lease or [`NO_LEASE`].
     pub(crate) fn put(&mut self, key: &[u8], value: &[u8], deadline_ms: u64, lease: u64) -> Result<()> {
         self.check_lease(lease, deadline_ms)?;
-        let mut former_deadline = self.former_deadline(key)?;
+        let mut previous_deadline = self.previous_deadline(key)?;
         if self.overlooks_equal_puts && deadline_ms == NEVER && self.store.get(key)?.as_deref() == Some(value) {
-            former_deadline = None;
+            previous_deadline = None;
         }
 
         self.batch.put(key, value);
         let number = self.note_write();
 
         if deadline_ms == NEVER {
-            self.clear_deadline(key, former_deadline);
+            self.clear_deadline(key, previous_deadline);
         } else {
-            if let Some(former_ms) = former_deadline {
+            if let Some(former_ms) = previous_deadline {
                 self.batch.delete(schedule_key(former_ms, key));
             }
             self.set_deadline(key, value, deadline_ms);
@@ -201,11 +201,11 @@ impl<'s> Staging<'s> {
     }
 
     pub(crate) fn delete(&mut self, key: &[u8]) -> Result<()> {
-        let former_deadline = self.former_deadline(key)?;
+        let previous_deadline = self.previous_deadline(key)?;
         self.batch.delete(key);
         self.note_write();
 
-        self.clear_deadline(key, former_deadline);
+        self.clear_deadline(key, previous_deadline);
         self.clear_version(key)
     }
 
@@ -287,7 +287,7 @@ impl<'s> Staging<'s> {
             return Err(Error::invalid_argument("a key can have a lease or a time to live, but not both"));
         }
 
-        if lease != self.checked_lease && !lease_lasts(self.store, lease)? {
+        if lease != self.checked_lease && !is_lease_live(self.store, lease)? {
             return Err(Error::not_found(format_args!("the lease {lease} has ended: grant a new one")));
         }
         self.checked_lease = lease;
@@ -301,7 +301,7 @@ impl<'s> Staging<'s> {
 
     /// Returns the stored deadline of a key that is about to be written. An overdue key is expired first, because
     /// callers may already have seen it as absent.
-    fn former_deadline(&mut self, key: &[u8]) -> Result<Option<u64>> {
+    fn previous_deadline(&mut self, key: &[u8]) -> Result<Option<u64>> {
         if !self.rules.has_deadlines {
             return Ok(None);
         }
@@ -322,12 +322,12 @@ impl<'s> Staging<'s> {
         }
     }
 
-    fn clear_deadline(&mut self, key: &[u8], former_deadline: Option<u64>) {
-        if let Some(former_ms) = former_deadline {
+    fn clear_deadline(&mut self, key: &[u8], previous_deadline: Option<u64>) {
+        if let Some(former_ms) = previous_deadline {
             self.batch.delete(schedule_key(former_ms, key));
         }
         // An earlier write of this batch may have set one.
-        if former_deadline.is_some() || self.deadline_ms_min != NEVER {
+        if previous_deadline.is_some() || self.deadline_ms_min != NEVER {
             self.batch.delete(deadline_key(key));
         }
     }

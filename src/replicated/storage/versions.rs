@@ -77,7 +77,7 @@ pub(crate) fn lease_ttl_ms(store: &dyn Store, lease: u64) -> Result<Option<u64>>
 }
 
 /// Returns whether a lease has not ended.
-pub(crate) fn lease_lasts(store: &dyn Store, lease: u64) -> Result<bool> {
+pub(crate) fn is_lease_live(store: &dyn Store, lease: u64) -> Result<bool> {
     Ok(lease_ttl_ms(store, lease)?.is_some())
 }
 
@@ -95,7 +95,7 @@ pub(crate) fn holds(store: &dyn Store, check: &Check<&[u8]>, recording: Revision
         Predicate::Created(wanted) => compares(wanted, |version, wanted| version.created == wanted)?,
         Predicate::Modified(wanted) => compares(wanted, |version, wanted| version.modified == wanted)?,
         Predicate::UnchangedSince(wanted) => compares(wanted, |version, wanted| version.modified <= wanted)?,
-        Predicate::Lease(lease) => lease_lasts(store, lease)?,
+        Predicate::Lease(lease) => is_lease_live(store, lease)?,
     };
     Ok(is_true != check.is_negated)
 }

@@ -136,10 +136,10 @@ impl<P: Platform> Drop for ArmedAlarm<'_, P> {
 impl<P: Platform> Alarms<P> {
     /// Completes after `time`, or when the node has ended.
     pub(crate) async fn sleep(&self, time: Duration) {
-        let (promise, rung) = Call::new();
+        let (promise, fired) = Call::new();
         let Some(_armed) = self.arm(P::current().now().after(time), promise) else { return };
         // Ignore the result: the promise is only ever dropped.
-        let _ = rung.await;
+        let _ = fired.await;
     }
 
     fn arm(&self, at: Mono, promise: Promise<(), P>) -> Option<ArmedAlarm<'_, P>> {

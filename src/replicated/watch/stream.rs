@@ -193,7 +193,7 @@ impl<P: Platform> Watch<P> {
         }
         if self.requires_leader && self.shared.is_leaderless() {
             let why = match self.shared.node() {
-                Ok(node) => node.obstacle(),
+                Ok(node) => node.timeout_reason(),
                 Err(error) => error.to_string(),
             };
             return Poll::Ready(Err(Error::timed_out(format_args!("the watch has no leader: {why}"))));

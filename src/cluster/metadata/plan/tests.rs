@@ -190,7 +190,7 @@ fn a_fourth_node_takes_its_share_of_copies_and_leaders() {
     let mut world = World::new(3, 0);
     assert_eq!(plan(&world.metadata, &world.seen), None, "three nodes are even");
     world.play(Event::Join);
-    assert!((0..AT_ONCE).all(|_| world.step()) && !world.step(), "a few groups at a time");
+    assert!((0..CONCURRENT_CHANGES_MAX).all(|_| world.step()) && !world.step(), "a few groups at a time");
     world.finish();
     world.check();
     assert_eq!([1, 2, 3, 4].map(|node| world.copies_at(node)), [24; 4]);
@@ -208,7 +208,7 @@ fn five_initial_nodes_keep_five_copies_until_fewer_are_set() {
 }
 
 #[test]
-fn a_dead_node_gives_way_to_its_successor_in_one_step() {
+fn a_dead_node_is_replaced_in_one_step() {
     let mut world = World::new(3, 0);
     world.play(Event::Lose(2));
     assert_eq!(plan(&world.metadata, &world.seen), None, "it may come back, and no other node can take its copies");
@@ -238,7 +238,7 @@ fn a_replacement_is_waited_for_and_no_copy_is_made_twice() {
 }
 
 #[test]
-fn the_copies_of_a_silent_node_are_made_anew_after_a_while() {
+fn replicas_on_an_unresponsive_node_are_rebuilt_after_a_delay() {
     let mut world = World::new(3, 0);
     world.play(Event::Join);
     world.finish();

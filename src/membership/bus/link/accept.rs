@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use tokio::io::{AsyncRead, AsyncWriteExt, BufReader, ReadHalf, WriteHalf, join, split};
 
-use super::{BEAT, Links, STATUS_BYTES_MAX, VERSION_WITH_GOSSIP, VERSION_WITH_REQUESTS, clock_ms};
+use super::{KEEPALIVE_INTERVAL, Links, STATUS_BYTES_MAX, VERSION_WITH_GOSSIP, VERSION_WITH_REQUESTS, clock_ms};
 use crate::cluster::bus::format::{BODY_BYTES_MAX, FrameKind, PassedClient, Purpose, Start, Status, decode_published};
 use crate::cluster::bus::gossip::format::Gossip;
 use crate::cluster::bus::request::format::Outcome;
@@ -22,7 +22,7 @@ use crate::runtime::tasks::timeout;
 impl<P: Platform> Links<P> {
     /// Receives the messages from another node until the connection breaks or a message is malformed. `from` has
     /// connected to `local`.
-    pub(super) async fn listen_to(
+    pub(super) async fn run_incoming(
         self: Arc<Self>,
         stream: Wire,
         (from, local): (SocketAddr, Option<SocketAddr>),
@@ -63,7 +63,7 @@ impl<P: Platform> Links<P> {
         }
 
         writer.flush().await?;
-        if let Some(why) = self.members().program.stranger(other.hello.version) {
+        if let Some(why) = self.members().program.program_mismatch(other.hello.version) {
             return Err(broken(why));
         }
 
@@ -102,13 +102,13 @@ impl<P: Platform> Links<P> {
         tokio::select! {
             // Otherwise no keep-alive would be sent while there is always more to read.
             biased;
-            end = self.beat(node, &mut writer, greeting.speaks.min(self.own_version())) => end,
-            end = self.hand_over(node, &mut reader, receive) => end,
+            end = self.send_keepalives(node, &mut writer, greeting.speaks.min(self.own_version())) => end,
+            end = self.dispatch_frames(node, &mut reader, receive) => end,
         }
     }
 
     /// Sends keep-alives, including this node's status if the peer supports it, until the peer is removed.
-    async fn beat(&self, node: NodeId, writer: &mut WriteHalf<Wire>, version: u32) -> io::Result<()> {
+    async fn send_keepalives(&self, node: NodeId, writer: &mut WriteHalf<Wire>, version: u32) -> io::Result<()> {
         loop {
             let changed = self.own_changed.notified();
             // The peer is told the reason when it next connects.
@@ -135,7 +135,7 @@ impl<P: Platform> Links<P> {
 
             writer.flush().await?;
             // Ignore the result: either is a reason to send.
-            let _ = timeout::<P, _>(BEAT, changed).await;
+            let _ = timeout::<P, _>(KEEPALIVE_INTERVAL, changed).await;
         }
     }
 
@@ -163,7 +163,7 @@ impl<P: Platform> Links<P> {
     }
 
     /// Passes messages of `node` to `receive`, and all others to their receivers.
-    async fn hand_over(
+    async fn dispatch_frames(
         &self,
         node: NodeId,
         reader: &mut BufReader<impl AsyncRead + Unpin>,
