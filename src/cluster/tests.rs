@@ -332,7 +332,7 @@ fn only_one_node_may_have_seed_data() {
             None => StdEnv.sleep(Duration::from_millis(5)),
         }
     };
-    assert!(failure.contains("only one may be given some"), "{failure}");
+    assert!(failure.contains("only one node may be seeded"), "{failure}");
     assert!(nodes.iter().all(|(node, _)| node.lead(1).is_none()), "nothing is lost");
     for (node, _) in &nodes {
         node.close().unwrap();

@@ -170,7 +170,10 @@ impl<P: Platform> Recovery<'_, P> {
     pub fn run(self) -> Result<(), Failure> {
         let setting = self.applicant.settings.program().names().recover;
         if is_recovered(self.dir) {
-            tracing::warn!(%setting, "the setting has no effect because this node has already recovered: start it once without the setting");
+            tracing::warn!(
+                %setting,
+                "the setting has no effect because this node has already recovered: start it once without the setting"
+            );
             return Ok(());
         }
         self.recover().map_err(|why| why.about(setting))
@@ -229,9 +232,13 @@ impl<P: Platform> Recovery<'_, P> {
         rename(dir, &kept)?;
         rename(&new, dir)?;
         env.reached("server.recovered");
-        tracing::warn!(last_entries = %last_entries.join(" "), previous_data = %kept, "recovering the cluster from this node. Writes after each group's last entry are lost, even if \
-            they were acknowledged, and unacknowledged writes may be present. Start all other nodes with empty \
-            directories, and delete the previous data once the cluster is serving");
+        tracing::warn!(
+            last_entries = %last_entries.join(" "),
+            previous_data = %kept,
+            "recovering the cluster from this node. Writes after each group's last entry are lost, even if \
+             they were acknowledged, and unacknowledged writes may be present. Start all other nodes with empty \
+             directories, and delete the previous data once the cluster is serving"
+        );
         Ok(())
     }
 
@@ -294,7 +301,10 @@ impl<P: Platform> Recovery<'_, P> {
             ));
         }
 
-        tracing::warn!(nodes = %running, "the previous cluster is still running; its nodes will stop when they contact the new one");
+        tracing::warn!(
+            nodes = %running,
+            "the previous cluster is still running; its nodes will stop when they contact the new one"
+        );
         Ok(())
     }
 

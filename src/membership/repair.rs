@@ -158,7 +158,11 @@ impl<P: Platform> Repairs<P> {
 /// Quarantines the engine's files and logs this along with the `cause`.
 fn move_engine<P: Platform>(set_aside: &SetAside<P>, cause: impl std::fmt::Display) -> Result<()> {
     let place = set_aside.path();
-    tracing::error!(%cause, path = %place.display(), "quarantining the tables; the repair will resync from other nodes");
+    tracing::error!(
+        %cause,
+        path = %place.display(),
+        "quarantining the tables; the repair will resync from other nodes"
+    );
     set_aside.move_engine()?;
     Ok(())
 }
@@ -398,7 +402,10 @@ impl<P: Platform> Membership<P> {
         repair_run.reopen_pause = (repair_run.reopen_pause * 2).min(REOPEN_PAUSE_MAX);
 
         if self.node.can_restore_quarantined(&self.repairs.set_aside, options) {
-            tracing::warn!(path = %self.repairs.set_aside.path().display(), "the quarantined tables are readable again");
+            tracing::warn!(
+                path = %self.repairs.set_aside.path().display(),
+                "the quarantined tables are readable again"
+            );
             *self.is_replaced.lock() = true;
             self.stopping.set();
         }

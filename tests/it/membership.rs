@@ -189,7 +189,7 @@ fn a_first_node_that_has_lost_its_disk_serves_no_second_cluster() {
     let _member = join();
     assert_eq!(second.wait(), Some(1));
     let refused = command(&dir.path().join("empty"), &founding).output().expect("aikv starts").stderr;
-    assert!(String::from_utf8_lossy(&refused).contains("has founded a second cluster"));
+    assert!(String::from_utf8_lossy(&refused).contains("has bootstrapped a second cluster"));
 }
 
 #[test]

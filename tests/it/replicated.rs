@@ -132,11 +132,11 @@ fn a_call_that_fails_changes_nothing() {
     refused(
         db.call_once("order", "count", "panics"),
         ErrorKind::Panicked,
-        "\"count\" has panicked, and changed nothing: at seat 13",
+        "\"count\" panicked and changed nothing: at seat 13",
     );
     refused(db.call("cuont", "n"), ErrorKind::InvalidArgument, "has no command \"cuont\"");
     refused(db.put(vec![0; 65_001], "value"), ErrorKind::InvalidArgument, "a key of 65001 bytes");
-    refused(db.put("large", vec![0; 100 << 20]), ErrorKind::InvalidArgument, "100 MiB at once");
+    refused(db.put("large", vec![0; 100 << 20]), ErrorKind::InvalidArgument, "limit of 100 MiB");
     let mut batch = WriteBatch::new();
     batch.put("plain", "value");
     batch.merge("sum", "1");
@@ -162,8 +162,8 @@ fn wrong_settings_are_refused_at_once() {
     let own = &*site.addresses[0];
     let open = |cluster| site.open("new", cluster);
     for (cluster, words) in [
-        (Cluster::new("7000", [own]), "\"7000\" is no address"),
-        (Cluster::new(own, [own, "", own]), "\"\" is no address"),
+        (Cluster::new("7000", [own]), "\"7000\" is not a valid address"),
+        (Cluster::new(own, [own, "", own]), "\"\" is not a valid address"),
         (Cluster::new("0.0.0.0:7000", [own]), "no node can connect to 0.0.0.0:7000"),
         (Cluster::new(own, &site.addresses[..2]), "1, or 3 to 7"),
         (Cluster::new(own, [own, own, own]), "twice"),
@@ -194,7 +194,7 @@ fn mismatched_member_lists_are_reported() {
     let _other = site.open(1, Cluster::new(other[0], other)).unwrap();
     let error =
         until(|| db.put("key", "value").err().filter(|error| error.to_string().contains("another list of nodes")));
-    refused(Err::<(), _>(error), ErrorKind::TimedOut, &format!("waits for {} and {}", other[0], other[2]));
+    refused(Err::<(), _>(error), ErrorKind::TimedOut, &format!("waiting for {} and {}", other[0], other[2]));
 }
 
 #[test]
@@ -242,7 +242,7 @@ fn a_restored_directory_is_refused() {
 
     let restored = site.open("copy", site.cluster(2)).unwrap();
     refused(restored.get("apple"), ErrorKind::Closed, "older copy");
-    refused(restored.close(), ErrorKind::Closed, "Start it with an empty directory");
+    refused(restored.close(), ErrorKind::Closed, "Start the node with an empty directory");
     assert_eq!(nodes[0].get("apple").unwrap().unwrap(), b"green");
 }
 
@@ -329,10 +329,10 @@ fn a_bootstrap_node_that_lost_its_disk_serves_no_second_map() {
     second.put("apple", "green").unwrap();
     let others = [1, 2].map(|node| site.open(node, join(node)).unwrap());
     until(|| second.status().err());
-    refused(second.get("apple"), ErrorKind::Closed, "has founded a second cluster");
+    refused(second.get("apple"), ErrorKind::Closed, "has bootstrapped a second cluster");
     refused(second.local().get("apple"), ErrorKind::Closed, "Cluster::join");
     drop(second);
-    refused(site.open("empty", site.alone()), ErrorKind::Io, "has founded a second cluster");
+    refused(site.open("empty", site.alone()), ErrorKind::Io, "has bootstrapped a second cluster");
     let _first = site.open(0, join(0)).unwrap();
     assert_eq!(others[0].get("apple").unwrap().unwrap(), b"red");
 }
@@ -351,7 +351,7 @@ fn a_backup_removes_no_foreign_file() {
     let notes = site.path("backup.partial/old/notes");
     std::fs::create_dir_all(site.path("backup.partial/old")).unwrap();
     std::fs::write(&notes, "mine").unwrap();
-    refused(db.backup(site.path("backup")), ErrorKind::InvalidArgument, "backup.partial has files");
+    refused(db.backup(site.path("backup")), ErrorKind::InvalidArgument, "backup.partial contains files");
     assert_eq!(std::fs::read(&notes).unwrap(), b"mine");
     std::fs::remove_file(notes).unwrap();
     db.backup(site.path("backup")).unwrap();

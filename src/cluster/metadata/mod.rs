@@ -377,7 +377,10 @@ mod tests {
         assert_eq!(metadata.join(candidate("db4:6379", 7), 5, is_dead), Ok(NodeId(4)));
         assert_eq!(metadata.join(candidate("db4:6379", 7), 6, is_dead), Ok(NodeId(4)), "the answer was lost");
         let refused = metadata.join(candidate("db1:6379", 8), 6, is_dead).unwrap_err();
-        assert_eq!(refused, "db1:6379 is node 1 of this cluster, and runs: stop it first, or use another port");
+        assert_eq!(
+            refused,
+            "db1:6379 is node 1 of this cluster and is still running: stop it first, or use another port"
+        );
         assert_eq!(metadata.join(candidate("db2:6379", 9), 7, is_dead), Ok(NodeId(5)), "it replaces the dead one");
         assert_eq!((metadata.nodes[&NodeId(2)].standing, metadata.nodes[&NodeId(2)].since_ms), (NodeState::Removed, 7));
         assert!(!metadata.has(NodeId(2)) && metadata.has(NodeId(5)));

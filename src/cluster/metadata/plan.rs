@@ -13,8 +13,8 @@
 //! 7. the preferred leaders are [spread](super::leaders).
 //!
 //! A replica goes to the emptiest responsive node that has twice the space it needs, preferring zones without a
-//! replica. Load is ignored because all groups have the same number of slots. Only [a few](CONCURRENT_CHANGES_MAX) groups change at a
-//! time.
+//! replica. Load is ignored because all groups have the same number of slots. Only [a few](CONCURRENT_CHANGES_MAX)
+//! groups change at a time.
 //!
 //! **Invariants**, tested from random metadata: planning terminates. A group gives up a replica on a responsive node
 //! only if all its other nodes are responsive. In the final state, each group's replicas are on active nodes in as many

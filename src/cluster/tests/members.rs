@@ -126,5 +126,5 @@ fn a_group_begins_later_than_the_others() {
         stop(&net, node);
     }
     let before = Node::open(StdEnv, dirs[1].path(), Options::default(), GROUPS, member(1), Arc::new(net));
-    assert!(before.unwrap_err().to_string().contains("group 3, and there are 2"));
+    assert!(before.unwrap_err().to_string().contains("group 3, but there are only 2"));
 }

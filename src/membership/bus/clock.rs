@@ -4,7 +4,8 @@
 //! plus an offset that changes only when the nodes agree, so a jump in one wall clock has no effect, even briefly. No
 //! data safety guarantee depends on clocks.
 //!
-//! Each node reports its wall clock twice a second. Of the last `REPORTS_KEPT` reports, the least delayed is the most accurate.
+//! Each node reports its wall clock twice a second. Of the last `REPORTS_KEPT` reports, the least delayed is the most
+//! accurate.
 //!
 //! | Median clocks | Cluster time |
 //! |---|---|

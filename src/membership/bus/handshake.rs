@@ -9,7 +9,7 @@
 //! | a node in this cluster with a higher ID than any known | accepted: it joined while this node was down |
 //! | a known node with an empty log | accepted until the meta group's first election; later it must join as a new node |
 //! | a node from another cluster | rejected; an initial node may have to stop (see `split_brain`) |
-//! | a node from before a [recovery](crate::membership::recovery) | rejected and told why; it stops (see `split_brain`) |
+//! | a node from before a [recovery](crate::membership::recovery) | rejected; it stops (see `split_brain`) |
 //! | a removed node, or one [too old for the data](super::versions) | rejected and told why |
 //! | lacks the [password](super::passwords) | rejected without revealing any identity |
 

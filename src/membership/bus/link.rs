@@ -5,9 +5,9 @@
 //! `handshake`). Each connection has its own task, and [`Net::send`] only queues the message in the peer's outbox.
 //!
 //! **Failure detection.** Silence is the only sign of a power loss or a network failure, so both ends send an empty
-//! keep-alive every `KEEPALIVE_INTERVAL` and close the connection after two seconds without input. The accepting end sends its STATUS
-//! instead if the peer supports it. A refused connection means that the process has exited, so its groups need not wait
-//! for an election timeout.
+//! keep-alive every `KEEPALIVE_INTERVAL` and close the connection after two seconds without input. The accepting end
+//! sends its STATUS instead if the peer supports it. A refused connection means that the process has exited, so its
+//! groups need not wait for an election timeout.
 //!
 //! **Gossip** in each STATUS lists the leaders and addresses that the sender can reach, so a node learns them even when
 //! its direct link is broken.

@@ -330,7 +330,7 @@ mod tests {
     #[test]
     fn a_short_line_is_refused_without_showing_it() {
         let error = ClusterSecrets::parse(&format!("{OLD}\n\nhunter2")).unwrap_err();
-        assert!(error.starts_with("line 3 is no secret of 32 characters") && !error.contains("hunter2"), "{error}");
+        assert!(error.starts_with("line 3 is not a secret of 32 characters") && !error.contains("hunter2"), "{error}");
         assert!(ClusterSecrets::parse(" \n").unwrap_err().starts_with("there is no secret"));
     }
 }

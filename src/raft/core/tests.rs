@@ -114,7 +114,7 @@ fn a_node_that_lost_entries_reports_damage() {
     node.step(Message { commit: 4, ..message(MessageKind::Heartbeat, 2) }).unwrap();
     let beyond = Message { commit: 5, ..message(MessageKind::Heartbeat, 2) };
     let error = node.step(beyond.clone()).unwrap_err();
-    assert!(error.to_string().contains("data was lost here"), "{error}");
+    assert!(error.to_string().contains("this node has lost data"), "{error}");
     assert!(error.is_corruption(), "a node repairs only damage: {error}");
     let crate_alone = catch_unwind(AssertUnwindSafe(|| node.node.step(message_to_proto(beyond))));
     assert!(crate_alone.is_err(), "the crate ends the thread");

@@ -130,8 +130,8 @@ fn saved_entries_survive_a_power_loss() {
         NodeLog::open(&env, Path::new("raft"), log_config).err().unwrap().to_string()
     };
     assert!(refused(1, 3).contains("the data of node 2"));
-    assert!(refused(2, 2).contains("group 3, and there are 2"));
-    assert!(refused(2, 4).contains("3 groups, and there should be 4"));
+    assert!(refused(2, 2).contains("group 3, but there are only 2"));
+    assert!(refused(2, 4).contains("3 groups, expected 4"));
 }
 
 #[test]

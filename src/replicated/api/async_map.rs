@@ -45,7 +45,8 @@ const TASK_BYTES: usize = 8 << 10;
 ///
 /// A call begins when its method returns, and not when it is awaited. Writes take effect in that order, also through
 /// clones. A read sees a write once that one's [`Call`] has ended. Errors are those of the blocking calls, and
-/// [`WouldBlock`](crate::ErrorKind::WouldBlock) while [too many calls](crate::replicated::Cluster::waiting_bytes_max) are waiting.
+/// [`WouldBlock`](crate::ErrorKind::WouldBlock) while [too many calls](crate::replicated::Cluster::waiting_bytes_max)
+/// are waiting.
 ///
 /// ```no_run
 /// # async fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {

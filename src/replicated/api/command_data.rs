@@ -165,8 +165,8 @@ impl<'a> Data<'a> {
         Ok(())
     }
 
-    /// Returns whether a lease is still live. For `LeaseId(token)`, this tells whether the [holder](crate::replicated::Lock::token)
-    /// still has its lock.
+    /// Returns whether a lease is still live. For `LeaseId(token)`, this tells whether the
+    /// [holder](crate::replicated::Lock::token) still has its lock.
     ///
     /// # Errors
     /// As [`get`](Self::get).

@@ -13,7 +13,8 @@ use crate::runtime::Platform;
 pub struct Statistics {
     /// The number of pending calls on this handle.
     pub waiting_calls: u64,
-    /// The memory used by pending calls; see [`Cluster::waiting_bytes_max`](crate::replicated::Cluster::waiting_bytes_max).
+    /// The memory used by pending calls; see
+    /// [`Cluster::waiting_bytes_max`](crate::replicated::Cluster::waiting_bytes_max).
     pub waiting_bytes: u64,
     /// The number of active watches on this handle.
     pub watches: u64,
@@ -21,8 +22,8 @@ pub struct Statistics {
     pub leases: u64,
     /// The command that this node is running as leader, and its elapsed time.
     pub running_command: Option<(String, Duration)>,
-    /// Commands that exceeded the [timeout](crate::replicated::Cluster::command_timeout) on this node and still occupy a thread
-    /// each.
+    /// Commands that exceeded the [timeout](crate::replicated::Cluster::command_timeout) on this node and still occupy
+    /// a thread each.
     pub stuck_commands: Vec<String>,
     /// The bytes of entries in the node's log.
     pub log_bytes: u64,

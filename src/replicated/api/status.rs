@@ -17,8 +17,8 @@ use crate::replicated::node::{GROUP, MapNode};
 use crate::replicated::supervisor::Shared;
 use crate::runtime::Platform;
 
-/// The cluster as one node sees it; see [`Replicated::status`](crate::replicated::Replicated::status). It prints as a line for each
-/// node.
+/// The cluster as one node sees it; see [`Replicated::status`](crate::replicated::Replicated::status). It prints as a
+/// line for each node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
@@ -30,9 +30,9 @@ pub struct Status {
     pub nodes: Vec<NodeStatus>,
     /// The latest term that this node knows. Each election begins a higher one.
     pub term: u64,
-    /// The staleness of [`local`](crate::replicated::Replicated::local): the time since it was last known to be current, accurate
-    /// to about two seconds. It is zero while the node keeps up with a leader. After a restart it is measured from the
-    /// node's last write, and is `None` if that is unknown.
+    /// The staleness of [`local`](crate::replicated::Replicated::local): the time since it was last known to be
+    /// current, accurate to about two seconds. It is zero while the node keeps up with a leader. After a restart it is
+    /// measured from the node's last write, and is `None` if that is unknown.
     pub local_age: Option<Duration>,
 }
 

@@ -53,7 +53,8 @@ impl Condition {
         Condition::new(key.as_ref(), Predicate::UnchangedSince(revision))
     }
 
-    /// The lease has not ended. [`Lock::held`](crate::replicated::Lock::held) is this condition for the lease of a lock.
+    /// The lease has not ended. [`Lock::held`](crate::replicated::Lock::held) is this condition for the lease of a
+    /// lock.
     pub fn lease(lease: LeaseId) -> Condition {
         Condition::new(&[], Predicate::Lease(lease.0))
     }

@@ -63,8 +63,8 @@ impl View {
         Ok(deadline_of(&*store, &key)?.map(system_time))
     }
 
-    /// Returns the view's revision. A [watch](crate::replicated::Replicated::watch) from this revision yields exactly the later
-    /// changes.
+    /// Returns the view's revision. A [watch](crate::replicated::Replicated::watch) from this revision yields exactly
+    /// the later changes.
     pub fn revision(&self) -> Revision {
         self.revision
     }

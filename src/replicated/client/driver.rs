@@ -30,7 +30,8 @@ use crate::runtime::tasks::{sleep, timeout};
 
 /// Maximum size of an attempt, unless its first call is larger.
 const ATTEMPT_BYTES: usize = 1 << 20;
-/// Initial retry timeout. It is extended by the same amount per `RETRY_TIMEOUT_BYTES`, and doubles on the first retries.
+/// Initial retry timeout. It is extended by the same amount per `RETRY_TIMEOUT_BYTES`, and doubles on the first
+/// retries.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_TIMEOUT_BYTES: usize = 4 << 20;
 const RETRY_FACTOR_MAX: u32 = 4;

@@ -4,8 +4,8 @@
 //! The write, read and renewal threads share the lock. It is released while a write call does its reads, and cluster
 //! time is frozen meanwhile.
 //!
-//! **Invariant:** no user key changes between a call's reads and its writes. **Asserted in** `shift_provisional_batch` and
-//! `remove_ended_leases`.
+//! **Invariant:** no user key changes between a call's reads and its writes. **Asserted in** `shift_provisional_batch`
+//! and `remove_ended_leases`.
 
 use std::time::Duration;
 

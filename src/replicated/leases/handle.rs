@@ -38,7 +38,8 @@ impl fmt::Display for LeaseId {
     }
 }
 
-/// A lease that this node renews as long as the handle lives; see [`Replicated::grant`](crate::replicated::Replicated::grant).
+/// A lease that this node renews as long as the handle lives; see
+/// [`Replicated::grant`](crate::replicated::Replicated::grant).
 ///
 /// When the lease ends, the leader deletes its keys. Dropping the handle revokes it, without waiting.
 ///
@@ -101,7 +102,8 @@ impl<P: Platform> Lease<P> {
     /// Revokes the lease, and blocks until its keys are deleted.
     ///
     /// # Errors
-    /// Any of the [common errors](crate::replicated::Replicated#errors-of-all-calls). The lease then expires on its own.
+    /// Any of the [common errors](crate::replicated::Replicated#errors-of-all-calls). The lease then expires on its
+    /// own.
     pub fn close(self) -> Result<()> {
         self.close_async().wait()
     }

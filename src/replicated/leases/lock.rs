@@ -55,7 +55,8 @@ impl<P: Platform> Lock<P> {
         self.lease.lost()
     }
 
-    /// Returns a [`Txn`](crate::replicated::Txn) condition that this handle still holds the lock. It does not depend on clocks.
+    /// Returns a [`Txn`](crate::replicated::Txn) condition that this handle still holds the lock. It does not depend on
+    /// clocks.
     pub fn held(&self) -> Condition {
         Condition::lease(self.lease.id())
     }
@@ -203,8 +204,8 @@ pub struct Elected {
     pub token: u64,
 }
 
-/// A leader election among the nodes that campaign; see [`Replicated::election`](crate::replicated::Replicated::election). Cheap to
-/// clone.
+/// A leader election among the nodes that campaign; see
+/// [`Replicated::election`](crate::replicated::Replicated::election). Cheap to clone.
 ///
 /// It is a [`Lock`] with the same name whose holder publishes a value to all nodes. It is unrelated to the map's Raft
 /// leader.

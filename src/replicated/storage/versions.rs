@@ -12,7 +12,8 @@ use crate::replicated::format::{
 };
 use crate::replicated::{LeaseId, Revision};
 
-/// A value with the revisions of its key; see [`Replicated::get_versioned`](crate::replicated::Replicated::get_versioned).
+/// A value with the revisions of its key; see
+/// [`Replicated::get_versioned`](crate::replicated::Replicated::get_versioned).
 ///
 /// A map starts tracking revisions at its first `get_versioned`, transaction or lease. Keys written earlier report the
 /// revision of that call.
@@ -23,7 +24,8 @@ pub struct Versioned {
     pub value: Value,
     /// The revision of the put that has created the key, after it was last deleted.
     pub created: Revision,
-    /// The revision of its last put. A watch shows the same one in [`Change::revision`](crate::replicated::Change::revision).
+    /// The revision of its last put. A watch shows the same one in
+    /// [`Change::revision`](crate::replicated::Change::revision).
     pub modified: Revision,
     /// The lease that the key is attached to, if any.
     pub lease: Option<LeaseId>,

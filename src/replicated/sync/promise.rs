@@ -25,7 +25,8 @@ struct SlotState<T> {
 /// A call that has begun. Await it on any runtime, or [`wait`](Self::wait) for it.
 ///
 /// Dropping it discards the result but does not stop the call. Use [`cancel`](Self::cancel) for that.
-/// Dropped calls count towards [`Cluster::waiting_bytes_max`](crate::replicated::Cluster::waiting_bytes_max) until they end.
+/// Dropped calls count towards [`Cluster::waiting_bytes_max`](crate::replicated::Cluster::waiting_bytes_max) until they
+/// end.
 #[must_use = "the call runs anyway, and may fail"]
 pub struct Call<T, P: Platform = StdEnv> {
     slot: Arc<Slot<T, P>>,

@@ -103,10 +103,11 @@ struct SharedCache<P: Platform> {
     dropped: Latch,
 }
 
-/// The keys with a prefix, in memory and kept up to date; see [`Replicated::cache`](crate::replicated::Replicated::cache).
+/// The keys with a prefix, in memory and kept up to date; see
+/// [`Replicated::cache`](crate::replicated::Replicated::cache).
 ///
-/// Reads never block. As with [`local`](crate::replicated::Replicated::local), they may miss the latest writes, and during an
-/// outage they return the last known state. Writes from one batch become visible atomically.
+/// Reads never block. As with [`local`](crate::replicated::Replicated::local), they may miss the latest writes, and
+/// during an outage they return the last known state. Writes from one batch become visible atomically.
 pub struct Cache<P: Platform = StdEnv> {
     shared: Arc<SharedCache<P>>,
     /// The version that [`changed`](Self::changed) has last returned.

@@ -536,7 +536,7 @@ fn a_lost_directory_stays_without_a_majority() {
     play(|stage, [node, ..]| {
         stage.nodes.clear();
         stage.harm(node, "NODES", Harm::Cut);
-        assert!(stage.open(node).unwrap_err().to_string().contains("NODES is damaged, and this node cannot join anew"));
+        assert!(stage.open(node).unwrap_err().to_string().contains("NODES is damaged, and this node cannot rejoin"));
         assert_eq!(stage.env.harmed_files(node), ["/db/node/NODES"]);
         Ok(())
     });

@@ -346,8 +346,8 @@ mod tests {
             ("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:60000", "7001", "from 1 to 55535"),
             ("127.0.0.2:7001,127.0.0.3:7001,127.0.0.1:7002", "7001", "several"),
             ("db2:6379,db3:6379,db4:6379", "6379", "none of the 3 entries with port 6379 is a local address"),
-            ("7001,7002,7003", "7001", "is no address"),
-            ("10.0.0.300:1,::1:2,db_1:3", "1", "10.0.0.300:1 is no address"),
+            ("7001,7002,7003", "7001", "is not a valid address"),
+            ("10.0.0.300:1,::1:2,db_1:3", "1", "10.0.0.300:1 is not a valid address"),
         ] {
             let refused = read(list, port).unwrap_err().to_string();
             assert!(refused.contains(why), "{refused}");
