@@ -65,7 +65,7 @@ fn nodes_join_leave_and_are_replaced_under_load() {
         assert_eq!(gone, Some(0), "it ends by itself, and a supervisor does not start it again");
         until(|| leads(&mut raw, fourth));
         let refused = raw.line_after(&format!("CLUSTER FORGET {}", name(&joined)));
-        assert_eq!(refused, "-ERR two nodes would be left, which stop when one does: add one first\r\n");
+        assert_eq!(refused, "-ERR only two nodes would be left, too few to survive a node failure: add one first\r\n");
         more();
 
         // Its usual command line with an empty directory replaces a dead node.

@@ -193,7 +193,7 @@ fn mismatched_member_lists_are_reported() {
     let other = [1, 0, 2].map(|node| &site.addresses[node]);
     let _other = site.open(1, Cluster::new(other[0], other)).unwrap();
     let error =
-        until(|| db.put("key", "value").err().filter(|error| error.to_string().contains("another list of nodes")));
+        until(|| db.put("key", "value").err().filter(|error| error.to_string().contains("a different list of nodes")));
     refused(Err::<(), _>(error), ErrorKind::TimedOut, &format!("waiting for {} and {}", other[0], other[2]));
 }
 
