@@ -68,7 +68,7 @@ impl<E: Env> Core<E> {
         }
     }
 
-    /// Wakes the compactions if the debt of `version` needs them. Called for each read of `tree`.
+    /// Wakes the compaction threads if `version` has accumulated enough read debt. Called for each read of `tree`.
     #[inline]
     pub(in crate::lsm) fn report_debt(&self, tree: &Tree<E>, version: &Version<E>) {
         if version.debt().take_alarm() {
@@ -77,7 +77,7 @@ impl<E: Env> Core<E> {
         }
     }
 
-    /// Reports that the work of a thread has failed, and locks the state.
+    /// Reports a background error and returns the locked state.
     pub(super) fn background_failed(&self, error: &Error) -> MutexGuard<'_, E, State<E>> {
         self.space.note::<()>(&Err(error.clone()));
         if !self.stopping() {

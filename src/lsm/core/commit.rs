@@ -144,8 +144,8 @@ impl<E: Env> Core<E> {
         Ok(commit.info)
     }
 
-    /// Commits a batch that is not empty, and returns once every reader sees it. If the batch goes through the
-    /// pipeline, `ordered` may be called before: the log then has it, and only a panic can still fail it.
+    /// Commits a batch that is not empty, and returns once every reader sees it. On the pipelined path, `ordered` may
+    /// be called earlier, once the batch is in the WAL and only a panic can fail it.
     pub(in crate::lsm) fn make_visible(
         &self,
         mut commit: PendingCommit<E>,
@@ -188,7 +188,7 @@ impl<E: Env> Core<E> {
 
         if queue.try_lead() {
             drop(queue);
-            // A caller that asks for `ordered` holds up other writers by a lock of its own.
+            // A caller that passes `ordered` holds its own lock, so contention does not show up in this queue.
             let is_contended = ordered.is_some();
             return self.lead(&commit, is_contended, ordered);
         }
@@ -208,7 +208,7 @@ impl<E: Env> Core<E> {
         }
     }
 
-    /// Records the clock in the MANIFEST if `batch` starts it, or is the first to rely on it after a leap.
+    /// Records the TTL clock in the MANIFEST if `batch` is the first to use it, or the first after a clock jump.
     #[inline]
     fn prepare_clock(&self, batch: &WriteBatch) -> Result<()> {
         if batch.expires() {
@@ -340,8 +340,8 @@ impl<E: Env> Core<E> {
     }
 }
 
-/// Returns true if `batch` needs its commit time once values expire: for a time to live, or for an operand that may
-/// meet one.
+/// Returns true if `batch` has a TTL, or a merge operand that may apply to an expiring value. Both need the commit
+/// time.
 #[inline]
 fn depends_on_time(batch: &WriteBatch) -> bool {
     batch.expires() || !batch.merged().is_empty()

@@ -42,7 +42,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Minimum space that a flush must free if it runs only for that and the device is not full.
+/// Minimum space that an early flush must free, unless the disk is full.
 const FREED_BYTES_MIN: u64 = 1 << 20;
 /// Average number of entries examined per check under write load. Larger memtables are skipped in some checks.
 const ENTRIES_PER_CHECK: usize = 1 << 15;
@@ -57,7 +57,7 @@ const EDIT_BYTES: u64 = 4 << 10;
 /// A range delete only forces a memtable switch below this many immutable memtables, since reads search them all.
 const WAITING_MAX: usize = 16;
 
-/// The known state of the device's space.
+/// Tracks whether the disk is full, and owns the reserve file.
 pub(in crate::lsm) struct SpaceMonitor<E: Env> {
     pub(in crate::lsm) reserve: Reserve<E>,
     /// A write found no space, and no flush has succeeded since.
@@ -117,7 +117,7 @@ impl<E: Env> SpaceMonitor<E> {
     ) -> Result<TableBuilder<E>> {
         if frees_space && self.is_full() {
             match self.make_room_in_manifest(core) {
-                // The table may leave enough of the reserve.
+                // Continue anyway, because the table may leave enough of the reserve for the edit.
                 Err(error) if *error.kind() == ErrorKind::NoSpace => {}
                 made => made?,
             }
@@ -139,8 +139,8 @@ impl<E: Env> SpaceMonitor<E> {
         self.is_full() && state.trees.get(&keyspace).is_some_and(|of| of.memtable.entries.has_ranges())
     }
 
-    /// Returns true if a range delete is the last commit of its memtable. Later values might not fit into the table
-    /// that frees the device.
+    /// Returns true if the memtable should be switched right after a range delete. On a full disk, later writes could
+    /// make it too large to flush.
     pub(super) fn switches_after_range_delete(&self, core: &Core<E>, keyspace: u32) -> bool {
         self.is_full() && core.state.lock().trees[&keyspace].immutables.len() < WAITING_MAX
     }
@@ -155,7 +155,7 @@ pub(super) struct SpaceSearch {
     seen: SeqNum,
     /// Number of checks so far.
     checks: usize,
-    /// Number of the next checks that examine no entries.
+    /// Number of upcoming checks that skip point entries.
     paused_checks: u64,
 }
 
@@ -171,10 +171,10 @@ struct SpaceCheck {
     room: DiskSpace,
     /// There was no commit since the last check.
     is_idle: bool,
-    /// It examines entries, and not only range tombstones.
+    /// Whether to examine point entries as well as range tombstones.
     reads_entries: bool,
     worth_bytes: u64,
-    /// The keys that it has read in tables.
+    /// Number of table lookups so far.
     reads: u64,
 }
 

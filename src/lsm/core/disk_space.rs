@@ -28,19 +28,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// An engine with less data has nothing to free, and does not measure the disk.
+/// Below this data size there is nothing to reclaim, so free space is not measured.
 const DATA_BYTES_MIN: u64 = 1 << 20;
-/// The slack is this part of the space, but at least a segment of the log on all but tiny disks.
+/// The slack is the capacity divided by this, but at least one WAL segment except on tiny disks.
 const SLACK_PART: u64 = 64;
 const SLACK_BYTES_MIN: u64 = 16 << 20;
 const SLACK_BYTES_MAX: u64 = 1 << 30;
-/// A file takes at most this part of the space. Half of the least limit is not yet a small table, which would be
-/// merged.
+/// Output files are limited to the capacity divided by this. The minimum limit is twice the small table threshold, so
+/// that outputs are not merged again.
 const FILE_PART: u64 = 16;
 const FILE_BYTES_MIN: u64 = 2 << 20;
-/// The reserve has at most this part of the space for memtables, and as much for a step.
+/// The reserve's shares for memtables and for a compaction step are each limited to the capacity divided by this.
 const RESERVED_PART: u64 = 8;
-/// No compaction writes more.
+/// An effectively unlimited compaction size, which the simulator can lower.
 const COMPACTION_BYTES_MAX: u64 = 1 << 44;
 
 /// One measurement of the disk.
@@ -49,8 +49,8 @@ pub(in crate::lsm) struct DiskSpace {
     pub(in crate::lsm) reserve_bytes: u64,
     /// The free bytes beyond the reserve.
     writable_bytes: u64,
-    /// The free bytes beyond all that a flush and a step may need. They are fewer only beside files or memtables that
-    /// are too large.
+    /// Free bytes left after a flush and a compaction step. Less than `writable_bytes` only if a file or the memtables
+    /// exceed their share of the reserve.
     spare_bytes: u64,
     /// The bytes that an export may take. It leaves room beyond the reserve for concurrent writes and their flush.
     #[cfg_attr(not(feature = "command"), expect(dead_code, reason = "only the server exports"))]
@@ -60,11 +60,11 @@ pub(in crate::lsm) struct DiskSpace {
     /// The reserve has room for the tables of all memtables.
     covers_memtables: bool,
     slack_bytes: u64,
-    /// Tables and value files of all keyspaces.
+    /// Tables and blob files of all keyspaces.
     stored_bytes: u64,
     /// The bytes that running compactions may write together.
     pub(in crate::lsm) compaction_bytes: u64,
-    /// The length at which a compaction ends a file.
+    /// Maximum size of a compaction output file.
     pub(in crate::lsm) file_bytes_max: u64,
     pub(in crate::lsm) is_tight: bool,
 }
@@ -98,7 +98,7 @@ impl DiskSpace {
             writable_bytes: free_bytes.saturating_sub(reserve_bytes),
             spare_bytes,
             export_bytes: free_bytes.saturating_sub(reserve_bytes + slack_bytes + unflushed_bytes.min(part_bytes)),
-            // A step is an eighth more than its file, and a memtable grows a little until the next measurement.
+            // Leave headroom: a step needs an eighth more than its file, and memtables grow between measurements.
             unflushed_bytes_max: part_bytes / 4 * 3,
             covers_memtables: unflushed_bytes <= part_bytes,
             slack_bytes,
@@ -106,7 +106,7 @@ impl DiskSpace {
             // Compactions leave half of the spare space to the writers.
             compaction_bytes: step_bytes + spare_bytes / 2,
             file_bytes_max: (capacity / FILE_PART).max(FILE_BYTES_MIN),
-            // The table of a flush takes its space before the log gives any back.
+            // A flush writes its table before any WAL space is freed.
             is_tight: spare_bytes < 2 * (unflushed_bytes + slack_bytes),
         }
     }
@@ -130,7 +130,7 @@ impl DiskSpace {
 pub(in crate::lsm) struct DiskSpaceGauge {
     last: Mutex<DiskSpace>,
     is_nearly_full: Arc<AtomicBool>,
-    /// The reserve has covered the memtables once, so those that the open has replayed are gone or small.
+    /// Set once the memtables first fit the reserve, which means that any oversized ones from WAL replay are gone.
     has_covered_memtables: AtomicBool,
 }
 
@@ -184,7 +184,7 @@ impl DiskSpaceGauge {
         }
         let has_large_replay = !room.covers_memtables && !self.has_covered_memtables.load(Ordering::Relaxed);
 
-        // Writes resume with some room, or each one would raise the flag again.
+        // Apply hysteresis, so that the next write does not set the flag again.
         let was_full = self.is_nearly_full.load(Ordering::Relaxed);
         let writable_bytes_min = if was_full { room.slack_bytes / 4 } else { 0 };
         self.is_nearly_full.store(room.writable_bytes <= writable_bytes_min && !has_large_replay, Ordering::Relaxed);

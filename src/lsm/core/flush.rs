@@ -4,7 +4,7 @@
 //!
 //! 1. The log is synced up to the memtable's end, because the MANIFEST must not refer to a position after the durable
 //!    log.
-//! 2. The table is written and synced, with a value file if there are large values; then their directory entries are
+//! 2. The table is written and synced, with a blob file if there are large values; then their directory entries are
 //!    synced.
 //! 3. One edit of the MANIFEST adds both files, the sequence number and the log position. Then readers switch to the
 //!    new table.
@@ -78,7 +78,7 @@ impl<E: Env> Core<E> {
     }
 }
 
-/// One flush while it runs.
+/// A running flush.
 pub(super) struct FlushJob<'a, E: Env> {
     core: &'a Core<E>,
     tree: &'a Arc<Tree<E>>,
@@ -137,8 +137,8 @@ impl<E: Env> FlushJob<'_, E> {
             Ok(table) => table,
             Err(error) => {
                 if !core.options.wal && core.space.is_full() {
-                    // The table may have got the reserve. The caller's own log would take that space as soon as it is
-                    // free.
+                    // The table may have overwritten the reserve file. Reclaim it rather than deleting it, or the
+                    // caller's own log would consume the space.
                     core.space.reserve.take_back(&table_path(&core.dir, number));
                 }
                 core.remove_unused_files(&[values.abandon(), vec![number]].concat());
@@ -211,7 +211,7 @@ impl<E: Env> FlushJob<'_, E> {
             hidden.set_own_ranges(sets.iter());
         }
 
-        // A few entries may hold back all of the caller's own log.
+        // Without a WAL, even a small memtable can keep the caller from truncating its own log.
         let is_short = || core.space.reserve.can_spare(full.iter().map(|full| full.memtable.bytes() as u64).sum());
         let frees_space = !sets.is_empty() || (!core.options.wal && core.space.is_full() && is_short());
         let mut builder = core.space.create_table(core, &path, number, options, frees_space)?;
@@ -255,7 +255,7 @@ impl<E: Env> FlushJob<'_, E> {
     }
 }
 
-/// Writes an entry to a table, with its value in the value file if it is large, and records what the entry hides.
+/// Writes an entry to a table, with its value in the blob file if it is large, and records what the entry hides.
 fn add<E: Env>(
     builder: &mut TableBuilder<E>,
     values: &mut Separator<'_, E>,

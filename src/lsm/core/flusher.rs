@@ -121,7 +121,7 @@ impl<'a, E: Env> Flusher<'a, E> {
         }
 
         self.space_search.switch_memtables(core);
-        // If there is a leader, it switches the memtables that hold back the log itself.
+        // No need to wait for an active leader, which switches lagging memtables itself.
         core.try_run_as_leader(|leader| {
             let lagging = laggards(core, leader.memtables.iter());
             leader.switch_without_waiting(core, &lagging);

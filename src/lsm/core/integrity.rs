@@ -23,7 +23,7 @@ pub struct IntegrityReport {
     pub entries: u64,
     /// Bytes of these tables.
     pub bytes: u64,
-    /// Values read from value files.
+    /// Values read from blob files.
     pub values: u64,
     /// All problems found. Empty if the database is intact.
     pub problems: Vec<Error>,
@@ -92,7 +92,7 @@ impl<E: Env> Version<E> {
     }
 }
 
-/// A full check while it runs.
+/// A running integrity check.
 pub(in crate::lsm) struct IntegrityCheck<'a, E: Env> {
     core: &'a Core<E>,
     report: IntegrityReport,
@@ -125,8 +125,8 @@ impl<E: Env> IntegrityCheck<'_, E> {
 
     fn check_directory(&mut self) -> Result<()> {
         let core = self.core;
-        // The lock of the MANIFEST keeps the version unchanged. Tables that are being written or removed are accounted
-        // for before and after.
+        // Holding the MANIFEST lock keeps the version stable. Known files are collected both before and after the
+        // listing, to cover concurrent creation and deletion.
         let manifest = core.manifest.lock();
         // After a failed update of CURRENT, it is unknown which MANIFEST is in effect.
         core.check_running()?;

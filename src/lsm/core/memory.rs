@@ -33,18 +33,18 @@ const PARTITIONS: Need<'static> = Need { release: Release::V0_2_0, feature: "par
 /// The cache grows for partitions in steps of this size.
 const PARTITION_STEP_BYTES: u64 = 1 << 20;
 
-/// Sums over one keyspace, or over all.
+/// Size totals for one keyspace or for the whole engine.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::lsm) struct Sizes {
     pub(super) full_memtable_bytes: u64,
-    /// Tables and value files.
+    /// Tables and blob files.
     pub(super) stored_bytes: u64,
-    /// Indexes and filters of whole tables: of all, and of those below level 0.
+    /// Index and filter memory of unpartitioned tables, in total and below level 0.
     whole_bytes: u64,
     whole_bytes_below: u64,
     /// The memory of all partitions, if they were loaded.
     partition_bytes: u64,
-    /// The largest table, or the most live bytes of a value file. It is no sum.
+    /// Size of the largest table or blob file, counting only live blob bytes.
     pub(super) largest_file_bytes: u64,
 }
 
@@ -82,21 +82,21 @@ pub(super) fn whole_bytes<'t, E: Env>(tables: impl IntoIterator<Item = &'t Arc<T
 /// The budget and its use, for threads without the state lock.
 #[derive(Default)]
 pub(in crate::lsm) struct MemoryAccount {
-    /// 0 for none.
+    /// The memory budget, or 0 if there is none.
     budget_bytes: AtomicU64,
     /// The size of the cache for blocks, if the budget allows it.
     wanted_cache_bytes: AtomicU64,
     /// The part of the cache that partitions do not need.
     spare_cache_bytes: AtomicU64,
-    /// The memory of the owner.
+    /// Memory that the embedding application has charged to the budget.
     charged_bytes: AtomicU64,
-    /// As of the leader's last check, less the memtables that were switched since.
+    /// Active memtable size at the leader's last check, minus the memtables switched since.
     active_memtable_bytes: AtomicU64,
     /// Flushed memtables that readers still hold.
     held_memtable_bytes: AtomicU64,
     /// The engine belongs to a cluster that may have nodes of an earlier release.
     has_older_peers: AtomicBool,
-    /// As of the last change of a tree. The lock is never held during an `Env` operation.
+    /// Updated whenever a tree changes. The lock is never held during an `Env` operation.
     sizes: Mutex<Sizes>,
 }
 
@@ -171,7 +171,7 @@ impl MemoryAccount {
         self.held_memtable_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Gives `cache` the size that the budget leaves.
+    /// Resizes `cache` to fit the remaining budget.
     fn fit_cache(&self, cache: &BlockCache, options: &Options) {
         let wanted_bytes = self.wanted_cache_bytes.load(Ordering::Relaxed);
         let partition_bytes = self.sizes().partition_bytes.next_multiple_of(PARTITION_STEP_BYTES);
@@ -205,8 +205,8 @@ impl MemoryAccount {
         builder.partition_above(share.saturating_sub(self.sizes().whole_bytes) as usize);
     }
 
-    /// Sets the size at which a new table of a lower level gets partitions. Its job replaces whole tables with
-    /// `replaced_bytes` of memory, and has written some with `written_bytes`.
+    /// Sets the size at which a new table of a lower level gets partitions. `replaced_bytes` and `written_bytes` are
+    /// the unpartitioned index memory of the job's inputs and of its outputs so far.
     pub(in crate::lsm) fn plan_index_below<E: Env>(
         &self,
         core: &Core<E>,
@@ -219,7 +219,7 @@ impl MemoryAccount {
         let share = core.env.limit("lsm.whole_indexes", budget.whole_bytes_below());
         let left_bytes = (share + replaced_bytes).saturating_sub(sizes.whole_bytes_below + written_bytes);
 
-        // The builder of a whole table holds the hash of each key, which is four times its filter.
+        // An unpartitioned builder buffers every key hash, which takes four times the memory of the final filter.
         let bytes_max = if sizes.whole_bytes > budget.whole_bytes() { 0 } else { budget.builder_bytes() / 5 };
         builder.partition_above(left_bytes.min(bytes_max) as usize);
     }
@@ -243,12 +243,12 @@ impl<E: Env> Core<E> {
         Options { memory_bytes, ..own.over(&self.options) }.within_budget()
     }
 
-    /// Gives the cache the size that the budget leaves.
+    /// Resizes the block cache to fit the remaining budget.
     pub(in crate::lsm) fn fit_cache(&self) {
         self.memory.fit_cache(&self.cache, &self.options);
     }
 
-    /// Finishes a table. If it has partitions, the directory gets its mark first.
+    /// Finishes a table. If it is partitioned, the format marker is written first.
     pub(in crate::lsm) fn finish_table(&self, builder: TableBuilder<E>) -> Result<TableInfo> {
         if builder.is_partitioned() {
             self.env.reached("lsm.partitioned");

@@ -30,7 +30,7 @@ impl Overdraft {
         self.is_allowed.store(true, Relaxed);
     }
 
-    /// Leaves the `delay` of a commit to the owner. Returns false if the commit has to sleep itself.
+    /// Hands a commit's throttling `delay` to the caller. Returns false if the commit has to sleep itself.
     pub(super) fn pass_delay_on<E: Env>(&self, env: &E, delay: Duration) -> bool {
         if !self.is_allowed.load(Relaxed) {
             return false;
@@ -89,7 +89,8 @@ impl Overdraft {
 
         let delay = Mono(until).since(env.now());
         if delay.is_zero() {
-            // Later calls need no clock. Ignore the result: a commit may have added another delay.
+            // Reset the deadline so that later calls skip the clock read. Ignore the result: a commit may have added
+            // another delay.
             let _ = self.delayed_until.compare_exchange(until, 0, Relaxed, Relaxed);
         }
         delay

@@ -41,7 +41,7 @@ const OWN_INSERT_BYTES: usize = 8 << 10;
 /// Groups that have been logged but are not yet visible.
 pub(in crate::lsm) struct Pipeline<E: Env> {
     groups: Mutex<E, Groups>,
-    /// The last sequence numbers of the newest group that has entered, and that has left.
+    /// The last sequence numbers to have entered and left the pipeline.
     entered: AtomicU64,
     left: AtomicU64,
     has_left: Condvar<E>,
@@ -179,7 +179,7 @@ pub(super) fn is_inserted_by_its_writer<E: Env>(env: &E, batch: &WriteBatch) -> 
 #[derive(Clone)]
 pub(super) struct Ticket<E: Env> {
     last: SeqNum,
-    /// The keyspaces that it writes. Most groups have only the default one, and allocate nothing.
+    /// The keyspaces that the group writes to. Most groups have only the default one, and allocate nothing.
     has_default: bool,
     others: BTreeMap<u32, Arc<Tree<E>>>,
 }

@@ -166,14 +166,14 @@ pub(in crate::lsm) struct ManifestContents {
     /// Ingests up to this commit are resolved; `None` if the MANIFEST has a version that does not record it.
     pub(in crate::lsm) settled: Option<SeqNum>,
     pub(in crate::lsm) position: CommitPosition,
-    /// The release that the data needs.
+    /// The format marker, which names the minimum release.
     pub(in crate::lsm) mark: Option<Mark>,
     /// The number of the MANIFEST and the end of its edits, if it was read as the current one.
     pub(in crate::lsm) file: Option<(u64, u64)>,
 }
 
 impl ManifestContents {
-    /// Builds it from the edits of MANIFEST `file_no`; `None` if a number is missing.
+    /// Builds the contents from the edits in MANIFEST `file_no`. Returns `None` if a required field is missing.
     pub(in crate::lsm) fn of(edits: Edits, file_no: u64) -> Option<ManifestContents> {
         let Edits { scalars, trees } = edits;
         Some(ManifestContents {
@@ -208,7 +208,7 @@ struct Listed {
     kinds: Vec<FileType>,
     /// The length of each table.
     bytes: BTreeMap<u64, u64>,
-    /// Lengths of value files.
+    /// Lengths of blob files.
     value_bytes: BTreeMap<u64, u64>,
 }
 
@@ -258,7 +258,7 @@ impl<'a> Found<'a> {
         Ok(())
     }
 
-    /// Returns the number after those of all files.
+    /// Returns one more than the highest file number found.
     fn next_number(&self) -> u64 {
         let cold = self.cold.iter().map(|(_, listed)| listed);
         let kinds = cold.chain([&self.here]).flat_map(|listed| &listed.kinds);
@@ -352,7 +352,7 @@ impl<'a> Found<'a> {
         })
     }
 
-    /// Opens tables and value files of `tree`, except those already open in `known`.
+    /// Opens tables and blob files of `tree`, except those already open in `known`.
     pub(in crate::lsm) fn open_tree<E: Env>(
         &self,
         env: &E,
@@ -443,7 +443,7 @@ impl<'a> Found<'a> {
         }
     }
 
-    /// Returns the tables, value files and MANIFESTs that the new MANIFEST does not name.
+    /// Returns the tables, blob files and MANIFESTs that the new MANIFEST does not name.
     ///
     /// A power loss may bring back a removed table of one directory after its number was given to a table of the other.
     fn orphans(&self, live: &BTreeSet<(u64, bool)>, manifest_no: u64) -> Vec<PathBuf> {
@@ -473,7 +473,7 @@ impl<'a> Found<'a> {
     }
 }
 
-/// The data that the log adds to the tables.
+/// The state rebuilt by WAL replay.
 pub(in crate::lsm) struct Replayed {
     trees: BTreeMap<u32, ReplayedMemtables>,
     next_keyspace: u32,
@@ -484,7 +484,7 @@ pub(in crate::lsm) struct Replayed {
     from: Lsn,
     /// The last ingest that the replay has passed, whose tables the MANIFEST names.
     pub(in crate::lsm) ingested: Option<SeqNum>,
-    /// The commit before it.
+    /// The last commit before that ingest.
     before_ingest: SeqNum,
     /// Ingests up to this commit are resolved, if that is known.
     settled: Option<SeqNum>,
@@ -494,12 +494,12 @@ pub(in crate::lsm) struct Replayed {
     pub(in crate::lsm) switches: usize,
 }
 
-/// The data that the log adds to one keyspace.
+/// One keyspace's memtables, as rebuilt by WAL replay.
 #[derive(Default)]
 struct ReplayedMemtables {
     /// Operations up to this one are in tables.
     flushed: SeqNum,
-    /// The newest entry in the tables is not after this one; some tables were ingested.
+    /// The highest sequence number in any table, which can exceed `flushed` after an ingest.
     newest: SeqNum,
     /// The MANIFEST names a merge operator.
     merges: bool,
@@ -647,7 +647,7 @@ impl Replayed {
                 return Err(corruption("log record contains a merge, but the manifest records no merge operator"));
             }
             if matches!(operation.kind, ValueKind::PutTtl | ValueKind::TimedMerge) {
-                // The MANIFEST of earlier versions may lack the clock. It showed the same as the wall clock then.
+                // MANIFESTs from older releases may not record the TTL clock, which then equaled the wall clock.
                 self.clock.get_or_insert(Reading::begin(frame.ts));
             }
 

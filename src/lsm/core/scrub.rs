@@ -62,7 +62,7 @@ pub(in crate::lsm) struct Scrub<E: Env> {
     every_ms: AtomicU64,
     /// Set when the thread starts. Used with the state lock.
     changed: OnceLock<Condvar<E>>,
-    /// The log that the engine's owner keeps.
+    /// An additional log to scrub, such as the Raft log.
     other_log: OnceLock<Log<E>>,
     /// Whether the application monitors I/O age, which enables disk probes.
     is_probing: AtomicBool,
@@ -92,8 +92,7 @@ struct Progress {
     /// The beginning of the last pass, and the end of the last whole one, in milliseconds since 1970.
     began_ms: u64,
     ended_ms: u64,
-    /// The numbers of the files that the pass has still to read, and one more for MANIFEST and logs. Empty between
-    /// passes.
+    /// The file numbers left to scrub, plus a final one that stands for the MANIFEST and logs. Empty between passes.
     left: Range<u64>,
     /// The numbers of the corrupt files.
     damaged: Vec<u64>,
@@ -113,7 +112,7 @@ impl Progress {
     }
 }
 
-/// A file that never changes.
+/// An immutable table or blob file.
 pub(in crate::lsm) enum DataFile<E: Env> {
     Table(Arc<Table<E>>),
     Values(Arc<ValueFile<E>>),
@@ -474,7 +473,7 @@ impl<'a, E: Env> Scrubber<'a, E> {
         // A busy engine syncs anyway, and one more sync would wait behind all its writes.
         if !has_commits && !core.state.lock().compactions.is_running() {
             let write = || write_file_atomic(core.env.disk(), &self.path, self.stored.text().as_bytes());
-            // Ignore the result: only the time counts.
+            // Ignore the result, because the probe only measures latency.
             let _ = core.cache.damage().device.during(0, write);
         }
     }

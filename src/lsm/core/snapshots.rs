@@ -29,7 +29,7 @@ struct Registered<E: Env> {
 
 /// The state shared by the snapshots of one sequence number.
 pub(in crate::lsm) struct Held<E: Env> {
-    /// The time that the first of them uses to decide about expiry.
+    /// The TTL clock reading of the earliest of these snapshots.
     time: u64,
     holders: AtomicU64,
     /// Super-versions from before a filter removed entries that these snapshots see.
@@ -72,7 +72,8 @@ impl<E: Env> Held<E> {
 
     /// Returns the super-version for reads of `tree`.
     pub(in crate::lsm) fn current(&self, tree: &Tree<E>) -> Arc<SuperVersion<E>> {
-        // Read the current one first: an earlier one is kept before the new one becomes visible.
+        // Load the current super-version before checking `has_kept`, because the old one is saved before the new one is
+        // published.
         let current = tree.current();
         if !self.has_kept.load(Ordering::Acquire) {
             return current;

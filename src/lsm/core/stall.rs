@@ -98,7 +98,7 @@ impl WriteStall {
     }
 }
 
-/// The conditions of a stall.
+/// Write stall conditions.
 impl<E: Env> Core<E> {
     /// Returns true if `keyspace` may have another full memtable.
     pub(in crate::lsm) fn has_room(&self, state: &State<E>, keyspace: u32) -> bool {
@@ -143,7 +143,7 @@ impl<E: Env> Core<E> {
     }
 }
 
-/// Sleeps for the `delay` that the rate limit demands of a commit, unless the engine's owner does.
+/// Throttles a commit by sleeping for `delay`, unless the caller applies backpressure itself.
 pub(super) fn delay_commit<E: Env>(core: &Core<E>, delay: Duration) {
     core.env.reached("lsm.write_delay");
     core.counters.stall_delays.add(1);

@@ -56,12 +56,12 @@ pub(in crate::lsm) struct Core<E: Env> {
     /// Fork count of the process that opened it.
     pub(in crate::lsm) forks: u64,
     pub(in crate::lsm) dir: PathBuf,
-    /// As the user gave them. The options of each tree have the sizes that the budget allows.
+    /// The options as the user supplied them. Each tree has its own copy, scaled to the memory budget.
     pub(in crate::lsm) options: Options,
     /// By keyspace name.
     pub(in crate::lsm) prefix_filters: BTreeMap<String, PrefixFilter>,
     pub(in crate::lsm) log: Log<E>,
-    /// Without a log: the position after which the log is empty. `None` with a log.
+    /// If the WAL is disabled, the position after its last record. Otherwise `None`.
     pub(super) unlogged: Option<Lsn>,
     pub(in crate::lsm) cache: BlockCache,
     pub(in crate::lsm) chunks: Arc<ChunkPool>,
@@ -84,9 +84,9 @@ pub(in crate::lsm) struct Core<E: Env> {
     pub(in crate::lsm) memory: MemoryAccount,
     pub(super) limiter: RateLimiter<E>,
     pub(in crate::lsm) scrub: Scrub<E>,
-    /// Set first by close.
+    /// Set as the first step of closing.
     pub(in crate::lsm) closing: AtomicBool,
-    /// Set once `State::poisoned` is.
+    /// Mirrors `State::poisoned`, for checks without the lock.
     pub(in crate::lsm) halted: AtomicBool,
     /// The flush thread sleeps, or is about to, until it is [woken](Self::wake_flusher). Changed under the state lock.
     pub(super) is_dormant: AtomicBool,
@@ -99,10 +99,10 @@ pub(in crate::lsm) struct Core<E: Env> {
     pub(in crate::lsm) pipeline: Pipeline<E>,
     pub(in crate::lsm) manifest: Mutex<E, Manifest<E>>,
     pub(in crate::lsm) state: Mutex<E, State<E>>,
-    /// There may be work for a thread that flushes or compacts.
+    /// Signaled when there may be something to flush or compact.
     pub(in crate::lsm) work: Condvar<E>,
     pub(in crate::lsm) log_thread: LogThread<E>,
-    /// A flush or compaction has ended, successfully or not.
+    /// Signaled when a flush or compaction ends, successfully or not.
     pub(in crate::lsm) progress: Condvar<E>,
     /// The locks of its directories, until it is closed.
     pub(in crate::lsm) dir_locks: Mutex<E, Vec<<E::Disk as Disk>::DirLock>>,
@@ -119,11 +119,11 @@ pub(in crate::lsm) struct State<E: Env> {
     /// The next unused keyspace number.
     pub(in crate::lsm) next_keyspace: u32,
     pub(in crate::lsm) compactions: CompactionSchedule<E>,
-    /// Numbers of tables and value files that are not yet in a version, or whose removal failed.
+    /// Numbers of tables and blob files that are not yet in a version, or whose removal failed.
     pub(in crate::lsm) pending: BTreeSet<u64>,
     /// Tables that are not in any current version.
     pub(in crate::lsm) obsolete: Vec<Arc<Table<E>>>,
-    /// Value files that no current version refers to.
+    /// Blob files that no current version refers to.
     pub(in crate::lsm) obsolete_values: Vec<Arc<ValueFile<E>>>,
     /// The error of the last flush, until one succeeds.
     pub(in crate::lsm) flush_error: Option<Error>,
@@ -156,8 +156,8 @@ impl<E: Env> State<E> {
 const REENTRANT_CALL: &str = "a compaction filter or merge operator must not write to, flush, compact or close its \
      own engine, because that could deadlock with the flush or compaction that called it: use another thread";
 
-/// A flush looks at about this many trees on average to find the position from which the log is needed, while others
-/// wait.
+/// While more flushes are queued, limits the average number of trees that each one scans to find the WAL replay
+/// position.
 const TREES_PER_FLUSH: u64 = 256;
 
 /// Returns an edit for each tree that creates it from nothing.
@@ -180,7 +180,7 @@ pub(in crate::lsm) struct Change<E: Env> {
     /// Level and file number.
     pub(in crate::lsm) removed: Vec<(usize, u64)>,
     pub(in crate::lsm) added: Vec<(usize, Arc<Table<E>>)>,
-    /// New value files; the new tables refer to all of them.
+    /// New blob files; the new tables refer to all of them.
     pub(in crate::lsm) values: Vec<Arc<ValueFile<E>>>,
     /// The memtables that one of the new tables contains, oldest first.
     pub(in crate::lsm) flushed: Vec<Arc<ImmutableMemtable>>,
@@ -243,7 +243,7 @@ impl<E: Env> Core<E> {
         self.state.lock().trees.values().map(|of| Arc::clone(&of.version)).collect()
     }
 
-    /// Returns the number of the key for new files, 0 if they are not encrypted.
+    /// Returns the encryption key ID for new files, or 0 if encryption is off.
     pub(super) fn key_id(&self) -> u32 {
         self.options.encryption.as_ref().map_or(0, KeyRing::current)
     }
@@ -317,8 +317,8 @@ impl<E: Env> Core<E> {
         self.poison(&Error::panicked(who, message));
     }
 
-    /// Runs `body`, a flush or compaction that errors call `who`. User code called by it cannot wait for it; see
-    /// [`check_caller`](Self::check_caller).
+    /// Runs a flush or compaction, identified as `who` in error messages. Marks the thread so that
+    /// [`check_caller`](Self::check_caller) can reject reentrant calls from user callbacks.
     pub(super) fn run_job<T>(&self, who: &str, body: impl FnOnce() -> T) -> T {
         let before = self.env.mark_thread(self.mark());
         let died = |panic: &str| {
@@ -350,7 +350,7 @@ impl<E: Env> Core<E> {
         self.progress.notify_all();
     }
 
-    /// Returns `result`, which comes from the log. A failure poisons the engine, unless the log itself continues.
+    /// Passes a WAL result through, poisoning the engine if the failure has poisoned the WAL.
     pub(in crate::lsm) fn check_log_result<T>(&self, result: Result<T>) -> Result<T> {
         self.space.note(&result);
         match &result {
@@ -401,7 +401,7 @@ impl<E: Env> Core<E> {
         }
     }
 
-    /// Removes tables and value files that were never in a version. If a removal fails, the next open repeats it.
+    /// Removes tables and blob files that were never in a version. If a removal fails, the next open repeats it.
     pub(in crate::lsm) fn remove_unused_files(&self, numbers: &[u64]) {
         self.remove_files(numbers);
     }
@@ -413,7 +413,7 @@ impl<E: Env> Core<E> {
         removed
     }
 
-    /// Removes table or value file `number`, from the directory that has it. Returns false if the file may still exist.
+    /// Removes table or blob file `number`, from the directory that has it. Returns false if the file may still exist.
     fn remove_file(&self, number: u64) -> bool {
         let cold = self.options.cold.as_ref().map(|cold| table_path(&cold.dir, number));
         let paths = [table_path(&self.dir, number), value_path(&self.dir, number)].into_iter().chain(cold);
@@ -569,7 +569,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Returns the position from which the log is needed once `full` and all older memtables of keyspace `id` are in a
-    /// table. Returns `None` if a later flush of a long series will tell.
+    /// table. Returns `None` to leave the computation to a later queued flush.
     ///
     /// Commits in progress are after the end of every full memtable.
     fn log_needed_without(&self, id: u32, full: &Arc<ImmutableMemtable>) -> Option<CommitPosition> {
@@ -626,7 +626,7 @@ impl<E: Env> Core<E> {
         Ok(())
     }
 
-    /// Drops the log before the position in the MANIFEST, unless that is inherited.
+    /// Truncates the WAL up to the replay position, unless the MANIFEST was inherited from the previous process.
     pub(super) fn truncate_log(&self) -> Result<()> {
         let manifest = self.manifest.lock();
         if manifest.orphans().is_some() {
@@ -710,8 +710,8 @@ impl<E: Env> Core<E> {
         Ok(())
     }
 
-    /// Removes obsolete tables and value files without readers. Then it gives the cache its size, and measures the
-    /// disk.
+    /// Removes obsolete tables and blob files without readers. Then resizes the block cache and measures free disk
+    /// space.
     pub(in crate::lsm) fn purge_obsolete(&self) {
         self.snapshots.forget();
         let (tables, unused) = {

@@ -245,15 +245,15 @@ impl Statistics {
         let mut levels = |name, help, of: fn(&LevelStatistics) -> u64| {
             text.labelled((MetricKind::Gauge, name, help), "level", self.levels.iter().map(of).enumerate());
         };
-        levels("level_files", "Tables of a level.", |level| level.files);
-        levels("level_bytes", "Bytes of a level.", |level| level.bytes);
-        levels("level_cold_bytes", "Bytes of a level in the cold directory.", |level| level.cold_bytes);
-        levels("level_entries", "Entries of a level.", |level| level.entries);
-        levels("level_tombstones", "Tombstones of a level.", |level| level.tombstones);
-        levels("level_range_tombstones", "Range tombstones of a level.", |level| level.range_tombstones);
+        levels("level_files", "Number of tables per level.", |level| level.files);
+        levels("level_bytes", "Table bytes per level.", |level| level.bytes);
+        levels("level_cold_bytes", "Table bytes in the cold directory, per level.", |level| level.cold_bytes);
+        levels("level_entries", "Number of entries per level.", |level| level.entries);
+        levels("level_tombstones", "Number of tombstones per level.", |level| level.tombstones);
+        levels("level_range_tombstones", "Number of range tombstones per level.", |level| level.range_tombstones);
         let keys = self.keys.iter().map(|of| (of.key, of.tables + of.log_segments));
         text.labelled(
-            (MetricKind::Gauge, "key_files", "Tables and segments of the log by key, 0 if plain."),
+            (MetricKind::Gauge, "key_files", "Files per encryption key ID (0 means unencrypted)."),
             "key",
             keys,
         );
@@ -261,45 +261,45 @@ impl Statistics {
             text.labelled((MetricKind::Counter, name, help), "level", self.levels.iter().map(of).enumerate());
         };
         rewrites("level_rewrites_total", "Flushes and compactions into a level.", |level| level.rewrites);
-        rewrites("level_in_bytes_total", "Bytes that these brought from above.", |level| level.bytes_in);
-        rewrites("level_read_bytes_total", "Bytes that these read.", |level| level.bytes_read);
-        rewrites("level_written_bytes_total", "Bytes that these wrote.", |level| level.bytes_written);
-        text.gauge("value_files", "Files of values.", self.value_files as f64);
-        text.gauge("value_bytes", "Live bytes in files of values.", self.value_bytes as f64);
-        text.gauge("value_garbage_bytes", "Dead bytes in files of values.", self.value_garbage_bytes as f64);
-        text.gauge("keyspaces", "Keyspaces beside the default one.", self.keyspaces as f64);
+        rewrites("level_in_bytes_total", "Bytes flushed or compacted into a level.", |level| level.bytes_in);
+        rewrites("level_read_bytes_total", "Bytes read by jobs that write to a level.", |level| level.bytes_read);
+        rewrites("level_written_bytes_total", "Bytes written to a level.", |level| level.bytes_written);
+        text.gauge("value_files", "Number of blob files.", self.value_files as f64);
+        text.gauge("value_bytes", "Live bytes in blob files.", self.value_bytes as f64);
+        text.gauge("value_garbage_bytes", "Unreferenced bytes in blob files.", self.value_garbage_bytes as f64);
+        text.gauge("keyspaces", "Number of keyspaces, excluding the default one.", self.keyspaces as f64);
         text.gauge("visible_seq", "Newest sequence number that readers see.", self.visible_seq.0 as f64);
-        text.gauge("memtable_bytes", "Bytes of the memtables being written.", self.memtable_bytes as f64);
-        text.gauge("immutable_memtables", "Memtables that wait for their flush.", self.immutable_memtables as f64);
+        text.gauge("memtable_bytes", "Size of the active memtables.", self.memtable_bytes as f64);
+        text.gauge("immutable_memtables", "Memtables waiting to be flushed.", self.immutable_memtables as f64);
         text.gauge("immutable_memtable_bytes", "Bytes of immutable memtables.", self.immutable_memtable_bytes as f64);
         text.gauge("snapshots", "Live snapshots.", self.snapshots as f64);
-        text.gauge("read_amplification", "Places where a get may have to look.", self.read_amplification() as f64);
-        text.gauge("space_amplification", "Bytes of all tables over the last level's.", self.space_amplification());
-        text.counter("cache_hits_total", "Blocks found in the cache.", self.cache_hits);
-        text.counter("cache_misses_total", "Blocks read from tables.", self.cache_misses);
-        text.gauge("cache_bytes", "Bytes in the cache.", self.cache_bytes as f64);
-        text.gauge("cache_capacity_bytes", "Most bytes in the cache.", self.cache_capacity_bytes as f64);
-        text.gauge("cache_hit_rate", "Part of the block lookups that the cache answers.", self.cache_hit_rate());
+        text.gauge("read_amplification", "Memtables and tables a get may search.", self.read_amplification() as f64);
+        text.gauge("space_amplification", "Estimated ratio of stored to live bytes.", self.space_amplification());
+        text.counter("cache_hits_total", "Block cache hits.", self.cache_hits);
+        text.counter("cache_misses_total", "Block cache misses.", self.cache_misses);
+        text.gauge("cache_bytes", "Block cache usage.", self.cache_bytes as f64);
+        text.gauge("cache_capacity_bytes", "Block cache capacity.", self.cache_capacity_bytes as f64);
+        text.gauge("cache_hit_rate", "Block cache hit rate, from 0 to 1.", self.cache_hit_rate());
         text.gauge("pinned_bytes", "Bytes of indexes and filters in memory.", self.pinned_bytes as f64);
         text.gauge("memory_bytes", "Bytes of memtables, cache, indexes and filters.", self.memory_bytes() as f64);
-        text.gauge("memory_budget_bytes", "The budget of memory, 0 for none.", self.memory_budget_bytes as f64);
+        text.gauge("memory_budget_bytes", "Memory budget, or 0 if unlimited.", self.memory_budget_bytes as f64);
         text.gauge("held_memtable_bytes", "Bytes of flushed memtables in memory.", self.held_memtable_bytes as f64);
-        text.gauge("background_memory_bytes", "Bytes for running compactions.", self.background_memory_bytes as f64);
-        text.gauge("partition_bytes", "Bytes of partitions of indexes in the cache.", self.partition_bytes as f64);
-        text.counter("partition_hits_total", "Partitions found in the cache.", self.partition_hits);
-        text.counter("partition_misses_total", "Partitions read from tables.", self.partition_misses);
-        text.gauge("garbage_bytes", "Estimated bytes on disk that no reader sees.", self.garbage_bytes as f64);
-        text.gauge("disk_reserve_bytes", "Free bytes that compactions need.", self.disk_reserve_bytes as f64);
+        text.gauge("background_memory_bytes", "Memory for background jobs.", self.background_memory_bytes as f64);
+        text.gauge("partition_bytes", "Size of cached index and filter partitions.", self.partition_bytes as f64);
+        text.counter("partition_hits_total", "Index partition cache hits.", self.partition_hits);
+        text.counter("partition_misses_total", "Index partition cache misses.", self.partition_misses);
+        text.gauge("garbage_bytes", "Estimated reclaimable bytes on disk.", self.garbage_bytes as f64);
+        text.gauge("disk_reserve_bytes", "Free disk space needed for compactions.", self.disk_reserve_bytes as f64);
         text.counter("table_reads_total", "Reads of data blocks from tables.", self.table_reads);
         text.counter("table_read_bytes_total", "Bytes read from tables.", self.table_read_bytes);
-        text.counter("gets_total", "Gets of single keys.", self.gets);
+        text.counter("gets_total", "Point lookups.", self.gets);
         text.gauge(
             "filter_false_positive_rate",
-            "Part of the lookups of absent keys that filters let through.",
+            "Observed Bloom filter false positive rate, from 0 to 1.",
             self.filter_false_positive_rate(),
         );
-        text.counter("filter_hits_total", "Table lookups that a filter saved.", self.filter_hits);
-        text.counter("filter_misses_total", "Table lookups that found nothing.", self.filter_misses);
+        text.counter("filter_hits_total", "Table lookups avoided by a Bloom filter.", self.filter_hits);
+        text.counter("filter_misses_total", "Bloom filter false positives.", self.filter_misses);
     }
 
     fn show_writes(&self, text: &mut Exposition) {
@@ -308,8 +308,8 @@ impl Statistics {
         text.counter("write_operations_total", "Operations committed.", self.write_operations);
         text.counter("write_bytes_total", "Bytes of committed operations.", self.write_bytes);
         text.gauge("write_amplification", "Bytes written to the disk per committed byte.", self.write_amplification());
-        text.counter("stall_delays_total", "Groups slowed down.", self.stall_delays);
-        text.counter("stall_stops_total", "Groups stopped.", self.stall_stops);
+        text.counter("stall_delays_total", "Commit groups delayed by write throttling.", self.stall_delays);
+        text.counter("stall_stops_total", "Commit groups blocked by a write stall.", self.stall_stops);
 
         for (name, help, time) in [
             ("stall_delay_seconds", "Seconds for which writes were slowed down.", self.stall_delay_time),
@@ -324,13 +324,13 @@ impl Statistics {
 
         text.counter("wal_frames_total", "Frames appended to the log.", self.wal.appends);
         text.counter("wal_bytes_total", "Bytes appended to the log.", self.wal.bytes);
-        text.counter("wal_writes_total", "Writes of the log handed to the operating system.", self.wal.writes);
-        text.counter("wal_syncs_total", "Syncs of the log.", self.wal.syncs);
+        text.counter("wal_writes_total", "WAL writes to the operating system.", self.wal.writes);
+        text.counter("wal_syncs_total", "WAL syncs.", self.wal.syncs);
     }
 
     fn show_background(&self, text: &mut Exposition) {
         let pending = self.pending_compaction_bytes as f64;
-        text.gauge("pending_compaction_bytes", "Bytes that wait to be compacted.", pending);
+        text.gauge("pending_compaction_bytes", "Bytes awaiting compaction.", pending);
         text.counter("flushes_total", "Memtables flushed.", self.flushes);
         text.counter("flush_bytes_total", "Bytes that flushes wrote.", self.flush_bytes);
         text.counter("compactions_total", "Compactions that rewrote tables.", self.compactions);
@@ -370,7 +370,7 @@ pub(in crate::lsm) fn pinned_bytes<E: Env>(trees: &[Arc<SuperVersion<E>>]) -> u6
     trees.iter().flat_map(|tree| tree.version.tables()).map(|(_, table)| table.pinned_bytes()).sum()
 }
 
-/// Sums value files, their live bytes and their garbage.
+/// Sums blob files, their live bytes and their garbage.
 pub(in crate::lsm) fn sum_values<E: Env>(trees: &[Arc<SuperVersion<E>>]) -> (u64, u64, u64) {
     let sizes = trees.iter().map(|tree| tree.version.values().sizes());
     sizes.fold((0, 0, 0), |sum, of| (sum.0 + of.0, sum.1 + of.1, sum.2 + of.2))

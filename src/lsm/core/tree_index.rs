@@ -19,7 +19,7 @@ const DEBT_SIZES_MAX: u64 = 64;
 /// Tree IDs, indexed by the work that they need.
 #[derive(Default)]
 pub(in crate::lsm) struct TreeIndex {
-    /// All but the default one.
+    /// Keyspace IDs by name, excluding the default keyspace.
     pub(in crate::lsm) names: BTreeMap<String, u32>,
     /// Trees with full memtables, by the end of the oldest one; and the same by tree.
     to_flush: BTreeSet<(CommitPosition, u32)>,
@@ -49,7 +49,7 @@ impl TreeIndex {
         self.update(of.tree.id, Some(of), options);
     }
 
-    /// Notes the needs of tree `id`, which is `None` if it was dropped.
+    /// Reindexes tree `id`. `tree` is `None` if it was dropped.
     pub(super) fn update<E: Env>(&mut self, id: u32, tree: Option<&TreeState<E>>, options: &Options) {
         if let Some(end) = self.ends.remove(&id) {
             self.to_flush.remove(&(end, id));
@@ -97,7 +97,7 @@ impl TreeIndex {
     }
 }
 
-/// Returns how far `tree` is from the point where writes slow down (0) to the point where they stop (1).
+/// Returns the write pressure on `tree`: throttling starts at 0, and writes stop at 1.
 fn pressure<E: Env>(tree: &TreeState<E>, options: &Options) -> f64 {
     let runs = tree.version.runs().len();
     let slow_from = options.l0_compaction_files.midpoint(options.l0_stall_files);

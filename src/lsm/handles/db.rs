@@ -142,14 +142,14 @@ impl<E: Env> Engine<E> {
         &self.0.core
     }
 
-    /// Returns the engine for calls: this one, or in a forked child the one opened there.
+    /// Returns the engine that should serve calls: this one or, in a forked child, the reopened one.
     #[inline]
     pub(in crate::lsm) fn here(&self) -> &Engine<E> {
         let own = self.own();
         if own.forks == own.env.forks() { self } else { self.0.in_child().map_or(self, Engine::here) }
     }
 
-    /// Returns the core for calls.
+    /// Returns the core that should serve calls in this process.
     #[inline]
     pub(in crate::lsm) fn core(&self) -> &Core<E> {
         self.here().own()
@@ -534,8 +534,8 @@ impl<E: Env> Engine<E> {
 /// Calls for the command layer.
 #[cfg(feature = "command")]
 impl<E: Env> Engine<E> {
-    /// Commits a batch that is not empty, with [`Durability::Os`]. May call `ordered` before the batch is visible: the
-    /// log then has it, and later commits follow it. `ordered` must not wait for one of them.
+    /// Commits a batch that is not empty, with [`Durability::Os`]. May call `ordered` before the batch is visible, once
+    /// its position in the WAL is fixed. `ordered` must not wait for a later commit.
     pub(crate) fn write_in_order(&self, batch: WriteBatch, ordered: &mut dyn FnMut()) -> Result<CommitInfo> {
         let commit = PendingCommit { batch: Batch::Small(batch), durability: Durability::Os, check: None };
         self.core().finish_commit(self.core().begin_commit(commit, Some(ordered))?)
@@ -546,7 +546,7 @@ impl<E: Env> Engine<E> {
         self.core().pipeline.drain(self.env());
     }
 
-    /// Starts to load the filters for gets of `keys` that follow soon, so that their cache misses overlap.
+    /// Prefetches filter blocks for upcoming gets of `keys`, so that their CPU cache misses overlap.
     pub(crate) fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         let core = self.core();
         if core.check_open().is_ok() {

@@ -70,7 +70,7 @@ impl<E: Env> EngineHandle<E> {
         core.check_process()?;
         core.check_caller()?;
 
-        // Without a log only tables keep the data.
+        // With the WAL disabled, unflushed data would be lost.
         let needs_flush = !core.options.wal && !core.closing.load(Ordering::Acquire);
         let flushed = if needs_flush { core.flush_and_wait(None) } else { Ok(()) };
         if core.closing.swap(true, Ordering::AcqRel) {
@@ -128,8 +128,8 @@ impl<E: Env> EngineHandle<E> {
 
 impl<E: Env> Drop for EngineHandle<E> {
     fn drop(&mut self) {
-        // A panic changes nothing here: every call that holds a lock of the engine borrows a handle, or runs on a
-        // background thread.
+        // This is safe during a panic too, because any call that holds an engine lock either borrows a handle or runs
+        // on a background thread.
         if self.core.check_process().is_err() {
             return;
         }

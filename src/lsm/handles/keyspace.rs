@@ -390,8 +390,8 @@ impl<E: Env> Keyspace<E> {
         let tree = Arc::clone(&state.tree);
         let writing = LeaderMemtable::new(&state);
 
-        // The keyspace begins after everything written so far. If that were lost, its own sequence numbers would be
-        // reused.
+        // Sync the WAL first. The keyspace is recorded as flushed up to `last_seq`, and losing earlier commits would
+        // let those sequence numbers be reused.
         core.check_log_result(core.log.sync_to(core.log.end()))?;
         let created =
             TreeEdit { keyspace: id, created: Some(name.to_owned()), flushed: Some(last_seq), ..TreeEdit::default() };

@@ -18,7 +18,7 @@ use crate::lsm::versions::version::{Misses, SuperVersion, lookup_in_memory, unde
 
 /// Keys, and the results so far.
 struct MultiGet<'k> {
-    /// Keys that no source has decided yet, ascending.
+    /// The unresolved keys, in ascending order.
     open: Vec<LookupKey<'k>>,
     /// Results, by the key's position in the request.
     found: Vec<Option<(Tag, Value)>>,
@@ -33,13 +33,13 @@ impl<'k> MultiGet<'k> {
         MultiGet { open, found: vec![None; keys.len()] }
     }
 
-    /// Removes the decided keys.
+    /// Removes the keys that have been resolved.
     fn close(&mut self) {
         let found = &self.found;
         self.open.retain(|sought| found[sought.index].is_none());
     }
 
-    /// Searches `table` for the undecided keys `from..to`, as far as it covers them.
+    /// Looks up the unresolved keys in the index range `keys` that fall within `table`.
     fn ask<E: Env>(&mut self, table: &Table<E>, keys: (usize, usize), seq: SeqNum) -> Result<Misses> {
         let MultiGet { open, found } = self;
         let covered = || open[keys.0..keys.1].iter().filter(|sought| table.info().covers(sought.key));
@@ -63,7 +63,7 @@ impl<'k> MultiGet<'k> {
 }
 
 impl<E: Env> SuperVersion<E> {
-    /// Returns the visible value of each of `keys`. `view` is called only if the sequence number alone does not decide.
+    /// Returns the visible value of each of `keys`. `view` is only called if some entry is not a plain put or delete.
     pub(in crate::lsm) fn get_many<K: AsRef<[u8]>>(
         &self,
         keys: &[K],

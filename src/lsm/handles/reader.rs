@@ -180,9 +180,9 @@ impl<'a, E: Env> TreeReader<'a, E> {
 
     /// Returns the newest super-version, which `load` returns, and the sequence number to read it at.
     ///
-    /// It loads the super-version first. Entries that a compaction drops in between are invisible at the later number.
-    /// But if tables are ingested in between, the super-version lacks them and has later commits, so it is loaded
-    /// again.
+    /// The super-version is loaded first, because a compaction could otherwise drop entries that are visible at the
+    /// chosen sequence number. If an ingest happens in between, the super-version would have later commits but not the
+    /// ingested tables, so the load is retried.
     #[inline]
     fn newest<C>(&self, load: impl Fn() -> C) -> (C, SeqNum) {
         let TreeReader { core, tree, .. } = *self;

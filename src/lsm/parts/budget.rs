@@ -127,7 +127,8 @@ impl Options {
         }
     }
 
-    /// Returns the capacity with which the cache begins. Under a budget there always is a cache, for the partitions.
+    /// Returns the initial block cache capacity. With a budget it is never zero, because index partitions need the
+    /// cache.
     pub(in crate::lsm) fn first_cache_bytes(&self) -> u64 {
         let wanted = self.block_cache_bytes as u64;
         Budget::of(self).map_or(wanted, |budget| wanted.max(1 << 20).min(budget.cache_bytes(0)))

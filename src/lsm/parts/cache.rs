@@ -38,7 +38,7 @@ type Key = (u64, u64);
 #[derive(Clone)]
 enum Cached {
     Block(Bytes),
-    /// A decoded partition, whose type belongs to the tables, and its memory in bytes.
+    /// A decoded partition and its size in bytes. The type is erased because it is defined in a higher layer.
     Partition(Arc<dyn Any + Send + Sync>, usize),
 }
 
@@ -71,7 +71,7 @@ impl Drop for Charge {
     }
 }
 
-/// The capacity is the difference of the two.
+/// The cache's memory allowance. Its capacity is `bytes` minus the `lent_bytes` given to another cache.
 #[derive(Default)]
 struct Allotment {
     bytes: u64,
@@ -94,7 +94,7 @@ struct Inner {
     partition_hits: StripedCounter,
     partition_misses: StripedCounter,
     holds_all_partitions: AtomicBool,
-    /// The memory of loaded partitions, and that which open tables keep outside of the cache.
+    /// Memory used by loaded partitions, and memory pinned by open tables outside the cache.
     partition_bytes: Arc<AtomicU64>,
     pinned_bytes: Arc<AtomicU64>,
     /// The limit for the read-ahead of a cursor; 0 for the usual one.
@@ -193,7 +193,7 @@ impl BlockCache {
 
     /// Warms the cache with a copy of `block`, unless that could evict other entries. Returns whether it was inserted.
     pub(in crate::lsm) fn insert_if_room(&self, file_no: u64, offset: u64, block: &[u8]) -> bool {
-        // Shards fill unevenly, and a cache of a few blocks is left to the readers.
+        // Leave headroom, because shards fill unevenly. A cache that holds only a few blocks is never warmed.
         let has_room = self.bytes() + (SHARDS_MAX * block.len()) as u64 <= self.capacity_bytes() / 4 * 3;
         if has_room {
             self.insert(file_no, offset, Bytes::copy_from_slice(block));
@@ -253,7 +253,7 @@ impl BlockCache {
         let Some(cache) = &self.0.cache else { return };
         cache.insert(key, Cached::Partition(partition, bytes));
         if !is_of_lowest_level || self.0.holds_all_partitions.load(Ordering::Relaxed) {
-            // An entry with a hit outlives those without one.
+            // Register a hit, so that the partition is evicted later than blocks that have none.
             cache.get(&key);
         }
     }

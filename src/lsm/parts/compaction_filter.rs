@@ -85,7 +85,7 @@ pub(in crate::lsm) struct Filtering {
 }
 
 impl Filtering {
-    /// Returns the filter's decision about a value with `more` bytes before it.
+    /// Runs the filter on a value. `more` is the size of its expiry prefix, which counts towards the value size limit.
     pub(in crate::lsm) fn judge(&self, key: &[u8], value: &[u8], more: usize) -> Verdict {
         let verdict = catch_callback_panic(self.filter.name(), || Some(self.filter.filter(self.level, key, value)));
         match verdict {

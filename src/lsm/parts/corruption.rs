@@ -125,7 +125,7 @@ impl CorruptionFlag {
         if self.is_set.load(Ordering::Acquire) { self.first.get() } else { None }
     }
 
-    /// Returns whether it was set.
+    /// Clears the flag and returns whether it was set.
     pub(in crate::lsm) fn clear(&self) -> bool {
         let was_set = self.is_set.swap(false, Ordering::AcqRel);
         self.count.marks.fetch_sub(was_set.into(), Ordering::AcqRel);

@@ -67,7 +67,7 @@ pub(in crate::lsm) struct Counters {
     pub(in crate::lsm) compaction_bytes_written: Counter,
     pub(in crate::lsm) compaction_entries_dropped: Counter,
     pub(in crate::lsm) background_errors: Counter,
-    /// In level 0, and in the other levels.
+    /// Lookups avoided by a filter, in level 0 and in the lower levels.
     pub(in crate::lsm) filter_hits_on_top: StripedCounter,
     pub(in crate::lsm) filter_hits_below: StripedCounter,
     pub(in crate::lsm) filter_misses: Counter,

@@ -122,7 +122,7 @@ pub(in crate::lsm) fn table_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:06}.sst"))
 }
 
-/// Returns the path of value file `number`.
+/// Returns the path of blob file `number`.
 pub(in crate::lsm) fn value_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:06}.val"))
 }

@@ -32,7 +32,7 @@ impl Mark {
         Mark { release: need.release.to_string(), feature: need.feature.to_owned() }
     }
 
-    /// Returns the need of the data in `dir`.
+    /// Parses the marker into a format requirement. `dir` is used in the error message.
     ///
     /// # Errors
     /// This build does not know that release.
@@ -49,7 +49,7 @@ impl Mark {
         Ok(Need { release: known, feature })
     }
 
-    /// Returns the text that releases without marks show in their refusal, in place of a path.
+    /// Returns the text that releases which predate format markers print in place of the cold directory's path.
     pub(in crate::lsm) fn explanation(&self) -> String {
         let Mark { release, feature } = self;
         let (reader, way_back) = match release.parse::<Release>() {
@@ -86,7 +86,7 @@ pub enum GateEvent {
 /// The features that one engine may use, and those that it does use.
 pub(in crate::lsm) struct Gate {
     compatible_with: Option<Release>,
-    /// The needs of the data. They grow before the mark does.
+    /// The data's format requirements, which are recorded here before the marker is written.
     used: Arc<Needs>,
     /// The requirements recorded in the current MANIFEST.
     marked: Needs,
@@ -114,7 +114,7 @@ impl Gate {
         Ok(gate)
     }
 
-    /// Records a need of the data in `dir`. Returns whether the MANIFEST lacks a mark for it.
+    /// Records that the data in `dir` requires `need`. Returns true if the caller must write a format marker for it.
     ///
     /// # Errors
     /// The engine is to stay compatible with an earlier release.
@@ -139,7 +139,7 @@ impl Gate {
         self.marked.note(need);
     }
 
-    /// Returns the need for which a mark is due, but could not be written.
+    /// Returns the requirement whose format marker has yet to be written, if any.
     pub(in crate::lsm) fn unmarked(&self) -> Option<Need<'_>> {
         let need = self.used.highest()?;
         (writes_marks(self.compatible_with) && !self.marked.include(need.release)).then_some(need)

@@ -181,7 +181,7 @@ impl<E: Env> SetAside<E> {
         }
         for dir in self.dirs.iter().rev() {
             self.remove_tree(&dir.join(&place))?;
-            // Ignore the result: other engines may still wait there.
+            // Ignore the result: the directory may still hold other quarantined databases.
             let _ = disk.remove_empty_dir(&dir.join(DAMAGED_DIR));
         }
         Ok(())
@@ -200,7 +200,7 @@ impl<E: Env> SetAside<E> {
             let path = dir.join(entry.name);
             if entry.is_dir { self.remove_tree(&path)? } else { self.env.disk().remove(&path)? }
         }
-        // Ignore the results: an empty directory does no harm, and files that return are deleted again.
+        // Ignore the results: an empty directory is harmless, and files that reappear after a crash are deleted again.
         let _ = self.env.disk().sync_dir(dir).and_then(|()| self.env.disk().remove_empty_dir(dir));
         Ok(())
     }

@@ -27,9 +27,9 @@ const BYTES_MAX: u64 = 64 << 10;
 const TABLE_BYTES: u64 = 32 << 10;
 /// The usual block of a file system.
 const BLOCK_BYTES: u64 = 4 << 10;
-/// Bytes of a small loan.
+/// The minimum amount of space released at a time.
 pub(in crate::lsm) const LOAN_BYTES: u64 = 8 << 10;
-/// The longest MANIFEST for which small loans are enough.
+/// Above this MANIFEST size, the reserve grows to cover a MANIFEST rewrite.
 const SMALL_MANIFEST_BYTES: u64 = 16 << 10;
 
 /// The file, and its length.
@@ -37,7 +37,7 @@ pub(in crate::lsm) struct Reserve<E: Env> {
     env: E,
     path: PathBuf,
     bytes: Mutex<E, u64>,
-    /// The full length.
+    /// The target size.
     bytes_max: AtomicU64,
 }
 
@@ -49,14 +49,14 @@ impl<E: Env> Reserve<E> {
         Reserve { env: env.clone(), path, bytes: Mutex::<E, _>::new(bytes), bytes_max: AtomicU64::new(BYTES_MAX) }
     }
 
-    /// Sets the full length so that a MANIFEST of `manifest_bytes` can be replaced. Returns true unless it was and
-    /// stays a small one.
+    /// Sets the target size so that a MANIFEST of `manifest_bytes` can be rewritten. Returns true if the file may need
+    /// resizing.
     pub(in crate::lsm) fn cover(&self, manifest_bytes: u64) -> bool {
         let more = if manifest_bytes > SMALL_MANIFEST_BYTES { manifest_bytes.next_power_of_two() } else { 0 };
         self.bytes_max.swap(BYTES_MAX + more, Ordering::Relaxed) > BYTES_MAX || more > 0
     }
 
-    /// Restores the full length, or as much as there is space for.
+    /// Resizes the file to its target size, as far as free space allows.
     pub(in crate::lsm) fn fill(&self) {
         let mut bytes = self.bytes.lock();
         let bytes_max = self.bytes_max.load(Ordering::Relaxed);
@@ -103,7 +103,8 @@ impl<E: Env> Reserve<E> {
         shortened.is_ok()
     }
 
-    /// Returns true if a table of `table_bytes` would leave the part for another one, and a loan.
+    /// Returns true if writing a table of `table_bytes` would leave enough for another table and a small WAL or
+    /// MANIFEST write.
     pub(in crate::lsm) fn can_spare(&self, table_bytes: u64) -> bool {
         *self.bytes.lock() >= table_bytes + TABLE_BYTES + LOAN_BYTES
     }

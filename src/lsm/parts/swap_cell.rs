@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Number of slots.
 const SLOTS: usize = 16;
 
-/// A value with its number.
+/// A value and its generation number.
 pub(in crate::lsm) struct Numbered<T> {
     number: u64,
     value: Arc<T>,

@@ -16,10 +16,10 @@ use std::time::Duration;
 const GETS_PER_SAMPLE: u64 = 64;
 /// One commit in this many is timed.
 const COMMITS_PER_SAMPLE: u64 = 16;
-/// Number of parts of a counter that many threads add to.
+/// Number of shards per counter.
 const SHARDS: usize = 16;
 
-/// A part in its own cache line.
+/// A counter shard, aligned to its own cache line.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 struct Shard(AtomicU64);
@@ -52,7 +52,7 @@ pub(in crate::lsm) enum Timed {
 
 const KINDS: usize = 5;
 
-/// Longer durations count as this one: an hour, in nanoseconds.
+/// Durations are capped at one hour, in nanoseconds.
 const NANOS_MAX: u64 = 3_600_000_000_000;
 
 /// A histogram with two significant digits. Takes about 18 KiB, allocated up front.
@@ -162,12 +162,12 @@ const SHOWN: [f64; 4] = [50.0, 95.0, 99.0, 99.9];
 impl Latencies {
     fn all(&self) -> [(&'static str, &'static str, &Distribution); 6] {
         [
-            ("get", "Time of a get, one in 64.", &self.get),
-            ("commit", "Time of a commit, one in 16.", &self.commit),
-            ("sync", "Time of a sync of the log.", &self.sync),
-            ("flush", "Time of a flush.", &self.flush),
-            ("compaction", "Time of a compaction.", &self.compaction),
-            ("stall", "Time that a commit group was held back.", &self.stall),
+            ("get", "Point lookup latency, sampled at 1 in 64.", &self.get),
+            ("commit", "Commit latency, sampled at 1 in 16.", &self.commit),
+            ("sync", "WAL sync latency.", &self.sync),
+            ("flush", "Flush duration.", &self.flush),
+            ("compaction", "Compaction duration.", &self.compaction),
+            ("stall", "Write stall duration per commit group.", &self.stall),
         ]
     }
 

@@ -188,7 +188,7 @@ fn both_directories_may_move() {
     fixture.open(1).close().unwrap();
     assert_eq!(ColdStorage::of(&fixture.hot).unwrap(), fixture.with(1).cold);
 
-    // A corrupt file `COLD` is rewritten.
+    // A corrupt `COLD` file is rewritten.
     for dir in [&fixture.hot, &fixture.cold] {
         fs::write(dir.join("COLD"), "damage").unwrap();
         check(&fixture.open(1));
@@ -297,7 +297,7 @@ fn repair_looks_into_both_directories() {
     assert_eq!(db.statistics().cold_bytes(), db.statistics().table_bytes());
     drop(db);
 
-    // Tables on a missing disk count as lost only if the user removes the file `COLD`.
+    // Tables on a missing disk count as lost only if the user removes the `COLD` file.
     fs::remove_dir_all(&fixture.cold).unwrap();
     let error = fix().unwrap_err();
     assert!(error.to_string().contains("mount its disk"), "{error}");

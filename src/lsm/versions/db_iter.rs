@@ -123,7 +123,7 @@ pub(in crate::lsm) trait ReadObserver: Send + Sync {
     fn passed(&self, low: &[u8], edge: Edge<'_>) -> Result<()>;
 }
 
-/// The part of its source that an iterator shows.
+/// Determines which entries an iterator sees, and how it reads them.
 #[derive(Clone)]
 pub(in crate::lsm) struct ReadView {
     pub(in crate::lsm) seq: SeqNum,
@@ -229,9 +229,9 @@ impl DbIterator {
         self.open_cursor()
     }
 
-    /// Returns the key at which a walk from the front has passed `dead_max` deleted keys; `None` if it finds `live_max`
-    /// other keys before, or ends. The answer is an estimate, for callers that bound their work: it counts versions
-    /// that this iterator does not see.
+    /// Scans forward and returns the `dead_max`th deleted key, or `None` if it finds `live_max` live keys or reaches
+    /// the end first. The answer is an estimate, for callers that bound their work: it counts versions that this
+    /// iterator does not see.
     #[cfg(feature = "command")]
     pub(crate) fn horizon(&self, mut live_max: usize, mut dead_max: usize) -> Result<Option<Vec<u8>>> {
         use crate::base::key::ValueKind;

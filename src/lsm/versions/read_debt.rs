@@ -31,9 +31,9 @@ pub(in crate::lsm) struct ReadDebt {
     /// 0 if a compaction of level 0 would save readers nothing.
     price: u64,
     debt: AtomicU64,
-    /// Above this debt a reader wakes the compactions.
+    /// The debt above which a reader wakes the compaction threads.
     alarm: AtomicU64,
-    /// When the compactions first saw a debt.
+    /// When a compaction thread first saw a nonzero debt.
     noticed: OnceLock<Mono>,
 }
 
@@ -53,18 +53,18 @@ impl ReadDebt {
         ReadDebt { price, ..ReadDebt::default() }
     }
 
-    /// Returns false if readers need not count.
+    /// Returns true if read debt is tracked for this version.
     #[inline]
     pub(in crate::lsm) fn is_kept(&self) -> bool {
         self.price > 0
     }
 
-    /// Charges searches in blocks.
+    /// Charges the cost of `seeks` block seeks.
     pub(in crate::lsm) fn charge_seeks(&self, seeks: u64) {
         self.charge(seeks * SEEK_BYTES);
     }
 
-    /// Charges probes of filters by a thread that has made `before` others.
+    /// Charges filter probes in batches. `before` is the calling thread's previous probe count.
     #[inline]
     pub(in crate::lsm) fn charge_probes(&self, before: u64, probes: u64) {
         self.charge((before % PROBES_PER_CHARGE + probes) / PROBES_PER_CHARGE * PROBES_PER_CHARGE * PROBE_BYTES);
@@ -77,7 +77,7 @@ impl ReadDebt {
         }
     }
 
-    /// Returns true for one reader when the compactions should look at the [`balance`](Self::balance).
+    /// Returns true, to only one reader, when a compaction thread should check the [`balance`](Self::balance).
     #[inline]
     pub(in crate::lsm) fn take_alarm(&self) -> bool {
         self.debt.load(Ordering::Relaxed) > self.alarm.load(Ordering::Relaxed)

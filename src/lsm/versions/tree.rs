@@ -304,7 +304,7 @@ impl ActiveMemtable {
         self.begin.get().copied()
     }
 
-    /// Makes it a full memtable; its entries are before `end`.
+    /// Freezes the memtable. All its entries precede `end`.
     pub(in crate::lsm) fn into_full(self, end: CommitPosition) -> ImmutableMemtable {
         let begin = self.begin().expect("an empty memtable is never full");
         assert!(begin <= end && !self.entries.is_empty(), "a memtable from {begin:?} to {end:?}");
@@ -317,6 +317,6 @@ pub(in crate::lsm) struct ImmutableMemtable {
     pub(in crate::lsm) memtable: AnyMemtable,
     /// Log position of its first entry.
     pub(in crate::lsm) begin: CommitPosition,
-    /// Its entries, and older ones of its tree, are before this position; later entries of its tree are at or after it.
+    /// The position at which the memtable was frozen. All later writes to the tree are at or after it.
     pub(in crate::lsm) end: CommitPosition,
 }

@@ -38,11 +38,10 @@ use crate::planted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Tables that are ascending and disjoint. A cursor over them holds one more reference to the slice, whatever its
-/// length.
+/// A sorted run of disjoint tables. Cursors share the slice, so opening one takes constant time.
 pub(in crate::lsm) type Sorted<E> = Arc<[Arc<Table<E>>]>;
 
-/// The tables of an engine at one point in time.
+/// A keyspace's tables at one point in time.
 pub(in crate::lsm) struct Version<E: Env> {
     levels: Vec<Vec<Arc<Table<E>>>>,
     /// The tables in the order of reads: the runs of level 0, newest first, then each other level with tables.
@@ -135,7 +134,7 @@ impl<E: Env> Version<E> {
         Version { levels, sorted, runs, has_ranges, prefix_filters, values: Arc::default(), debt: ReadDebt::new(price) }
     }
 
-    /// Adds the files that have its tables' values; `files` may include others.
+    /// Attaches the blob files that the tables refer to. Other files in `files` are ignored.
     ///
     /// # Errors
     /// The number of a file that lacks a value which tables refer to, and the problem.
@@ -149,7 +148,7 @@ impl<E: Env> Version<E> {
         Ok(Version { values: Arc::new(values), ..self })
     }
 
-    /// Returns the files with its tables' values.
+    /// Returns the blob files that the tables refer to.
     pub(in crate::lsm) fn values(&self) -> &Arc<ValueFiles<E>> {
         &self.values
     }
@@ -274,7 +273,7 @@ impl<E: Env> Version<E> {
         tables.filter(move |(_, table)| table.info().covers(key))
     }
 
-    /// Returns the length of all tables and value files.
+    /// Returns the length of all tables and blob files.
     pub(in crate::lsm) fn stored_bytes(&self) -> u64 {
         let (_, live_bytes, garbage_bytes) = self.values.sizes();
         self.tables().map(|(_, table)| table.info().file_bytes).sum::<u64>() + live_bytes + garbage_bytes
@@ -296,7 +295,7 @@ impl<E: Env> Version<E> {
         self.levels.iter().map(level).collect()
     }
 
-    /// Returns the number of the encryption key of each table and value file, 0 for none.
+    /// Returns the number of the encryption key of each table and blob file, 0 for none.
     pub(in crate::lsm) fn key_ids(&self) -> impl Iterator<Item = u32> {
         let tables = self.tables().map(|(_, table)| table.info().key_id);
         tables.chain(self.values.files().map(|file| file.key_id()))
@@ -348,14 +347,14 @@ fn price_of_top<E: Env>(sorted: &[Sorted<E>], runs: usize) -> Option<u64> {
     (runs > 1 || below > 0).then(|| below + top().map(bytes).sum::<u64>())
 }
 
-/// Lookups that found nothing in a table, by the place where they ended.
+/// Unsuccessful table lookups, split by whether the filter or a block read ruled the key out.
 pub(in crate::lsm) struct Misses {
     pub(in crate::lsm) in_filter: u64,
     pub(in crate::lsm) in_block: u64,
 }
 
-/// Returns the entry by which one source decides about a key. This is the source's newest entry, or the range tombstone
-/// `cover`, if there is one. A range tombstone hides that entry and everything in older sources.
+/// Combines a source's newest entry for a key with its newest covering range tombstone, and returns whichever is newer.
+/// `cover` is 0 if there is no such tombstone.
 #[inline]
 pub(in crate::lsm) fn under(cover: SeqNum, found: Option<(Tag, Value)>) -> Option<(Tag, Value)> {
     if cover == SeqNum(0) {
@@ -366,7 +365,7 @@ pub(in crate::lsm) fn under(cover: SeqNum, found: Option<(Tag, Value)>) -> Optio
         .or_else(|| Some((Tag::new(cover, ValueKind::RangeDelete), Value::default())))
 }
 
-/// Returns the entry by which a memtable decides about `key`.
+/// Returns the newest entry or covering range tombstone for `key` in `memtable` that is visible at `seq`.
 #[inline]
 pub(in crate::lsm) fn lookup_in_memory(memtable: &AnyMemtable, key: &[u8], seq: SeqNum) -> Option<(Tag, Value)> {
     let cover = memtable.cover(key, seq);
@@ -379,7 +378,7 @@ pub(in crate::lsm) type TableMap = BTreeMap<u64, (usize, TableInfo)>;
 /// The result of a sequence of edits.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::lsm) struct Edits {
-    /// The last value of each number.
+    /// The latest value of each scalar field.
     pub(in crate::lsm) scalars: VersionEdit,
     /// The existing keyspaces.
     pub(in crate::lsm) trees: BTreeMap<u32, ReplayedTree>,
@@ -393,7 +392,7 @@ pub(in crate::lsm) struct ReplayedTree {
     /// The name of its merge operator.
     pub(in crate::lsm) merge_operator: Option<String>,
     pub(in crate::lsm) tables: TableMap,
-    /// The value files that tables refer to, by number.
+    /// The blob files that tables refer to, by number.
     pub(in crate::lsm) values: BTreeMap<u64, ValueFileInfo>,
 }
 
@@ -485,7 +484,7 @@ impl ReplayedTree {
         tables.chain(self.values.keys().map(|number| (*number, false)))
     }
 
-    /// Removes the value files that no table refers to.
+    /// Removes the blob files that no table refers to.
     fn keep_used(&mut self) -> Result<(), &'static str> {
         let uses = self.tables.values().flat_map(|(_, table)| &table.values);
         let used: BTreeSet<u64> = uses.map(|used| used.file_no).collect();
@@ -539,7 +538,7 @@ impl<E: Env> SuperVersion<E> {
         self.version.covering(key).find_map(|(_, table)| table.prefetch(key, hash)).unwrap_or(true)
     }
 
-    /// Starts to load the parts of all filters for `key` into the processor's cache.
+    /// Prefetches every filter block for `key` into the CPU cache.
     #[cfg(feature = "command")]
     pub(in crate::lsm) fn warm(&self, key: &[u8]) {
         for memtable in self.memtables() {
@@ -597,7 +596,7 @@ impl<E: Env> SuperVersion<E> {
     }
 
     /// Returns true if a reader with `view` sees a value of `key`; `found` is the newest entry that it sees. Reads no
-    /// value file.
+    /// blob file.
     pub(in crate::lsm) fn holds(&self, key: &[u8], found: (Tag, Value), view: &ReadView) -> Result<bool> {
         match found.0.kind() {
             ValueKind::Put | ValueKind::PutRef => Ok(true),

@@ -29,7 +29,7 @@ use crate::planted;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-/// Bytes of a group at which the leader takes no more batches.
+/// Maximum size to which the leader grows a commit group.
 const GROUP_BYTES_MAX: usize = 1 << 20;
 /// Number of groups that use the pipeline after contention is seen. A single writer is faster without it.
 const CONTENDED_GROUPS: u32 = 64;
@@ -47,23 +47,23 @@ pub(in crate::lsm) struct Leader<E: Env> {
     log_woken_at: Lsn,
     /// The MANIFEST records the outcome of the last ingest.
     is_settled: bool,
-    /// The groups that are left of [`CONTENDED_GROUPS`].
+    /// Counts down from [`CONTENDED_GROUPS`] after contention was last seen.
     contended_groups: u32,
 }
 
 /// A group that has been appended to the WAL.
 pub(super) struct Appended<E: Env> {
-    /// The sequence number before it.
+    /// The last sequence number before the group.
     pub(super) before: SeqNum,
     /// The end of its record.
     pub(super) lsn: Lsn,
-    /// `None` if it is visible already.
+    /// The pipeline ticket, or `None` if the group is already visible.
     pub(super) ticket: Option<Ticket<E>>,
 }
 
 impl<E: Env> Leader<E> {
-    /// Continues after `last_seq`, at the end of `log`. Unless it `is_settled`, the first commit begins with an edit of
-    /// the MANIFEST.
+    /// Continues after `last_seq`, at the end of `log`. If `is_settled` is false, the first commit writes a MANIFEST
+    /// edit first.
     pub(in crate::lsm) fn new(
         env: &E,
         trees: &BTreeMap<u32, TreeState<E>>,
@@ -116,8 +116,8 @@ impl<E: Env> Leader<E> {
         self.is_settled = true;
     }
 
-    /// Records the outcome of the last ingest in the MANIFEST, if it is not there yet. The log must not continue
-    /// before.
+    /// Records the outcome of the last ingest in the MANIFEST, if it is not there yet. Must be called before anything
+    /// else is appended to the WAL.
     ///
     /// # Errors
     /// There is still no space for the edit.
@@ -133,7 +133,7 @@ impl<E: Env> Leader<E> {
     /// Commits `own` with the batches that wait behind it. Returns their writers, which the caller has to wake, and the
     /// result.
     ///
-    /// This is all the work under the commit lock, so profiles name it.
+    /// Never inlined, so that profiles show the time spent under the commit lock.
     #[inline(never)]
     pub(super) fn lead_group(
         &mut self,
@@ -177,7 +177,7 @@ impl<E: Env> Leader<E> {
             Some(check) => check.run_last(core, &self.recent),
             None => Ok(()),
         };
-        // If both fail, the error of the batch counts.
+        // If both checks fail, the batch error takes precedence.
         self.memtables.check(&own.batch)?;
         validated?;
 
@@ -302,7 +302,7 @@ impl<E: Env> Leader<E> {
             core.pipeline.drain(&core.env);
             // A writer in the pipeline may have panicked, and left its group incomplete.
             core.check_running()?;
-            // The memory loads while the log is written.
+            // Overlap the memtable cache misses with the WAL write.
             self.memtables.prefetch(operations());
         }
 
@@ -353,7 +353,7 @@ impl<E: Env> Leader<E> {
         }
     }
 
-    /// Adds a group to the throttle, to the use of memory, and to the statistics.
+    /// Updates the write throttle, memory accounting and statistics for a group.
     fn count_group(&mut self, core: &Core<E>, batches: u64, operations: u64, bytes: u64) {
         let rate = core.stall.rate(|| self.memtables.highest_fill());
         self.throttle.note(bytes, rate);
@@ -369,8 +369,8 @@ impl<E: Env> Leader<E> {
     }
 }
 
-/// Appends one record for `own` and `group`, and returns its start and end. Without a log all records have the position
-/// of its end.
+/// Appends one record for `own` and `group`, and returns its start and end. If the WAL is disabled, both are the
+/// current end of the log.
 fn append_record<E: Env>(
     core: &Core<E>,
     first: SeqNum,

@@ -48,7 +48,7 @@ pub(in crate::lsm) struct LeaderMemtables<E: Env> {
 pub(in crate::lsm) struct LeaderMemtable<E: Env> {
     tree: Arc<Tree<E>>,
     memtable: ActiveMemtable,
-    /// Bytes at which it is full.
+    /// The size at which the memtable is full.
     bytes_max: usize,
     /// `None` until the application has supplied the options of the keyspace.
     overrides: Option<KeyspaceOptions>,
@@ -157,7 +157,7 @@ impl<E: Env> LeaderMemtables<E> {
     }
 }
 
-/// The inserts of a group.
+/// Inserting a commit group.
 impl<E: Env> LeaderMemtables<E> {
     /// Returns the ticket of a group that ends at `last`, or `None` if the leader has to insert it.
     pub(super) fn ticket<'a>(
@@ -290,14 +290,14 @@ impl<E: Env> LeaderMemtables<E> {
     }
 }
 
-/// The switch of memtables. `last_seq` is the sequence number of the last commit.
+/// Switching memtables. `last_seq` is the sequence number of the last commit.
 impl<E: Env> LeaderMemtables<E> {
     /// Marks the memtable of `keyspace` for a switch before the next group.
     pub(super) fn mark_full(&mut self, keyspace: u32) {
         self.full.push(keyspace);
     }
 
-    /// From time to time, finds memtables that take too much of the budget, or of a tight disk.
+    /// Periodically checks for memtables that are too large for the memory budget or the free disk space.
     #[inline]
     pub(super) fn check_memory_and_disk(&mut self, core: &Core<E>, last_seq: SeqNum) {
         let check_bytes = core.budget().map_or(CHECK_BYTES, |budget| CHECK_BYTES.min(budget.bytes / CHECKS_PER_BUDGET));
@@ -317,7 +317,7 @@ impl<E: Env> LeaderMemtables<E> {
         if core.measure_disk_space().wants_flush_of(active_bytes) {
             core.pipeline.drain(&core.env);
             let keyspaces: Vec<u32> = sizes.iter().map(|(_, keyspace)| *keyspace).collect();
-            // A delete must pass even if flushes fail.
+            // Do not wait here, because deletes must succeed even while flushes are failing.
             self.switch_without_waiting(core, &keyspaces, last_seq);
             return;
         }
@@ -435,7 +435,7 @@ fn over_budget<E: Env>(core: &Core<E>, mut sizes: Vec<(u64, u32)>) -> Vec<u32> {
         return Vec::new();
     }
 
-    // Free a good part at once, or each check would flush a small memtable.
+    // Go well below the limit, or every check would flush another small memtable.
     let target_bytes = share_bytes / 4 * 3;
     let mut largest = Vec::new();
     sizes.sort_unstable();

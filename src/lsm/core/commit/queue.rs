@@ -68,10 +68,10 @@ impl<E: Env> CommitQueue<E> {
     }
 }
 
-/// The next step of a writer that has waited.
+/// What a waiting writer should do when it wakes up.
 pub(super) enum WriterTurn<E: Env> {
     Lead,
-    /// The log has the batch after the sequence number `before` and up to `lsn`, and its writer inserts it.
+    /// The writer inserts its own batch, which follows sequence number `before` and ends at `lsn` in the WAL.
     Insert {
         ticket: Ticket<E>,
         before: SeqNum,

@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// Shorter runs are cheaper to keep than to look up.
 const RUN_MIN: usize = 8;
 
-/// The values of a version.
+/// Looks up base value expiry times in a version's tables.
 pub(in crate::lsm) struct Below<'a, E: Env> {
     version: &'a Version<E>,
     /// The latest expiry time in any table.
@@ -52,8 +52,8 @@ impl<'a, E: Env> Below<'a, E> {
     }
 }
 
-/// Returns the newest entry of `key` in `table` that is older than `seq` and no operand: its sequence number and expiry
-/// time.
+/// Returns the sequence number and expiry of the newest entry for `key` in `table` that is older than `seq` and is not
+/// a merge operand.
 fn base_in<E: Env>(table: &Arc<Table<E>>, key: &[u8], seq: SeqNum) -> Result<Option<(SeqNum, Expiry)>> {
     let mut iter = table.iter(true);
     iter.seek(key, Tag::seek(SeqNum(seq.0.saturating_sub(1))))?;

@@ -23,10 +23,10 @@ use crate::planted;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// After a pause of this length, level 0 is compacted for the sake of readers.
+/// After this much idle time, level 0 is compacted to speed up reads.
 const LONG_IDLE: Duration = Duration::from_secs(60);
-/// Longest wait for values to expire, because their clock also advances while the machine is suspended, and the wait
-/// does not.
+/// Maximum sleep while waiting for values to expire. The TTL clock advances during a system suspend, but sleep timers
+/// do not.
 const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(3600);
 
 /// A keyspace and its tables.
@@ -40,7 +40,7 @@ pub(in crate::lsm) struct Compactor<'a, E: Env> {
     is_idle: bool,
     /// The time that the thread has slept since the last commit, or its last compaction.
     rested: Duration,
-    /// The limit of the next sleep. Without one the thread sleeps until it is woken.
+    /// Timeout for the next sleep. Without one the thread sleeps until it is woken.
     timeout: Option<Duration>,
 }
 
@@ -124,7 +124,7 @@ impl<'a, E: Env> Compactor<'a, E> {
         }
     }
 
-    /// Returns the compaction that is due, and sets the time after which one may be.
+    /// Picks the next compaction, and sets `timeout` to when it is worth checking again.
     fn pick(&mut self, state: &mut State<E>) -> Option<Compaction<E>> {
         let core = self.core;
         self.timeout = Some(IDLE);
@@ -174,7 +174,7 @@ impl<'a, E: Env> Compactor<'a, E> {
         fit(picked, state.compactions.running())
     }
 
-    /// Returns the undamaged keyspaces that may need a compaction. In an idle engine all of them may.
+    /// Returns the keyspaces that may need a compaction, excluding corrupt ones. In an idle engine all of them may.
     fn candidates(&self, state: &State<E>) -> Vec<Candidate<E>> {
         let is_sound = |of: &&TreeState<E>| of.damage.is_none();
         let candidate = |of: &TreeState<E>| (Arc::clone(&of.tree), Arc::clone(&of.version));
@@ -186,7 +186,7 @@ impl<'a, E: Env> Compactor<'a, E> {
         }
     }
 
-    /// Picks a whole table to rewrite, while such tables take too much of the budget.
+    /// Picks an unpartitioned table to rewrite if pinned indexes use too much of the memory budget.
     fn pick_for_memory(&self, state: &State<E>) -> Option<Compaction<E>> {
         let core = self.core;
         if !core.memory.wants_rewrite(core, state.index.sizes) {
@@ -198,7 +198,8 @@ impl<'a, E: Env> Compactor<'a, E> {
         sound.find_map(|of| picker::pick_for_memory(&PickerInput::new(&core.env, &of.tree, &of.version), busy))
     }
 
-    /// Picks a compaction that a read debt pays for. Shortens the timeout to the time at which a price falls.
+    /// Picks a read-triggered compaction. If none is due yet, shortens the timeout to when the debt threshold next
+    /// drops.
     fn pick_for_readers(&mut self, state: &mut State<E>) -> Option<Compaction<E>> {
         let core = self.core;
         let State { trees, index, compactions, .. } = state;

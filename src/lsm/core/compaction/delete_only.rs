@@ -25,7 +25,7 @@ use std::sync::Arc;
 const STRETCHES_MAX: usize = 64;
 /// A table is rewritten once this much of it is covered.
 const MOSTLY_PERCENT: u64 = 50;
-/// Such tables go first: on a full disk they make room for the others.
+/// Tables covered to this degree go first, because on a full disk they make room for the others.
 const NEARLY_ALL_PERCENT: u64 = 95;
 
 /// Picks tables of one level to drop. `oldest` is the read point that every reader has reached.
@@ -117,7 +117,7 @@ fn under_ranges<E: Env>(
     })
 }
 
-/// Returns how much of `table` the range tombstones of `above` cover, in blocks without other keys.
+/// Returns the percentage of `table` in blocks that the range tombstones in `above` cover completely.
 fn covered_percent<E: Env>(above: &[Arc<Table<E>>], table: &Arc<Table<E>>, oldest: ReadPoint) -> u64 {
     let info = table.info();
     let sets = overlapping(above, info.low(), info.high()).iter().filter_map(|over| over.ranges());

@@ -32,7 +32,7 @@ use std::sync::Arc;
 const PERCENT_MAX: u64 = 25;
 /// Garbage allowed in a small keyspace, in memtables. With less, every flush would trigger a full rewrite.
 const MEMTABLES_ALLOWED: u64 = 4;
-/// Less garbage is never worth a compaction of its own.
+/// Minimum amount of garbage that justifies a compaction.
 const BYTES_MIN: u64 = 1 << 20;
 
 /// Returns the estimated garbage of `version`, for readers that have all reached `oldest`.
@@ -42,13 +42,13 @@ pub(in crate::lsm) fn bytes<E: Env>(version: &Version<E>, oldest: ReadPoint) -> 
     in_tables.saturating_add(version.values().sizes().2).min(version.stored_bytes())
 }
 
-/// Returns true if no limit is below the garbage of `version`, unless values expire.
+/// Returns true if `version` has too little garbage to trigger a compaction, ignoring TTL expiry.
 pub(super) fn is_negligible<E: Env>(version: &Version<E>) -> bool {
     let hidden = version.tables().map(|(_, table)| table.hidden_bytes());
     hidden.fold(version.values().sizes().2, u64::saturating_add) <= BYTES_MIN
 }
 
-/// Returns the garbage that goes once `table` has been compacted down to the last level.
+/// Returns the bytes freed by compacting `table` down to the last level.
 fn freed_by<E: Env>(table: &Table<E>, oldest: ReadPoint) -> u64 {
     let info = table.info();
     if info.seq_max > oldest.seq {
@@ -121,13 +121,13 @@ fn of_levels<E: Env>(
     ranked.into_iter().find_map(|(gain, level, table)| Some((gain, picker::push_down(of, level, table, busy)?)))
 }
 
-/// Picks a table that refers to the worst value file. That has at least the keyspace's `percent` of garbage.
+/// Picks a table that refers to the blob file with the most garbage. `percent` is the keyspace's garbage percentage.
 fn of_values<E: Env>(of: &PickerInput<'_, E>, busy: &RunningCompactions<E>, percent: u64) -> Option<Candidate<E>> {
     let urgency = Urgency::Above { percent: percent.saturating_sub(1).min(PERCENT_MAX), before: u64::MAX };
     let worst = *of.version.values().wanted(urgency).first()?;
     let compaction = picker::with_garbage(of, busy, urgency)?;
 
-    // The file goes only with the last table that refers to it.
+    // The blob file is only deleted once every table that refers to it has been rewritten.
     let referring = of.version.tables().map(|(_, table)| table.info()).filter(|info| info.refers_to(worst.file_no));
     let read_bytes = worst.live_bytes + referring.map(|info| info.file_bytes).sum::<u64>();
     Some((worst.garbage_bytes as f64 / read_bytes as f64, compaction))

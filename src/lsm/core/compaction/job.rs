@@ -53,7 +53,7 @@ struct Compacted {
     bytes_written: u64,
 }
 
-/// One compaction while it runs.
+/// A running compaction.
 pub(super) struct CompactionJob<'a, E: Env> {
     core: &'a Core<E>,
     compaction: &'a Compaction<E>,
@@ -61,8 +61,8 @@ pub(super) struct CompactionJob<'a, E: Env> {
 }
 
 impl<'a, E: Env> CompactionJob<'a, E> {
-    /// Runs `compaction`, whose inputs are reserved, and releases them in every case. Returns with the state locked
-    /// since the release.
+    /// Runs `compaction`, whose inputs are reserved, and releases them in every case. Returns the state lock under
+    /// which they were released.
     pub(super) fn run_reserved(
         core: &'a Core<E>,
         compaction: &Compaction<E>,
@@ -96,7 +96,7 @@ impl<'a, E: Env> CompactionJob<'a, E> {
         (state, result)
     }
 
-    /// Does the work between its two events.
+    /// Runs the compaction and emits its begin and end events.
     fn run(&self) -> Result<()> {
         let CompactionJob { core, compaction, begun } = *self;
         let job = core.events.next_job();
@@ -242,15 +242,15 @@ struct Outputs<'a, E: Env> {
     behind: usize,
     /// Bytes in older tables that the current table hides.
     hidden: Hidden<'a, E>,
-    /// The length at which the current table ends.
+    /// Target file size for output tables.
     table_bytes: u64,
-    /// The memory at which the current table ends.
+    /// Builder memory usage at which the current table is finished early.
     builder_bytes_max: u64,
     /// The remaining tables before which an output must end: skipped ones, or those below a compaction that splits.
     splitting_at: &'a [Arc<Table<E>>],
 }
 
-/// Returns the value files that `compaction` moves the values of.
+/// Returns the blob files whose live values `compaction` should relocate.
 fn files_to_collect<E: Env>(core: &Core<E>, compaction: &Compaction<E>, options: &Options) -> BTreeSet<u64> {
     let urgency = compaction.urgency.unwrap_or(Urgency::Asked { key_id: core.key_id() });
     let usual = compaction.input_bytes().max(options.table_bytes).saturating_mul(MOVED_TABLES_MAX);
@@ -263,7 +263,7 @@ fn files_to_collect<E: Env>(core: &Core<E>, compaction: &Compaction<E>, options:
             continue;
         }
         bytes += file.live_bytes;
-        // A compaction that runs for its values must move some.
+        // Blob garbage collection must relocate at least one file to make progress.
         let is_needed = collected.is_empty() && compaction.inputs.len() == 1 && !compaction.splits;
         if bytes > bytes_max && !is_needed {
             break;
@@ -478,7 +478,8 @@ impl<'a, E: Env> Outputs<'a, E> {
     /// involves less of that level.
     fn cut_before(&mut self, key: &[u8]) -> Result<()> {
         if self.compaction.reason == CompactionReason::Small {
-            // Its picker has bounded the output. Parts of it might be small again, and be merged without end.
+            // The picker has already bounded the output size. Splitting it could produce small tables that are merged
+            // again forever.
             return Ok(());
         }
 

@@ -75,8 +75,8 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         ManualCompaction { core, tree }.compact_bounds(bounds)
     }
 
-    /// Compacts all current data, table by table. Before each step, `goes_on` gets the bytes that are left, and may end
-    /// the work.
+    /// Compacts all current data, table by table. Before each step, calls `goes_on` with the remaining bytes and stops
+    /// if it returns false.
     pub(in crate::lsm) fn in_steps(core: &Core<E>, goes_on: &mut dyn FnMut(u64) -> bool) -> Result<()> {
         core.check_caller()?;
         core.check_running()?;
@@ -153,7 +153,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         Ok(())
     }
 
-    /// Returns a test for tables of the last level that must be rewritten. They may hold obsolete entries, lie in the
+    /// Returns a predicate that selects the last-level tables to rewrite. They may hold obsolete entries, lie in the
     /// wrong directory, or lack the encryption key or prefix filter of new tables.
     fn dirty(&self) -> impl Fn(&Table<E>) -> bool + use<'a, E> {
         let core = self.core;

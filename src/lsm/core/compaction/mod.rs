@@ -4,7 +4,7 @@
 //! and `delete_only` the tables to drop unread. `garbage` bounds the wasted space, and `steps` fits a compaction into
 //! the free space. `tiered` replaces the picker if the user chose that style. `job` runs the compaction (I/O, on a
 //! background thread or on the caller's thread for a manual one), at the rate that `rate_limiter` allows. `compactor`
-//! is such a thread, `manual` has the calls, and `schedule` keeps them apart.
+//! is the background thread, `manual` implements manual compactions, and `schedule` coordinates the two.
 //!
 //! [`Retention`] decides which entries survive, and [`Rewrite`] what is written for them. Flushes use both too.
 

@@ -20,7 +20,7 @@ const GARBAGE_PERCENT: u64 = 10;
 #[derive(Clone, Copy)]
 pub(super) struct Pass {
     newest: SeqNum,
-    /// The number of the first later file.
+    /// The next unused file number when the pass began.
     file_no: u64,
     /// Last-level tables from this number on are done, unless they hold garbage.
     rewritten_from: u64,

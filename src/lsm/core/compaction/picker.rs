@@ -2,7 +2,7 @@
 //!
 //! Background threads call it under the state lock. The priorities are:
 //!
-//! 1. Tables that can be dropped unread ([`spent`]).
+//! 1. Tables that can be dropped unread ([`delete_only`]).
 //! 2. The compaction that frees the most, in a keyspace with too much [`garbage`].
 //! 3. The level with the highest score, if that is 1 or more. The score of level 0 is its number of tables relative to
 //!    [`Options::l0_compaction_files`]. The score of other levels is their bytes relative to their size in the tree's
@@ -126,8 +126,8 @@ pub(in crate::lsm) fn pick<E: Env>(
         .or_else(|| trees.iter().find_map(|of| small_tables::pick(of, busy)))
 }
 
-/// Picks a part of level 0 whose tombstones free much. It does not wait for more tables, which few writes would take
-/// hours to bring.
+/// Picks a part of level 0 whose tombstones free a lot of space. This ignores the file count trigger, which could take
+/// hours to reach under a light write load.
 fn top_with_deletes<E: Env>(
     of: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
@@ -155,8 +155,8 @@ fn is_delete_heavy<'t, E: Env>(tables: impl IntoIterator<Item = &'t Arc<Table<E>
     deleted_bytes >= read_bytes / DELETED_COST_MAX
 }
 
-/// Picks an optional compaction, for an engine that has been idle for a while. Unless that `is_long`, it must free
-/// space.
+/// Picks an optional compaction, for an engine that has been idle for a while. Unless `is_long` is set, only
+/// compactions that free space qualify.
 pub(in crate::lsm) fn pick_idle<E: Env>(
     trees: &[PickerInput<'_, E>],
     busy: &RunningCompactions<E>,
@@ -182,7 +182,7 @@ pub(in crate::lsm) fn pick_for_readers<E: Env>(
     Some(part_of_top(of, busy, |_| true)?.because(CompactionReason::Reads))
 }
 
-/// Picks a whole table to rewrite with partitions, from the last level up.
+/// Picks an unpartitioned table to rewrite with a partitioned index, starting at the last level.
 pub(in crate::lsm) fn pick_for_memory<E: Env>(
     of: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
@@ -199,7 +199,8 @@ pub(in crate::lsm) fn pick_for_memory<E: Env>(
     Some(picked.rewriting().because(CompactionReason::Memory))
 }
 
-/// Returns whether a table does more than add values, or replace them by others of about their size.
+/// Returns whether compacting `table` is likely to free space: it has deletes or blob references, or shadows much more
+/// than its own size.
 fn frees_space<E: Env>(table: &Table<E>) -> bool {
     let info = table.info();
     let deletes = info.tombstones > 0 || info.ranges.is_some();
@@ -220,7 +221,7 @@ pub(in crate::lsm) fn with_garbage<E: Env>(
             of.version.tables().filter(|(level, table)| *level > 0 && table.info().refers_to(file.file_no));
         tables.find_map(|(level, table)| in_place(of, level, std::slice::from_ref(table), busy))
     })?;
-    // The other urgencies name only files that every compaction collects.
+    // At the other urgency levels, every compaction collects these files anyway.
     let urgency = matches!(urgency, Urgency::Above { .. }).then_some(urgency);
     Some(Compaction { urgency, ..picked.because(CompactionReason::Dirty) })
 }
@@ -312,7 +313,7 @@ impl<'a, E: Env> PickerInput<'a, E> {
         PickerInput { env, tree, version, shape: LevelSizes::of(version, &options), options }
     }
 
-    /// Makes a compaction of this tree, for a level that is full.
+    /// Creates a compaction plan for this tree, with `Full` as the default reason.
     pub(super) fn compaction(&self, inputs: Vec<Inputs<E>>, output_level: usize, work: Work) -> Compaction<E> {
         Compaction {
             tree: Arc::clone(self.tree),

@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// An output table may overlap this many times the target table size in the next level.
 const GRANDPARENT_OVERLAP_MAX: u64 = 10;
 
-/// The treatment of the inputs.
+/// What a compaction does with its inputs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::lsm) enum Work {
     /// Merge the inputs and write new tables.
@@ -42,7 +42,7 @@ pub(in crate::lsm) struct Compaction<E: Env> {
     pub(in crate::lsm) version: Arc<Version<E>>,
     pub(in crate::lsm) work: Work,
     pub(in crate::lsm) reason: CompactionReason,
-    /// The garbage at which it moves the values of a file, if that is not the usual amount.
+    /// Overrides the garbage threshold above which a blob file's live values are relocated.
     pub(in crate::lsm) urgency: Option<Urgency>,
     /// Each output ends before a table of the [level below](Self::tables_below), so that it overlaps one at most.
     pub(in crate::lsm) splits: bool,

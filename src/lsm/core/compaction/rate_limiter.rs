@@ -58,7 +58,7 @@ impl<E: Env> RateLimiter<E> {
         RateLimiter { bytes_per_second, paid: Mutex::<E, _>::new(Paid { flushes: now, all: now }) }
     }
 
-    /// Adds `bytes` of `writer`, and sleeps until the rate allows them.
+    /// Charges `bytes` to `writer`, and sleeps as long as the rate limit requires.
     fn pay(&self, core: &Core<E>, writer: Writer, bytes: u64) {
         let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(self.bytes_per_second);
         let cost = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));

@@ -57,7 +57,7 @@ pub(in crate::lsm) struct Rewrite<'a, E: Env> {
     filtering: Option<Filtering>,
     /// True if the filter removed or changed an entry.
     has_filtered: Cell<bool>,
-    /// The files of the values that entries refer to. They are read only for merges and the filter.
+    /// The blob files that the entries refer to. They are read only for merges and the filter.
     values: Arc<ValueFiles<E>>,
     /// Returns when the value of a key in lower levels may expire, given the run above it.
     below: ExpiryBelow<'a>,
@@ -102,8 +102,8 @@ impl<'a, E: Env> Rewrite<'a, E> {
         Rewrite { env, retention, times, merger, filtering, has_filtered, values, below, newer, run }
     }
 
-    /// Sets the surroundings of the input. `below` returns when the value below a run may expire. `newer` returns true
-    /// for keys that may have newer entries outside the input.
+    /// Sets the callbacks that describe data outside the input. `below` returns when the value below a run may expire.
+    /// `newer` returns true for keys that may have newer entries outside the input.
     pub(in crate::lsm) fn between(
         self,
         below: impl Fn(&[u8], &[Operand]) -> Expiry + 'a,

@@ -10,12 +10,12 @@ use crate::env::{Env, EnvCondvar, MutexGuard};
 use crate::lsm::core::state::{Core, State};
 use std::collections::BTreeMap;
 
-/// The reason for which background compactions do not start.
+/// Why background compactions are suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::lsm) enum SuspendedBy {
-    /// A caller changes the tables itself.
+    /// A manual operation is changing the tables.
     Manual,
-    /// An ingest places its tables. A compaction that a stopped writer waits for starts all the same.
+    /// An ingest is assigning its tables to levels. Compactions may still start if writers are stalled.
     Ingest,
 }
 

@@ -36,9 +36,9 @@ use crate::lsm::versions::version::{Version, overlapping};
 use std::mem::take;
 use std::sync::Arc;
 
-/// A longer block mostly consists of one large value.
+/// A block of at least this size is assumed to hold one large value.
 const LARGE_BYTES: u64 = 64 << 10;
-/// The entries of a smaller table are not worth a read.
+/// For tables below this size, the average entry size is used instead of a read.
 const SMALL_TABLE_BYTES: u64 = 1 << 20;
 /// A sample takes every key up to this count. After that, its stride is the number of keys seen divided by this count.
 const LOOKUPS_EACH: u64 = 1024;
@@ -49,7 +49,7 @@ const RANGES_MAX: usize = 4096;
 const SHORT_RANGE_BYTES: u64 = 16 << 10;
 const SHORT_RANGE_ENTRIES: usize = 1024;
 
-/// Chooses fewer keys the more it has seen.
+/// Samples keys at a rate that decreases as more are seen.
 #[derive(Default)]
 struct Sampler {
     seen: u64,
@@ -58,7 +58,7 @@ struct Sampler {
 }
 
 impl Sampler {
-    /// Offers a key that stands for `keys` keys. If it is chosen, returns how many it stands for then.
+    /// Offers a key with weight `keys`. If it is sampled, returns the weight accumulated since the previous sample.
     #[inline]
     fn offer(&mut self, keys: u64, each: u64) -> Option<u64> {
         self.waiting += keys;
@@ -70,7 +70,7 @@ impl Sampler {
     }
 }
 
-/// The two samples of one kind of entries.
+/// The samplers for both stages, for either puts or deletes.
 #[derive(Default)]
 struct Samples {
     lookups: Sampler,
@@ -89,7 +89,7 @@ struct Retained {
     separated_bytes: u64,
 }
 
-/// A sum over the keys noted so far.
+/// A running estimate of the bytes shadowed by the entries seen so far.
 pub(in crate::lsm) struct Hidden<'v, E: Env> {
     /// Older tables: runs and levels, the newest first.
     older: Vec<&'v [Arc<Table<E>>]>,
@@ -105,7 +105,7 @@ pub(in crate::lsm) struct Hidden<'v, E: Env> {
 }
 
 impl<'v, E: Env> Hidden<'v, E> {
-    /// Starts a sum with the tables of `version` from `level` on as the older ones.
+    /// Starts an estimate against the tables of `version` in `level` and below.
     pub(in crate::lsm) fn under(version: &'v Version<E>, level: usize) -> Hidden<'v, E> {
         let older = by_age(version).into_iter().filter(|(of, _)| *of >= level).map(|(_, tables)| tables).collect();
         Hidden {
@@ -192,13 +192,13 @@ impl<'v, E: Env> Hidden<'v, E> {
                 return Some(place.block.bytes);
             }
             let info = table.info();
-            // The device of cold tables is slow.
+            // Avoid reading cold tables, which are on a slow device.
             return (info.bytes_with_values() < SMALL_TABLE_BYTES || info.is_cold).then(|| average_bytes(table));
         }
         Some(0)
     }
 
-    /// Returns the bytes of the older version of `key`. An error counts as no version: it is for readers to report.
+    /// Returns the bytes of the older version of `key`. Read errors are ignored, because this is only an estimate.
     fn read(&self, key: &[u8], hash: u64) -> u64 {
         let bytes_in = |table: &Arc<Table<E>>| {
             let place = table.peek_place(key, hash).ok()??;
@@ -216,8 +216,8 @@ impl<'v, E: Env> Hidden<'v, E> {
         self.measure_ranges(ranges, true);
     }
 
-    /// Adds the bytes that the range tombstones of `memtable` hide. Unless it `may_read`, separated values count as
-    /// spread evenly.
+    /// Adds the bytes that the range tombstones of `memtable` hide. If `may_read` is false, separated values are
+    /// assumed to be evenly distributed.
     pub(in crate::lsm) fn note_ranges_of(&mut self, memtable: &AnyMemtable, may_read: bool) {
         let sets = memtable.ranges();
         let (ranges, _) = Fragments::of_all(sets.iter().map(|set| &**set)).take_before(None);
@@ -243,7 +243,7 @@ impl<'v, E: Env> Hidden<'v, E> {
                 && let Some(ranges) = self.short_ranges.offer(each as u64, READS_EACH)
             {
                 self.reads += with_separated.len() as u64;
-                // An error counts as no values: it is for readers to report.
+                // Read errors are ignored, because this is only an estimate.
                 let separated = with_separated.iter().map(|table| separated_bytes(table, begin, end).unwrap_or(0));
                 self.bytes += ranges * separated.sum::<u64>();
             }
@@ -295,7 +295,7 @@ fn separated_bytes<E: Env>(table: &Arc<Table<E>>, begin: &[u8], end: &[u8]) -> R
     Ok(bytes)
 }
 
-/// Adds their share of the table's value files to `bytes` of a table.
+/// Scales `bytes` of `table` up to include a proportional share of its separated values.
 fn with_values<E: Env>(table: &Table<E>, bytes: u64) -> u64 {
     let info = table.info();
     (u128::from(bytes) * u128::from(info.bytes_with_values()) / u128::from(info.file_bytes)) as u64

@@ -97,7 +97,7 @@ impl<E: Env> Validation<E> {
         }
     }
 
-    /// Fails if a keyspace was dropped, because that needs no commit.
+    /// Fails if a keyspace was dropped. A drop is not a commit, so conflict detection would miss it.
     fn check_not_dropped(&self) -> Result<()> {
         for (tree, _) in self.reads.trees.values() {
             tree.check_not_dropped()?;
@@ -124,7 +124,7 @@ impl<E: Env> Validation<E> {
         Ok(())
     }
 
-    /// Fails if one of `batches`, which will be committed before, writes to the reads.
+    /// Fails if any of `batches`, which commit earlier in the same group, writes to the read set.
     pub(in crate::lsm) fn against<'a>(
         &self,
         core: &Core<E>,

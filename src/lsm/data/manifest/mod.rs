@@ -25,7 +25,7 @@ use crate::planted;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The rewrite of a shorter state costs no more than its syncs.
+/// Below this size, the cost of rewriting the MANIFEST is dominated by its syncs.
 const REWRITE_BYTES_CHEAP: u64 = 16 << 10;
 
 /// The MANIFEST to which edits are appended.
@@ -47,7 +47,7 @@ pub(in crate::lsm) struct Manifest<E: Env> {
     first_end: u64,
     /// True if the file may contain a part of a refused record, or is inherited.
     is_unusable: bool,
-    /// If the file is inherited: the files that it does not name, which may go once another MANIFEST is current.
+    /// For an inherited MANIFEST, the orphan files to delete once it has been replaced.
     orphans: Option<Vec<PathBuf>>,
     failed: Option<Error>,
 }
@@ -172,13 +172,14 @@ impl<E: Env> Manifest<E> {
         })
     }
 
-    /// Returns the files that wait for the replacement of an inherited MANIFEST; `None` if this process has written it.
+    /// Returns the orphan files to delete once an inherited MANIFEST is replaced, or `None` if this process wrote the
+    /// MANIFEST.
     pub(in crate::lsm) fn orphans(&self) -> Option<&[PathBuf]> {
         self.orphans.as_deref()
     }
 
-    /// Returns true if the file exceeds `bytes_max`, and edits are at least half of it. A state beyond the limit is not
-    /// rewritten at each edit.
+    /// Returns true if the file exceeds `bytes_max`, and edits are at least half of it. The second condition avoids a
+    /// rewrite on every edit when the state alone exceeds the limit.
     pub(in crate::lsm) fn is_too_long(&self, bytes_max: u64) -> bool {
         self.end > bytes_max && (self.first_end < REWRITE_BYTES_CHEAP || self.end >= 2 * self.first_end)
     }

@@ -58,7 +58,8 @@ pub(super) struct Arena {
     pool: OnceLock<Arc<ChunkPool>>,
 }
 
-/// Each allocation changes this and the [`Chunks`]. So both have cache lines apart from the directory, which every reader loads.
+/// The allocated byte count. Like [`Chunks`], it changes on every allocation, so it has its own cache line to avoid
+/// false sharing with the directory.
 #[derive(Default)]
 #[repr(align(64))]
 struct Allocated(AtomicUsize);

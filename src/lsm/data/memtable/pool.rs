@@ -47,7 +47,7 @@ impl ChunkPool {
         }
     }
 
-    /// Returns all chunks to the system, and also those that arrive before a writer asks again.
+    /// Unmaps all pooled chunks, and disables pooling until a writer requests another chunk.
     pub(in crate::lsm) fn release(&self) {
         let free = self.0.lock().free.take();
         // Unmap them without the lock.

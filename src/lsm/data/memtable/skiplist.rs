@@ -259,7 +259,7 @@ impl SkipList {
 }
 
 impl Writer {
-    /// Draws a random height. Each further level has a probability of a quarter.
+    /// Generates a random height. Each further level has a probability of a quarter.
     fn random_height(&mut self) -> usize {
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;

@@ -45,7 +45,7 @@ fn add_key(intervals: &mut Vec<Stretch>, key: &[u8]) {
 /// The keys written under each range tombstone.
 pub(in crate::lsm) struct Rewritten(Box<dyn Shared>);
 
-/// Hides the environment's type of the lock from the memtable.
+/// Erases the lock's `Env` type parameter, so that the memtable need not be generic.
 trait Shared: Send + Sync {
     fn note(&self, under: SeqNum, key: &[u8]);
     fn under(&self, tombstone: SeqNum) -> Vec<Stretch>;

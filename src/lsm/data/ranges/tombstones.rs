@@ -114,7 +114,7 @@ impl RangeTombstones {
             }
         }
 
-        // From the root down.
+        // Propagate the newest sequence number from the root down to the leaves.
         let mut newest: Vec<SeqNum> = nodes.iter().map(|seqs| seqs.first().copied().unwrap_or_default()).collect();
         for node in 2..newest.len() {
             newest[node] = newest[node].max(newest[node / 2]);

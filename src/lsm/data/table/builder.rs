@@ -52,7 +52,7 @@ pub struct TableBuilder<E: Env> {
     file_no: u64,
     key: Option<FileKey>,
     options: TableOptions,
-    /// Receives the blocks while it has room.
+    /// The block cache to warm with new blocks, until it runs out of room.
     cache: Option<BlockCache>,
     keyspace: Option<(u32, String)>,
     ingested_after: Option<SeqNum>,
@@ -173,7 +173,7 @@ impl<E: Env> TableBuilder<E> {
         self.index.is_partitioned()
     }
 
-    /// Returns the memory that has grown with the table, in bytes.
+    /// Returns the memory used by the index and filter under construction, in bytes.
     pub(in crate::lsm) fn memory_bytes(&self) -> u64 {
         self.index.memory_bytes() as u64
     }
@@ -230,7 +230,7 @@ impl<E: Env> TableBuilder<E> {
         let bytes_max = (self.options.block_bytes / 4 * 5).min(JUMBO_BYTES_MIN);
         let is_over = |bytes: usize| bytes + entry_bytes > bytes_max;
 
-        // The first check mostly decides, without comparing keys.
+        // The first check is cheap and usually avoids the key comparison in the second.
         let full = is_over(self.block.bytes_sharing(0)) && is_over(self.block.bytes_beside(key));
         if !self.block.is_empty() && (jumbo || full) {
             self.cut_block()?;
@@ -472,7 +472,7 @@ impl<E: Env> TableBuilder<E> {
         Ok((all, self.put_part(|_, out| put_top_index(out, &partitions, &ends))))
     }
 
-    /// Seals the bytes that `fill` writes, uncompressed, as a part behind the data blocks.
+    /// Appends the bytes that `fill` writes as an uncompressed metadata block.
     fn put_part(&mut self, fill: impl FnOnce(&TableBuilder<E>, &mut Vec<u8>)) -> BlockHandle {
         let mut payload = take(&mut self.payload);
         payload.clear();

@@ -129,7 +129,7 @@ pub enum FormatVersion {
     V1 = 1,
     /// Blocks are encrypted, and there is a key header.
     V2 = 2,
-    /// As version 1, with partitions. Needs release 0.2.0, and is written only behind the gate.
+    /// As version 1, with partitions. Requires release 0.2.0, so it is only written after the format marker.
     V3 = 3,
     /// As version 2, with partitions.
     V4 = 4,
@@ -177,8 +177,8 @@ pub(in crate::lsm) fn head_of(suffix: &[u8], width: usize) -> u64 {
     u64::from_be_bytes(padded)
 }
 
-/// Returns the head of `key` behind its first `skip` bytes: 8 bytes, padded with zeros. `key` has at least `skip`
-/// bytes.
+/// Returns the 8 bytes of `key` that follow its first `skip` bytes, zero-padded, as an order-preserving integer. `key`
+/// has at least `skip` bytes.
 #[inline]
 pub(crate) fn head_behind(key: &[u8], skip: usize) -> u64 {
     let suffix = &key[skip..];
@@ -428,7 +428,8 @@ pub struct Properties {
     pub largest: (Vec<u8>, Tag),
     /// Number and name of the keyspace, if it is not the default one. Repair uses them when no MANIFEST is readable.
     pub keyspace: Option<(u32, String)>,
-    /// Set if entries are stored without their sequence number: it is higher than this one. Repair uses it too.
+    /// For an ingested table, whose entries have no stored sequence number, the last commit before the ingest. Used by
+    /// repair.
     pub ingested_after: Option<SeqNum>,
     /// Blob file references, by ascending file number.
     pub values: Vec<ValueUse>,

@@ -53,7 +53,7 @@ pub struct TableIterator<E: Env> {
     ahead: Vec<u8>,
     ahead_offset: u64,
     ahead_bytes: u64,
-    /// True if the last move went to the previous block; then the number of consecutive moves in this direction.
+    /// The direction of the last move between blocks, and the number of consecutive moves in that direction.
     backward: bool,
     moves: u32,
 }
@@ -311,7 +311,7 @@ impl<E: Env> TableIterator<E> {
     }
 
     fn last_of(&mut self, mut last: Option<usize>) -> Result<bool> {
-        // The second round passes the block in which the limit would lie.
+        // This may take a second iteration, to skip the block that the upper limit falls into.
         let block_at = loop {
             let Some(at) = last else { return Ok(false) };
             self.load(at)?;

@@ -45,8 +45,8 @@ impl Resident {
         }
     }
 
-    /// Returns an index, and the position in it, of the separator before block `at` of `partition`. That is not the
-    /// first block.
+    /// Returns an index, and the position in it, of the separator before block `at` of `partition`. `at` must not be
+    /// the table's first block.
     #[inline]
     pub(super) fn separator_before<'a>(&'a self, partition: &'a TablePartition, at: usize) -> (&'a Index, usize) {
         match self {
@@ -177,7 +177,7 @@ impl<E: Env> Table<E> {
         }
     }
 
-    /// Starts to load the part of the filter for `hash` into the processor's cache. Reads nothing.
+    /// Prefetches the filter block for `hash` into the CPU cache. Does no I/O.
     #[inline]
     pub(in crate::lsm) fn warm_filter(&self, hash: u64) {
         if let Resident::Whole(whole) = self.resident() {
@@ -193,8 +193,8 @@ impl<E: Env> Table<E> {
         }
     }
 
-    /// Returns about how many bytes of the disk the entry of `key` at `place` takes, with its separated value. Leaves
-    /// the cache as it is.
+    /// Estimates the on-disk size of the entry for `key` at `place`, including its separated value. Does not fill the
+    /// cache.
     pub(in crate::lsm) fn entry_bytes(&self, place: EntryPlace, key: &[u8], hash: u64) -> Result<Option<u64>> {
         let block = self.block(place.block, false)?;
         let Some((tag, value)) = self.search(place, &block, key, hash)? else { return Ok(None) };
@@ -293,7 +293,7 @@ impl<E: Env> Table<E> {
     }
 
     /// Returns the total length of the blocks that hold only keys from `begin` up to but not including `end`. An empty
-    /// `end` means no upper bound. It reads nothing, and so counts only whole partitions.
+    /// `end` means no upper bound. Does no I/O, so a partitioned table is measured in whole partitions.
     pub(in crate::lsm) fn bytes_between(&self, begin: &[u8], end: &[u8]) -> u64 {
         let first = match begin <= self.info().smallest.0.as_slice() {
             true => 0,
@@ -302,8 +302,8 @@ impl<E: Env> Table<E> {
         self.bytes_from(first, end)
     }
 
-    /// As [`bytes_between`](Self::bytes_between), with the block or partition in which the range begins. So many short
-    /// ranges sum up to about their real size.
+    /// Like [`bytes_between`](Self::bytes_between), but includes the block or partition where the range starts, so that
+    /// many short ranges add up to about their real size.
     pub(in crate::lsm) fn bytes_across(&self, begin: &[u8], end: &[u8]) -> u64 {
         self.bytes_from(self.position_of(begin), end)
     }

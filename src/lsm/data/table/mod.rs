@@ -101,7 +101,7 @@ pub struct TableInfo {
 }
 
 impl TableInfo {
-    /// Returns the bytes of the file and of its values in value files.
+    /// Returns the bytes of the file and of its values in blob files.
     pub(in crate::lsm) fn bytes_with_values(&self) -> u64 {
         self.file_bytes + self.values.iter().map(|used| used.bytes).sum::<u64>()
     }

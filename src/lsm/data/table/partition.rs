@@ -41,12 +41,12 @@ pub(super) struct TablePartition {
     filter: Option<Filter>,
     /// The number of its first block.
     first: usize,
-    /// Counts its memory while it is loaded.
+    /// Accounts for the partition's memory while it is loaded.
     pub(super) charge: Option<Charge>,
 }
 
 impl TablePartition {
-    /// Makes the only partition of a whole table.
+    /// Creates the single partition of an unpartitioned table.
     pub(super) fn whole(index: Index, filter: Option<Filter>) -> TablePartition {
         TablePartition { index, filter, first: 0, charge: None }
     }
@@ -102,7 +102,7 @@ impl TablePartition {
 
 /// Finds the partition of a key or of a block.
 pub(super) struct TopIndex {
-    /// Its "blocks" are the partitions.
+    /// An index with one entry per partition.
     pub(super) index: Index,
     data_ends: Vec<u64>,
     block_ends: Vec<u32>,
@@ -196,7 +196,7 @@ fn put_index_end(out: &mut Vec<u8>, index_bytes: usize) {
     put_u32(out, u32::try_from(index_bytes).expect("an index is less than 4 GiB"));
 }
 
-/// A partition that waits for the end of the data blocks.
+/// An encoded partition, buffered until all data blocks have been written.
 pub(super) struct FinishedPartition {
     pub(super) payload: Box<[u8]>,
     separator: (Box<[u8]>, Tag),
@@ -225,7 +225,7 @@ pub(super) fn put_top_index(out: &mut Vec<u8>, partitions: &[FinishedPartition],
     put_index_end(out, index_bytes);
 }
 
-/// The sizes at which a table gets partitions, and at which each of them ends.
+/// The index size above which a table is partitioned, and the target partition size.
 #[derive(Clone, Copy)]
 pub(super) struct PartitionLimits {
     pub(super) whole_bytes_max: usize,
@@ -237,7 +237,7 @@ pub(super) struct PartitionLimits {
 pub(super) struct IndexWriter {
     /// 0 for no filter.
     bits_per_key: u8,
-    /// `None` keeps the table whole.
+    /// `None` disables partitioning.
     pub(super) limits: Option<PartitionLimits>,
     /// The blocks and keys that are in no finished partition.
     pub(super) index: IndexBuilder,
@@ -348,7 +348,7 @@ impl IndexWriter {
 
     /// Returns its approximate memory in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
-        // The vectors of the index double, and its encoding is another copy.
+        // Count the index three times: its vectors grow by doubling, and encoding makes another copy.
         self.partition_bytes + 3 * self.index.bytes() + self.filter.keys() * size_of::<u64>()
     }
 

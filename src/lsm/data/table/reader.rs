@@ -53,7 +53,7 @@ pub struct Table<E: Env> {
     /// The sequence number of every entry of an ingested table. It replaces the stored 0.
     given: Option<SeqNum>,
     pub(in crate::lsm) mark: CorruptionFlag,
-    /// No older run or level lies below it.
+    /// True if the table is in the oldest sorted run.
     pub(super) is_lowest: AtomicBool,
     _memory: Charge,
 }
@@ -242,8 +242,8 @@ impl<E: Env> Table<E> {
         self.verify_paced(&mut |_| Ok(()))
     }
 
-    /// As [`verify`](Self::verify). `before` gets the end of each data block before its read, and may delay or end the
-    /// check.
+    /// As [`verify`](Self::verify). Calls `before` with each data block's end offset before reading it, so that the
+    /// caller can throttle or cancel the check.
     pub(in crate::lsm) fn verify_paced(&self, before: &mut dyn FnMut(u64) -> Result<()>) -> Result<TableInfo> {
         let file = &self.file;
         let path = self.path.as_path();
@@ -339,8 +339,8 @@ impl<E: Env> Table<E> {
         self.seal().unseal_owned(stored, handle.offset).or_else(|_| self.read_again(handle))
     }
 
-    /// Reads a block from the device, after it has failed its check. A cable or a controller may have changed a bit on
-    /// its way.
+    /// Rereads a block that failed verification, bypassing the page cache, in case a cable or controller flipped a bit
+    /// in transit.
     #[cold]
     fn read_again(&self, handle: BlockHandle) -> Result<Bytes> {
         evict_around(&self.file, handle.offset..handle.end());
@@ -348,7 +348,7 @@ impl<E: Env> Table<E> {
         self.seal().unseal_owned(stored, handle.offset).map_err(|damage| self.damaged(handle.offset, damage))
     }
 
-    /// Reads the first block or partition from the device, to see whether that answers.
+    /// Checks that the device responds by reading the first block or partition from it.
     pub(in crate::lsm) fn probe(&self) {
         const CHUNK_BYTES: u64 = 64 << 10;
         let handle = self.parts.resident.index().block(0);
@@ -366,8 +366,8 @@ impl<E: Env> Table<E> {
         }
     }
 
-    /// Removes the blocks of a whole table from the cache, since it will not be read again. Returns false for a
-    /// partitioned table, whose blocks are unknown.
+    /// Evicts an obsolete table's blocks from the cache. Returns false for a partitioned table, whose blocks are
+    /// unknown.
     pub(in crate::lsm) fn forget_blocks(&self) -> bool {
         let Resident::Whole(whole) = &self.parts.resident else { return false };
         for at in whole.blocks() {

@@ -302,7 +302,7 @@ impl<E: Env> Salvage<E> {
             let is_data = |payload: &&[u8]| Block::decode(payload).is_ok_and(|block| block.check().is_ok());
             match payload.as_deref().ok().filter(|payload| in_data && is_data(payload)) {
                 Some(payload) => walk.block(&mut self.problems, handle, payload, see)?,
-                // The data blocks have ended, and this is one of the parts behind them.
+                // The data blocks have ended, so this is a metadata block.
                 None => {
                     in_data = false;
                     let payload = payload.unwrap_or_default();
@@ -336,7 +336,7 @@ impl<E: Env> Salvage<E> {
 #[derive(Default)]
 struct Walk {
     last: Option<(Vec<u8>, Tag)>,
-    /// The first problem without a readable key behind it so far.
+    /// Index of the first problem that no readable key has followed yet.
     open: Option<usize>,
 }
 

@@ -31,7 +31,7 @@ const DOWNTIME_MAX: u64 = 365 * 86_400_000_000;
 /// A smaller difference between the two clocks is not recorded.
 const SKEW_MIN: u64 = 1_000_000;
 
-/// The clock and the wall clock at one moment.
+/// Simultaneous readings of the TTL clock and the wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::lsm) struct Reading {
     /// 0 if it is unknown.
@@ -60,8 +60,7 @@ impl Reading {
         let away = wall.saturating_sub(self.wall);
         match self.time {
             0 => (wall, 0),
-            // A wall clock that was behind at the last reading, and is right now, has leapt no further than to its own
-            // time.
+            // The wall clock may have been behind at the last reading and corrected since, so never leap past it.
             time if away > DOWNTIME_MAX => {
                 let leap = away.min(wall.saturating_sub(time));
                 (time + leap, leap)
@@ -154,7 +153,7 @@ impl Clock {
         }
     }
 
-    /// As [`to_record`](Self::to_record), for the time that readers have.
+    /// Like [`to_record`](Self::to_record), but includes the leap, as readers do.
     pub(in crate::lsm) fn with_leap<E: Env>(&self, env: &E) -> (Option<u64>, Option<u64>) {
         Reading { time: self.read(env), wall: env.wall().0 }.fields()
     }

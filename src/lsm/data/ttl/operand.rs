@@ -73,8 +73,8 @@ impl Expiry {
         Expiry { first: 0, last: time }
     }
 
-    /// Returns true if the operand committed at `next` expires exactly if the older ones do, whose latest commit time
-    /// is `before`.
+    /// Returns true if an operand committed at `next` always expires together with older operands committed up to
+    /// `before`.
     fn joins(self, before: u64, next: u64) -> bool {
         next <= before || next < self.first || self.last <= before
     }

@@ -106,7 +106,7 @@ struct CheckpointWriter<'a, E: Env> {
 }
 
 impl<'a, E: Env> CheckpointWriter<'a, E> {
-    /// Chooses the moment of the checkpoint.
+    /// Captures the live files, which fixes the checkpoint's point in time.
     fn new(core: &'a Core<E>, fresh: &'a EngineDirBuilder<'a, E>) -> Result<CheckpointWriter<'a, E>> {
         Ok(CheckpointWriter { core, fresh, live: LiveFiles::take(core)? })
     }

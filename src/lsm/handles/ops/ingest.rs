@@ -112,7 +112,7 @@ fn ingest<E: Env, K: AsRef<[u8]>, V: AsRef<[u8]>>(
     let written = staged.write(entries);
     let Staged { builder, tables, mut numbers, values, .. } = staged;
 
-    // Dropping the builder removes an unfinished file along with its number.
+    // Close any unfinished table, so that it can be removed by its number below.
     drop(builder);
     numbers.extend(values.numbers());
     let values = if written.is_ok() {
@@ -149,7 +149,7 @@ fn ingest<E: Env, K: AsRef<[u8]>, V: AsRef<[u8]>>(
 struct Ingest<'a, E: Env> {
     core: &'a Core<E>,
     tree: &'a Arc<Tree<E>>,
-    /// Its first and last key.
+    /// The range of ingested keys.
     bounds: Bounds,
     /// The blob files that its tables refer to.
     values: Vec<Arc<ValueFile<E>>>,
@@ -216,7 +216,7 @@ impl<E: Env> Ingest<'_, E> {
         Ok(())
     }
 
-    /// Makes the tables visible. The leader calls this while no compaction starts.
+    /// Installs the tables. Runs as the commit leader, with compactions suspended.
     fn install_as_leader(&self, leader: &mut Leader<E>, tables: Vec<Table<E>>) -> Result<Step<E>> {
         let Ingest { core, tree, .. } = *self;
         core.check_running()?;

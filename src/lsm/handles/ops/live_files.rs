@@ -114,7 +114,7 @@ impl<E: Env> LiveFiles<E> {
         self.versions.iter().flat_map(|version| version.values().files())
     }
 
-    /// Returns the MANIFEST of a directory with all these tables and a log of these records that begins at 0.
+    /// Returns the initial MANIFEST record for a copy, whose WAL starts at position 0 and which has no cold directory.
     pub(super) fn as_edit(&self) -> VersionEdit {
         let mut trees = self.trees.clone();
         let tables = trees.iter_mut().flat_map(|tree| &mut tree.added);

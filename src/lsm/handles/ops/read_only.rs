@@ -93,7 +93,7 @@ struct Inner<E: Env> {
     looking: Mutex<E, Option<ScanEnd<E>>>,
 }
 
-/// The state of a scan at the end of the log.
+/// The state needed to resume a scan from the end of the WAL.
 struct ScanEnd<E: Env> {
     /// The number of the MANIFEST, and the end of its edits.
     manifest: (u64, u64),
@@ -108,7 +108,7 @@ type Scan<E> = (Seen<E>, Option<ScanEnd<E>>);
 /// The result of one scan.
 struct Seen<E: Env> {
     trees: Arc<BTreeMap<u32, Arc<Tree<E>>>>,
-    /// The numbers of all keyspaces but the default one.
+    /// Keyspace IDs by name, excluding the default keyspace.
     names: Arc<BTreeMap<String, u32>>,
     at: ReadPoint,
     clock: Arc<Clock>,

@@ -166,7 +166,7 @@ pub struct Transaction<E: Env = StdEnv> {
     savepoints: Vec<u64>,
     /// The transaction's locks; `None` if it is optimistic.
     holdings: Option<HeldLocks<E>>,
-    /// The deadlock that a lock request ran into, so that a retry does not depend on what a closure does with it.
+    /// The last deadlock error, kept so that the transaction is retried even if its closure swallows the error.
     deadlock: Option<Error>,
 }
 

@@ -28,13 +28,13 @@ pub(super) struct OwnHints {
 }
 
 impl OwnHints {
-    /// Returns the first own key from `low` on, if it is below `high`.
+    /// Returns the first key in `low..high` that the transaction has written.
     fn first_key(&self, low: &[u8], high: &[u8]) -> Option<&[u8]> {
         self.writes.key_from(Bound::Included(low)).filter(|key| ends_after(high, key))
     }
 
-    /// Returns the key after the last own key below `high`, or `low` if that is further. An empty `high` is the end of
-    /// all keys.
+    /// Returns the successor of the last key in `low..high` that the transaction has written, or `low` if there is
+    /// none. An empty `high` means no upper bound.
     fn after_last_key(&self, low: Vec<u8>, high: &[u8]) -> Vec<u8> {
         let to = if high.is_empty() { Bound::Unbounded } else { Bound::Excluded(high) };
         self.writes.key_up_to(to).filter(|key| **key >= *low).map_or(low, |key| [key, b"\0"].concat())
@@ -62,7 +62,7 @@ impl SkipHints for OwnHints {
         }
         let Some(shared) = &self.shared else { return };
 
-        // Later scans come from one of the two ends.
+        // Share only the gaps at both ends, which is where later scans will start.
         if let Some(own) = self.first_key(&low, &high).filter(|own| **own > *low) {
             shared.passed((low.clone(), own.to_vec()), at, sees);
         }

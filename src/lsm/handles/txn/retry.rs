@@ -64,7 +64,7 @@ impl<E: Env> Engine<E> {
             let (conflict, done) = match body(&mut transaction) {
                 Ok(done) => (ErrorKind::Conflict, transaction.commit().map(|_| done)),
                 Err(error) => {
-                    // Other transactions wait for its locks.
+                    // Release the locks before backing off, because other transactions are waiting for them.
                     drop(transaction);
                     (ErrorKind::Deadlock, Err(error))
                 }

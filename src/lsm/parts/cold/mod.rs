@@ -5,7 +5,7 @@
 //!
 //! - A table's level determines where it is written, and the MANIFEST records its location. If the options change,
 //!   tables stay in place until they are rewritten.
-//! - Each directory of a pair has a file `COLD` that names the other. Both hold the same random number. The file in the
+//! - Each directory of a pair has a `COLD` file that names the other. Both hold the same random number. The file in the
 //!   engine's directory is written first, so a crash can only leave an empty cold directory without an owner.
 //! - **Invariant:** a cold directory belongs to one database, which is verified before anything is modified. If one
 //!   `COLD` file is corrupt, the other decides. A directory without one is accepted if it is empty, or if the MANIFEST
@@ -88,13 +88,13 @@ impl ColdStorage {
         Ok(())
     }
 
-    /// Returns true if tables of `level` are written there, in a tree with this number of `levels`.
+    /// Returns true if `level` is cold in a tree with `levels` levels.
     pub(in crate::lsm) fn has_level(&self, level: usize, levels: usize) -> bool {
         level > 0 && level + self.levels >= levels
     }
 }
 
-/// The state of the file `COLD` in a directory.
+/// The state of the `COLD` file in a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum MarkerFile {
     /// The file is missing.
@@ -136,8 +136,8 @@ fn is_explanation(mark: &Mark) -> bool {
     mark.pair == 0 && mark.other.is_relative()
 }
 
-/// Writes the file `COLD` that explains `mark`, unless `dir` has a cold directory. The mark holds without it, so a
-/// failure is ignored.
+/// Writes the `COLD` file that explains `mark`, unless `dir` has a cold directory. Errors are ignored, because the
+/// format marker is effective without its explanation.
 pub(in crate::lsm) fn explain_mark<E: Env>(env: &E, dir: &Path, mark: &gate::Mark) {
     let wanted = explanation_of(mark);
     let is_due = match MarkerFile::read_any(env, dir) {
@@ -168,7 +168,7 @@ pub(in crate::lsm) fn remove_explanation<E: Env>(env: &E, dir: &Path) -> Result<
 
 /// An engine's directory and its cold directory, which is verified and locked.
 pub(in crate::lsm) struct Pair<E: Env> {
-    /// The correct contents of each file `COLD` that is missing or differs.
+    /// The correct contents of each `COLD` file that is missing or differs.
     marks: Vec<(PathBuf, Mark)>,
     pub(in crate::lsm) lock: <E::Disk as Disk>::DirLock,
 }
@@ -217,7 +217,7 @@ impl<E: Env> Pair<E> {
         Ok(Some(Pair { marks: differs.map(|(at, mark, _)| (at.to_path_buf(), mark)).collect(), lock }))
     }
 
-    /// Writes both files `COLD`, durably. Must be called before a table is written to the cold directory.
+    /// Writes both `COLD` files, durably. Must be called before a table is written to the cold directory.
     pub(in crate::lsm) fn settle(&self, env: &E) -> Result<()> {
         for (dir, mark) in &self.marks {
             let path = dir.join(COLD);
@@ -272,7 +272,7 @@ pub(in crate::lsm) fn find<E: Env>(
     }
 }
 
-/// Returns false if `dir` is missing, or holds neither a table nor a file `COLD`.
+/// Returns false if `dir` is missing, or holds neither a table nor a `COLD` file.
 fn is_in_use<E: Env>(env: &E, dir: &Path) -> Result<bool> {
     match env.disk().list(dir) {
         Ok(entries) => Ok(entries
@@ -284,7 +284,7 @@ fn is_in_use<E: Env>(env: &E, dir: &Path) -> Result<bool> {
     }
 }
 
-/// Checks with the files `COLD` that the locked directory `cold` belongs to the engine in `dir`.
+/// Uses the `COLD` files to verify that the locked directory `cold` belongs to the engine in `dir`.
 fn check<E: Env>(env: &E, dir: &Path, own: &MarkerFile, cold: &Path, theirs: &MarkerFile, named: usize) -> Result<()> {
     let is_known = match (own, theirs) {
         (MarkerFile::Mark(own), MarkerFile::Mark(theirs)) if own.pair == theirs.pair => true,
@@ -333,8 +333,8 @@ fn check<E: Env>(env: &E, dir: &Path, own: &MarkerFile, cold: &Path, theirs: &Ma
     }
 }
 
-/// Returns true if the directory that `mark` names still holds an engine other than the one being opened. The latter's
-/// directory is locked.
+/// Returns true if the directory that `mark` names still holds an engine other than the one being opened. The two can
+/// be told apart because the caller already holds its own directory lock.
 fn has_original<E: Env>(env: &E, mark: &Mark) -> bool {
     let there = MarkerFile::read(env, &mark.other).ok().and_then(MarkerFile::mark);
     let is_paired = there.is_some_and(|there| there.pair == mark.pair);

@@ -62,7 +62,7 @@ impl Newer {
     }
 }
 
-/// The versions below the operands of a key, as a backward movement has found them.
+/// The base under a key's merge operands, as found by backward iteration.
 #[derive(Default)]
 struct Below {
     /// True if there is a value to merge onto.

@@ -118,8 +118,7 @@ impl<'t> Writer<'t> {
         unsafe { self.store.new_entry(key.len() + value.len()) }
     }
 
-    /// Adds `entry` by a split of its leaf. Returns false if the leaf has room, because another writer has just made
-    /// it.
+    /// Inserts `entry` by splitting its leaf. Returns false if the leaf has room because another writer just split it.
     pub(super) fn split_for(&self, target: &Target<'_>, entry: Ref<Header>) -> bool {
         let (path, at) = self.descend(target);
         let leaf = self.store.leaf(at);

@@ -53,7 +53,7 @@ pub(super) struct SavedTree {
     pub(super) flushed: SeqNum,
     pub(super) merge_operator: Option<String>,
     pub(super) tables: Vec<Saved>,
-    /// Its tables must be merged, because their levels are unknown or break the rules.
+    /// True if the tables must be merged, because their levels are unknown or tables within a level overlap.
     pub(super) merge: bool,
 }
 
@@ -69,7 +69,7 @@ impl SavedTree {
 pub(super) struct RepairScan {
     pub(super) trees: BTreeMap<u32, SavedTree>,
     pub(super) next_keyspace: u32,
-    /// The release that the data needs, if a MANIFEST records it.
+    /// The format marker, if one was found.
     pub(super) mark: Option<Mark>,
     /// Keyspaces below this number that are not among the trees were dropped, according to the MANIFEST.
     pub(super) known_below: u32,
