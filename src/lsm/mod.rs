@@ -155,10 +155,7 @@ pub const MARKS: &[&str] = &[
 /// Planted bugs, as (name, effect), that need a scenario to delay a thread at a specific point.
 #[doc(hidden)]
 pub const BEHIND_PLANTED_BUGS: &[(&str, &str)] = &[
-    (
-        "ingest_between_reads",
-        "a read that races with an ingest sees later commits but not the ingested data",
-    ),
+    ("ingest_between_reads", "a read that races with an ingest sees later commits but not the ingested data"),
     (
         "snapshot_moment_first",
         "a snapshot picks its sequence number before registering, so a compaction can drop its data",
@@ -259,10 +256,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("ttl_dropped_under_snapshot", "an expired value is dropped although an earlier snapshot still sees it"),
     ("expired_table_hides_nothing", "dropping an expired table exposes older values below it"),
     ("compaction_skips_level", "a compaction skips a level that holds older tables"),
-    (
-        "range_splits_level_0",
-        "a range compaction moves L0 tables down but leaves older overlapping ones behind",
-    ),
+    ("range_splits_level_0", "a range compaction moves L0 tables down but leaves older overlapping ones behind"),
     ("block_crc_unchecked", "block checksums are not verified"),
     ("encryption_tag_unchecked", "the authentication tags of encrypted blocks are not verified"),
     ("encryption_salt_reused", "two files share a salt, so reusing a file number reuses a nonce"),
@@ -271,10 +265,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("event_end_forgotten", "no end event is sent for a compaction that moved or dropped its tables"),
     ("merge_operand_lost", "a flush or compaction drops the newest merge operand"),
     ("merge_operand_twice", "a flush or compaction applies a merge operand twice"),
-    (
-        "merge_run_cut_taken_for_whole",
-        "part of a long operand run is merged into a value that hides the rest",
-    ),
+    ("merge_run_cut_taken_for_whole", "part of a long operand run is merged into a value that hides the rest"),
     ("merge_across_snapshot", "merge operands are combined across a snapshot boundary"),
     ("range_delete_ignores_snapshots", "range-deleted keys are dropped although an earlier snapshot sees them"),
     ("range_tombstone_dropped_early", "range tombstones are dropped while lower levels hold keys that they cover"),

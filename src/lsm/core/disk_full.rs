@@ -25,7 +25,7 @@
 //!
 //! The coverage points here and in `reserve` are not declared, because simulation campaigns rarely fill a disk.
 
-use super::compaction::Hidden;
+use super::compaction::ShadowedBytes;
 use super::disk_space::DiskSpace;
 use super::state::{Core, State};
 use crate::base::key::SeqNum;
@@ -100,9 +100,9 @@ impl<E: Env> SpaceMonitor<E> {
     }
 
     /// Returns how many full memtables of a keyspace are flushed together, oldest first.
-    pub(super) fn count_together(&self, of: &TreeState<E>) -> usize {
+    pub(super) fn count_together(&self, tree_state: &TreeState<E>) -> usize {
         let has_ranges = |full: &Arc<ImmutableMemtable>| full.memtable.has_ranges();
-        let last = if self.is_full() { of.immutables.iter().rposition(has_ranges) } else { None };
+        let last = if self.is_full() { tree_state.immutables.iter().rposition(has_ranges) } else { None };
         last.unwrap_or(0) + 1
     }
 
@@ -136,7 +136,7 @@ impl<E: Env> SpaceMonitor<E> {
 
     /// Returns true if the memtable of `keyspace` must be flushed even if there are already too many full ones.
     pub(super) fn must_flush_for_space(&self, state: &State<E>, keyspace: u32) -> bool {
-        self.is_full() && state.trees.get(&keyspace).is_some_and(|of| of.memtable.entries.has_ranges())
+        self.is_full() && state.trees.get(&keyspace).is_some_and(|tree_state| tree_state.memtable.entries.has_ranges())
     }
 
     /// Returns true if the memtable should be switched right after a range delete. On a full disk, later writes could
@@ -237,11 +237,11 @@ impl SpaceSearch {
 
 fn candidates<E: Env>(core: &Core<E>) -> Vec<Candidate<E>> {
     let state = core.state.lock();
-    let filled = state.trees.values().filter(|of| !of.memtable.entries.is_empty());
-    let candidate = |of: &TreeState<E>| Candidate {
-        keyspace: of.tree.id,
-        memtable: of.memtable.entries.clone(),
-        version: Arc::clone(&of.version),
+    let filled = state.trees.values().filter(|tree_state| !tree_state.memtable.entries.is_empty());
+    let candidate = |tree_state: &TreeState<E>| Candidate {
+        keyspace: tree_state.tree.id,
+        memtable: tree_state.memtable.entries.clone(),
+        version: Arc::clone(&tree_state.version),
     };
     filled.map(candidate).collect()
 }
@@ -259,7 +259,7 @@ impl SpaceCheck {
             return false;
         }
 
-        let mut hidden = Hidden::under(version, 0);
+        let mut hidden = ShadowedBytes::under(version, 0);
         hidden.note_ranges_of(memtable, self.reads_entries);
         let under_ranges = hidden.take();
         if under_ranges >= freed_bytes_min {

@@ -14,7 +14,7 @@
 //!
 //! A failure up to step 2 changes nothing. The flush is retried with backoff, or immediately on request.
 
-use super::compaction::{Below, Hidden, LimitedWrites, Read, Rewrite, Writer, picker::table_options};
+use super::compaction::{BaseExpiryLookup, LimitedWrites, Read, Rewrite, ShadowedBytes, Writer, picker::table_options};
 use super::state::{Change, Core, State};
 use crate::base::Result;
 use crate::env::EnvCondvar;
@@ -57,7 +57,8 @@ impl<E: Env> Core<E> {
     /// Waits until every current full memtable, of `keyspace` or of all keyspaces, is a table.
     pub(in crate::lsm) fn wait_for_flushes(&self, keyspace: Option<u32>) -> Result<()> {
         let mut state = self.state.lock();
-        let newest = state.trees.range(keyspace_range(keyspace)).filter_map(|(_, of)| of.immutables.back());
+        let newest =
+            state.trees.range(keyspace_range(keyspace)).filter_map(|(_, tree_state)| tree_state.immutables.back());
         let Some(target) = newest.map(|full| full.end).max() else { return Ok(()) };
         let oldest = |state: &State<E>| match keyspace {
             Some(keyspace) => Some(state.trees.get(&keyspace)?.immutables.front()?.end),
@@ -203,10 +204,10 @@ impl<E: Env> FlushJob<'_, E> {
         let mut kept = ranges.as_ref().map_or_else(Fragments::default, |set| Fragments::kept(set, &seqs, |_, _| false));
 
         let current = tree.current();
-        let below = Below::new(&current.version);
+        let below = BaseExpiryLookup::new(&current.version);
         let mut rewrite = Rewrite::new(&core.env, readers, ranges, tree.merger(), None, Arc::default())
             .between(|key, run| below.expiry(key, run), |key| current.is_in_memory(key, full));
-        let mut hidden = Hidden::under(&current.version, 0);
+        let mut hidden = ShadowedBytes::under(&current.version, 0);
         if seqs.len() > 1 {
             hidden.set_own_ranges(sets.iter());
         }
@@ -218,7 +219,7 @@ impl<E: Env> FlushJob<'_, E> {
         builder.set_keyspace(tree.id, &tree.name);
         builder.set_prefix_filter(core.prefix_filter(tree));
         builder.warm(&core.cache);
-        core.memory.plan_index_on_top(core, &mut builder);
+        core.memory.plan_l0_index(core, &mut builder);
 
         let mut iter = match full {
             [one] => one.memtable.iter(),
@@ -259,7 +260,7 @@ impl<E: Env> FlushJob<'_, E> {
 fn add<E: Env>(
     builder: &mut TableBuilder<E>,
     values: &mut Separator<'_, E>,
-    hidden: &mut Hidden<'_, E>,
+    hidden: &mut ShadowedBytes<'_, E>,
     entry: Read<'_>,
 ) -> Result<()> {
     let (key, tag, value) = values.place(entry)?;

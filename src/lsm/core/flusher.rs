@@ -81,9 +81,9 @@ impl<'a, E: Env> Flusher<'a, E> {
                 return None;
             }
             if let Some((_, id)) = state.index.next_flush() {
-                let of = &state.trees[&id];
-                let together = of.immutables.iter().take(core.space.count_together(of));
-                return Some((Arc::clone(&of.tree), together.cloned().collect()));
+                let tree_state = &state.trees[&id];
+                let together = tree_state.immutables.iter().take(core.space.count_together(tree_state));
+                return Some((Arc::clone(&tree_state.tree), together.cloned().collect()));
             }
 
             let was_woken = idle_rounds >= IDLE_ROUNDS && !core.is_dormant.load(Ordering::Relaxed);

@@ -174,9 +174,9 @@ impl<E: Env> IntegrityCheck<'_, E> {
 
     fn known_files(&self) -> BTreeSet<u64> {
         let state = self.core.state.lock();
-        let tables = state.trees.values().flat_map(|of| of.version.tables()).map(|(_, table)| table);
+        let tables = state.trees.values().flat_map(|tree_state| tree_state.version.tables()).map(|(_, table)| table);
         let tables = tables.chain(&state.obsolete).map(|table| table.info().file_no);
-        let values = state.trees.values().flat_map(|of| of.version.values().files());
+        let values = state.trees.values().flat_map(|tree_state| tree_state.version.values().files());
         let values = values.chain(&state.obsolete_values).map(|file| file.info().file_no);
         tables.chain(values).chain(state.pending.iter().copied()).collect()
     }

@@ -199,7 +199,7 @@ impl MemoryAccount {
     }
 
     /// Sets the size at which a new table of level 0 gets partitions.
-    pub(super) fn plan_index_on_top<E: Env>(&self, core: &Core<E>, builder: &mut TableBuilder<E>) {
+    pub(super) fn plan_l0_index<E: Env>(&self, core: &Core<E>, builder: &mut TableBuilder<E>) {
         let Some(budget) = self.budget_for_partitions(core) else { return };
         let share = core.env.limit("lsm.whole_indexes", budget.whole_bytes());
         builder.partition_above(share.saturating_sub(self.sizes().whole_bytes) as usize);

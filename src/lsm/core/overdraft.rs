@@ -65,7 +65,7 @@ impl Overdraft {
 
         let state = core.state.lock();
         let is_over = state.trees.get(&core.tree.id).is_none_or(|tree| {
-            tree.immutables.len() <= core.options.immutable_memtables_max && core.takes_more_runs(&state, tree)
+            tree.immutables.len() <= core.options.immutable_memtables_max && core.has_l0_room(&state, tree)
         });
         if !is_over && !core.stopping() && core.blocking_error(&state, core.tree.id).is_none() {
             return true;

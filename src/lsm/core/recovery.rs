@@ -489,7 +489,7 @@ pub(in crate::lsm) struct Replayed {
     /// Ingests up to this commit are resolved, if that is known.
     settled: Option<SeqNum>,
     /// The log continues after an unresolved ingest.
-    pub(in crate::lsm) lacks_ingest: bool,
+    pub(in crate::lsm) is_ingest_missing: bool,
     /// Number of memtables that have become full.
     pub(in crate::lsm) switches: usize,
 }
@@ -580,7 +580,7 @@ impl Replayed {
             ingested: None,
             before_ingest: SeqNum(0),
             settled: durable.settled,
-            lacks_ingest: false,
+            is_ingest_missing: false,
             switches: 0,
         }
     }
@@ -622,8 +622,8 @@ impl Replayed {
         }
 
         // Only the last ingest may be incomplete, because the log continues only after an ingest was resolved.
-        self.lacks_ingest = self.is_unsettled();
-        if self.lacks_ingest {
+        self.is_ingest_missing = self.is_unsettled();
+        if self.is_ingest_missing {
             return Err(corruption("the log continues past an ingest that is not in the manifest"));
         }
 
@@ -750,8 +750,8 @@ impl<E: Env> Parts<'_, E> {
         let tree = Arc::clone(&self.trees.get(&DEFAULT_KEYSPACE).expect("the default keyspace always exists").tree);
         let mut index = TreeIndex::default();
         let options = self.options.clone().within_budget();
-        for of in self.trees.values() {
-            index.add(of, &options);
+        for tree_state in self.trees.values() {
+            index.add(tree_state, &options);
         }
 
         let memory = MemoryAccount::new(&self.options, index.sizes);

@@ -64,7 +64,7 @@ impl<E: Env> Held<E> {
     /// Keeps `before` for reads, unless there is an earlier super-version of that keyspace.
     fn keep(&self, keyspace: u32, before: &Arc<SuperVersion<E>>) {
         let mut kept = self.kept.lock();
-        if kept.iter().all(|(of, _)| *of != keyspace) {
+        if kept.iter().all(|(id, _)| *id != keyspace) {
             kept.push((keyspace, Arc::clone(before)));
             self.has_kept.store(true, Ordering::Release);
         }
@@ -79,7 +79,7 @@ impl<E: Env> Held<E> {
             return current;
         }
         let kept = self.kept.lock();
-        kept.iter().find(|(of, _)| *of == tree.id).map_or(current, |(_, before)| Arc::clone(before))
+        kept.iter().find(|(id, _)| *id == tree.id).map_or(current, |(_, before)| Arc::clone(before))
     }
 }
 

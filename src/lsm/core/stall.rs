@@ -103,7 +103,7 @@ impl<E: Env> Core<E> {
     /// Returns true if `keyspace` may have another full memtable.
     pub(in crate::lsm) fn has_room(&self, state: &State<E>, keyspace: u32) -> bool {
         let tree = state.trees.get(&keyspace).expect("only a leader drops a keyspace");
-        !self.awaits_flush(state, tree) && self.takes_more_runs(state, tree)
+        !self.awaits_flush(state, tree) && self.has_l0_room(state, tree)
     }
 
     /// Returns true if the full memtables leave no room for the active one of `tree`, by their number or by the budget.
@@ -119,7 +119,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Returns true if level 0 of `tree` may grow.
-    pub(super) fn takes_more_runs(&self, state: &State<E>, tree: &TreeState<E>) -> bool {
+    pub(super) fn has_l0_room(&self, state: &State<E>, tree: &TreeState<E>) -> bool {
         tree.version.runs().len() < self.options.l0_stall_files || self.ignores_compaction_debt(state)
     }
 

@@ -146,8 +146,8 @@ impl<E: Env> State<E> {
     pub(in crate::lsm) fn forget_compaction_failures(&mut self) {
         self.compaction_error = None;
         self.compactions.corrupt.clear();
-        for of in self.trees.values_mut() {
-            of.damage = None;
+        for tree_state in self.trees.values_mut() {
+            tree_state.damage = None;
         }
     }
 }
@@ -240,7 +240,7 @@ impl<E: Env> Core<E> {
 
     /// Returns the tables of every keyspace.
     pub(super) fn versions(&self) -> Vec<Arc<Version<E>>> {
-        self.state.lock().trees.values().map(|of| Arc::clone(&of.version)).collect()
+        self.state.lock().trees.values().map(|tree_state| Arc::clone(&tree_state.version)).collect()
     }
 
     /// Returns the encryption key ID for new files, or 0 if encryption is off.
@@ -447,9 +447,9 @@ impl<E: Env> Core<E> {
         let dir = self.table_dir(is_cold);
         self.env.disk().sync_dir(dir).map_err(|error| {
             // If no file descriptor was available, no sync was attempted, so nothing is lost.
-            let is_passing = is_out_of_files(&error);
+            let is_transient_failure = is_out_of_files(&error);
             let error = Error::io("sync directory", dir, error);
-            if !is_passing {
+            if !is_transient_failure {
                 self.poison(&error);
             }
             error
@@ -491,7 +491,7 @@ impl<E: Env> Core<E> {
         };
 
         let committed = self.commit_edit(&mut manifest, &edit, |state| {
-            self.show(state, &change, &new);
+            self.publish_change(state, &change, &new);
             finish(state);
         });
         let Err(error) = committed else { return Ok(true) };
@@ -503,7 +503,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Makes `change`, which is durable, visible to readers and writers. Its new files have the numbers `new`.
-    fn show(&self, state: &mut State<E>, change: &Change<E>, new: &[u64]) {
+    fn publish_change(&self, state: &mut State<E>, change: &Change<E>, new: &[u64]) {
         let Change { tree, removed, added, values, flushed, filtered_after, .. } = change;
         let changed = state.trees.get_mut(&tree.id).expect("dropping takes the manifest lock");
         let version = Arc::new(changed.version.apply(&self.env, removed, added, values));
@@ -717,7 +717,7 @@ impl<E: Env> Core<E> {
         let (tables, unused) = {
             let mut state = self.state.lock();
             let State { trees, index, .. } = &mut *state;
-            index.replaced.retain(|id| trees.get(id).is_some_and(|of| !of.tree.release_old()));
+            index.replaced.retain(|id| trees.get(id).is_some_and(|tree_state| !tree_state.tree.release_old()));
             state.flushed_memtables.retain(|(memtable, _)| memtable.strong_count() > 0);
             let held_bytes = state.flushed_memtables.iter().map(|(_, bytes)| bytes).sum();
             self.memory.set_held_memtable_bytes(held_bytes);

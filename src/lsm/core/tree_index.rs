@@ -42,11 +42,11 @@ pub(in crate::lsm) struct TreeIndex {
 
 impl TreeIndex {
     /// Adds a tree that was opened or created.
-    pub(in crate::lsm) fn add<E: Env>(&mut self, of: &TreeState<E>, options: &Options) {
-        if of.tree.id != DEFAULT_KEYSPACE {
-            self.names.insert(of.tree.name.clone(), of.tree.id);
+    pub(in crate::lsm) fn add<E: Env>(&mut self, tree_state: &TreeState<E>, options: &Options) {
+        if tree_state.tree.id != DEFAULT_KEYSPACE {
+            self.names.insert(tree_state.tree.name.clone(), tree_state.tree.id);
         }
-        self.update(of.tree.id, Some(of), options);
+        self.update(tree_state.tree.id, Some(tree_state), options);
     }
 
     /// Reindexes tree `id`. `tree` is `None` if it was dropped.
@@ -54,15 +54,18 @@ impl TreeIndex {
         if let Some(end) = self.ends.remove(&id) {
             self.to_flush.remove(&(end, id));
         }
-        if let Some(oldest) = tree.and_then(|of| of.immutables.front()) {
+        if let Some(oldest) = tree.and_then(|tree_state| tree_state.immutables.front()) {
             self.ends.insert(id, oldest.end);
             self.to_flush.insert((oldest.end, id));
         }
 
         let note = |set: &mut BTreeSet<u32>, is_in: bool| if is_in { set.insert(id) } else { set.remove(&id) };
-        note(&mut self.crowded, tree.is_some_and(|of| of.immutables.len() >= options.immutable_memtables_max));
-        note(&mut self.to_compact, tree.is_some_and(|of| !picker::is_settled(&of.version, options)));
-        match tree.map(|of| pressure(of, options)) {
+        note(
+            &mut self.crowded,
+            tree.is_some_and(|tree_state| tree_state.immutables.len() >= options.immutable_memtables_max),
+        );
+        note(&mut self.to_compact, tree.is_some_and(|tree_state| !picker::is_settled(&tree_state.version, options)));
+        match tree.map(|tree_state| pressure(tree_state, options)) {
             Some(pressure) if pressure > 0.0 => self.pressures.insert(id, pressure),
             _ => self.pressures.remove(&id),
         };

@@ -143,6 +143,6 @@ impl<E: Env> Core<E> {
     /// Returns true if all memtables are empty. Writes in progress are not counted.
     fn is_all_in_tables(&self) -> bool {
         planted!(self.env, "log_rested_too_early" => return true);
-        self.state.lock().trees.values().all(|of| of.begin().is_none())
+        self.state.lock().trees.values().all(|tree_state| tree_state.begin().is_none())
     }
 }

@@ -448,7 +448,7 @@ impl<E: Env> Engine<E> {
     pub fn force_compaction(&self) -> Result<()> {
         let core = self.core();
         core.flush_and_wait(None)?;
-        let trees: Vec<_> = core.state.lock().trees.values().map(|of| Arc::clone(&of.tree)).collect();
+        let trees: Vec<_> = core.state.lock().trees.values().map(|tree_state| Arc::clone(&tree_state.tree)).collect();
         ManualCompaction::of_all(core, &trees)?;
         core.drop_old_log_keys()
     }

@@ -46,15 +46,15 @@ impl<E: Env> EngineHandle<E> {
         }
 
         core.leave_to_parent();
-        let mut looks = if self.has_waited.swap(true, Ordering::Relaxed) { 1 } else { PARENT_POLLS };
+        let mut polls_left = if self.has_waited.swap(true, Ordering::Relaxed) { 1 } else { PARENT_POLLS };
         while self.child.get().is_none() {
             let options = Options { error_if_exists: false, ..core.options.clone() };
             match Engine::open_dir(core.env.clone(), &core.dir, options, self.declarations.clone(), false) {
                 Ok(engine) => {
                     let _ = self.child.set(engine);
                 }
-                Err(error) if *error.kind() == ErrorKind::Locked && looks > 1 => {
-                    looks -= 1;
+                Err(error) if *error.kind() == ErrorKind::Locked && polls_left > 1 => {
+                    polls_left -= 1;
                     core.env.sleep(PARENT_POLL_INTERVAL);
                 }
                 Err(_) => return None,
@@ -80,7 +80,7 @@ impl<E: Env> EngineHandle<E> {
         self.end_work();
         core.purge_obsolete();
         core.chunks.release();
-        let kept = self.keep_clock();
+        let kept = self.persist_clock();
 
         // Ignore the result: a lack of space is harmless here, and closing the log reports other failures.
         let _ = core.trim_idle_log();
@@ -114,7 +114,7 @@ impl<E: Env> EngineHandle<E> {
     }
 
     /// Stores the latest time of the clock in the MANIFEST, so that expired values stay expired.
-    fn keep_clock(&self) -> Result<()> {
+    fn persist_clock(&self) -> Result<()> {
         let core = &*self.core;
         let (clock @ Some(_), wall) = core.clock.to_record(&core.env) else { return Ok(()) };
         if let Some(error) = core.state.lock().poisoned.clone() {

@@ -40,7 +40,7 @@ impl<'k> MultiGet<'k> {
     }
 
     /// Looks up the unresolved keys in the index range `keys` that fall within `table`.
-    fn ask<E: Env>(&mut self, table: &Table<E>, keys: (usize, usize), seq: SeqNum) -> Result<Misses> {
+    fn search_table<E: Env>(&mut self, table: &Table<E>, keys: (usize, usize), seq: SeqNum) -> Result<Misses> {
         let MultiGet { open, found } = self;
         let covered = || open[keys.0..keys.1].iter().filter(|sought| table.info().covers(sought.key));
         for sought in &open[keys.0..keys.1] {
@@ -85,7 +85,7 @@ impl<E: Env> SuperVersion<E> {
                 let at = level.partition_point(|table| !table.info().reaches(first.key));
                 let Some(table) = level.get(at) else { break };
                 let to = from + many.open[from..].partition_point(|sought| table.info().reaches(sought.key));
-                self.version.count_misses(index, table.lane(), many.ask(table, (from, to), seq)?, counters);
+                self.version.count_misses(index, table.lane(), many.search_table(table, (from, to), seq)?, counters);
                 from = to;
             }
             many.close();

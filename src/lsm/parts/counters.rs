@@ -68,7 +68,7 @@ pub(in crate::lsm) struct Counters {
     pub(in crate::lsm) compaction_entries_dropped: Counter,
     pub(in crate::lsm) background_errors: Counter,
     /// Lookups avoided by a filter, in level 0 and in the lower levels.
-    pub(in crate::lsm) filter_hits_on_top: StripedCounter,
+    pub(in crate::lsm) filter_hits_l0: StripedCounter,
     pub(in crate::lsm) filter_hits_below: StripedCounter,
     pub(in crate::lsm) filter_misses: Counter,
     pub(in crate::lsm) files_deleted: Counter,
@@ -78,7 +78,7 @@ pub(in crate::lsm) struct Counters {
 
 impl Counters {
     pub(in crate::lsm) fn filter_hits(&self) -> u64 {
-        self.filter_hits_on_top.get() + self.filter_hits_below.get()
+        self.filter_hits_l0.get() + self.filter_hits_below.get()
     }
 }
 

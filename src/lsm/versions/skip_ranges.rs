@@ -18,7 +18,7 @@
 //! `a_queue_drains_despite_concurrent_inserts_anywhere` and `expired_ranges_are_skipped_only_at_later_times`.
 //!
 //! There is no fixed limit on ranges per keyspace, because every queue needs one. Their number is instead bounded by
-//! scan work: recording a range takes [`NOTE_AFTER`] steps and allows writes [`SPLITS_PER_NOTE`] splits. A range is
+//! scan work: recording a range takes [`RECORD_AFTER`] steps and allows writes [`SPLITS_PER_RANGE`] splits. A range is
 //! dropped if it goes unused for as long as it takes to fill a memtable.
 
 use crate::base::key::{SeqNum, ValueKind};
@@ -31,13 +31,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// A cursor looks for a known skip range each time it has passed this many consecutive dead keys.
-const ASK_AFTER: usize = 4;
+const LOOKUP_AFTER: usize = 4;
 /// Minimum number of consecutive dead keys worth recording.
-const NOTE_AFTER: usize = 32;
+const RECORD_AFTER: usize = 32;
 /// Number of consecutive skip ranges at which a cursor merges them into one.
 const JOIN_AFTER: usize = 4;
 /// Splits allowed per recorded range. Once they are used up, a write keeps only the part before its key.
-const SPLITS_PER_NOTE: usize = 16;
+const SPLITS_PER_RANGE: usize = 16;
 
 /// A key range: from `low` up to, but not including, `high`, or to the end if `high` is empty.
 pub(in crate::lsm) type KeySpan = (Vec<u8>, Vec<u8>);
@@ -212,7 +212,7 @@ impl<E: Env> SkipHints for SkipRanges<E> {
             return;
         }
         self.is_watched.store(true, Ordering::SeqCst);
-        all.splits_left = all.splits_left.saturating_add(SPLITS_PER_NOTE);
+        all.splits_left = all.splits_left.saturating_add(SPLITS_PER_RANGE);
         match SeqNum(self.written.load(Ordering::SeqCst)) {
             watched_from if watched_from <= sees => all.known.insert(span, at),
             watched_from => all.awaited.insert(span, watched_from),
@@ -233,7 +233,7 @@ pub(in crate::lsm) struct SkipRangeReader {
 pub(super) struct TombstoneRun {
     /// Start of the run: its first key or, in a backward scan, the key after it.
     first: Vec<u8>,
-    is_row: bool,
+    is_in_run: bool,
     /// Number of keys stepped over since the last skip range.
     count: usize,
     /// Number of ranges skipped.
@@ -243,7 +243,7 @@ pub(super) struct TombstoneRun {
 impl TombstoneRun {
     /// Starts a run at `key`, where the cursor begins looking for the next entry.
     pub(in crate::lsm) fn begin(&mut self, key: &[u8]) {
-        self.is_row = true;
+        self.is_in_run = true;
         self.count = 0;
         self.leaps = 0;
         self.first.clear();
@@ -251,7 +251,7 @@ impl TombstoneRun {
     }
 
     /// Starts a run immediately after `key`.
-    pub(super) fn begin_behind(&mut self, key: &[u8]) {
+    pub(super) fn begin_after_key(&mut self, key: &[u8]) {
         self.begin(key);
         self.first.push(0);
     }
@@ -269,8 +269,8 @@ impl TombstoneRun {
     /// Counts a dead key. Returns true if the cursor should look for a skip range around it.
     #[inline]
     pub(super) fn is_time(&mut self, key: &[u8], is_forward: bool) -> bool {
-        if !self.is_row {
-            self.is_row = true;
+        if !self.is_in_run {
+            self.is_in_run = true;
             self.first.clear();
             self.first.extend_from_slice(key);
             if !is_forward {
@@ -278,11 +278,11 @@ impl TombstoneRun {
             }
         }
         self.count += 1;
-        self.count.is_multiple_of(ASK_AFTER)
+        self.count.is_multiple_of(LOOKUP_AFTER)
     }
 
     /// Records that the range from `low` to `high` was skipped.
-    pub(in crate::lsm) fn leapt(&mut self, (low, high): &KeySpan, is_forward: bool) {
+    pub(in crate::lsm) fn record_skip(&mut self, (low, high): &KeySpan, is_forward: bool) {
         let (end, is_further) = match is_forward {
             true => (low, *low < self.first),
             false => (high, !self.first.is_empty() && ends_after(high, &self.first)),
@@ -291,7 +291,7 @@ impl TombstoneRun {
             self.first.clone_from(end);
         }
         // Count the keys before the range too, or a run that grows at its start would never be recorded again.
-        self.leaps += if self.count >= NOTE_AFTER { JOIN_AFTER } else { 1 };
+        self.leaps += if self.count >= RECORD_AFTER { JOIN_AFTER } else { 1 };
         self.count = 0;
     }
 
@@ -300,10 +300,10 @@ impl TombstoneRun {
     pub(in crate::lsm) fn end(&mut self) -> Option<Vec<u8>> {
         let count = std::mem::take(&mut self.count);
         let leaps = std::mem::take(&mut self.leaps);
-        let is_row = std::mem::take(&mut self.is_row);
+        let is_in_run = std::mem::take(&mut self.is_in_run);
 
-        let is_long = count >= NOTE_AFTER || leaps >= JOIN_AFTER;
-        if is_row && is_long { Some(std::mem::take(&mut self.first)) } else { None }
+        let is_long = count >= RECORD_AFTER || leaps >= JOIN_AFTER;
+        if is_in_run && is_long { Some(std::mem::take(&mut self.first)) } else { None }
     }
 }
 
@@ -394,7 +394,7 @@ mod tests {
         for number in 0..10_000 {
             write(&dead, &format!("007/{number:05}"), 6, ValueKind::Put);
         }
-        assert_eq!(dead.all.read().known.0.len(), 100 + 100 * SPLITS_PER_NOTE);
+        assert_eq!(dead.all.read().known.0.len(), 100 + 100 * SPLITS_PER_RANGE);
     }
 
     #[test]

@@ -130,7 +130,8 @@ impl<E: Env> Version<E> {
             }
         }
 
-        let price = price_of_top(&sorted, runs).map_or(0, |price| price.max(env.limit("lsm.read_price", PRICE_MIN)));
+        let price =
+            l0_compaction_price(&sorted, runs).map_or(0, |price| price.max(env.limit("lsm.read_price", PRICE_MIN)));
         Version { levels, sorted, runs, has_ranges, prefix_filters, values: Arc::default(), debt: ReadDebt::new(price) }
     }
 
@@ -241,7 +242,7 @@ impl<E: Env> Version<E> {
             counters.filter_misses.add(misses.in_block);
         }
         if at < self.runs {
-            self.debt.charge_probes(counters.filter_hits_on_top.add(lane, misses.in_filter), misses.in_filter);
+            self.debt.charge_probes(counters.filter_hits_l0.add(lane, misses.in_filter), misses.in_filter);
             self.debt.charge_seeks(misses.in_block);
         } else {
             counters.filter_hits_below.add(lane, misses.in_filter);
@@ -338,7 +339,7 @@ fn runs_of<E: Env>(newest_first: &[Arc<Table<E>>]) -> Vec<Vec<Arc<Table<E>>>> {
 }
 
 /// Returns the bytes that a compaction of the first `runs` of `sorted` rewrites; `None` if it would merge nothing.
-fn price_of_top<E: Env>(sorted: &[Sorted<E>], runs: usize) -> Option<u64> {
+fn l0_compaction_price<E: Env>(sorted: &[Sorted<E>], runs: usize) -> Option<u64> {
     let top = || sorted[..runs].iter().flat_map(|run| run.iter());
     let next = sorted.get(runs).into_iter().flat_map(|level| level.iter());
     let below = next.filter(|table| top().any(|above| above.info().meets(table.info())));
@@ -635,7 +636,7 @@ impl<E: Env> SuperVersion<E> {
     }
 
     /// Returns true if a memtable has an entry within `bounds`, or a range tombstone over some of these keys.
-    pub(in crate::lsm) fn memtables_meet(&self, bounds: &Bounds) -> bool {
+    pub(in crate::lsm) fn memtables_overlap(&self, bounds: &Bounds) -> bool {
         let covers = |set: &Arc<RangeTombstones>| set.newest_between(bounds.low(), bounds.edge()) > SeqNum(0);
         self.memtables().any(|memtable| memtable.ranges().iter().any(covers)) || self.has_memtable_entries(bounds)
     }

@@ -86,8 +86,8 @@ impl<E: Env> LeaderMemtables<E> {
     }
 
     /// Adds the memtable of a new keyspace.
-    pub(in crate::lsm) fn add(&mut self, writing: LeaderMemtable<E>) {
-        self.by_keyspace.insert(writing.tree.id, writing);
+    pub(in crate::lsm) fn add(&mut self, active: LeaderMemtable<E>) {
+        self.by_keyspace.insert(active.tree.id, active);
     }
 
     /// Removes the memtable of a dropped keyspace.
@@ -97,8 +97,8 @@ impl<E: Env> LeaderMemtables<E> {
 
     /// Gives `keyspace` its options, for data written from now on.
     pub(in crate::lsm) fn configure(&mut self, core: &Core<E>, keyspace: u32, overrides: KeyspaceOptions) {
-        let writing = self.by_keyspace.get_mut(&keyspace).expect("the leader has a memtable for the keyspace");
-        writing.configure(core, Some(overrides));
+        let active = self.by_keyspace.get_mut(&keyspace).expect("the leader has a memtable for the keyspace");
+        active.configure(core, Some(overrides));
     }
 
     /// Returns the options that the application has supplied for `keyspace`.
@@ -108,35 +108,35 @@ impl<E: Env> LeaderMemtables<E> {
 
     /// Gives all keyspaces their options under a new budget.
     pub(in crate::lsm) fn apply_budget(&mut self, core: &Core<E>) {
-        for writing in self.by_keyspace.values_mut() {
-            writing.configure(core, writing.overrides.clone());
+        for active in self.by_keyspace.values_mut() {
+            active.configure(core, active.overrides.clone());
         }
     }
 
     /// Returns each keyspace with its memtable.
     pub(in crate::lsm) fn iter(&self) -> impl Iterator<Item = (u32, &ActiveMemtable)> {
-        self.by_keyspace.iter().map(|(keyspace, writing)| (*keyspace, &writing.memtable))
+        self.by_keyspace.iter().map(|(keyspace, active)| (*keyspace, &active.memtable))
     }
 
     /// Returns true if `keyspace` exists, and its memtable is not empty.
     pub(in crate::lsm) fn has_entries(&self, keyspace: u32) -> bool {
-        self.by_keyspace.get(&keyspace).is_some_and(|writing| !writing.memtable.entries.is_empty())
+        self.by_keyspace.get(&keyspace).is_some_and(|active| !active.memtable.entries.is_empty())
     }
 
     /// Returns those of `keyspaces` whose memtable is not empty.
     pub(in crate::lsm) fn with_entries(&self, keyspaces: RangeInclusive<u32>) -> impl Iterator<Item = u32> {
-        let filled = self.by_keyspace.range(keyspaces).filter(|(_, writing)| !writing.memtable.entries.is_empty());
+        let filled = self.by_keyspace.range(keyspaces).filter(|(_, active)| !active.memtable.entries.is_empty());
         filled.map(|(keyspace, _)| *keyspace)
     }
 
     /// Returns true if all memtables take inserts.
     pub(super) fn can_grow(&self) -> bool {
-        self.by_keyspace.values().all(|writing| writing.memtable.entries.can_grow())
+        self.by_keyspace.values().all(|active| active.memtable.entries.can_grow())
     }
 
     /// Returns the size of the fullest memtable, as a fraction of its limit.
     pub(super) fn highest_fill(&self) -> f64 {
-        let fills = self.by_keyspace.values().map(|writing| writing.bytes() as f64 / writing.bytes_max as f64);
+        let fills = self.by_keyspace.values().map(|active| active.bytes() as f64 / active.bytes_max as f64);
         fills.fold(0.0, f64::max)
     }
 
@@ -153,7 +153,7 @@ impl<E: Env> LeaderMemtables<E> {
 
     /// Returns the keyspaces in which `batch` merges.
     pub(super) fn merged_trees<'a>(&'a self, batch: &'a WriteBatch) -> impl Iterator<Item = &'a Arc<Tree<E>>> {
-        batch.merged().iter().filter_map(|keyspace| self.by_keyspace.get(keyspace)).map(|writing| &writing.tree)
+        batch.merged().iter().filter_map(|keyspace| self.by_keyspace.get(keyspace)).map(|active| &active.tree)
     }
 }
 
@@ -184,10 +184,10 @@ impl<E: Env> LeaderMemtables<E> {
         let coming_bytes = if has_several { 0 } else { bytes };
 
         for keyspace in ticket.keyspaces() {
-            let writing = &self.by_keyspace[&keyspace];
-            writing.memtable.begin_at(position);
-            writing.tree.dead.announce(ticket.last());
-            if writing.bytes() + coming_bytes >= writing.bytes_max && self.full.last() != Some(&keyspace) {
+            let active = &self.by_keyspace[&keyspace];
+            active.memtable.begin_at(position);
+            active.tree.dead.announce(ticket.last());
+            if active.bytes() + coming_bytes >= active.bytes_max && self.full.last() != Some(&keyspace) {
                 self.full.push(keyspace);
             }
         }
@@ -196,8 +196,8 @@ impl<E: Env> LeaderMemtables<E> {
     /// Prefetches memory for the first of `operations`.
     pub(super) fn prefetch<'a>(&self, operations: impl Iterator<Item = Operation<'a>>) {
         for operation in operations.take(PREFETCHED_MAX) {
-            if let Some(writing) = self.by_keyspace.get(&operation.keyspace) {
-                writing.memtable.entries.prefetch(operation.key);
+            if let Some(active) = self.by_keyspace.get(&operation.keyspace) {
+                active.memtable.entries.prefetch(operation.key);
             }
         }
     }
@@ -219,32 +219,32 @@ impl<E: Env> LeaderMemtables<E> {
 
         for (index, operation) in operations.enumerate() {
             let keyspace = operation.keyspace;
-            let writing = match current {
-                Some((previous, writing)) if previous == keyspace => writing,
+            let active = match current {
+                Some((previous, active)) if previous == keyspace => active,
                 _ => {
-                    let writing = by_keyspace.get(&keyspace).expect("the leader checked the batch");
-                    writing.memtable.begin_at(position);
-                    writing.tree.dead.announce(last);
-                    current = Some((keyspace, writing));
-                    writing
+                    let active = by_keyspace.get(&keyspace).expect("the leader checked the batch");
+                    active.memtable.begin_at(position);
+                    active.tree.dead.announce(last);
+                    current = Some((keyspace, active));
+                    active
                 }
             };
 
             if count >= PREFETCHED_TOGETHER_MIN && index % PREFETCHED_TOGETHER_MAX == 0 {
                 let coming = ahead.by_ref().take(PREFETCHED_TOGETHER_MAX);
                 let keys = coming.filter(|next| next.keyspace == keyspace).map(|next| next.key);
-                writing.memtable.entries.prefetch_all(keys);
+                active.memtable.entries.prefetch_all(keys);
             }
 
             seq.0 += 1;
-            writing.memtable.entries.insert(operation.key, Tag::new(seq, operation.kind), operation.value);
-            if writing.tree.dead.is_watched() {
-                writing.tree.dead.remove_key(operation.key, operation.kind);
+            active.memtable.entries.insert(operation.key, Tag::new(seq, operation.kind), operation.value);
+            if active.tree.dead.is_watched() {
+                active.tree.dead.remove_key(operation.key, operation.kind);
             }
 
             let ends_memtable =
                 operation.kind == ValueKind::RangeDelete && core.space.switches_after_range_delete(core, keyspace);
-            if (ends_memtable || writing.is_full()) && full.last() != Some(&keyspace) {
+            if (ends_memtable || active.is_full()) && full.last() != Some(&keyspace) {
                 full.push(keyspace);
             }
             core.env.yield_point();
@@ -263,20 +263,20 @@ impl<E: Env> LeaderMemtables<E> {
         core.env.reached("lsm.large_batch");
         sorted.number(position.seq);
         let keyspace = sorted.keyspace();
-        let writing = self.by_keyspace.get_mut(&keyspace).expect("the leader checked the batch");
+        let active = self.by_keyspace.get_mut(&keyspace).expect("the leader checked the batch");
         let memtable = ActiveMemtable::of(AnyMemtable::of_batch::<E>(Arc::clone(sorted)));
         memtable.begin_at(position);
 
         // The batch may revive any dead key.
         let last = SeqNum(position.seq.0 + sorted.batch().len() as u64);
-        writing.tree.dead.announce(last);
-        writing.tree.dead.forget();
+        active.tree.dead.announce(last);
+        active.tree.dead.forget();
 
         let mut state = core.state.lock();
         let changed = state.trees.get_mut(&keyspace).expect("the leader has a memtable for the keyspace");
         assert!(changed.memtable.entries.is_empty(), "a large batch must only replace an empty memtable");
         changed.memtable = memtable.clone();
-        writing.memtable = memtable;
+        active.memtable = memtable;
         core.publish(&mut state, keyspace);
 
         // A sorted batch takes no inserts, so the next group needs another memtable.
@@ -309,7 +309,7 @@ impl<E: Env> LeaderMemtables<E> {
 
     #[cold]
     fn check_sizes(&mut self, core: &Core<E>, last_seq: SeqNum) {
-        let sizes = self.by_keyspace.iter().map(|(keyspace, writing)| (writing.bytes() as u64, *keyspace));
+        let sizes = self.by_keyspace.iter().map(|(keyspace, active)| (active.bytes() as u64, *keyspace));
         let sizes: Vec<(u64, u32)> = sizes.collect();
         let active_bytes: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
         core.memory.set_active_memtable_bytes(active_bytes);
@@ -340,7 +340,7 @@ impl<E: Env> LeaderMemtables<E> {
             let end = CommitPosition { lsn: core.log.position().0, seq: last_seq };
             let state = core.state.lock();
             let tree = &state.trees[&keyspace];
-            if tree.immutables.len() < core.options.immutable_memtables_max && core.takes_more_runs(&state, tree) {
+            if tree.immutables.len() < core.options.immutable_memtables_max && core.has_l0_room(&state, tree) {
                 self.replace_by_empty(core, keyspace, end, state);
             }
         }
@@ -405,10 +405,10 @@ impl<E: Env> LeaderMemtables<E> {
         end: CommitPosition,
         mut state: MutexGuard<'_, E, State<E>>,
     ) {
-        let writing = self.by_keyspace.get_mut(&keyspace).expect("the leader has a memtable for the keyspace");
-        let empty = ActiveMemtable::new(&core.env, core.options.memtable, writing.bytes_max);
+        let active = self.by_keyspace.get_mut(&keyspace).expect("the leader has a memtable for the keyspace");
+        let empty = ActiveMemtable::new(&core.env, core.options.memtable, active.bytes_max);
         empty.entries.use_pool(&core.chunks);
-        let full = std::mem::replace(&mut writing.memtable, empty.clone());
+        let full = std::mem::replace(&mut active.memtable, empty.clone());
 
         let changed = state.trees.get_mut(&keyspace).expect("the leader has a memtable for the keyspace");
         assert!(full.entries.is(&changed.memtable.entries), "the leader and the readers share the active memtable");

@@ -1,4 +1,4 @@
-//! [`Below`] looks up the expiry time of the base value under a run of merge operands.
+//! [`BaseExpiryLookup`] looks up the expiry time of the base value under a run of merge operands.
 //!
 //! Flushes and compactions can only combine operands that expire together, but the base value is usually not among
 //! their inputs. Without this lookup, a counter would keep every operand until a compaction reached its base.
@@ -16,16 +16,16 @@ use std::sync::Arc;
 const RUN_MIN: usize = 8;
 
 /// Looks up base value expiry times in a version's tables.
-pub(in crate::lsm) struct Below<'a, E: Env> {
+pub(in crate::lsm) struct BaseExpiryLookup<'a, E: Env> {
     version: &'a Version<E>,
     /// The latest expiry time in any table.
     last: u64,
 }
 
-impl<'a, E: Env> Below<'a, E> {
-    pub(in crate::lsm) fn new(version: &'a Version<E>) -> Below<'a, E> {
+impl<'a, E: Env> BaseExpiryLookup<'a, E> {
+    pub(in crate::lsm) fn new(version: &'a Version<E>) -> BaseExpiryLookup<'a, E> {
         let last = version.tables().map(|(_, table)| table.last_expiry()).max().unwrap_or(0);
-        Below { version, last }
+        BaseExpiryLookup { version, last }
     }
 
     /// Returns when the value of `key` below `run` may expire. `run` begins with the newest operand.

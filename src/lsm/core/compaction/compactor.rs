@@ -39,14 +39,14 @@ pub(in crate::lsm) struct Compactor<'a, E: Env> {
     /// The last sleep has timed out without a commit.
     is_idle: bool,
     /// The time that the thread has slept since the last commit, or its last compaction.
-    rested: Duration,
+    idle_time: Duration,
     /// Timeout for the next sleep. Without one the thread sleeps until it is woken.
     timeout: Option<Duration>,
 }
 
 impl<'a, E: Env> Compactor<'a, E> {
     pub(in crate::lsm) fn new(core: &'a Core<E>) -> Compactor<'a, E> {
-        Compactor { core, pause: RetryPause::FIRST, is_idle: false, rested: Duration::ZERO, timeout: None }
+        Compactor { core, pause: RetryPause::FIRST, is_idle: false, idle_time: Duration::ZERO, timeout: None }
     }
 
     /// Compacts until the engine stops.
@@ -68,8 +68,8 @@ impl<'a, E: Env> Compactor<'a, E> {
                     // Set it under this lock: a repair may drop the corrupt input at once, and clear the error.
                     if !error.is_corruption() {
                         state.compaction_error = Some(error.clone());
-                    } else if let Some(of) = state.trees.get_mut(&compaction.tree.id) {
-                        of.damage = Some(error.clone());
+                    } else if let Some(keyspace) = state.trees.get_mut(&compaction.tree.id) {
+                        keyspace.damage = Some(error.clone());
                     }
                     drop(compaction);
                     drop(state);
@@ -87,7 +87,7 @@ impl<'a, E: Env> Compactor<'a, E> {
     fn next_compaction(&mut self) -> Option<Compaction<E>> {
         let core = self.core;
         self.is_idle = false;
-        self.rested = Duration::ZERO;
+        self.idle_time = Duration::ZERO;
 
         let mut state = core.state.lock();
         while !core.stopping() {
@@ -118,9 +118,9 @@ impl<'a, E: Env> Compactor<'a, E> {
         let has_commits = core.visible() != seen;
         self.is_idle = has_timed_out && !has_commits;
         if has_commits {
-            self.rested = Duration::ZERO;
+            self.idle_time = Duration::ZERO;
         } else if has_timed_out {
-            self.rested += self.timeout.unwrap_or_default();
+            self.idle_time += self.timeout.unwrap_or_default();
         }
     }
 
@@ -151,8 +151,8 @@ impl<'a, E: Env> Compactor<'a, E> {
         }
 
         if self.is_idle {
-            let has_rested_long = self.rested >= LONG_IDLE;
-            let due = fit(picker::pick_idle(&trees, busy, oldest, has_rested_long), busy);
+            let is_long_idle = self.idle_time >= LONG_IDLE;
+            let due = fit(picker::pick_idle(&trees, busy, oldest, is_long_idle), busy);
             if due.is_some() {
                 core.env.reached("lsm.compaction_idle");
             }
@@ -161,12 +161,12 @@ impl<'a, E: Env> Compactor<'a, E> {
             if due.is_some() {
                 return due;
             }
-            if !has_rested_long && picker::pick_idle(&trees, busy, oldest, true).is_some() {
+            if !is_long_idle && picker::pick_idle(&trees, busy, oldest, true).is_some() {
                 self.timeout = Some(self.timeout_within(LONG_IDLE));
             }
             if has_snapshots {
                 // Dropping a snapshot takes no lock and wakes nobody, so poll for it with a backoff.
-                self.timeout = Some(self.timeout_within((self.rested / 8).clamp(IDLE, LONG_IDLE)));
+                self.timeout = Some(self.timeout_within((self.idle_time / 8).clamp(IDLE, LONG_IDLE)));
             }
         }
 
@@ -176,8 +176,8 @@ impl<'a, E: Env> Compactor<'a, E> {
 
     /// Returns the keyspaces that may need a compaction, excluding corrupt ones. In an idle engine all of them may.
     fn candidates(&self, state: &State<E>) -> Vec<Candidate<E>> {
-        let is_sound = |of: &&TreeState<E>| of.damage.is_none();
-        let candidate = |of: &TreeState<E>| (Arc::clone(&of.tree), Arc::clone(&of.version));
+        let is_sound = |keyspace: &&TreeState<E>| keyspace.damage.is_none();
+        let candidate = |keyspace: &TreeState<E>| (Arc::clone(&keyspace.tree), Arc::clone(&keyspace.version));
         if self.is_idle {
             state.trees.values().filter(is_sound).map(candidate).collect()
         } else {
@@ -194,8 +194,10 @@ impl<'a, E: Env> Compactor<'a, E> {
         }
 
         let busy = state.compactions.running();
-        let mut sound = state.trees.values().filter(|of| of.damage.is_none());
-        sound.find_map(|of| picker::pick_for_memory(&PickerInput::new(&core.env, &of.tree, &of.version), busy))
+        let mut sound = state.trees.values().filter(|keyspace| keyspace.damage.is_none());
+        sound.find_map(|keyspace| {
+            picker::pick_for_memory(&PickerInput::new(&core.env, &keyspace.tree, &keyspace.version), busy)
+        })
     }
 
     /// Picks a read-triggered compaction. If none is due yet, shortens the timeout to when the debt threshold next
@@ -206,13 +208,13 @@ impl<'a, E: Env> Compactor<'a, E> {
 
         let mut due = None;
         index.indebted.retain(|id| {
-            let Some(of) = trees.get(id).filter(|of| of.damage.is_none()) else { return false };
-            match of.version.debt().balance(core.env.now()) {
+            let Some(keyspace) = trees.get(id).filter(|keyspace| keyspace.damage.is_none()) else { return false };
+            match keyspace.version.debt().balance(core.env.now()) {
                 Balance::Low => return false,
                 Balance::CheaperIn(left) => self.timeout = Some(self.timeout_within(left).max(IDLE)),
                 Balance::Due if due.is_some() => {}
                 Balance::Due => {
-                    let tree = PickerInput::new(&core.env, &of.tree, &of.version);
+                    let tree = PickerInput::new(&core.env, &keyspace.tree, &keyspace.version);
                     due = picker::pick_for_readers(&tree, compactions.running());
                 }
             }

@@ -117,12 +117,12 @@ impl<E: Env> Core<E> {
     pub(in crate::lsm) fn forget_deleted_corruption(&self, state: &mut State<E>) {
         let State { trees, compactions, .. } = state;
         compactions.corrupt.retain(|keyspace, range| {
-            let Some(of) = trees.get_mut(keyspace) else { return false };
-            if range.is_deleted(&of.version, &[], self.oldest_reader().seq) {
-                of.damage = None;
+            let Some(tree_state) = trees.get_mut(keyspace) else { return false };
+            if range.is_deleted(&tree_state.version, &[], self.oldest_reader().seq) {
+                tree_state.damage = None;
                 self.work.notify_all();
             }
-            of.damage.is_some()
+            tree_state.damage.is_some()
         });
     }
 }

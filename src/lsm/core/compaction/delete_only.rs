@@ -30,37 +30,37 @@ const NEARLY_ALL_PERCENT: u64 = 95;
 
 /// Picks tables of one level to drop. `oldest` is the read point that every reader has reached.
 pub(super) fn pick<E: Env>(
-    of: &PickerInput<'_, E>,
+    keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
     oldest: ReadPoint,
 ) -> Option<Compaction<E>> {
     let free = |table: &Arc<Table<E>>| !busy.has(table.info().file_no);
     let spent = |level: &usize| {
-        let tables = of.version.levels()[*level].iter();
-        let spent = tables.filter(|table| free(table) && is_expired(of, *level, table, oldest));
+        let tables = keyspace.version.levels()[*level].iter();
+        let spent = tables.filter(|table| free(table) && is_expired(keyspace, *level, table, oldest));
         spent.cloned().collect::<Vec<_>>()
     };
-    let expired = || (0..of.version.levels().len()).map(|level| (level, spent(&level)));
-    let covered = || covered(of, busy, oldest);
+    let expired = || (0..keyspace.version.levels().len()).map(|level| (level, spent(&level)));
+    let covered = || covered(keyspace, busy, oldest);
     let (level, tables) = expired().find(|(_, tables)| !tables.is_empty()).or_else(covered)?;
-    Some(of.compaction(vec![(level, tables)], level, Work::Drop).because(CompactionReason::Spent))
+    Some(keyspace.compaction(vec![(level, tables)], level, Work::Drop).because(CompactionReason::Spent))
 }
 
-fn is_expired<E: Env>(of: &PickerInput<'_, E>, level: usize, table: &Arc<Table<E>>, oldest: ReadPoint) -> bool {
+fn is_expired<E: Env>(keyspace: &PickerInput<'_, E>, level: usize, table: &Arc<Table<E>>, oldest: ReadPoint) -> bool {
     let Some(expiries) = table.expiries() else { return false };
     let info = table.info();
-    let mut below = level + 1..of.version.levels().len();
+    let mut below = level + 1..keyspace.version.levels().len();
     let is_older = |other: &Arc<Table<E>>| other.info().seq_max < info.seq_max && other.info().meets(info);
 
     // Operands in other tables need the expiry time of their base, so keep the table if there are merges.
-    let has_expired = of.tree.merged_by().is_none()
+    let has_expired = keyspace.tree.merged_by().is_none()
         && expiries.last <= oldest.time
         && info.seq_max <= oldest.seq
         && expiries.count + info.tombstones == info.entries;
-    planted!(of.env, "expired_table_hides_nothing" => return has_expired);
+    planted!(keyspace.env, "expired_table_hides_nothing" => return has_expired);
     has_expired
-        && below.all(|level| of.version.overlapping(level, info.low(), info.high()).is_empty())
-        && (level > 0 || !of.version.levels()[0].iter().any(is_older))
+        && below.all(|level| keyspace.version.overlapping(level, info.low(), info.high()).is_empty())
+        && (level > 0 || !keyspace.version.levels()[0].iter().any(is_older))
 }
 
 /// Returns the tables by age, newest first: each run of level 0, then each lower level.
@@ -72,37 +72,38 @@ pub(super) fn by_age<E: Env>(version: &Version<E>) -> Vec<(usize, &[Arc<Table<E>
 
 /// Returns tables of one level that are covered by range tombstones of a newer run or level.
 fn covered<E: Env>(
-    of: &PickerInput<'_, E>,
+    keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
     oldest: ReadPoint,
 ) -> Option<(usize, Vec<Arc<Table<E>>>)> {
-    under_ranges(of, busy, |above, under| is_covered(above, under, busy, oldest))
+    under_ranges(keyspace, busy, |above, under| is_covered(above, under, busy, oldest))
 }
 
 /// Picks a table that is mostly covered by range tombstones of a newer run or level. It is rewritten in its level,
 /// without the covered entries.
 pub(super) fn pick_mostly<E: Env>(
-    of: &PickerInput<'_, E>,
+    keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
     oldest: ReadPoint,
 ) -> Option<Compaction<E>> {
-    let covered = |percent| under_ranges(of, busy, |above, under| covered_percent(above, under, oldest) >= percent);
+    let covered =
+        |percent| under_ranges(keyspace, busy, |above, under| covered_percent(above, under, oldest) >= percent);
     let mostly = covered(MOSTLY_PERCENT)?;
     let (level, tables) = covered(NEARLY_ALL_PERCENT).unwrap_or(mostly);
-    Some(in_place(of, level, tables.get(..1)?, busy)?.because(CompactionReason::Dirty))
+    Some(in_place(keyspace, level, tables.get(..1)?, busy)?.because(CompactionReason::Dirty))
 }
 
 /// Returns the `wanted` tables of one run or level that lie under range tombstones of a newer one.
 fn under_ranges<E: Env>(
-    of: &PickerInput<'_, E>,
+    keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
     wanted: impl Fn(&[Arc<Table<E>>], &Arc<Table<E>>) -> bool,
 ) -> Option<(usize, Vec<Arc<Table<E>>>)> {
-    if !of.version.has_ranges() {
+    if !keyspace.version.has_ranges() {
         return None;
     }
     let free = |table: &&Arc<Table<E>>| !busy.has(table.info().file_no);
-    let by_age = by_age(of.version);
+    let by_age = by_age(keyspace.version);
     by_age.iter().enumerate().find_map(|(at, (_, above))| {
         by_age[at + 1..].iter().find_map(|(level, below)| {
             let mut tables: Vec<Arc<Table<E>>> = Vec::new();

@@ -61,25 +61,25 @@ fn freed_by<E: Env>(table: &Table<E>, oldest: ReadPoint) -> u64 {
 
 /// Picks the most profitable compaction, if the keyspace has more garbage than it is allowed.
 pub(super) fn pick<E: Env>(
-    of: &PickerInput<'_, E>,
+    keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
     oldest: ReadPoint,
     room: DiskSpace,
 ) -> Option<Compaction<E>> {
-    planted!(of.env, "space_garbage_unbounded" => return None);
-    let is_leveled = of.options.compaction_style == CompactionStyle::Leveled;
-    let garbage_bytes = if is_leveled { bytes(of.version, oldest) } else { of.version.values().sizes().2 };
-    let stored_bytes = of.version.stored_bytes();
-    let usual = (stored_bytes / 100 * PERCENT_MAX).max(MEMTABLES_ALLOWED * of.options.memtable_bytes as u64);
+    planted!(keyspace.env, "space_garbage_unbounded" => return None);
+    let is_leveled = keyspace.options.compaction_style == CompactionStyle::Leveled;
+    let garbage_bytes = if is_leveled { bytes(keyspace.version, oldest) } else { keyspace.version.values().sizes().2 };
+    let stored_bytes = keyspace.version.stored_bytes();
+    let usual = (stored_bytes / 100 * PERCENT_MAX).max(MEMTABLES_ALLOWED * keyspace.options.memtable_bytes as u64);
     if garbage_bytes <= usual.min(room.garbage_bytes_max(stored_bytes)).max(BYTES_MIN) {
         return None;
     }
 
     let percent = garbage_bytes * 100 / stored_bytes;
-    let mut candidates = Vec::from_iter(of_values(of, busy, percent));
+    let mut candidates = Vec::from_iter(blob_candidate(keyspace, busy, percent));
     if is_leveled {
-        candidates.extend(of_top(of, busy, oldest));
-        candidates.extend(of_levels(of, busy, oldest, percent));
+        candidates.extend(l0_candidate(keyspace, busy, oldest));
+        candidates.extend(level_candidate(keyspace, busy, oldest, percent));
     }
     let (_, best) = candidates.into_iter().max_by(|a, b| a.0.total_cmp(&b.0))?;
     Some(best.rewriting().because(CompactionReason::Dirty))
@@ -88,47 +88,56 @@ pub(super) fn pick<E: Env>(
 /// A compaction, with the bytes that it frees for each byte that it reads.
 type Candidate<E> = (f64, Compaction<E>);
 
-fn of_top<E: Env>(of: &PickerInput<'_, E>, busy: &RunningCompactions<E>, oldest: ReadPoint) -> Option<Candidate<E>> {
+fn l0_candidate<E: Env>(
+    keyspace: &PickerInput<'_, E>,
+    busy: &RunningCompactions<E>,
+    oldest: ReadPoint,
+) -> Option<Candidate<E>> {
     let freed = |compaction: &Compaction<E>| {
         let top = compaction.inputs().filter(|(level, _)| *level == 0);
         top.map(|(_, table)| freed_by(table, oldest) as f64).sum::<f64>()
     };
-    let compaction = picker::part_of_top(of, busy, |compaction| freed(compaction) > 0.0)?;
+    let compaction = picker::pick_l0_part(keyspace, busy, |compaction| freed(compaction) > 0.0)?;
     Some((freed(&compaction) / compaction.input_bytes() as f64, compaction))
 }
 
 /// Picks the most profitable table below level 0, in a keyspace with `percent` of garbage.
-fn of_levels<E: Env>(
-    of: &PickerInput<'_, E>,
+fn level_candidate<E: Env>(
+    keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
     oldest: ReadPoint,
     percent: u64,
 ) -> Option<Candidate<E>> {
-    let last = of.version.levels().len() - 1;
+    let last = keyspace.version.levels().len() - 1;
     let mut ranked: Vec<(f64, usize, &Arc<Table<E>>)> = Vec::new();
-    for (level, table) in of.version.tables().filter(|(level, _)| *level > 0) {
+    for (level, table) in keyspace.version.tables().filter(|(level, _)| *level > 0) {
         let freed_bytes = freed_by(table, oldest);
         // Short-lived snapshots leave a little garbage in many tables. Do not rewrite those just because the tables
         // with most of the garbage are busy.
         let freed_bytes_min = if level == last { table.info().file_bytes * percent.min(PERCENT_MAX) / 200 } else { 0 };
         if freed_bytes > freed_bytes_min {
-            let below = if level == last { 0 } else { of.bytes_below(level, table) };
+            let below = if level == last { 0 } else { keyspace.bytes_below(level, table) };
             ranked.push((freed_bytes as f64 / (table.info().file_bytes + below) as f64, level, table));
         }
     }
 
     ranked.sort_by(|a, b| b.0.total_cmp(&a.0));
-    ranked.into_iter().find_map(|(gain, level, table)| Some((gain, picker::push_down(of, level, table, busy)?)))
+    ranked.into_iter().find_map(|(gain, level, table)| Some((gain, picker::push_down(keyspace, level, table, busy)?)))
 }
 
 /// Picks a table that refers to the blob file with the most garbage. `percent` is the keyspace's garbage percentage.
-fn of_values<E: Env>(of: &PickerInput<'_, E>, busy: &RunningCompactions<E>, percent: u64) -> Option<Candidate<E>> {
+fn blob_candidate<E: Env>(
+    keyspace: &PickerInput<'_, E>,
+    busy: &RunningCompactions<E>,
+    percent: u64,
+) -> Option<Candidate<E>> {
     let urgency = Urgency::Above { percent: percent.saturating_sub(1).min(PERCENT_MAX), before: u64::MAX };
-    let worst = *of.version.values().wanted(urgency).first()?;
-    let compaction = picker::with_garbage(of, busy, urgency)?;
+    let worst = *keyspace.version.values().wanted(urgency).first()?;
+    let compaction = picker::with_garbage(keyspace, busy, urgency)?;
 
     // The blob file is only deleted once every table that refers to it has been rewritten.
-    let referring = of.version.tables().map(|(_, table)| table.info()).filter(|info| info.refers_to(worst.file_no));
+    let referring =
+        keyspace.version.tables().map(|(_, table)| table.info()).filter(|info| info.refers_to(worst.file_no));
     let read_bytes = worst.live_bytes + referring.map(|info| info.file_bytes).sum::<u64>();
     Some((worst.garbage_bytes as f64 / read_bytes as f64, compaction))
 }

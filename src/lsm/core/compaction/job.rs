@@ -18,7 +18,7 @@
 use super::corruption::{CorruptRange, SkipDeleted};
 use super::picker::table_options;
 use super::plan::{Compaction, Work};
-use super::{Below, Hidden, LimitedWrites, Read, Rewrite, Writer, untouched};
+use super::{BaseExpiryLookup, LimitedWrites, Read, Rewrite, ShadowedBytes, Writer, untouched};
 use crate::base::key::SeqNum;
 use crate::base::{Result, report_panic};
 use crate::env::{Disk, Env, EnvCondvar, Mono, MutexGuard};
@@ -239,9 +239,9 @@ struct Outputs<'a, E: Env> {
     numbers: Vec<u64>,
     pace: LimitedWrites,
     /// Number of tables in the next level that end before the last key.
-    behind: usize,
+    grandparents_passed: usize,
     /// Bytes in older tables that the current table hides.
-    hidden: Hidden<'a, E>,
+    hidden: ShadowedBytes<'a, E>,
     /// Target file size for output tables.
     table_bytes: u64,
     /// Builder memory usage at which the current table is finished early.
@@ -298,8 +298,8 @@ impl<'a, E: Env> Outputs<'a, E> {
             done,
             numbers,
             pace: LimitedWrites::new(Writer::Compaction),
-            behind: 0,
-            hidden: Hidden::under(&compaction.version, compaction.output_level + 1),
+            grandparents_passed: 0,
+            hidden: ShadowedBytes::under(&compaction.version, compaction.output_level + 1),
             table_bytes,
             builder_bytes_max: core.budget().map_or(u64::MAX, Budget::builder_bytes),
             splitting_at: if compaction.splits { compaction.tables_below() } else { &compaction.skipped },
@@ -361,7 +361,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         let current = compaction.tree.merged_by().map(|_| compaction.tree.current());
         let merger = compaction.tree.merger();
         let values = Arc::clone(compaction.version.values());
-        let below = Below::new(&compaction.version);
+        let below = BaseExpiryLookup::new(&compaction.version);
         let mut rewrite = Rewrite::new(&core.env, readers, ranges, merger, filtering, values).between(
             |key, run| below.expiry(key, run),
             |key| current.as_ref().is_some_and(|current| compaction.has_newer(current, key)),
@@ -422,8 +422,8 @@ impl<'a, E: Env> Outputs<'a, E> {
         let bytes = key.len() + stored.len();
         hidden.note_entry(builder, (key, tag, stored));
         builder.add(key, tag, stored)?;
-        let apart = values.bytes() - before;
-        pace.keep(core, bytes + apart as usize, || {
+        let blob_bytes = values.bytes() - before;
+        pace.keep(core, bytes + blob_bytes as usize, || {
             let done: u64 = done.iter().map(|table| table.info().file_bytes).sum();
             done + builder.estimated_bytes() + values.bytes()
         });
@@ -439,7 +439,7 @@ impl<'a, E: Env> Outputs<'a, E> {
         }
 
         let own = RangeTombstones::joined(sets().map(|set| &**set));
-        let others = compaction.ranges_beside();
+        let others = compaction.other_range_tombstones();
         let Some(set) = own else { return RangeTombstones::joined(others.map(|set| &**set)) };
         let is_bottom = |low: &[u8], end: &[u8]| {
             planted!(self.core.env, "range_tombstone_dropped_early" => return true);
@@ -517,9 +517,9 @@ impl<'a, E: Env> Outputs<'a, E> {
     fn passes_end(&mut self, key: &[u8]) -> bool {
         let tables =
             self.compaction.version.levels().get(self.compaction.output_level + 1).map_or(&[][..], Vec::as_slice);
-        let before = self.behind;
-        self.behind += tables[before..].iter().take_while(|table| !table.info().reaches(key)).count();
-        self.behind > before
+        let before = self.grandparents_passed;
+        self.grandparents_passed += tables[before..].iter().take_while(|table| !table.info().reaches(key)).count();
+        self.grandparents_passed > before
     }
 
     fn overlaps_too_much(&self, builder: &TableBuilder<E>, key: &[u8]) -> bool {

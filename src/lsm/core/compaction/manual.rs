@@ -69,22 +69,22 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         core.check_running()?;
         tree.check_not_dropped()?;
 
-        if tree.current().memtables_meet(bounds) {
+        if tree.current().memtables_overlap(bounds) {
             core.flush_and_wait(Some(tree.id))?;
         }
         ManualCompaction { core, tree }.compact_bounds(bounds)
     }
 
-    /// Compacts all current data, table by table. Before each step, calls `goes_on` with the remaining bytes and stops
-    /// if it returns false.
-    pub(in crate::lsm) fn in_steps(core: &Core<E>, goes_on: &mut dyn FnMut(u64) -> bool) -> Result<()> {
+    /// Compacts all current data, table by table. Before each step, calls `keep_going` with the remaining bytes and
+    /// stops if it returns false.
+    pub(in crate::lsm) fn in_steps(core: &Core<E>, keep_going: &mut dyn FnMut(u64) -> bool) -> Result<()> {
         core.check_caller()?;
         core.check_running()?;
 
         // Finish an interrupted pass before taking on newer data, so that short calls make progress despite writers.
         let interrupted = Pass::load(core);
         if let Some(pass) = interrupted
-            && !Self::run_pass(core, pass, goes_on)?
+            && !Self::run_pass(core, pass, keep_going)?
         {
             return Ok(());
         }
@@ -93,14 +93,14 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         core.flush_and_wait(None)?;
         let pass = Pass::begin(core, newest, interrupted);
         if interrupted.is_none() || core.versions().iter().any(|version| pass.left_bytes(version) > 0) {
-            Self::run_pass(core, pass, goes_on)?;
+            Self::run_pass(core, pass, keep_going)?;
         }
         Ok(())
     }
 
-    /// Runs the remaining steps of `pass`. Returns false if `goes_on` stopped it.
-    fn run_pass(core: &Core<E>, pass: Pass, goes_on: &mut dyn FnMut(u64) -> bool) -> Result<bool> {
-        let trees: Vec<_> = core.state.lock().trees.values().map(|of| Arc::clone(&of.tree)).collect();
+    /// Runs the remaining steps of `pass`. Returns false if `keep_going` stopped it.
+    fn run_pass(core: &Core<E>, pass: Pass, keep_going: &mut dyn FnMut(u64) -> bool) -> Result<bool> {
+        let trees: Vec<_> = core.state.lock().trees.values().map(|keyspace| Arc::clone(&keyspace.tree)).collect();
         let mut is_stored = false;
 
         let left_in = |tree: &Arc<Tree<E>>| pass.left_bytes(&tree.current().version);
@@ -112,10 +112,10 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
 
             // Finished keyspaces do not count as steps, or they could use up every call that resumes the pass.
             while let left @ 1.. = left_in(tree) {
-                if !goes_on(left + later) {
+                if !keep_going(left + later) {
                     return Ok(false);
                 }
-                let has_run = manual.compact_claimed(|of, busy| manual.next_step(of, busy, pass))?;
+                let has_run = manual.compact_claimed(|keyspace, busy| manual.next_step(keyspace, busy, pass))?;
                 core.purge_obsolete();
                 if !has_run {
                     break;
@@ -128,7 +128,7 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         }
 
         Pass::forget(core);
-        Ok(goes_on(0))
+        Ok(keep_going(0))
     }
 
     /// Compacts all tables down to the last level, while no other compaction runs.
@@ -137,19 +137,23 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         let last = self.tree.current().version.levels().len() - 1;
         let is_dirty = self.dirty();
         for level in 0..last {
-            self.compact_picked(|of| picker::whole_level(of, level, &none_busy).map(Compaction::rewriting))?;
+            self.compact_picked(|keyspace| {
+                picker::whole_level(keyspace, level, &none_busy).map(Compaction::rewriting)
+            })?;
         }
 
         let version = Arc::clone(&self.tree.current().version);
         for table in &version.levels()[last] {
             if is_dirty(table) {
-                self.compact_picked(|of| picker::in_place(of, last, std::slice::from_ref(table), &none_busy))?;
+                self.compact_picked(|keyspace| {
+                    picker::in_place(keyspace, last, std::slice::from_ref(table), &none_busy)
+                })?;
             }
         }
 
         // This loop ends, because each round moves values to a new file without garbage and with the current key.
         let urgency = Urgency::Asked { key_id: self.core.key_id() };
-        while self.compact_picked(|of| picker::with_garbage(of, &none_busy, urgency))? {}
+        while self.compact_picked(|keyspace| picker::with_garbage(keyspace, &none_busy, urgency))? {}
         Ok(())
     }
 
@@ -198,17 +202,17 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         let last = tree.current().version.levels().len() - 1;
         let is_dirty = self.dirty();
         for level in 0..last {
-            self.compact_claimed(|of, busy| {
-                let tables = &of.version.levels()[level];
-                let meant: Vec<_> = tables.iter().filter(|table| bounds.meet(table.info())).cloned().collect();
-                if meant.is_empty() {
+            self.compact_claimed(|keyspace, busy| {
+                let tables = &keyspace.version.levels()[level];
+                let selected: Vec<_> = tables.iter().filter(|table| bounds.meet(table.info())).cloned().collect();
+                if selected.is_empty() {
                     return Claim::Nothing;
                 }
 
-                planted!(core.env, "range_splits_level_0" => return picker::build(of, level, meant, busy).into());
+                planted!(core.env, "range_splits_level_0" => return picker::build(keyspace, level, selected, busy).into());
                 // Tables that stay in level 0 must be newer than those that leave it.
-                let meant = if level == 0 { picker::parts_with(of, &meant) } else { meant };
-                picker::build(of, level, meant, busy).into()
+                let selected = if level == 0 { picker::parts_with(keyspace, &selected) } else { selected };
+                picker::build(keyspace, level, selected, busy).into()
             })?;
         }
 
@@ -217,12 +221,12 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
             if !is_dirty(table) || !bounds.meet(table.info()) {
                 continue;
             }
-            self.compact_claimed(|of, busy| {
+            self.compact_claimed(|keyspace, busy| {
                 // Another compaction may have replaced the table meanwhile.
-                if !of.version.levels()[last].iter().any(|there| Arc::ptr_eq(there, table)) {
+                if !keyspace.version.levels()[last].iter().any(|there| Arc::ptr_eq(there, table)) {
                     return Claim::Nothing;
                 }
-                picker::in_place(of, last, std::slice::from_ref(table), busy).into()
+                picker::in_place(keyspace, last, std::slice::from_ref(table), busy).into()
             })?;
         }
 
@@ -230,19 +234,21 @@ impl<'a, E: Env> ManualCompaction<'a, E> {
         Ok(())
     }
 
-    fn next_step(&self, of: &PickerInput<'_, E>, busy: &RunningCompactions<E>, pass: Pass) -> Claim<E> {
-        let next = of.version.tables().find(|(level, table)| pass.includes(of.version, *level, table));
+    fn next_step(&self, keyspace: &PickerInput<'_, E>, busy: &RunningCompactions<E>, pass: Pass) -> Claim<E> {
+        let next = keyspace.version.tables().find(|(level, table)| pass.includes(keyspace.version, *level, table));
         // On a nearly full disk no other compaction runs alongside these steps, and writers would stop.
-        let is_top_crowded =
-            of.version.runs().len() > of.options.l0_compaction_files.midpoint(of.options.l0_stall_files);
+        let is_top_crowded = keyspace.version.runs().len()
+            > keyspace.options.l0_compaction_files.midpoint(keyspace.options.l0_stall_files);
         let picked = match next {
-            Some(_) if is_top_crowded => picker::part_of_top(of, busy, |_| true),
-            Some((0, table)) => picker::build(of, 0, picker::parts_with(of, std::slice::from_ref(table)), busy),
-            Some((level, table)) => picker::push_down(of, level, table, busy),
-            None if picker::with_garbage(of, &RunningCompactions::default(), pass.urgency()).is_none() => {
+            Some(_) if is_top_crowded => picker::pick_l0_part(keyspace, busy, |_| true),
+            Some((0, table)) => {
+                picker::build(keyspace, 0, picker::parts_with(keyspace, std::slice::from_ref(table)), busy)
+            }
+            Some((level, table)) => picker::push_down(keyspace, level, table, busy),
+            None if picker::with_garbage(keyspace, &RunningCompactions::default(), pass.urgency()).is_none() => {
                 return Claim::Nothing;
             }
-            None => picker::with_garbage(of, busy, pass.urgency()),
+            None => picker::with_garbage(keyspace, busy, pass.urgency()),
         };
 
         let room_bytes = self.core.room().compaction_bytes;

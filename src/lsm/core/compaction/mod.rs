@@ -29,7 +29,7 @@ pub(super) mod steps;
 mod tiered;
 mod untouched;
 
-pub(in crate::lsm) use base_expiry::Below;
+pub(in crate::lsm) use base_expiry::BaseExpiryLookup;
 pub(super) use compactor::Compactor;
 pub(in crate::lsm) use corruption::DeleteProgress;
 pub(in crate::lsm) use manual::ManualCompaction;
@@ -37,7 +37,7 @@ pub(in crate::lsm) use rate_limiter::{LimitedWrites, RateLimiter, Writer};
 pub(in crate::lsm) use rewrite::{Read, Rewrite};
 pub(in crate::lsm) use running::RunningCompactions;
 pub(in crate::lsm) use schedule::{CompactionSchedule, SuspendedBy};
-pub(in crate::lsm) use shadowed_bytes::Hidden;
+pub(in crate::lsm) use shadowed_bytes::ShadowedBytes;
 
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::lsm::data::ranges::{Cover, RangeTombstones};
@@ -81,7 +81,7 @@ impl Retention {
     }
 
     /// Decides about the next entry. `bottom` returns true if lower levels hold no older versions of its key.
-    pub(super) fn judge(&mut self, key: &[u8], tag: Tag, bottom: impl FnOnce() -> bool) -> RetainDecision {
+    pub(super) fn decide(&mut self, key: &[u8], tag: Tag, bottom: impl FnOnce() -> bool) -> RetainDecision {
         let stripe = self.stripe_of(tag);
         let is_new = self.stripe.is_none() || key != self.key;
         if !is_new && self.stripe == Some(stripe) && !self.open {
@@ -122,7 +122,7 @@ mod tests {
         let mut retention = Retention::new(readers.iter().map(|seq| SeqNum(*seq)).collect(), None);
         let mut kept = Vec::new();
         for (key, seq, kind) in entries {
-            if retention.judge(key.as_bytes(), Tag::new(SeqNum(*seq), *kind), || bottom) == RetainDecision::Kept {
+            if retention.decide(key.as_bytes(), Tag::new(SeqNum(*seq), *kind), || bottom) == RetainDecision::Kept {
                 kept.push((key.to_string(), *seq));
             }
         }

@@ -93,55 +93,64 @@ pub(in crate::lsm) fn pick<E: Env>(
     oldest: ReadPoint,
     room: DiskSpace,
 ) -> Option<Compaction<E>> {
-    let spent = trees.iter().find_map(|of| delete_only::pick(of, busy, oldest));
-    if let Some(spent) = spent.or_else(|| trees.iter().find_map(|of| delete_only::pick_mostly(of, busy, oldest))) {
+    let spent = trees.iter().find_map(|keyspace| delete_only::pick(keyspace, busy, oldest));
+    if let Some(spent) =
+        spent.or_else(|| trees.iter().find_map(|keyspace| delete_only::pick_mostly(keyspace, busy, oldest)))
+    {
         return Some(spent);
     }
 
     // This comes before the levels, which under steady writes always have work.
-    if let Some(freeing) = trees.iter().find_map(|of| garbage::pick(of, busy, oldest, room)) {
+    if let Some(freeing) = trees.iter().find_map(|keyspace| garbage::pick(keyspace, busy, oldest, room)) {
         return Some(freeing);
     }
 
-    let is_tiered = |of: &&PickerInput<'_, E>| of.options.compaction_style == CompactionStyle::Tiered;
-    if let Some(merging) = trees.iter().filter(is_tiered).find_map(|of| tiered::pick(of, busy)) {
+    let is_tiered = |keyspace: &&PickerInput<'_, E>| keyspace.options.compaction_style == CompactionStyle::Tiered;
+    if let Some(merging) = trees.iter().filter(is_tiered).find_map(|keyspace| tiered::pick(keyspace, busy)) {
         return Some(merging);
     }
 
     let mut levels: Vec<(f64, usize, &PickerInput<'_, E>)> = Vec::new();
-    for of in trees.iter().filter(|of| !is_tiered(of)) {
-        levels.extend((0..of.version.levels().len() - 1).map(|level| (of.shape.score(level), level, of)));
+    for keyspace in trees.iter().filter(|keyspace| !is_tiered(keyspace)) {
+        levels.extend(
+            (0..keyspace.version.levels().len() - 1).map(|level| (keyspace.shape.score(level), level, keyspace)),
+        );
     }
 
     levels.retain(|(score, ..)| *score >= 1.0);
     // The sort is stable: among equals the upper level and the older keyspace win.
     levels.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
-    let full = levels.into_iter().find_map(|(_, level, of)| match level {
-        0 => part_of_top(of, busy, |_| true),
-        _ => one_table(of, level, busy),
+    let full = levels.into_iter().find_map(|(_, level, keyspace)| match level {
+        0 => pick_l0_part(keyspace, busy, |_| true),
+        _ => one_table(keyspace, level, busy),
     });
-    full.or_else(|| trees.iter().find_map(|of| with_tombstones(of, busy, oldest, DENSE_PERCENT)))
-        .or_else(|| trees.iter().filter(|of| !is_tiered(of)).find_map(|of| top_with_deletes(of, busy, oldest)))
-        .or_else(|| trees.iter().find_map(|of| with_garbage(of, busy, Urgency::Due)))
-        .or_else(|| trees.iter().find_map(|of| small_tables::pick(of, busy)))
+    full.or_else(|| trees.iter().find_map(|keyspace| with_tombstones(keyspace, busy, oldest, DENSE_PERCENT)))
+        .or_else(|| {
+            trees
+                .iter()
+                .filter(|keyspace| !is_tiered(keyspace))
+                .find_map(|keyspace| pick_l0_with_deletes(keyspace, busy, oldest))
+        })
+        .or_else(|| trees.iter().find_map(|keyspace| with_garbage(keyspace, busy, Urgency::Due)))
+        .or_else(|| trees.iter().find_map(|keyspace| small_tables::pick(keyspace, busy)))
 }
 
 /// Picks a part of level 0 whose tombstones free a lot of space. This ignores the file count trigger, which could take
 /// hours to reach under a light write load.
-fn top_with_deletes<E: Env>(
-    of: &PickerInput<'_, E>,
+fn pick_l0_with_deletes<E: Env>(
+    keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
     oldest: ReadPoint,
 ) -> Option<Compaction<E>> {
     let is_seen_by_all = |table: &Arc<Table<E>>| table.info().seq_max <= oldest.seq;
-    if !of.version.levels()[0].iter().any(|table| is_seen_by_all(table) && is_delete_heavy([table], 0)) {
+    if !keyspace.version.levels()[0].iter().any(|table| is_seen_by_all(table) && is_delete_heavy([table], 0)) {
         return None;
     }
     let frees_much = |compaction: &Compaction<E>| {
         // The space comes back only when the tombstones reach the data, so charge for every level on their way.
         is_delete_heavy(compaction.inputs().map(|(_, table)| table), compaction.overlap_bytes_below())
     };
-    Some(part_of_top(of, busy, frees_much)?.because(CompactionReason::Dirty))
+    Some(pick_l0_part(keyspace, busy, frees_much)?.because(CompactionReason::Dirty))
 }
 
 /// Returns whether the tombstones of `tables` pay for reading all of them, plus `below_bytes` in lower levels.
@@ -164,38 +173,40 @@ pub(in crate::lsm) fn pick_idle<E: Env>(
     is_long: bool,
 ) -> Option<Compaction<E>> {
     let cheap = |compaction: &Compaction<E>| {
-        let of = |level| compaction.inputs().filter(move |(of, _)| *of == level).map(|(_, table)| table);
-        let below: u64 = of(compaction.output_level).map(|table| table.info().file_bytes).sum();
-        let gain: u64 = of(0).map(|table| table.info().file_bytes + table.hidden_bytes()).sum();
-        below <= gain.saturating_mul(IDLE_COST_MAX) && (is_long || of(0).any(|table| frees_space(table)))
+        let inputs_in = |level| compaction.inputs().filter(move |(at, _)| *at == level).map(|(_, table)| table);
+        let below: u64 = inputs_in(compaction.output_level).map(|table| table.info().file_bytes).sum();
+        let gain: u64 = inputs_in(0).map(|table| table.info().file_bytes + table.hidden_bytes()).sum();
+        below <= gain.saturating_mul(IDLE_COST_MAX) && (is_long || inputs_in(0).any(|table| frees_space(table)))
     };
-    let top = |of| Some(part_of_top(of, busy, cheap)?.because(CompactionReason::Idle));
-    let below = |of| with_tombstones(of, busy, oldest, IDLE_PERCENT).or_else(|| with_garbage(of, busy, Urgency::Spare));
-    trees.iter().find_map(|of| top(of).or_else(|| below(of)))
+    let top = |keyspace| Some(pick_l0_part(keyspace, busy, cheap)?.because(CompactionReason::Idle));
+    let below = |keyspace| {
+        with_tombstones(keyspace, busy, oldest, IDLE_PERCENT).or_else(|| with_garbage(keyspace, busy, Urgency::Spare))
+    };
+    trees.iter().find_map(|keyspace| top(keyspace).or_else(|| below(keyspace)))
 }
 
 /// Picks the part of level 0 with the most tables, for a tree whose read debt is due.
 pub(in crate::lsm) fn pick_for_readers<E: Env>(
-    of: &PickerInput<'_, E>,
+    keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
 ) -> Option<Compaction<E>> {
-    Some(part_of_top(of, busy, |_| true)?.because(CompactionReason::Reads))
+    Some(pick_l0_part(keyspace, busy, |_| true)?.because(CompactionReason::Reads))
 }
 
 /// Picks an unpartitioned table to rewrite with a partitioned index, starting at the last level.
 pub(in crate::lsm) fn pick_for_memory<E: Env>(
-    of: &PickerInput<'_, E>,
+    keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
 ) -> Option<Compaction<E>> {
     // A table of one block never has partitions.
     let is_whole = |table: &Arc<Table<E>>| !table.is_partitioned() && table.blocks() > 1;
-    let levels = of.version.levels();
+    let levels = keyspace.version.levels();
     let below = (1..levels.len()).rev().find_map(|level| {
         let mut whole = levels[level].iter().filter(|table| is_whole(table));
-        whole.find_map(|table| in_place(of, level, std::slice::from_ref(table), busy))
+        whole.find_map(|table| in_place(keyspace, level, std::slice::from_ref(table), busy))
     });
     let has_whole_top = |top: &Compaction<E>| top.inputs().any(|(level, table)| level == 0 && is_whole(table));
-    let picked = below.or_else(|| part_of_top(of, busy, has_whole_top))?;
+    let picked = below.or_else(|| pick_l0_part(keyspace, busy, has_whole_top))?;
     Some(picked.rewriting().because(CompactionReason::Memory))
 }
 
@@ -212,14 +223,14 @@ fn frees_space<E: Env>(table: &Table<E>) -> bool {
 /// Level 0 is skipped, because its tables are compacted soon anyway, and only together with tables that share their
 /// keys.
 pub(in crate::lsm) fn with_garbage<E: Env>(
-    of: &PickerInput<'_, E>,
+    keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
     urgency: Urgency,
 ) -> Option<Compaction<E>> {
-    let picked = of.version.values().wanted(urgency).into_iter().find_map(|file| {
+    let picked = keyspace.version.values().wanted(urgency).into_iter().find_map(|file| {
         let mut tables =
-            of.version.tables().filter(|(level, table)| *level > 0 && table.info().refers_to(file.file_no));
-        tables.find_map(|(level, table)| in_place(of, level, std::slice::from_ref(table), busy))
+            keyspace.version.tables().filter(|(level, table)| *level > 0 && table.info().refers_to(file.file_no));
+        tables.find_map(|(level, table)| in_place(keyspace, level, std::slice::from_ref(table), busy))
     })?;
     // At the other urgency levels, every compaction collects these files anyway.
     let urgency = matches!(urgency, Urgency::Above { .. }).then_some(urgency);
@@ -228,7 +239,7 @@ pub(in crate::lsm) fn with_garbage<E: Env>(
 
 /// Returns the next time after `now` at which more values of a table have expired.
 pub(in crate::lsm) fn next_expiry<E: Env>(trees: &[PickerInput<'_, E>], now: u64) -> Option<u64> {
-    let tables = trees.iter().flat_map(|of| of.version.tables());
+    let tables = trees.iter().flat_map(|keyspace| keyspace.version.tables());
     tables.filter_map(|(_, table)| table.expiries()?.next(now)).min()
 }
 
@@ -236,66 +247,67 @@ pub(in crate::lsm) fn next_expiry<E: Env>(trees: &[PickerInput<'_, E>], now: u64
 /// expired for every reader. Also picks a table whose entries hide more bytes than its compaction writes, and in an
 /// idle engine a table with range tombstones.
 fn with_tombstones<E: Env>(
-    of: &PickerInput<'_, E>,
+    keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
     oldest: ReadPoint,
     percent: u64,
 ) -> Option<Compaction<E>> {
-    let levels = of.version.levels().iter().enumerate().skip(1);
+    let levels = keyspace.version.levels().iter().enumerate().skip(1);
     levels.flat_map(|(level, tables)| tables.iter().map(move |table| (level, table))).find_map(|(level, table)| {
         let info = table.info();
         let expired = table.expiries().map_or(0, |expiries| expiries.expired(oldest.time));
         let gone = info.tombstones + expired;
         let many = gone > 0 && gone * 100 >= info.entries * percent;
         let has_ranges = percent == IDLE_PERCENT && info.ranges.is_some();
-        if !(many || has_ranges || shadows_enough(of, level, table, percent)) || info.seq_max > oldest.seq {
+        if !(many || has_ranges || shadows_enough(keyspace, level, table, percent)) || info.seq_max > oldest.seq {
             return None;
         }
-        Some(push_down(of, level, table, busy)?.rewriting().because(CompactionReason::Dirty))
+        Some(push_down(keyspace, level, table, busy)?.rewriting().because(CompactionReason::Dirty))
     })
 }
 
 /// Picks `table` for a compaction into the next level. In the last level it is rewritten in place.
 pub(super) fn push_down<E: Env>(
-    of: &PickerInput<'_, E>,
+    keyspace: &PickerInput<'_, E>,
     level: usize,
     table: &Arc<Table<E>>,
     busy: &RunningCompactions<E>,
 ) -> Option<Compaction<E>> {
-    if level + 1 == of.version.levels().len() {
-        in_place(of, level, std::slice::from_ref(table), busy)
+    if level + 1 == keyspace.version.levels().len() {
+        in_place(keyspace, level, std::slice::from_ref(table), busy)
     } else {
-        build(of, level, vec![Arc::clone(table)], busy)
+        build(keyspace, level, vec![Arc::clone(table)], busy)
     }
 }
 
 /// Returns true if `table` hides as many bytes as its compaction into the next level writes, or a fifth of that for
 /// [`IDLE_PERCENT`].
-fn shadows_enough<E: Env>(of: &PickerInput<'_, E>, level: usize, table: &Table<E>, percent: u64) -> bool {
+fn shadows_enough<E: Env>(keyspace: &PickerInput<'_, E>, level: usize, table: &Table<E>, percent: u64) -> bool {
     let hidden = table.hidden_bytes();
     let info = table.info();
     if hidden == 0 {
         return false;
     }
-    if level + 1 == of.version.levels().len() {
+    if level + 1 == keyspace.version.levels().len() {
         // These are versions that the table itself retained for a snapshot.
         return hidden.saturating_mul(100) >= info.file_bytes.saturating_mul(percent);
     }
-    let below = of.bytes_below(level, table);
+    let below = keyspace.bytes_below(level, table);
     hidden.saturating_mul(50) >= (info.file_bytes + below).saturating_mul(percent)
 }
 
 /// Rewrites neighbouring tables within their level.
 pub(in crate::lsm) fn in_place<E: Env>(
-    of: &PickerInput<'_, E>,
+    keyspace: &PickerInput<'_, E>,
     level: usize,
     tables: &[Arc<Table<E>>],
     busy: &RunningCompactions<E>,
 ) -> Option<Compaction<E>> {
-    if tables.iter().any(|table| busy.has(table.info().file_no)) || busy.writes(of.tree.id, level, tables.iter()) {
+    if tables.iter().any(|table| busy.has(table.info().file_no)) || busy.writes(keyspace.tree.id, level, tables.iter())
+    {
         return None;
     }
-    Some(of.compaction(vec![(level, tables.to_vec())], level, Work::Rewrite))
+    Some(keyspace.compaction(vec![(level, tables.to_vec())], level, Work::Rewrite))
 }
 
 /// The state of a tree for the picker.
@@ -342,31 +354,35 @@ impl<'a, E: Env> PickerInput<'a, E> {
 
 /// Picks all tables of `level` and those that they overlap in the output level.
 pub(in crate::lsm) fn whole_level<E: Env>(
-    of: &PickerInput<'_, E>,
+    keyspace: &PickerInput<'_, E>,
     level: usize,
     busy: &RunningCompactions<E>,
 ) -> Option<Compaction<E>> {
-    build(of, level, of.version.levels()[level].clone(), busy)
+    build(keyspace, level, keyspace.version.levels()[level].clone(), busy)
 }
 
 /// Picks a free part of level 0 that `fits`, preferring the one with the most tables.
-pub(super) fn part_of_top<E: Env>(
-    of: &PickerInput<'_, E>,
+pub(super) fn pick_l0_part<E: Env>(
+    keyspace: &PickerInput<'_, E>,
     busy: &RunningCompactions<E>,
     fits: impl Fn(&Compaction<E>) -> bool,
 ) -> Option<Compaction<E>> {
-    let mut parts = parts(&of.version.levels()[0]);
+    let mut parts = parts(&keyspace.version.levels()[0]);
     // The sort is stable: among equals the first key wins.
     parts.sort_by_key(|part| std::cmp::Reverse(part.len()));
-    parts.into_iter().find_map(|part| build(of, 0, part, busy).filter(&fits))
+    parts.into_iter().find_map(|part| build(keyspace, 0, part, busy).filter(&fits))
 }
 
 /// Returns the parts of level 0 that contain one of `tables`, and all parts between them.
-pub(in crate::lsm) fn parts_with<E: Env>(of: &PickerInput<'_, E>, tables: &[Arc<Table<E>>]) -> Vec<Arc<Table<E>>> {
-    let parts = parts(&of.version.levels()[0]);
-    let meant = |part: &Vec<Arc<Table<E>>>| part.iter().any(|of| tables.iter().any(|table| Arc::ptr_eq(of, table)));
-    let first = parts.iter().position(&meant).unwrap_or(0);
-    let last = parts.iter().rposition(&meant).map_or(0, |last| last + 1);
+pub(in crate::lsm) fn parts_with<E: Env>(
+    keyspace: &PickerInput<'_, E>,
+    tables: &[Arc<Table<E>>],
+) -> Vec<Arc<Table<E>>> {
+    let parts = parts(&keyspace.version.levels()[0]);
+    let is_selected =
+        |part: &Vec<Arc<Table<E>>>| part.iter().any(|member| tables.iter().any(|table| Arc::ptr_eq(member, table)));
+    let first = parts.iter().position(&is_selected).unwrap_or(0);
+    let last = parts.iter().rposition(&is_selected).map_or(0, |last| last + 1);
     parts[first..last].concat()
 }
 
@@ -384,50 +400,54 @@ fn parts<E: Env>(tables: &[Arc<Table<E>>]) -> Vec<Vec<Arc<Table<E>>>> {
     parts
 }
 
-fn one_table<E: Env>(of: &PickerInput<'_, E>, level: usize, busy: &RunningCompactions<E>) -> Option<Compaction<E>> {
-    let version = of.version;
-    let output_level = of.output_of(level);
+fn one_table<E: Env>(
+    keyspace: &PickerInput<'_, E>,
+    level: usize,
+    busy: &RunningCompactions<E>,
+) -> Option<Compaction<E>> {
+    let version = keyspace.version;
+    let output_level = keyspace.output_of(level);
     let ratio = |table: &Arc<Table<E>>| {
         let info = table.info();
-        let dragged = bytes(version.overlapping(output_level, info.low(), info.high()));
-        dragged as f64 / info.file_bytes.max(1) as f64
+        let overlap_bytes = bytes(version.overlapping(output_level, info.low(), info.high()));
+        overlap_bytes as f64 / info.file_bytes.max(1) as f64
     };
     let mut candidates: Vec<(f64, &Arc<Table<E>>)> =
         version.levels()[level].iter().map(|table| (ratio(table), table)).collect();
     // The sort is stable: among equals the first key wins.
     candidates.sort_by(|a, b| a.0.total_cmp(&b.0));
-    candidates.into_iter().find_map(|(_, table)| build(of, level, vec![Arc::clone(table)], busy))
+    candidates.into_iter().find_map(|(_, table)| build(keyspace, level, vec![Arc::clone(table)], busy))
 }
 
 /// Picks the tables `upper` of `level` and those that they overlap in the output level. Returns `None` if there are
 /// none, or if one is busy.
 pub(in crate::lsm) fn build<E: Env>(
-    of: &PickerInput<'_, E>,
+    keyspace: &PickerInput<'_, E>,
     level: usize,
     upper: Vec<Arc<Table<E>>>,
     busy: &RunningCompactions<E>,
 ) -> Option<Compaction<E>> {
-    let version = of.version;
-    let options = &*of.options;
+    let version = keyspace.version;
+    let options = &*keyspace.options;
     let low = upper.iter().map(|table| table.info().low()).min()?;
     let high = upper.iter().map(|table| table.info().high()).max_by(|a, b| a.compare(*b))?;
-    let output_level = of.output_of(level);
+    let output_level = keyspace.output_of(level);
     let lower = version.overlapping(output_level, low, high).to_vec();
     let inputs = || upper.iter().chain(&lower);
-    if inputs().any(|table| busy.has(table.info().file_no)) || busy.writes(of.tree.id, output_level, inputs()) {
+    if inputs().any(|table| busy.has(table.info().file_no)) || busy.writes(keyspace.tree.id, output_level, inputs()) {
         return None;
     }
 
     let is_top = level == 0;
-    planted!(of.env, "range_splits_level_0" => let is_top = false);
+    planted!(keyspace.env, "range_splits_level_0" => let is_top = false);
     if is_top {
         check_newer_stays(version, &upper);
     }
 
     let upper = (level, upper);
-    let movable = lower.is_empty() && may_move(of, std::slice::from_ref(&upper), output_level);
+    let movable = lower.is_empty() && may_move(keyspace, std::slice::from_ref(&upper), output_level);
     let inputs = [upper, (output_level, lower)].into_iter().filter(|(_, tables)| !tables.is_empty()).collect();
-    let compaction = of.compaction(inputs, output_level, Work::Rewrite);
+    let compaction = keyspace.compaction(inputs, output_level, Work::Rewrite);
     let overlap = |table: &Arc<Table<E>>| compaction.grandparent_bytes(table.info().low(), table.info().high());
     let max = Compaction::<E>::grandparent_bytes_max(options);
     let movable = movable && compaction.inputs().all(|(_, table)| overlap(table) <= max);
@@ -448,11 +468,11 @@ pub(super) fn check_newer_stays<E: Env>(version: &Version<E>, taken: &[Arc<Table
 
 /// Returns true if the tables of `inputs` can form one level unchanged. They must share no keys, and already have the
 /// directory and compression of `output_level`.
-pub(super) fn may_move<E: Env>(of: &PickerInput<'_, E>, inputs: &[Inputs<E>], output_level: usize) -> bool {
-    let is_cold = of.options.is_cold(output_level, of.version.levels().len());
-    let compression = of.options.compression_of(output_level);
+pub(super) fn may_move<E: Env>(keyspace: &PickerInput<'_, E>, inputs: &[Inputs<E>], output_level: usize) -> bool {
+    let is_cold = keyspace.options.is_cold(output_level, keyspace.version.levels().len());
+    let compression = keyspace.options.compression_of(output_level);
     let tables = || inputs.iter().flat_map(|(_, tables)| tables);
-    inputs.iter().all(|(level, _)| of.options.compression_of(*level) == compression)
+    inputs.iter().all(|(level, _)| keyspace.options.compression_of(*level) == compression)
         && tables().all(|table| table.info().is_cold == is_cold)
         && are_disjoint(tables())
 }

@@ -75,7 +75,7 @@ impl<E: Env> Compaction<E> {
     }
 
     /// Returns the range tombstones of other tables that may cover some of the inputs.
-    pub(in crate::lsm) fn ranges_beside(&self) -> impl Iterator<Item = &Arc<RangeTombstones>> {
+    pub(in crate::lsm) fn other_range_tombstones(&self) -> impl Iterator<Item = &Arc<RangeTombstones>> {
         let is_input = |table: &Arc<Table<E>>| self.inputs().any(|(_, input)| Arc::ptr_eq(input, table));
         let meets = |table: &Arc<Table<E>>| self.inputs().any(|(_, input)| input.info().meets(table.info()));
         let has_ranges = self.version.has_ranges();
@@ -105,7 +105,7 @@ impl<E: Env> Compaction<E> {
     pub(in crate::lsm) fn is_bottom_between(&self, low: &[u8], edge: Edge<'_>) -> bool {
         let mut below = self.output_level + 1..self.version.levels().len();
         below.all(|level| self.version.overlapping(level, low, edge).is_empty())
-            && (self.output_level > 0 || !self.has_older_beside(low, edge))
+            && (self.output_level > 0 || !self.has_older_l0_tables(low, edge))
     }
 
     /// Returns true if newer data than the inputs may hold `key`: the memtables of `current`, or tables in upper
@@ -119,7 +119,7 @@ impl<E: Env> Compaction<E> {
     }
 
     /// Returns true if level 0 holds older tables in this key range besides the inputs. All inputs must be in level 0.
-    fn has_older_beside(&self, low: &[u8], edge: Edge<'_>) -> bool {
+    fn has_older_l0_tables(&self, low: &[u8], edge: Edge<'_>) -> bool {
         let newest = self.inputs().map(|(_, table)| table.info().seq_max).max().unwrap_or_default();
         let is_older = |info: &TableInfo| info.seq_max < newest && edge.holds(info.low()) && info.reaches(low);
         let is_input = |table: &Arc<Table<E>>| self.inputs().any(|(_, input)| Arc::ptr_eq(input, table));
@@ -129,7 +129,9 @@ impl<E: Env> Compaction<E> {
     /// Returns how many bytes between two keys the level below the output level holds.
     pub(in crate::lsm) fn grandparent_bytes(&self, low: &[u8], edge: Edge<'_>) -> u64 {
         match self.output_level + 1 {
-            behind if behind < self.version.levels().len() => bytes(self.version.overlapping(behind, low, edge)),
+            grandparent if grandparent < self.version.levels().len() => {
+                bytes(self.version.overlapping(grandparent, low, edge))
+            }
             _ => 0,
         }
     }

@@ -25,7 +25,7 @@ use crate::base::limits::VALUE_BYTES_MAX;
 use crate::env::Env;
 use crate::lsm::data::ranges::RangeTombstones;
 use crate::lsm::data::ttl::format::EXPIRY_BYTES;
-use crate::lsm::data::ttl::{self, Expiry, Operand, ReadPoint, forget_expired, join_alike};
+use crate::lsm::data::ttl::{self, Expiry, Operand, ReadPoint, forget_expired, merge_by_expiry};
 use crate::lsm::data::values::ValueFiles;
 use crate::lsm::parts::compaction_filter::Filtering;
 use crate::lsm::parts::compaction_filter::Verdict;
@@ -78,7 +78,7 @@ struct OperandRun {
     operands: Vec<Operand>,
     bytes: usize,
     /// True if operands of the key were written without their base.
-    is_parted: bool,
+    is_split_from_base: bool,
 }
 
 impl<'a, E: Env> Rewrite<'a, E> {
@@ -125,7 +125,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
         if !plain || self.filtering.is_some() || !self.run.operands.is_empty() {
             return self.add_special(entry, bottom(), &mut out);
         }
-        match self.retention.judge(entry.0, entry.1, bottom) {
+        match self.retention.decide(entry.0, entry.1, bottom) {
             RetainDecision::Kept => out(entry),
             RetainDecision::Hidden | RetainDecision::Done => Ok(()),
         }
@@ -149,7 +149,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
             value = &[];
         }
 
-        let decision = self.retention.judge(key, tag, || bottom);
+        let decision = self.retention.decide(key, tag, || bottom);
         let same_key = key == self.run.key;
         let same_stripe = stripe == self.run.stripe;
         planted!(self.env, "merge_across_snapshot" => let same_stripe = true);
@@ -166,15 +166,15 @@ impl<'a, E: Env> Rewrite<'a, E> {
                 return Ok(());
             }
             _ if expires(tag) => {
-                if self.become_expiring((key, tag, value), bottom, out)? {
+                if self.merge_into_expiring((key, tag, value), bottom, out)? {
                     return Ok(());
                 }
                 self.end_run(true, out)?;
             }
-            (_, kind) if self.run.is_left_by(expired) => {
+            (_, kind) if self.run.retain_unexpired(expired) => {
                 let loaded = if kind.is_ref() { Some(self.load(key, tag, value)?) } else { None };
                 let base = (kind != ValueKind::Delete).then(|| loaded.as_deref().unwrap_or(value));
-                if self.become_put(base, bottom, out)? {
+                if self.merge_into_put(base, bottom, out)? {
                     return Ok(());
                 }
                 self.run.write(out)?;
@@ -193,7 +193,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
 
     /// Returns true if there may be operands on top of the current entry of `key`.
     fn has_newer(&self, key: &[u8]) -> bool {
-        let in_run = self.run.is_parted && self.run.key == key;
+        let in_run = self.run.is_split_from_base && self.run.key == key;
         self.merger.name.is_some() && (in_run || (self.newer)(key))
     }
 
@@ -210,7 +210,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
 
         let (before, rest) = value.split_at(if expires(tag) { EXPIRY_BYTES } else { 0 });
         let loaded = if tag.kind().is_ref() { Some(self.load(key, tag, value)?) } else { None };
-        let verdict = filtering.judge(key, loaded.as_deref().unwrap_or(rest), before.len());
+        let verdict = filtering.decide(key, loaded.as_deref().unwrap_or(rest), before.len());
         self.has_filtered.set(self.has_filtered.get() || verdict != Verdict::Keep);
         match verdict {
             Verdict::Keep => out(entry),
@@ -233,7 +233,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
 
     /// Merges the run onto a value that may still expire, and writes the result with the same expiry time. Returns
     /// false if an operand outlives the value, or if the operator cannot merge them.
-    fn become_expiring(&mut self, base: Read<'_>, bottom: bool, out: Out<'_>) -> Result<bool> {
+    fn merge_into_expiring(&mut self, base: Read<'_>, bottom: bool, out: Out<'_>) -> Result<bool> {
         let (key, tag, stored) = base;
         let run = &self.run.operands;
         let Some((expiry, value)) = ttl::format::decode(stored) else { return Ok(false) };
@@ -261,7 +261,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
             return Ok(());
         }
         if self.run.bottom && !older {
-            if !self.become_put(None, true, out)? {
+            if !self.merge_into_put(None, true, out)? {
                 self.run.write(out)?;
             }
             return Ok(());
@@ -270,10 +270,10 @@ impl<'a, E: Env> Rewrite<'a, E> {
         let count = self.run.operands.len();
         // If an older version follows, it may expire at any time.
         let below = if older { Expiry::until(u64::MAX) } else { (self.below)(&self.run.key, &self.run.operands) };
-        self.run.is_parted = true;
+        self.run.is_split_from_base = true;
         let Rewrite { merger, run, .. } = self;
         let OperandRun { key, operands, .. } = run;
-        let mut parts = join_alike(operands.drain(..).rev(), below, |alike| merger.join(key, alike.into_iter()));
+        let mut parts = merge_by_expiry(operands.drain(..).rev(), below, |alike| merger.join(key, alike.into_iter()));
         if parts.len() < count {
             self.env.reached("lsm.merge_partial");
         }
@@ -284,7 +284,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
     }
 
     /// Merges the run onto `base` and writes the result. Returns false if the operator cannot merge them.
-    fn become_put(&mut self, base: Option<&[u8]>, bottom: bool, out: Out<'_>) -> Result<bool> {
+    fn merge_into_put(&mut self, base: Option<&[u8]>, bottom: bool, out: Out<'_>) -> Result<bool> {
         let OperandRun { key, operands: run, stripe, .. } = &self.run;
         let operands: Vec<&[u8]> = run.iter().rev().map(|operand| &operand.value[..]).collect();
         planted!(self.env, "merge_operand_lost" => let operands = match operands.len() {
@@ -308,7 +308,7 @@ fn expires(tag: Tag) -> bool {
 impl OperandRun {
     fn push(&mut self, key: &[u8], stripe: usize, bottom: bool, operand: Operand) {
         if self.operands.is_empty() {
-            self.is_parted &= self.key == key;
+            self.is_split_from_base &= self.key == key;
             self.key.clear();
             self.key.extend_from_slice(key);
             self.stripe = stripe;
@@ -320,7 +320,7 @@ impl OperandRun {
 
     /// Removes the operands that expired with their value at `expiry`, if it has expired. Returns true if operands
     /// remain.
-    fn is_left_by(&mut self, expiry: Option<u64>) -> bool {
+    fn retain_unexpired(&mut self, expiry: Option<u64>) -> bool {
         if let Some(expiry) = expiry {
             self.operands.reverse();
             forget_expired(&mut self.operands, expiry);

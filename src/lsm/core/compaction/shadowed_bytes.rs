@@ -1,5 +1,5 @@
-//! [`Hidden`]: estimates how many bytes in older tables are hidden by newer entries. Compacting the two together frees
-//! these bytes.
+//! [`ShadowedBytes`]: estimates how many bytes in older tables are hidden by newer entries. Compacting the two together
+//! frees these bytes.
 //!
 //! Counting deletes is not enough, because a few of them may hide more data than a thousand small values. The estimate
 //! is accumulated key by key while a table is written and stored in it. For a memtable it is computed from its keys.
@@ -90,7 +90,7 @@ struct Retained {
 }
 
 /// A running estimate of the bytes shadowed by the entries seen so far.
-pub(in crate::lsm) struct Hidden<'v, E: Env> {
+pub(in crate::lsm) struct ShadowedBytes<'v, E: Env> {
     /// Older tables: runs and levels, the newest first.
     older: Vec<&'v [Arc<Table<E>>]>,
     deletes: Samples,
@@ -104,11 +104,11 @@ pub(in crate::lsm) struct Hidden<'v, E: Env> {
     pub(in crate::lsm) reads: u64,
 }
 
-impl<'v, E: Env> Hidden<'v, E> {
+impl<'v, E: Env> ShadowedBytes<'v, E> {
     /// Starts an estimate against the tables of `version` in `level` and below.
-    pub(in crate::lsm) fn under(version: &'v Version<E>, level: usize) -> Hidden<'v, E> {
+    pub(in crate::lsm) fn under(version: &'v Version<E>, level: usize) -> ShadowedBytes<'v, E> {
         let older = by_age(version).into_iter().filter(|(of, _)| *of >= level).map(|(_, tables)| tables).collect();
-        Hidden {
+        ShadowedBytes {
             older,
             deletes: Samples::default(),
             puts: Samples::default(),

@@ -23,8 +23,8 @@ use std::sync::Arc;
 const SMALL_BYTES: u64 = 1 << 20;
 
 /// Picks adjacent small tables that are not already being compacted.
-pub(super) fn pick<E: Env>(of: &PickerInput<'_, E>, busy: &RunningCompactions<E>) -> Option<Compaction<E>> {
-    let picked = find(of.version, &of.options, |level, tables| in_place(of, level, tables, busy))?;
+pub(super) fn pick<E: Env>(keyspace: &PickerInput<'_, E>, busy: &RunningCompactions<E>) -> Option<Compaction<E>> {
+    let picked = find(keyspace.version, &keyspace.options, |level, tables| in_place(keyspace, level, tables, busy))?;
     Some(picked.because(CompactionReason::Small))
 }
 

@@ -48,8 +48,8 @@ pub(in crate::lsm) fn fit<E: Env>(
         return Some(compaction);
     }
 
-    let of = PickerInput::new(env, &compaction.tree, &compaction.version);
-    if of.options.is_cold(compaction.output_level, compaction.version.levels().len()) {
+    let keyspace = PickerInput::new(env, &compaction.tree, &compaction.version);
+    if keyspace.options.is_cold(compaction.output_level, compaction.version.levels().len()) {
         // The outputs go to another disk.
         return Some(compaction);
     }
@@ -58,7 +58,8 @@ pub(in crate::lsm) fn fit<E: Env>(
     }
 
     // If there is no smaller step, run it anyway. The outputs may fit once the garbage is dropped.
-    let step = first_step(&of, &compaction, busy, room_bytes).map(|step| step.rewriting().because(compaction.reason));
+    let step =
+        first_step(&keyspace, &compaction, busy, room_bytes).map(|step| step.rewriting().because(compaction.reason));
     if step.is_some() {
         env.reached("lsm.compaction_divided");
     }
@@ -73,31 +74,31 @@ fn is_merge_of_pieces<E: Env>(merge: &Compaction<E>, room_bytes: u64) -> bool {
 }
 
 fn first_step<E: Env>(
-    of: &PickerInput<'_, E>,
+    keyspace: &PickerInput<'_, E>,
     compaction: &Compaction<E>,
     busy: &RunningCompactions<E>,
     room_bytes: u64,
 ) -> Option<Compaction<E>> {
     let (level, upper) = &compaction.inputs[0];
-    if of.options.compaction_style == CompactionStyle::Tiered || *level == compaction.output_level {
+    if keyspace.options.compaction_style == CompactionStyle::Tiered || *level == compaction.output_level {
         return None;
     }
 
     let overlaps_several =
         |compaction: &Compaction<E>| compaction.inputs.get(1).is_some_and(|(_, lower)| lower.len() > 1);
     if *level > 0 {
-        let split = picker::in_place(of, *level, upper, busy)?;
+        let split = picker::in_place(keyspace, *level, upper, busy)?;
         return overlaps_several(compaction).then_some(Compaction { splits: true, ..split });
     }
 
     let oldest = oldest_within(upper, room_bytes);
-    let smaller = picker::build(of, 0, oldest.clone(), busy)?;
+    let smaller = picker::build(keyspace, 0, oldest.clone(), busy)?;
     if smaller.input_bytes() <= room_bytes || !overlaps_several(&smaller) || smaller.output_level == 1 {
         return Some(smaller);
     }
 
     // All levels between level 0 and its output level are empty, and no other compaction runs.
-    Some(Compaction { splits: true, ..of.compaction(vec![(0, oldest)], smaller.output_level - 1, Work::Rewrite) })
+    Some(Compaction { splits: true, ..keyspace.compaction(vec![(0, oldest)], smaller.output_level - 1, Work::Rewrite) })
 }
 
 /// Returns the oldest of `tables` with at most `room_bytes` in all, but at least one.

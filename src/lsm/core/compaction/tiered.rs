@@ -74,10 +74,10 @@ fn runs_max(options: &Options) -> usize {
 }
 
 /// Picks neighbouring runs to be merged.
-pub(super) fn pick<E: Env>(of: &PickerInput<'_, E>, busy: &RunningCompactions<E>) -> Option<Compaction<E>> {
-    let runs = runs(of.version, busy);
-    let alike_min = of.options.l0_compaction_files.max(2);
-    let runs_max = runs_max(&of.options);
+pub(super) fn pick<E: Env>(keyspace: &PickerInput<'_, E>, busy: &RunningCompactions<E>) -> Option<Compaction<E>> {
+    let runs = runs(keyspace.version, busy);
+    let alike_min = keyspace.options.l0_compaction_files.max(2);
+    let runs_max = runs_max(&keyspace.options);
     if runs.len() < alike_min {
         return None;
     }
@@ -87,13 +87,13 @@ pub(super) fn pick<E: Env>(of: &PickerInput<'_, E>, busy: &RunningCompactions<E>
     let mut picked = choices(&sizes, alike_min, runs_max).find(free)?;
     loop {
         let next = runs.get(picked.end).map(|run| run.level);
-        let output_level = next.map_or(of.version.levels().len() - 1, |next| next.saturating_sub(1));
+        let output_level = next.map_or(keyspace.version.levels().len() - 1, |next| next.saturating_sub(1));
         let tables = runs[picked.clone()].iter().flat_map(|run| &run.tables);
-        if output_level > 0 && busy.writes(of.tree.id, output_level, tables) {
+        if output_level > 0 && busy.writes(keyspace.tree.id, output_level, tables) {
             return None;
         }
 
-        let compaction = merging(of, &runs[picked.clone()], output_level);
+        let compaction = merging(keyspace, &runs[picked.clone()], output_level);
         // Runs within level 0 cannot move: they already form one run with the next one, or wait for it.
         if compaction.work == Work::Rewrite || output_level > 0 {
             return Some(compaction);
@@ -124,7 +124,7 @@ fn choices(sizes: &[u64], alike_min: usize, runs_max: usize) -> impl Iterator<It
     is_amplified.then_some(0..sizes.len()).into_iter().chain(alike).chain(too_many)
 }
 
-fn merging<E: Env>(of: &PickerInput<'_, E>, runs: &[SortedRun<E>], output_level: usize) -> Compaction<E> {
+fn merging<E: Env>(keyspace: &PickerInput<'_, E>, runs: &[SortedRun<E>], output_level: usize) -> Compaction<E> {
     let mut inputs: Vec<Inputs<E>> = Vec::new();
     for run in runs {
         match inputs.last_mut().filter(|(level, _)| *level == run.level) {
@@ -135,10 +135,10 @@ fn merging<E: Env>(of: &PickerInput<'_, E>, runs: &[SortedRun<E>], output_level:
     if output_level > 0
         && let Some((0, top)) = inputs.first()
     {
-        check_newer_stays(of.version, top);
+        check_newer_stays(keyspace.version, top);
     }
-    let work = if may_move(of, &inputs, output_level) { Work::Move } else { Work::Rewrite };
-    of.compaction(inputs, output_level, work).because(CompactionReason::Runs)
+    let work = if may_move(keyspace, &inputs, output_level) { Work::Move } else { Work::Rewrite };
+    keyspace.compaction(inputs, output_level, work).because(CompactionReason::Runs)
 }
 
 #[cfg(test)]

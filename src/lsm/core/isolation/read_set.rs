@@ -152,9 +152,9 @@ impl Ranges {
     /// with it.
     pub(in crate::lsm) fn join(&mut self, low: &[u8], edge: Edge<'_>) -> Joined {
         let before = self.before(low).filter(|(own, upper)| upper.edge(own).touches(low));
-        let behind = self.ranges.range::<[u8], _>((Bound::Excluded(low), Bound::Unbounded));
-        let behind = behind.take_while(|(next, _)| edge.touches(next));
-        let joined = before.into_iter().chain(behind).map(|(own, upper)| (own.clone(), upper.clone())).collect();
+        let following = self.ranges.range::<[u8], _>((Bound::Excluded(low), Bound::Unbounded));
+        let following = following.take_while(|(next, _)| edge.touches(next));
+        let joined = before.into_iter().chain(following).map(|(own, upper)| (own.clone(), upper.clone())).collect();
         self.cover(low, edge);
         Joined(joined)
     }

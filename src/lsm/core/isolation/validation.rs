@@ -112,12 +112,12 @@ impl<E: Env> Validation<E> {
         }
 
         for (tree, ranges) in self.reads.trees.values() {
-            let look = ChangeScan { core, tree, current: tree.current(), since: self.since };
+            let scan = ChangeScan { core, tree, current: tree.current(), since: self.since };
             for (low, edge) in ranges.iter() {
                 if edge == Edge::Through(low) {
-                    look.check_key(low)?;
+                    scan.check_key(low)?;
                 } else {
-                    look.check_range(low, edge)?;
+                    scan.check_range(low, edge)?;
                 }
             }
         }

@@ -35,9 +35,9 @@ fn add_key(intervals: &mut Vec<Stretch>, key: &[u8]) {
         return;
     }
     let before = at.checked_sub(1).map(|before| common_len(&intervals[before].1, key));
-    let behind = intervals.get(at).map(|(low, _)| common_len(low, key));
+    let after = intervals.get(at).map(|(low, _)| common_len(low, key));
     match before {
-        Some(_) if before >= behind => intervals[at - 1].1 = key.to_vec(),
+        Some(_) if before >= after => intervals[at - 1].1 = key.to_vec(),
         _ => intervals[at].0 = key.to_vec(),
     }
 }

@@ -201,8 +201,8 @@ impl<E: Env> Table<E> {
 
         let raw_bytes = (key.len() + value.len() + ENTRY_OVERHEAD_BYTES).min(block.len()) as u64;
         let in_table = raw_bytes * place.block.bytes / block.len() as u64;
-        let apart = if tag.kind().is_ref() { reference_of(tag, &value).map_or(0, |to| to.bytes) } else { 0 };
-        Ok(Some(in_table + apart))
+        let blob_bytes = if tag.kind().is_ref() { reference_of(tag, &value).map_or(0, |to| to.bytes) } else { 0 };
+        Ok(Some(in_table + blob_bytes))
     }
 
     /// Returns the entry of block `at` that the number `random` selects.
@@ -311,11 +311,11 @@ impl<E: Env> Table<E> {
     /// Returns the bytes from entry `first` of the index in memory up to the entry in which `end` lies.
     fn bytes_from(&self, first: usize, end: &[u8]) -> u64 {
         let resident = self.resident();
-        let behind = if end.is_empty() { resident.index().len() } else { self.position_of(end) };
-        if first >= behind {
+        let end_at = if end.is_empty() { resident.index().len() } else { self.position_of(end) };
+        if first >= end_at {
             return 0;
         }
-        resident.data(behind - 1).end - resident.data(first).start
+        resident.data(end_at - 1).end - resident.data(first).start
     }
 
     /// Returns the position of `key` in the resident index, or the index length if it is past the end.

@@ -296,8 +296,8 @@ impl<E: Env> Table<E> {
         if let Some(info) = &mut seen.info {
             info.values = seen.values.to_vec();
         }
-        let says_when = parts.expiries.is_none() || parts.expiries == seen.expiring.finish();
-        let as_stored = says_when && seen.info.as_ref() == Some(&parts.info);
+        let expiries_match = parts.expiries.is_none() || parts.expiries == seen.expiring.finish();
+        let as_stored = expiries_match && seen.info.as_ref() == Some(&parts.info);
         if let Some(given) = self.given {
             parts.info.give(given);
         }

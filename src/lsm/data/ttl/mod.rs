@@ -22,7 +22,7 @@ mod operand;
 mod tests;
 
 pub(in crate::lsm) use self::clock::{Clock, Reading};
-pub(in crate::lsm) use self::operand::{Expiry, Operand, forget_expired, join_alike};
+pub(in crate::lsm) use self::operand::{Expiry, Operand, forget_expired, merge_by_expiry};
 
 use self::format::EXPIRY_BYTES;
 use crate::base::key::SeqNum;

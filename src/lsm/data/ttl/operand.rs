@@ -9,8 +9,8 @@
 //!   commit times of concurrent commits may be in another order.
 //! - An operand without a commit time, from an earlier version, outlives the value.
 //!
-//! **Invariant:** merging operands early changes no result. [`join_alike`] merges those that expire together for every
-//! possible base. Only a commit in progress at `e` may count as before or after it. **Checked by**
+//! **Invariant:** merging operands early changes no result. [`merge_by_expiry`] merges those that expire together for
+//! every possible base. Only a commit in progress at `e` may count as before or after it. **Checked by**
 //! `operands_of_a_flush_are_joined_though_values_expire` and `operands_inherit_the_expiry_of_their_base_value`.
 
 use super::format::{EXPIRY_BYTES, decode, with_time};
@@ -88,7 +88,7 @@ pub(in crate::lsm) fn forget_expired(operands: &mut Vec<Operand>, expiry: u64) {
 
 /// Merges adjacent `operands`, oldest first, with `join`. It merges only operands that expire together, for each
 /// possible expiry time of the value `below`.
-pub(in crate::lsm) fn join_alike(
+pub(in crate::lsm) fn merge_by_expiry(
     operands: impl Iterator<Item = Operand>,
     below: Expiry,
     mut join: impl FnMut(Vec<(Tag, Value)>) -> Vec<(Tag, Value)>,

@@ -54,12 +54,12 @@ impl<E: Env> Live<E> {
 impl<E: Env> ValueFiles<E> {
     /// Returns the files whose values must be moved, those with the largest share of garbage first.
     pub(in crate::lsm) fn wanted(&self, urgency: Urgency) -> Vec<WastefulFile> {
-        let wasteful = |of: &Live<E>| WastefulFile {
-            file_no: of.used.file_no,
-            live_bytes: of.used.bytes,
-            garbage_bytes: of.garbage_bytes(),
+        let wasteful = |blob: &Live<E>| WastefulFile {
+            file_no: blob.used.file_no,
+            live_bytes: blob.used.bytes,
+            garbage_bytes: blob.garbage_bytes(),
         };
-        let mut files: Vec<_> = self.0.values().filter(|of| of.is_collected(urgency)).map(wasteful).collect();
+        let mut files: Vec<_> = self.0.values().filter(|blob| blob.is_collected(urgency)).map(wasteful).collect();
 
         let gain = |file: &WastefulFile| file.garbage_bytes as f64 / file.live_bytes.max(1) as f64;
         files.sort_by(|a, b| gain(b).total_cmp(&gain(a)));
@@ -68,6 +68,6 @@ impl<E: Env> ValueFiles<E> {
 
     /// Returns the largest amount of live data in any one file, in bytes.
     pub(in crate::lsm) fn largest_live_bytes(&self) -> u64 {
-        self.0.values().map(|of| of.used.bytes).max().unwrap_or(0)
+        self.0.values().map(|blob| blob.used.bytes).max().unwrap_or(0)
     }
 }

@@ -75,9 +75,9 @@ impl Uses {
     #[cold]
     fn count_ref(&mut self, tag: Tag, stored: &[u8]) -> Result<(), Damage> {
         let Reference { file_no, bytes, .. } = reference_of(tag, stored)?;
-        let of = self.0.entry(file_no).or_insert(ValueUse { file_no, ..ValueUse::default() });
-        of.records += 1;
-        of.bytes = of.bytes.saturating_add(bytes);
+        let blob = self.0.entry(file_no).or_insert(ValueUse { file_no, ..ValueUse::default() });
+        blob.records += 1;
+        blob.bytes = blob.bytes.saturating_add(bytes);
         Ok(())
     }
 
@@ -153,36 +153,36 @@ impl<E: Env> ValueFiles<E> {
         }
 
         for used in added.flat_map(|table| &table.values) {
-            let of = files
+            let blob = files
                 .get_mut(&used.file_no)
                 .ok_or((used.file_no, "the blob file is referenced by a table but is missing"))?;
-            of.used.records = of.used.records.saturating_add(used.records);
-            of.used.bytes = of.used.bytes.saturating_add(used.bytes);
+            blob.used.records = blob.used.records.saturating_add(used.records);
+            blob.used.bytes = blob.used.bytes.saturating_add(used.bytes);
         }
 
         for used in removed.flat_map(|table| &table.values) {
             // A planted bug may have removed the file.
-            let Some(of) = files.get_mut(&used.file_no) else { continue };
+            let Some(blob) = files.get_mut(&used.file_no) else { continue };
             planted!(env, "value_garbage_counted_twice" => let used =
                 &ValueUse { records: 2 * used.records, bytes: 2 * used.bytes, ..*used });
-            of.used.records = of.used.records.saturating_sub(used.records);
-            of.used.bytes = of.used.bytes.saturating_sub(used.bytes);
+            blob.used.records = blob.used.records.saturating_sub(used.records);
+            blob.used.bytes = blob.used.bytes.saturating_sub(used.bytes);
         }
 
-        files.retain(|_, of| of.used.records > 0);
-        let too_much = files.values().find(|of| {
-            let info = of.file.info();
-            of.used.records > info.records || of.used.bytes > info.record_bytes()
+        files.retain(|_, blob| blob.used.records > 0);
+        let too_much = files.values().find(|blob| {
+            let info = blob.file.info();
+            blob.used.records > info.records || blob.used.bytes > info.record_bytes()
         });
         match too_much {
             None => Ok(ValueFiles(files)),
-            Some(of) => Err((of.used.file_no, "tables reference more data than the blob file contains")),
+            Some(blob) => Err((blob.used.file_no, "tables reference more data than the blob file contains")),
         }
     }
 
     /// Returns each file.
     pub(in crate::lsm) fn files(&self) -> impl Iterator<Item = &Arc<ValueFile<E>>> {
-        self.0.values().map(|of| &of.file)
+        self.0.values().map(|blob| &blob.file)
     }
 
     /// Returns the description of each file, for a version edit.
@@ -192,7 +192,7 @@ impl<E: Env> ValueFiles<E> {
 
     /// Returns the file with that number.
     pub(in crate::lsm) fn file(&self, file_no: u64) -> Option<&Arc<ValueFile<E>>> {
-        self.0.get(&file_no).map(|of| &of.file)
+        self.0.get(&file_no).map(|blob| &blob.file)
     }
 
     /// Returns the files that are not in `other`.
@@ -205,7 +205,7 @@ impl<E: Env> ValueFiles<E> {
 
     /// Returns the number of files, the bytes of live values, and the bytes of garbage.
     pub(in crate::lsm) fn sizes(&self) -> (u64, u64, u64) {
-        let live = self.0.values().map(|of| of.used.bytes).sum();
+        let live = self.0.values().map(|blob| blob.used.bytes).sum();
         (self.0.len() as u64, live, self.0.values().map(Live::garbage_bytes).sum())
     }
 
@@ -245,7 +245,7 @@ impl<E: Env> ValueFiles<E> {
             sum.records += used.records;
             sum.bytes += used.bytes;
         }
-        let known: BTreeMap<u64, ValueUse> = self.0.iter().map(|(file_no, of)| (*file_no, of.used)).collect();
+        let known: BTreeMap<u64, ValueUse> = self.0.iter().map(|(file_no, blob)| (*file_no, blob.used)).collect();
         let differs = |file_no: &&u64| sums.get(file_no) != known.get(file_no);
         match sums.keys().chain(known.keys()).find(differs) {
             None => Ok(()),

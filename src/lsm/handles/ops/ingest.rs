@@ -192,7 +192,7 @@ impl<E: Env> Ingest<'_, E> {
     /// Flushes the memtables if they have keys within the bounds.
     fn flush_overlap(&self) -> Result<()> {
         planted!(self.core.env, "ingest_over_memtable" => return Ok(()));
-        if self.tree.current().memtables_meet(&self.bounds) {
+        if self.tree.current().memtables_overlap(&self.bounds) {
             self.core.flush_and_wait(Some(self.tree.id))?;
         }
         Ok(())
@@ -223,8 +223,8 @@ impl<E: Env> Ingest<'_, E> {
         tree.check_not_dropped()?;
 
         let mut current = tree.current();
-        let in_top = tables.iter().any(|table| lowest_level(&current.version, table.info(), &core.options) == 0);
-        let in_memory = current.has_memtables() && (in_top || current.memtables_meet(&self.bounds));
+        let in_l0 = tables.iter().any(|table| lowest_level(&current.version, table.info(), &core.options) == 0);
+        let in_memory = current.has_memtables() && (in_l0 || current.memtables_overlap(&self.bounds));
         planted!(core.env, "ingest_checked_early" => let in_memory = false);
         planted!(core.env, "ingest_over_memtable" => let in_memory = false);
         if in_memory {
@@ -251,7 +251,7 @@ impl<E: Env> Ingest<'_, E> {
             return Err(Error::invalid_argument("sequence numbers are exhausted"));
         }
         leader.resolve_last_ingest(core)?;
-        let end = self.append_nothing(SeqNum(before.0 + 1), count)?;
+        let end = self.append_noop_record(SeqNum(before.0 + 1), count)?;
         leader.begin_ingest(&core.env, seq);
 
         // Use the version from the time of the memtable check. Tables flushed since then are older than these and share
@@ -272,13 +272,13 @@ impl<E: Env> Ingest<'_, E> {
 
         tree.dead.announce(seq);
         tree.dead.forget();
-        planted!(core.env, "ingest_seen_early" => self.show(seq));
+        planted!(core.env, "ingest_seen_early" => self.publish(seq));
 
         // Advance the visible sequence number once the tables are in place, but before another thread can lock the
         // MANIFEST and read both.
-        let installed = self.sync_log(end).and_then(|()| core.install(change, |_| self.show(seq)));
+        let installed = self.sync_log(end).and_then(|()| core.install(change, |_| self.publish(seq)));
         // The numbers are used even if the tables are not installed.
-        self.show(seq);
+        self.publish(seq);
         if !installed? {
             return Err(Error::invalid_argument("the keyspace was dropped"));
         }
@@ -293,13 +293,13 @@ impl<E: Env> Ingest<'_, E> {
     }
 
     /// Lets readers see the ingested tables up to `seq`, once the super-version has them.
-    fn show(&self, seq: SeqNum) {
+    fn publish(&self, seq: SeqNum) {
         self.tree.has_ingested();
         self.core.visible.store(seq.0, Ordering::Release);
     }
 
     /// Appends a record of `count` operations without effect, and returns its end.
-    fn append_nothing(&self, first: SeqNum, count: u64) -> Result<Lsn> {
+    fn append_noop_record(&self, first: SeqNum, count: u64) -> Result<Lsn> {
         let core = self.core;
         if !core.options.wal {
             // Without a log no replay could assign these numbers again.

@@ -62,7 +62,7 @@ impl<E: Env> LiveFiles<E> {
         let position = CommitPosition { lsn, seq };
         let (trees, versions, next_keyspace) = {
             let state = core.state.lock();
-            let versions: Vec<_> = state.trees.values().map(|of| Arc::clone(&of.version)).collect();
+            let versions: Vec<_> = state.trees.values().map(|tree_state| Arc::clone(&tree_state.version)).collect();
             (whole(&state.trees), versions, state.next_keyspace)
         };
 

@@ -90,7 +90,7 @@ struct Inner<E: Env> {
     seen: RwLock<E, Arc<Seen<E>>>,
     /// Serializes scans, so that an older result never replaces a newer one. Holds the last scan's resume point, if
     /// any.
-    looking: Mutex<E, Option<ScanEnd<E>>>,
+    resume_point: Mutex<E, Option<ScanEnd<E>>>,
 }
 
 /// The state needed to resume a scan from the end of the WAL.
@@ -190,7 +190,7 @@ impl<E: Env> Engine<E> {
         let options = Options { create_if_missing: false, error_if_exists: false, ..options }.within_budget();
         let cache = BlockCache::new(options.first_cache_bytes());
         let dir = env.disk().absolute(path);
-        let look = ScanContext {
+        let context = ScanContext {
             env: &env,
             dir: &dir,
             options: &options,
@@ -198,7 +198,7 @@ impl<E: Env> Engine<E> {
             cache: &cache,
             known: None,
         };
-        let (seen, end) = look.settled()?;
+        let (seen, end) = context.settled()?;
         let inner = Inner {
             dir,
             options,
@@ -206,7 +206,7 @@ impl<E: Env> Engine<E> {
             cache,
             counters: Counters::default(),
             seen: RwLock::<E, _>::new(Arc::new(seen)),
-            looking: Mutex::<E, _>::new(end),
+            resume_point: Mutex::<E, _>::new(end),
             env,
         };
         inner.env.reached("lsm.read_only");
@@ -225,11 +225,11 @@ impl<E: Env> ReadOnly<E> {
     #[inline(never)]
     pub fn refresh(&self) -> Result<SeqNum> {
         let Inner { env, dir, options, declarations, cache, .. } = &*self.inner;
-        let mut last_end = self.inner.looking.lock();
+        let mut last_end = self.inner.resume_point.lock();
         let known = self.seen();
-        let look = ScanContext { env, dir, options, declarations, cache, known: Some(&known) };
+        let context = ScanContext { env, dir, options, declarations, cache, known: Some(&known) };
         let (seen, end) =
-            last_end.take().and_then(|end| look.continued(&known, end)).map_or_else(|| look.settled(), Ok)?;
+            last_end.take().and_then(|end| context.continued(&known, end)).map_or_else(|| context.settled(), Ok)?;
         *last_end = end;
         let seq = seen.at.seq;
         let before = std::mem::replace(&mut *self.inner.seen.write(), Arc::new(seen));
@@ -465,15 +465,15 @@ impl<E: Env> ScanContext<'_, E> {
             return None;
         }
 
-        let beside_entries = |replayed: &Replayed| (replayed.ingested, replayed.switches, replayed.clock);
-        let before = beside_entries(&replayed);
+        let metadata = |replayed: &Replayed| (replayed.ingested, replayed.switches, replayed.clock);
+        let before = metadata(&replayed);
         let end = chain.replay_after(end, &mut |frame| replayed.apply(self.env, frame, self.options, &wal_dir)).ok()?;
         let at = ReadPoint { seq: replayed.seen(), time: known.clock.now(self.env) };
         let trees = Arc::clone(&known.trees);
         let names = Arc::clone(&known.names);
         let clock = Arc::clone(&known.clock);
         let seen = Seen { trees, names, at, clock, log_keys: chain.key_ids() };
-        (beside_entries(&replayed) == before).then(|| (seen, Some(ScanEnd { manifest, replayed, chain, end })))
+        (metadata(&replayed) == before).then(|| (seen, Some(ScanEnd { manifest, replayed, chain, end })))
     }
 
     /// Retries until a scan completes without the directory changing.
@@ -485,22 +485,22 @@ impl<E: Env> ScanContext<'_, E> {
         let mut last = None;
         let mut has_changed = false;
         for _ in 0..ATTEMPTS {
-            let looked = self.once();
-            if let Ok((seen, false)) = looked {
+            let scanned = self.once();
+            if let Ok((seen, false)) = scanned {
                 return Ok(seen);
             }
 
-            let after = self.in_force();
+            let after = self.manifest_fingerprint();
             let is_same = before.as_ref() == Some(&after);
             planted!(self.env, "read_only_looks_once" => let is_same = true);
             has_changed |= before.is_some() && !is_same;
             before = Some(after);
-            let error = match looked {
+            let error = match scanned {
                 Ok((seen, _)) if is_same => return Ok(seen),
                 // The log contains an ingest that may be missing from the MANIFEST read before it.
                 Ok(_) => Error::invalid_argument("tables were ingested"),
                 // A log that is being opened for writing may lack a segment for a moment.
-                Err(error) if is_same && *error.kind() != ErrorKind::NotFound && !lacks_file(&error) => {
+                Err(error) if is_same && *error.kind() != ErrorKind::NotFound && !is_missing_file(&error) => {
                     return Err(error);
                 }
                 Err(error) => error,
@@ -512,7 +512,7 @@ impl<E: Env> ScanContext<'_, E> {
             pause = (2 * pause).min(PAUSE_MAX);
         }
 
-        if let Some(error) = last.take_if(|error| !has_changed && lacks_file(error)) {
+        if let Some(error) = last.take_if(|error| !has_changed && is_missing_file(error)) {
             return Err(error);
         }
         let dir = self.dir.display();
@@ -523,7 +523,7 @@ impl<E: Env> ScanContext<'_, E> {
     }
 
     /// Returns the current MANIFEST's number and hash. Its length would not reveal edits, since it is preallocated.
-    fn in_force(&self) -> Option<(u64, u64)> {
+    fn manifest_fingerprint(&self) -> Option<(u64, u64)> {
         let number = read_current(self.env, self.dir).ok()?;
         let bytes = read_file(self.env.disk(), &self.dir.join(manifest_name(number))).ok()?;
         Some((number, hash64(&bytes, 0)))
@@ -603,7 +603,7 @@ pub(super) fn replay<E: Env>(
 }
 
 /// Returns true if the error is a missing file.
-fn lacks_file(error: &Error) -> bool {
+fn is_missing_file(error: &Error) -> bool {
     let source = std::error::Error::source(error).and_then(|source| source.downcast_ref::<io::Error>());
     source.is_some_and(|source| source.kind() == io::ErrorKind::NotFound)
 }

@@ -108,7 +108,7 @@ impl MarkerFile {
     fn read<E: Env>(env: &E, dir: &Path) -> Result<MarkerFile> {
         match MarkerFile::read_any(env, dir)? {
             MarkerFile::Mark(mark) if is_explanation(&mark) => Ok(MarkerFile::Nothing),
-            said => Ok(said),
+            marker => Ok(marker),
         }
     }
 
@@ -311,7 +311,7 @@ fn check<E: Env>(env: &E, dir: &Path, own: &MarkerFile, cold: &Path, theirs: &Ma
     if is_known {
         return Ok(());
     }
-    let damage = [(dir, own), (cold, theirs)].into_iter().find_map(|(dir, said)| match said {
+    let damage = [(dir, own), (cold, theirs)].into_iter().find_map(|(dir, marker)| match marker {
         MarkerFile::Damage(what) => Some(Error::corruption(&dir.join(COLD), 0, what)),
         _ => None,
     });

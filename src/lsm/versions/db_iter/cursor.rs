@@ -64,7 +64,7 @@ impl Newer {
 
 /// The base under a key's merge operands, as found by backward iteration.
 #[derive(Default)]
-struct Below {
+struct MergeBase {
     /// True if there is a value to merge onto.
     is_value: bool,
     /// The expiry time of the previous version, if it has expired. Operands from before that time have expired too.
@@ -275,7 +275,7 @@ impl Cursor {
                 cursor.key.clear();
                 cursor.key.extend_from_slice(cursor.iter.key());
                 if cursor.iter.is_covered() {
-                    cursor.passing.begin_behind(&cursor.key);
+                    cursor.passing.begin_after_key(&cursor.key);
                 }
                 if cursor.skip_covered(true)? {
                     return cursor.record_forward(&cursor.origin);
@@ -384,7 +384,7 @@ impl Cursor {
     #[cold]
     fn known_dead(&mut self, is_forward: bool) -> Option<KeySpan> {
         let span = self.skip_range_around(&self.key)?;
-        self.passing.leapt(&span, is_forward);
+        self.passing.record_skip(&span, is_forward);
         Some(span)
     }
 
@@ -404,7 +404,7 @@ impl Cursor {
         }
         self.iter.take_passed_covered();
         let Some(span) = self.skip_range_around(self.passing.first()) else { return Ok(false) };
-        self.passing.leapt(&span, true);
+        self.passing.record_skip(&span, true);
 
         if span.1.is_empty() {
             // Do not seek the sources past their bounds, where they only omit entries in one direction.
@@ -659,7 +659,7 @@ impl Cursor {
         self.valid = false;
         // The kind of the newest version so far, and the versions below the collected operands.
         let mut found = None;
-        let mut below = Below::default();
+        let mut merge_base = MergeBase::default();
         let mut versions = 0;
         let mut newer = Newer::default();
 
@@ -688,14 +688,14 @@ impl Cursor {
                     self.key.clear();
                     self.key.extend_from_slice(key);
                     versions = 0;
-                    below = Below::default();
+                    merge_base = MergeBase::default();
                 }
                 versions += 1;
                 if versions > SKIPS_MAX {
                     found = Some(self.look_up_newest()?);
                     continue;
                 }
-                found = Some(self.add_version(found, &mut below));
+                found = Some(self.add_version(found, &mut merge_base));
             } else if newer.has_many_versions(key) {
                 if found.is_some() {
                     found = Some(self.look_up_newest()?);
@@ -710,7 +710,7 @@ impl Cursor {
         }
 
         if found == Some(ValueKind::Merge) {
-            return self.merge_backward(below.is_value);
+            return self.merge_backward(merge_base.is_value);
         }
         self.valid = found == Some(ValueKind::Put);
         Ok(())
@@ -718,16 +718,16 @@ impl Cursor {
 
     /// Adds the current visible version to the older ones of its key, whose combined kind is `found`. Returns the new
     /// combined kind: a put, a delete or a merge.
-    fn add_version(&mut self, found: Option<ValueKind>, below: &mut Below) -> ValueKind {
+    fn add_version(&mut self, found: Option<ValueKind>, merge_base: &mut MergeBase) -> ValueKind {
         let tag = self.iter.tag();
         if tag.kind().is_merge() {
             let operand = Operand::of(tag, self.iter.value_owned());
             if found != Some(ValueKind::Merge) {
-                if below.expired.is_some_and(|expired| operand.is_compatible_with(expired)) {
+                if merge_base.expired.is_some_and(|expired| operand.is_compatible_with(expired)) {
                     return ValueKind::Delete;
                 }
                 self.operands.clear();
-                below.is_value = found == Some(ValueKind::Put);
+                merge_base.is_value = found == Some(ValueKind::Put);
             }
             self.operands.push(operand);
             return ValueKind::Merge;
@@ -736,7 +736,7 @@ impl Cursor {
         let value = self.stored();
         let kind = if value.is_some() { ValueKind::Put } else { ValueKind::Delete };
         self.is_ref = value.is_some() && tag.kind().is_ref();
-        below.expired = if value.is_none() { self.expiry() } else { None };
+        merge_base.expired = if value.is_none() { self.expiry() } else { None };
         self.value = value.unwrap_or_default();
         kind
     }

@@ -160,15 +160,15 @@ impl<'t> Writer<'t> {
         let last = order.len() - 1;
         let head = head(target.key, 0);
         assert!(leaf.skip == 0, "the last leaf has no upper bound");
-        let behind = match leaf.keys.head(order, last).cmp(&head) {
+        let is_after_last = match leaf.keys.head(order, last).cmp(&head) {
             Order::Equal => self.entry(leaf.keys.entry(order, last)).compare(target) == Order::Less,
             unequal => unequal == Order::Less,
         };
-        if behind {
+        if is_after_last {
             // SAFETY: this is the only writer, and nothing was stored since `order` was loaded.
             unsafe { leaf.insert(order, order.len(), head, self.allocate(target.key, value).fill(target, value)) };
         }
-        behind
+        is_after_last
     }
 
     fn entry(&self, at: Ref<Header>) -> EntryRef<'t> {

@@ -21,7 +21,7 @@ use std::path::Path;
 pub(super) struct Ingests {
     /// The keys of an encrypted log.
     keys: Option<KeyRing>,
-    told: Option<LoggedIngests>,
+    logged: Option<LoggedIngests>,
 }
 
 #[derive(Clone, Copy)]
@@ -34,7 +34,7 @@ struct LoggedIngests {
 
 impl Ingests {
     pub(super) fn new(keys: Option<KeyRing>) -> Ingests {
-        Ingests { keys, told: None }
+        Ingests { keys, logged: None }
     }
 
     /// Returns false if the ingest of table `number` certainly never installed it. The table was begun when `after` was
@@ -47,11 +47,11 @@ impl Ingests {
         after: SeqNum,
         report: &mut RepairReport,
     ) -> Result<bool> {
-        let told = match self.told {
-            Some(told) => told,
-            None => *self.told.insert(LoggedIngests::by_log(env, &dir.join(WAL_DIR), self.keys.as_ref())?),
+        let logged = match self.logged {
+            Some(logged) => logged,
+            None => *self.logged.insert(LoggedIngests::by_log(env, &dir.join(WAL_DIR), self.keys.as_ref())?),
         };
-        let never = told.last <= after && told.whole_from.is_some_and(|first| first.0 <= after.0 + 1);
+        let never = logged.last <= after && logged.whole_from.is_some_and(|first| first.0 <= after.0 + 1);
         report.notes.push(match never {
             true => format!("{number:06}.sst is from an unfinished ingest and is quarantined"),
             false => format!("{number:06}.sst is from an ingest that may not have finished: its entries are kept"),

@@ -99,10 +99,10 @@ fn repair_dir<E: Env>(env: &E, path: &Path, options: RepairOptions) -> Result<Re
     let options = Options { create_if_missing: false, error_if_exists: false, ..options };
     let dirs = Dirs::lock(env, path, &options)?;
     let mut report = RepairReport { dry_run, ..RepairReport::default() };
-    let look = RepairScan::at(env, &dirs, &options, &mut report)?;
-    report.needed = look.needs_repair();
+    let findings = RepairScan::at(env, &dirs, &options, &mut report)?;
+    report.needed = findings.needs_repair();
     if report.needed && !dry_run {
-        write::write(env, dirs, &options, look, &mut report)?;
+        write::write(env, dirs, &options, findings, &mut report)?;
         env.reached("lsm.repair");
     }
     Ok(report)

@@ -144,7 +144,7 @@ impl RepairScan {
             mark.need(dirs.main)?;
         }
 
-        let mut look = RepairScan {
+        let mut scan = RepairScan {
             mark,
             trees: BTreeMap::from([(DEFAULT_KEYSPACE, SavedTree::default())]),
             next_keyspace: known_below,
@@ -163,19 +163,19 @@ impl RepairScan {
         let values = SavedValues::open(env, dir, options.encryption.as_ref())?;
         values.describe(report);
         match (&state.durable, state.exact) {
-            (Some(durable), true) => look.take_named(env, dirs, options, durable, &values, report)?,
-            _ => look.take_all(env, dirs, options, (&state, &tables), &values, report)?,
+            (Some(durable), true) => scan.take_named(env, dirs, options, durable, &values, report)?,
+            _ => scan.take_all(env, dirs, options, (&state, &tables), &values, report)?,
         }
 
         if state.exact
             && let Some(durable) = state.durable
         {
-            look.log_is_good = look.check_log(env, dir, options, &durable)?;
+            scan.log_is_good = scan.check_log(env, dir, options, &durable)?;
         }
-        if !look.log_is_good {
-            look.describe_log(env, dir, options, report)?;
+        if !scan.log_is_good {
+            scan.describe_log(env, dir, options, report)?;
         }
-        Ok(look)
+        Ok(scan)
     }
 
     pub(super) fn needs_repair(&self) -> bool {
@@ -260,8 +260,9 @@ impl RepairScan {
         self.take_known_trees(dirs, state, tables, report);
         for number in tables.iter().filter(|number| !state.removed.contains(number)) {
             let named = state.durable.iter().flat_map(|durable| &durable.trees);
-            let of = named.filter(|(_, tree)| tree.tables.contains_key(number)).map(|(keyspace, _)| *keyspace).next();
-            planted!(env, "salvage_takes_named_tables_only" => if of.is_none() { continue });
+            let listed_in =
+                named.filter(|(_, tree)| tree.tables.contains_key(number)).map(|(keyspace, _)| *keyspace).next();
+            planted!(env, "salvage_takes_named_tables_only" => if listed_in.is_none() { continue });
             let path = dirs.table(*number);
             let good = check_table(env, &path, *number, None, options, report)?;
             let mut salvage = Salvage::open(env, &path, *number, options.encryption.as_ref())?;
@@ -270,8 +271,8 @@ impl RepairScan {
             }
 
             self.last_seq = self.last_seq.max(salvage.footer().map_or(SeqNum(0), |footer| footer.seq_max));
-            let said = salvage.properties().and_then(|properties| properties.keyspace.clone());
-            let keyspace = of.or(said.as_ref().map(|(number, _)| *number)).unwrap_or(DEFAULT_KEYSPACE);
+            let recorded = salvage.properties().and_then(|properties| properties.keyspace.clone());
+            let keyspace = listed_in.or(recorded.as_ref().map(|(number, _)| *number)).unwrap_or(DEFAULT_KEYSPACE);
             if keyspace < self.known_below && !self.trees.contains_key(&keyspace) {
                 report.notes.push(format!("{number:06}.sst belongs to dropped keyspace {keyspace} and is quarantined"));
                 continue;
@@ -281,7 +282,7 @@ impl RepairScan {
                 None => report.notes.push(format!(
                     "{number:06}.sst does not record its keyspace: its entries go to the default keyspace"
                 )),
-                Some(_) if of.is_none() && said.is_none() => nameless.push(format!("{number:06}.sst")),
+                Some(_) if listed_in.is_none() && recorded.is_none() => nameless.push(format!("{number:06}.sst")),
                 Some(_) => {}
             }
 
@@ -298,7 +299,7 @@ impl RepairScan {
             self.last_seq = self.last_seq.max(seq);
             let info = salvage.info();
             values.check(env, &path, *number, report)?;
-            let tree = self.tree(keyspace, said.map(|(_, name)| name));
+            let tree = self.tree(keyspace, recorded.map(|(_, name)| name));
             tree.tables.push(Saved { number: *number, level: 0, info, seq, is_good: good.is_some() });
         }
 
@@ -445,16 +446,16 @@ fn is_manifest_truncated<E: Env>(
 
     let open = || ReadOnlyChain::open(env.clone(), &dir.join(WAL_DIR), options.encryption.clone());
     let first = insist(|| open().and_then(|log| log.first()));
-    let lacks_ingest = || {
+    let is_ingest_missing = || {
         let mut replayed = Replayed::new(env, durable);
         match replay(env, dir, options, durable, &mut replayed) {
-            Err(error) if !replayed.lacks_ingest => Err(error),
-            _ => Ok(replayed.lacks_ingest),
+            Err(error) if !replayed.is_ingest_missing => Err(error),
+            _ => Ok(replayed.is_ingest_missing),
         }
     };
     !named.is_subset(tables)
         || first.is_ok_and(|first| first.lsn > durable.position.lsn)
-        || insist(lacks_ingest).is_ok_and(|lacks| lacks)
+        || insist(is_ingest_missing).is_ok_and(|lacks| lacks)
 }
 
 /// Returns the newest sequence number of table `number`, according to the readable part of the MANIFEST.

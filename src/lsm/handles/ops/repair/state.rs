@@ -147,22 +147,22 @@ impl State {
 /// Returns the numbers of tables that the edits removed and did not add again.
 fn removed<E: Env>(env: &E, edits: &[VersionEdit]) -> BTreeSet<u64> {
     let mut removed = BTreeSet::new();
-    let mut of: std::collections::BTreeMap<u32, BTreeSet<u64>> = std::collections::BTreeMap::new();
+    let mut by_keyspace: std::collections::BTreeMap<u32, BTreeSet<u64>> = std::collections::BTreeMap::new();
     for tree in edits.iter().flat_map(|edit| &edit.trees) {
-        let there = of.entry(tree.keyspace).or_default();
+        let live = by_keyspace.entry(tree.keyspace).or_default();
         for (_, number) in &tree.removed {
-            there.remove(number);
+            live.remove(number);
             removed.insert(*number);
         }
 
         for (_, info) in &tree.added {
-            there.insert(info.file_no);
+            live.insert(info.file_no);
             planted!(env, "salvage_forgets_moved_tables" => continue);
             removed.remove(&info.file_no);
         }
 
         if tree.dropped {
-            removed.append(there);
+            removed.append(live);
         }
     }
     removed

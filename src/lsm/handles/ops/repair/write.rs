@@ -48,32 +48,32 @@ type Entries<'a> = (&'a mut dyn InternalIterator, Vec<Arc<RangeTombstones>>);
 /// New tables with their levels, as in a version edit.
 type Added = Vec<(usize, TableInfo)>;
 
-/// Writes the data that `look` found.
+/// Writes the data that `scan` found.
 pub(super) fn write<E: Env>(
     env: &E,
     dirs: Dirs<'_, E>,
     options: &Options,
-    mut look: RepairScan,
+    mut scan: RepairScan,
     report: &mut RepairReport,
 ) -> Result<()> {
     let dir = dirs.main;
     let mark = dir.join(REPAIRING);
     write_file_atomic(env.disk(), &mark, REPAIRING_TEXT).map_err(|error| Error::io("write", &mark, error))?;
     let values = SavedValues::open(env, dir, options.encryption.as_ref())?;
-    let mut work = Work { env, dir, dirs, options, next_file: look.next_file, temporary: Vec::new(), values, report };
-    let mut operations = if look.log_is_good { Operations::new() } else { work.read_log(&mut look)? };
-    let last_seq = look.last_seq;
-    let log_is_good = look.log_is_good;
+    let mut work = Work { env, dir, dirs, options, next_file: scan.next_file, temporary: Vec::new(), values, report };
+    let mut operations = if scan.log_is_good { Operations::new() } else { work.read_log(&mut scan)? };
+    let last_seq = scan.last_seq;
+    let log_is_good = scan.log_is_good;
 
     // If the MANIFEST is lost, assume that merges were written for the given operator, and that values may expire.
     let given = match &options.merge_operator {
-        Some(operator) if !look.exact => Some(operator.name().to_owned()),
+        Some(operator) if !scan.exact => Some(operator.name().to_owned()),
         _ => None,
     };
-    let clock = look.clock.or((!look.exact || !log_is_good).then_some(Reading::begin(0)));
+    let clock = scan.clock.or((!scan.exact || !log_is_good).then_some(Reading::begin(0)));
     let (clock, wall) = clock.map_or((None, None), Reading::fields);
     let mut trees = Vec::new();
-    for (keyspace, tree) in &look.trees {
+    for (keyspace, tree) in &scan.trees {
         let operations = operations.remove(keyspace).unwrap_or_default();
         let added = work.save_tree(*keyspace, tree, &operations)?;
         trees.push(TreeEdit {
@@ -92,14 +92,14 @@ pub(super) fn write<E: Env>(
     let manifest_no = work.allocate();
     let edit = VersionEdit {
         next_file: Some(manifest_no + 1),
-        last_seq: Some(if log_is_good { look.position.seq } else { last_seq }),
-        wal_lsn: Some(if log_is_good { look.position.lsn } else { Lsn(0) }),
-        next_keyspace: Some(look.next_keyspace),
+        last_seq: Some(if log_is_good { scan.position.seq } else { last_seq }),
+        wal_lsn: Some(if log_is_good { scan.position.lsn } else { Lsn(0) }),
+        next_keyspace: Some(scan.next_keyspace),
         clock,
         wall,
-        settled: if log_is_good { look.settled } else { Some(last_seq) },
+        settled: if log_is_good { scan.settled } else { Some(last_seq) },
         trees,
-        mark: look.mark.clone(),
+        mark: scan.mark.clone(),
     };
 
     for dir in work.dirs.all() {
@@ -140,7 +140,7 @@ impl<E: Env> Work<'_, E> {
     }
 
     /// Reads the unflushed WAL records, skipping gaps.
-    fn read_log(&mut self, look: &mut RepairScan) -> Result<Operations> {
+    fn read_log(&mut self, scan: &mut RepairScan) -> Result<Operations> {
         let mut operations = Operations::new();
         let wal_dir = self.dir.join(WAL_DIR);
         if self.env.disk().list(&wal_dir).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
@@ -152,12 +152,12 @@ impl<E: Env> Work<'_, E> {
         let mut last = SeqNum(0);
         let mut keep = |seq: SeqNum, operation: Operation<'_>| {
             let keyspace = operation.keyspace;
-            let is_dropped = keyspace < look.known_below && !look.trees.contains_key(&keyspace);
+            let is_dropped = keyspace < scan.known_below && !scan.trees.contains_key(&keyspace);
             if is_dropped || keyspace == NOWHERE {
                 return;
             }
 
-            let tree = look.tree(keyspace, None);
+            let tree = scan.tree(keyspace, None);
             if !tree.merge && seq <= tree.flushed {
                 return;
             }
@@ -184,7 +184,7 @@ impl<E: Env> Work<'_, E> {
             }
             Ok(())
         })?;
-        look.last_seq = look.last_seq.max(last);
+        scan.last_seq = scan.last_seq.max(last);
         Ok(operations)
     }
 
@@ -323,7 +323,7 @@ impl<E: Env> Work<'_, E> {
             let is_combined = tag.kind().is_merge() && precedes_result(iter, key, tag)?;
             let last = builder.as_ref().and_then(TableBuilder::last_key);
             let (same_key, again) =
-                last.map_or((false, false), |(last, of)| (last == key, last == key && is_same(of, tag)));
+                last.map_or((false, false), |(last, last_tag)| (last == key, last == key && is_same(last_tag, tag)));
             let kept = if again || is_combined { None } else { self.values.keep(key, tag, &value).ok() };
 
             if let Some((tag, value)) = kept {
