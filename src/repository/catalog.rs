@@ -68,7 +68,8 @@ impl<E: Env> Repository<E> {
         Ok(Inventory { pieces, damaged, usable })
     }
 
-    /// Reads the manifests of `numbers`, which were listed before the `inventory`.
+    /// Reads the given backups' manifests and checks that their pieces are usable. `numbers` must be listed before
+    /// `inventory` is taken, or a concurrent backup would appear to have missing pieces.
     pub(super) fn check_backups(&self, numbers: Vec<u64>, inventory: &Inventory) -> Result<Vec<ListedBackup>> {
         let is_whole = |manifest: &BackupManifest| manifest.pieces().all(|piece| inventory.resolve(piece).is_some());
         let read = |number| match self.manifest(Some(number)) {
@@ -162,7 +163,8 @@ impl Choice {
 
 const SEVERAL_ORIGINS: &str = "it has the backups of several servers or clusters";
 
-/// Returns whether each origin was restored from the one before, and took its place.
+/// Returns whether the backups form one lineage: all origins are related through restores, and their backups do not
+/// interleave.
 fn is_single_lineage(backups: &[ListedBackup], newest: &BackupManifest) -> bool {
     let mut turns: Vec<u64> = manifests(backups).map(|backup| backup.origin).collect();
     turns.dedup();

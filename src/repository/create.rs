@@ -36,11 +36,11 @@ pub struct BackupSource<'s, E: Env> {
     pub origin: u64,
     /// The snapshot time, in milliseconds since 1970.
     pub now_ms: u64,
-    /// The keys and libraries of this process.
+    /// Snapshots of the local keys and function libraries.
     pub snapshots: Vec<DatabaseSnapshot>,
-    /// The engine that stores them, if there is one.
+    /// The engine behind the snapshots; `None` for an in-memory server.
     pub engine: Option<&'s Engine<E>>,
-    /// The keys of other processes.
+    /// Keys stored on other nodes.
     pub remote: Vec<Box<dyn RemoteKeys + Send>>,
     /// The lines of an ACL file.
     pub users: Vec<u8>,
@@ -73,9 +73,9 @@ struct Upload<E: Env> {
     claim: Claim,
     /// The pieces that existed when the attempt started.
     inventory: Inventory,
-    /// The number of the newest backup at its start; 0 for none.
+    /// The newest complete backup when this attempt started, or 0 if there was none.
     newest: u64,
-    /// The earlier attempts whose pieces it may use.
+    /// Earlier attempts whose pieces this one may reuse.
     resumed: RefCell<BTreeSet<Claim>>,
     written: RefCell<Vec<PieceId>>,
 }
@@ -136,9 +136,9 @@ impl<E: Env> Repository<E> {
         }
 
         let created = checked?;
-        // After an error the manifest may exist, so the pieces stay.
+        // Keep the pieces even if this fails, because the manifest may have been written anyway.
         let outcome = self.storage.put_new(&manifest_key(number), &created.manifest.encode().as_slice())?;
-        // A request may have been repeated.
+        // `Exists` can also come from our own retried request, so compare the contents.
         if outcome == PutOutcome::Exists && self.intact_manifest(number)?.as_ref() != Some(&created.manifest) {
             return Err(upload.superseded());
         }
@@ -169,8 +169,8 @@ impl<E: Env> Upload<E> {
         Ok(())
     }
 
-    /// Checks that the attempt is still the latest one, and that the target has kept its pieces. A share may be
-    /// unmounted at any time.
+    /// Checks that this attempt has not been superseded and that the target still lists its pieces, since a network
+    /// share can be unmounted at any time.
     fn check_uploaded(&self, manifest: &BackupManifest) -> Result<()> {
         let pieces = self.repository.pieces()?;
         // A purge may have removed the fence of a very slow writer.
@@ -208,8 +208,7 @@ impl<E: Env> Upload<E> {
         Error::conflict(format_args!("another process has begun a backup in {}", self.repository.location))
     }
 
-    /// Returns the pieces of the newest backup that may be shared, and the number of pieces that have failed their
-    /// check.
+    /// Scrubs existing pieces. Returns the newest backup's reusable pieces, and the number that failed verification.
     fn scrub(&self, now_ms: u64) -> Result<(SharedPieces, usize)> {
         if self.newest == 0 {
             return Ok(Default::default());
@@ -255,7 +254,7 @@ impl<E: Env> Upload<E> {
         let (shared, damaged_pieces) = self.scrub(now_ms)?;
         let Some(engine) = engine else { return Ok(CreatedBackup { manifest, damaged_pieces }) };
         engine.with_pinned_files(|files| {
-            // The snapshots have kept their versions in these tables.
+            // The pinned tables contain every version that the snapshots need, so the snapshots can be released.
             drop(in_engine);
             if manifest.slices.iter().any(|slice| slice.seq > files.seq()) {
                 return Err(Error::conflict("the flushed tables do not cover the snapshot yet: try again"));
@@ -328,7 +327,7 @@ impl<E: Env> Upload<E> {
                 pieces.push(*piece);
                 continue;
             }
-            // Otherwise, backups of a corrupt table would displace the good ones.
+            // Verify the file before uploading it, so that backups of a corrupt table cannot displace good ones.
             verify.take().map_or(Ok(()), |verify| verify())?;
             pieces.push(self.put(buffer)?);
         }
@@ -361,7 +360,7 @@ impl<E: Env> Upload<E> {
 
     fn discard(&self) {
         let pieces: Vec<PieceId> = self.leftovers().map(|(id, _)| id).chain(self.written.take()).collect();
-        // Ignore the result: the next backup deletes the rest, or warns of it.
+        // Best effort: the next backup deletes whatever remains, or logs a warning.
         let _ = self.repository.discard(self.claim, &pieces);
     }
 }

@@ -82,7 +82,7 @@ impl Claim {
         (claim.key() == key).then_some(claim)
     }
 
-    /// Names the piece that this attempt writes after `count` others.
+    /// Returns the name, length and hash for this attempt's piece at index `count`.
     pub(super) fn piece(self, count: usize, content: &[u8]) -> StoredPiece {
         let hash = xxh3_128(content);
         let serial = u64::from(self.attempt) << 32 | count as u64;
@@ -94,10 +94,10 @@ impl Claim {
     }
 }
 
-/// The hash in the name of a piece, and its length. A listing has both.
+/// A piece's truncated hash and length, both of which are available from an object listing.
 pub(super) type Fingerprint = (u64, u64);
 
-/// The name of a piece. It is never used twice.
+/// A piece's object name. Names are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PieceId {
     pub(super) backup: u64,
@@ -106,7 +106,7 @@ pub(super) struct PieceId {
 }
 
 impl PieceId {
-    /// Returns the attempt that has written it; `None` for release 0.1.0, whose names have no hash either.
+    /// Returns the attempt that wrote this piece, or `None` if release 0.1.0 wrote it. Such names also contain no hash.
     pub(super) fn claim(self) -> Option<Claim> {
         Some(Claim { backup: self.backup, attempt: (self.serial >> 32) as u32 }).filter(|claim| claim.attempt > 0)
     }
@@ -139,7 +139,7 @@ impl StoredPiece {
         StoredPiece { id, bytes: content.len() as u64, hash: xxh3_128(content) }
     }
 
-    /// Returns the fingerprint of each piece that has the same bytes.
+    /// Returns the fingerprint, which all pieces with identical contents share.
     pub(super) fn fingerprint(&self) -> Fingerprint {
         (self.hash as u64, self.bytes)
     }
@@ -170,11 +170,11 @@ pub struct BackupManifest {
     pub origin: u64,
     /// Later backups have higher numbers.
     pub number: u64,
-    /// The time of its data, in milliseconds since 1970.
+    /// The snapshot time, in milliseconds since 1970.
     pub created_ms: u64,
     /// Approximate number of keys.
     pub keys: u64,
-    /// The number of its server's databases.
+    /// The number of databases on the server.
     pub databases: usize,
     /// The server's storage settings, by name.
     pub settings: BTreeMap<String, String>,

@@ -17,10 +17,10 @@ impl<E: Env> Repository<E> {
         Ok(self.list(CLAIMS, Claim::parse)?.into_keys().collect())
     }
 
-    /// Fences off the unfinished backups. Returns the number of the newest complete one, and that of the next one.
+    /// Fences off unfinished backups. Returns the newest complete backup's number and the next unused number.
     ///
     /// # Errors
-    /// The storage fails, or has no backup from `number_min` on.
+    /// Fails on a storage error, or if the newest backup is older than `number_min`.
     pub(super) fn take_over(&self, pieces: &BTreeMap<PieceId, u64>, number_min: u64) -> Result<(u64, u64)> {
         let claims = self.claims()?;
         let manifests = self.manifests()?;
@@ -59,7 +59,7 @@ impl<E: Env> Repository<E> {
         Ok(())
     }
 
-    /// Returns whether another process has used or fenced off the number of an attempt, or a later one.
+    /// Returns whether another process has completed or fenced a backup numbered `own.backup` or higher.
     pub(super) fn is_superseded(&self, own: Claim) -> Result<bool> {
         Ok(self.manifests()?.range(own.backup..).next().is_some())
     }

@@ -11,13 +11,13 @@
 //! but need renames and locks, which object stores lack.
 //!
 //! **Invariants:**
-//! - A backup exists once its manifest does. That is written last, and no object is ever replaced.
+//! - A backup exists once its manifest does. The manifest is written last, and no object is ever overwritten.
 //! - Writers that race for a backup number are arbitrated by manifest creation. A writer that finds an unfinished
 //!   backup fences it with an empty manifest before reusing or deleting its pieces. When two backups overlap, one fails
 //!   and neither corrupts the other.
-//! - A purge deletes manifests before their pieces. It keeps the newest backup, the only one whose pieces a running one
-//!   may share.
-//! - No backup depends on a delete, or shares a piece that has failed a check.
+//! - A purge deletes manifests before their pieces. It always keeps the newest backup, because a backup in progress may
+//!   share its pieces.
+//! - Backups succeed even if deletes are denied, and never share a piece that has failed verification.
 //!
 //! **Tripped by** [`PLANTED_BUGS`].
 //!
@@ -184,7 +184,7 @@ impl<E: Env> Repository<E> {
         Ok(false)
     }
 
-    /// Lists the length of each manifest.
+    /// Returns manifest sizes by backup number. A size of 0 is a fence.
     fn manifests(&self) -> Result<BTreeMap<u64, u64>> {
         self.list(MANIFESTS, manifest_number)
     }
@@ -199,7 +199,7 @@ impl<E: Env> Repository<E> {
         Ok(self.storage.list(prefix)?.into_iter().filter_map(known).collect())
     }
 
-    /// Returns the name of an object in errors.
+    /// Returns an object's full path, for error messages.
     fn path(&self, key: &str) -> PathBuf {
         Path::new(&self.location).join(key)
     }

@@ -48,7 +48,7 @@ impl<E: Env> Repository<E> {
 
         let mut deletes = Deletes { storage: &*self.storage, refusal: None };
         let mut deleted = deletes.each(old.iter().copied(), manifest_key);
-        // A delete also succeeds while its share is not mounted.
+        // Deletes appear to succeed while a network share is unmounted, so confirm them with a fresh listing.
         let left = self.manifests()?;
         deleted.retain(|number| left.contains_key(&newest) && !left.contains_key(number));
         planted!(self.env, "repository_failed_delete_ignored" => let deleted = old.clone());
@@ -79,7 +79,7 @@ impl<E: Env> Repository<E> {
     }
 }
 
-/// Deletes as many objects as a storage permits.
+/// Best-effort deletion that continues past errors.
 struct Deletes<'s> {
     storage: &'s dyn ArchiveStorage,
     /// The first error.

@@ -25,7 +25,7 @@ use std::sync::{Arc, OnceLock};
 /// A backup that is open for restoring or verification.
 pub struct OpenBackup<E: Env> {
     pub(super) repository: Repository<E>,
-    /// Listed when the first piece fails.
+    /// Used to find duplicates of a bad piece. Loaded on the first failed read.
     inventory: OnceLock<Inventory>,
     /// The pieces that have failed their check.
     damaged: Mutex<E, Vec<PieceId>>,
@@ -109,7 +109,7 @@ impl<E: Env> OpenBackup<E> {
     }
 
     fn read(&self, content: &mut dyn Content, scratch: &Path, progress: Progress<'_>) -> Result<()> {
-        // The files of an engine count twice: they are fetched, and then read.
+        // Engine files count twice towards progress: once for the download and once for reading them.
         let dump_bytes: u64 = self.manifest.dump.iter().map(|piece| piece.bytes).sum();
         let file_bytes = self.manifest.bytes() - dump_bytes;
         let mut report = |done| progress(done, 2 * file_bytes + dump_bytes);

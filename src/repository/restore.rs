@@ -20,14 +20,14 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The file in which a server keeps the origin of its backups. It begins with that number, in hexadecimal digits.
+/// The file that stores a server's backup origin ID. It starts with that ID in hexadecimal.
 pub const ORIGIN_FILE: &str = "backup-origin";
 /// The file that identifies a restore with a random hexadecimal number. Replicas compare it with their master's.
 #[doc(hidden)]
 pub const RESTORE_FILE: &str = "restore-id";
 /// The file that holds a restored directory's storage settings, with one space-separated name and value per line.
 pub const SETTINGS_FILE: &str = "restored-settings";
-/// The first line of that file, until a server has started there.
+/// The first line of [`SETTINGS_FILE`] until a server has started in the directory.
 pub const UNUSED_LINE: &str = "# No server has started here yet.\n";
 /// The settings that a backup records. A restore ignores all others.
 pub const RECORDED_SETTINGS: [&str; 8] =
@@ -49,7 +49,7 @@ pub struct RestorePlan<'p> {
     pub dump: Option<&'p str>,
     /// Further files, with their contents.
     pub files: Vec<(&'p str, Vec<u8>)>,
-    /// Whether the directory may hold other files, unless they belong to an engine.
+    /// Whether the directory may already contain unrelated files. Engine files are never allowed.
     pub allows_others: bool,
 }
 
@@ -59,7 +59,7 @@ pub fn restore_mark<E: Env>(env: &E) -> (&'static str, Vec<u8>) {
     (RESTORE_FILE, format!("{:016x}\n", env.rand_u64().max(1)).into())
 }
 
-/// Returns whether a backup may choose this name for a file of its directory.
+/// Returns whether a file name taken from a backup is safe to create: it must be a plain name that is not reserved.
 pub fn is_free_name(name: &str) -> bool {
     let is_taken = ["", ".", "..", ORIGIN_FILE, RESTORE_FILE, SETTINGS_FILE, WORK_DIR]
         .iter()
@@ -140,7 +140,7 @@ impl<E: Env> OpenBackup<E> {
         clear().map(|()| loaded)
     }
 
-    /// Writes the files of a server to `data` in `work`, durably.
+    /// Builds the server's files in `work/data` and syncs them. Returns the number of expired keys.
     fn build(
         &self,
         plan: &RestorePlan<'_>,
@@ -195,14 +195,14 @@ impl RestorePlan<'_> {
     }
 }
 
-/// Returns the entries of `dir` that an interrupted restore has left, and the others.
+/// Partitions the entries of `dir` into leftovers from an interrupted restore and everything else.
 fn split_leftovers<D: Disk>(disk: &D, dir: &Path) -> io::Result<(Vec<DirEntry>, Vec<DirEntry>)> {
     let mut entries = or_default(disk.list(dir))?;
     entries.retain(|entry| !entry.belongs_to_volume() && PRE_MARKER_FILES.iter().all(|name| entry.name != *name));
     let mark = String::from_utf8(or_default(read_file(disk, &dir.join(INCOMPLETE)))?).unwrap_or_default();
     let names = match mark.strip_prefix(MARKER_TEXT) {
         None => return Ok(entries.into_iter().partition(|entry| entry.name == WORK_DIR)),
-        // Release 0.1.0 lists none.
+        // Markers written by release 0.1.0 have no file list.
         Some("") => vec![WORK_DIR, USERS_FILE, DUMP_FILE],
         Some(names) => names.lines().chain([WORK_DIR]).collect(),
     };

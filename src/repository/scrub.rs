@@ -13,14 +13,15 @@ use crate::log::LogError;
 use crate::planted;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// With daily backups, a week then covers all pieces.
+/// Six days, so that daily backups scrub every piece within a week.
 const CYCLE_MS: u64 = 6 * 86_400_000;
 const ROTATION_BYTES: u64 = 64 << 20;
 
 type Pieces = BTreeMap<PieceId, Fingerprint>;
 
 impl<E: Env> Repository<E> {
-    /// Checks the pieces that are due after the `newest` backup. Returns those that the next one must not share.
+    /// Verifies the pieces that have become due since the `newest` backup. Returns those that the next backup must not
+    /// share.
     pub(super) fn scrub(
         &self,
         inventory: &Inventory,
@@ -71,7 +72,7 @@ impl<E: Env> Repository<E> {
                 Ok(content) if StoredPiece::of(id, &content).fingerprint() == fingerprint => {}
                 // The piece was deleted or is inaccessible, for example in a cold storage class.
                 Err(error) if !is_failure(&error) => failed.extend(are_shared.then_some(id)),
-                // Each further piece would wait for minutes too.
+                // The bucket is unavailable. Give up, since every remaining piece would also be retried for minutes.
                 Err(error) if self.is_remote() => return Err(error),
                 _ => {
                     self.mark_damaged(id)?;
@@ -88,7 +89,7 @@ impl<E: Env> Repository<E> {
     }
 }
 
-/// Returns the `pieces` that are due between the `last` backup and `now_ms`, and the others.
+/// Partitions `pieces` into those that became due between the `last` backup and `now_ms`, and the rest.
 fn split_due(pieces: Pieces, last: &BackupManifest, now_ms: u64) -> (Pieces, Pieces) {
     let turns = pieces.values().map(|(_, bytes)| bytes).sum::<u64>().div_ceil(ROTATION_BYTES).max(1);
     pieces.into_iter().partition(|(_, (hash, _))| {

@@ -17,7 +17,7 @@ pub(crate) fn restrict() -> Mode {
     aidb::server::exclude_others()
 }
 
-/// As [`restrict`], if `dir` has the data of a server.
+/// Calls [`restrict`] if `dir` is a server's data directory.
 pub(crate) fn restrict_for(dir: &Path, keys: &KeyFile) {
     let inherited = restrict();
     if !inherited.contains(Mode::RWXO) && !is_server_dir(dir, keys) {
@@ -53,7 +53,7 @@ pub(crate) fn create_with_permissions<T>(
 fn relax_recursively(dir: &Path, mask: Mode) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        // It belongs to the volume.
+        // `lost+found` belongs to the file system, not to the database.
         if entry.file_name() == "lost+found" {
             continue;
         }
@@ -76,7 +76,7 @@ fn is_server_dir(dir: &Path, keys: &KeyFile) -> bool {
         return !fs::canonicalize(dir).is_ok_and(|dir| dir.ends_with("node"));
     }
     let has_layout = || DB::open_read_only(dir, keys.options().ok()?).ok()?.contains_key(LAYOUT_KEY).ok();
-    // Corruption may hide the keys, in which case the files keep their permissions.
+    // If the database is unreadable, infer its kind from the permissions of the existing files.
     has_layout().unwrap_or_else(|| !is_open_to_others(dir))
 }
 

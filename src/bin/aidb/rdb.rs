@@ -46,7 +46,8 @@ pub(crate) struct Data {
     keys: KeyFile,
 }
 
-/// Returns the data directory of a cluster node, unless `dir` has a single server's data above it.
+/// Returns the cluster node directory at or under `dir`. A standalone server's data in `dir` takes precedence over a
+/// node in a subdirectory.
 pub(crate) fn node_in(dir: &Path) -> Option<PathBuf> {
     #[cfg(all(feature = "cluster", target_os = "linux"))]
     let node = cluster::find_node(&StdEnv, dir);
@@ -55,7 +56,7 @@ pub(crate) fn node_in(dir: &Path) -> Option<PathBuf> {
     node.filter(|node| node == dir || !dir.join("CURRENT").is_file())
 }
 
-/// Tells the replicas of the server in `dir` that its data may be older than theirs.
+/// Writes a new restore ID, so that the server's replicas can tell that its data may be older than theirs.
 fn note_restore(dir: &Path) -> Result<(), String> {
     let (name, content) = restore_mark(&StdEnv);
     let path = dir.join(name);
@@ -136,7 +137,7 @@ impl Import {
     }
 }
 
-/// Prints how the imported data of modules differs from the source.
+/// Reports module data that the import skipped or had to guess.
 fn report_modules(settings: &ModuleSettings) -> Result<(), String> {
     for LeftOut { name, keys, commands } in settings.left_out() {
         print_line(&format!("left out: {keys} keys and {commands} commands of the type {name}"))?;
@@ -241,8 +242,8 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
     let context = Context { now_ms: StdEnv.wall().millis(), seed: StdEnv.rand_u64() };
     let loaded = dump::load(&StdEnv, &databases, file, context, progress);
     if loaded.is_err() && keys == 0 {
-        // A failed load was deleted again. Compact to remove its files, because the program ends before the background
-        // does so. An error here adds no information.
+        // The failed load was rolled back. Compact now to reclaim its space, because the process exits before
+        // background compaction would. The load error is the one worth reporting.
         let _ = store.engine().force_compaction();
     }
 
@@ -326,8 +327,8 @@ fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
     print_line(&format!("last log index of each slot group: {last}"))
 }
 
-/// Corrects the counts of keys after a repair, if `dir` has the data of a server. `has_lost` says whether entries are
-/// lost.
+/// Recomputes the key counts after a repair, if `dir` is a server's data directory. `has_lost` is true if the repair
+/// lost entries.
 pub(crate) fn recount(dir: &Path, keys: &KeyFile, has_lost: bool) -> Result<(), String> {
     let options = Options { create_if_missing: false, ..keys.options()? };
     // An application's database may need options that the CLI cannot supply.
@@ -346,7 +347,7 @@ pub(crate) fn recount(dir: &Path, keys: &KeyFile, has_lost: bool) -> Result<(), 
     print_line(&format!("the server has {count} keys{replicas}"))
 }
 
-/// Writes databases whose keys are in these snapshots to a file.
+/// Writes the snapshots to a single RDB file.
 fn save(file: &Path, snapshots: Vec<DatabaseSnapshot>) -> Result<Saved, String> {
     let keys = snapshots.iter().flat_map(DatabaseSnapshot::sizes).map(|(keys, _)| keys).sum();
     let bar = bar("{human_pos}/{human_len} keys {per_sec} eta {eta}", keys);

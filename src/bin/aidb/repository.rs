@@ -60,8 +60,8 @@ pub(crate) fn purge(repository: &Repository<StdEnv>, keep: usize) -> Result<(), 
     print_line(&format!("removed {} backups", repository.purge(keep, None).map_err(error_text)?))
 }
 
-/// Creates a private directory in `TMPDIR`. Without that variable, the working directory stands in for a `/tmp` that
-/// refuses it.
+/// Creates a private directory in `TMPDIR`. If that variable is unset and `/tmp` is not writable, falls back to the
+/// working directory.
 fn create_scratch() -> Result<PathBuf, String> {
     let name = format!("aidb-verify-{:016x}", StdEnv.rand_u64());
     let create = |path: PathBuf| std::fs::DirBuilder::new().mode(0o700).create(&path).map(|()| path);

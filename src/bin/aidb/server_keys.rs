@@ -101,13 +101,13 @@ impl ServerKeys {
         Ok(if reverse { keys.into_iter().rev().collect() } else { keys.into_iter().collect() })
     }
 
-    /// Returns a string, or the type of another value.
+    /// Returns the value if it is a string, and otherwise its type name in parentheses.
     pub(crate) fn summary(&self, key: &[u8], kind: Kind) -> Result<Vec<u8>, String> {
         Ok(if kind == Kind::String { self.get(key)?.unwrap_or_default() } else { format!("({})", kind.name()).into() })
     }
 }
 
-/// Lists the strings and numbers of a reply.
+/// Flattens a RESP2 reply into its strings and numbers.
 fn leaves(mut reply: &[u8]) -> Vec<&[u8]> {
     let mut leaves = Vec::new();
     while let Some(end) = reply.iter().position(|byte| *byte == b'\r') {

@@ -4,8 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// From now on a signal removes the directory `scratch`, and ends the process with the status that a shell reports for
-/// that signal.
+/// Installs SIGTERM and SIGINT handlers that remove the `scratch` directory and exit with 128 plus the signal number.
 pub(crate) fn exit_on_signal(scratch: Option<PathBuf>) -> Result<(), String> {
     listen(scratch).map_err(|error| format!("cannot listen for signals: {error}"))
 }
@@ -18,7 +17,7 @@ fn listen(scratch: Option<PathBuf>) -> io::Result<()> {
         let scratch = scratch.clone();
         runtime.spawn(async move {
             signals.recv().await;
-            // The command may still add files.
+            // Retry, because the command is still running and may create more files.
             let is_refilled =
                 |dir| std::fs::remove_dir_all(dir).is_err_and(|error| error.kind() == io::ErrorKind::DirectoryNotEmpty);
             while scratch.as_ref().is_some_and(is_refilled) {}

@@ -15,8 +15,8 @@ static JEMALLOC: Jemalloc = Jemalloc;
 /// jemalloc's options, as a C string. They allow huge pages for all memory. Redis avoids them because it forks, which
 /// `aikv` never does.
 ///
-/// By default there are four arenas for each core of the machine, however small the container is. Each keeps partly
-/// used pages, and with 256 arenas a container of 128 MiB was killed.
+/// jemalloc defaults to four arenas per host core, however small the container is. Each arena retains partly used
+/// pages, and 256 of them are enough to get a 128 MiB container OOM-killed.
 // SAFETY: jemalloc declares this symbol as a weak pointer to a string, for programs to define.
 #[expect(unsafe_code, reason = "jemalloc reads its options before `main`")]
 #[unsafe(export_name = "_rjem_malloc_conf")]
@@ -29,7 +29,7 @@ pub(crate) fn register() {
     allocator::set_thread_thrift_switch(shrink_thread_cache);
     if disable_transparent_huge_pages(true).is_ok() {
         allocator::set_huge_pages_switch(|allows| {
-            // Ignore the result: the system has accepted this call at the start.
+            // The same call succeeded at startup, so the result can be ignored.
             let _ = disable_transparent_huge_pages(!allows);
         });
     }
@@ -47,8 +47,8 @@ fn shorten_decay() {
     }
 }
 
-/// Lets the calling thread cache only a few small blocks, and use the first arena. A full cache has several megabytes,
-/// and each arena keeps the large blocks that were freed in it for a second.
+/// Limits the calling thread's cache to a few small blocks, and moves the thread to arena 0. A full thread cache holds
+/// several megabytes, and each arena retains freed large blocks for a second.
 #[expect(unsafe_code, reason = "no safe function reads or sets these options")]
 fn shrink_thread_cache() {
     const BLOCK_BYTES_MAX: usize = 1024;

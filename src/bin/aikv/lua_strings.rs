@@ -20,9 +20,9 @@ use std::slice;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Lua hashes all bytes of a shorter string.
+/// Lua already hashes every byte of strings shorter than this.
 const LONG_BYTES: usize = 32;
-/// The bits of the collector's two whites. An object with the white of the last cycle is about to be freed.
+/// The garbage collector's two white color bits. An object with the previous cycle's white is dead but not yet swept.
 const WHITES: u8 = 0b11;
 
 #[repr(C)]

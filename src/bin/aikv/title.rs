@@ -8,7 +8,8 @@ use std::path::Path;
 
 use aidb::env::{Disk, DiskFile, Env, OpenMode, StdEnv};
 
-/// The index of the field `arg_start` among those after the name of the program; `arg_end` follows (proc_pid_stat(5)).
+/// Index of `arg_start` in `/proc/self/stat`, counting the fields after the program name. `arg_end` is the next field.
+/// See proc_pid_stat(5).
 const START_FIELD: usize = 45;
 
 /// Replaces the arguments after the name of the program. The new ones must be no longer than the old ones.

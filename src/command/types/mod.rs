@@ -79,7 +79,7 @@ pub(super) fn upkeep_of(kind: Kind) -> &'static Upkeep {
     &of(kind).upkeep
 }
 
-/// Asks for the size of a value with elements.
+/// Parameters for estimating the size of a split value.
 #[derive(Clone, Copy)]
 pub(super) struct SizeQuery<'k> {
     pub(super) key: &'k [u8],

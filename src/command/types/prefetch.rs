@@ -9,7 +9,7 @@ use crate::command::db::{Batch, Databases};
 use crate::command::registry::Spec;
 use crate::env::Env;
 
-/// Warming fewer members is not worth it.
+/// Minimum number of members worth prefetching.
 const MEMBERS_MIN: usize = 4;
 
 impl Spec {

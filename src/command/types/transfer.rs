@@ -26,7 +26,7 @@ pub(in crate::command) struct Module {
     pub(in crate::command) name: &'static str,
     pub(in crate::command) release: u32,
     pub(in crate::command) id: ModuleId,
-    /// The versions of the type that are only imported.
+    /// Other encoding versions, which can be imported but are never exported.
     pub(in crate::command) other_versions: &'static [(ModuleId, NewImporter)],
     /// Emits the commands that create a value.
     pub(in crate::command) rewrite: fn(&mut Ctx<'_>, key: &[u8], Emit<'_>) -> Outcome,
@@ -42,7 +42,7 @@ pub(in crate::command) trait Receiver {
     fn begin(&mut self, shape: Shape);
     /// Receives the next piece.
     fn piece(&mut self, piece: Piece<'_>) -> Result<()>;
-    /// Receives the next field. The value of a [`Module`] has only these.
+    /// Receives the next field. [`Module`] values are exported as fields instead of pieces.
     fn field(&mut self, field: Field<'_>) -> Result<()> {
         unreachable!("{field:?} is not expected here")
     }
@@ -68,7 +68,7 @@ pub(in crate::command) trait Importer: Send + Sync {
     /// Returns the size of the collected pieces.
     fn gathered(&self) -> usize;
 
-    /// Adds the collected pieces to the value of `key`. It fails if they make no valid value.
+    /// Adds the buffered pieces to the value at `key`. Fails if the result would be invalid.
     fn put(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome;
 
     /// Ends the value. Returns whether the key exists: it does not if a collection is empty, or all its fields have
@@ -148,7 +148,7 @@ pub(super) struct Parts {
     parts: Vec<Part>,
 }
 
-/// The end of a piece in the bytes, and its other data.
+/// A buffered piece: its end offsets in `Parts::bytes`, plus its score or expiry.
 #[derive(Clone, Copy, Debug)]
 struct Part {
     name_end: usize,

@@ -188,7 +188,7 @@ fn next(input: &mut impl BufRead, format: Input) -> Result<Option<Vec<u8>>, Stri
         return Err(format!("standard input: record length {bytes} exceeds the limit of {RECORD_BYTES_MAX} bytes"));
     }
 
-    // The buffer grows with the received bytes: the length alone allocates nothing.
+    // Grow the buffer as bytes arrive, so that a bogus length cannot cause a huge allocation.
     input.take(bytes).read_to_end(&mut record).map_err(failed)?;
     match record.len() as u64 == bytes {
         true => Ok(Some(record)),

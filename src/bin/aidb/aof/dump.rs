@@ -200,15 +200,15 @@ impl Dump<'_> {
         for (id, record) in (frame.first_id..).zip(Records::new(payload, frame.count)) {
             match record {
                 Ok(record) => output.line(&format!("\t{id}\t{}", show(record)))?,
-                // Other users of the log have other payloads.
+                // Not a record log frame. A database WAL, for example, has its own payload format.
                 Err(_) => return output.line(&format!("\tnot records: {}", show(payload))),
             }
         }
         Ok(())
     }
 
-    /// Searches for a valid frame after the end. With `must_prove_durable`, a frame counts only if it shows that the
-    /// log was durable beyond it.
+    /// Searches for a valid frame after offset `end`. With `must_prove_durable`, a frame counts only if it shows that
+    /// the log was durable beyond `end`.
     fn find_frame_after(&self, end: u64, must_prove_durable: bool) -> Result<Option<u64>, String> {
         const STEP: usize = 1 << 16;
         let mut start = end + ALIGN;

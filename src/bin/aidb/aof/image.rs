@@ -20,7 +20,7 @@ const WINDOW_BYTES: usize = 1 << 20;
 /// A segment that is read from start to end.
 pub(super) struct Image {
     source: Box<dyn ReadAt>,
-    /// The offset of the window, and its bytes.
+    /// The read-ahead buffer and its offset in the segment.
     window: RefCell<(u64, Vec<u8>)>,
 }
 
@@ -99,7 +99,7 @@ impl ReadAt for LocalFile {
     }
 }
 
-/// A read-only store with one object, from a file, under any key.
+/// Presents a local file as a read-only archive that returns this file for every key.
 #[derive(Debug)]
 struct OneObject(LocalFile);
 

@@ -30,7 +30,7 @@ pub(super) struct Segment {
     name: String,
     pub header: SegmentHeader,
     pub file_bytes: u64,
-    /// The start of the next segment, where this one ends.
+    /// The next segment's first LSN and record ID; `None` for the active segment.
     next: Option<(u64, u64)>,
 }
 
@@ -96,8 +96,8 @@ fn read_one(path: &Path, name: String) -> Result<Option<Segment>, String> {
     Ok(Some(Segment { name, header, file_bytes, next: None }))
 }
 
-/// Returns the archived segments below number `first`, oldest first. Local segments must be listed before, so that one
-/// which leaves the disk meanwhile appears in one of the lists.
+/// Returns the archived segments below number `first`, oldest first. List the local segments before calling this, so
+/// that a segment that is concurrently evicted from disk is not missed.
 fn archived(dir: &Path, first: u64) -> Result<Vec<SegmentEntry>, String> {
     let manifest = ManifestView::open(StdEnv, dir).map_err(error_text)?;
     let is_archived = |entry: &&SegmentEntry| {

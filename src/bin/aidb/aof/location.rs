@@ -66,7 +66,7 @@ impl Archived {
         self.config(|target| location::open(StdEnv, target))
     }
 
-    /// The same for a command that reads. It creates no directory, and retries during a bucket outage.
+    /// Like `for_writing`, but never creates a directory, and retries during a bucket outage.
     pub(super) fn for_reading(&self) -> Result<Option<ArchiveConfig>, String> {
         self.config(|target| location::connect(StdEnv, target, || false))
     }

@@ -95,8 +95,8 @@ impl<'a> Target<'a> {
         Ok(meter.finish())
     }
 
-    /// Checks at most `entries_max` entries of a scan that must begin at `expected`, as long as `should_continue`
-    /// returns true. Returns their number.
+    /// Verifies up to `entries_max` entries from a scan that must start at key `expected`, stopping early if
+    /// `should_continue` returns false. Returns the number of entries seen.
     fn walk(
         &self,
         reader: &mut dyn Reader,
@@ -136,8 +136,8 @@ impl<'a> Target<'a> {
             })?,
         };
 
-        // While another thread writes, both the old and the new generation are right. Without such a thread, the
-        // generation is 0.
+        // With a concurrent writer, either the old or the new generation is valid. Read-only workloads have
+        // `self.generation == 0`.
         if found == before || found != 0 && found == self.generation {
             return Ok(());
         }
@@ -179,7 +179,7 @@ impl Client<'_> {
         }
     }
 
-    /// Looks for an absent key directly after that of `number`.
+    /// Looks up a nonexistent key that sorts directly after key `number`.
     pub(super) fn get_missing(&mut self, number: u64) -> Result<u64, String> {
         match self.reader.open()?.get(self.key.set_missing(number), &mut |_| {})? {
             Some(()) => Err(format!("wrong answer: key {number} with a dot was never written, but exists")),
@@ -187,7 +187,7 @@ impl Client<'_> {
         }
     }
 
-    /// Reads `entries` entries from the key of `number` on, or as many as exist.
+    /// Seeks to key `number` and reads up to `entries` entries.
     pub(super) fn seek(&mut self, number: u64, entries: u64) -> Result<u64, String> {
         let start = (Scan::From(self.key.set(number)), self.target.ledger.at_or_after(number));
         Ok(self.target.walk(self.reader.open()?, start, entries, || true)? * self.target.entry_bytes())

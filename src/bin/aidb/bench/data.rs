@@ -40,7 +40,7 @@ impl Random {
     }
 }
 
-/// A reusable key buffer: only its digits change. A dot follows them.
+/// A reusable key buffer. The digits are followed by a dot, which only `set_missing` includes in the key.
 pub(super) struct Key(Vec<u8>);
 
 impl Key {
@@ -80,7 +80,7 @@ pub(super) struct Values {
     pool: Vec<u8>,
     pub value_bytes: usize,
     seed: u64,
-    /// If a key number has one of these bits, only length and generation of its value are checked.
+    /// If a key number has any of these bits set, only the value's length and generation are verified.
     pub unchecked_bits: u64,
 }
 

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 const MARKER: &str = "aidb-bench.marker";
 const STATE: &str = "aidb-bench.state";
 
-/// The loaded data, so that a later run knows the expected content.
+/// The parameters that the database was loaded with, which a later run needs to verify its reads.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct State {
     num: u64,

@@ -50,7 +50,7 @@ impl Progress {
     }
 }
 
-/// Times the operations of one thread. The end of one is the start of the next, so the clock is read once for each.
+/// Times one thread's operations. Each sample starts when the previous one ends, so it costs only one clock read.
 pub(super) struct Meter<'a> {
     progress: &'a Progress,
     entries_per_sample: u64,

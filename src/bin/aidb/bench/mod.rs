@@ -236,7 +236,7 @@ fn settle(db: &DB, options: &Options) -> aidb::Result<()> {
     Ok(())
 }
 
-/// Returns the bytes written to files divided by the bytes written by the user, between two statistics of an engine.
+/// Returns the write amplification between two statistics snapshots: file bytes written per user byte.
 fn write_amplification(before: &Statistics, after: &Statistics) -> Option<f64> {
     let written = |at: &Statistics| at.wal.bytes + at.flush_bytes + at.compaction_bytes_written;
     let user = after.write_bytes.saturating_sub(before.write_bytes);

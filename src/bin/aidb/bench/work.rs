@@ -57,7 +57,7 @@ impl Job<'_> {
 
     /// Overwrites random keys until the workload ends.
     pub(super) fn write_concurrently(&self) -> Result<Outcome, String> {
-        // Its operations do not count as the workload's progress, but it stops with the others.
+        // The background writer has its own progress counter, but stops when the readers do.
         let numbers =
             Random::new(!self.options.seed).all_below(self.options.num).take_while(|_| !self.progress.stopped());
         self.target.each(Meter::start(&Progress::default(), 1), numbers, Client::put)
@@ -92,7 +92,7 @@ impl Job<'_> {
 
     fn transact_once(&self, key: &mut Key, numbers: [u64; 2], options: TransactionOptions) -> Result<(), Failure> {
         let mut value = Vec::new();
-        // The lowest legal generation of each key: read before the transaction begins.
+        // Read the ledger before the transaction begins, to get the oldest generation that each key may have.
         let before = numbers.map(|number| self.target.ledger.get(number));
         let mut transaction = self.db.transaction(options);
         for (number, before) in numbers.into_iter().zip(before) {

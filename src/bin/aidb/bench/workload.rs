@@ -59,7 +59,7 @@ impl Workload {
         matches!(self, Workload::Txn | Workload::TxnLocked)
     }
 
-    /// Returns the number of its operations for `num` keys and `reads` reads.
+    /// Returns how many operations the workload runs, given `--num` and `--reads`.
     pub(crate) fn operations(self, num: u64, reads: u64) -> u64 {
         match self {
             Workload::FillSync => (num / 1000).max(num.min(1000)),
@@ -68,7 +68,7 @@ impl Workload {
         }
     }
 
-    /// Entries between two readings of the clock: scans are too fast to be timed one by one.
+    /// Returns the number of entries per latency sample. Scan steps are too fast to time individually.
     pub(crate) fn entries_per_sample(self, batch: u32) -> u64 {
         match self {
             Workload::FillBatch => u64::from(batch),

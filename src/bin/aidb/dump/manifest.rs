@@ -30,7 +30,7 @@ pub(super) fn cold(out: &mut Output, bytes: &[u8]) -> Result<bool, String> {
     }
 }
 
-/// Returns the key of a file that contains `header`.
+/// Returns the file's encryption key, or `None` if it has no key header.
 fn key_of(
     kind: FileKind,
     file: &Path,

@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 /// Combines result bytes in place with an equally long slice of a source string.
 type Combine = fn(&mut [u8], &[u8]);
 
-/// Makes a [`Combine`] of a function of two bytes. The compiler vectorises each such loop.
+/// Builds a [`Combine`] from a function on two bytes, as a loop that the compiler can vectorize.
 macro_rules! bytewise {
     ($combine:expr) => {
         |found, part| {
@@ -37,7 +37,7 @@ fn combine(ctx: &Ctx<'_>, found: &mut [u8], next: &Body<'_>, combine: Combine) -
     Ok(())
 }
 
-/// The meaning of an operation.
+/// A parsed `BITOP` operator.
 #[derive(Clone, Copy)]
 enum BitOperation {
     /// Combines all strings in turn.
@@ -125,7 +125,7 @@ pub(super) fn bitop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Out
         ctx.delete(key)?;
     }
 
-    // Redis 7.4 lacks these operations.
+    // Redis 7.4 does not support `DIFF`, `DIFF1`, `ANDOR` or `ONE`, so propagate their result instead.
     match operation {
         BitOperation::First(_) | BitOperation::One if found.is_empty() => ctx.propagate_as(&[b"DEL", key]),
         BitOperation::First(_) | BitOperation::One => ctx.propagate_as(&[b"SET", key, &found]),

@@ -14,7 +14,7 @@ use crate::resp::Encoder;
 /// The overflow policy.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Overflow {
-    /// Drop its upper bits.
+    /// Wrap around, discarding the high bits.
     Wrap,
     /// Use the nearest number that fits.
     Saturate,
@@ -116,8 +116,8 @@ impl Operation {
         !matches!(self.action, Action::Get)
     }
 
-    /// Returns the first byte with bits of the integer, the number of such bytes, and the bits that follow the integer
-    /// in the last one.
+    /// Returns the field's first byte offset, the number of bytes it spans, and the number of trailing bits in the last
+    /// byte.
     fn position(&self) -> (u64, usize, u32) {
         let first = self.offset / 8;
         let end = self.offset + u64::from(self.kind.bits);
@@ -151,7 +151,7 @@ impl Operation {
     }
 }
 
-/// Returns how `BITFIELD` uses its key.
+/// Returns the key access flags for a `BITFIELD` request.
 pub(super) fn uses(args: &[&[u8]]) -> &'static str {
     let writes =
         parse(args.get(2..).unwrap_or_default()).map_or(true, |operations| operations.iter().any(Operation::writes));
@@ -195,7 +195,7 @@ fn execute(ctx: &mut Ctx<'_>, key: &[u8], operations: &[Operation], out: &mut En
         let (new, reply) = match operation.action {
             Action::Get => (None, Some(old)),
             Action::Set(value) => {
-                // For an unsigned integer, the bits of a negative number stand for a large one.
+                // For unsigned fields, a negative argument is reinterpreted as a `u64`.
                 let value = if operation.kind.signed { i128::from(value) } else { i128::from(value as u64) };
                 let new = operation.kind.fit(value, operation.overflow);
                 (new, new.map(|_| old))

@@ -14,7 +14,7 @@ struct Bounds {
     start: i64,
     /// `None` for the end of the string.
     end: Option<i64>,
-    /// Bits in a position: 8, or 1.
+    /// Bits per position: 8 for `BYTE`, 1 for `BIT`.
     unit: u64,
 }
 
@@ -39,15 +39,15 @@ fn unit(text: &[u8]) -> Result<u64, Failure> {
     }
 }
 
-/// Returns the bits of a byte that lie in a range; `first` is the number of its first bit.
+/// Returns the mask of bits that fall within `range`, for the byte that starts at bit offset `first`.
 fn inside(range: &Range<u64>, first: u64) -> u8 {
     let before = range.start.saturating_sub(first).min(8);
     let behind = (first + 8).saturating_sub(range.end).min(8);
     ((0xffu32 >> before) & (0xff << behind)) as u8
 }
 
-/// Calls back with the bytes that hold a range of bits: the number of the first bit, and the bytes, without the bits
-/// outside the range.
+/// Visits the bytes that cover a bit range. `each` receives a slice and its bit offset. In the first and last byte,
+/// bits outside the range are taken from `outside`.
 fn visit(
     ctx: &Ctx<'_>,
     body: &Body<'_>,
@@ -140,7 +140,7 @@ pub(super) fn bitcount(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> 
     };
 
     let mut count = 0;
-    // If both bounds lie before the beginning, and the start is after the end, the range is empty.
+    // Detect reversed negative bounds before clamping, which could make both of them 0.
     let is_backward = bounds.start < 0 && bounds.end.is_some_and(|end| end < bounds.start);
     if let Some(body) = Body::open(ctx, args[1])?
         && !is_backward
@@ -176,7 +176,7 @@ pub(super) fn bitpos(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
     };
 
     let Some(body) = Body::open(ctx, args[1])? else {
-        // The string has only zeros.
+        // A missing key is treated as an endless string of zero bits.
         out.integer(if set { -1 } else { 0 });
         return Ok(());
     };
@@ -196,7 +196,7 @@ pub(super) fn bitpos(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
         None => ControlFlow::Continue(()),
     })?;
 
-    // The first zero follows the string, unless the client has given the end.
+    // Without an explicit end, the string counts as zero-padded, so the first 0 is just past its end.
     let behind = (!set && bounds.end.is_none()).then_some(range.end);
     out.integer(found.or(behind).map_or(-1, |bit| bit as i64));
     Ok(())

@@ -79,10 +79,11 @@ impl Parameters {
 
         let chain = if is_fixed {
             let layer = Layer::new(capacity, error_rate).ok_or(TOO_LARGE)?;
-            // The log has no expansion for such a filter, so the unused field must not depend on a setting.
+            // The logged command omits the expansion for a non-scaling filter, so use a constant to keep replicas
+            // identical.
             Chain { options: FIXED, expansion: BloomDefaults::USUAL.expansion, layers: vec![layer] }
         } else {
-            // The rates of all layers together stay below the given one.
+            // Each layer halves the error rate, so starting at half keeps the total below the requested rate.
             let layer = Layer::new(capacity, error_rate / 2.0).ok_or(TOO_LARGE)?;
             Chain { options: SCALING, expansion, layers: vec![layer] }
         };
@@ -98,7 +99,7 @@ impl Parameters {
         Ok(filter)
     }
 
-    /// Returns whether the filter depends on no default.
+    /// Returns whether every parameter was given explicitly.
     fn is_complete(&self) -> bool {
         self.error_rate.is_some() && self.capacity.is_some() && (self.is_fixed || self.expansion.is_some())
     }
@@ -182,7 +183,7 @@ fn add_items(
         let is_new = !filter.contains(ctx, item)?;
         if is_new && let Err(full) = filter.grow(ctx) {
             match is_single {
-                // Redis logs the requests that a full filter has refused.
+                // Redis also replicates adds that a full filter rejected, so they must not fail on replay.
                 _ if ctx.is_replayed() => out.boolean(false),
                 true => return Err(full),
                 false => out.error(full.text().as_bytes()),
@@ -235,7 +236,7 @@ fn info(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let layers = chain.layers.len() as u64;
     let mut figures = vec![
         ("capacity", "Capacity", Some(chain.layers.iter().map(|layer| layer.capacity).sum())),
-        // With the bytes that Redis counts for the filter and for each layer.
+        // Include Redis' per-filter and per-layer overhead.
         ("size", "Size", Some(chain.bytes() + 32 + 64 * layers)),
         ("filters", "Number of filters", Some(layers)),
         ("items", "Number of items inserted", Some(chain.items())),
@@ -276,7 +277,8 @@ fn debug(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// The iterator is 0 before the parameters and after the end. In between it is the offset of the next byte, plus 1.
+/// `BF.SCANDUMP`. Iterator 0 requests the header, and is returned at the end. Any other iterator is the next byte
+/// offset plus 1.
 fn scandump(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let filter = BloomFilter::open(ctx, args[1])?.ok_or(data_errors::BLOOM_NO_KEY)?;
     let iterator = integer(args[2])?;

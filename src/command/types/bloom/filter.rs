@@ -31,7 +31,7 @@ pub(super) struct BloomFilter {
     pub(super) chain: Chain,
     id: u64,
     expiry: Option<u64>,
-    /// The pieces in which adds have set bits, by number.
+    /// Modified chunks that are not stored yet, by chunk number.
     changed: BTreeMap<u64, Vec<u8>>,
 }
 
@@ -45,7 +45,7 @@ impl Hashes {
         Hashes(first, murmur64(item, first))
     }
 
-    /// Lists the bits of the item in a layer that begins at byte `start`: piece, byte in it, and mask.
+    /// Returns the item's probes as (chunk number, byte offset, bit mask), for a layer that starts at byte `start`.
     fn probes(self, start: u64, layer: Layer) -> impl Iterator<Item = (u64, usize, u8)> + Clone {
         (0..u64::from(layer.probes)).map(move |probe| {
             let bit = self.0.wrapping_add(probe.wrapping_mul(self.1)) % layer.bits;
@@ -133,7 +133,7 @@ impl BloomFilter {
         Ok(())
     }
 
-    /// Adds a new item to the last layer. `is_alone` states that the command has no other item.
+    /// Adds a new item to the last layer. `is_alone` is true if this is the command's only item.
     pub(super) fn add(&mut self, ctx: &mut Ctx<'_>, item: &[u8], is_alone: bool) -> Outcome {
         let end = self.chain.bytes();
         let last = self.chain.layers.last_mut().expect("a filter has a layer");
@@ -196,7 +196,8 @@ impl BloomFilter {
         self.chain.placed().map(|(start, layer)| at..start + layer.bits / 8).find(|rest| !rest.is_empty())
     }
 
-    /// Reads the chunk that begins at byte `at`, and lies in one layer. It is empty at the end of the filter.
+    /// Reads a dump chunk starting at byte `at`, without crossing a layer boundary. Returns no bytes at the end of the
+    /// filter.
     pub(super) fn read_chunk(&self, ctx: &Ctx<'_>, at: u64) -> Result<Vec<u8>, Failure> {
         let Some(end) = self.rest_of_layer(at).map(|rest| rest.end.min(at + CHUNK_BYTES)) else {
             return Ok(Vec::new());

@@ -23,10 +23,10 @@ use crate::command::model::format::ELEMENT_PREFIX_BYTES;
 
 pub(super) const PIECE_BYTES: u64 = 512;
 const PIECES: u8 = 1;
-/// The options of a filter that grows, and of one that does not.
+/// Option flags for scaling and non-scaling filters.
 pub(super) const SCALING: u32 = 1 | 4;
 pub(super) const FIXED: u32 = SCALING | 8;
-/// The smallest double needs fewer probes, and can be halved less often.
+/// The error rate is an `f64`, so it cannot fall below 2^-1074. That bounds both the probe count and the layer count.
 const PROBES_MAX: u32 = 1100;
 pub(super) const LAYERS_MAX: usize = 1100;
 /// Maximum bits, items and capacity per layer, chosen so that sums over all layers cannot overflow.

@@ -17,7 +17,7 @@ const MALFORMED: Failure = Failure::Text("ERR inconsistent Bloom filter fields")
 pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
     let Some(filter) = BloomFilter::open(ctx, key)? else { return Ok(()) };
     let chain = &filter.chain;
-    // A payload holds the zeros too.
+    // A `DUMP` payload is not sparse, so charge the filter's full size to the memory budget.
     ctx.collected().add(if ctx.command == "dump" { chain.bytes() as usize } else { 0 })?;
 
     let mut put = |fields: &[Field<'_>]| -> Result<(), Error> {
@@ -63,9 +63,9 @@ pub(super) fn rewrite(ctx: &mut Ctx<'_>, key: &[u8], emit: Emit<'_>) -> Outcome 
 pub(super) struct FilterImporter {
     /// All numbers so far, doubles as their bits.
     numbers: Vec<u64>,
-    /// The lengths of the layers' strings.
+    /// The byte length of each layer's bit array.
     lens: Vec<u64>,
-    /// The bits that are not written yet, and the bytes before them.
+    /// Buffered bit array data, which belongs at offset `written`.
     bytes: Vec<u8>,
     written: u64,
     filter: Option<BloomFilter>,

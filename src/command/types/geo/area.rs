@@ -80,7 +80,7 @@ impl Area {
         )
     }
 
-    /// Returns the number of halvings of the map for the smallest cells that are larger than the area.
+    /// Estimates the geohash precision, in steps, with the smallest cells that are still larger than the area.
     fn steps(&self) -> u32 {
         let mut radius = match self.shape {
             Shape::Circle(radius) => radius,

@@ -12,7 +12,7 @@
 
 pub(super) const LONGITUDE_MAX: f64 = 180.0;
 pub(super) const LATITUDE_MAX: f64 = 85.051_128_78;
-/// The number of halvings in a score.
+/// The geohash precision of a score, in bits per coordinate.
 pub(super) const STEPS_MAX: u32 = 26;
 
 /// A point on the earth, in degrees.
@@ -95,8 +95,8 @@ pub(super) fn point_of(score: f64) -> GeoPoint {
     }
 }
 
-/// Formats a point as a standard geohash: five bits for each letter, latitudes up to the poles. The last letter has no
-/// bits.
+/// Formats a point as a standard 11-character geohash, whose latitudes extend to the poles. As in Redis, the last
+/// character is always `0`.
 pub(super) fn to_base32(point: GeoPoint) -> String {
     const BASE32_ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
     let bits = Cell::around(point, STEPS_MAX, 90.0).bits();

@@ -13,7 +13,7 @@ use crate::command::{Ctx, Failure, Outcome};
 use crate::resp::Encoder;
 use std::ops::ControlFlow;
 
-/// A command of the family.
+/// Which geo search command is running.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum GeoCommand {
     /// `GEORADIUS`: a point and a radius precede the options.
@@ -27,7 +27,7 @@ pub(super) enum GeoCommand {
 }
 
 impl GeoCommand {
-    /// Returns whether options define the search area.
+    /// Returns true for `GEOSEARCH` and `GEOSEARCHSTORE`, which take the search area as options.
     fn searches(self) -> bool {
         matches!(self, GeoCommand::Search | GeoCommand::SearchStore)
     }
@@ -96,7 +96,7 @@ impl<'a> Query<'a> {
         Ok(())
     }
 
-    /// Parses the arguments before the options. Returns the count.
+    /// Parses the positional arguments. Returns the index of the first option.
     fn begin(&mut self, zset: Option<&Zset<'_, '_>>, kind: GeoCommand, args: &[&'a [u8]]) -> Result<usize, Failure> {
         match kind {
             GeoCommand::Point { .. } => {
@@ -203,7 +203,7 @@ impl<'a> Query<'a> {
             })?;
         }
 
-        // With a limit, the result must be sorted, to contain the nearest members.
+        // `COUNT` without `ANY` implies `ASC`, so that the nearest members are returned.
         let descending = self.descending.or((self.count.is_some() && !self.any).then_some(false));
         match descending {
             Some(false) => found.sort_by(|a, b| a.distance.total_cmp(&b.distance)),
@@ -245,7 +245,7 @@ struct Found {
     distance: f64,
 }
 
-/// Runs every command of the family.
+/// Implements all `GEORADIUS` and `GEOSEARCH` variants.
 pub(super) fn search(ctx: &mut Ctx<'_>, kind: GeoCommand, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let source = if kind == GeoCommand::SearchStore { args[2] } else { args[1] };
     ctx.reads(true);

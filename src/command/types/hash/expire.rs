@@ -65,7 +65,7 @@ pub(super) fn time(ctx: &Ctx<'_>, when: When, text: &[u8]) -> Result<u64, Failur
     time.map(|time| time as u64).ok_or_else(|| invalid(ctx.command))
 }
 
-/// Logs that `fields` expire `at` a time, or never, instead of the running command.
+/// Propagates `HPEXPIREAT` in place of the running command, or `HPERSIST` if `at` is `None`.
 pub(super) fn log_expiry(ctx: &mut Ctx<'_>, key: &[u8], at: Option<u64>, fields: &[&[u8]]) {
     let at = at.map(|at| at.to_string());
     let count = fields.len().to_string();

@@ -99,7 +99,7 @@ pub(super) fn hexists(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> O
 pub(super) fn hlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (mut len, next_expiry) = packed::stored_len(ctx, args[1], Kind::Hash)?;
     if next_expiry.is_some_and(|next| next <= ctx.now_ms) {
-        // The lookup has counted as a hit already.
+        // Do not count a second keyspace hit.
         ctx.reads(false);
         len = Hash::read(ctx, args[1])?.map_or(Ok(0), |hash| hash.shown_len(ctx))?;
     }

@@ -31,13 +31,13 @@ struct Request<'r, 'a> {
     /// The fields; for `HSETEX` each with its value.
     items: &'r [&'a [u8]],
     expiry: Option<FieldExpiry>,
-    /// Whether the key has to exist, or must not; and the same for all fields.
+    /// The `XX`/`NX` condition on the key, and the `FXX`/`FNX` condition on the fields.
     key_exists: Option<bool>,
     fields_exist: Option<bool>,
 }
 
 impl<'r, 'a> Request<'r, 'a> {
-    /// Parses the arguments after the key: those of `HSETEX` if `sets`.
+    /// Parses the arguments after the key, for `HSETEX` if `sets` is true and otherwise for `HGETEX`.
     fn parse(ctx: &Ctx<'_>, args: &'r [&'a [u8]], sets: bool) -> Result<Request<'r, 'a>, Failure> {
         let mut request = Request { items: &[], expiry: None, key_exists: None, fields_exist: None };
         let plain = if sets { "KEEPTTL" } else { "PERSIST" };

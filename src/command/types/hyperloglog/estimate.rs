@@ -10,7 +10,7 @@ use crate::base::coding::get_u64;
 const INDEX_BITS: u32 = REGISTERS.trailing_zeros();
 const RUN_BITS: usize = 64 - INDEX_BITS as usize;
 
-/// With the precision of Redis, so that both round alike.
+/// Uses the same digits as Redis, so that estimates round identically.
 const HALF_OVER_LN_2: f64 = 0.721_347_520_444_481_7;
 
 /// Hashes an element as Redis does, with MurmurHash64A.

@@ -15,7 +15,7 @@ use std::ops::Range;
 
 /// The highest bit of the cached estimate. It marks the estimate as out of date.
 const OLD: u8 = 0x80;
-/// The number of runs next to a change that are checked for joining.
+/// How many runs to examine for merging after an update.
 const JOINED_MAX: usize = 5;
 
 /// A Redis-encoded HyperLogLog with a valid header.
@@ -185,7 +185,7 @@ impl Sketch {
         Ok(Some(true))
     }
 
-    /// Joins runs that a change has made equal, from position `at` on.
+    /// Merges adjacent runs with equal values, starting at byte offset `at`.
     fn join(&mut self, mut at: usize) {
         for _ in 0..JOINED_MAX {
             let Some(run) = RegisterRun::decode(&self.bytes[at..]) else { break };

@@ -59,7 +59,7 @@ impl<'c> Converter<'c> {
         self.rest.split_off(..len).ok_or_else(|| malformed("a truncated string"))
     }
 
-    /// Reads the bytes of a string. One without a length comes in parts of its own kind.
+    /// Reads a text or byte string. An indefinite-length string is a sequence of chunks of the same type.
     fn string(&mut self, header: Header) -> Result<Vec<u8>, Failure> {
         if let Header::Text(Some(len)) | Header::Bytes(Some(len)) = header {
             return self.take(len).map(<[u8]>::to_vec);
@@ -183,7 +183,7 @@ fn put_element(out: &mut Vec<u8>, element: Element, size: usize, bits: u64) {
     }
 }
 
-/// Rounds a float of 16 bits to the fewest digits that `stand_for` it. A whole number keeps all of them.
+/// Rounds a 16-bit float to the fewest digits for which `stand_for` is true. Integral values are not rounded.
 fn shortest(exact: f64, stand_for: impl Fn(f64) -> bool) -> f64 {
     if !exact.is_finite() || exact.fract() == 0.0 {
         return exact;

@@ -17,9 +17,9 @@ use std::ops::ControlFlow;
 /// A value in a document. Nodes sort in the order of the text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct JsonNode {
-    /// Its first byte.
+    /// Where the value starts.
     pub(super) at: TextPosition,
-    /// The first byte of its name, if it is a member; otherwise the same.
+    /// Where the name starts, for an object member. Otherwise equal to `at`.
     entry: TextPosition,
     /// The number of arrays and objects around it.
     depth: u32,
@@ -40,7 +40,7 @@ impl JsonNode {
 pub(super) type Visited = Result<ControlFlow<()>, Failure>;
 pub(super) const CONTINUE: Visited = Ok(ControlFlow::Continue(()));
 
-/// The place at which a pass ends before the closing bracket.
+/// What a pass is searching for. Every pass also stops at the container's closing bracket.
 #[derive(Clone, Copy)]
 enum Goal<'n> {
     /// After this many commas.
@@ -50,16 +50,16 @@ enum Goal<'n> {
     None,
 }
 
-/// The end of a pass.
+/// Where a pass stopped.
 struct Stop {
     at: TextPosition,
-    /// The commas that it has passed.
+    /// The number of the container's commas that were passed.
     commas: usize,
     /// False at the closing bracket.
     is_at_goal: bool,
 }
 
-/// The reason why the scan of a text ends early.
+/// Why a scan stopped before the end of its text.
 #[derive(Clone, Copy, PartialEq)]
 enum ScanEnd {
     Goal,
@@ -71,7 +71,7 @@ enum ScanEnd {
 /// The state of a pass.
 struct Pass<'n> {
     goal: Goal<'n>,
-    /// The levels within the array or object.
+    /// Nesting depth relative to the container being scanned.
     depth: usize,
     commas: usize,
     stops_at_nested: bool,
@@ -86,7 +86,7 @@ impl Pass<'_> {
         }
 
         if summary.closed == self.depth {
-            // The floor of the text is the level of the pass.
+            // The span reaches our container's depth, so the commas and names in its summary belong to our container.
             match self.goal {
                 Goal::Commas(count) if self.commas + summary.commas >= count => return false,
                 Goal::Name(name) if link.may_have(name) => return false,
@@ -158,7 +158,7 @@ impl<'d, 'c> Document<'d, 'c> {
         Ok(self.rope.len() == 2 && token::is_container(self.first_byte(JsonNode::root())?))
     }
 
-    /// Moves along an array or object, from a place between its tokens.
+    /// Scans a container from the token boundary `at` until it reaches `goal` or the closing bracket.
     fn pass(&self, mut at: TextPosition, goal: Goal<'_>) -> Result<Stop, Failure> {
         let steps_left = self.rope.steps_left();
         let name = if let Goal::Name(name) = goal { Some(name) } else { None };
@@ -190,7 +190,7 @@ impl<'d, 'c> Document<'d, 'c> {
         }
     }
 
-    /// Runs a search in an array or object, and counts it for the shortcuts.
+    /// Runs a search in `container` and records its cost, which determines when [`Shortcuts`] builds an index.
     #[inline]
     fn search<R>(&self, container: JsonNode, search: impl FnOnce() -> Result<R, Failure>) -> Result<R, Failure> {
         let steps_left = self.rope.steps_left();

@@ -70,7 +70,7 @@ impl Edited {
 
 type Change<'c> = &'c dyn Fn(&mut Document<'_, '_>, JsonNode) -> Result<Edited, Failure>;
 
-/// Changes each match, the inner ones first. Each may grow by the values `added`.
+/// Applies `change` to every match in reverse text order. Memory is reserved for one copy of `added` per match.
 fn edit(
     ctx: &mut Ctx<'_>,
     key: &[u8],
@@ -213,7 +213,7 @@ fn edit_arrays(
     reply(path, &results, "an array", out)
 }
 
-/// Returns the value at an index that the array has.
+/// Returns the array element at `index`, which must be in bounds.
 fn item(document: &Document<'_, '_>, array: JsonNode, index: usize) -> Result<JsonNode, Failure> {
     document.item(array, index)?.ok_or_else(super::stored::malformed)
 }
@@ -245,7 +245,7 @@ fn insert(ctx: &mut Ctx<'_>, args: &[&[u8]], index: Option<i64>, texts: &[&[u8]]
 
 fn pop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let rest = match &args[2..] {
-        // The option only changes the reply at the master.
+        // `FORMAT` affects only the reply, so ignore it in replayed commands.
         [option, _, rest @ ..]
             if ctx.is_replayed() && option.eq_ignore_ascii_case(b"format") && integer(args[3]).is_err() =>
         {

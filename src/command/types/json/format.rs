@@ -113,7 +113,7 @@ fn probes(hash: u64, bytes: usize) -> impl Iterator<Item = (usize, u8)> {
     })
 }
 
-/// Returns false if a filter, which is not empty, lacks the name.
+/// Probes a non-empty Bloom filter. Returns false if the name is definitely absent.
 #[inline]
 fn filter_may_have(filter: &[u8], name: &MemberName) -> bool {
     probes(name.hash, filter.len()).all(|(at, mask)| filter[at] & mask != 0)
@@ -140,7 +140,7 @@ pub(super) fn page_may_have(mut page: &[u8], name: &MemberName) -> Option<bool> 
     Some(false)
 }
 
-/// Refers to a leaf or a page.
+/// A reference to a leaf or page, with a summary of its text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
     pub(super) number: u32,
@@ -218,7 +218,7 @@ impl Link {
         Link { summary: Summary { bytes, ..self.summary }, ..self }
     }
 
-    /// Returns a page, or the payload of a record after its first byte.
+    /// Encodes links, as stored in a page or after the first byte of a record payload.
     pub fn encode_all(links: &[Link]) -> Vec<u8> {
         let mut out = Vec::with_capacity(links.iter().map(|link| 16 + link.filter.len()).sum());
         for link in links {
@@ -262,8 +262,8 @@ pub(super) fn cut(mut text: &[u8]) -> impl Iterator<Item = &[u8]> {
         let mut len = token::end(text, 0);
         while len < LEAF_BYTES.min(text.len()) {
             let end = token::end(text, len);
-            // A leaf fits its size class of the allocator. A long string stays alone, so that no change beside it
-            // writes it again.
+            // Keep the leaf within its allocator size class. This also gives a long string its own leaf, so that nearby
+            // edits do not rewrite it.
             if end > LEAF_BYTES {
                 break;
             }

@@ -79,8 +79,7 @@ fn wrong_arity(ctx: &Ctx<'_>) -> Failure {
     Failure::arity(ctx.command)
 }
 
-/// Returns the position in an array of `len` values that is nearest to `index`, which counts from the end if it is
-/// negative.
+/// Clamps `index` to an array of `len` elements. Negative indexes count from the end.
 fn nearest(index: i64, len: usize) -> usize {
     let from_start = if index < 0 { index + len as i64 } else { index };
     from_start.min(len as i64 - 1).max(0) as usize

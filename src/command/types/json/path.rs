@@ -21,7 +21,7 @@ const NESTING_MAX: usize = 32;
 const REPLAYED_NESTING_MAX: usize = 128;
 /// Nesting levels charged per filter, whose evaluation uses more stack.
 const FILTER_NESTING: usize = 8;
-/// No array is that long.
+/// Indexes are clamped to this magnitude, which exceeds any array length.
 const INDEX_MAX: i128 = 1 << 40;
 
 /// A path as a client has sent it.
@@ -67,7 +67,7 @@ pub(super) enum Test {
     MatchesValue(Operand, Operand),
 }
 
-/// The orders of two values for which a comparison holds.
+/// A comparison operator, represented as the orderings that satisfy it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Comparison {
     pub(super) less: bool,
@@ -86,7 +86,7 @@ pub(super) enum Operand {
 }
 
 impl ParsedPath {
-    /// Returns whether it has only single names and indexes.
+    /// Returns whether the path consists only of single names and indexes, and so matches at most one value.
     pub(super) fn is_definite(&self) -> bool {
         let is_single =
             |segment: &PathSegment| matches!(segment.selectors[..], [Selector::Name(_) | Selector::Index(_)]);
@@ -117,12 +117,14 @@ impl<'a> Path<'a> {
         matches!(self.0, "$" | ".")
     }
 
-    /// Returns whether a command replies with one value or an error, instead of an array of all matches.
+    /// Returns whether the path uses legacy syntax, for which commands reply with one value or an error instead of an
+    /// array of matches.
     pub(super) fn is_legacy(self) -> bool {
         !matches!(self.0.as_bytes(), [b'$'] | [b'$', b'.' | b'[', ..])
     }
 
-    /// Parses the path. One that is replayed has wider limits, since its source has executed it.
+    /// Parses the path. Replayed commands get higher limits, because the server that produced them already accepted
+    /// them.
     pub(super) fn parse(self, ctx: &Ctx<'_>) -> Result<ParsedPath, Failure> {
         let is_replayed = ctx.is_replayed();
         let dotted;
@@ -212,7 +214,7 @@ struct Parser<'a> {
     is_replayed: bool,
     nesting: usize,
     nesting_max: usize,
-    /// The regular expressions so far.
+    /// Number of regular expressions parsed so far.
     patterns: usize,
     absolute: Vec<Vec<PathSegment>>,
     /// Syntax in the path that release 0.1.1 cannot parse.
@@ -262,7 +264,7 @@ impl<'a> Parser<'a> {
         Some(text)
     }
 
-    /// Reads further `segments`.
+    /// Parses path segments and appends them to `segments`.
     fn segments(&mut self, mut segments: Vec<PathSegment>) -> Option<Vec<PathSegment>> {
         loop {
             let descends = self.eat("..");

@@ -11,7 +11,7 @@ use std::sync::{Arc, LazyLock};
 pub(super) const PATTERNS_MAX: usize = 16;
 /// Steps charged for compiling a pattern.
 pub(super) const COMPILE_STEPS: usize = 100_000;
-/// Compiling a pattern takes time in proportion to its memory.
+/// Maximum compiled size, which also bounds compilation time.
 const PATTERN_BYTES_MAX: usize = 2 << 20;
 const STATES_MAX: usize = 4096;
 /// Bytes matched per step, for each active state.
@@ -24,7 +24,7 @@ pub(super) struct Pattern {
     states: usize,
 }
 
-/// Estimates the states of a search: the length of the pattern, with `{n,m}` written out.
+/// Estimates the number of NFA states as the pattern length with `{n,m}` repetitions expanded.
 fn states(pattern: &str) -> usize {
     let mut states = pattern.len();
     for (before, after) in pattern.split('{').zip(pattern.split('{').skip(1)) {
@@ -36,7 +36,7 @@ fn states(pattern: &str) -> usize {
     states
 }
 
-/// Compiles a pattern within the limits, or finds it among the recent ones.
+/// Compiles a pattern within the size limits, caching recent results.
 fn compile_limited(pattern: &str) -> Option<Arc<Regex>> {
     static RECENT: LazyLock<Cache<String, Option<Arc<Regex>>>> = LazyLock::new(|| Cache::new(2 * PATTERNS_MAX));
     RECENT.get(pattern).unwrap_or_else(|| {
@@ -57,12 +57,12 @@ impl Pattern {
         Some(Pattern { regex: compile_limited(pattern)?, states })
     }
 
-    /// Compiles a pattern in the path of a master or a log, with the limits of Redis.
+    /// Compiles a pattern from a replayed command, using Redis' higher limits.
     pub(super) fn replayed(pattern: &str) -> Option<Pattern> {
         Pattern::new(pattern).or_else(|| Some(Pattern { regex: Regex::new(pattern).ok()?.into(), states: STATES_MAX }))
     }
 
-    /// Returns the steps of a search in a text.
+    /// Returns the number of steps to charge for matching `text`.
     pub(super) fn steps(&self, text: &[u8]) -> usize {
         1 + text.len().saturating_mul(self.states) / STEP_BYTES
     }

@@ -155,15 +155,15 @@ fn mget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// The errors of a command. Where one is `None`, the reply is null.
+/// The errors that a command returns when it finds no suitable value. A missing key or path with no error replies null.
 #[derive(Default)]
 struct Misses {
     /// For a missing key, unless the path is a legacy one.
     key: Option<Failure>,
     /// For a legacy path without a match.
     path: Option<Failure>,
-    /// The first byte of the values that the command is for, and the error for a legacy path whose match has another
-    /// type.
+    /// Restricts the command to the JSON type that starts with this byte. The error is for a legacy path that matches
+    /// another type.
     only: Option<(u8, fn() -> Failure)>,
 }
 
@@ -282,7 +282,7 @@ fn arrindex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     reply(&document, path, out, misses, &|document, array, out| {
         let len = document.len(array)?;
         let first = nearest(start, len);
-        // 0 is the end too.
+        // A `stop` of 0 means the end of the array.
         let end = if stop <= 0 { stop + len as i64 } else { stop }.clamp(0, len as i64) as usize;
 
         let mut next = document.item(array, first)?;

@@ -46,7 +46,7 @@ pub(super) struct TextPosition {
 }
 
 impl TextPosition {
-    /// Moves on within the leaf, up to its end.
+    /// Advances by `bytes`, which must not go past the end of the leaf.
     pub(super) fn plus(self, bytes: usize) -> TextPosition {
         TextPosition { offset: self.offset + bytes as u32, ..self }
     }
@@ -64,11 +64,11 @@ impl TextPosition {
     }
 }
 
-/// A leaf or a page, with its `Content` once that was read.
+/// A leaf or page whose content is loaded lazily.
 struct Part<Content> {
-    /// The number of its element, if it has one.
+    /// The element number; `None` if the part has not been stored.
     number: Option<u32>,
-    /// `None` after a change. Then it has its content.
+    /// `None` once the part is modified, in which case `content` is loaded.
     link: Option<Link>,
     /// The previous link of a leaf in which only scalars were replaced. It is still valid except for its length.
     link_before: Option<Box<Link>>,
@@ -101,7 +101,7 @@ impl<Content> Part<Content> {
         Part { number: None, link: None, link_before: None, content: content.into() }
     }
 
-    /// Returns the content, which must have been read, for a change.
+    /// Marks the part as modified and returns its content, which must be loaded.
     fn change(&mut self) -> &mut Content {
         self.link = None;
         self.link_before = None;
@@ -117,7 +117,7 @@ impl Leaf {
         }
     }
 
-    /// As [`change`](Part::change), with a copy of shared text.
+    /// Like [`change`](Part::change), but first copies the text if it is shared.
     fn change_text(&mut self) -> &mut Vec<u8> {
         let text = self.change();
         if let LeafText::Shared(shared) = text {
@@ -178,7 +178,7 @@ impl<'r, 'c> Rope<'r, 'c> {
             }
         };
 
-        // A replica has to apply what its master has executed.
+        // Replayed commands have no step limit, because a replica must apply whatever its master executed.
         let pass = whole.values + whole.bytes / STEP_BYTES;
         let steps = if ctx.is_replayed() { usize::MAX } else { STEPS_MAX + PASSES_MAX * pass };
         Ok(Rope { ctx, parts, pages, bytes: whole.bytes, removed: Vec::new(), steps_left: steps.into() })
@@ -342,13 +342,13 @@ impl<'r, 'c> Rope<'r, 'c> {
         })
     }
 
-    /// Returns the leaves of a page, for a change.
+    /// Loads a page, marks it as modified and returns its leaves.
     fn change_page(&mut self, page: u32) -> Result<&mut Vec<Leaf>, Failure> {
         self.leaves(page)?;
         Ok(self.pages[page as usize].change())
     }
 
-    /// Returns the text of the leaf at a normalized position, for a change.
+    /// Loads the leaf at a normalized position, marks it as modified and returns its text.
     fn change_leaf(&mut self, at: TextPosition) -> Result<&mut Vec<u8>, Failure> {
         self.rest(at)?;
         Ok(self.change_page(at.page)?[at.leaf as usize].change_text())
@@ -379,8 +379,8 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(())
     }
 
-    /// Replaces the scalar of `len` bytes at a normalized position by another scalar. That saves summarizing its leaf
-    /// again.
+    /// Replaces the `len`-byte scalar at a normalized position with another scalar. Unlike a plain splice, this avoids
+    /// recomputing the leaf's summary.
     pub(super) fn replace_scalar(&mut self, at: TextPosition, len: usize, new: &[u8]) -> Outcome {
         let leaf = &mut self.change_page(at.page)?[at.leaf as usize];
         let link_before = leaf.link_before.take().or_else(|| leaf.link.clone().map(Box::new));
@@ -450,7 +450,7 @@ impl<'r, 'c> Rope<'r, 'c> {
         Ok(())
     }
 
-    /// Joins the leaves of a page that have become short with their neighbours.
+    /// Merges a page's undersized leaves with their neighbors.
     fn join_short_leaves(&mut self, page: u32) -> Outcome {
         let mut at = TextPosition { page, leaf: 0, offset: 0 };
         while let [leaf, next, ..] = &self.leaves(page)?[at.leaf as usize..] {

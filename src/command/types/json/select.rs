@@ -42,9 +42,9 @@ enum Side<'s> {
 struct Search<'s, 'c> {
     document: &'s Document<'s, 'c>,
     path: &'s ParsedPath,
-    /// The matches of the absolute paths in filters, which are the same for each candidate.
+    /// Cached matches for absolute paths in filters, which do not depend on the value being tested.
     absolute: Vec<OnceCell<Vec<JsonNode>>>,
-    /// The patterns that were found in the document, by their tokens.
+    /// Compiled patterns taken from the document, keyed by their string token.
     patterns: RefCell<Map<&'s [u8], Option<Pattern>>>,
 }
 
@@ -252,7 +252,7 @@ impl Search<'_, '_> {
         Ok(pattern.is_match(&text))
     }
 
-    /// Compiles a string of the document; `None` for another value, or an invalid pattern.
+    /// Compiles the string at `node` as a regular expression; `None` if it is not a string or not a valid pattern.
     fn pattern_at(&self, node: JsonNode) -> Result<Option<Pattern>, Failure> {
         let document = self.document;
         let string @ [b'"', ..] = document.first_token(node)? else { return Ok(None) };

@@ -27,18 +27,18 @@ use std::rc::Rc;
 /// Number of passes over the document after which searches are counted, and after which ends are indexed.
 const COUNTED_AFTER_PASSES: usize = if cfg!(test) { 1 } else { 2 };
 const ENDS_AFTER_PASSES: usize = if cfg!(test) { 2 } else { 8 };
-/// A pass counts as this many steps or more, so that no command builds a table for little work.
+/// Minimum assumed cost of a full pass, so that cheap commands never build a table.
 const PASS_STEPS_MIN: usize = if cfg!(test) { 1 } else { 64 };
-/// A shorter search is not counted, and a shorter array or object gets no listed end.
+/// Searches cheaper than this are not tracked, and containers cheaper to scan do not have their end indexed.
 const LONG_STEPS_MIN: usize = if cfg!(test) { 1 } else { 16 };
-/// The values of an array or object are listed after at least this many searches.
+/// Minimum number of searches in a container before its children are indexed.
 const SEARCHES_MIN: usize = if cfg!(test) { 2 } else { 4 };
-/// Listing a value costs as much as this many steps, besides its text.
+/// Steps needed to index one child, in addition to scanning its text.
 const LISTED_VALUE_STEPS: usize = if cfg!(test) { 0 } else { 3 };
 /// The memory of an entry in any of the tables.
 const ENTRY_BYTES: usize = 64;
 
-/// The values of an array in their order, or those of an object by the hashes of their names.
+/// An index of a container's children: array elements in order, or object members sorted by name hash.
 pub(super) struct Children(Vec<(u64, JsonNode)>);
 
 impl Children {
@@ -61,12 +61,12 @@ impl Children {
     }
 }
 
-/// The long searches in one array or object.
+/// Statistics on the expensive searches in one container.
 #[derive(Default)]
 struct Searches {
     count: usize,
     steps: usize,
-    /// The steps at which its values are listed, once its size is known.
+    /// The total search cost at which to index the children; `None` until the container has been measured.
     steps_max: Option<usize>,
     children: Option<Rc<Children>>,
 }
@@ -132,7 +132,7 @@ impl Document<'_, '_> {
             return Ok(());
         }
 
-        // The calls below only pass over text, so none of them counts a search.
+        // The calls below never re-enter `count_search`, so holding the borrow is safe.
         let (len, close) = self.extent(container)?;
         let bytes = self.rope.distance(container.at, close)?;
         let fits = collected.can_spare(bytes + len * ENTRY_BYTES);
@@ -160,7 +160,8 @@ impl Document<'_, '_> {
         Ok(Children(children))
     }
 
-    /// Scans the document, which is an array or object. The list stays empty if its leaves and entries might not fit.
+    /// Builds the index of container ends. The root must be a container. Entries that might exceed the memory budget
+    /// are omitted.
     fn list_ends(&self) -> Result<BTreeMap<TextPosition, TextPosition>, Failure> {
         let collected = self.ctx().collected();
         let mut ends = BTreeMap::new();
@@ -168,7 +169,7 @@ impl Document<'_, '_> {
             return Ok(ends);
         }
 
-        // The opening brackets around the place, each with its offset in the document.
+        // Stack of unclosed brackets, with their byte offsets in the document.
         let mut open = Vec::new();
         let mut leaf = TextPosition::default();
         let mut passed = 0;

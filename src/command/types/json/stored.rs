@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 /// Maximum size of an inline document. Larger ones are stored in leaves.
 pub(super) const RECORD_BYTES_MAX: usize = 2 * LEAF_BYTES;
-/// Up to this many leaves are read one by one, and more by a walk.
+/// Up to this many consecutive leaves are read with point lookups. Longer runs use a range scan.
 const SINGLE_READS_MAX: usize = 4;
 /// Up to this many elements are deleted one by one, and more as a range.
 const SINGLE_DELETES_MAX: u32 = 64;
@@ -25,7 +25,7 @@ const SINGLE_DELETES_MAX: u32 = 64;
 pub(super) const UPKEEP: Upkeep = Upkeep {
     feature: Some(super::FEATURE),
     put: |ctx, key, header, payload| match header.split {
-        // The payload describes elements, however long it is.
+        // A split record's payload is metadata, so it stays inline at any length.
         Some(_) => ctx.put_record(key, header, payload),
         None => (string::UPKEEP.put)(ctx, key, header, payload),
     },
@@ -37,11 +37,11 @@ pub(super) fn malformed() -> Failure {
     damaged("inconsistent JSON document structure").into()
 }
 
-/// The elements of a document in leaves.
+/// A handle to a document's stored leaves and pages.
 #[derive(Clone, Copy)]
 pub(super) struct Parts {
     id: u64,
-    /// All their numbers are below this.
+    /// Exclusive upper bound on the element numbers in use.
     pub(super) numbers: u32,
 }
 
@@ -58,7 +58,7 @@ impl Parts {
         raw
     }
 
-    /// Returns a number that no element has.
+    /// Allocates an unused element number.
     pub(super) fn new_number(&mut self) -> u32 {
         self.numbers += 1;
         self.numbers - 1
@@ -118,7 +118,7 @@ impl Parts {
 /// A document as stored in its record.
 pub(super) enum StoredText {
     Whole(Vec<u8>),
-    /// With the links to its pages.
+    /// A document stored in leaves, with the links to its pages.
     Leaves(Parts, Vec<Link>),
 }
 
@@ -164,7 +164,7 @@ impl StoredText {
     }
 }
 
-/// Reads the header of a key that must have a document or not exist.
+/// Reads a key's header. Fails with `WRONGTYPE` if the key exists and is not JSON.
 pub(super) fn header(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<Header>, Failure> {
     let header = ctx.header(key)?;
     if header.is_some_and(|header| header.kind != Kind::Json) { Err(Failure::WRONG_TYPE) } else { Ok(header) }
@@ -196,14 +196,14 @@ pub(super) fn put(ctx: &mut Ctx<'_>, key: &[u8], text: &[u8]) -> Outcome {
     planted!(ctx, "cmd_json_edit_drops_expiry" => let expiry = None);
 
     if text.len() <= RECORD_BYTES_MAX || !Feature::JSON_LEAVES.is_usable(ctx) {
-        // Each value but the first takes a byte or more.
+        // Every value takes at least one byte, so shorter text cannot exceed the value limit.
         if text.len() >= text::VALUES_MAX {
             text::check_size(text.len(), 1 + Link::to_leaf(0, text).summary.values)?;
         }
         return ctx.put(key, Header { expiry, ..Header::new(Kind::Json) }, &[text]);
     }
 
-    // The new elements replace the old ones of their numbers, so that these need no tombstones.
+    // Reuse the old id and element numbers, so that old elements are overwritten without tombstones.
     let old_parts = match old_parts {
         Some(parts) => parts,
         None => {

@@ -21,7 +21,7 @@ const SHORT_INTEGER_BYTES: usize = 18;
 /// Valid JSON in compact form.
 pub(super) struct Compact {
     pub(super) text: Vec<u8>,
-    /// An empty array or object counts twice.
+    /// The number of values, counting an empty array or object twice.
     values: usize,
     /// The maximum nesting depth.
     pub(super) depth: usize,
@@ -55,7 +55,7 @@ pub(super) fn check_depth(depth: usize) -> Outcome {
     Err(Failure::Message(format!("ERR recursion limit exceeded: a JSON document may have at most {DEPTH_MAX} levels")))
 }
 
-/// Checks a text, and makes it compact. A repeated name keeps its first place and its last value.
+/// Validates and compacts JSON text. A duplicate member name keeps its first position and its last value.
 pub(super) fn compact(json: &[u8]) -> Result<Compact, Failure> {
     check_size(json.len(), 0)?;
     let json = std::str::from_utf8(json)
@@ -287,7 +287,7 @@ impl Parser<'_> {
     }
 }
 
-/// The white space that a client asks for.
+/// The `INDENT`, `NEWLINE` and `SPACE` options of `JSON.GET`.
 #[derive(Clone, Copy, Default, PartialEq)]
 pub(super) struct Spacing<'a> {
     pub(super) indent: &'a [u8],

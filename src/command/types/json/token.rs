@@ -119,7 +119,7 @@ pub(super) fn entries(container: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> 
     })
 }
 
-/// Returns the bytes that a string or a name stands for.
+/// Strips the quotes from a string or name token and decodes its escapes.
 pub(super) fn unquote(token: &[u8]) -> Cow<'_, [u8]> {
     let quoted = token.strip_suffix(b":").unwrap_or(token);
     if quoted.contains(&b'\\') {
@@ -136,7 +136,7 @@ pub(super) fn put(out: &mut Vec<u8>, scalar: &(impl serde::Serialize + ?Sized)) 
 /// The value of a number.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Number {
-    /// It has 64 bits, with or without a sign.
+    /// An integer that fits in an `i64` or a `u64`.
     Integer(i128),
     Float(f64),
 }
@@ -176,7 +176,7 @@ pub(super) fn order(left: &[u8], right: &[u8]) -> Option<Ordering> {
         // `false` also sorts before `true` as text.
         (b't' | b'f', b't' | b'f') | (b'n', b'n') => Some(left.cmp(right)),
         _ => match (Number::of(left)?, Number::of(right)?) {
-            // Neighbouring ids of 64 bits are equal as doubles.
+            // Compare integers exactly, since distinct 64-bit values can round to the same `f64`.
             (Number::Integer(left), Number::Integer(right)) => Some(left.cmp(&right)),
             (left, right) => left.to_f64().partial_cmp(&right.to_f64()),
         },

@@ -125,7 +125,7 @@ struct TreeImporter {
 }
 
 impl TreeImporter {
-    /// Ends a value, and each array or object that is complete with it.
+    /// Finishes a value, and closes every container that it completes.
     fn end_value(&mut self) {
         while let Some((bracket, missing)) = self.open.last_mut() {
             *missing -= 1;
@@ -138,7 +138,7 @@ impl TreeImporter {
         self.is_complete = true;
     }
 
-    /// Takes the content of a node of this type.
+    /// Converts the `field` that follows the type tag `node` to JSON text.
     fn content(&mut self, node: u64, field: Field<'_>) -> Outcome {
         match (node, field) {
             (node::INTEGER, Field::Integer(bits)) => token::put(&mut self.json, &(bits as i64)),

@@ -46,8 +46,8 @@ fn put(ctx: &mut Ctx<'_>, key: &[u8], path: &[u8], json: &[u8], mode: Mode) -> R
     let mut exists = stored::header(ctx, key)?.is_some();
     let value = text::compact(json)?;
 
-    // An unknown source may have deleted an emptied document, which was kept here. It replicates only the requests that
-    // have an effect.
+    // A replicated `NX` write must have succeeded on the master. If we still hold an empty document, the master deleted
+    // it when it became empty, so do the same.
     if exists && mode == Mode::OnlyNew && path.is_root() && ctx.is_replayed() && is_empty(ctx, key)? {
         ctx.remove(key)?;
         exists = false;
@@ -149,7 +149,7 @@ fn apply_patch(document: &mut Document<'_, '_>, target: JsonNode, patch: &[u8]) 
         }
     }
 
-    // The changes go from the end of the object to its beginning.
+    // Apply changes back to front, so that earlier positions stay valid.
     if let Some((_, added)) = added.split_last() {
         document.append(target, added)?;
     }
@@ -170,7 +170,7 @@ fn find_members(
     object: JsonNode,
     changes: &[(&[u8], &[u8])],
 ) -> Result<Vec<Option<JsonNode>>, Failure> {
-    // A search by name scans about one leaf.
+    // A lookup by name scans about one leaf, so a few lookups are cheaper than scanning the whole object.
     if changes.len() < 2 || changes.len() < document.bytes(object)? / LEAF_BYTES {
         return changes.iter().map(|(name, _)| document.member(object, &MemberName::new(name.to_vec()))).collect();
     }
@@ -219,7 +219,7 @@ fn set(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         match (&option[..], mode) {
             (b"nx", Mode::Replace) => mode = Mode::OnlyNew,
             (b"xx", Mode::Replace) => mode = Mode::OnlyExisting,
-            // It lets Redis store floats with fewer bits. Here they keep all of them.
+            // `FPHA` lets Redis store floats at reduced precision. We accept it but keep full precision.
             (b"fpha", _) if matches!(options.next().as_deref(), Some(b"bf16" | b"fp16" | b"fp32" | b"fp64")) => {}
             (b"format", _) if options.next().is_some_and(|format| is_text_format(&format)) => {
                 admit_logged_form(ctx, "FORMAT", Release::V0_2_0)?
@@ -273,7 +273,7 @@ fn del(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 fn remove_key(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
     ctx.remove(key)?;
-    // Each replica deletes the key then, whatever it does with an emptied document.
+    // Propagate an explicit delete, because servers differ on whether they keep an emptied document.
     ctx.propagate_as(&[b"JSON.DEL", key]);
     Ok(())
 }

@@ -4,7 +4,7 @@
 //! A range that starts at either end is cached when read, so later reads need no store scan. Pushes and pops update the
 //! cache, and any other change invalidates it.
 //!
-//! **Invariant:** these are the outermost elements of each end, without a gap (`check`). **Tripped by**
+//! **Invariant:** the cached elements are a contiguous prefix and suffix of the list (`check`). **Tripped by**
 //! `cmd_list_end_stale`.
 
 use super::span::End;
@@ -91,7 +91,7 @@ impl CachedEnd {
         }
     }
 
-    /// Adds an element outside of the others. If there are too many, the innermost are dropped.
+    /// Pushes a new outermost element, evicting the innermost ones if the cache is full.
     pub(super) fn push(&mut self, item: Box<[u8]>) {
         self.bytes += item.len() + ITEM_BYTES;
         self.items.push_front(item);

@@ -105,8 +105,8 @@ impl Span {
         Ok(Located { location: ElementPosition::at(position + left), stored: None, offset: 0, passed })
     }
 
-    /// Finds the location of an index in the first or the last stretch, if that is even. So queues with holes elsewhere
-    /// stay fast.
+    /// Fast path for an index in the first or last stretch, if that stretch is even. This keeps queue operations cheap
+    /// when the list has holes elsewhere.
     fn near_end(&self, ctx: &Ctx<'_>, index: u64) -> Result<Option<Located>, Failure> {
         let from_end = self.len - 1 - index;
         let locations =
@@ -122,7 +122,7 @@ impl Span {
         Ok(None)
     }
 
-    /// Finds the location of the element that follows `before` others from a position on.
+    /// Returns the location of the element reached by skipping `before` elements, starting at `position`.
     fn nth(&self, ctx: &Ctx<'_>, position: u64, before: u64) -> Result<ElementPosition, Failure> {
         let low = self.key(ctx, ElementPosition::at(position));
         let high = self.key_after(ctx, ElementPosition::last(self.last));

@@ -160,7 +160,7 @@ fn lmpop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// `LMPOP`, from the number of its keys on. Returns false without a reply if all lists are empty.
+/// Implements `LMPOP`, with `args` starting at `numkeys`. Returns false without replying if all lists are empty.
 pub(super) fn pop_many(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Result<bool, Failure> {
     let MultiPop { keys, end, count } = MultiPop::parse(args, [("left", End::Left), ("right", End::Right)])?;
     for key in keys {
@@ -176,7 +176,7 @@ pub(super) fn pop_many(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> 
     Ok(false)
 }
 
-/// Logs a pop from one of several keys as one from `key`, which replicas older than `LMPOP` know too.
+/// Propagates a multi-key pop as `LPOP` or `RPOP` on `key`, so that replicas without `LMPOP` can apply it.
 pub(super) fn log_pop(ctx: &mut Ctx<'_>, key: &[u8], from: End, count: u64) {
     if ctx.is_logged() {
         let name: &[u8] = if from == End::Left { b"LPOP" } else { b"RPOP" };

@@ -42,12 +42,12 @@ pub(super) const POSITION_START: u64 = 1 << 63;
 /// Thresholds that select a list's encoding. Tests lower them to cover every encoding.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ListLimits {
-    /// Elements and bytes of packed lists.
+    /// Maximum element count and byte size for a packed list.
     pub(super) items: u64,
     pub(super) bytes: usize,
     /// Positions in a stretch.
     pub(super) stretch: u64,
-    /// Bytes of a fraction.
+    /// Maximum length of a fractional position, in bytes.
     pub(super) fraction: u32,
     /// Up to this many elements are deleted one by one; more are deleted as a range.
     pub(super) singles: u64,

@@ -32,7 +32,7 @@ pub(in crate::command) struct List<'k> {
 }
 
 enum Repr {
-    /// The number of elements, and their items.
+    /// The element count and the encoded elements.
     Packed(u64, PackedItems),
     Split(Span),
 }
@@ -297,7 +297,7 @@ impl<'k> List<'k> {
         self.cut(ctx, end, count)
     }
 
-    /// Removes all elements except those in a range of existing indexes.
+    /// Trims the list to the indexes `from..to`, which must be in bounds.
     ///
     /// # Errors
     /// Any storage error.
@@ -388,7 +388,7 @@ impl<'k> List<'k> {
         Ok(())
     }
 
-    /// Removes the first `count` elements equal to `item`, counted from an end. Returns the count.
+    /// Removes up to `count` occurrences of `item`, searching from the given end. Returns the number removed.
     ///
     /// # Errors
     /// Any storage error.

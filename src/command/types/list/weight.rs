@@ -11,7 +11,7 @@ use crate::command::model::number::parse_integer;
 
 /// Maximum size of a single-listpack list.
 const WEIGHT_MAX: u64 = 8192;
-/// Bytes around the elements.
+/// Size of the listpack header and terminator.
 pub(super) const WEIGHT_EMPTY: u32 = 7;
 
 /// A list's size as a single listpack; `None` if it is too large for one.
@@ -50,7 +50,7 @@ impl Weight {
     }
 }
 
-/// Returns the bytes of one element: its head, its content, and its length again for scans from the end.
+/// Returns an element's size in a listpack: encoding header, data and back-length.
 pub(in crate::command::types) fn entry_bytes(item: &[u8]) -> u32 {
     if let Some(number) = parse_integer(item) {
         return integer_bytes(number);

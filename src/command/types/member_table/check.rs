@@ -39,7 +39,7 @@ pub(in crate::command) fn check(value: &StoredValue<'_>, report: &mut Report<'_>
 struct Seen {
     members: BTreeSet<Vec<u8>>,
     integers: bool,
-    /// The expiry times of fields, with their positions.
+    /// Field expiry times, with their sort keys.
     times: BTreeSet<(u64, Vec<u8>)>,
 }
 

@@ -52,7 +52,7 @@ pub struct Cell<'a> {
     pub expiry: Option<u64>,
 }
 
-/// Appends the position of a member among the elements: its hash, and its name.
+/// Appends a member's sort key: its hash followed by its name.
 #[inline]
 pub fn put_sort_key(raw: &mut Vec<u8>, member: &[u8]) {
     raw.extend_from_slice(&member::hash(member).to_be_bytes());
@@ -66,14 +66,14 @@ pub fn put_member_key(raw: &mut Vec<u8>, member: &[u8]) {
     put_sort_key(raw, member);
 }
 
-/// Completes the store key that lists a member's position under its expiry.
+/// Appends the expiry index key for the field at `sort_key` to the table's key prefix.
 pub fn put_time_key(raw: &mut Vec<u8>, expiry: u64, sort_key: &[u8]) {
     raw.push(TIMES);
     raw.extend_from_slice(&expiry.to_be_bytes());
     raw.extend_from_slice(sort_key);
 }
 
-/// Reads expiry and position from the part of a store key in [`TIMES`] that follows the id.
+/// Parses a [`TIMES`] key, without its id prefix, into the expiry and sort key.
 pub(super) fn parse_time(rest: &[u8]) -> Option<(u64, &[u8])> {
     let (time, sort_key) = rest.strip_prefix(&[TIMES])?.split_first_chunk()?;
     Some((u64::from_be_bytes(*time), sort_key))
@@ -85,7 +85,7 @@ pub(super) fn put_hash_key(raw: &mut Vec<u8>, hash: u32) {
     raw.extend_from_slice(&hash.to_be_bytes());
 }
 
-/// Returns the hash in a member's position.
+/// Extracts the hash from a sort key.
 pub(super) fn hash_of(sort_key: &[u8]) -> u32 {
     sort_key.first_chunk().map_or(0, |hash| u32::from_be_bytes(*hash))
 }

@@ -52,9 +52,9 @@ const SINGLE_DELETES_MAX: u64 = 64;
 
 /// A change to apply to a member.
 pub(in crate::command) enum MemberChange<'v> {
-    /// Nothing.
+    /// Leave the member unchanged.
     Keep,
-    /// Set it, whether it exists or not.
+    /// Insert or overwrite the member.
     Put(Cell<'v>),
     /// If it exists, set its expiry and keep its value.
     Expire(Option<u64>),
@@ -63,7 +63,7 @@ pub(in crate::command) enum MemberChange<'v> {
 }
 
 impl<'v> MemberChange<'v> {
-    /// Converts a new expiry into a new cell. `value` is the buffer for the old value.
+    /// Turns `Expire` into a `Put` of the old value, which is copied into the `value` buffer.
     fn with_value<'a>(self, old: Option<Cell<'_>>, value: &'a mut Vec<u8>) -> MemberChange<'a>
     where
         'v: 'a,
@@ -276,7 +276,7 @@ impl<'k> Table<'k> {
         Entries { items: packed::items_from(self.packed.bytes(), at), ..self.entries() }.next().transpose()
     }
 
-    /// Writes the items of a member in place of its `old` ones, or else after all others.
+    /// Overwrites the byte range `old` with the encoded member, or appends the member if it is new.
     fn put_packed(&mut self, old: Option<Range<usize>>, member: &[u8], cell: Cell<'_>) {
         self.scratch.clear();
         self.scratch.reserve(member.len() + cell.value.len() + 16);
@@ -335,7 +335,7 @@ impl<'k> Table<'k> {
         if stays { Ok(()) } else { self.split(ctx) }
     }
 
-    /// Sets the next expiry of a packed table from its fields. They lose their expiry items if none is left.
+    /// Recomputes a packed table's earliest expiry, and drops the expiry items if no field expires.
     fn find_next_expiry(&mut self) -> Outcome {
         let mut next = None;
         for entry in self.entries() {
@@ -368,7 +368,7 @@ impl<'k> Table<'k> {
             ctx.also_propagate(&words(b"HDEL", self.key, due.iter().map(|entry| entry.member)));
         }
 
-        // The last field goes first, so that the other ranges stay valid.
+        // Remove back to front, so that the remaining ranges stay valid.
         let ranges: Vec<_> = due.into_iter().rev().map(|entry| entry.range).collect();
         for range in &ranges {
             self.packed.remove(range.clone());
@@ -579,19 +579,19 @@ impl<'k> Table<'k> {
     }
 }
 
-/// Returns the store key that lists a position under an expiry.
+/// Returns the expiry index key for the field at `sort_key`.
 fn time_key(ctx: &Ctx<'_>, id: u64, expiry: u64, sort_key: &[u8]) -> Vec<u8> {
     let mut raw = ctx.element_key(id);
     format::put_time_key(&mut raw, expiry, sort_key);
     raw
 }
 
-/// Reads expiry and position from a store key of the expiry index.
+/// Parses an expiry index key into the expiry and sort key.
 fn time_of(raw: &[u8]) -> Result<(u64, &[u8]), Failure> {
     Ok(format::parse_time(&raw[SORT_KEY_AT - 1..]).ok_or_else(|| damaged("malformed field expiry time"))?)
 }
 
-/// Finds the first expiry of a field from `from` on.
+/// Returns the earliest field expiry at or after `from`.
 fn next_time(ctx: &Ctx<'_>, id: u64, from: u64) -> Result<Option<u64>, Failure> {
     let mut end = ctx.element_key(id);
     end.push(format::TIMES + 1);

@@ -105,7 +105,7 @@ impl Table<'_> {
         Ok(self.header.split.is_some() && self.len()? > count.saturating_mul(PICK_STEPS))
     }
 
-    /// Visits `count` different random members. The table must have more.
+    /// Visits `count` distinct random members. The table must have more than `count` members.
     ///
     /// # Errors
     /// Any storage error.
@@ -179,8 +179,8 @@ impl Table<'_> {
     }
 }
 
-/// Returns the range of the store keys in a random window of hashes, which holds `members` of the `len` members on
-/// average.
+/// Picks a random hash window that holds `members` of the table's `len` members on average, and returns its store key
+/// range.
 pub(super) fn window(ctx: &Ctx<'_>, id: u64, len: u64, members: u64, rng: &mut PickRng) -> (Vec<u8>, Vec<u8>) {
     // Windows may extend beyond both edges, so that each hash is in the same number of windows.
     let window = (HASHES * members / len).clamp(1, HASHES);

@@ -30,7 +30,7 @@ pub(in crate::command) struct Sample {
     members: Found,
     /// Indexes of the members not yet picked.
     left: Vec<u32>,
-    /// The table's number of removed members for which the sample is valid.
+    /// The table's removal counter when the sample was cached. The sample is stale if they differ.
     removed: u32,
     /// Average member count for the last range's width; 0 before the first read.
     width: u64,
@@ -94,7 +94,7 @@ impl Table<'_> {
         Ok(())
     }
 
-    /// Visits `count` different random members. The table must have more.
+    /// Visits `count` distinct random members. The table must have more than `count` members.
     ///
     /// # Errors
     /// Any storage error.
@@ -119,7 +119,7 @@ impl Table<'_> {
         Ok(())
     }
 
-    /// Removes `count` random members, and adds them to `popped`. The table must have more, and none with an expiry.
+    /// Moves `count` random members to `popped`. The table must have more than `count` members, none with an expiry.
     ///
     /// # Errors
     /// Any storage error.
@@ -191,7 +191,7 @@ impl Table<'_> {
             }
         }
 
-        // The hashes are not evenly distributed.
+        // Every attempt was rejected, so the hashes are skewed. Fall back to a scan.
         sample.members.clear();
         self.take_nth(ctx, rng.below(len), &mut |member, _| sample.members.push(member))?;
         sample.left = vec![0];

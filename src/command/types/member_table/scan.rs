@@ -15,7 +15,7 @@ use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 use std::ops::ControlFlow;
 
-/// Replies to a scan of a key whose table `open` finds.
+/// Implements `HSCAN` and `SSCAN`, using `open` to open the key's table.
 ///
 /// # Errors
 /// The cursor or the options are invalid, or `open` or the store fails.

@@ -10,7 +10,7 @@ use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 use std::ops::ControlFlow;
 
-/// The number of steps that a walk tries before it seeks.
+/// How many times to advance an iterator before falling back to a seek.
 const STEPS_MAX: usize = 8;
 
 /// Visits a member: its hash, its name, its cell. The hash is 0 in a packed table.
@@ -29,15 +29,16 @@ impl Table<'_> {
         })
     }
 
-    /// Returns the hash before which one call of a scan for `count` members has to end, because many tombstones lie
-    /// ahead of `from`.
+    /// Returns an exclusive upper hash bound for one scan call if many tombstones follow `from`, to limit the work per
+    /// call.
     pub(super) fn scan_end(&self, ctx: &Ctx<'_>, from: u32, count: i64) -> Result<Option<u32>, Failure> {
         let Some((id, _)) = self.header.split else { return Ok(None) };
         let (low, high) = member_keys(ctx, id, from, None);
         Ok(ctx.horizon(&low, &high, count)?.and_then(|raw| format::hash_of(&raw[SORT_KEY_AT..]).checked_add(1)))
     }
 
-    /// As [`walk`](Self::walk), with hidden fields. In a split table it ends before the hash `end`.
+    /// Like [`walk`](Self::walk), but includes expired fields. A split table is visited only up to the hash `end`,
+    /// exclusive.
     pub(super) fn walk_below(&self, ctx: &Ctx<'_>, from: u32, end: Option<u32>, visit: &mut Visit<'_>) -> Outcome {
         let Some((id, _)) = self.header.split else { return self.walk_packed(from, visit) };
         let (low, high) = member_keys(ctx, id, from, end);
@@ -123,7 +124,7 @@ fn member_keys(ctx: &Ctx<'_>, id: u64, from: u32, end: Option<u32>) -> (Vec<u8>,
     (low, high)
 }
 
-/// A list of collected strings.
+/// A list of byte strings stored in one contiguous buffer.
 #[derive(Debug, Default)]
 pub(in crate::command) struct Found {
     bytes: Vec<u8>,
@@ -183,7 +184,7 @@ impl Found {
 
 /// An iterator over members of sets, ordered by hash and name: of one split set, or of several packed ones together.
 pub(in crate::command) struct Ordered<'t> {
-    /// The position of the current member; empty at the end.
+    /// The current member's sort key; empty at the end.
     sort_key: Vec<u8>,
     /// The current member, if it is long.
     long: Vec<u8>,
@@ -237,7 +238,7 @@ impl<'t> Ordered<'t> {
         Ok(walk)
     }
 
-    /// Returns the position of the current member; `None` at the end.
+    /// Returns the current member's sort key; `None` at the end.
     pub(in crate::command) fn sort_key(&self) -> Option<&[u8]> {
         (!self.sort_key.is_empty()).then_some(&self.sort_key[..])
     }

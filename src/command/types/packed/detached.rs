@@ -22,12 +22,12 @@ use crate::command::{Failure, Outcome};
 use crate::lsm::Value;
 use crate::planted;
 
-/// The record is written with all its recent patches, so a change writes half of this on average.
+/// Maximum size of the recent patches. Every change rewrites them, so it writes half this much on average.
 const RECENT_BYTES_MAX: u64 = 256;
 /// Older patches are folded once rewriting the base amortizes to at most this many bytes per change since the last
 /// fold. Folding saves reads a lookup.
 const FOLD_SHARE_BYTES: u64 = 100;
-/// Room for a further member, so that patched items are seldom moved again.
+/// Spare capacity for one more member, which usually avoids a reallocation.
 const SPARE_BYTES: usize = 144;
 /// The change count saturates here, so that it fits in two bytes.
 const CHANGES_MAX: u64 = (1 << 14) - 1;
@@ -49,7 +49,7 @@ fn read_part(ctx: &Ctx<'_>, id: u64, part: DetachedPart) -> Result<Value, Failur
     Ok(value.ok_or_else(|| damaged("packed collection items are missing"))?)
 }
 
-/// Returns `front`, followed by the result of `patches` on the `earlier` bytes.
+/// Applies `patches` to `earlier`, and returns the result prefixed with `front`.
 fn patched(front: &[u8], earlier: &[u8], patches: &[u8]) -> Result<Vec<u8>> {
     let mut later = Vec::with_capacity(front.len() + earlier.len() + patches.len() + SPARE_BYTES);
     later.extend_from_slice(front);
@@ -57,7 +57,7 @@ fn patched(front: &[u8], earlier: &[u8], patches: &[u8]) -> Result<Vec<u8>> {
     Ok(later)
 }
 
-/// Reads the items after `front`, and the older patches.
+/// Returns the fully patched items, prefixed with `front`, along with the older patches.
 fn read(
     ctx: &Ctx<'_>,
     id: u64,
@@ -77,7 +77,7 @@ fn read(
 }
 
 impl Detached {
-    /// Reads the collection of a record. Returns its items and the number of its members too.
+    /// Loads a detached collection. Returns the handle, the items and the member count.
     pub(super) fn open(
         ctx: &Ctx<'_>,
         id: u64,
@@ -116,7 +116,7 @@ impl Detached {
         let after =
             DetachedPayload { members, changes: before.changes.min(CHANGES_MAX - 1) + 1, recent: &recent, ..before };
 
-        // A fold may cost twice as much if it saves the collection from older patches altogether.
+        // Accept twice the cost if folding now avoids creating the older patch level at all.
         let share_max =
             ctx.internal_limit("cmd.fold_share_bytes", FOLD_SHARE_BYTES) * if after.has_older { 1 } else { 2 };
         let is_fold_cheap = items.len() as u64 <= share_max * after.changes;
@@ -171,7 +171,8 @@ pub(super) fn gather(ctx: &Ctx<'_>, id: u64, size: u64, payload: &[u8]) -> Resul
     Ok(Some(read(ctx, id, payload, &front)?.0))
 }
 
-/// Deletes the elements of a collection without a read: those of a detached one by their keys, and others as a range.
+/// Deletes a collection's elements without reading them, using point deletes if it is detached and a range delete
+/// otherwise.
 pub(in crate::command::types) fn delete_unread(ctx: &mut Ctx<'_>, id: u64, size: u64) {
     if size != DETACHED_SIZE {
         ctx.delete_collection(id);
@@ -192,8 +193,8 @@ pub(in crate::command::types) fn element_bytes(ctx: &Ctx<'_>, id: u64) -> Result
     Ok(bytes as u64)
 }
 
-/// Returns the counted members and the items of a committed collection; `None` if its record and its elements do not
-/// fit together.
+/// Returns a committed collection's recorded member count and its items; `None` if the record and elements are
+/// inconsistent.
 pub(super) fn checked(value: &StoredValue<'_>, id: u64) -> Result<Option<(u64, Vec<u8>)>> {
     let Some(payload) = DetachedPayload::decode(value.payload) else { return Ok(None) };
     let mut elements = Vec::new();

@@ -43,12 +43,12 @@ use crate::command::model::format::ELEMENT_PREFIX_BYTES;
 
 const COUNTED: [u8; 2] = [0x80, 0];
 const COUNT_BYTES: usize = COUNTED.len() + size_of::<u32>();
-/// The size in the record of a detached collection.
+/// The record size that marks a collection as detached.
 pub(in crate::command::types) const DETACHED_SIZE: u64 = 0;
-/// The bytes of a step before those that it inserts.
+/// Size of a patch step's header.
 pub(super) const STEP_BYTES: usize = 4;
 
-/// An element of a detached collection. The older patches come first, so that they mostly share the block of their
+/// An element of a detached collection. The older patches sort first, so that they usually share an SST block with the
 /// base.
 #[derive(Clone, Copy)]
 pub(in crate::command::types) enum DetachedPart {
@@ -57,12 +57,12 @@ pub(in crate::command::types) enum DetachedPart {
 }
 
 impl DetachedPart {
-    /// Returns the end of its store key.
+    /// Returns the part's store key suffix.
     pub(in crate::command::types) fn name(self) -> [u8; 2] {
         [0, self as u8]
     }
 
-    /// Returns its store key, from the prefix of its id.
+    /// Returns the part's store key under the collection's `prefix`.
     pub(super) fn key(self, prefix: [u8; ELEMENT_PREFIX_BYTES]) -> [u8; ELEMENT_PREFIX_BYTES + 2] {
         let mut key = [0; ELEMENT_PREFIX_BYTES + 2];
         key[..ELEMENT_PREFIX_BYTES].copy_from_slice(&prefix);
@@ -79,8 +79,7 @@ pub(super) fn count_prefix(members: u64) -> Vec<u8> {
     prefix
 }
 
-/// Reads the number of members in the payload of a record that is not split, if it is stored. Returns the offset of the
-/// items too.
+/// Returns an inline payload's member count, if it stores one, and the offset at which the items start.
 #[inline]
 pub(super) fn parse_count(payload: &[u8]) -> (Option<u64>, usize) {
     match payload.strip_prefix(&COUNTED).and_then(|rest| Decoder::new(rest).u32()) {
@@ -119,7 +118,7 @@ impl<'p> DetachedPayload<'p> {
     }
 }
 
-/// One step of patches.
+/// One patch step: keep some bytes, remove some, then insert new ones.
 pub(super) struct PatchStep<'p> {
     pub(super) kept: usize,
     pub(super) removed: usize,
@@ -136,7 +135,7 @@ impl<'p> PatchStep<'p> {
         Some(PatchStep { kept: *low as usize | (*high as usize) << 8, removed: *removed as usize, inserted })
     }
 
-    /// Appends the step, as several if it exceeds their fields.
+    /// Encodes the step, splitting it into several if a length overflows its field.
     pub(super) fn put(mut self, patches: &mut Vec<u8>) {
         while self.kept > u16::MAX.into() {
             patches.extend_from_slice(&[u8::MAX, u8::MAX, 0, 0]);

@@ -27,7 +27,7 @@ use crate::planted;
 use std::cell::Cell;
 use std::ops::Range;
 
-/// A change is small up to this many bytes of patches, or up to a quarter of the collection.
+/// A change counts as small if its patches fit in this many bytes or in a quarter of the collection size.
 const SMALL_CHANGE_BYTES: usize = 160;
 /// Minimum number of lookups for which a command builds a [`Filter`].
 const FILTERED_SEARCHES_MIN: usize = 16;
@@ -36,14 +36,14 @@ const FILTER_WORDS: usize = 256;
 /// Where the items were stored before this command.
 #[derive(Default)]
 enum Origin {
-    /// Writing them whole costs little or nothing: they are short, in memory, new, or already written by this batch.
+    /// A full rewrite is cheap, because the items are small, in memory, new or already written by this batch.
     #[default]
     Cheap,
     Record,
     Detached(Box<Detached>),
 }
 
-/// A bit for the hash of each member. A member whose bit is clear needs no search.
+/// A single-probe Bloom filter that avoids linear searches for absent members.
 struct Filter([u64; FILTER_WORDS]);
 
 impl Filter {
@@ -70,8 +70,8 @@ pub(in crate::command::types) enum Opened {
     Split(RecordPayload),
 }
 
-/// Opens the collection at `key`; `None` if there is no such key. The header of a packed one is never split, also if it
-/// is detached.
+/// Opens the collection at `key`; `None` if there is no such key. For a packed collection, the returned header has
+/// `split: None` even if the items are detached.
 ///
 /// # Errors
 /// `WRONGTYPE`, or any storage error.
@@ -106,8 +106,7 @@ pub(in crate::command::types) fn open(
     }
 }
 
-/// Counts the members of the collection at `key` by its record alone. Returns the next expiry of a field too: expired
-/// ones still count.
+/// Returns the member count and the earliest field expiry, reading only the record. The count includes expired fields.
 ///
 /// # Errors
 /// `WRONGTYPE`, or any storage error.
@@ -143,7 +142,7 @@ pub(in crate::command::types) struct PackedItems {
     origin: Origin,
     /// Whether the store is known to have the feature marker.
     is_marked: bool,
-    /// The changes of this command, unless the origin is cheap.
+    /// This command's changes. Not tracked for `Origin::Cheap`.
     changes: Vec<Patch>,
     filter: Option<Box<Filter>>,
 }
@@ -228,7 +227,7 @@ impl PackedItems {
         self.len.set(self.len.get().map(|len| len.saturating_sub(1)));
     }
 
-    /// Replaces the items of some members by those of others, after which there are `len` members.
+    /// Replaces a byte range with `new`, and sets the member count to `len`.
     pub(in crate::command::types) fn splice(&mut self, range: Range<usize>, new: &[u8], len: u64) {
         self.replace(range, new);
         self.len.set(Some(len));
@@ -250,13 +249,12 @@ impl PackedItems {
         matches!(self.origin, Origin::Detached(_))
     }
 
-    /// Returns whether the items stay out of the record, or leave it, because this command has changed only a small
-    /// part.
+    /// Returns whether to save in the detached encoding, which is used for small changes to large collections.
     fn is_patched(&self, ctx: &Ctx<'_>) -> bool {
         let is_long = match self.origin {
             Origin::Cheap => return false,
             Origin::Record => ctx.is_expensive_to_rewrite(self.bytes.len()),
-            // Otherwise a collection near the threshold would keep switching encodings.
+            // Use half the threshold, so that a collection near it does not keep switching encodings.
             Origin::Detached(..) => ctx.is_expensive_to_rewrite(2 * self.bytes.len()),
         };
         let changed_bytes: usize = self.changes.iter().map(|change| change.stored_bytes()).sum();
@@ -265,7 +263,7 @@ impl PackedItems {
         is_long && is_small_change && Feature::EDITED_COLLECTIONS.is_usable(ctx)
     }
 
-    /// Writes the record of `key`. There must be a member.
+    /// Saves the collection at `key`. The collection must not be empty.
     ///
     /// # Errors
     /// Fails if the key is too long, or on a storage error.
@@ -302,7 +300,7 @@ impl PackedItems {
     }
 }
 
-/// Writes a record whose `payload` has long items, so that later changes of its header write little.
+/// Stores a large `payload` in the detached encoding, so that later header changes do not rewrite the items.
 pub(super) fn put_apart(ctx: &mut Ctx<'_>, key: &[u8], header: Header, payload: Vec<u8>) -> Outcome {
     if !Feature::EDITED_COLLECTIONS.is_usable(ctx) {
         return ctx.put_record(key, header, &[&payload]);

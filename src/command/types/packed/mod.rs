@@ -31,7 +31,7 @@ pub(super) const BYTES_MAX: usize = 2048;
 const SMALL_BYTES_MAX: u64 = 128 << 10;
 const SMALL_BYTES_MAX_ON_DISK: u64 = 16 << 10;
 
-/// The upkeep of the types whose small values are packed.
+/// Storage maintenance hooks for types that use the packed encoding.
 pub(super) const UPKEEP: Upkeep = Upkeep {
     put_apart: handle::put_apart,
     gather: detached::gather,
@@ -60,7 +60,7 @@ pub(super) fn fits(ctx: &Ctx<'_>, encoding: Encoding, bytes: usize, len: impl Fn
         || bytes <= BYTES_MAX && len() <= ITEMS_MAX as u64
 }
 
-/// Returns whether a record of any store may hold such a collection.
+/// Returns whether a packed collection of this size is valid, using the higher of the in-memory and on-disk limits.
 pub(super) fn may_hold(encoding: Encoding, bytes: usize, len: usize) -> bool {
     encoding != Encoding::Raw && bytes as u64 <= SMALL_BYTES_MAX || bytes <= BYTES_MAX && len <= ITEMS_MAX
 }
@@ -74,7 +74,7 @@ fn search(payload: &[u8], further: usize, wanted: Option<&[u8]>) -> Result<Resul
     while !rest.is_empty() {
         let at = payload.len() - rest.len();
         let member = take_item(&mut rest).ok_or_else(cut_short)?;
-        // Similar members mostly differ at their ends.
+        // Compare the last byte first, because members often share a prefix.
         if wanted.is_some_and(|wanted| member.last() == wanted.last() && member == wanted) {
             return Ok(Ok(at));
         }
@@ -86,7 +86,7 @@ fn search(payload: &[u8], further: usize, wanted: Option<&[u8]>) -> Result<Resul
     Ok(Err(count))
 }
 
-/// Counts the members of such a payload.
+/// Counts the members in a payload where each member is followed by `further` items.
 pub(super) fn count(payload: &[u8], further: usize) -> Result<u64, Failure> {
     Ok(search(payload, further, None)?.expect_err("no member is wanted"))
 }

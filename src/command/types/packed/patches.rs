@@ -49,7 +49,7 @@ impl Patches {
         patches
     }
 
-    /// Adds stored patches that follow all changes so far.
+    /// Merges in encoded patches, which apply on top of the existing ones.
     pub(super) fn add_stored(&mut self, mut stored: &[u8]) {
         let mut at = 0;
         while let Some(PatchStep { kept, removed, inserted }) = PatchStep::take(&mut stored) {
@@ -58,7 +58,7 @@ impl Patches {
         }
     }
 
-    /// Adds a change that follows all changes so far.
+    /// Merges in a change, which applies on top of the existing patches.
     pub(super) fn add(&mut self, change: Patch) {
         if change.is_empty() {
             return;
@@ -68,7 +68,7 @@ impl Patches {
             return;
         }
 
-        // The change and the patches that it touches become one stretch.
+        // Coalesce the change with every patch that it overlaps or adjoins.
         let removed_end = change.at + change.removed;
         let first = self.0.partition_point(|patch| patch.end() < change.at);
         let after = self.0.partition_point(|patch| patch.at <= removed_end);
@@ -88,7 +88,7 @@ impl Patches {
         self.0.splice(first..after, (!joined.is_empty()).then_some(joined));
     }
 
-    /// Returns the stored form. `later` has the bytes after all changes.
+    /// Encodes the patches, taking inserted bytes from `later`, the fully patched data.
     pub(super) fn encode(&self, later: &[u8]) -> Vec<u8> {
         let mut stored = Vec::with_capacity(self.0.iter().map(|patch| patch.stored_bytes()).sum());
         let mut at = 0;

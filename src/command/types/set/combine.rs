@@ -86,7 +86,7 @@ fn combine_small(how: SetOperation, mut sets: Vec<Found>, visit: OnMember<'_>) {
     }
 
     if how != SetOperation::Intersection {
-        // Redis collects the result in a set, which has integers in numeric order until the first other member.
+        // Redis builds the result as a sorted intset until it meets the first non-integer member.
         let integers = found.iter().take_while(|member| parse_integer(member).is_some()).count();
         found[..integers].sort_by_cached_key(|member| parse_integer(member));
     }
@@ -145,7 +145,7 @@ fn difference(mut first: Vec<Ordered<'_>>, mut others: Vec<Ordered<'_>>, visit: 
     Ok(())
 }
 
-/// Returns the members of the result, unless they take more memory than a command may.
+/// Collects the result. Fails if it exceeds the command's memory budget.
 fn collect(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]]) -> Result<Found, Failure> {
     let mut found = Found::default();
     let mut counted = Ok(());

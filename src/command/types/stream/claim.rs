@@ -57,7 +57,7 @@ enum Claimed {
 }
 
 impl Claim<'_> {
-    /// Returns the current time. While a log is loaded, the clock is 0 and the log has the time.
+    /// Returns the current time. During log replay the clock reads 0, so the logged delivery time is used.
     fn now_ms(&self, ctx: &Ctx<'_>) -> u64 {
         ctx.now_ms.max(self.time)
     }
@@ -205,7 +205,7 @@ struct Candidates {
     next: Option<Id>,
     /// The number of entries that may still be checked.
     attempts: u64,
-    /// Ids that were read, the last one first.
+    /// Buffered ids, in reverse order.
     found: Vec<Id>,
 }
 
@@ -233,7 +233,7 @@ impl Candidates {
         Ok(())
     }
 
-    /// Returns the entry at which a later call continues.
+    /// Returns the cursor for the next `XAUTOCLAIM` call.
     fn rest(mut self, ctx: &Ctx<'_>, group: &Group<'_>) -> Result<Option<Id>, Failure> {
         if self.found.is_empty() {
             self.read(ctx, group, 1)?;

@@ -40,9 +40,9 @@ pub(super) const COMMANDS: &[Command] = &[
 /// The id of a new entry.
 #[derive(Clone, Copy)]
 enum NewId {
-    /// From the current time.
+    /// `*`: generate the id from the current time.
     Now,
-    /// The next one in this millisecond.
+    /// `<ms>-*`: use the next sequence number in this millisecond.
     Within(u64),
     Given(Id),
 }
@@ -56,7 +56,7 @@ impl NewId {
         }
     }
 
-    /// Returns the id after `last`, even if the clock has gone back.
+    /// Resolves to an id greater than `last`, or fails. Generated ids increase even if the clock goes backwards.
     fn behind(self, last: Id, now_ms: u64) -> Result<Id, Failure> {
         let next = last.next().ok_or(data_errors::STREAM_IDS_EXHAUSTED)?;
         let id = match self {
@@ -269,7 +269,7 @@ fn xsetid(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     }
 
     let mut stream = Stream::open(ctx, args[1])?.ok_or(Failure::NO_KEY)?;
-    // Redis 7.0 accepts such an id, so its replicas and its append-only files have to.
+    // Redis 7.0 accepts an id below the maximum deleted id, so allow it in replayed commands.
     if last < stream.head.deleted && !ctx.is_replayed() {
         return Err(data_errors::XSETID_BELOW_DELETED);
     }

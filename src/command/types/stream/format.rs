@@ -43,7 +43,7 @@ const PENDING: u8 = 2;
 const OWNED: u8 = 3;
 
 const PAYLOAD_BYTES: usize = 72;
-/// Longer names stay in their entries, since each write copies the record.
+/// Maximum size of the shared field names. They live in the record, which every write copies.
 const NAMES_BYTES_MAX: usize = 768;
 
 /// Marks an unknown number or an unset time.
@@ -69,7 +69,7 @@ pub struct Payload {
 /// A consumer group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Group {
-    /// Its number.
+    /// The group's unique number within the stream.
     pub number: u64,
     /// The last delivered id.
     pub last: Id,
@@ -83,7 +83,7 @@ pub struct Group {
     pub consumers: u64,
     /// The number of the next consumer.
     pub next_consumer: u64,
-    /// The round of its pending entries.
+    /// The generation under which the pending entries are stored.
     pub round: u32,
     /// The number of entries of this round that are no longer pending.
     pub removed: u32,
@@ -220,8 +220,7 @@ impl Pending {
         self.owner().is_none() || now_ms.saturating_sub(self.time) >= min_idle
     }
 
-    /// Returns the number of deliveries after one more. Replies and requests have no greater numbers than those of an
-    /// i64.
+    /// Returns the delivery count plus one, saturating at `i64::MAX`, the largest RESP integer.
     pub(super) fn next_count(&self) -> u64 {
         self.count.saturating_add(1).min(i64::MAX as u64)
     }
@@ -278,12 +277,12 @@ impl Keys {
         raw
     }
 
-    /// Returns the first key of the groups, and their exclusive end.
+    /// Returns the half-open key range of all groups.
     pub fn groups(&self) -> (Vec<u8>, Vec<u8>) {
         (self.key(GROUPS, &[]), self.key(GROUPS + 1, &[]))
     }
 
-    /// Returns the first key of a group's elements, and their exclusive end.
+    /// Returns the half-open key range of a group's consumers and pending entries.
     pub fn inside(&self, group: u64) -> (Vec<u8>, Vec<u8>) {
         let end = group.checked_add(1).expect("groups are counted one by one");
         (self.key(INSIDE_GROUPS, &[&group.to_be_bytes()]), self.key(INSIDE_GROUPS, &[&end.to_be_bytes()]))
@@ -296,7 +295,7 @@ impl Keys {
         raw
     }
 
-    /// Returns the first key of a group's consumers, and their exclusive end.
+    /// Returns the half-open key range of a group's consumers.
     pub fn consumers(&self, group: u64) -> (Vec<u8>, Vec<u8>) {
         let end = |kind| self.key(INSIDE_GROUPS, &[&group.to_be_bytes(), &[kind]]);
         (end(CONSUMERS), end(CONSUMERS + 1))
@@ -383,7 +382,7 @@ pub fn decode_entry(value: &[u8]) -> Option<(usize, Fields<'_>)> {
     Some((count, Fields { decoder }))
 }
 
-/// The field names that the entries of a stream in memory omit; empty if there are none.
+/// Field names that an in-memory stream stores once instead of in each entry. May be empty.
 #[derive(Default)]
 pub(super) struct Names(pub(super) Vec<u8>);
 
@@ -406,7 +405,7 @@ impl Names {
         if names.len() <= NAMES_BYTES_MAX { Names(names) } else { Names::default() }
     }
 
-    /// Returns an entry without its names; `None` if it has other ones.
+    /// Strips the shared field names from an entry; `None` if its names differ.
     pub(super) fn omit(&self, entry: &[u8]) -> Option<Vec<u8>> {
         let (_, names) = decode_entry(&self.0)?;
         let (_, mut fields) = decode_entry(entry)?;
@@ -419,7 +418,7 @@ impl Names {
         fields.next().is_none().then_some(values)
     }
 
-    /// Writes a stored entry with its names to `entry`; `None` if it has them already.
+    /// Rebuilds a stripped entry in the `entry` buffer; `None` if `stored` already includes its names.
     pub(super) fn restore<'e>(&self, stored: &[u8], entry: &'e mut Vec<u8>) -> Option<&'e [u8]> {
         let [0, _, ..] = stored else { return None };
         let (count, names) = decode_entry(&self.0)?;

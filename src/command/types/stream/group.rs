@@ -33,9 +33,9 @@ pub(super) struct Group<'g> {
     pub(super) name: &'g [u8],
     pub(super) head: format::Group,
     keys: Keys,
-    /// Consumers that the command has used.
+    /// Consumers loaded or created by this command, which `store` writes back.
     consumers: BTreeMap<Vec<u8>, Consumer>,
-    /// The changes of pending entries, if there is a command log.
+    /// Pending entry changes to propagate. Only recorded if commands are logged.
     done: GroupChanges,
 }
 
@@ -249,7 +249,7 @@ impl<'g> Group<'g> {
         Ok(())
     }
 
-    /// Removes an entry from the pending ones; `old` is its state.
+    /// Removes an entry from the pending entries list. `old` is its current state.
     ///
     /// # Errors
     /// Any storage error.

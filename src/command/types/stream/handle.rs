@@ -22,7 +22,7 @@ const SINGLES_MAX: u64 = 256;
 /// Receives the id and the value of an entry, and returns whether to continue.
 pub(super) type OnEntry<'a> = &'a mut dyn FnMut(Id, &[u8]) -> ControlFlow<()>;
 
-/// The first entry that a trim keeps: the one after `number` others, or an earlier one from `id` on.
+/// Where a trim stops: after `number` entries or at the first entry with an id of at least `id`, whichever comes first.
 #[derive(Clone, Copy)]
 pub(super) struct TrimBoundary {
     pub(super) number: u64,
@@ -52,7 +52,7 @@ pub(super) struct Stream<'k> {
     names: Names,
 }
 
-/// The result of a search for the end of a trim.
+/// The entries that a trim will remove.
 struct Cut {
     /// The number of entries to remove.
     count: u64,
@@ -190,7 +190,7 @@ impl<'k> Stream<'k> {
         Ok(before - self.len)
     }
 
-    /// Removes the first entries, up to the one that stays. Returns the count.
+    /// Removes all entries before the boundary. Returns the number removed.
     ///
     /// # Errors
     /// Any storage error.
@@ -228,8 +228,8 @@ impl<'k> Stream<'k> {
         Ok(self.cut(ctx, stays)?.count)
     }
 
-    /// Finds the first entry that stays. On disk it searches from the front, and after some entries from both ends at
-    /// once.
+    /// Locates the trim boundary. On disk this scans from the front, and after [`SINGLES_MAX`] entries from both ends
+    /// in lockstep.
     fn cut(&self, ctx: &Ctx<'_>, stays: TrimBoundary) -> Result<Cut, Failure> {
         if self.len == 0 || stays.includes(0, self.head.first) {
             return Ok(Cut { count: 0, first: Some(self.head.first), singles: None });

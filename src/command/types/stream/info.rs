@@ -33,7 +33,7 @@ const XINFO: &[Command] = &[
             "Returns a stream's length, IDs and counters. FULL adds its contents."),
 ];
 
-/// The number of entries of each kind in the reply of `FULL`.
+/// The default `COUNT` for `XINFO STREAM FULL`.
 const FULL_COUNT: u64 = 10;
 
 fn help_xinfo(_: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {
@@ -109,7 +109,7 @@ fn stream(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     out.map(if full.is_some() { 9 } else { 10 });
     number(out, "length", stream.len);
 
-    // The values for a server that stores a tree of nodes.
+    // There is no radix tree here, so estimate the figures that Redis would report.
     let nodes = stream.len.div_ceil(nodes::first_len(ctx, &stream, u64::MAX)?);
     number(out, "radix-tree-keys", nodes);
     number(out, "radix-tree-nodes", nodes + 1);

@@ -13,9 +13,9 @@ use crate::command::types::list::weight::{entry_bytes, integer_bytes};
 use crate::command::{Ctx, Failure};
 use std::ops::ControlFlow;
 
-/// The bytes of a node without names and entries: the frame of a listpack, and four small numbers.
+/// Fixed overhead per node: the listpack header and terminator, plus four small integers.
 const NODE_BYTES: u64 = 15;
-/// The bytes of an entry without id and fields, and the usual ones of an id.
+/// Fixed overhead per entry, and the typical size of an encoded id.
 const ENTRY_BYTES: u64 = 4;
 const ID_BYTES: u64 = 5;
 /// `XADD` measures the first node at least once per this many entries, because older entries may be larger than new

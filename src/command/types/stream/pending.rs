@@ -50,11 +50,11 @@ fn xack(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 /// The arguments of `XNACK`.
 struct XnackArgs {
     ids: Vec<Id>,
-    /// The new number of deliveries, from the old one.
+    /// Computes the new delivery count from the old one.
     deliveries: fn(u64) -> u64,
-    /// The number that `RETRYCOUNT` sets instead.
+    /// `RETRYCOUNT`: overrides the delivery count.
     count: Option<u64>,
-    /// Whether entries that are not pending become so.
+    /// `FORCE`: also adds entries that are not pending.
     force: bool,
 }
 
@@ -104,7 +104,7 @@ fn xnack(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
     if returned > 0 {
         group.store(ctx)?;
-        // There is no event, but a blocked consumer may claim the entries now.
+        // Wake blocked consumers, which can now claim the entries. The empty name emits no keyspace event.
         ctx.announce(args[1], Class::Stream, "");
     }
     out.integer(returned);

@@ -278,21 +278,22 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         ctx.retry_after(millis.max(RETRY_MS_MIN));
     }
 
-    // A consumer that claims idle entries may find some where another one finds none.
+    // Only queue without `CLAIM`. With it, a consumer may find entries even though the one ahead found none.
     if request.min_idle.is_none() {
         ctx.wait_in_line(WaitingLine::Group(hash64(group, 0)));
     }
     request.nothing(ctx, block_options, out)
 }
 
-/// Returns the milliseconds until an entry of these streams may have been pending for `min_idle` in the group `name`.
+/// Returns the minimum time in milliseconds until a pending entry in group `name` can reach `min_idle`, across all
+/// `keys`.
 fn until_idle(ctx: &mut Ctx<'_>, keys: &[&[u8]], name: &[u8], min_idle: u64) -> Result<u64, Failure> {
     let now_ms = ctx.now_ms;
     let mut longest = 0;
     for key in keys {
         let (_, group) = open(ctx, key, name, WHERE)?;
         group.walk(ctx, (Id::MIN, Id::MAX), &mut |_, pending| {
-            // Idle entries were deleted from the stream, or the client would have got them.
+            // Skip entries that are already idle. They must have been deleted, or the client would have claimed them.
             if !pending.is_idle_for(min_idle, now_ms) {
                 longest = now_ms.saturating_sub(pending.time).max(longest);
             }
@@ -302,7 +303,7 @@ fn until_idle(ctx: &mut Ctx<'_>, keys: &[&[u8]], name: &[u8], min_idle: u64) -> 
     Ok(min_idle - longest)
 }
 
-/// The consumer `name`, while it reads one stream.
+/// The state for one consumer's read from one stream.
 struct GroupReader<'r> {
     stream: Stream<'r>,
     group: Group<'r>,

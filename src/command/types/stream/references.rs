@@ -50,7 +50,7 @@ impl References {
     }
 }
 
-/// Groups of one stream, each with whether it has changed.
+/// A stream's open consumer groups, each with a dirty flag.
 pub(super) struct Groups<'n>(Vec<(Group<'n>, bool)>);
 
 impl<'n> Groups<'n> {
@@ -76,7 +76,7 @@ impl<'n> Groups<'n> {
         Ok(Groups(groups))
     }
 
-    /// Returns whether a group has yet to read entry `id`, and so all later ones.
+    /// Returns whether any group has not read entry `id` yet.
     pub(super) fn have_unread(&self, id: Id) -> bool {
         self.0.iter().any(|(group, _)| group.head.last < id)
     }

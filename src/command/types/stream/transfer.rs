@@ -98,7 +98,7 @@ enum Part {
 pub(super) struct Parts {
     parts: Vec<Part>,
     bytes: usize,
-    /// The group and the consumer of the next pieces.
+    /// The group and consumer that subsequent pieces belong to.
     group: Option<Vec<u8>>,
     consumer: Option<Vec<u8>>,
 }
@@ -171,7 +171,7 @@ impl Importer for Parts {
 }
 
 impl Parts {
-    /// Adds a consumer, or a pending entry of the last one, to a group.
+    /// Adds a consumer to the group, or a pending entry to the most recently added consumer.
     fn put_pending(&mut self, ctx: &mut Ctx<'_>, group: &mut Group<'_>, part: &Part) -> Outcome {
         match part {
             Part::Consumer { name, seen, active } => {

@@ -39,11 +39,11 @@ impl Keep {
 /// The entries that a trim with `DELREF` or `ACKED` removes.
 #[derive(Default)]
 struct Removals {
-    /// The number of those at the start of the stream.
+    /// How many consecutive entries to remove from the start of the stream.
     front: u64,
-    /// Those after an entry that stays.
+    /// Entries to delete individually, because an earlier entry is kept.
     later: Vec<Id>,
-    /// Those that are pending.
+    /// Removed entries that must also be acknowledged.
     pending: Vec<Id>,
 }
 
@@ -111,8 +111,7 @@ impl Trim {
         if self.keep.is_none() && must {
             return Err(Failure::Text("ERR syntax error, XTRIM must be called with a trimming strategy"));
         }
-        // A master replaces `~` by `=` and the length that its trim has left. It passes `LIMIT` on, which has no effect
-        // then.
+        // A Redis master rewrites `~` as an exact trim but still propagates `LIMIT`, so ignore it on replay.
         if limits && !self.approximate && !ctx.is_replayed() {
             return Err(Failure::Text("ERR syntax error, LIMIT cannot be used without the special ~ option"));
         }

@@ -39,7 +39,7 @@ pub const PIECE_BYTES: usize = 4 << 10;
 pub(super) const WIDE: u8 = 8;
 pub(super) const WIDE_STRING_BYTES_MAX: usize = 512 << 10;
 
-/// Reads from the payload of a record how many numbers each piece covers.
+/// Parses a record payload into the chunk width: how many chunk numbers each chunk spans.
 pub(super) fn parse_width(payload: &[u8]) -> Option<u8> {
     match payload {
         [] => Some(1),

@@ -98,7 +98,7 @@ fn trace(table: &Table, a: &[u8], b: &[u8]) -> (Vec<u8>, Vec<Match>) {
     while i > 0 && j > 0 {
         if a[i - 1] == b[j - 1] {
             common.push(a[i - 1]);
-            // A substring that begins right after this byte grows by it.
+            // If the previous match starts right after this byte, extend it backwards.
             let after = matches.pop_if(|(in_a, in_b, _)| (*in_a, *in_b) == (i, j)).map_or(0, |(.., len)| len);
             i -= 1;
             j -= 1;

@@ -22,12 +22,12 @@ const SINGLE_DELETES_MAX: u64 = 64;
 /// Strings up to this length never leave their record.
 const DETACH_BYTES_MIN: usize = 1024;
 
-/// The bytes of a string.
+/// A string value, either inline or chunked.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::command) enum Text<'o> {
-    /// All bytes.
+    /// Stored inline in the record.
     Whole(&'o [u8]),
-    /// The pieces with the bytes.
+    /// Stored in chunks.
     Pieces(Pieces),
 }
 
@@ -106,7 +106,7 @@ impl Pieces {
         PIECE_BYTES * usize::from(self.width)
     }
 
-    /// Returns the number of the piece with a byte, and the offset in it.
+    /// Maps a byte offset to a chunk number and an offset within that chunk.
     fn split(&self, at: u64) -> (u32, usize) {
         let offset = at % self.piece_bytes() as u64;
         (
@@ -115,7 +115,7 @@ impl Pieces {
         )
     }
 
-    /// Returns the number after those of the last piece.
+    /// Returns the exclusive upper bound on the string's chunk numbers.
     fn end(&self) -> u32 {
         self.split(self.len.next_multiple_of(self.piece_bytes() as u64)).0
     }
@@ -279,7 +279,7 @@ fn put_pieces(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]], le
     pieces.store(ctx, key, header)
 }
 
-/// Sets a key to a string, given in parts: in its record if it is short.
+/// Sets a key to the concatenation of `parts`, stored inline if it is short enough.
 #[inline]
 fn put(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]]) -> Outcome {
     let len = parts.iter().map(|part| part.len()).sum();
@@ -311,12 +311,12 @@ fn gather(ctx: &Ctx<'_>, id: u64, len: u64, payload: &[u8]) -> Result<Option<Rec
 
 /// Deletes the pieces of a string of `len` bytes.
 fn delete_pieces(ctx: &mut Ctx<'_>, id: u64, len: u64) {
-    // The numbers of wide pieces are among these.
+    // Width 1 covers every chunk number, so this also deletes wide chunks.
     let pieces = Pieces { id, len, width: 1 };
     pieces.delete(ctx, 0, pieces.end());
 }
 
-/// The upkeep of every type whose values are stored as strings.
+/// Storage maintenance hooks for types that are stored as strings.
 pub(in crate::command) const UPKEEP: Upkeep = Upkeep {
     put,
     put_apart,

@@ -1,4 +1,4 @@
-//! Exports strings.
+//! Exports and imports strings.
 
 use super::pieces::Text;
 use crate::command::model::format::Encoding;
@@ -21,7 +21,7 @@ pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Ou
     }
 }
 
-/// The bytes of a string, which is written at once.
+/// Buffers an imported string and writes it in one step.
 #[derive(Default)]
 pub(super) struct TextImporter(Vec<u8>);
 

@@ -54,7 +54,7 @@ pub(super) const COMMANDS: &[Command] = &[
             "Sets the value of a key unless the key exists.").key_flags(&["OW insert"]).deprecated("2.6.12", "SET with NX"),
 ];
 
-/// Returns how `SET` uses its key.
+/// Returns the key access flags for a `SET` request.
 fn set_uses(args: &[&[u8]]) -> &'static str {
     let has = |is_wanted: fn(&[u8]) -> bool| args.iter().skip(3).any(|option| is_wanted(option));
     if has(|option| option.eq_ignore_ascii_case(b"get")) {
@@ -196,7 +196,7 @@ fn put(ctx: &mut Ctx<'_>, key: &[u8], value: &[u8], expiry: NewExpiry) -> Outcom
     Ok(())
 }
 
-/// Replies with a string, or null.
+/// Replies with the key's string, or null. Returns whether the key exists.
 fn reply_value(ctx: &mut Ctx<'_>, key: &[u8], out: &mut Encoder) -> Result<bool, Failure> {
     let Some(object) = ctx.read(key)? else {
         out.null();

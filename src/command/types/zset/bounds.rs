@@ -110,7 +110,7 @@ fn name_bound(text: &[u8]) -> Result<Name<'_>, Failure> {
 pub(super) enum Bounds<'a> {
     /// By score, as sort keys.
     Scores(Vec<u8>, Vec<u8>),
-    /// By member. This needs a set that is ordered by its members: all scores are equal, or rise with the members.
+    /// Lexicographic. Only meaningful if score order agrees with member order, as when all scores are equal.
     Names(Name<'a>, Name<'a>),
 }
 
@@ -176,7 +176,7 @@ impl<'a> Bounds<'a> {
             Name::Last => LAST.to_vec(),
             Name::Member(name, excluded) => {
                 let mut sort_key = format::sort_key(shared, name);
-                // No sort key lies between a sort key and the same with a zero appended.
+                // Appending a zero byte gives the sort key's immediate successor.
                 if excluded != past {
                     sort_key.push(0);
                 }
@@ -207,8 +207,8 @@ impl Name<'_> {
     }
 }
 
-/// Finds a range of members in a set whose scores differ. The result is exact if the scores rise with the members.
-/// Otherwise it is the result of the same search as in Redis.
+/// Resolves a lexicographic range in a set with differing scores. The result is exact if score order agrees with member
+/// order, and otherwise matches Redis' search.
 fn rising(zset: &mut Zset<'_, '_>, min: Name<'_>, max: Name<'_>) -> Result<Part, Failure> {
     let mut begins = false;
     let mut ends = false;

@@ -12,14 +12,14 @@ pub(super) type PageEntry = (Vec<u8>, Vec<u8>);
 
 /// Memory overhead per entry.
 const ENTRY_BYTES: usize = 2 * size_of::<Vec<u8>>();
-/// A larger page is not cached. Only its number is kept, so that it is not read for this again.
+/// Maximum size of a cached page. For a larger page only the number is kept, to avoid trying to cache it again.
 const BYTES_MAX: usize = 64 << 10;
 
 /// A page's cached entries, in sort order.
 #[derive(Debug)]
 pub(super) struct CachedPage {
     number: u32,
-    /// `None` if they exceed the limit.
+    /// `None` if the page exceeds [`BYTES_MAX`].
     entries: Option<VecDeque<PageEntry>>,
     bytes: usize,
 }

@@ -86,14 +86,14 @@ fn number_or_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-/// One of the sets.
+/// An input set or sorted set.
 #[derive(Clone, Copy)]
 struct Input<'a> {
     key: &'a [u8],
     kind: Option<Kind>,
     len: u64,
     weight: f64,
-    /// Whether each member has the score 1.
+    /// True for `AGGREGATE COUNT`, which treats every score as 1.
     is_counted: bool,
 }
 
@@ -133,8 +133,8 @@ impl<'a> Input<'a> {
         Ok(found)
     }
 
-    /// Keeps the entries for which `decide` returns a score. It gets the weighted score of the member in this set, if
-    /// it has one.
+    /// Keeps the entries for which `decide` returns a new score. `decide` receives the entry's score and the member's
+    /// weighted score in this input, if present.
     fn filter(
         &self,
         ctx: &mut Ctx<'_>,
@@ -225,7 +225,7 @@ fn combine(ctx: &mut Ctx<'_>, how: SetOperation, mut request: Request<'_>) -> Re
     }
 
     if how != SetOperation::Difference {
-        // Add up the scores in the order of Redis, since sums are rounded.
+        // Sum in the same order as Redis, because floating-point addition is not associative.
         request.inputs.sort_by_key(|input| input.len);
     }
 
@@ -276,7 +276,7 @@ fn keep(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], event: &'static st
     let request =
         parse(ctx, &args[2..], Allowed { weights: how != SetOperation::Difference, scores: false, limit: false })?;
     let found = combine(ctx, how, request)?;
-    // Redis 7.4 lacks `COUNT`, also where a later option overrides it.
+    // Redis 7.4 rejects `AGGREGATE COUNT` even if a later option overrides it, so propagate the result instead.
     let logs_result = ctx.is_logged() && args.windows(2).any(|pair| is_count(pair[0], pair[1]));
     planted!(ctx, "cmd_result_before_expiry" => let logs_result = { log_result(ctx, args[1], &found); false });
     store(ctx, args[1], &found, event, out)?;

@@ -78,7 +78,7 @@ impl Directory {
         self.open.iter().flatten()
     }
 
-    /// Lists the cached copies of a page. They must change with it.
+    /// Returns the cached copies of a page, which the caller must update whenever the page changes.
     pub(super) fn kept_of(&mut self, number: u32) -> impl Iterator<Item = &mut CachedPage> {
         self.open.iter_mut().flatten().filter(move |page| page.number() == number)
     }
@@ -151,7 +151,7 @@ impl Directory {
         groups + fences.iter().map(|fence| u64::from(fence.page.live)).sum::<u64>()
     }
 
-    /// Returns the end of a page, and the data of its fence.
+    /// Returns a page's exclusive upper bound and its metadata.
     pub(super) fn get(&self, at: At) -> (&[u8], Page) {
         let fence = &self.groups[at.group].fences[at.fence];
         (&fence.end, fence.page)
@@ -186,7 +186,7 @@ impl Directory {
         group.live = group.live - u64::from(old.live) + u64::from(page.live);
     }
 
-    /// Inserts a fence before this one, whose range contains the new end.
+    /// Inserts a fence before `at`. `end` must lie within the range of the page at `at`.
     pub(super) fn insert(&mut self, at: At, end: &[u8], page: Page) {
         debug_assert!(end < self.get(at).0 && self.previous(at).is_none_or(|before| self.get(before).0 < end));
         let group = &mut self.groups[at.group];

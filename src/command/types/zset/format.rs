@@ -48,7 +48,7 @@ const ENTRY_SORT_KEY_AT: usize = ELEMENT_PREFIX_BYTES + 1 + 4;
 const FENCE_END_AT: usize = ELEMENT_PREFIX_BYTES + 1;
 const CODE_BYTES: usize = 8;
 
-/// The data of a fence.
+/// Page metadata, stored as the value of the page's fence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Page {
     /// The page's number, which is unique in the set.
@@ -87,7 +87,7 @@ pub fn sort_key(score: f64, name: &[u8]) -> Vec<u8> {
     sort_key
 }
 
-/// Compares an entry with a sort key, or with the end of a page.
+/// Returns whether the entry sorts before `sort_key`, which may also be a page bound.
 #[inline]
 pub(super) fn is_before(score: f64, name: &[u8], sort_key: &[u8]) -> bool {
     match sort_key.split_first_chunk() {
@@ -96,7 +96,7 @@ pub(super) fn is_before(score: f64, name: &[u8], sort_key: &[u8]) -> bool {
     }
 }
 
-/// Returns the shortest end that is above `below`, and not above `above`.
+/// Returns the shortest separator `end` such that `below < end <= above`.
 pub(super) fn end_between(below: &[u8], above: &[u8]) -> Vec<u8> {
     let common = below.iter().zip(above).take_while(|(a, b)| a == b).count();
     above[..=common].to_vec()
@@ -138,7 +138,7 @@ impl Keys {
         key
     }
 
-    /// Begins the key of the first member whose hash is `hash` or greater.
+    /// Returns the seek key for members with a hash of at least `hash`, with spare capacity for `rest` bytes.
     pub(super) fn members_from(&self, hash: u32, rest: usize) -> Vec<u8> {
         self.key(MEMBERS, &hash.to_be_bytes(), rest)
     }
@@ -185,7 +185,7 @@ pub(super) fn packed_score(score: f64) -> [u8; 8] {
     (score + 0.0).to_bits().to_le_bytes()
 }
 
-/// Returns the value of an entry.
+/// Returns an entry's stored value: the full member if its key abbreviates it, and otherwise nothing.
 pub(super) fn long(name: &[u8]) -> &[u8] {
     if member::is_long(name) { name } else { &[] }
 }

@@ -172,8 +172,7 @@ impl<'a, 'c> Zset<'a, 'c> {
         self.visit(Span::ranks(start, limit, backward), visit)
     }
 
-    /// Visits the entries of a span in the order of the store. There, long members with the same beginning are out of
-    /// order.
+    /// Visits a span in store order, in which long members with a common prefix are not sorted lexicographically.
     pub(super) fn visit_stored(&mut self, span: Span<'_>, visit: &mut Visit<'_>) -> Outcome {
         if span.low >= span.high {
             return Ok(());
@@ -243,7 +242,7 @@ impl<'a, 'c> Zset<'a, 'c> {
         Ok(())
     }
 
-    /// Records that Redis would now store the set in its large encoding.
+    /// Switches to the large `OBJECT ENCODING` if the set exceeds Redis' listpack limits.
     fn grow(&mut self, len: u64, member_bytes: usize) {
         if member_bytes as u64 > self.ctx.limit(Limit::ZsetBytes) || len > self.ctx.limit(Limit::ZsetMembers) {
             self.header.encoding = Encoding::Raw;
@@ -294,9 +293,8 @@ impl<'a, 'c> Zset<'a, 'c> {
         }
     }
 
-    /// Visits the members of a large set whose hash is `from` or greater, in the order of their hashes. A small set is
-    /// visited whole. `visit` receives hash and score of each, and returns whether to continue. Returns the next cursor
-    /// of a scan for `count` members.
+    /// Runs one `ZSCAN` step for about `count` members and returns the next cursor. A large set is visited in hash
+    /// order starting at `from`, and a packed set is visited in full.
     pub(super) fn scan(&self, from: u32, count: i64, visit: &mut Scan<'_>) -> Result<u32, Failure> {
         match &self.body {
             Body::Packed(packed) => packed.walk(Span::ALL, &mut |score, name| visit(None, score, name)).map(|()| 0),

@@ -91,7 +91,7 @@ impl Zset<'_, '_> {
         Ok(self.count_before(&run)? + before as u64)
     }
 
-    /// Visits some entries of a part, in the requested order.
+    /// Visits up to `limit` entries in `part`, after skipping `skip`.
     pub(super) fn walk_part(
         &mut self,
         part: &Part,

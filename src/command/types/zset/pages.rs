@@ -11,8 +11,7 @@
 //! - Inserting into a page with [`LIVE_MAX`] entries moves its upper half to a new page. An entry at either edge starts
 //!   a new page instead, so that increasing scores leave full pages.
 //! - When a page's deleted entries outnumber its live ones by more than [`TOMBSTONE_SLACK`], it is copied to a new
-//! page. A scan
-//!   therefore skips at most `LIVE_MAX + WORN` tombstones, even at the head of a queue.
+//!   page. A scan therefore skips at most `LIVE_MAX + TOMBSTONE_SLACK` tombstones, even at the head of a queue.
 //! - A nearly empty page is merged into the next one if there is room, so the page count shrinks with the set.
 //! - A page is deleted as one range, whatever its content.
 //!
@@ -113,7 +112,7 @@ impl Pages {
     /// Loads the directory on first use.
     fn load(&mut self, ctx: &mut Ctx<'_>) -> Result<&mut Directory, Failure> {
         if self.directory.is_none() {
-            // A second reader would have to read all fences.
+            // Only one command can hold the cached directory, so a concurrent reader would have to reload every fence.
             ctx.exclude_readers()?;
             let taken = match ctx.take_companion(self.id) {
                 Some(directory) => directory,
@@ -312,7 +311,7 @@ impl Pages {
         Ok(number)
     }
 
-    /// Returns the first possible key of an entry of a page, and the exclusive end of these keys.
+    /// Returns the half-open store key range of a page's entries.
     fn keys_of(&self, at: At, page: Page) -> (Vec<u8>, Vec<u8>) {
         let directory = self.directory.as_ref().expect("the caller has loaded it");
         (self.keys.entry(page.number, directory.start(at)), self.keys.entry(page.number, directory.get(at).0))
@@ -372,7 +371,7 @@ impl Pages {
         entries.len() as u32
     }
 
-    /// Removes the entries of members, given in order. Some must remain.
+    /// Removes the given members. The set must not become empty.
     pub(super) fn remove(&mut self, ctx: &mut Ctx<'_>, entries: &[(f64, Vec<u8>)]) -> Outcome {
         self.load(ctx)?;
         let mut sort_keys: Vec<Vec<u8>> = entries.iter().map(|(score, name)| format::sort_key(*score, name)).collect();
@@ -449,7 +448,7 @@ impl Pages {
         Ok(true)
     }
 
-    /// Takes the entries from a sort key on out of a page.
+    /// Range-deletes a page's entries, starting at sort key `from`.
     fn vacate(&mut self, ctx: &mut Ctx<'_>, number: u32, from: &[u8]) {
         self.directory().close(number);
         ctx.delete_elements(&self.keys.entry(number, from), &self.keys.entry(number, LAST));

@@ -52,7 +52,7 @@ enum By {
     Name,
 }
 
-/// The options of the family, except those that follow from a command's name.
+/// `ZRANGE` options. Commands such as `ZREVRANGEBYSCORE` preset `by` and `backward`.
 struct Options {
     by: Option<By>,
     backward: Option<bool>,
@@ -148,7 +148,7 @@ pub(super) fn entries_len(entries: usize, with_scores: bool, protocol: Protocol)
     if with_scores && protocol == Protocol::Resp2 { entries * 2 } else { entries }
 }
 
-/// Writes one entry of a list. With its score it becomes a pair, if the protocol nests pairs in lists.
+/// Writes a member and optionally its score. RESP3 nests the two as a pair.
 pub(super) fn reply_entry(score: f64, name: &[u8], with_scores: bool, out: &mut Encoder) {
     if with_scores && out.protocol == Protocol::Resp3 {
         out.array(2);

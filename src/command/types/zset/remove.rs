@@ -113,7 +113,7 @@ fn zmpop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// Logs a pop from one of several keys as one from `key`, which replicas older than `ZMPOP` know too.
+/// Propagates a multi-key pop as `ZPOPMIN` or `ZPOPMAX` on `key`, so that replicas without `ZMPOP` can apply it.
 pub(super) fn log_pop(ctx: &mut Ctx<'_>, key: &[u8], from_end: bool, count: u64) {
     if ctx.is_logged() {
         let name: &[u8] = if from_end { b"ZPOPMAX" } else { b"ZPOPMIN" };
@@ -122,7 +122,7 @@ pub(super) fn log_pop(ctx: &mut Ctx<'_>, key: &[u8], from_end: bool, count: u64)
     }
 }
 
-/// `ZMPOP`, from the number of its keys on. Returns false without a reply if all sets are empty.
+/// Implements `ZMPOP`, with `args` starting at `numkeys`. Returns false without replying if all sets are empty.
 pub(super) fn pop_many(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Result<bool, Failure> {
     let MultiPop { keys, end: from_end, count } = MultiPop::parse(args, [("min", false), ("max", true)])?;
     for key in keys {

@@ -32,7 +32,7 @@ pub(super) fn import(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
         return zset.put();
     }
 
-    // The first part is written whole, in order. Adding 0 turns -0 into 0, so that equal numbers have equal bytes.
+    // Bulk-load the first batch in sorted order. Adding 0 normalizes -0, so that equal scores have equal bytes.
     let mut entries: Vec<(f64, &[u8])> = parts.scored().map(|(score, member)| (score + 0.0, member)).collect();
     entries.sort_unstable_by(|a, b| a.1.cmp(b.1));
     if entries.windows(2).any(|pair| pair[0].1 == pair[1].1) {
