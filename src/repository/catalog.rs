@@ -166,10 +166,10 @@ const SEVERAL_ORIGINS: &str = "it has the backups of several servers or clusters
 /// Returns whether the backups form one lineage: all origins are related through restores, and their backups do not
 /// interleave.
 fn is_single_lineage(backups: &[ListedBackup], newest: &BackupManifest) -> bool {
-    let mut turns: Vec<u64> = manifests(backups).map(|backup| backup.origin).collect();
-    turns.dedup();
-    let origins: BTreeSet<&u64> = turns.iter().collect();
-    turns.len() == origins.len() && turns.iter().all(|origin| newest.is_related_to(*origin))
+    let mut origin_runs: Vec<u64> = manifests(backups).map(|backup| backup.origin).collect();
+    origin_runs.dedup();
+    let origins: BTreeSet<&u64> = origin_runs.iter().collect();
+    origin_runs.len() == origins.len() && origin_runs.iter().all(|origin| newest.is_related_to(*origin))
 }
 
 fn manifests(backups: &[ListedBackup]) -> impl Iterator<Item = &BackupManifest> {

@@ -347,8 +347,8 @@ impl<E: Env> Upload<E> {
         let storage = &self.repository.storage;
         let piece = self.claim.piece(self.written.borrow().len(), content);
         let is_resumed = |id: &&PieceId| id.claim().is_some_and(|claim| self.resumed.borrow().contains(&claim));
-        let has_arrived = |id: &&PieceId| storage.read(&id.key(), 0..piece.bytes).is_ok_and(|there| there == content);
-        if let Some(id) = self.inventory.copies(&piece).iter().filter(is_resumed).find(has_arrived) {
+        let is_uploaded = |id: &&PieceId| storage.read(&id.key(), 0..piece.bytes).is_ok_and(|stored| stored == content);
+        if let Some(id) = self.inventory.copies(&piece).iter().filter(is_resumed).find(is_uploaded) {
             return Ok(StoredPiece::of(*id, content));
         }
         self.guard.admit(self.repository.location.as_ref(), content.len())?;

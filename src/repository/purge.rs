@@ -46,7 +46,7 @@ impl<E: Env> Repository<E> {
             old.extend(all.iter().map(|backup| backup.number).filter(|number| *number < oldest));
         }
 
-        let mut deletes = Deletes { storage: &*self.storage, refusal: None };
+        let mut deletes = Deletes { storage: &*self.storage, first_error: None };
         let mut deleted = deletes.each(old.iter().copied(), manifest_key);
         // Deletes appear to succeed while a network share is unmounted, so confirm them with a fresh listing.
         let left = self.manifests()?;
@@ -75,7 +75,7 @@ impl<E: Env> Repository<E> {
         let marks = inventory.damaged.iter().filter(|id| gone.contains(id) || !inventory.pieces.contains_key(id));
         deletes.each(marks, |id| id.key_in(DAMAGED));
         deletes.each(manifests.range(..oldest).filter(|(_, bytes)| **bytes == 0), |(number, _)| manifest_key(*number));
-        deletes.refusal.map_or(Ok(deleted.len()), Err)
+        deletes.first_error.map_or(Ok(deleted.len()), Err)
     }
 }
 
@@ -83,27 +83,27 @@ impl<E: Env> Repository<E> {
 struct Deletes<'s> {
     storage: &'s dyn ArchiveStorage,
     /// The first error.
-    refusal: Option<Error>,
+    first_error: Option<Error>,
 }
 
 impl Deletes<'_> {
     /// Tries to delete each of the `objects`, and returns those that were deleted.
     fn each<T: Copy + Ord>(&mut self, objects: impl Iterator<Item = T>, key: impl Fn(T) -> String) -> BTreeSet<T> {
         let mut gone = BTreeSet::new();
-        let mut refusals = 0;
+        let mut consecutive_failures = 0;
         for object in objects {
             match self.storage.delete(&key(object)) {
                 Ok(()) => {
                     gone.insert(object);
-                    refusals = 0;
+                    consecutive_failures = 0;
                 }
                 Err(error) => {
-                    self.refusal.get_or_insert(error);
-                    refusals += 1;
+                    self.first_error.get_or_insert(error);
+                    consecutive_failures += 1;
                 }
             }
 
-            if refusals == FAILED_DELETES_MAX {
+            if consecutive_failures == FAILED_DELETES_MAX {
                 break;
             }
         }

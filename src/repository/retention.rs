@@ -34,7 +34,7 @@ pub struct Periods {
 }
 
 impl Periods {
-    fn of(&self, backup: &BackupManifest) -> u64 {
+    fn period_of(&self, backup: &BackupManifest) -> u64 {
         backup.created_ms.saturating_sub(self.offset_ms) / self.length_ms
     }
 }
@@ -44,10 +44,10 @@ impl Retention {
     /// intact.
     pub(super) fn kept(&self, backups: &[(&BackupManifest, bool)]) -> BTreeSet<u64> {
         let among = |(needs_keys, needs_soundness): (bool, bool)| {
-            let rivals = backups
+            let candidates = backups
                 .iter()
                 .filter(|(backup, is_sound)| (backup.keys > 0 || !needs_keys) && (*is_sound || !needs_soundness));
-            self.choose(&rivals.map(|(backup, _)| *backup).collect::<Vec<_>>())
+            self.choose(&candidates.map(|(backup, _)| *backup).collect::<Vec<_>>())
         };
         [(false, false), (false, true), (true, false), (true, true)].into_iter().flat_map(among).collect()
     }
@@ -64,11 +64,12 @@ impl Retention {
             Retention::Periods(kinds) => kinds,
         };
         let shortest = kinds.iter().min_by_key(|periods| periods.length_ms);
-        let is_present = |backup| shortest.is_none_or(|periods| periods.of(backup) == periods.of(backups[0]));
-        let mut kept: Vec<_> = backups.iter().filter(|backup| is_present(backup)).collect();
+        let is_in_current_period =
+            |backup| shortest.is_none_or(|periods| periods.period_of(backup) == periods.period_of(backups[0]));
+        let mut kept: Vec<_> = backups.iter().filter(|backup| is_in_current_period(backup)).collect();
         for periods in kinds {
             let mut seen = BTreeSet::new();
-            kept.extend(backups.iter().filter(|backup| seen.insert(periods.of(backup))).take(periods.count));
+            kept.extend(backups.iter().filter(|backup| seen.insert(periods.period_of(backup))).take(periods.count));
         }
         kept.into_iter().map(|backup| backup.number).collect()
     }

@@ -96,8 +96,8 @@ fn open_view(dir: &Path, keyspace: Option<&str>, keys: &KeyFile) -> Result<ReadO
 pub(crate) fn get(options: &Get) -> Result<(), String> {
     let view = open_view(&options.dir, options.keyspace.as_deref(), &options.key_file)?;
     let key = unescape(&options.key)?;
-    let of_server = ServerKeys::open(&view, &options.server)?.map_or(Ok(None), |server| server.get(&key))?;
-    let value = match of_server {
+    let server_value = ServerKeys::open(&view, &options.server)?.map_or(Ok(None), |server| server.get(&key))?;
+    let value = match server_value {
         Some(value) => Some(value),
         None => view.get(key).map_err(|error| error.to_string())?.map(|value| value.to_vec()),
     };

@@ -29,10 +29,10 @@ pub(crate) fn write(tool: Command, dir: &Path) -> io::Result<()> {
 /// Describes the command line of `aikv`, which has a parser of its own.
 fn server() -> Command {
     let flag = |name: &'static str, help: &'static str| Arg::new(name).long(name).value_name("VALUE").help(help);
-    let setting = |of: &Parameter| match of.kind {
-        SettingKind::Flag => flag(of.name, of.help).value_parser(["yes", "no"]),
-        SettingKind::Word(error_text) => flag(of.name, of.help).value_parser(error_text.to_vec()),
-        _ => flag(of.name, of.help),
+    let setting = |parameter: &Parameter| match parameter.kind {
+        SettingKind::Flag => flag(parameter.name, parameter.help).value_parser(["yes", "no"]),
+        SettingKind::Word(choices) => flag(parameter.name, parameter.help).value_parser(choices.to_vec()),
+        _ => flag(parameter.name, parameter.help),
     };
     Command::new("aikv")
         .version(env!("CARGO_PKG_VERSION"))
@@ -41,5 +41,10 @@ fn server() -> Command {
         .arg(flag("config", "settings in TOML, or a redis.conf"))
         .arg(flag("include", "an additional redis.conf"))
         .arg(flag("user", "a user name followed by ACL SETUSER rules"))
-        .args(PARAMETERS.iter().filter(|of| !of.help.is_empty()).map(|of| setting(of).hide_possible_values(true)))
+        .args(
+            PARAMETERS
+                .iter()
+                .filter(|parameter| !parameter.help.is_empty())
+                .map(|parameter| setting(parameter).hide_possible_values(true)),
+        )
 }

@@ -185,13 +185,15 @@ fn repair_node(dir: &Path, options: RepairOptions) -> Result<(), String> {
 
 /// Runs one command on a backup directory.
 pub(crate) fn backup(command: &Backup) -> Result<(), String> {
-    let of_server = |backups| repository::find(backups, &KeyFile::default());
+    let find_server_backups = |backups| repository::find(backups, &KeyFile::default());
     match command {
-        Backup::Create { backups, .. } if of_server(backups)?.is_some() => {
+        Backup::Create { backups, .. } if find_server_backups(backups)?.is_some() => {
             Err(format!("{} holds server backups: to add one, send BACKUP to the server", backups.display()))
         }
-        Backup::List { backups } if let Some(found) = of_server(backups)? => repository::list(&found),
-        Backup::Purge { backups, keep } if let Some(found) = of_server(backups)? => repository::purge(&found, *keep),
+        Backup::List { backups } if let Some(found) = find_server_backups(backups)? => repository::list(&found),
+        Backup::Purge { backups, keep } if let Some(found) = find_server_backups(backups)? => {
+            repository::purge(&found, *keep)
+        }
         Backup::Verify { backups, number, keys } if let Some(found) = repository::find(backups, keys)? => {
             repository::verify(&found, *number)
         }

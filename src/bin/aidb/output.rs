@@ -22,7 +22,7 @@ impl Output {
         self.open
     }
 
-    fn note(&mut self, done: io::Result<()>) -> Result<(), String> {
+    fn handle_result(&mut self, done: io::Result<()>) -> Result<(), String> {
         match done {
             Err(error) if error.kind() == ErrorKind::BrokenPipe => self.open = false,
             Err(error) => return Err(format!("standard output: {error}")),
@@ -37,7 +37,7 @@ impl Output {
             return Ok(());
         }
         let done = self.out.write_all(bytes);
-        self.note(done)
+        self.handle_result(done)
     }
 
     /// Writes a line.
@@ -52,7 +52,7 @@ impl Output {
             return Ok(());
         }
         let done = self.out.flush();
-        self.note(done)
+        self.handle_result(done)
     }
 }
 

@@ -43,7 +43,7 @@ pub(crate) fn create_with_permissions<T>(
     if !inherited.contains(Mode::RWXO) && !is_server_dir(dir, keys) {
         relax_recursively(dir, inherited).map_err(failed)?;
         if is_new {
-            open(dir, inherited).map_err(failed)?;
+            relax(dir, inherited).map_err(failed)?;
         }
     }
     Ok(filled)
@@ -60,12 +60,12 @@ fn relax_recursively(dir: &Path, mask: Mode) -> io::Result<()> {
         if entry.file_type()?.is_dir() {
             relax_recursively(&entry.path(), mask)?;
         }
-        open(&entry.path(), mask)?;
+        relax(&entry.path(), mask)?;
     }
     Ok(())
 }
 
-fn open(path: &Path, mask: Mode) -> io::Result<()> {
+fn relax(path: &Path, mask: Mode) -> io::Result<()> {
     let usual = Mode::from_raw_mode(if path.is_dir() { 0o777 } else { 0o666 });
     Ok(rustix::fs::chmod(path, usual - mask)?)
 }

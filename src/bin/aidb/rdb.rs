@@ -57,7 +57,7 @@ pub(crate) fn node_in(dir: &Path) -> Option<PathBuf> {
 }
 
 /// Writes a new restore ID, so that the server's replicas can tell that its data may be older than theirs.
-fn note_restore(dir: &Path) -> Result<(), String> {
+fn write_restore_id(dir: &Path) -> Result<(), String> {
     let (name, content) = restore_mark(&StdEnv);
     let path = dir.join(name);
     write_file_atomic(StdEnv.disk(), &path, &content)
@@ -197,7 +197,7 @@ fn import_log(options: &Import) -> Result<(), String> {
         Ok(()) => error.to_string(),
         Err(why) => format!("{error}; failed to roll back the partial import: {why}"),
     })?;
-    note_restore(&data.data_dir)?;
+    write_restore_id(&data.data_dir)?;
     databases.sync().and_then(|()| store.engine().close()).map_err(|error| error.to_string())?;
     let torn = loaded.torn.map_or(String::new(), |(file, at)| {
         format!("; {} ends within a command, at offset {at}, which is left out", file.display())
@@ -249,7 +249,7 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
 
     let loaded = loaded.map_err(|error| error.to_string())?;
     bar.finish_and_clear();
-    note_restore(&data.data_dir)?;
+    write_restore_id(&data.data_dir)?;
     databases.sync().and_then(|()| store.engine().close()).map_err(|error| error.to_string())?;
     let expired = if loaded.expired > 0 { format!(", {} had expired", loaded.expired) } else { String::new() };
     print_line(&format!("{}: {} keys imported{expired}", data.data_dir.display(), loaded.keys))?;
@@ -316,14 +316,14 @@ fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
 
     let saved = save(file, latest.moments)?;
     data.keys.warn_unencrypted(file);
-    let of = if nodes.len() == 1 { "a cluster node".to_owned() } else { format!("{} cluster nodes", nodes.len()) };
+    let source = if nodes.len() == 1 { "a cluster node".to_owned() } else { format!("{} cluster nodes", nodes.len()) };
     for node in nodes {
         node.close().map_err(|error| error.to_string())?;
     }
     let last = latest.last.iter().map(|last| last.map_or("-".to_owned(), |last| last.index.to_string()));
     let file = file.display();
     let last = last.collect::<Vec<_>>().join(" ");
-    print_line(&format!("{file}: exported {} keys from {of}, {} bytes", saved.keys, saved.bytes))?;
+    print_line(&format!("{file}: exported {} keys from {source}, {} bytes", saved.keys, saved.bytes))?;
     print_line(&format!("last log index of each slot group: {last}"))
 }
 

@@ -219,9 +219,9 @@ impl Dump<'_> {
                 let offset = start + at as u64;
                 let frame = FrameHeader::decode(&window[at..], &self.header.location(self.lsn(offset)));
                 let durable = |frame: FrameHeader| frame.durable(self.lsn(offset));
-                let is_meant =
+                let qualifies =
                     |frame| !must_prove_durable || durable(frame).is_some_and(|durable| durable > self.lsn(end));
-                if frame.is_ok_and(is_meant) {
+                if frame.is_ok_and(qualifies) {
                     return Ok(Some(offset));
                 }
                 at += ALIGN as usize;

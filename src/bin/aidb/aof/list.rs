@@ -115,10 +115,10 @@ fn archived_row(entry: &SegmentEntry) -> String {
 }
 
 /// Returns a line of the table; `columns` are first id, records, position, frame bytes, file bytes, key.
-fn row(number: u64, status: &str, columns: &[String; 6], begun: &str) -> String {
+fn row(number: u64, status: &str, columns: &[String; 6], start_time: &str) -> String {
     let [base_id, records, base_lsn, frames, file, key_id] = columns;
     format!(
-        "{number:<9} {status:<7} {base_id:<13} {records:<13} {base_lsn:<17} {frames:<13} {file:<13} {key_id:<4} {begun}"
+        "{number:<9} {status:<7} {base_id:<13} {records:<13} {base_lsn:<17} {frames:<13} {file:<13} {key_id:<4} {start_time}"
     )
 }
 
@@ -149,10 +149,10 @@ impl Segment {
         let frames = or_dash(self.next.map(|(lsn, _)| lsn.saturating_sub(base_lsn)));
         let status = self.status();
         let file = self.file_bytes;
-        let begun = time(base_ts);
+        let start_time = time(base_ts);
         let columns =
             [base_id.to_string(), records, base_lsn.to_string(), frames, file.to_string(), key_id.to_string()];
-        row(segment_no, status, &columns, &begun)
+        row(segment_no, status, &columns, &start_time)
     }
 
     fn json(&self) -> String {

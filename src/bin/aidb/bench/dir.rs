@@ -31,7 +31,7 @@ struct State {
 }
 
 impl State {
-    fn of(options: &Options, generation: u8) -> State {
+    fn from_options(options: &Options, generation: u8) -> State {
         let Options { num, key_bytes, value_bytes, seed, .. } = *options;
         State { num, key_bytes, value_bytes, seed, generation }
     }
@@ -101,7 +101,8 @@ impl BenchDir {
         if self.temporary {
             return Ok(());
         }
-        let mut bytes = serde_json::to_vec(&State::of(options, ledger.last)).map_err(|error| error.to_string())?;
+        let mut bytes =
+            serde_json::to_vec(&State::from_options(options, ledger.last)).map_err(|error| error.to_string())?;
         bytes.push(b'\n');
         bytes.extend_from_slice(&ledger.to_bytes());
         fs::write(self.dir.join(STATE), bytes).map_err(|error| format!("cannot write {STATE}: {error}"))
@@ -121,7 +122,7 @@ impl BenchDir {
             return Err(damaged());
         }
 
-        if state != State::of(options, state.generation) {
+        if state != State::from_options(options, state.generation) {
             let State { num, key_bytes, value_bytes, seed, .. } = state;
             return Err(format!(
                 "{} was loaded with --num {num} --key-bytes {key_bytes} --value-bytes {value_bytes} --seed {seed}: \

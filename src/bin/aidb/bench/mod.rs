@@ -161,16 +161,16 @@ impl<'a> Bench<'a> {
         let bar = bar(&workload.name(), operations, self.options.no_progress);
         let cpu = meter::process_cpu();
         let start = Instant::now();
-        let (outcomes, beside) = std::thread::scope(|scope| {
+        let (outcomes, background) = std::thread::scope(|scope| {
             let parts = shares(operations, self.options.threads).enumerate();
             let threads: Vec<_> = parts
                 .map(|(thread, range)| {
                     scope.spawn(move || stop_on_error(job, job.work(workload, thread as u32, range)))
                 })
                 .collect();
-            let mut beside = None;
+            let mut background = None;
             if workload == Workload::ReadWhileWriting {
-                beside = Some(scope.spawn(|| stop_on_error(job, job.write_concurrently())));
+                background = Some(scope.spawn(|| stop_on_error(job, job.write_concurrently())));
             }
             while !bar.is_hidden() && threads.iter().any(|thread| !thread.is_finished()) {
                 bar.set_position(job.progress.done());
@@ -179,19 +179,19 @@ impl<'a> Bench<'a> {
 
             let outcomes: Result<Vec<Outcome>, String> = threads.into_iter().map(joined).collect();
             job.progress.stop();
-            (outcomes, beside.map(joined))
+            (outcomes, background.map(joined))
         });
 
         let cpu = meter::process_cpu().saturating_sub(cpu);
         bar.finish_and_clear();
         let outcomes = outcomes?;
-        let beside = beside.transpose()?;
+        let background = background.transpose()?;
         let end = outcomes.iter().map(|outcome| outcome.end).max().unwrap_or(start);
         let elapsed = end.saturating_duration_since(start);
         let sample = workload.entries_per_sample(self.options.batch);
         let mut row = Row::new(workload, sample, &outcomes, elapsed, cpu);
         row.retries = workload.is_transactional().then(|| job.progress.retries());
-        row.writer_ops_per_second = beside.map(|writer| writer.operations as f64 / row.seconds);
+        row.writer_ops_per_second = background.map(|writer| writer.operations as f64 / row.seconds);
         Ok(row)
     }
 

@@ -153,8 +153,8 @@ pub(crate) enum BlockCompression {
 impl Options {
     /// Returns the workloads in the given order, or db_bench's usual list.
     pub(crate) fn workloads(&self) -> Vec<Workload> {
-        let asked: Vec<Workload> = self.positional.iter().chain(&self.listed).copied().collect();
-        if asked.is_empty() { Workload::DEFAULT.to_vec() } else { asked }
+        let requested: Vec<Workload> = self.positional.iter().chain(&self.listed).copied().collect();
+        if requested.is_empty() { Workload::DEFAULT.to_vec() } else { requested }
     }
 
     /// Rejects invalid combinations of options.

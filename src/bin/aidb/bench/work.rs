@@ -19,13 +19,13 @@ pub(super) struct Job<'a> {
 
 /// Why a transaction was not committed.
 enum Failure {
-    Again,
-    Wrong(String),
+    Retryable,
+    Fatal(String),
 }
 
 impl From<aidb::Error> for Failure {
     fn from(error: aidb::Error) -> Failure {
-        if error.is_retryable() { Failure::Again } else { Failure::Wrong(text(error)) }
+        if error.is_retryable() { Failure::Retryable } else { Failure::Fatal(text(error)) }
     }
 }
 
@@ -35,8 +35,8 @@ impl Job<'_> {
         let target = self.target;
         let options = self.options;
         let count = range.end - range.start;
-        let draw = || Random::new(options.seed ^ u64::from(thread) << 32 ^ u64::from(target.generation) << 24);
-        let random = draw().all_below(options.num).take(count as usize);
+        let rng = || Random::new(options.seed ^ u64::from(thread) << 32 ^ u64::from(target.generation) << 24);
+        let random = rng().all_below(options.num).take(count as usize);
         let meter = Meter::start(self.progress, workload.entries_per_sample(options.batch));
 
         match workload {
@@ -49,7 +49,7 @@ impl Job<'_> {
             Workload::SeekRandom => {
                 target.each(meter, random, |client, number| client.seek(number, 1 + u64::from(options.seek_nexts)))
             }
-            Workload::Txn | Workload::TxnLocked => self.transact(meter, draw(), count, workload == Workload::TxnLocked),
+            Workload::Txn | Workload::TxnLocked => self.transact(meter, rng(), count, workload == Workload::TxnLocked),
             Workload::ReadSeq => target.scan(meter, Scan::All, count),
             Workload::ReadReverse => target.scan(meter, Scan::Back, count),
         }
@@ -67,20 +67,20 @@ impl Job<'_> {
     fn transact(
         &self,
         mut meter: Meter<'_>,
-        mut draw: Random,
+        mut rng: Random,
         count: u64,
         pessimistic: bool,
     ) -> Result<Outcome, String> {
         let options = TransactionOptions { pessimistic, ..TransactionOptions::default() };
         let mut key = Key::new(self.options.key_bytes);
         for _ in 0..count {
-            let first = draw.below(self.options.num);
-            let second = (first + 1 + draw.below((self.options.num - 1).max(1))) % self.options.num;
+            let first = rng.below(self.options.num);
+            let second = (first + 1 + rng.below((self.options.num - 1).max(1))) % self.options.num;
             loop {
                 match self.transact_once(&mut key, [first, second], options) {
                     Ok(()) => break,
-                    Err(Failure::Again) => self.progress.retry(),
-                    Err(Failure::Wrong(message)) => return Err(message),
+                    Err(Failure::Retryable) => self.progress.retry(),
+                    Err(Failure::Fatal(message)) => return Err(message),
                 }
             }
             if !meter.tick(1, 4 * self.target.entry_bytes()) {
@@ -97,7 +97,7 @@ impl Job<'_> {
         let mut transaction = self.db.transaction(options);
         for (number, before) in numbers.into_iter().zip(before) {
             let found = transaction.get_for_update(key.set(number))?;
-            self.target.check(number, before, found.as_deref()).map_err(Failure::Wrong)?;
+            self.target.check(number, before, found.as_deref()).map_err(Failure::Fatal)?;
             self.target.values.write(number, self.target.generation, &mut value);
             transaction.put(key.set(number), &value)?;
         }

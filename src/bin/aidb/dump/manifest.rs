@@ -55,7 +55,7 @@ pub(super) fn edits(out: &mut Output, file: &Path, keys: Option<&KeyRing>, limit
 
     let parts = parts(bytes, number, key.as_ref());
     let last_good = parts.iter().rposition(|part| part.content.is_ok());
-    let mut sound = last_good.is_some();
+    let mut is_intact = last_good.is_some();
     for (at, part) in parts.iter().enumerate().take(limit) {
         match &part.content {
             Ok(edit) => {
@@ -64,9 +64,9 @@ pub(super) fn edits(out: &mut Output, file: &Path, keys: Option<&KeyRing>, limit
             }
             Err(what) => out.line(&format!("# offset {}: {} bytes: {what}", part.offset, part.bytes))?,
         }
-        sound &= part.content.is_ok() || last_good.is_some_and(|last| at > last);
+        is_intact &= part.content.is_ok() || last_good.is_some_and(|last| at > last);
     }
-    Ok(sound)
+    Ok(is_intact)
 }
 
 fn print_edit(out: &mut Output, edit: &VersionEdit) -> Result<(), String> {

@@ -71,7 +71,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     let mut out = Output::new();
     let keys = options.keys.ring()?;
     let keys = keys.as_ref();
-    let sound = match kind {
+    let is_intact = match kind {
         Kind::Table => table::print(&mut out, file, number(file)?, keys, limit),
         Kind::Values => values::print(&mut out, file, number(file)?, keys, limit),
         Kind::Current => manifest::current(&mut out, &read(file)?),
@@ -86,7 +86,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         Kind::Segment => Ok(true),
     }?;
     out.flush()?;
-    if sound { Ok(()) } else { Err(format!("{name} is damaged")) }
+    if is_intact { Ok(()) } else { Err(format!("{name} is damaged")) }
 }
 
 fn read(file: &Path) -> Result<Vec<u8>, String> {

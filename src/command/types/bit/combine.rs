@@ -13,9 +13,9 @@ type Combine = fn(&mut [u8], &[u8]);
 /// Builds a [`Combine`] from a function on two bytes, as a loop that the compiler can vectorize.
 macro_rules! bytewise {
     ($combine:expr) => {
-        |found, part| {
+        |result, part| {
             let combine: fn(u8, u8) -> u8 = $combine;
-            for (byte, other) in found.iter_mut().zip(part) {
+            for (byte, other) in result.iter_mut().zip(part) {
                 *byte = combine(*byte, *other);
             }
         }
@@ -23,15 +23,15 @@ macro_rules! bytewise {
 }
 
 /// Combines the result so far with the next string.
-fn combine(ctx: &Ctx<'_>, found: &mut [u8], next: &Body<'_>, combine: Combine) -> Outcome {
+fn combine(ctx: &Ctx<'_>, result: &mut [u8], next: &Body<'_>, combine: Combine) -> Outcome {
     let mut at = 0;
     next.visit(ctx, 0, next.len(), &mut |part| {
-        combine(&mut found[at..], part);
+        combine(&mut result[at..], part);
         at += part.len();
         ControlFlow::Continue(())
     })?;
     const ZEROS: &[u8] = &[0; 1024];
-    for rest in found[at..].chunks_mut(ZEROS.len()) {
+    for rest in result[at..].chunks_mut(ZEROS.len()) {
         combine(rest, ZEROS);
     }
     Ok(())
@@ -72,30 +72,30 @@ impl BitOperation {
         Err(Failure::Message(format!("ERR BITOP {} must be called with {wanted}.", String::from_utf8_lossy(&name))))
     }
 
-    /// Computes the result into `found`, which must be zeroed.
-    fn run(self, ctx: &Ctx<'_>, found: &mut [u8], first: &Body<'_>, later: &[Body<'_>]) -> Outcome {
+    /// Computes the result into `result`, which must be zeroed.
+    fn run(self, ctx: &Ctx<'_>, result: &mut [u8], first: &Body<'_>, later: &[Body<'_>]) -> Outcome {
         let copied: Combine = bytewise!(|_, b| b);
         match self {
             BitOperation::All(operation) => {
-                combine(ctx, found, first, copied)?;
+                combine(ctx, result, first, copied)?;
                 for source in later {
-                    combine(ctx, found, source, operation)?;
+                    combine(ctx, result, source, operation)?;
                 }
                 Ok(())
             }
-            BitOperation::Not => combine(ctx, found, first, bytewise!(|_, b| !b)),
+            BitOperation::Not => combine(ctx, result, first, bytewise!(|_, b| !b)),
             BitOperation::First(operation) => {
                 for source in later {
-                    combine(ctx, found, source, bytewise!(|a, b| a | b))?;
+                    combine(ctx, result, source, bytewise!(|a, b| a | b))?;
                 }
-                combine(ctx, found, first, operation)
+                combine(ctx, result, first, operation)
             }
             BitOperation::One => {
-                let mut seen = vec![0; found.len()];
+                let mut seen = vec![0; result.len()];
                 for source in std::iter::once(first).chain(later) {
                     let mut at = 0;
                     source.visit(ctx, 0, source.len(), &mut |part| {
-                        for (next, (once, seen)) in part.iter().zip(found[at..].iter_mut().zip(&mut seen[at..])) {
+                        for (next, (once, seen)) in part.iter().zip(result[at..].iter_mut().zip(&mut seen[at..])) {
                             *once = *once & !next | next & !*seen;
                             *seen |= next;
                         }
@@ -116,10 +116,10 @@ pub(super) fn bitop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Out
     ctx.reads(true);
     let sources = sources.iter().map(|source| Body::open_or_new(ctx, source)).collect::<Result<Vec<_>, _>>()?;
     ctx.reads(false);
-    let mut found = vec![0; sources.iter().map(Body::len).max().unwrap_or(0) as usize];
-    if !found.is_empty() {
-        operation.run(ctx, &mut found, &sources[0], &sources[1..])?;
-        ctx.put_string(key, Encoding::Raw, None, &[&found])?;
+    let mut result = vec![0; sources.iter().map(Body::len).max().unwrap_or(0) as usize];
+    if !result.is_empty() {
+        operation.run(ctx, &mut result, &sources[0], &sources[1..])?;
+        ctx.put_string(key, Encoding::Raw, None, &[&result])?;
         ctx.notify(key, Class::String, "set");
     } else {
         ctx.delete(key)?;
@@ -127,10 +127,10 @@ pub(super) fn bitop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Out
 
     // Redis 7.4 does not support `DIFF`, `DIFF1`, `ANDOR` or `ONE`, so propagate their result instead.
     match operation {
-        BitOperation::First(_) | BitOperation::One if found.is_empty() => ctx.propagate_as(&[b"DEL", key]),
-        BitOperation::First(_) | BitOperation::One => ctx.propagate_as(&[b"SET", key, &found]),
+        BitOperation::First(_) | BitOperation::One if result.is_empty() => ctx.propagate_as(&[b"DEL", key]),
+        BitOperation::First(_) | BitOperation::One => ctx.propagate_as(&[b"SET", key, &result]),
         BitOperation::All(_) | BitOperation::Not => {}
     }
-    out.integer(found.len() as i64);
+    out.integer(result.len() as i64);
     Ok(())
 }

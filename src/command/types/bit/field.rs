@@ -127,21 +127,21 @@ impl Operation {
 
     /// Reads the integer; bits beyond the string are 0.
     fn read(&self, ctx: &Ctx<'_>, body: Option<&Body<'_>>) -> Result<i128, Failure> {
-        let (first, len, behind) = self.position();
+        let (first, len, trailing_bits) = self.position();
         let mut bytes = [0; 9];
         if let Some(body) = body {
             body.read(ctx, first, &mut bytes[..len])?;
         }
         let all = bytes[..len].iter().fold(0i128, |all, byte| all << 8 | i128::from(*byte));
-        Ok(self.kind.wrap(all >> behind))
+        Ok(self.kind.wrap(all >> trailing_bits))
     }
 
     fn write(&self, ctx: &mut Ctx<'_>, body: &mut Body<'_>, number: i128) -> Outcome {
-        let (first, len, behind) = self.position();
+        let (first, len, trailing_bits) = self.position();
         let mut bytes = [0; 9];
         body.read(ctx, first, &mut bytes[..len])?;
-        let mask = ((1u128 << self.kind.bits) - 1) << behind;
-        let number = (number as u128) << behind;
+        let mask = ((1u128 << self.kind.bits) - 1) << trailing_bits;
+        let number = (number as u128) << trailing_bits;
         for (at, byte) in bytes[..len].iter_mut().rev().enumerate() {
             let mask = (mask >> (8 * at)) as u8;
             let new = (number >> (8 * at)) as u8;

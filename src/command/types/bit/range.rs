@@ -22,7 +22,7 @@ impl Bounds {
     const ALL: Bounds = Bounds { start: 0, end: None, unit: 8 };
 
     /// Returns the range of bits within a string of `len` bytes.
-    fn of(self, len: u64) -> Range<u64> {
+    fn to_bit_range(self, len: u64) -> Range<u64> {
         let positions = (len * 8 / self.unit) as i64;
         let from_start = |position: i64| if position < 0 { (positions + position).max(0) } else { position };
         let end = self.end.map_or(positions, |end| from_start(end).min(positions - 1) + 1);
@@ -42,8 +42,8 @@ fn unit(text: &[u8]) -> Result<u64, Failure> {
 /// Returns the mask of bits that fall within `range`, for the byte that starts at bit offset `first`.
 fn inside(range: &Range<u64>, first: u64) -> u8 {
     let before = range.start.saturating_sub(first).min(8);
-    let behind = (first + 8).saturating_sub(range.end).min(8);
-    ((0xffu32 >> before) & (0xff << behind)) as u8
+    let past_end = (first + 8).saturating_sub(range.end).min(8);
+    ((0xffu32 >> before) & (0xff << past_end)) as u8
 }
 
 /// Visits the bytes that cover a bit range. `each` receives a slice and its bit offset. In the first and last byte,
@@ -125,10 +125,10 @@ fn carry_save_add(sum: &mut u64, a: u64, b: u64) -> u64 {
     carry
 }
 
-/// Finds the first byte that differs from `passed`.
-fn first_other(bytes: &[u8], passed: u8) -> Option<usize> {
-    let start = 32 * bytes.as_chunks().0.iter().take_while(|block| **block == [passed; 32]).count();
-    Some(start + bytes[start..].iter().position(|byte| *byte != passed)?)
+/// Finds the first byte that differs from `skipped`.
+fn first_other(bytes: &[u8], skipped: u8) -> Option<usize> {
+    let start = 32 * bytes.as_chunks().0.iter().take_while(|block| **block == [skipped; 32]).count();
+    Some(start + bytes[start..].iter().position(|byte| *byte != skipped)?)
 }
 
 pub(super) fn bitcount(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
@@ -145,7 +145,7 @@ pub(super) fn bitcount(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> 
     if let Some(body) = Body::open(ctx, args[1])?
         && !is_backward
     {
-        let range = bounds.of(body.len());
+        let range = bounds.to_bit_range(body.len());
         if range.start < range.end {
             visit(ctx, &body, &range, 0, &mut |_, bytes| {
                 count += count_ones(bytes);
@@ -180,24 +180,24 @@ pub(super) fn bitpos(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
         out.integer(if set { -1 } else { 0 });
         return Ok(());
     };
-    let range = bounds.of(body.len());
+    let range = bounds.to_bit_range(body.len());
     if range.start >= range.end {
         out.integer(-1);
         return Ok(());
     }
 
-    let passed = if set { 0 } else { 0xff };
+    let skipped = if set { 0 } else { 0xff };
     let mut found = None;
-    visit(ctx, &body, &range, passed, &mut |first, bytes| match first_other(bytes, passed) {
+    visit(ctx, &body, &range, skipped, &mut |first, bytes| match first_other(bytes, skipped) {
         Some(at) => {
-            found = Some(first + at as u64 * 8 + u64::from((bytes[at] ^ passed).leading_zeros()));
+            found = Some(first + at as u64 * 8 + u64::from((bytes[at] ^ skipped).leading_zeros()));
             ControlFlow::Break(())
         }
         None => ControlFlow::Continue(()),
     })?;
 
     // Without an explicit end, the string counts as zero-padded, so the first 0 is just past its end.
-    let behind = (!set && bounds.end.is_none()).then_some(range.end);
-    out.integer(found.or(behind).map_or(-1, |bit| bit as i64));
+    let past_end = (!set && bounds.end.is_none()).then_some(range.end);
+    out.integer(found.or(past_end).map_or(-1, |bit| bit as i64));
     Ok(())
 }

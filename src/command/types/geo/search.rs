@@ -60,8 +60,8 @@ struct Query<'a> {
     target: Option<Target<'a>>,
 }
 
-fn length(text: &[u8], refusal: &'static str) -> Result<f64, Failure> {
-    parse_score(text).ok_or(Failure::Text(refusal))
+fn length(text: &[u8], error_text: &'static str) -> Result<f64, Failure> {
+    parse_score(text).ok_or(Failure::Text(error_text))
 }
 
 impl<'a> Query<'a> {
@@ -215,11 +215,11 @@ impl<'a> Query<'a> {
     }
 
     fn reply(&self, found: &[Found], out: &mut Encoder) {
-        let told = [self.with_distance, self.with_score, self.with_point].iter().filter(|told| **told).count();
+        let extras = [self.with_distance, self.with_score, self.with_point].iter().filter(|extras| **extras).count();
         out.array(found.len());
         for member in found {
-            if told > 0 {
-                out.array(1 + told);
+            if extras > 0 {
+                out.array(1 + extras);
             }
             out.bulk(&member.name);
             if self.with_distance {

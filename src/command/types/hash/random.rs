@@ -11,7 +11,7 @@ use crate::resp::{Encoder, Protocol};
 use std::ops::ControlFlow;
 
 pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (Some(count), valued) = draw_count(&args[2..], b"withvalues")? else {
+    let (Some(count), with_values) = draw_count(&args[2..], b"withvalues")? else {
         let mut rng = PickRng::new(ctx);
         match Hash::open(ctx, args[1])? {
             Some(hash) => hash.pick_random(ctx, &mut rng, &mut |field, _| out.bulk(field))?,
@@ -29,35 +29,35 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
     };
 
     // With values, RESP3 returns pairs, and RESP2 one flat list.
-    let pairs = valued && out.protocol == Protocol::Resp3;
+    let pairs = with_values && out.protocol == Protocol::Resp3;
     let answer = |field: &[u8], value: &[u8], out: &mut Encoder| {
         if pairs {
             out.array(2);
         }
         out.bulk(field);
-        if valued {
+        if with_values {
             out.bulk(value);
         }
     };
 
     let len = hash.len()?;
-    let told = if count < 0 { count.unsigned_abs() } else { len.min(count as u64) };
-    ctx.will_collect(told);
+    let reply_count = if count < 0 { count.unsigned_abs() } else { len.min(count as u64) };
+    ctx.will_collect(reply_count);
     let mut rng = PickRng::new(ctx);
-    out.array(told as usize * if valued && !pairs { 2 } else { 1 });
+    out.array(reply_count as usize * if with_values && !pairs { 2 } else { 1 });
     if count < 0 {
         let start = out.len();
-        return hash.pick_with_repeats(ctx, &mut rng, told, valued, &mut |field, value| {
+        return hash.pick_with_repeats(ctx, &mut rng, reply_count, with_values, &mut |field, value| {
             answer(field, value, out);
             check_reply(out.len() - start)
         });
     }
 
-    if told == len {
+    if reply_count == len {
         return hash.walk(ctx, 0, &mut |_, field, cell| {
             answer(field, cell.value, out);
             ControlFlow::Continue(())
         });
     }
-    hash.pick_distinct(ctx, &mut rng, told, &mut |field, cell| answer(field, cell.value, out))
+    hash.pick_distinct(ctx, &mut rng, reply_count, &mut |field, cell| answer(field, cell.value, out))
 }

@@ -41,16 +41,16 @@ pub(super) fn register_of(element: &[u8]) -> (usize, u8) {
 
 /// Estimates the number of distinct elements.
 pub(super) fn count(registers: &[u8; REGISTERS]) -> u64 {
-    let mut having = [0u32; 64];
+    let mut histogram = [0u32; 64];
     for value in registers {
-        having[usize::from(*value)] += 1;
+        histogram[usize::from(*value)] += 1;
     }
     let all = REGISTERS as f64;
-    let mut sum = all * tau((all - f64::from(having[RUN_BITS + 1])) / all);
-    for with_value in having[1..=RUN_BITS].iter().rev() {
+    let mut sum = all * tau((all - f64::from(histogram[RUN_BITS + 1])) / all);
+    for with_value in histogram[1..=RUN_BITS].iter().rev() {
         sum = (sum + f64::from(*with_value)) * 0.5;
     }
-    sum += all * sigma(f64::from(having[0]) / all);
+    sum += all * sigma(f64::from(histogram[0]) / all);
     (HALF_OVER_LN_2 * all * all / sum).round() as u64
 }
 

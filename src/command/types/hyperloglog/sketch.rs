@@ -14,7 +14,7 @@ use crate::command::{Failure, Outcome};
 use std::ops::Range;
 
 /// The highest bit of the cached estimate. It marks the estimate as out of date.
-const OLD: u8 = 0x80;
+const STALE: u8 = 0x80;
 /// How many runs to examine for merging after an update.
 const JOINED_MAX: usize = 5;
 
@@ -38,10 +38,10 @@ impl Default for Sketch {
 impl Sketch {
     /// Parses the bytes of a string; `None` if the header is invalid.
     pub(super) fn parse(bytes: Vec<u8>) -> Option<Sketch> {
-        let is_one = bytes.len() >= HEADER_BYTES
+        let is_valid = bytes.len() >= HEADER_BYTES
             && bytes.starts_with(MAGIC)
             && (bytes[ENCODING_AT] == SPARSE || bytes[ENCODING_AT] == DENSE && bytes.len() == DENSE_BYTES);
-        is_one.then_some(Sketch { bytes })
+        is_valid.then_some(Sketch { bytes })
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
@@ -55,7 +55,7 @@ impl Sketch {
     /// Returns the cached estimate, unless it is out of date.
     pub(super) fn count(&self) -> Option<u64> {
         let count = get_u64(&self.bytes, COUNT_AT)?;
-        let is_current = self.bytes[HEADER_BYTES - 1] & OLD == 0;
+        let is_current = self.bytes[HEADER_BYTES - 1] & STALE == 0;
         is_current.then_some(count)
     }
 
@@ -67,7 +67,7 @@ impl Sketch {
 
     /// Marks the estimate as out of date.
     pub(super) fn forget_count(&mut self) {
-        self.bytes[HEADER_BYTES - 1] |= OLD;
+        self.bytes[HEADER_BYTES - 1] |= STALE;
     }
 
     /// Estimates the number of distinct elements.

@@ -102,14 +102,14 @@ impl<'c> Converter<'c> {
     fn container(&mut self, [open, close]: [u8; 2], len: Option<usize>, depth: usize) -> Outcome {
         text::check_depth(depth)?;
         self.out.push(open);
-        for place in 0..len.unwrap_or(usize::MAX) {
+        for position in 0..len.unwrap_or(usize::MAX) {
             let mut header = self.header()?;
             if len.is_none() && header == Header::Break {
                 break;
             }
 
-            text::check_size(0, place)?;
-            if place > 0 {
+            text::check_size(0, position)?;
+            if position > 0 {
                 self.out.push(b',');
             }
 
@@ -148,9 +148,9 @@ impl<'c> Converter<'c> {
 
         self.out.push(b'[');
         let count = bytes.len() / size;
-        for (place, number) in bytes.chunks_exact_mut(size).enumerate() {
+        for (position, number) in bytes.chunks_exact_mut(size).enumerate() {
             text::check_size(self.out.len(), count)?;
-            if place > 0 {
+            if position > 0 {
                 self.out.push(b',');
             }
             if is_little_endian {
@@ -183,8 +183,8 @@ fn put_element(out: &mut Vec<u8>, element: Element, size: usize, bits: u64) {
     }
 }
 
-/// Rounds a 16-bit float to the fewest digits for which `stand_for` is true. Integral values are not rounded.
-fn shortest(exact: f64, stand_for: impl Fn(f64) -> bool) -> f64 {
+/// Rounds a 16-bit float to the fewest digits for which `round_trips` is true. Integral values are not rounded.
+fn shortest(exact: f64, round_trips: impl Fn(f64) -> bool) -> f64 {
     if !exact.is_finite() || exact.fract() == 0.0 {
         return exact;
     }
@@ -193,5 +193,5 @@ fn shortest(exact: f64, stand_for: impl Fn(f64) -> bool) -> f64 {
         let scale = 10_f64.powi(digits - 1 - exponent);
         (exact * scale).round() / scale
     });
-    rounded.find(|near| stand_for(*near)).unwrap_or(exact)
+    rounded.find(|near| round_trips(*near)).unwrap_or(exact)
 }

@@ -128,8 +128,8 @@ fn numpowby(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 fn compute(
     ctx: &mut Ctx<'_>,
     args: &[&[u8]],
-    of_integers: fn(i128, i128) -> Option<i128>,
-    of_floats: fn(f64, f64) -> f64,
+    integer_op: fn(i128, i128) -> Option<i128>,
+    float_op: fn(f64, f64) -> f64,
     out: &mut Encoder,
 ) -> Outcome {
     let path = Path::new(ctx, args[2])?;
@@ -143,10 +143,10 @@ fn compute(
         {
             // A signed integer stays signed.
             let max = if old.to_i64().is_some() { i64::MAX.into() } else { u64::MAX.into() };
-            let new = of_integers(integer, operand.into()).filter(|new| (i64::MIN.into()..=max).contains(new));
+            let new = integer_op(integer, operand.into()).filter(|new| (i64::MIN.into()..=max).contains(new));
             token::put(&mut token, &new.ok_or(data_errors::JSON_OVERFLOW)?);
         } else {
-            let new = of_floats(old.to_f64(), operand.to_f64());
+            let new = float_op(old.to_f64(), operand.to_f64());
             if !new.is_finite() {
                 return Err(data_errors::JSON_NOT_A_NUMBER);
             }

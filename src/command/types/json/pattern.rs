@@ -30,8 +30,8 @@ fn states(pattern: &str) -> usize {
     for (before, after) in pattern.split('{').zip(pattern.split('{').skip(1)) {
         let bounds = after.split('}').next().unwrap_or_default().split(',');
         let count = bounds.filter_map(|bound| bound.trim().parse::<usize>().ok()).fold(1, usize::max);
-        let is_of_group = before.trim_end().ends_with([')', '}', '?', '*', '+']);
-        states = if is_of_group { states.saturating_mul(count) } else { states.saturating_add(count) };
+        let repeats_group = before.trim_end().ends_with([')', '}', '?', '*', '+']);
+        states = if repeats_group { states.saturating_mul(count) } else { states.saturating_add(count) };
     }
     states
 }

@@ -159,8 +159,8 @@ impl<'r, 'c> Rope<'r, 'c> {
         let mut parts = None;
         let mut whole = Summary::default();
         let pages = match stored {
-            StoredText::Leaves(of_pages, links) => {
-                parts = Some(of_pages);
+            StoredText::Leaves(stored_parts, links) => {
+                parts = Some(stored_parts);
                 whole = Summary::of_all(&links);
                 links.into_iter().map(Page::stored).collect()
             }
@@ -374,7 +374,7 @@ impl<'r, 'c> Rope<'r, 'c> {
             self.remove_leaves(from.page, from.leaf as usize..from.leaf as usize + 1)?;
             self.remove_empty_pages(from.page..from.page + 1);
         } else if text.len() > LEAF_BYTES_MAX && self.bytes > RECORD_BYTES_MAX {
-            self.divide(from)?;
+            self.split_leaf(from)?;
         }
         Ok(())
     }
@@ -425,7 +425,7 @@ impl<'r, 'c> Rope<'r, 'c> {
     }
 
     /// Splits a long leaf, and its page if that gets too long. The text before `at` stays in its place.
-    fn divide(&mut self, at: TextPosition) -> Outcome {
+    fn split_leaf(&mut self, at: TextPosition) -> Outcome {
         let text = self.change_leaf(at)?;
         let tail = text.split_off(at.offset as usize);
         let mut parts = cut(&tail);

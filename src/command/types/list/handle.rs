@@ -178,8 +178,8 @@ impl<'k> List<'k> {
         count: u64,
         each: &mut dyn FnMut(&[u8]),
     ) -> Outcome {
-        let behind = self.len() - index - count;
-        let (end, outside) = if index <= behind { (End::Left, index) } else { (End::Right, behind) };
+        let trailing = self.len() - index - count;
+        let (end, outside) = if index <= trailing { (End::Left, index) } else { (End::Right, trailing) };
         let id = match &self.repr {
             Repr::Split(span) if outside + count <= ITEMS_MAX as u64 && !ctx.is_in_place() => span.id,
             _ => return self.range(ctx, index, count, End::Left, each),
@@ -277,20 +277,20 @@ impl<'k> List<'k> {
             return Ok(());
         }
 
-        let mut is_known = false;
+        let mut is_cached = false;
         if let Repr::Split(span) = &self.repr {
             CachedEnds::change(ctx, span.id, |ends| {
-                let known = ends.end(end).items();
-                is_known = known.len() as u64 >= count;
-                if is_known {
-                    for item in known.take(count as usize) {
+                let cached = ends.end(end).items();
+                is_cached = cached.len() as u64 >= count;
+                if is_cached {
+                    for item in cached.take(count as usize) {
                         each(item);
                     }
                 }
             });
         }
 
-        if !is_known {
+        if !is_cached {
             self.range(ctx, index, count, end, &mut each)?;
         }
         self.weight = weight;
@@ -302,16 +302,16 @@ impl<'k> List<'k> {
     /// # Errors
     /// Any storage error.
     pub(super) fn keep(&mut self, ctx: &mut Ctx<'_>, from: u64, to: u64) -> Outcome {
-        let behind = self.len() - to;
+        let trailing = self.len() - to;
         if self.weight.is_counted() && matches!(self.repr, Repr::Split(_)) {
             let mut weight = self.weight;
             self.range(ctx, 0, from, End::Left, &mut |item| weight.remove(item, 1))?;
-            if behind > 0 {
-                self.range(ctx, to, behind, End::Left, &mut |item| weight.remove(item, 1))?;
+            if trailing > 0 {
+                self.range(ctx, to, trailing, End::Left, &mut |item| weight.remove(item, 1))?;
             }
             self.weight = weight;
         }
-        self.cut(ctx, End::Right, behind)?;
+        self.cut(ctx, End::Right, trailing)?;
         self.cut(ctx, End::Left, from.min(self.len()))
     }
 

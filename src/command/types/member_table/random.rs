@@ -17,7 +17,7 @@ use std::ops::ControlFlow;
 pub(super) const HASHES: u64 = 1 << 32;
 /// Average number of members per hash window.
 pub(super) const WINDOW_MEMBERS: u64 = 8;
-const NUMBERS: u64 = 16;
+const WINDOW_INDEX_BOUND: u64 = 16;
 /// Half of all attempts are rejected. This many rejections indicate skewed hashes, and the table is scanned instead.
 pub(super) const PICK_ATTEMPTS_MAX: usize = 200;
 /// One random pick costs as much as scanning this many members.
@@ -72,7 +72,7 @@ impl Table<'_> {
 
         for _ in 0..PICK_ATTEMPTS_MAX {
             let (low, high) = window(ctx, id, len, WINDOW_MEMBERS, rng);
-            let mut number = rng.below(NUMBERS);
+            let mut number = rng.below(WINDOW_INDEX_BOUND);
             let mut walk = ctx.elements(&low, &high, false)?;
             while let Some((raw, stored)) = walk.next()? {
                 if number == 0 {
@@ -144,7 +144,7 @@ impl Table<'_> {
     }
 
     /// Visits `count` random members, with duplicates. If the table has at most `count` members, it is read into memory
-    /// first, with the values if `valued`.
+    /// first, with the values if `with_values`.
     ///
     /// # Errors
     /// Any error from the store or from `take`.
@@ -153,7 +153,7 @@ impl Table<'_> {
         ctx: &Ctx<'_>,
         rng: &mut PickRng,
         count: u64,
-        valued: bool,
+        with_values: bool,
         take: &mut dyn FnMut(&[u8], &[u8]) -> Outcome,
     ) -> Outcome {
         if self.header.split.is_some() && self.len()? > count {
@@ -168,7 +168,7 @@ impl Table<'_> {
         let mut all = Found::default();
         self.walk(ctx, 0, &mut |_, member, cell| {
             all.push(member);
-            all.push(if valued { cell.value } else { &[] });
+            all.push(if with_values { cell.value } else { &[] });
             ControlFlow::Continue(())
         })?;
         for _ in 0..count {

@@ -92,8 +92,8 @@ pub(in crate::command::types) fn open(
 
     match header.split {
         None => {
-            let is_dear = is_stored && ctx.is_expensive_to_rewrite(payload.len());
-            let origin = if is_dear { Origin::Record } else { Origin::Cheap };
+            let is_expensive = is_stored && ctx.is_expensive_to_rewrite(payload.len());
+            let origin = if is_expensive { Origin::Record } else { Origin::Cheap };
             Ok(Some((header, Opened::Packed(PackedItems { origin, ..PackedItems::in_record(payload) }))))
         }
         Some((id, DETACHED_SIZE)) => {
@@ -133,7 +133,7 @@ pub(in crate::command::types) fn stored_len(
     Ok((len, header.fields))
 }
 
-/// A small collection's items. Each member is followed by `further` items, a count that the data type passes to each
+/// A small collection's items. Each member is followed by `extra_items` items, a count that the data type passes to each
 /// method.
 pub(in crate::command::types) struct PackedItems {
     bytes: RecordPayload,
@@ -184,28 +184,28 @@ impl PackedItems {
     }
 
     /// Counts the members.
-    pub(in crate::command::types) fn len(&self, further: usize) -> Result<u64, Failure> {
-        let len = self.len.get().map_or_else(|| super::count(&self.bytes, further), Ok)?;
+    pub(in crate::command::types) fn len(&self, extra_items: usize) -> Result<u64, Failure> {
+        let len = self.len.get().map_or_else(|| super::count(&self.bytes, extra_items), Ok)?;
         self.len.set(Some(len));
         Ok(len)
     }
 
     /// Returns the offset of a member, if it exists.
     #[inline]
-    pub(in crate::command::types) fn find(&self, further: usize, member: &[u8]) -> Result<Option<usize>, Failure> {
+    pub(in crate::command::types) fn find(&self, extra_items: usize, member: &[u8]) -> Result<Option<usize>, Failure> {
         if self.filter.as_ref().is_some_and(|filter| !filter.may_have(member)) {
             return Ok(None);
         }
-        Ok(search(&self.bytes, further, Some(member))?.inspect_err(|len| self.len.set(Some(*len))).ok())
+        Ok(search(&self.bytes, extra_items, Some(member))?.inspect_err(|len| self.len.set(Some(*len))).ok())
     }
 
     /// Prepares for `count` lookups of mostly new members.
-    pub(in crate::command::types) fn expect_searches(&mut self, further: usize, count: usize) -> Outcome {
+    pub(in crate::command::types) fn expect_searches(&mut self, extra_items: usize, count: usize) -> Outcome {
         if count < FILTERED_SEARCHES_MIN {
             return Ok(());
         }
         let mut filter = Box::new(Filter([0; FILTER_WORDS]));
-        for member in items(&self.bytes).step_by(1 + further) {
+        for member in items(&self.bytes).step_by(1 + extra_items) {
             filter.add(member?);
         }
         self.filter = Some(filter);
@@ -277,14 +277,14 @@ impl PackedItems {
 
     fn put_whole(self, ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Outcome {
         // Each item has at least one byte.
-        let further = extra_items_per_member(&header);
-        let may_be_many = self.bytes.len() > ITEMS_MAX * (1 + further);
-        if !may_be_many || self.len(further)? <= ITEMS_MAX as u64 || !Feature::EDITED_COLLECTIONS.is_usable(ctx) {
+        let extra_items = extra_items_per_member(&header);
+        let may_be_many = self.bytes.len() > ITEMS_MAX * (1 + extra_items);
+        if !may_be_many || self.len(extra_items)? <= ITEMS_MAX as u64 || !Feature::EDITED_COLLECTIONS.is_usable(ctx) {
             return ctx.put_changed_record(key, header, &[], self.bytes);
         }
 
         self.mark(ctx)?;
-        let count = format::count_prefix(self.len(further)?);
+        let count = format::count_prefix(self.len(extra_items)?);
         ctx.put_changed_record(key, header, &count, self.bytes)
     }
 

@@ -65,30 +65,30 @@ pub(super) fn may_hold(encoding: Encoding, bytes: usize, len: usize) -> bool {
     encoding != Encoding::Raw && bytes as u64 <= SMALL_BYTES_MAX || bytes <= BYTES_MAX && len <= ITEMS_MAX
 }
 
-/// Searches a payload in which each member is followed by `further` items. Returns the offset of `wanted`, or else the
+/// Searches a payload in which each member is followed by `extra_items` items. Returns the offset of `wanted`, or else the
 /// number of members.
 #[inline]
-fn search(payload: &[u8], further: usize, wanted: Option<&[u8]>) -> Result<Result<usize, u64>, Failure> {
+fn search(payload: &[u8], extra_items: usize, wanted: Option<&[u8]>) -> Result<Result<usize, u64>, Failure> {
     let mut rest = payload;
     let mut count = 0;
     while !rest.is_empty() {
         let at = payload.len() - rest.len();
-        let member = take_item(&mut rest).ok_or_else(cut_short)?;
+        let member = take_item(&mut rest).ok_or_else(truncated)?;
         // Compare the last byte first, because members often share a prefix.
         if wanted.is_some_and(|wanted| member.last() == wanted.last() && member == wanted) {
             return Ok(Ok(at));
         }
-        for _ in 0..further {
-            take_item(&mut rest).ok_or_else(cut_short)?;
+        for _ in 0..extra_items {
+            take_item(&mut rest).ok_or_else(truncated)?;
         }
         count += 1;
     }
     Ok(Err(count))
 }
 
-/// Counts the members in a payload where each member is followed by `further` items.
-pub(super) fn count(payload: &[u8], further: usize) -> Result<u64, Failure> {
-    Ok(search(payload, further, None)?.expect_err("no member is wanted"))
+/// Counts the members in a payload where each member is followed by `extra_items` items.
+pub(super) fn count(payload: &[u8], extra_items: usize) -> Result<u64, Failure> {
+    Ok(search(payload, extra_items, None)?.expect_err("no member is wanted"))
 }
 
 #[inline(always)]
@@ -105,7 +105,7 @@ fn take_item<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
 }
 
 #[cold]
-fn cut_short() -> Failure {
+fn truncated() -> Failure {
     damaged("a packed collection is truncated").into()
 }
 
@@ -149,7 +149,7 @@ impl<'a> Iterator for Items<'a> {
         let Some(item) = take_item(&mut self.rest) else {
             // The error is the last item.
             self.rest = &[];
-            return Some(Err(cut_short()));
+            return Some(Err(truncated()));
         };
         Some(Ok(item))
     }

@@ -79,25 +79,25 @@ pub(super) fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) 
     let Some(count) = count else {
         return set.pick_cached(ctx, &mut rng, &mut |member| out.bulk(member));
     };
-    let told = count.unsigned_abs();
-    ctx.will_collect(told);
+    let requested = count.unsigned_abs();
+    ctx.will_collect(requested);
 
     if count < 0 {
-        out.array(told as usize);
+        out.array(requested as usize);
         let start = out.len();
-        return set.pick_with_repeats(ctx, &mut rng, told, false, &mut |member, _| {
+        return set.pick_with_repeats(ctx, &mut rng, requested, false, &mut |member, _| {
             out.bulk(member);
             check_reply(out.len() - start)
         });
     }
 
     let len = set.len()?;
-    out.array(told.min(len) as usize);
-    if told >= len {
+    out.array(requested.min(len) as usize);
+    if requested >= len {
         return set.walk(ctx, 0, &mut |_, member, _| {
             out.bulk(member);
             ControlFlow::Continue(())
         });
     }
-    set.pick_several(ctx, &mut rng, told, &mut |member| out.bulk(member))
+    set.pick_several(ctx, &mut rng, requested, &mut |member| out.bulk(member))
 }

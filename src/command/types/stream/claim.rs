@@ -140,12 +140,12 @@ fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let now_ms = claim.now_ms(ctx);
     group.touch_consumer(ctx, args[1], claim.consumer, now_ms)?;
     let start = out.len();
-    let mut told = 0;
+    let mut claimed = 0;
     for id in ids {
-        told += usize::from(claim.claim(ctx, &stream, &mut group, id, out)? == Claimed::Yes);
+        claimed += usize::from(claim.claim(ctx, &stream, &mut group, id, out)? == Claimed::Yes);
     }
 
-    out.before(start, |out| out.array(told));
+    out.before(start, |out| out.array(claimed));
     group.log(ctx, args[1]);
     group.store(ctx)
 }
@@ -172,15 +172,15 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     group.touch_consumer(ctx, args[1], claim.consumer, claim.time)?;
     out.array(3);
     let start = out.len();
-    let mut told = 0;
+    let mut claimed = 0;
     let mut deleted = Vec::new();
     let mut candidates = Candidates { next: Some(from), attempts: count.saturating_mul(ATTEMPTS), found: Vec::new() };
 
-    while (told + deleted.len()) < count as usize
-        && let Some(id) = candidates.take(ctx, &group, count - (told + deleted.len()) as u64)?
+    while (claimed + deleted.len()) < count as usize
+        && let Some(id) = candidates.take(ctx, &group, count - (claimed + deleted.len()) as u64)?
     {
         match claim.claim(ctx, &stream, &mut group, id, out)? {
-            Claimed::Yes => told += 1,
+            Claimed::Yes => claimed += 1,
             Claimed::Deleted => deleted.push(id),
             Claimed::No => {}
         }
@@ -189,7 +189,7 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let next = candidates.rest(ctx, &group)?;
     out.before(start, |out| {
         next.unwrap_or_default().reply(out);
-        out.array(told);
+        out.array(claimed);
     });
     out.array(deleted.len());
     for id in &deleted {

@@ -57,7 +57,7 @@ impl NewId {
     }
 
     /// Resolves to an id greater than `last`, or fails. Generated ids increase even if the clock goes backwards.
-    fn behind(self, last: Id, now_ms: u64) -> Result<Id, Failure> {
+    fn resolve_after(self, last: Id, now_ms: u64) -> Result<Id, Failure> {
         let next = last.next().ok_or(data_errors::STREAM_IDS_EXHAUSTED)?;
         let id = match self {
             NewId::Now => next.max(Id { ms: now_ms, seq: 0 }),
@@ -117,7 +117,7 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             return Ok(());
         }
     };
-    let id = new_id.behind(stream.head.last, ctx.now_ms)?;
+    let id = new_id.resolve_after(stream.head.last, ctx.now_ms)?;
 
     // Each field also needs space for its length.
     if rest.iter().map(|field| field.len() + 10).sum::<usize>() + 10 > VALUE_BYTES_MAX {
@@ -160,8 +160,8 @@ pub(super) fn reply_id_and_fields(out: &mut Encoder, id: Id, value: &[u8]) -> Ou
     let (count, fields) = decode_entry(value).ok_or_else(|| damaged("malformed stream entry"))?;
     id.reply(out);
     out.array(count * 2);
-    let told = fields.take(count * 2).map(|field| out.bulk(field)).count();
-    if told == count * 2 { Ok(()) } else { Err(damaged("an entry is truncated").into()) }
+    let emitted = fields.take(count * 2).map(|field| out.bulk(field)).count();
+    if emitted == count * 2 { Ok(()) } else { Err(damaged("an entry is truncated").into()) }
 }
 
 /// Replies with an array of at most `count` entries of a range. Returns the count.
@@ -174,16 +174,16 @@ pub(super) fn reply_range(
     out: &mut Encoder,
 ) -> Result<usize, Failure> {
     let start = out.len();
-    let mut told = 0;
+    let mut emitted = 0;
     let mut outcome = Ok(());
     stream.walk(ctx, range, backward, &mut |id, value| {
         outcome = reply_entry(out, id, value);
-        told += 1;
-        if outcome.is_err() || count == Some(told) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        emitted += 1;
+        if outcome.is_err() || count == Some(emitted) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
     outcome?;
-    out.before(start, |out| out.array(told as usize));
-    Ok(told as usize)
+    out.before(start, |out| out.array(emitted as usize));
+    Ok(emitted as usize)
 }
 
 fn xrange(ctx: &mut Ctx<'_>, args: &[&[u8]], backward: bool, out: &mut Encoder) -> Outcome {

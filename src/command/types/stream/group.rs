@@ -116,7 +116,7 @@ impl<'g> Group<'g> {
         planted!(ctx, "cmd_group_rewritten_short" => let left = left.into_iter().skip(1).collect());
         for (id, pending) in left {
             if let Some(owner) = pending.owner() {
-                let number = self.consumer(ctx, owner)?.ok_or_else(ownerless)?.number;
+                let number = self.consumer(ctx, owner)?.ok_or_else(missing_consumer)?.number;
                 ctx.put_element(&self.keys.owned(&self.head, number, id), Vec::new());
             }
             ctx.put_element(&self.keys.pending(&self.head, id), pending.encode());
@@ -217,7 +217,7 @@ impl<'g> Group<'g> {
             return Ok(None);
         }
         let value = ctx.element(&self.keys.pending(&self.head, id))?;
-        value.map(|value| Pending::decode(&value).ok_or_else(unknown)).transpose()
+        value.map(|value| Pending::decode(&value).ok_or_else(malformed_pending)).transpose()
     }
 
     /// Sets the state of a pending entry to `new`, whose owner must exist if it has one; `old` is its previous state.
@@ -232,7 +232,7 @@ impl<'g> Group<'g> {
             }
 
             if let Some(owner) = new.owner() {
-                let consumer = self.consumer(ctx, owner)?.ok_or_else(ownerless)?;
+                let consumer = self.consumer(ctx, owner)?.ok_or_else(missing_consumer)?;
                 consumer.pending += 1;
                 let number = consumer.number;
                 ctx.put_element(&self.keys.owned(&self.head, number, id), Vec::new());
@@ -265,7 +265,7 @@ impl<'g> Group<'g> {
 
     fn disown(&mut self, ctx: &mut Ctx<'_>, id: Id, old: &Pending) -> Outcome {
         if let Some(owner) = old.owner() {
-            let consumer = self.consumer(ctx, owner)?.ok_or_else(ownerless)?;
+            let consumer = self.consumer(ctx, owner)?.ok_or_else(missing_consumer)?;
             consumer.pending -= 1;
             let number = consumer.number;
             ctx.delete_element(&self.keys.owned(&self.head, number, id));
@@ -298,8 +298,8 @@ impl<'g> Group<'g> {
         let mut walk = ctx.elements(&low, &high, false)?;
         for _ in 0..self.head.pending {
             let Some((raw, value)) = walk.next()? else { break };
-            let (_, id) = parse_pending(raw).ok_or_else(unknown)?;
-            if each(id, Pending::decode(value).ok_or_else(unknown)?).is_break() {
+            let (_, id) = parse_pending(raw).ok_or_else(malformed_pending)?;
+            if each(id, Pending::decode(value).ok_or_else(malformed_pending)?).is_break() {
                 break;
             }
         }
@@ -317,7 +317,7 @@ impl<'g> Group<'g> {
         let low = self.keys.pending(&self.head, Id::MIN);
         let high = self.keys.pending(&self.head, self.head.top);
         let mut walk = ctx.elements(&low, &behind(high), true)?;
-        let last = walk.next()?.map(|(raw, _)| parse_pending(raw).ok_or_else(unknown));
+        let last = walk.next()?.map(|(raw, _)| parse_pending(raw).ok_or_else(malformed_pending));
         Ok(last.transpose()?.map(|(_, id)| id))
     }
 
@@ -339,7 +339,7 @@ impl<'g> Group<'g> {
         let mut walk = ctx.elements(&low, &behind(high), false)?;
         for _ in 0..consumer.pending {
             let Some((raw, _)) = walk.next()? else { break };
-            let (_, _, id) = parse_owned(raw).ok_or_else(unknown)?;
+            let (_, _, id) = parse_owned(raw).ok_or_else(malformed_pending)?;
             if each(id).is_break() {
                 break;
             }
@@ -416,10 +416,10 @@ pub(in crate::command) fn group_bytes(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<u
     Ok(elements * ELEMENT_BYTES)
 }
 
-fn unknown() -> Failure {
+fn malformed_pending() -> Failure {
     damaged("malformed pending entry").into()
 }
 
-fn ownerless() -> Failure {
+fn missing_consumer() -> Failure {
     damaged("an entry is pending for a missing consumer").into()
 }

@@ -194,8 +194,8 @@ impl<'k> Stream<'k> {
     ///
     /// # Errors
     /// Any storage error.
-    pub(super) fn trim(&mut self, ctx: &mut Ctx<'_>, stays: TrimBoundary) -> Result<u64, Failure> {
-        let cut = self.cut(ctx, stays)?;
+    pub(super) fn trim(&mut self, ctx: &mut Ctx<'_>, boundary: TrimBoundary) -> Result<u64, Failure> {
+        let cut = self.cut(ctx, boundary)?;
         if cut.count == 0 {
             return Ok(0);
         }
@@ -224,22 +224,22 @@ impl<'k> Stream<'k> {
     ///
     /// # Errors
     /// Any storage error.
-    pub(super) fn count_trimmed(&self, ctx: &Ctx<'_>, stays: TrimBoundary) -> Result<u64, Failure> {
-        Ok(self.cut(ctx, stays)?.count)
+    pub(super) fn count_trimmed(&self, ctx: &Ctx<'_>, boundary: TrimBoundary) -> Result<u64, Failure> {
+        Ok(self.cut(ctx, boundary)?.count)
     }
 
     /// Locates the trim boundary. On disk this scans from the front, and after [`SINGLES_MAX`] entries from both ends
     /// in lockstep.
-    fn cut(&self, ctx: &Ctx<'_>, stays: TrimBoundary) -> Result<Cut, Failure> {
-        if self.len == 0 || stays.includes(0, self.head.first) {
+    fn cut(&self, ctx: &Ctx<'_>, boundary: TrimBoundary) -> Result<Cut, Failure> {
+        if self.len == 0 || boundary.includes(0, self.head.first) {
             return Ok(Cut { count: 0, first: Some(self.head.first), singles: None });
         }
         let low = self.keys.entry(self.head.first);
         let high = behind(self.keys.entry(self.head.last));
         let id_of = |raw: &[u8]| parse_entry(raw).ok_or_else(|| damaged("malformed stream element"));
         if ctx.is_in_place() {
-            let before = stays.id.and_then(|id| ctx.count_elements(&low, &self.keys.entry(id)));
-            let count = before.unwrap_or(self.len).min(stays.number);
+            let before = boundary.id.and_then(|id| ctx.count_elements(&low, &self.keys.entry(id)));
+            let count = before.unwrap_or(self.len).min(boundary.number);
             let first = ctx.nth_element(&low, &high, false, count).map(|raw| id_of(&raw)).transpose()?;
             return Ok(Cut { count, first, singles: (count == 1).then(|| vec![self.head.first]) });
         }
@@ -250,9 +250,9 @@ impl<'k> Stream<'k> {
         let mut first = None;
         let singles_max = ctx.internal_limit("cmd.entries_deleted", SINGLES_MAX) as usize;
         for number in 0..self.len {
-            let Some((raw, _)) = upward.next()? else { return Err(shorter()) };
+            let Some((raw, _)) = upward.next()? else { return Err(missing_entries()) };
             let id = id_of(raw)?;
-            if stays.includes(number, id) {
+            if boundary.includes(number, id) {
                 let singles = (number as usize <= singles_max).then_some(singles);
                 return Ok(Cut { count: number, first: Some(id), singles });
             }
@@ -265,10 +265,10 @@ impl<'k> Stream<'k> {
                 downward = Some(ctx.elements(&low, &high, true)?);
             }
             let last = downward.as_mut().map_or(Ok(None), |walk| walk.next())?;
-            let Some((raw, _)) = last else { return Err(shorter()) };
+            let Some((raw, _)) = last else { return Err(missing_entries()) };
             let id = id_of(raw)?;
             let before = self.len - 1 - (number - singles_max as u64);
-            if !stays.includes(before, id) {
+            if !boundary.includes(before, id) {
                 return Ok(Cut { count: before + 1, first, singles: None });
             }
             first = Some(id);
@@ -328,6 +328,6 @@ impl<'k> Stream<'k> {
     }
 }
 
-fn shorter() -> Failure {
+fn missing_entries() -> Failure {
     damaged("a stream has fewer entries than its recorded length").into()
 }

@@ -118,18 +118,18 @@ fn stream(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     number(out, "entries-added", stream.head.added);
     id(out, "recorded-first-entry-id", stream.head.first);
     if let Some(count) = full {
-        return export_all(ctx, &stream, Some(count).filter(|count| *count > 0), out);
+        return reply_full(ctx, &stream, Some(count).filter(|count| *count > 0), out);
     }
 
     number(out, "groups", stream.head.groups);
     for (name, backward) in [("first-entry", false), ("last-entry", true)] {
         out.bulk(name.as_bytes());
-        let mut told = None;
+        let mut emitted = None;
         stream.walk(ctx, (Id::MIN, Id::MAX), backward, &mut |id, entry| {
-            told = Some(reply_entry(out, id, entry));
+            emitted = Some(reply_entry(out, id, entry));
             ControlFlow::Break(())
         })?;
-        match told {
+        match emitted {
             Some(outcome) => outcome?,
             None => out.null(),
         }
@@ -138,7 +138,7 @@ fn stream(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 /// Replies with up to `count` entries, and with as many pending ones for each group and consumer.
-fn export_all(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut Encoder) -> Outcome {
+fn reply_full(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut Encoder) -> Outcome {
     out.bulk(b"entries");
     reply_range(ctx, stream, (Id::MIN, Id::MAX), false, count, out)?;
     out.bulk(b"groups");
@@ -152,17 +152,17 @@ fn export_all(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut 
         number(out, "pel-count", group.head.pending);
         out.bulk(b"pending");
         let start = out.len();
-        let mut told = 0;
+        let mut emitted = 0;
         group.walk(ctx, (Id::MIN, Id::MAX), &mut |id, pending| {
             out.array(4);
             id.reply(out);
             out.bulk(&pending.consumer);
             delivered(out, &pending);
-            told += 1;
-            if count == Some(told) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            emitted += 1;
+            if count == Some(emitted) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;
 
-        out.before(start, |out| out.array(told as usize));
+        out.before(start, |out| out.array(emitted as usize));
         out.bulk(b"consumers");
         out.array(group.head.consumers as usize);
         group.walk_consumers(ctx, &mut |name, consumer| reply_consumer(ctx, group, name, consumer, count, out))

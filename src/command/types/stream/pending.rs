@@ -151,7 +151,7 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (_, mut group) = open(ctx, args[1], args[2], "")?;
     let start = out.len();
     let now_ms = ctx.now_ms;
-    let mut told = 0;
+    let mut emitted = 0;
     let mut answer = |id: Id, pending: &Pending| {
         if pending.is_idle_for(query.min_idle, now_ms) {
             out.array(4);
@@ -159,9 +159,9 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             out.bulk(&pending.consumer);
             out.integer(pending.owner().map_or(-1, |_| now_ms.saturating_sub(pending.time) as i64));
             out.integer(pending.count as i64);
-            told += 1;
+            emitted += 1;
         }
-        if told == query.count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        if emitted == query.count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
 
     match query.consumer {
@@ -186,7 +186,7 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             }
         }
     }
-    out.before(start, |out| out.array(told as usize));
+    out.before(start, |out| out.array(emitted as usize));
     Ok(())
 }
 
@@ -209,16 +209,16 @@ fn summary(ctx: &Ctx<'_>, group: &Group<'_>, out: &mut Encoder) -> Outcome {
     first.reply(out);
     last.reply(out);
     let start = out.len();
-    let mut told = 0;
+    let mut emitted = 0;
     group.walk_consumers(ctx, &mut |name, consumer| {
         if consumer.pending > 0 {
             out.array(2);
             out.bulk(name);
             out.bulk_integer(consumer.pending as i64);
-            told += 1;
+            emitted += 1;
         }
         Ok(())
     })?;
-    out.before(start, |out| out.array(told));
+    out.before(start, |out| out.array(emitted));
     Ok(())
 }

@@ -79,7 +79,7 @@ struct ReadArgs<'a> {
 }
 
 impl<'a> ReadArgs<'a> {
-    fn parse(args: &'a [&'a [u8]], of_group: bool) -> Result<ReadArgs<'a>, Failure> {
+    fn parse(args: &'a [&'a [u8]], is_xreadgroup: bool) -> Result<ReadArgs<'a>, Failure> {
         let mut request = ReadArgs::default();
         let mut rest = Arguments(&args[1..]);
         let streams = loop {
@@ -88,7 +88,7 @@ impl<'a> ReadArgs<'a> {
                 (b"block", _) => request.timeout_ms = Some(timeout(rest.value()?)?),
                 (b"count", _) => request.count = u64::try_from(integer(rest.value()?)?).ok().filter(|count| *count > 0),
                 (b"streams", 1..) => break rest.0,
-                (b"group", 2..) | (b"noack", _) | (b"claim", 1..) if !of_group => {
+                (b"group", 2..) | (b"noack", _) | (b"claim", 1..) if !is_xreadgroup => {
                     let name = String::from_utf8_lossy(word).to_uppercase();
                     return Err(Failure::Message(format!(
                         "ERR The {name} option is only supported by XREADGROUP. You called XREAD instead."
@@ -102,13 +102,13 @@ impl<'a> ReadArgs<'a> {
         };
 
         if streams.len() % 2 != 0 {
-            let (name, id) = if of_group { ("xreadgroup", '>') } else { ("xread", '$') };
+            let (name, id) = if is_xreadgroup { ("xreadgroup", '>') } else { ("xread", '$') };
             return Err(Failure::Message(format!(
                 "ERR Unbalanced '{name}' list of streams: for each stream key an ID or '{id}' must be specified."
             )));
         }
 
-        if of_group && request.group.is_none() {
+        if is_xreadgroup && request.group.is_none() {
             return Err(Failure::Text("ERR Missing GROUP option for XREADGROUP"));
         }
         (request.keys, request.ids) = streams.split_at(streams.len() / 2);
@@ -117,7 +117,7 @@ impl<'a> ReadArgs<'a> {
     }
 
     /// Replies that there is no data, or blocks the client with these options.
-    fn nothing(&self, ctx: &mut Ctx<'_>, block_options: BlockOptions, out: &mut Encoder) -> Outcome {
+    fn block_or_reply_null(&self, ctx: &mut Ctx<'_>, block_options: BlockOptions, out: &mut Encoder) -> Outcome {
         let Some(timeout_ms) = self.timeout_ms else {
             out.null_array();
             return Ok(());
@@ -184,7 +184,7 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     for (number, (key, id)) in request.keys.iter().zip(request.ids).enumerate() {
         let stream = Stream::open(ctx, key)?;
         let last = stream.as_ref().map_or(Id::MIN, |stream| stream.head.last);
-        let behind = match *id {
+        let after = match *id {
             b"$" => {
                 block_options.args.push((request.ids_at + number, last.to_string().into_bytes()));
                 last
@@ -200,7 +200,7 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             }
             id => Id::parse(id, 0)?,
         };
-        streams.extend(stream.zip(behind.next()));
+        streams.extend(stream.zip(after.next()));
     }
 
     let mut replies = Replies::new(out);
@@ -208,7 +208,7 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         replies
             .add(stream.key, |out| Ok(reply_range(ctx, stream, (*from, Id::MAX), false, request.count, out)? > 0))?;
     }
-    if replies.finish() { Ok(()) } else { request.nothing(ctx, block_options, out) }
+    if replies.finish() { Ok(()) } else { request.block_or_reply_null(ctx, block_options, out) }
 }
 
 /// The shortest pause before a blocked client looks for idle entries again.
@@ -259,7 +259,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         let mut reader = GroupReader { stream, group, name: consumer, request: &request };
         replies.add(key, |out| match from {
             From::New => reader.deliver(ctx, out),
-            From::Own(behind) => reader.reply_own(ctx, *behind, out),
+            From::Own(after) => reader.reply_own(ctx, *after, out),
         })?;
         reader.group.log(ctx, key);
         reader.group.store(ctx)?;
@@ -282,7 +282,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if request.min_idle.is_none() {
         ctx.wait_in_line(WaitingLine::Group(hash64(group, 0)));
     }
-    request.nothing(ctx, block_options, out)
+    request.block_or_reply_null(ctx, block_options, out)
 }
 
 /// Returns the minimum time in milliseconds until a pending entry in group `name` can reach `min_idle`, across all
@@ -380,8 +380,8 @@ impl GroupReader<'_> {
     }
 
     /// Replies with the consumer's pending entries after an id. For deleted entries, the reply has only the ids.
-    fn reply_own(&mut self, ctx: &mut Ctx<'_>, behind: Id, out: &mut Encoder) -> Result<bool, Failure> {
-        let start = self.group.consumer(ctx, self.name)?.copied().zip(behind.next());
+    fn reply_own(&mut self, ctx: &mut Ctx<'_>, after: Id, out: &mut Encoder) -> Result<bool, Failure> {
+        let start = self.group.consumer(ctx, self.name)?.copied().zip(after.next());
         let ids = start
             .map_or(Ok(Vec::new()), |(consumer, from)| self.group.owned(ctx, &consumer, from, self.request.count))?;
         out.array(ids.len());

@@ -28,7 +28,7 @@ enum Keep {
 }
 
 impl Keep {
-    fn stays(self, len: u64) -> TrimBoundary {
+    fn boundary(self, len: u64) -> TrimBoundary {
         match self {
             Keep::Length(length) => TrimBoundary::after(len.saturating_sub(length)),
             Keep::From(first) => TrimBoundary { number: len, id: Some(first) },
@@ -99,16 +99,16 @@ impl Trim {
         Ok(Some(&rest[1..]))
     }
 
-    /// Checks the combination of options. `must` means that a trimming strategy is required.
+    /// Checks the combination of options. `needs_strategy` means that a trimming strategy is required.
     ///
     /// # Errors
     /// The combination is invalid.
-    pub(super) fn validate(&self, ctx: &Ctx<'_>, must: bool) -> Outcome {
+    pub(super) fn validate(&self, ctx: &Ctx<'_>, needs_strategy: bool) -> Outcome {
         let limits = self.limit.is_some();
         if self.keep.is_none() && self.limit.is_some_and(|limit| limit > 0) {
             return Err(Failure::Text("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"));
         }
-        if self.keep.is_none() && must {
+        if self.keep.is_none() && needs_strategy {
             return Err(Failure::Text("ERR syntax error, XTRIM must be called with a trimming strategy"));
         }
         // A Redis master rewrites `~` as an exact trim but still propagates `LIMIT`, so ignore it on replay.
@@ -141,18 +141,18 @@ impl Trim {
         let front = if self.references.is_some_and(|references| references != References::Keep) {
             let names = Groups::names(ctx, stream)?;
             let mut groups = Groups::open(ctx, stream, &names)?;
-            let leaving = self.find_removals(ctx, stream, keep, &groups)?;
-            for id in &leaving.pending {
+            let removals = self.find_removals(ctx, stream, keep, &groups)?;
+            for id in &removals.pending {
                 groups.acknowledge(ctx, None, *id)?;
             }
             groups.store(ctx, stream.key)?;
-            later = leaving.later;
-            stream.trim(ctx, TrimBoundary::after(leaving.front))?
+            later = removals.later;
+            stream.trim(ctx, TrimBoundary::after(removals.front))?
         } else if self.approximate {
-            let leaving = self.whole_nodes(ctx, stream, keep, added)?;
-            stream.trim(ctx, TrimBoundary::after(leaving))?
+            let removals = self.whole_nodes(ctx, stream, keep, added)?;
+            stream.trim(ctx, TrimBoundary::after(removals))?
         } else {
-            stream.trim(ctx, keep.stays(len))?
+            stream.trim(ctx, keep.boundary(len))?
         };
         if front > 0 && logs_effect {
             ctx.propagate_as(&[b"XTRIM", stream.key, b"MAXLEN", stream.len.to_string().as_bytes()]);
@@ -181,7 +181,7 @@ impl Trim {
     ) -> Result<u64, Failure> {
         let len = stream.len;
         let limit = self.removed_max(ctx);
-        let leaving = match keep {
+        let removals = match keep {
             Keep::Length(length) => len.saturating_sub(length),
             // Stop counting at the limit, since the entries beyond it stay in any case.
             Keep::From(first) => {
@@ -190,15 +190,15 @@ impl Trim {
         };
 
         // The last node may have fewer entries. It is removed if all of its entries are.
-        if leaving == len && len <= limit {
+        if removals == len && len <= limit {
             return Ok(len);
         }
 
-        let leaving = leaving.min(limit);
-        if leaving == 0 || added.is_some_and(|fields| !nodes::may_fill(ctx, leaving, fields)) {
+        let removals = removals.min(limit);
+        if removals == 0 || added.is_some_and(|fields| !nodes::may_fill(ctx, removals, fields)) {
             return Ok(0);
         }
-        Ok(leaving - leaving % nodes::first_len(ctx, stream, leaving + 1)?)
+        Ok(removals - removals % nodes::first_len(ctx, stream, removals + 1)?)
     }
 
     /// Finds the entries to remove one by one, since each may be pending. As in Redis, `~` only limits their number.
@@ -211,21 +211,22 @@ impl Trim {
     ) -> Result<Removals, Failure> {
         let respects = self.references == Some(References::Respect);
         let limit = self.removed_max(ctx);
-        let mut leaving = Removals::default();
+        let mut removals = Removals::default();
         let mut has_skipped = false;
         let mut failure = None;
         stream.walk(ctx, (Id::MIN, Id::MAX), false, &mut |id, _| {
-            let removed = leaving.front + leaving.later.len() as u64;
-            if keep.stays(stream.len).includes(removed, id) || removed == limit || respects && groups.have_unread(id) {
+            let removed = removals.front + removals.later.len() as u64;
+            if keep.boundary(stream.len).includes(removed, id) || removed == limit || respects && groups.have_unread(id)
+            {
                 return ControlFlow::Break(());
             }
 
             match groups.have_pending(ctx, id) {
                 Ok(true) if respects => has_skipped = true,
-                Ok(_) if has_skipped => leaving.later.push(id),
+                Ok(_) if has_skipped => removals.later.push(id),
                 Ok(is_pending) => {
-                    leaving.front += 1;
-                    leaving.pending.extend(is_pending.then_some(id));
+                    removals.front += 1;
+                    removals.pending.extend(is_pending.then_some(id));
                 }
                 Err(why) => {
                     failure = Some(why);
@@ -234,6 +235,6 @@ impl Trim {
             }
             ControlFlow::Continue(())
         })?;
-        failure.map_or(Ok(leaving), Err)
+        failure.map_or(Ok(removals), Err)
     }
 }

@@ -31,26 +31,27 @@ const DIGEST_DIGITS: usize = 16;
 /// One of the conditions `IFEQ`, `IFNE`, `IFDEQ` and `IFDNE`, with its operand.
 #[derive(Clone, Copy)]
 pub(super) struct Comparison<'a> {
-    of_digest: bool,
+    compares_digest: bool,
     wants_equal: bool,
     operand: &'a [u8],
 }
 
 impl<'a> Comparison<'a> {
     fn equal_to(operand: &'a [u8]) -> Comparison<'a> {
-        Comparison { of_digest: false, wants_equal: true, operand }
+        Comparison { compares_digest: false, wants_equal: true, operand }
     }
 
     /// Parses an option; `None` if `name` is not one of these conditions.
     pub(super) fn parse(name: &[u8], operand: &'a [u8]) -> Option<Comparison<'a>> {
         let names = [("ifeq", false, true), ("ifne", false, false), ("ifdeq", true, true), ("ifdne", true, false)];
-        let (_, of_digest, wants_equal) = names.into_iter().find(|row| name.eq_ignore_ascii_case(row.0.as_bytes()))?;
-        Some(Comparison { of_digest, wants_equal, operand })
+        let (_, compares_digest, wants_equal) =
+            names.into_iter().find(|row| name.eq_ignore_ascii_case(row.0.as_bytes()))?;
+        Some(Comparison { compares_digest, wants_equal, operand })
     }
 
     /// Returns whether both are the same option, whatever their operands.
     pub(super) fn is_like(self, other: Comparison<'_>) -> bool {
-        (self.of_digest, self.wants_equal) == (other.of_digest, other.wants_equal)
+        (self.compares_digest, self.wants_equal) == (other.compares_digest, other.wants_equal)
     }
 
     /// Returns whether the string at `key` meets the condition. A missing key differs from every operand.
@@ -60,10 +61,10 @@ impl<'a> Comparison<'a> {
     pub(super) fn holds(self, ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Failure> {
         let is_equal = match Body::open(ctx, key)? {
             None => false,
-            Some(_) if self.of_digest && self.operand.len() != DIGEST_DIGITS => {
+            Some(_) if self.compares_digest && self.operand.len() != DIGEST_DIGITS => {
                 return Err(Failure::Text("ERR must be exactly 16 hexadecimal characters"));
             }
-            Some(body) if self.of_digest => digest_of(ctx, &body)?.as_bytes().eq_ignore_ascii_case(self.operand),
+            Some(body) if self.compares_digest => digest_of(ctx, &body)?.as_bytes().eq_ignore_ascii_case(self.operand),
             Some(body) => has_bytes(ctx, &body, self.operand)?,
         };
         Ok(is_equal == self.wants_equal)

@@ -11,7 +11,7 @@ use crate::command::model::number::split_sign;
 use std::ops::ControlFlow;
 
 /// Up to this size, a set with different scores is searched linearly, as Redis does with small sets.
-const SEARCHED_MIN: u64 = 128;
+const LINEAR_SEARCH_MAX: u64 = 128;
 const NOT_A_SCORE: Failure = Failure::Text("ERR min or max is not a float");
 const NOT_A_STRING: Failure = Failure::Text("ERR min or max not valid string range item");
 
@@ -21,8 +21,8 @@ pub(in crate::command) fn parse_score(text: &[u8]) -> Option<f64> {
     let digits = text.split(|byte| matches!(byte, b'e' | b'E' | b'p' | b'P')).next().unwrap_or_default();
     let named = text.iter().any(|byte| matches!(byte, b'n' | b'N'));
     let overflows = value.is_infinite() && !named;
-    let vanishes = value == 0.0 && digits.iter().any(|byte| matches!(byte, b'1'..=b'9'));
-    (!overflows && !vanishes).then_some(value)
+    let underflows = value == 0.0 && digits.iter().any(|byte| matches!(byte, b'1'..=b'9'));
+    (!overflows && !underflows).then_some(value)
 }
 
 /// Parses an argument that must be a score.
@@ -157,7 +157,7 @@ impl<'a> Bounds<'a> {
         }
 
         if shared != last {
-            return rising(zset, min, max);
+            return search_mixed_scores(zset, min, max);
         }
         if [min, max].iter().any(|bound| matches!(bound, Name::Member(name, _) if is_in_run(name))) {
             let mut rank = |bound: Name<'_>, past: bool| match bound {
@@ -209,7 +209,7 @@ impl Name<'_> {
 
 /// Resolves a lexicographic range in a set with differing scores. The result is exact if score order agrees with member
 /// order, and otherwise matches Redis' search.
-fn rising(zset: &mut Zset<'_, '_>, min: Name<'_>, max: Name<'_>) -> Result<Part, Failure> {
+fn search_mixed_scores(zset: &mut Zset<'_, '_>, min: Name<'_>, max: Name<'_>) -> Result<Part, Failure> {
     let mut begins = false;
     let mut ends = false;
     zset.walk(Span::ranks(0, 1, false), &mut |_, member| begins = !max.is_passed(member))?;
@@ -221,7 +221,7 @@ fn rising(zset: &mut Zset<'_, '_>, min: Name<'_>, max: Name<'_>) -> Result<Part,
     let mut first_of = |from: u64, wanted: &dyn Fn(&[u8]) -> bool| {
         let mut low = from;
         let mut high = zset.len();
-        if high <= SEARCHED_MIN {
+        if high <= LINEAR_SEARCH_MAX {
             let mut rank = from;
             zset.visit_ranks(from, high - from, false, &mut |_, member| {
                 if wanted(member) {

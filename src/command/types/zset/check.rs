@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 /// Reports invariant violations in a value and in its cached companion.
 pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
     let StoredValue { header, payload, .. } = *value;
-    let idle = value.companion::<Directory>();
+    let cached = value.companion::<Directory>();
     if let Some(items) = packed::checked_items(value, report)? {
         check_packed(header.encoding, &items, report);
         return Ok(());
@@ -35,7 +35,7 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
     let mut from = Vec::new();
     for (end, page) in &fences {
         let here: Vec<_> = entries.range((page.number, from.clone())..(page.number, end.clone())).collect();
-        if idle.is_some_and(|idle| !agrees(idle, page.number, here.iter().map(|((_, sort_key), _)| sort_key))) {
+        if cached.is_some_and(|cached| !agrees(cached, page.number, here.iter().map(|((_, sort_key), _)| sort_key))) {
             report(format!("{page:?} differs from its cached copy"));
         }
 
@@ -63,8 +63,8 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
     if !members.is_empty() || !entries.is_empty() || from != LAST {
         report(format!("members without entry {members:?}, entries outside pages {entries:?}, last end {from:?}"));
     }
-    if let Some(idle) = idle {
-        check_directory(idle, size, &fences, report);
+    if let Some(cached) = cached {
+        check_directory(cached, size, &fences, report);
     }
     Ok(())
 }
@@ -101,19 +101,19 @@ fn read(set: &StoredValue<'_>, report: &mut Report<'_>) -> Result<Stored> {
 }
 
 /// Compares the directory in memory with the stored `size` and `fences`.
-fn check_directory(idle: &Directory, size: u64, fences: &[(Vec<u8>, Page)], report: &mut Report<'_>) {
+fn check_directory(cached: &Directory, size: u64, fences: &[(Vec<u8>, Page)], report: &mut Report<'_>) {
     let is_stored = |number| fences.iter().any(|(_, page)| page.number == number);
-    if idle.live() != size || !idle.open().all(|open| is_stored(open.number())) {
+    if cached.live() != size || !cached.open().all(|open| is_stored(open.number())) {
         report("cached pages or entry counts differ from the store".to_owned());
     }
-    if !idle.fences().eq(fences.iter().map(|(end, page)| (&end[..], *page))) {
+    if !cached.fences().eq(fences.iter().map(|(end, page)| (&end[..], *page))) {
         report("the directory differs from the stored fences".to_owned());
     }
 }
 
 /// Returns whether the cached entries of a page, if there are any, have these sort keys.
-fn agrees<'p>(idle: &Directory, number: u32, sort_keys: impl Iterator<Item = &'p Vec<u8>> + Clone) -> bool {
-    let kept = idle.open().filter(|open| open.number() == number).filter_map(|open| open.entries());
+fn agrees<'p>(cached: &Directory, number: u32, sort_keys: impl Iterator<Item = &'p Vec<u8>> + Clone) -> bool {
+    let kept = cached.open().filter(|open| open.number() == number).filter_map(|open| open.entries());
     kept.into_iter().all(|kept| kept.iter().map(|(sort_key, _)| sort_key).eq(sort_keys.clone()))
 }
 

@@ -27,24 +27,24 @@ impl Zset<'_, '_> {
     /// Visits the entries in a span until `visit` breaks.
     pub(super) fn visit(&mut self, mut span: Span<'_>, visit: &mut Visit<'_>) -> Outcome {
         loop {
-            let mut told = 0;
+            let mut visited = 0;
             let mut run = None;
             self.visit_stored(span, &mut |score, name| {
                 if is_in_run(name) {
                     run = Some(run_of(score, name));
                     return ControlFlow::Break(());
                 }
-                told += 1;
+                visited += 1;
                 visit(score, name)
             })?;
 
             let Some(run) = run else { return Ok(()) };
-            span.skip += told;
-            span.limit -= told;
-            let told = self.visit_run(span, &run, visit)?;
-            let Some(told) = told.filter(|told| *told < span.limit) else { return Ok(()) };
-            span.skip += told;
-            span.limit -= told;
+            span.skip += visited;
+            span.limit -= visited;
+            let visited = self.visit_run(span, &run, visit)?;
+            let Some(visited) = visited.filter(|visited| *visited < span.limit) else { return Ok(()) };
+            span.skip += visited;
+            span.limit -= visited;
         }
     }
 
@@ -60,11 +60,11 @@ impl Zset<'_, '_> {
         let wanted = &entries[(from.max(start) - start) as usize..(to.min(end) - start) as usize];
         let limit = usize::try_from(span.limit).unwrap_or(usize::MAX).min(wanted.len());
         let mut see = |(score, name): &ScoredMember| visit(*score, name).is_continue();
-        let goes_on = match span.backward {
+        let should_continue = match span.backward {
             true => wanted.iter().rev().take(limit).all(&mut see),
             false => wanted.iter().take(limit).all(&mut see),
         };
-        Ok(goes_on.then_some(limit as u64))
+        Ok(should_continue.then_some(limit as u64))
     }
 
     /// Returns the entries of a run, sorted.

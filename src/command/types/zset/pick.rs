@@ -54,11 +54,11 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
     let Some(count) = count else {
         return zset.walk(Span::ranks(rng.below(len), 1, false), &mut |_, name| out.bulk(name));
     };
-    let told = count.unsigned_abs();
+    let requested = count.unsigned_abs();
     if count < 0 {
-        out.array(entries_len(told as usize, with_scores, out.protocol));
+        out.array(entries_len(requested as usize, with_scores, out.protocol));
         let start = out.len();
-        for _ in 0..told {
+        for _ in 0..requested {
             let span = Span::ranks(rng.below(len), 1, false);
             zset.walk(span, &mut |score, name| reply_entry(score, name, with_scores, out))?;
             check_reply(out.len() - start)?;
@@ -66,13 +66,13 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
         return Ok(());
     }
 
-    out.array(entries_len(told.min(len) as usize, with_scores, out.protocol));
-    if told >= len {
+    out.array(entries_len(requested.min(len) as usize, with_scores, out.protocol));
+    if requested >= len {
         return zset.walk(Span::ALL, &mut |score, name| reply_entry(score, name, with_scores, out));
     }
 
-    let ranks = distinct(&mut rng, told, len);
-    if told > len / PICK_STEPS {
+    let ranks = distinct(&mut rng, requested, len);
+    if requested > len / PICK_STEPS {
         let mut rank = 0;
         let mut wanted = ranks.iter().copied().peekable();
         return zset.walk(Span::ALL, &mut |score, name| {
@@ -93,14 +93,14 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
 ///
 /// Source: Bentley and Floyd, "A sample of brilliance", 1987.
 fn distinct(rng: &mut PickRng, count: u64, end: u64) -> BTreeSet<u64> {
-    let mut drawn = BTreeSet::new();
+    let mut picked = BTreeSet::new();
     for last in end - count..end {
         let number = rng.below(last + 1);
-        if !drawn.insert(number) {
-            drawn.insert(last);
+        if !picked.insert(number) {
+            picked.insert(last);
         }
     }
-    drawn
+    picked
 }
 
 fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
