@@ -64,7 +64,7 @@ pub struct Open {
     pub called: Time,
 }
 
-/// The evidence.
+/// The appends, durability guarantees, truncations and pins that clients have observed.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     /// Acknowledged records, by id.
@@ -96,7 +96,7 @@ impl History {
         History { durable: 1, written: 1, first_min: 1, first_max: 1, ..History::default() }
     }
 
-    /// Returns the next moment.
+    /// Advances the logical clock and returns the new timestamp.
     pub fn tick(&mut self) -> Time {
         self.clock += 1;
         self.clock

@@ -4,9 +4,9 @@
 //! it belongs to an append that never returned; then every record of that append is present. Positions and times never
 //! decrease. Every record promised before the stop is present: after a close, all appended records; after a power loss,
 //! all that were awaited, flushed, or seen by a reader; after a process crash, also those seen by a reader of written
-//! records. No record whose truncation was acknowledged returns, as long as the manifest is kept. The front loses no
-//! record that no call asked to truncate, unless both the manifest and objects of the archive were lost. The next id
-//! follows the last record.
+//! records. No record whose truncation was acknowledged returns, as long as the manifest is kept. Old records disappear
+//! only through a requested truncation, unless both the manifest and archived objects were lost. The next id follows
+//! the last record.
 //!
 //! At-rest corruption may truncate the log because it is indistinguishable from a torn write. After a clean close, only
 //! records that share the final bytes with the MARK may be lost; otherwise any tail may be.
@@ -72,8 +72,8 @@ pub fn check(history: &History, recovered: &Recovered, rules: Rules) -> Result<B
     let mut answered: BTreeMap<StepId, (u64, u32)> = BTreeMap::new();
     for got in &recovered.records {
         let stamp = if got.id < history.first_min {
-            // It was truncated once, and returned with the loss of the manifest. Its stamp is forgotten, but the record
-            // itself contains it.
+            // This truncated record reappeared because the manifest was lost. The history no longer has its stamp, so
+            // decode the stamp from the record.
             let none = Stamp { step: StepId::MAX, index: 0, bytes: 0 };
             let stamp = decode(&got.bytes).unwrap_or(none);
             if encode(stamp) != got.bytes {
@@ -189,7 +189,7 @@ fn whole(history: &History, recovered: &Recovered, answered: &BTreeMap<StepId, (
         }
     }
 
-    // An acknowledged batch at the end.
+    // The log must not end in the middle of an acknowledged batch.
     if let Some((last, after)) = history.known.get(&(recovered.next_id - 1)).zip(history.known.get(&recovered.next_id))
         && last.stamp.step == after.stamp.step
         && last.stamp.index + 1 == after.stamp.index

@@ -44,7 +44,7 @@ impl Acknowledged {
         Acknowledged { groups, clock: AtomicU64::default(), last, disks_lost: zeros(nodes) }
     }
 
-    /// Returns the next moment.
+    /// Advances the logical clock and returns the new timestamp.
     pub fn tick(&self) -> u64 {
         self.clock.fetch_add(1, Ordering::Relaxed) + 1
     }

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 pub struct Increment {
     /// The group of the counter.
     pub group: usize,
-    /// The counter behind this increment.
+    /// The counter's value after this increment.
     pub value: u64,
     /// The time of the call.
     pub called: Time,
@@ -24,10 +24,10 @@ pub struct Increment {
     pub answered: Time,
 }
 
-/// A backup whose groups were all marked in time.
+/// A backup's start time and the counter values it contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backup {
-    /// The time of its first question.
+    /// When the backup was requested.
     pub began: Time,
     /// The counter of each group whose snapshot was read.
     pub counters: BTreeMap<usize, u64>,

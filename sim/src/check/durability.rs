@@ -1,4 +1,4 @@
-//! Checker 1, the durability oracle: acknowledged <= recovered <= issued, in whole values, as a prefix in commit order.
+//! Durability oracle: acknowledged <= recovered <= issued, in whole values, as a prefix in commit order.
 //!
 //! It compares everything the clients wrote during an incarnation with the contents of the reopened database.
 //!
@@ -135,7 +135,7 @@ fn survivors(history: &History, line: &[&Commit], stop: Stop, damages: usize) ->
     line.iter().rposition(|commit| is_synced_before(commit, before)).map_or(0, |at| at + 1)
 }
 
-/// Tries the possible positions of unanswered commits in the line.
+/// Searches for positions of the unanswered commits within `line`, the acknowledged commits in sequence order.
 struct Search<'a> {
     history: &'a History,
     recovered: &'a Content,
@@ -228,7 +228,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// A changing content, with the number of keys that differ from a second content.
+/// Replays commits while counting the keys that differ from the recovered contents.
 struct Diff<'a> {
     target: &'a Content,
     history: &'a History,
@@ -290,7 +290,7 @@ fn explain(history: &History, recovered: &Content, line: &[&Commit], survivors: 
     format!("the recovered state matches no prefix of the commit order: {}{more}", differences.join("; "))
 }
 
-/// Applies a commit to a content.
+/// Applies a commit's writes to `content`.
 pub fn apply(content: &mut Content, commit: &Commit) {
     for (key, stamp) in &commit.writes {
         match stamp {

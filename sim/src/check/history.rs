@@ -33,7 +33,7 @@ pub enum Ending {
     Refused,
     /// It was acknowledged at `at` with these sequence numbers, both included.
     Acknowledged {
-        /// The moment of the acknowledgement.
+        /// The time of the acknowledgement.
         at: Time,
         /// The sequence number of its first operation.
         first: u64,
@@ -99,7 +99,7 @@ pub struct View {
     pub opened: Time,
     /// The sequence number of the view, if it reports one.
     pub seq: Option<u64>,
-    /// Whether it was read by its own clock, some time later.
+    /// Whether a separate database instance served the read, so that its expiry clock is unknown.
     pub late: bool,
     /// The reads through it.
     pub sights: Vec<Sight>,
@@ -130,7 +130,8 @@ pub struct History {
 pub struct Fading {
     /// By key and step: the earliest and the latest moment at which the value may expire.
     expiries: BTreeMap<(KeyId, StepId), (u64, u64)>,
-    /// Values that a reader did not find although they may not have expired: they may return after a crash.
+    /// Values with a TTL that were absent after a reopen, but may reappear after a crash if they have not certainly
+    /// expired.
     limbo: BTreeSet<(KeyId, Stamp)>,
     /// For each moment, the earliest and latest time that the clock has shown since.
     shown: Vec<(Time, Shown)>,
@@ -212,7 +213,7 @@ impl Fading {
 }
 
 impl History {
-    /// Returns the next moment.
+    /// Advances the logical clock and returns the new timestamp.
     pub fn tick(&mut self) -> Time {
         self.clock += 1;
         self.fading.tick(self.clock);
@@ -237,8 +238,8 @@ impl History {
         self.former = if former.commits.is_empty() { former.former } else { Some(Box::new(former)) };
     }
 
-    /// Records that the database is opened. After a clean close (`closed`), the time that the clock had shown remains
-    /// valid.
+    /// Records that the database is being opened. After a clean close (`closed`), the expiry clock must not go
+    /// backwards.
     pub fn opens(&mut self, closed: bool) {
         clock_restarts(closed && !is_damaged());
         let now = self.tick();

@@ -82,9 +82,9 @@ pub struct Operation {
     pub step: u32,
     /// The commands.
     pub calls: Vec<Call>,
-    /// The moment of the call.
+    /// The time of the call.
     pub called: Time,
-    /// The moment of the replies, and their text.
+    /// The time of the replies, and their text.
     pub answer: Option<(Time, String)>,
 }
 

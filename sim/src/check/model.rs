@@ -1,4 +1,4 @@
-//! Checker 2, the versioned model: every read must match the database state at one permitted point in the commit order.
+//! Versioned model: every read must match the database state at one permitted point in the commit order.
 //!
 //! Each get, each iterator in either direction, and each snapshot with all its reads is a [`View`]. The model keeps
 //! every version of every key with its sequence number, and computes the set of sequence numbers at which the view

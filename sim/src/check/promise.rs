@@ -53,7 +53,7 @@ pub struct Kept {
 }
 
 impl Durable {
-    /// Reads it from the files of a log, in any order.
+    /// Replays the log `files`, which may be given in any order.
     pub fn read<'f>(files: impl Iterator<Item = &'f [u8]>) -> Durable {
         let mut durable = Durable::default();
         each_frame(files, |payload| durable.replay(payload));
@@ -184,7 +184,7 @@ pub struct Lost {
     recoveries: Vec<Recovery>,
 }
 
-/// The replies to the last process that has asked for the terms of the others.
+/// The replies to a replica's latest recovery request, which asks its peers for their terms.
 #[derive(Debug, Default)]
 struct Recovery {
     /// The hash of the context of its requests.
@@ -217,8 +217,8 @@ impl Lost {
     /// Checks a message as it is sent by a node whose disk contains `durable`.
     ///
     /// # Errors
-    /// The message is a vote, and the node may have given a different vote on a lost disk. Or it names a past that is
-    /// too early.
+    /// The message is a vote, and the node may have given a different vote on a lost disk. Also fails if a recovery
+    /// request underestimates the sender's last term.
     pub fn allows(&self, group: GroupId, message: &Message, durable: &Durable) -> Result<(), String> {
         let Message { kind, from, to, term, refuses, .. } = message;
         let [given, lost] = &self.terms[self.first_of(*from) + group.0 as usize - 1];

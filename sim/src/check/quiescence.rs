@@ -1,4 +1,4 @@
-//! Checker 7, quiescence: the process never hangs, and ends completely.
+//! Quiescence checker: the process never hangs, and ends completely.
 //!
 //! The world itself checks this, because it alone knows every thread, lock and timer.
 //!

@@ -40,8 +40,7 @@ impl Register {
         self.writes.iter().map(|write| write.value).collect()
     }
 
-    /// Lists the results that a read may have which began at `called` and ends now. `None` is the state before all
-    /// writes.
+    /// Lists the valid results for a read that began at `called` and ends now. `None` is the state before all writes.
     pub(crate) fn allowed(&self, called: Time) -> Vec<Option<u32>> {
         let done = self.writes.iter().filter(|write| write.acknowledged.is_some_and(|at| at < called));
         let newest = done.map(|write| write.called).max();

@@ -125,7 +125,7 @@ pub(crate) struct MapHistory {
     refused: BTreeSet<String>,
     /// The place of each committed put in `writes`, by its name.
     puts: BTreeMap<String, usize>,
-    /// The leases that the map has, and those of which a key has expired.
+    /// The live leases, and the leases with at least one expired key.
     leases: BTreeSet<u64>,
     expired_leases: BTreeSet<u64>,
     /// For each lease that a holder relies on, the simulated time until which it must last.

@@ -1,8 +1,8 @@
-//! Checker 6, the structure scrub: after the final, fault-free open, the directory must contain exactly the files
-//! listed in the MANIFEST.
+//! Structure scrub: after the final, fault-free open, the directory must contain exactly the files listed in the
+//! MANIFEST.
 //!
 //! **Invariant.** `validate_integrity` finds no error. After close there is one `CURRENT` and one MANIFEST, which is
-//! the one that `CURRENT` names. There are as many tables and value files as the engine counts, including tables in the
+//! the one that `CURRENT` names. There are as many tables and blob files as the engine counts, including tables in the
 //! cold directory. There is no temporary file, and every other name is one that the engine documents.
 //!
 //! The check is skipped after at-rest corruption, because the engine may then keep files it cannot classify.
@@ -13,7 +13,7 @@
 use aidb::env::DirEntry;
 
 /// Checks the names in the database's directory and in the cold one. `current` is the content of `CURRENT`; `tables` is
-/// the number of tables and value files that the engine counts.
+/// the number of tables and blob files that the engine counts.
 pub fn check(entries: &[DirEntry], cold: &[DirEntry], current: &[u8], tables: u64) -> Result<(), String> {
     let mut found = 0;
     let mut manifests = Vec::new();

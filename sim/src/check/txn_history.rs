@@ -14,7 +14,7 @@ pub enum TxnEnd {
     Undone,
     /// It committed without a write. Its reads are at this sequence number.
     Read {
-        /// The moment of the answer.
+        /// The time of the answer.
         at: Time,
         /// The number.
         seq: u64,
@@ -87,7 +87,7 @@ impl<'a> Commits<'a> {
         Node::of_commit(&self.history.commits[commit], self.of.get(&commit).copied())
     }
 
-    /// Returns the commits with such an ending.
+    /// Returns the indexes of the commits whose outcome satisfies `ending`.
     pub(super) fn ended(&self, ending: impl Fn(Ending) -> bool) -> Vec<usize> {
         let commits = self.history.commits.iter().enumerate();
         commits.filter(|(_, commit)| ending(commit.ending)).map(|(at, _)| at).collect()

@@ -22,7 +22,7 @@ const OWN_STEP: StepId = StepId::MAX;
 
 /// A subject that is a database with self-describing values.
 pub(super) trait Database: Subject<Fixed = Keys, History = History> {
-    /// Returns its state as a database.
+    /// Returns the run state that all database profiles share.
     fn kept(own: &mut Self::Own) -> &mut Kept;
 }
 
@@ -140,7 +140,7 @@ impl<S: Database> Shared<S> {
         }
     }
 
-    /// Makes a call whose success gives `promise` to all earlier commits.
+    /// Runs `call` and, if it succeeds, raises the durability of all earlier commits to `promise`.
     pub(super) fn safe_point(&self, id: StepId, name: &str, promise: Promise, call: impl FnOnce() -> aidb::Result<()>) {
         let called = self.tick();
         match call() {
@@ -264,7 +264,7 @@ impl<S: Database> Shared<S> {
         engine: Engine<SimEnv>,
         close: impl FnOnce(&Engine<SimEnv>) -> Option<aidb::Result<()>>,
     ) -> Statistics {
-        // The next opening continues from a reading during the close, so a later one would promise too much.
+        // Read the clock before closing, because the next open resumes from the time saved during the close.
         self.check_expiry_clock(&engine);
         let closed = close(&engine);
         self.left(closed, |state| {

@@ -11,7 +11,7 @@ const STEPS_MAX: u64 = 3_000_000;
 /// The number of equal shares into which the seeds are divided.
 const SHARES: usize = 10;
 
-/// The thing on which a seed concentrates.
+/// The scenario that a seed concentrates on.
 #[derive(Clone, Copy)]
 pub(super) enum Focus<Own> {
     /// Frequent at-rest corruption after clean closes.
@@ -109,7 +109,7 @@ pub(super) fn focus<W: Work, Own: Copy>(
     focus
 }
 
-/// Returns one of the `choices` by the roll with this `index` about the focus of `seed`.
+/// Picks one of `choices` deterministically from `seed` and `index`.
 fn pick<T: Copy>(seed: u64, index: u64, choices: &[T]) -> T {
     choices[(roll(seed, "focus", index) % choices.len() as u64) as usize]
 }

@@ -167,8 +167,8 @@ impl Profile {
     }
 }
 
-/// Returns the planted bugs of the log that profiles above it find. Engine and store compare the numbers of their own
-/// records, and so notice a gap themselves: runs of the log alone, in `tests/it/aof_scenarios.rs`, find that one.
+/// Returns the planted log bugs that the profiles can detect. The engine and record store check for gaps themselves,
+/// which masks `aof_gap_ignored`, so `tests/it/aof_scenarios.rs` covers that bug.
 fn log_bugs() -> Vec<(&'static str, &'static str)> {
     aidb::aof::PLANTED_BUGS.iter().copied().filter(|(bug, _)| *bug != "aof_gap_ignored").collect()
 }

@@ -40,13 +40,13 @@ pub(super) trait Subject: Sized + 'static {
 
     /// Its name in messages.
     const NAME: &'static str;
-    /// How often a process opens it after failures.
+    /// Maximum number of times that one process opens the subject.
     const OPENINGS_MAX: u32;
 
     /// Returns the initial state of a run of `workload`.
     fn begin(workload: &Self::Workload) -> (Self::Fixed, Self::History, Self::Own);
 
-    /// Returns the next moment.
+    /// Advances the logical clock and returns the new timestamp.
     fn tick(history: &mut Self::History) -> Time;
 
     /// Records an error that a call returned.
@@ -56,7 +56,7 @@ pub(super) trait Subject: Sized + 'static {
     /// done.
     fn serve_once(env: &SimEnv, shared: &Shared<Self>) -> bool;
 
-    /// Returns whether a process that is not done reopens it itself, instead of leaving that to the next process.
+    /// Returns whether the same process reopens the subject after a failure, instead of exiting.
     fn same_process(state: &State<Self>) -> bool;
 
     /// Runs the last incarnation without faults: all data is read and checked, and `finished` is set.
@@ -98,7 +98,7 @@ pub(super) struct Plan<S: Subject> {
 /// The mutable state of a run.
 pub(super) struct State<S: Subject> {
     pub(super) history: S::History,
-    /// The worst stop since the content was last established.
+    /// The most severe stop since the last verified recovery.
     pub(super) stop: Option<Stop>,
     pub(super) segment: usize,
     /// The number of steps of the segment that each client has started.
@@ -194,9 +194,9 @@ impl<S: Subject> Shared<S> {
 
     /// Runs one incarnation: the steps of the current segment that were not started.
     ///
-    /// After a failed write it is closed and opened again, by another process or by the same one. The difference
-    /// matters: data of a failed sync remains visible to the process that met the failure, and is lost for the next
-    /// one.
+    /// After a failed write the subject is closed and opened again, by another process or by the same one. The
+    /// difference matters: data of a failed sync remains visible to the process that met the failure, and is lost for
+    /// the next one.
     pub(super) fn serve(&self, env: &SimEnv) {
         for opening in 1.. {
             let done = S::serve_once(env, self);
@@ -249,8 +249,8 @@ impl<S: Subject> Shared<S> {
         }
     }
 
-    /// Ends an opening with `leave`, whose argument says whether to close or to drop. Returns whether all steps of the
-    /// segment were started; the run then continues with the next segment.
+    /// Calls `leave` with true to close the subject, or false to drop it. Returns whether all steps of the segment were
+    /// started; the run then continues with the next segment.
     pub(super) fn end_opening(&self, leave: impl FnOnce(bool)) -> bool {
         let segment = &self.plan().segments[self.with(|state| state.segment)];
         let begun = |(steps, begun): (&Vec<_>, &usize)| *begun >= steps.len();
@@ -289,7 +289,8 @@ impl<S: Subject> Shared<S> {
         None
     }
 
-    /// Records that the process closed it with this result, or dropped it. Returns whether it was closed.
+    /// Records the result of closing the subject, or `None` if it was dropped. After a successful close, runs
+    /// `promised` and returns true.
     pub(super) fn left(&self, closed: Option<Result<()>>, promised: impl FnOnce(&mut State<S>)) -> bool {
         let closed =
             closed.is_some_and(|closed| closed.map_err(|error| self.complain(|| "close".into(), &error)).is_ok());

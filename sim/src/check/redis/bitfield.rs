@@ -36,7 +36,8 @@ impl Field {
         self.wrap(bits.fold(0, |value, bit| value << 1 | i128::from(bit)))
     }
 
-    /// Writes a value as `overflow` says, and returns what it has stored. The string grows also if that is nothing.
+    /// Writes a value under the `overflow` policy and returns the stored value. The string grows even if `FAIL` rejects
+    /// the write.
     fn write(&self, bytes: &mut Vec<u8>, value: i128, overflow: &str) -> Option<i128> {
         bytes.resize(bytes.len().max((self.offset + self.width).div_ceil(8)), 0);
         let stored = match overflow {

@@ -9,7 +9,7 @@ pub(super) fn bit(bytes: &[u8], at: usize) -> bool {
     bytes.get(at / 8).is_some_and(|byte| byte & 0x80 >> (at % 8) != 0)
 }
 
-/// Sets a bit, and first extends the string to it.
+/// Sets a bit, extending the string if necessary.
 pub(super) fn set_bit(bytes: &mut Vec<u8>, at: usize, is_set: bool) {
     bytes.resize(bytes.len().max(at / 8 + 1), 0);
     if bit(bytes, at) != is_set {

@@ -37,7 +37,7 @@ fn metres(a: Point, b: Point) -> f64 {
     2.0 * EARTH_METRES * (half(a.1, b.1) + along).sqrt().asin()
 }
 
-/// Returns a number; if the given reply is about equal, returns that reply.
+/// Returns the server's reply if it is within tolerance of `value`, and otherwise `value`.
 fn about(value: f64, given: &Reply) -> Reply {
     let text = given.bytes().and_then(|bytes| std::str::from_utf8(bytes).ok());
     let is_near = text.and_then(|text| text.parse().ok()).is_some_and(|near: f64| (near - value).abs() < 0.001);

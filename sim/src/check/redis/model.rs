@@ -56,7 +56,7 @@ pub struct Entry {
 /// One database.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Db {
-    /// Its keys. Several contents share equal entries.
+    /// The keys. Copies of a database share their unchanged entries.
     pub keys: BTreeMap<Vec<u8>, Rc<Entry>>,
 }
 
@@ -80,7 +80,7 @@ pub struct Call<'a> {
     pub args: &'a [Vec<u8>],
     /// The time.
     pub now_ms: u64,
-    /// The product's reply. Where the result is random, the model follows it if it is legal.
+    /// The server's reply. Where the result is random, the model follows it if it is legal.
     pub given: &'a Reply,
 }
 
@@ -105,7 +105,7 @@ impl Call<'_> {
         self.find(option, from).map(|at| self.number(at + 1)).transpose()
     }
 
-    /// Returns the keys that the argument at `at` counts, and the position after them.
+    /// Parses `numkeys key...` at `at`, returning the keys and the index of the next argument.
     pub(super) fn counted_keys(&self, at: usize) -> Result<(&[Vec<u8>], usize), Code> {
         let end = at + 1 + self.number(at)? as usize;
         Ok((self.args.get(at + 1..end).ok_or(ERR)?, end))
@@ -399,7 +399,7 @@ const KNOWN: &[(&str, &[&str])] = &[
     ("swapdb", &[]),
 ];
 
-/// A time in a request that the model takes as milliseconds from now.
+/// Describes how to convert an expiry argument to a relative time in milliseconds.
 struct TimeForm {
     unit_ms: i64,
     /// Whether it counts from 1970.
@@ -427,7 +427,7 @@ impl TimeForm {
     }
 }
 
-/// Returns the request with the same effect and reply that the model knows in place of this one.
+/// Rewrites an alias such as `SETEX` to the equivalent command that the model implements.
 fn usual_form(args: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
     let usual: Vec<&[u8]> = match words[..] {
@@ -442,8 +442,8 @@ fn usual_form(args: &[Vec<u8>]) -> Vec<Vec<u8>> {
     usual.into_iter().map(<[u8]>::to_vec).collect()
 }
 
-/// Returns a valid request as the model takes it, with times in milliseconds from now; `None` if the model lacks its
-/// command or an option. The name must be in lower case, and the options in capitals.
+/// Normalizes a valid request, converting expiry times to relative milliseconds. Returns `None` if the model does not
+/// support the command or one of its options. The name must be in lower case, and the options in capitals.
 pub(crate) fn known_form(args: &[Vec<u8>], now_ms: u64) -> Option<Vec<Vec<u8>>> {
     let mut args = usual_form(args);
     for at in 0..args.len() {

@@ -52,8 +52,8 @@ impl Reply {
         }
     }
 
-    /// Reads one reply from the front of `bytes`, with the types of RESP3 as their nearest ones; `None` if there is
-    /// none.
+    /// Reads one reply from the front of `bytes`, mapping RESP3 types to their RESP2 equivalents. Returns `None` if the
+    /// reply is incomplete or invalid.
     pub fn read(bytes: &mut &[u8]) -> Option<Reply> {
         let end = bytes.windows(2).position(|pair| pair == b"\r\n")?;
         let kind = *bytes.first()?;

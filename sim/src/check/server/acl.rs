@@ -44,7 +44,7 @@ impl AclUsers {
         user.rules.push(rules.iter().map(|rule| String::from_utf8_lossy(rule).into_owned()).collect());
     }
 
-    /// Records the reply to a request, if that changes a followed user.
+    /// Records the reply to a request that changes a tracked user.
     fn note_reply(&mut self, args: &Words, reply: &Reply, now: Time) {
         let [command, _, name, ..] = &args[..] else { return };
         if command != b"acl" {
@@ -152,7 +152,7 @@ fn takes_password(rules: &[String], password: &[u8]) -> bool {
     takes_any || has_it
 }
 
-/// Splits rules into those of the user itself, and those of each pair of brackets after them.
+/// Splits rules into the root selector and any parenthesized selectors.
 fn selectors(rules: &[String]) -> impl Iterator<Item = Vec<&str>> {
     rules
         .chunk_by(|_, next| !next.starts_with('('))

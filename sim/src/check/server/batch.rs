@@ -47,7 +47,7 @@ pub(super) struct OpenBatch {
     /// The writes that were acknowledged when it began.
     required: WriteSet,
     commands: Vec<RanCommand>,
-    /// Whether the client of its last own command blocks.
+    /// Whether the batch's own client blocked on its last command.
     blocks: bool,
     /// One per command, filled in once the batch has been checked.
     ends: Vec<CommandEnd>,
@@ -155,7 +155,7 @@ impl ServerModel {
             })?;
         }
 
-        // Commands of a master run at time 0 in a replica.
+        // A replica executes replicated commands at time 0.
         let has_own_time = now_us > 0 && waiter.is_none();
         let is_serving = self.copy(place).content.is_some();
         let locked = self.batches.entry(place.fiber).or_default().locked;
@@ -343,7 +343,7 @@ impl ServerModel {
         Ok(())
     }
 
-    /// Follows the expiries and evictions that the server reports, as far as they are legal.
+    /// Applies the valid expirations and evictions that the server reports.
     ///
     /// If the batch `is_maintenance`, no command explains a removal, and so an illegal one is a violation.
     fn remove_keys(
@@ -362,7 +362,7 @@ impl ServerModel {
             }
 
             if draft.changes.iter().any(|known| known.key == key) {
-                // A key may also expire after the batch has written it, when that looks for clients to serve.
+                // A key may also expire after the batch has written it, while the batch is serving blocked clients.
                 let expires_last = change.class == Class::Expired
                     && commit.plan.changes().skip(at + 1).all(|later| later.key != change.key);
                 if !expires_last {
@@ -428,7 +428,7 @@ impl ServerModel {
             return self.check_script(place, draft, command, spec, calls);
         }
 
-        // Redis would wait in such a command, when it loads the log or follows the stream.
+        // Redis would block on such a command while loading the AOF or applying the replication stream.
         let is_logged = *now_us == 0 && command.served.is_none();
         ensure(!(is_logged && spec.has(BLOCKING)), "copy-apart", || {
             format!("a log contains a blocking command; {}", show(args))
@@ -516,7 +516,7 @@ impl ServerModel {
         Ok(())
     }
 
-    /// Checks that the changes from number `from` on have left no blocked client with something to take.
+    /// Checks that no client stays blocked on a key filled by the changes starting at index `from`.
     fn check_offer(&mut self, place: Place, draft: &Draft, from: usize, began: Time, now_ms: u64) {
         let offered = &draft.changes[from..];
         let is_filled = |key: &DbKey| offered.iter().any(|change| change.key == *key && change.modifies());

@@ -45,7 +45,8 @@ pub(super) struct DataCopy {
     pub(super) own: WriteSet,
     /// The writes that it ever had.
     pub(super) ever: WriteSet,
-    /// Those of them that it lacked when it last took over a content, and the time of that.
+    /// The writes in `ever` that were missing when the contents were last matched to the history, and the time of that
+    /// match.
     lacked: WriteSet,
     adopted_ns: u64,
     /// Writes that were dropped under an exemption and have not been received again from their origin.
@@ -80,8 +81,8 @@ impl DataCopy {
         self.ageing.clear();
     }
 
-    /// Records that all its data is synced. Those of the `acknowledged` writes that it has made, and still has, are
-    /// durable then.
+    /// Records a full sync, which makes durable every `acknowledged` write that originated on this node and is still
+    /// present.
     fn note_synced(&mut self, acknowledged: &WriteSet) {
         let synced = acknowledged.within(&self.has).within(&self.own);
         self.durable.add(&synced);
@@ -334,7 +335,8 @@ impl ServerModel {
         self.horizon_ms
     }
 
-    /// Finds the writes in a node's content, which is new. A node that starts without a log `has_lost_memory`.
+    /// Determines which writes a node's new contents include. `has_lost_memory` is true if the node restarted without a
+    /// log.
     pub(super) fn adopt(&mut self, place: Place, when: &str, has_lost_memory: bool) -> CheckResult {
         let horizon_ms = self.advance_horizon();
         let copy = self.copies.entry((place.node, place.group)).or_default();
@@ -383,7 +385,7 @@ impl ServerModel {
         }
     }
 
-    /// Records that a load is about to replace a node's data, by other data if it `may_differ`.
+    /// Records that a load is about to replace a node's data. `may_differ` is true if the loaded data may be different.
     pub(super) fn begin_replacement(&mut self, place: Place, may_differ: bool) {
         self.loads += 1;
         let copy = self.copy(place);
@@ -450,7 +452,7 @@ impl ServerModel {
         if copy.content.is_some() {
             copy.deposed_ns = now_ns();
         }
-        // A load that is part of the start counts only with the start.
+        // Data loaded during startup is checked only when startup completes.
         copy.is_loaded |= occasion == Occasion::Start || self.is_cluster;
         copy.content = if copy.is_loaded { content } else { None };
         copy.disk_seq = disk(place.node, |disk| disk.seq);
@@ -578,8 +580,7 @@ impl ServerModel {
     }
 }
 
-/// Returns whether a reply is that of a write. A command that has found nothing to change counts, unless it has timed
-/// out.
+/// Returns whether a reply acknowledges a write. A write command that changed nothing also counts, unless it timed out.
 fn is_reply_to_write(execution: &Execution) -> bool {
     if execution.write.is_some() {
         return true;

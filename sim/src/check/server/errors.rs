@@ -27,7 +27,7 @@ pub(crate) fn code(text: &str) -> &str {
     text.split(' ').next().unwrap_or(text)
 }
 
-/// Returns an error as it was before a script raised it, and added its name and its line.
+/// Strips the script name and line number from an error raised by a script.
 fn as_raised(text: &str) -> &str {
     let raised = refusals::RAISED_BY_SCRIPT.values(text);
     raised.map_or(text, |values| values[0])
@@ -38,7 +38,7 @@ pub(crate) fn is_failure(text: &str, failure: &Failure) -> bool {
     as_raised(text) == failure.text()
 }
 
-/// Returns whether all of an error follows a template, also if a script has raised it.
+/// Returns whether the entire error matches `template`, ignoring any script location.
 pub(crate) fn is_whole(text: &str, template: Template) -> bool {
     template.matches(text) || template.matches(as_raised(text))
 }
@@ -50,7 +50,7 @@ pub(crate) fn cause_in(text: &str, template: Template) -> Option<Vec<&str>> {
     [text].into_iter().chain(after_contexts).find_map(|cause| template.values(cause))
 }
 
-/// Returns whether a command in a batch was refused for the state of its server. It has no effect then.
+/// Returns whether a command was rejected, without effect, because of the server's state.
 pub(super) fn is_refused_by_state(text: &str, is_cluster: bool) -> bool {
     if STATE_CODES.contains(&code(text)) || STATE_TEXTS.iter().any(|template| is_whole(text, *template)) {
         return true;

@@ -107,14 +107,15 @@ struct BatchWrite {
     changes: Rc<[KeyChange]>,
     /// `None` until the store has answered.
     is_stored: Option<bool>,
-    /// The writes without an answer when it began, with itself.
+    /// This write and the writes that were in flight when it began.
     overlapping: Vec<usize>,
     /// The last result of [`unit_deltas`](Self::unit_deltas), and the horizons for which it holds.
     known_deltas: RefCell<(Range<u64>, Rc<[u64]>)>,
 }
 
 impl BatchWrite {
-    /// Returns the [`total_delta`] of each of its units. Each batch of a replica needs those of all writes.
+    /// Returns the [`total_delta`] of each of its units. The result is cached because checking each replicated batch
+    /// needs the deltas of all writes.
     fn unit_deltas(&self, horizon_ms: u64) -> Rc<[u64]> {
         let (horizons, deltas) = &mut *self.known_deltas.borrow_mut();
         if !horizons.contains(&horizon_ms) {
@@ -195,7 +196,7 @@ impl WriteHistory {
         self.branches.iter().filter(move |branch| branch.group == group)
     }
 
-    /// Returns the writes that a content of `group` has. If several states are equal, it has the writes of all of them.
+    /// Returns the writes included in a group's `content`. If several states match, returns the union of their writes.
     ///
     /// # Errors
     /// No copy may have this content. The text compares it with the nearest state.
@@ -239,8 +240,8 @@ impl WriteHistory {
         explained.ok_or_else(|| self.compare_with_nearest(group, content, horizon_ms))
     }
 
-    /// Adds a stored write that has overlapped no other to a `prefix`, and reports the states on the way that close its
-    /// gap.
+    /// Extends `prefix` with a committed, non-concurrent write, and reports each resulting state that matches the
+    /// observed hash.
     fn pass_sole_write(
         &self,
         number: usize,
@@ -261,7 +262,8 @@ impl WriteHistory {
         }
     }
 
-    /// Tries each choice among the `open` writes, and reports those that close the gap of a `prefix`.
+    /// Tries every subset of the in-flight (`open`) writes, and reports those that make `prefix` match the observed
+    /// hash.
     fn try_choices(&self, open: &[usize], prefix: &Candidate, horizon_ms: u64, found: &mut dyn FnMut(&WriteSet)) {
         let mut without_open = prefix.clone();
         let mut choices = Vec::new();
@@ -283,7 +285,7 @@ impl WriteHistory {
         });
     }
 
-    /// Describes how a content differs from the latest state that has the fewest other keys.
+    /// Describes how `content` differs from the closest state in the history, preferring the latest on a tie.
     fn compare_with_nearest(&self, group: usize, content: &Content, horizon_ms: u64) -> String {
         let mut nearest = Content::new();
         let mut least_distance = usize::MAX;

@@ -44,7 +44,7 @@ pub(super) struct Publication {
     /// When it was requested.
     begun: Time,
     begun_ns: u64,
-    /// By node: when it was known to have left.
+    /// For each node, the time by which the message had been dispatched to subscribers.
     left: BTreeMap<u8, Time>,
     /// The last batch that has published it, at a master or a replica.
     batch: Option<BatchSpan>,

@@ -116,7 +116,7 @@ pub(crate) struct ServerModel {
     history: history::WriteHistory,
     /// The data, by node and group.
     copies: BTreeMap<(u8, usize), durability::DataCopy>,
-    /// The moment of the last message from another node, by node and group.
+    /// The time of the last message from another node, by node and group.
     answered: BTreeMap<(u8, usize), Time>,
     /// The acknowledged writes, by group.
     acknowledged: BTreeMap<usize, WriteSet>,
@@ -148,7 +148,7 @@ pub(crate) struct ServerModel {
     /// overlapped it.
     paused_until_ns: BTreeMap<u8, u64>,
     open_unpauses: u32,
-    /// The moment of the last reply to a `CLIENT UNPAUSE`.
+    /// The time of the last reply to a `CLIENT UNPAUSE`.
     unpaused: Time,
     posts: Vec<messages::Publication>,
     rights: acl::AclUsers,
@@ -173,7 +173,7 @@ impl ServerModel {
         counts
     }
 
-    /// Returns the next moment in the order of all events.
+    /// Advances the logical clock and returns the new timestamp.
     pub(crate) fn tick(&mut self) -> Time {
         self.clock += 1;
         self.clock

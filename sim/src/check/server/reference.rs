@@ -149,7 +149,7 @@ impl Reference {
             let when = if is_restored { " as after DUMP and RESTORE" } else { "" };
             Some(format!("it replied {}, expected {reply}{when}", call.given))
         } else if is_refused || call.now_ms == 0 {
-            // The model takes only valid requests. Commands of a master run at time 0 in a replica, where some have
+            // The model takes only valid requests. A replica executes replicated commands at time 0, where some have
             // other rules.
             None
         } else {
@@ -187,7 +187,7 @@ impl Reference {
         keys.iter().map(|key| hash(key, self.held.get(key), now_ms)).collect()
     }
 
-    /// Passes the keys through `DUMP` and `RESTORE`. Returns an objection if that changes one.
+    /// Passes the keys through `DUMP` and `RESTORE`. Returns a violation message if any value changes.
     fn restore_all(&mut self, keys: &[DbKey]) -> Option<String> {
         for key in keys {
             let Some(value) = self.held.get(key).cloned() else { continue };
@@ -249,7 +249,7 @@ impl Reference {
         (reply, has_written)
     }
 
-    /// Gives a key of the reference this value.
+    /// Sets or deletes a key in the reference databases.
     fn load(&mut self, key: &DbKey, value: Option<&Rc<KeyValue>>) {
         let held = put(&mut self.held, key, value.cloned());
         let is_current = match (&held, value) {
@@ -299,7 +299,7 @@ impl Reference {
         Some((key.clone(), value))
     }
 
-    /// Returns the model's objection to a reply, or to the values that the handler has left in `keys`.
+    /// Describes any disagreement between the model and either the reply or the resulting values of `keys`.
     fn ask_model(
         &self,
         before: &Content,

@@ -59,7 +59,7 @@ pub enum Bound {
     Count(u64),
     /// After this many bytes.
     Bytes(u64),
-    /// Before the id this many after the next one.
+    /// Stops this many IDs before the log's next ID.
     Back(u64),
 }
 
@@ -74,7 +74,7 @@ pub enum Wait {
     Sync,
     /// Awaits it, as a task does.
     Await,
-    /// Drops it, and the append does not wait for room either.
+    /// Uses `try_append`, which does not wait for buffer space, and drops the ticket.
     Try,
 }
 
@@ -156,7 +156,7 @@ pub enum Op {
         /// In microseconds.
         us: u32,
     },
-    /// Reads every counter and text.
+    /// Reads all metrics.
     Metrics,
     /// Does nothing for a while.
     Sleep {

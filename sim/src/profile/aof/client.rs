@@ -92,7 +92,7 @@ impl Client {
         }
     }
 
-    /// Records the result of an operation that is no append; returns whether it succeeded.
+    /// Records the result of an operation other than an append; returns whether it succeeded.
     fn done(&self, id: StepId, name: &str, result: Result<()>) -> bool {
         result.map_err(|error| self.shared.trouble(|| format!("{name} in step {id}"), &error)).is_ok()
     }

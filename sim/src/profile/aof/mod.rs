@@ -25,7 +25,7 @@ mod process;
 mod reader;
 mod shared;
 
-/// The path of earlier releases.
+/// Keeps the module path used by earlier releases.
 #[doc(hidden)]
 pub use crate::check::aof_record as record;
 
@@ -39,7 +39,7 @@ use shared::Shared;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// The focuses of this profile alone.
+/// Focused scenarios specific to this profile.
 #[derive(Clone, Copy)]
 enum AofFocus {
     Archive,
@@ -87,7 +87,7 @@ fn focus_on_expiry(seed: u64, world: &mut WorldConfig, workload: &mut case::Work
     workload.options.retention_age_us = Some([1_000, 1_000_000][roll(seed, "focus", 3) as usize % 2]);
 }
 
-/// The conditions of `faults` without its events.
+/// Keeps the latencies in `faults` and disables everything else.
 fn calm(faults: &FaultConfig) -> FaultConfig {
     FaultConfig {
         latency_ns_max: faults.latency_ns_max,

@@ -95,7 +95,7 @@ impl Workload {
         self.groups == 0
     }
 
-    /// Returns whether it has steps that only whole servers take.
+    /// Returns whether the workload has membership changes or backups, which require complete servers.
     pub(crate) fn needs_server(&self) -> bool {
         !self.changes.is_empty() || !self.saves.is_empty()
     }

@@ -337,7 +337,7 @@ struct CheckedTransport {
     env: SimEnv,
     promises: Arc<Lost>,
     acknowledged: Arc<Acknowledged>,
-    /// It is never locked across an operation of the environment.
+    /// Never held across an `Env` call, which could switch fibers.
     parts: Mutex<ChunkRequests>,
     net: SimNet,
     log: PathBuf,

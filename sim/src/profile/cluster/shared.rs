@@ -82,7 +82,7 @@ impl Shared {
         node % self.workload.nodes + 1
     }
 
-    /// Returns the next moment.
+    /// Advances the logical clock and returns the new timestamp.
     pub(super) fn tick(&self) -> Time {
         self.with(|state| {
             state.clock += 1;

@@ -117,7 +117,7 @@ impl Client {
         self.shared.committed(|| format!("ingest in step {id}"), index, ingested);
     }
 
-    /// Reads keys `together`, in one `multi_get`, or else the only key by a `get`.
+    /// Reads the keys with `multi_get` if `together` is set, and otherwise reads the first key with `get`.
     fn get(&self, id: StepId, wanted: &[KeyId], together: bool, snapshot: bool) {
         let shared = &self.shared;
         let name = |key: &KeyId| shared.keys().bytes(*key);

@@ -67,7 +67,7 @@ enum RangeOp {
     Compact,
 }
 
-/// Their weights in a workload that has many of one kind.
+/// Weights for choosing the dominant range operation in a workload.
 const ONLY_RANGE_OPS: [(RangeOp, u64); 2] = [(RangeOp::Compact, 1), (RangeOp::Ingest, 3)];
 
 /// The changes to a step in a workload with a filter.

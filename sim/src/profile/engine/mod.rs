@@ -30,7 +30,7 @@ mod read_only;
 mod repair;
 mod trials;
 
-/// The path of earlier releases.
+/// Keeps the module path used by earlier releases.
 #[doc(hidden)]
 pub use crate::check::value;
 
@@ -66,7 +66,7 @@ struct Own {
     answers: Option<Vec<String>>,
 }
 
-/// The focuses of this profile alone.
+/// Focused scenarios specific to this profile.
 #[derive(Clone, Copy)]
 enum EngineFocus {
     /// Many ingests that overlap.

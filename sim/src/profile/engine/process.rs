@@ -72,7 +72,7 @@ impl common::Subject for Subject {
         shared.with(|state| meta::note(state, || "the end".into()));
         drop(engine);
         leave(env, shared, opened, true);
-        // A trial is no part of the log, so a comparison of logs could not reduce what it finds.
+        // Metamorphic runs skip the trials, because shrinking the operation log cannot minimize a trial failure.
         if shared.with(|state| state.own.answers.is_none()) {
             trials::run(env, shared);
         }

@@ -200,7 +200,7 @@ fn rewrite_contents(engine: &Engine<SimEnv>, step: StepId) -> aidb::Result<()> {
     Ok(())
 }
 
-/// Reads the whole default keyspace after a step, and verifies the structure.
+/// Opens the database, runs `first`, then reads the default keyspace and validates its integrity.
 fn read(
     env: &SimEnv,
     shared: &Shared,
@@ -248,7 +248,7 @@ fn damage(env: &SimEnv, step: StepId, path: &Path) -> std::io::Result<()> {
         FileDamage::Truncate => bytes.truncate(at),
         FileDamage::FlipBit => bytes[at] ^= 1 << below(step, 4, 8),
     }
-    // Replace the file under this name: the engine shares the tables of a checkpoint.
+    // Replace the file instead of modifying it, because a checkpoint shares its tables with the live database.
     write_file_atomic(env.disk(), path, &bytes)
 }
 

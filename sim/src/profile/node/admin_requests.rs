@@ -274,7 +274,7 @@ impl Client {
         let is_in_force = outcome.is_done() && (!begins_log || self.await_log(node));
         if is_in_force && self.shared.still_runs(node, starts) {
             if begins_log && !self.shared.with(|state| state.model.has_log(node)) {
-                // The next start reads the log, so snapshots no longer keep the writes of the meantime.
+                // The next start loads the AOF, so snapshots no longer protect the writes made during the switch.
                 self.shared.with(|state| state.model.exempt_disk(node));
             }
             self.note_setting(node, name, value);

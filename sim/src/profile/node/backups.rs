@@ -82,7 +82,7 @@ fn rotten(node: u8) -> Vec<String> {
 }
 
 impl Client {
-    /// Asks a node for a backup, and keeps its target as it is afterwards.
+    /// Requests a backup and copies the resulting target for later verification.
     pub(super) fn back_up(&mut self, node: u8, free_bytes: Option<u32>) -> Result<(), String> {
         let requested = self.shared.with(State::tick);
         let rotten_before = rotten(node).len();
@@ -114,7 +114,7 @@ impl Client {
         self.back_up_anew(node).unwrap_or(outcome)
     }
 
-    /// Sends `BACKUP ANEW`, unless that would accept the mount point of a target.
+    /// Sends `BACKUP ANEW`, unless the target is unmounted and the server would accept the empty mount point.
     pub(super) fn back_up_anew(&mut self, node: u8) -> Option<Outcome> {
         if world().disks[usize::from(node)].borrow().unmounted.is_some() {
             return None;
@@ -245,7 +245,7 @@ pub(super) fn judge(harness: &mut Harness, shared: &Shared) {
     }
 }
 
-/// Restores each backup of a target, by way of `dir`. `least` is the number of the last acknowledged one.
+/// Copies a target to `dir` and restores each backup. `least` is the number of the last acknowledged backup.
 fn check_target(env: &SimEnv, shared: &Shared, target: &TargetCopy, dir: &str, least: &mut u64) -> CheckResult {
     let broken = |error: aidb::Error| ("lost-backup", format!("a backup cannot be restored; {error}"));
     let gap = |why: String| ("backup-gap", why);

@@ -165,7 +165,7 @@ impl Client {
         let paths = disk.file_paths();
         let Some(manifest) = paths.iter().find(|path| path.ends_with(".aof.manifest")) else { return Ok(()) };
         if setting(&self.shared, node, "appendonly") != "yes" || setting(&self.shared, node, "engine") != "memory" {
-            // No process looks after the file.
+            // The AOF is not in use, so nothing cleans it up.
             return Ok(());
         }
 

@@ -60,8 +60,8 @@ impl Topology {
 /// One operation of a client or an operator: it pauses, and then acts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Op {
-    /// The length of the pause. A client's pause ends when an operator acts, and lasts until those before it in the
-    /// list have.
+    /// The length of the pause. A client's pause ends early when an operator acts, but never before the preceding
+    /// operator step has begun.
     pub pause_ms: u32,
     /// The target node, modulo the number of nodes so far, or [`MASTER`] or [`FOLLOWER`].
     pub node: u8,
@@ -114,7 +114,7 @@ pub enum Action {
     Count(Vec<u8>),
     /// Appends to a string and increments a counter in one transaction. If the flag is set, waits for the replicas.
     Extend(bool),
-    /// Reads that text.
+    /// Reads the string and counter written by `Extend`.
     Trace,
     /// Pushes the given number of jobs to the queue at once.
     Push(u8),
@@ -304,7 +304,7 @@ pub enum DiskFault {
     Slow,
     /// Syncs hang.
     Hang,
-    /// An empty and slow disk takes its place. The next node is stopped as soon as this one is ready.
+    /// Replaces the disk with a slow, empty one. The next node is stopped as soon as this one is ready.
     Replaced,
 }
 
@@ -374,7 +374,7 @@ pub enum TargetFault {
 pub struct Flag {
     /// The node that gets it; `None` for all.
     pub node: Option<u8>,
-    /// Its name, a blank, and its value.
+    /// Its name, a space, and its value.
     pub text: String,
 }
 

@@ -24,7 +24,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-/// The port where a cluster node with one group answers for itself.
+/// In a single-group cluster, the port on which a node handles requests locally instead of forwarding them.
 const NODE_PORT: u16 = PORT + 20_000;
 /// Maximum number of redirects per request.
 const REDIRECTS_MAX: usize = 5;
@@ -321,7 +321,7 @@ impl Client {
         applies(rule, &[Cause::Unplanned], Nodes::All, lately(self.healthy_at_ns))
     }
 
-    /// Returns the port where a node answers for itself.
+    /// Returns the port on which a node handles requests without forwarding them.
     pub(super) fn own_port(&self, node: u8) -> (u8, u16) {
         (node, if self.shared.topology().has_one_group() { NODE_PORT } else { PORT })
     }
@@ -405,7 +405,7 @@ impl Client {
         self.route(node, &[command]).remove(0)
     }
 
-    /// As [`route`](Self::route), for requests that only a failed disk may fail.
+    /// As [`route`](Self::route), but reports a violation if a request fails without a disk fault.
     pub(super) fn execute(&mut self, node: u8, commands: &[Command]) -> Vec<Outcome> {
         let asked_ns = now_ns();
         let outcomes = self.route(node, commands);

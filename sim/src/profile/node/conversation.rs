@@ -443,7 +443,7 @@ impl Talker<'_> {
         format!("{commands} {keys} {channels}")
     }
 
-    /// Creates, changes or deletes the talk's user.
+    /// Creates, changes or deletes the conversation's user.
     fn change_user(&mut self) {
         let is_first = self.rounds.is_empty();
         let mut logins = OPEN_LOGINS.to_vec();
@@ -508,7 +508,7 @@ fn expand_word(word: &str, takes_payloads: bool) -> String {
 }
 
 impl Client {
-    /// Sends the rounds of a talk. A connection that has failed takes no further request.
+    /// Sends the rounds of a conversation. A connection that has failed takes no further request.
     pub(super) fn talk(&mut self, node: u8, Talk { key, rounds }: &Talk) {
         self.last_node = node;
         if let Some(key) = key {
@@ -518,7 +518,7 @@ impl Client {
         let node = self.last_node;
         let patience_ms = self.patience_ms + EXTRA_TIMEOUT_MS;
 
-        // All connections reach the same process, which has the talk's user.
+        // All connections reach the same process, which has the conversation's user.
         let process = (node, self.shared.starts(node));
         let mut connections = BTreeMap::new();
         for round in rounds {

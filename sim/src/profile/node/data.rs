@@ -72,7 +72,7 @@ impl Client {
         });
     }
 
-    /// Appends to the text, and counts that, in one transaction. If it `waits`, it does so for all replicas.
+    /// Appends to a string and increments a counter in one transaction. If `waits` is set, then waits for all replicas.
     pub(super) fn extend(&mut self, (step, node): (StepId, u8), waits: bool) {
         let commands = [format!("APPEND {{text}}numbers ,{step}"), "INCR {text}count".to_owned()];
         let is_done = self.ask(node, &transaction(commands.map(command))).is_done();

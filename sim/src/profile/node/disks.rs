@@ -141,7 +141,8 @@ impl Client {
         if self.shared.topology().is_cluster() {
             self.env.harm(node, TABLE, harm, thousandths);
         } else if self.shared.node(node, |of| of.master.is_some()) {
-            // The model lets only a cluster node start without its tables, so a replica keeps their ends.
+            // The model allows only cluster nodes to start without their tables, so corrupt only the middle of a
+            // replica's table.
             self.env.harm(node, TABLE, Harm::Flip, 200 + thousandths / 2);
         }
     }

@@ -177,7 +177,7 @@ fn step(client: &mut Client, pace: &Pace, id: StepId, op: &Op) {
     act(client, (id, node), &op.action);
 }
 
-/// Waits a while until some node takes writes. Otherwise a client would spend all its steps on refused connections.
+/// Waits a while until some node accepts writes. Otherwise a client would spend all its steps on refused connections.
 fn await_service(client: &Client) {
     let is_served = |state: &mut State| {
         let masters = state.nodes_where(|of| of.master.is_none());

@@ -125,7 +125,7 @@ impl Client {
         self.env.sleep(5 * SECOND);
     }
 
-    /// Checks that servers with data on disk take writes again by themselves, after another program has filled all
+    /// Checks that servers with data on disk accept writes again by themselves, after another program has filled all
     /// disks for a while.
     fn fill_disks(&mut self, step: StepId) {
         let master = self.shared.pick(MASTER);

@@ -64,7 +64,7 @@ fn identify(connection: &mut Connection, name: &str, filter: &str, until: u64) -
 impl Client {
     /// Kills a client by a `filter`, while its write waits at an `obstacle`. Returns `None` if a connection fails.
     pub(super) fn fence(&mut self, (step, node): (StepId, u8), obstacle: Obstacle, filter: &str) -> Option<()> {
-        // Only the victim writes its key. The gate holds it up.
+        // Only the victim writes `key`. Its write is delayed through `gate`.
         let key = format!("{{fence}}victim{step}");
         let gate = format!("{{fence}}gate{step}");
         self.route_one(node, command(format!("DEL {gate}"))).reply()?;

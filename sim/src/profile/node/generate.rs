@@ -45,7 +45,7 @@ const UPGRADE_ONE_IN: u64 = 4;
 const COMPATIBLE_ONE_IN: u64 = 10;
 /// Number of focused requests per conversation in a focused seed.
 const FOCUSED_PER_TALK: u64 = 16;
-/// The numbers by which steps name nodes. Up to six nodes get equal shares of them.
+/// The range of node numbers in steps, which divides evenly among up to six nodes.
 const NODE_NUMBERS: u32 = 60;
 /// The fault that deposes a leader.
 const ISOLATE: Blow = Blow::Isolate(2500);
@@ -59,7 +59,7 @@ const COMPATIBLE_FLAGS: [&str; 3] = ["compatible-with 0.2.0", "compatible-with 0
 const EVICTION_POLICIES: [&str; 7] =
     ["allkeys-lru", "allkeys-lfu", "allkeys-random", "volatile-lru", "volatile-random", "volatile-ttl", "noeviction"];
 
-/// A topology without its numbers.
+/// A topology without its node and group counts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TopologyKind {
     Single,
@@ -96,11 +96,11 @@ impl TopologyKind {
 /// The coverage points at which a fault may be injected.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Marks {
-    /// Those of the server.
+    /// Coverage points in the server.
     Server,
-    /// Those that requests pass all the time.
+    /// Coverage points on the request path.
     Frequent,
-    /// Those of the log and the engine.
+    /// Coverage points in the log and the engine.
     Storage,
 }
 
@@ -132,7 +132,7 @@ struct Generator {
     latency_ns_max: u64,
     draw: RequestGenerator,
     topics: Vec<Topic>,
-    /// Whether its talks move on to other commands and topics.
+    /// Whether conversations switch commands and topics during the run.
     is_touring: bool,
 }
 
@@ -195,7 +195,7 @@ fn old_nodes(random: &mut Salted, topology: Topology) -> Vec<u8> {
     (1..=topology.nodes()).filter(|node| *node == last || random.one_in(2)).collect()
 }
 
-/// Chooses the topics of a seed's talks. A cluster has more of them, since it has few seeds.
+/// Chooses the topics of a seed's conversations. A cluster has more of them, since it has few seeds.
 fn topics(random: &mut Salted, topology: Topology) -> Vec<Topic> {
     use Topic::{Block, Cache, Expired, Flood, Messages, Pipeline, Script, Transaction, Upkeep, User, Wait, Watch};
 
@@ -481,7 +481,7 @@ impl Generator {
             return self.one_of(&APPLICATIONS).to_vec();
         }
 
-        // About half of a mix are talks.
+        // About half of a mix are conversations.
         let total = total_weight(&mixed);
         for (kind, weight) in &mut mixed {
             if *kind == RequestKind::Talk {
@@ -496,7 +496,7 @@ impl Generator {
         let kinds = self.request_kinds();
         let keys = self.one_of(&[1, 2, 4]);
 
-        // A talk has many requests.
+        // A conversation has many requests.
         let talks: u64 = kinds.iter().filter(|(kind, _)| *kind == RequestKind::Talk).map(|(_, weight)| weight).sum();
         let has_many_talks = 4 * talks > total_weight(&kinds);
         let count = if has_many_talks { 10 + self.below(30) } else { 20 + self.below(100) };
@@ -715,7 +715,7 @@ impl Generator {
         vec![Action::Save(false), beside(reload, delay_ms, Action::Stop(Stop::Kill, Some(0)))]
     }
 
-    /// Returns an operation of a cluster with the fault that endangers it, if there is one.
+    /// Pairs a cluster operation with the fault most likely to break it, if there is one.
     fn with_fault(&mut self, operation: &Action) -> Option<Vec<Action>> {
         match operation {
             Action::Save(_) => {
@@ -920,7 +920,7 @@ impl Generator {
             pause: self.rate(&[0, 0, 4, 15]),
             clock: self.rate(&[0, 0, 3]),
             behind: self.rate(&[0, 0, 20_000, 1000]),
-            // Larger steps are those of operators, whose effect on leases is known.
+            // Only operators make larger clock steps, so that their effect on leases is known.
             wall_step: Rate(0),
             wall_step_us_max: faults.wall_step_us_max.min(10_000_000),
             wall_drift_ppm: faults.wall_drift_ppm.clamp(-200, 200),

@@ -220,7 +220,7 @@ impl Client {
         });
         if !self.shared.topology().is_cluster() {
             for node in self.shared.members() {
-                // After a failed sync the storage takes writes only when it is opened again.
+                // After a failed sync the storage accepts writes only when it is opened again.
                 if is_exempt(&[Cause::DiskError], Nodes::One(node), since(now_ns())) {
                     self.kill(Some(node), false);
                 }
@@ -239,7 +239,7 @@ impl Client {
         self.kill(None, true);
     }
 
-    /// Completes the upgrade. A newcomer that may still wait for a node that has left gets another contact.
+    /// Completes the upgrade. Also restarts joining nodes with a new contact, in case the previous one has left.
     fn restart_stragglers(&mut self) {
         let mut stragglers = self.shared.workload().old_nodes.clone();
         if self.shared.with(|state| state.removals > 0) {
@@ -303,7 +303,7 @@ impl Client {
         Err(format!("replicas did not catch up with their master; the offsets are {}", shown.join(", ")))
     }
 
-    /// Returns whether all nodes that a forgotten one knows are gone too, so that none can tell it.
+    /// Returns whether a removed node knows none of the current members, and so cannot learn of its removal.
     fn knows_no_member(&mut self, node: u8) -> bool {
         let members = self.shared.members();
         let names: Option<Vec<String>> =
@@ -396,7 +396,7 @@ impl Client {
         }
     }
 
-    /// Checks that each group takes a write, and that each node has the data of the model.
+    /// Checks that each group accepts a write, and that each node has the data of the model.
     fn check_data(&mut self) {
         let keys = if self.shared.topology().is_cluster() { &LAST_KEYS[..] } else { &LAST_KEYS[..1] };
         for key in keys {
@@ -537,8 +537,7 @@ impl Client {
         }
     }
 
-    /// Publishes until a `subscriber` gets anything, or its connection ends. Returns whether it has waited in vain each
-    /// time.
+    /// Publishes until a `subscriber` gets anything, or its connection ends. Returns true if every attempt timed out.
     fn misses_all_messages(&mut self, subscriber: &mut Connection) -> bool {
         let line = "PUBLISH standing last";
         let publish = if roll(world().seed(), "publish", 0).is_multiple_of(2) {

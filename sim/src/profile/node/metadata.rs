@@ -146,7 +146,7 @@ impl Client {
         let values = self.with_register(Metadata::User, node, |register| register.values());
         let mut connection = Connection::open((node, PORT), until).ok()?;
 
-        // A node without a majority lets operators log in by its last users, and refuses all other commands.
+        // Without a quorum, a node authenticates against its last known ACL and rejects all other commands.
         connection.write(&[command("ACL WHOAMI")], until).ok()?;
         if connection.read(until).ok()?.error().is_some() {
             return None;

@@ -257,7 +257,7 @@ fn snapshot_concurrently(shared: &Shared, node: u8) {
     });
 }
 
-/// Reads a content; `None` if the node does not lead, or has closed its data.
+/// Reads a node's contents. Returns `None` if the node does not lead, or has closed its data.
 ///
 /// # Errors
 /// The node's disk is corrupted.

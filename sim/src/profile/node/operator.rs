@@ -83,7 +83,7 @@ impl Client {
         }
     }
 
-    /// Holds the bytes from a node to the `others`, and if the cut `is_mutual` also those in the other direction.
+    /// Blocks traffic from `node` to `others` for `ms` milliseconds, in both directions if `is_mutual` is set.
     pub(super) fn cut(&self, node: u8, others: &[u8], ms: u32, is_mutual: bool) {
         add_exemption(Cause::Partition, Nodes::All, Lasts::For(u64::from(ms) * 1_000_000));
         let mut others: BTreeSet<u8> = others.iter().map(|other| self.shared.pick(*other)).collect();
@@ -121,7 +121,7 @@ impl Client {
         }
     }
 
-    /// Returns whether a cluster node reports a peer as connected, or a master that needs a replica takes a write.
+    /// Returns whether a cluster node reports a peer as connected, or a master that needs a replica accepts a write.
     fn sees_peers(&mut self, node: u8) -> bool {
         if self.shared.topology().is_cluster() {
             let info = self.ask_node(node, "CLUSTER INFO").text().unwrap_or_default();
@@ -134,7 +134,8 @@ impl Client {
         takes_write && workload.has_flag("min-replicas-to-write 1") && workload.has_flag("min-replicas-max-lag 1")
     }
 
-    /// Starts a new node of a cluster. It joins by its flag, unless it `is_met`.
+    /// Starts a new node of a cluster. It joins through `CLUSTER MEET` if `is_met` is set, and otherwise through
+    /// `cluster-join`.
     pub(super) fn join(&mut self, is_met: bool) {
         let nodes = self.shared.with(|state| state.nodes.len());
         if !self.shared.topology().is_cluster() || nodes >= NODES_MAX {
@@ -154,7 +155,7 @@ impl Client {
             return;
         }
 
-        // The time numbers the attempt, so that later ones may ask other nodes.
+        // Use the time as the attempt number, so that retries contact different nodes.
         let attempt = now_ns() / 1_000_000;
         let contact = self.shared.with(|state| state.contact(node, attempt));
         let host = host_of(&self.shared, contact);
@@ -243,8 +244,8 @@ impl Client {
     }
 
     /// Copies the directory of a running node, and puts the copy back at the worst time: another node has missed
-    /// writes, and the rest is down. The manual promises that this one refuses the copy, if it has met the node long
-    /// enough after the copy was made.
+    /// writes, and the rest is down. The lagging node must reject the stale copy, provided that it heard from the
+    /// original long enough after the copy was made.
     pub(super) fn roll_back(&mut self, at @ (_, node): (StepId, u8)) {
         let has_old_nodes = !self.shared.nodes_where(|of| of.is_old || of.is_downgraded).is_empty();
         if has_old_nodes || !self.await_health() {
@@ -319,7 +320,7 @@ impl Client {
             of.is_restored = is_older;
             of.has_served = false;
             if is_last_listed {
-                // No other node of its list is left.
+                // All other nodes in its `cluster-nodes` list have left.
                 of.origin = Origin::JoinedByFlag;
             }
         });
@@ -333,8 +334,8 @@ impl Client {
         has_other_copies && are_copies_complete && !is_forgetting && self.shared.members().contains(&node)
     }
 
-    /// Restarts a node under another address. A newcomer stays until it knows of its admission, or it would leave an
-    /// entry to forget.
+    /// Restarts a node under another address. A joining node is not moved until it has recorded its admission, because
+    /// that would leave a stale member entry.
     pub(super) fn relocate(&mut self, node: u8, name_delay_ms: u32) {
         let is_admitted = world().disks[usize::from(node)].borrow().content(ADMISSION.as_ref()).is_some();
         let is_joining = !is_admitted && self.shared.node(node, |of| of.origin != Origin::Initial);

@@ -22,7 +22,7 @@ use crate::profile::steps::StepId;
 /// The modulus and remainder that select the production-scenario seeds.
 const SEEDS_PER_TURN: u64 = 10;
 const REMAINDER: u64 = 4;
-/// The number of pages in a turnover: more than the garbage that may stay, and more than the least budget of memory.
+/// Churn sizes in pages, which exceed the garbage allowance and the minimum memory budget respectively.
 const BEYOND_GARBAGE: u8 = 100;
 const BEYOND_BUDGET: u8 = 150;
 const REMOVALS: [Removal; 4] = [Removal::Delete, Removal::Delete, Removal::Overwrite, Removal::Expire];
@@ -168,7 +168,7 @@ pub(super) fn add_flags(workload: &mut Workload, trouble: Trouble, random: &mut 
         _ => false,
     };
     if matches!(trouble, Trouble::Turnover(..)) {
-        // Its megabytes would take minutes in short writes.
+        // Sending megabytes in short socket writes would take minutes.
         workload.segment_bytes_max = None;
         // As in production, small writes do not fill a memtable while space has to come back.
         workload.flags.push(Flag::for_all("memtable-bytes 262144"));
@@ -183,7 +183,7 @@ pub(super) fn add_flags(workload: &mut Workload, trouble: Trouble, random: &mut 
             workload.flags.retain(|flag| flag.name() != "block-cache-bytes");
             workload.flags.push(Flag::for_all(BUDGET_FLAG));
         }
-        // With their whole log, the two would need no other node.
+        // Force log truncation, or the two corrupted nodes could recover from their own logs.
         Trouble::TwoDamaged(_) => workload.flags.push(Flag::for_all("cluster-log-bytes 1048576")),
         Trouble::LostVolume => workload.flags.extend([TARGET_FLAG, RESTORE_FLAG].map(Flag::for_all)),
         _ => {}

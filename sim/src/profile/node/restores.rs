@@ -39,7 +39,7 @@ impl Client {
         }
     }
 
-    /// Makes a backup of the master, and later leaves it only its target.
+    /// Backs up the master, writes more data, and then wipes its data directory while keeping the backup target.
     pub(super) fn lose_volume(&mut self, step: StepId) {
         let master = self.shared.pick(MASTER);
         let requested = self.shared.with(State::tick);

@@ -136,7 +136,7 @@ pub(super) enum Need {
     NoCluster,
 }
 
-/// The settings that only runs with a property get, at the start.
+/// Startup settings that are generated only if the run meets their prerequisite.
 const NEEDS: &[(&str, Need)] = &[
     ("backup-at", Need::BackupTarget),
     ("backup-every", Need::BackupTarget),
@@ -145,7 +145,7 @@ const NEEDS: &[(&str, Need)] = &[
     ("shutdown-on-sigterm", Need::NoCluster),
 ];
 
-/// The values of settings that take free text, and of those whose range has values that outlast a run.
+/// Candidate values for free-text settings, and for durations whose full range would outlast a run.
 const VALUES: &[(&str, &[&str])] = &[
     ("appenddirname", &["journal"]),
     ("appendfilename", &["commands.aof"]),
@@ -173,7 +173,7 @@ struct Setting {
 }
 
 impl Setting {
-    /// Returns its name, a blank, and a value.
+    /// Returns its name, a space, and a value.
     fn draw(&self, random: &mut Salted) -> String {
         let at = random.below(self.values.len() as u64) as usize;
         format!("{} {}", self.name, self.values[at])

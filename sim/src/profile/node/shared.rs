@@ -63,7 +63,7 @@ pub(super) struct NodeState {
     pub(super) fenced_keys: Vec<String>,
     /// The file that the operator puts back if the server refuses it.
     pub(super) damaged_file: Option<DamagedFile>,
-    /// The request of the backup that its next start has to restore.
+    /// If the next start must restore a backup, the time at which that backup was requested.
     pub(super) restores_backup_of: Option<Time>,
     /// The number of `CLUSTER FORGET` requests for it that were not refused, and whether one was acknowledged.
     pub(super) open_forgets: u32,
@@ -147,7 +147,7 @@ pub(super) struct State {
     pub(super) replicas: BTreeMap<u32, crate::check::replicas::Replicas>,
     #[cfg(target_os = "linux")]
     pub(super) leases: crate::check::metadata::MetadataLeases,
-    /// Connections that lack replies, each with its node and the number of that one's starts.
+    /// Connections with outstanding replies, each with its node and that node's start count.
     pub(super) unanswered: Vec<((u8, u64), super::client::Connection)>,
     pub(super) increments: Vec<Increment>,
     /// Saved files, each with the time of its request.
@@ -163,7 +163,7 @@ pub(super) struct State {
 }
 
 impl State {
-    /// Returns the next moment in the order of calls and replies.
+    /// Advances the logical clock and returns the new timestamp.
     pub(super) fn tick(&mut self) -> Time {
         self.model.tick()
     }
@@ -231,7 +231,7 @@ impl Shared {
         body(&mut self.0.1.borrow_mut())
     }
 
-    /// Runs `body` on the knowledge of a node.
+    /// Runs `body` on a node's state.
     pub(super) fn node<R>(&self, node: u8, body: impl FnOnce(&mut NodeState) -> R) -> R {
         self.with(|state| body(state.node(node)))
     }

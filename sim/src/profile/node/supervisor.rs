@@ -252,8 +252,7 @@ fn run_process(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
     }
 }
 
-/// Gives a server that has only had snapshots an append-only file from its next start on. That start must load the
-/// snapshot.
+/// Enables the AOF at the next start of a server that has used only snapshots. That start must load the snapshot.
 fn switch_log_on(shared: &Shared, node: u8) {
     let paths = world().disks[usize::from(node)].borrow().file_paths();
     let has_had_log = paths.iter().any(|path| path.contains(".aof"));

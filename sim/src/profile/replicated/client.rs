@@ -20,7 +20,7 @@ const KEYS: [&str; 5] = ["a/1", "a/2", "a/2/x", "b/1", "c"];
 pub(super) const PREFIXES: [&str; 4] = ["", "a/", "a/2", "b/"];
 /// The ranges that calls delete.
 const RANGES: [(&str, &str); 3] = [("a", "b"), ("a/2", "b/2"), ("a/1", "a/2/y")];
-/// The keys that show what a call has done. They lie outside those ranges.
+/// Marker keys that reveal what a call did. They lie outside the deleted ranges.
 const THEN: &str = "then";
 const OTHERWISE: &str = "otherwise";
 const REPEATED: &str = "repeated";
@@ -78,7 +78,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// A command: its argument is a key and a value. It puts that value, and returns the one of the key.
+/// A custom command taking `key value`. Writes `value` to the `THEN` key and returns the current value of `key`.
 pub(super) fn copy_key(data: &mut Data<'_>, argument: &[u8]) -> Result<Vec<u8>> {
     let argument = text(argument);
     let (key, value) = argument.split_once(' ').expect("a key and a value");
@@ -90,8 +90,8 @@ pub(super) fn copy_key(data: &mut Data<'_>, argument: &[u8]) -> Result<Vec<u8>> 
     Ok(found.map(Vec::from).unwrap_or_default())
 }
 
-/// A command: its argument is a value, and a key or the two ends of a range. It deletes those keys, and puts that
-/// value.
+/// A custom command taking `value key` or `value from to`. Deletes the key or range, then writes `value` to the `THEN`
+/// key.
 pub(super) fn remove_keys(data: &mut Data<'_>, argument: &[u8]) -> Result<Vec<u8>> {
     let argument = text(argument);
     let (value, keys) = argument.split_once(' ').expect("a value and keys");
@@ -116,7 +116,7 @@ fn end_of(key: &str) -> String {
 /// The handles that the clients of one process share.
 pub(super) struct NodeHandles {
     number: u8,
-    /// The prefix of the node's watch and cache. A client takes each out while it uses that.
+    /// The prefix of the node's watch and cache. Only one client uses the watch at a time.
     prefix: &'static str,
     watch: RefCell<Option<Watch<SimEnv>>>,
     is_watching: Cell<bool>,
@@ -442,7 +442,7 @@ impl MapClient {
         let (written, unwritten) = if outcome.succeeded { (then, otherwise) } else { (otherwise, then) };
         self.settle(written, began, Ok(()))?;
 
-        // Ignore the result: it is the error that is given.
+        // Ignore the result, which is just the error passed in.
         let _ = self.settle::<()>(unwritten, began, Err(Error::conflict("the other batch was written")));
         self.require_revision(&written[written.len() - 1], began, outcome.revision);
         if outcome.succeeded
@@ -489,7 +489,7 @@ impl MapClient {
         if is_once { self.command_again(draws, &values[0], &seen) } else { Ok(()) }
     }
 
-    /// Uses the key of the step's `call_once` again. That call has put `first`, and returned `reply`.
+    /// Repeats `call_once` with the same idempotency key. The first call wrote `first` and returned `reply`.
     fn command_again(&self, draws: &mut StepChoices, first: &str, reply: &str) -> Result<()> {
         self.node.env().sleep(draws.millis(&[0, 200, 1500]));
         let values = [self.new_value(draws, Lifetime::Lasting)];
@@ -592,7 +592,7 @@ impl MapClient {
         if draws.one_of(&[false, true]) { lock.unlock() } else { Ok(()) }
     }
 
-    /// Writes under the condition of a lock. That must fail once a later token has had the lock.
+    /// Makes a write fenced by `lock`, which must fail once a newer token has held the lock.
     fn write_fenced(&self, draws: &mut StepChoices, lock: &Lock<SimEnv>) -> Result<()> {
         let last_token = self.run.history.borrow().last_token(LOCK);
         let value = self.new_value(draws, Lifetime::Lasting);
@@ -602,8 +602,8 @@ impl MapClient {
         Ok(())
     }
 
-    /// Takes up to `count` changes from the node's watch, unless another client uses that. With `restarts_watch`, a new
-    /// watch goes on from the revision of the last one.
+    /// Takes up to `count` changes from the node's watch, unless another client is using it. With `restarts_watch`, a
+    /// new watch goes on from the revision of the last one.
     fn watch(&self, count: u64, restarts_watch: bool) -> Result<()> {
         let handles = &self.handles;
         if handles.is_watching.replace(true) {

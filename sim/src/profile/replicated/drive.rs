@@ -37,7 +37,7 @@ pub(super) struct MapRun {
     /// The time for which the map remembers sessions and the keys of `call_once`.
     pub(super) memory: Duration,
     pub(super) history: RefCell<MapHistory>,
-    /// The first finding in an entry. The observer cannot end the run itself.
+    /// The first violation found in a log entry, stored here because the observer cannot end the run itself.
     finding: RefCell<Option<Finding>>,
     open_steps: RefCell<BTreeMap<u8, VecDeque<OpenStep>>>,
     begun: Cell<u64>,
@@ -178,8 +178,8 @@ fn run_clients(node: &SimNode, run: &Rc<MapRun>, handles: &Rc<NodeHandles>) -> R
     ending.take().map_or(Ok(()), Err)
 }
 
-/// Waits until all leases, times to live and short memories have run out, and until the node's watch and cache show
-/// that.
+/// Waits until all leases, TTLs and short-lived deduplication records have expired, and the node's watch and cache have
+/// caught up.
 fn finish(node: &SimNode, run: &Rc<MapRun>, handles: &Rc<NodeHandles>) -> Result<()> {
     let env = node.env();
     let client = MapClient { node: node.clone(), run: run.clone(), handles: handles.clone() };
@@ -189,7 +189,7 @@ fn finish(node: &SimNode, run: &Rc<MapRun>, handles: &Rc<NodeHandles>) -> Result
         run.enforce(&env, Ok(()));
         handles.check_alive()?;
         env.sleep(POLL_INTERVAL);
-        // No leader lasts as long as a lease then.
+        // Transfer leadership so often that no leader outlasts a lease.
         if is_restless && !run.has_open_steps() && run.history.borrow().has_leases() {
             env.sleep(2 * POLL_INTERVAL);
             // Ignore the result: the next poll retries.

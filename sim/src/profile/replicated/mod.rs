@@ -34,7 +34,8 @@ use std::collections::BTreeSet;
 /// The first seed of profile `cluster` that runs a replicated map.
 pub const FIRST_SEED: u64 = 1_000_000_000_000_000;
 
-/// The planted bugs that it finds. With one of them, every seed of profile `cluster` runs a replicated map.
+/// The planted bugs that this profile detects. If any is enabled, every seed of profile `cluster` runs a replicated
+/// map.
 pub const PLANTED: &[&str] = &[
     "replicated_watch_repeats_entry",
     "replicated_watch_skips_gap",
@@ -56,7 +57,7 @@ const NODES: u8 = 3;
 /// A run with more steps counts as a livelock.
 const STEPS_MAX: u64 = 40_000_000;
 
-/// The kind of a step. Its number decides the keys and the times.
+/// The kind of a step. The step ID seeds the choice of keys and durations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Puts a key, sometimes rewriting its current value.

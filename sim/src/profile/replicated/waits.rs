@@ -22,7 +22,7 @@ fn poll_once<F: Future>(future: Pin<&mut F>) -> Poll<F::Output> {
     future.poll(&mut Context::from_waker(Waker::noop()))
 }
 
-/// Returns the output of `future`. Ends the run with `complaint` unless that comes within `time`.
+/// Returns the output of `future`. Ends the run with `complaint` if it does not complete within `time`.
 pub(super) fn await_within<F: Future>(env: &SimEnv, time: Duration, complaint: &str, future: F) -> F::Output {
     let mut future = pin!(future);
     let polls = (time + DELAY_MAX).as_millis() / POLL_PAUSE.as_millis();

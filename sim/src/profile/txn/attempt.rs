@@ -52,14 +52,14 @@ struct LockedRead {
 struct Accesses {
     /// Its writes, in order.
     own: Vec<(KeyId, Option<Stamp>)>,
-    /// For each range delete, its part of these writes.
+    /// For each range delete, the indexes of its entries in `own`.
     ranges: Vec<Range<usize>>,
     savepoints: Vec<Mark>,
     reads: Vec<Sight>,
     locked: Vec<LockedRead>,
     /// Every range that it read without a lock.
     asked: Vec<(KeyId, KeyId)>,
-    /// The results of its reads of all keys, if only the commit shows whether they are consistent.
+    /// Full scans whose balances can be checked only after a successful commit.
     whole: Vec<Vec<(KeyId, Stamp)>>,
 }
 
@@ -357,7 +357,7 @@ impl<'a> Attempt<'a> {
         Ok(())
     }
 
-    /// Returns the number of operations of its commit: each range delete, and each key whose last write is no range
+    /// Returns the number of operations of its commit: each range delete, and each key whose last write is not a range
     /// delete.
     fn operations(&self) -> u64 {
         let last: BTreeMap<KeyId, usize> = self.did.own.iter().enumerate().map(|(at, (key, _))| (*key, at)).collect();

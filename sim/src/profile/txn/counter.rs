@@ -133,7 +133,7 @@ fn transact(engine: &Engine<SimEnv>, pessimistic: bool) -> Result<u64> {
     })
 }
 
-/// Returns the value from which the increment began, or `None` if others were always faster.
+/// Returns the value from which the increment began, or `None` if every attempt lost a race.
 fn compare(engine: &Engine<SimEnv>) -> Result<Option<u64>> {
     for _ in 0..TRIES {
         let value = engine.get(KEY)?;

@@ -81,7 +81,7 @@ struct Mix {
     timeout_us: u32,
 }
 
-/// Builds the workload of `seed`, with `steps_max` steps at most.
+/// Builds the workload for `seed`, with at least 10 and fewer than `10 + steps_max` steps.
 pub(super) fn workload(seed: u64, steps_max: u64) -> Workload {
     let mut random = Salted::new(seed ^ 0x74_7861_6374);
     let key_shape = KeyShape::draw(&mut random);

@@ -44,12 +44,12 @@ struct Own {
     kept: Kept,
     /// The transactions since the last open.
     txns: Vec<Txn>,
-    /// The commits since then that belong to pessimistic transactions.
+    /// Indexes of the commits since the last open that locked every key they wrote.
     locked: BTreeSet<usize>,
     locks: Locks,
     /// The number of transactions so far, across reopens.
     begun: u64,
-    /// The amount in every value of an account.
+    /// The balance that each account value represents.
     amounts: Amounts,
     counted: Counted,
 }
