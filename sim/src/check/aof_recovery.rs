@@ -150,21 +150,21 @@ fn order(recovered: &Recovered) -> Result<(), Fault> {
         next = next.max(*to);
     }
     if next != recovered.next_id {
-        let said = recovered.next_id;
-        return Err(Fault::Wrong(format!("a full read ended before id {next}, but the log's next id is {said}")));
+        let reported = recovered.next_id;
+        return Err(Fault::Wrong(format!("a full read ended before id {next}, but the log's next id is {reported}")));
     }
     Ok(())
 }
 
 /// Finds the unanswered append of a record. Each append matches once, with every record in its place.
 fn unanswered(history: &History, got: &Got, answered: &mut BTreeMap<StepId, (u64, u32)>) -> Result<Stamp, String> {
-    let said = decode(&got.bytes).map(|stamp| stamp.step).filter(|step| history.open.contains_key(step));
+    let reported = decode(&got.bytes).map(|stamp| stamp.step).filter(|step| history.open.contains_key(step));
     let continues = answered
         .iter()
         .find(|(_, (first, count))| first + u64::from(*count) == got.id)
         .map(|(step, _)| *step)
         .filter(|step| answered[step].1 < history.open[step].records.len() as u32);
-    let step = continues.or(said).ok_or_else(|| format!("id {} belongs to no append", got.id))?;
+    let step = continues.or(reported).ok_or_else(|| format!("id {} belongs to no append", got.id))?;
     let open = &history.open[&step];
     let (first, count) = answered.entry(step).or_insert((got.id, 0));
     let index = *count;
@@ -219,8 +219,8 @@ fn promises(history: &History, recovered: &Recovered, rules: Rules) -> Result<()
         let end = history.known.values().map(|known| known.lsn).max().unwrap_or(0);
         // Corrupting even the last byte loses the whole frame. All records in a frame share a timestamp.
         let first = history.known.get(&next).map(|known| known.ts);
-        let behind = history.known.range(next..).find(|(_, known)| Some(known.ts) != first);
-        let lost = behind.map_or(0, |(_, known)| end.saturating_sub(known.lsn));
+        let next_frame = history.known.range(next..).find(|(_, known)| Some(known.ts) != first);
+        let lost = next_frame.map_or(0, |(_, known)| end.saturating_sub(known.lsn));
         if rules.stop != Stop::Close || lost <= rules.rot_bytes {
             return Ok(());
         }

@@ -223,7 +223,7 @@ impl Search<'_> {
             let mut after = value.clone();
             let reply: String = operation.calls.iter().map(|call| call.execute(&mut after)).collect();
             match &operation.answer {
-                Some((_, told)) if *told != reply => {}
+                Some((_, reported)) if *reported != reply => {}
                 // A read that matches the current value can always be linearized next.
                 Some(_) if operation.calls.iter().all(|call| *call == Call::Get) => {
                     return vec![(count + 1, answered.with(at), unanswered.clone(), after)];

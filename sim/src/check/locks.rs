@@ -102,7 +102,7 @@ impl Locks {
     /// The answer is wrong.
     pub fn answered(&mut self, me: u64, answer: Answer, now: Time, now_ns: u64) -> Result<(), Fault> {
         let Some(call) = self.0.get(&me).and_then(|own| own.call) else { return Ok(()) };
-        let judged = match answer {
+        let verdict = match answer {
             Answer::Given => self.given(me, call),
             Answer::TimedOut => self.timed_out(me, call, now_ns),
             Answer::Deadlock => self.deadlock(me, call),
@@ -123,7 +123,7 @@ impl Locks {
         {
             last.until = Some(now);
         }
-        judged
+        verdict
     }
 
     /// Records that the transaction starts to release all locks except `kept`.
@@ -150,12 +150,12 @@ impl Locks {
     }
 
     fn given(&self, me: u64, call: Call) -> Result<(), Fault> {
-        let other = self.0.iter().find(|(other, of)| {
-            let held = of.held.get(&call.key).copied();
+        let other = self.0.iter().find(|(other, txn)| {
+            let held = txn.held.get(&call.key).copied();
             **other != me && held.is_some_and(|held| held.max(call.mode) == Mode::Exclusive)
         });
-        other.map_or(Ok(()), |(other, of)| {
-            let held = of.held[&call.key];
+        other.map_or(Ok(()), |(other, txn)| {
+            let held = txn.held[&call.key];
             Err(Fault::TwoHolders(format!(
                 "transaction {me} locked key {} as {:?} while transaction {other} held it as {held:?}",
                 call.key, call.mode
@@ -166,16 +166,17 @@ impl Locks {
     fn timed_out(&self, me: u64, call: Call, now_ns: u64) -> Result<(), Fault> {
         let in_the_way = |interval: &Interval| interval.key == call.key && interval.reaches(call.since);
         let others = self.0.iter().filter(|(other, _)| **other != me);
-        if !others.flat_map(|(_, of)| of.may.iter().chain(&of.waited)).any(in_the_way) {
+        if !others.flat_map(|(_, txn)| txn.may.iter().chain(&txn.waited)).any(in_the_way) {
             return Err(Fault::Refused(format!("transaction {me} timed out on an uncontended lock; key {}", call.key)));
         }
 
-        let stalled = |of: &Transaction| of.call.filter(|call| now_ns.saturating_sub(call.since_ns) > STALLED_NS);
+        let stalled = |txn: &Transaction| txn.call.filter(|call| now_ns.saturating_sub(call.since_ns) > STALLED_NS);
         let blockers = |waiter: u64| -> Vec<u64> {
             let Some(call) = self.0.get(&waiter).and_then(stalled) else { return Vec::new() };
-            let holds =
-                |of: &Transaction| of.held.get(&call.key).is_some_and(|held| held.max(&call.mode) == &Mode::Exclusive);
-            self.0.iter().filter(|(other, of)| **other != waiter && holds(of)).map(|(other, _)| *other).collect()
+            let holds = |txn: &Transaction| {
+                txn.held.get(&call.key).is_some_and(|held| held.max(&call.mode) == &Mode::Exclusive)
+            };
+            self.0.iter().filter(|(other, txn)| **other != waiter && holds(txn)).map(|(other, _)| *other).collect()
         };
 
         match in_wait_cycle(me, blockers) {
@@ -192,11 +193,11 @@ impl Locks {
             let Some(own) = self.0.get(&waiter) else { return Vec::new() };
             let wanted = own.waited.iter().filter(|waited| waited.reaches(call.since));
             let wanted: BTreeSet<KeyId> = wanted.map(|waited| waited.key).collect();
-            let has = |of: &Transaction| {
-                let mut all = of.may.iter().chain(&of.waited);
+            let has = |txn: &Transaction| {
+                let mut all = txn.may.iter().chain(&txn.waited);
                 all.any(|interval| wanted.contains(&interval.key) && interval.reaches(call.since))
             };
-            self.0.iter().filter(|(other, of)| **other != waiter && has(of)).map(|(other, _)| *other).collect()
+            self.0.iter().filter(|(other, txn)| **other != waiter && has(txn)).map(|(other, _)| *other).collect()
         };
 
         match in_wait_cycle(me, blockers) {

@@ -70,21 +70,21 @@ impl<'a> Node<'a> {
 /// Commits and their transactions.
 pub(super) struct Commits<'a> {
     pub(super) history: &'a History,
-    of: BTreeMap<usize, &'a Txn>,
+    txn_by_commit: BTreeMap<usize, &'a Txn>,
 }
 
 impl<'a> Commits<'a> {
     pub(super) fn new(history: &'a History, txns: &'a [Txn]) -> Commits<'a> {
-        let of = txns.iter().filter_map(|txn| match txn.end {
+        let txn_by_commit = txns.iter().filter_map(|txn| match txn.end {
             TxnEnd::Commit(commit) => Some((commit, txn)),
             _ => None,
         });
-        Commits { history, of: of.collect() }
+        Commits { history, txn_by_commit: txn_by_commit.collect() }
     }
 
     /// Returns the node of a commit.
     pub(super) fn node(&self, commit: usize) -> Node<'a> {
-        Node::of_commit(&self.history.commits[commit], self.of.get(&commit).copied())
+        Node::of_commit(&self.history.commits[commit], self.txn_by_commit.get(&commit).copied())
     }
 
     /// Returns the indexes of the commits whose outcome satisfies `ending`.

@@ -91,7 +91,7 @@ pub enum KeyShape {
 }
 
 impl KeyShape {
-    pub(crate) fn draw(random: &mut Salted) -> KeyShape {
+    pub(crate) fn generate(random: &mut Salted) -> KeyShape {
         use KeyShape::{Binary, Grouped, LongPrefix, Short};
         [Short, Short, LongPrefix, Grouped, Binary][random.below(5) as usize]
     }

@@ -39,7 +39,7 @@ pub(super) struct Kept {
 
 impl Kept {
     /// Records an error. After an error that reports refused writes, later calls count as refused.
-    pub(super) fn complained(&mut self, history: &mut History, error: &Error) {
+    pub(super) fn on_error(&mut self, history: &mut History, error: &Error) {
         if *error.kind() == ErrorKind::Poisoned && self.poisoned.is_none() {
             self.poisoned = Some(history.tick());
         }
@@ -71,7 +71,7 @@ impl<S: Database> Shared<S> {
     /// database.
     pub(super) fn record_side_error(&self, what: impl FnOnce() -> String, error: &Error) {
         let poisoned = self.with(|state| S::kept(&mut state.own).poisoned);
-        self.complain(what, error);
+        self.record_error(what, error);
         self.with(|state| S::kept(&mut state.own).poisoned = poisoned);
     }
 
@@ -134,7 +134,7 @@ impl<S: Database> Shared<S> {
         match result {
             Ok(info) => self.commit_acknowledged(index, info.seq.0),
             Err(error) => {
-                self.complain(what, &error);
+                self.record_error(what, &error);
                 self.commit_failed(index, &error);
             }
         }
@@ -146,7 +146,7 @@ impl<S: Database> Shared<S> {
         match call() {
             Ok(()) => self.with(|state| state.history.persists.push((called, promise))),
             Err(error) => {
-                self.complain(|| format!("{name} in step {id}"), &error);
+                self.record_error(|| format!("{name} in step {id}"), &error);
                 self.note_write_failure();
             }
         }
@@ -174,14 +174,14 @@ impl<S: Database> Shared<S> {
         visible: u64,
         more: impl FnOnce(&mut State<S>, &Content) -> Result<(), Violation>,
     ) -> bool {
-        let judged: Result<(), Violation> = self.with(|state| {
+        let verdict: Result<(), Violation> = self.with(|state| {
             let stop = state.stop.unwrap_or(Stop::Close);
             state.counts.recoveries += 1;
             // The full scan evaluated expiry using a clock reading from before this point.
             state.history.tick();
             model::check(&state.history).map_err(model_violation)?;
             more(state, &content)?;
-            let needed = judge(&state.history, Recovered { content: &content, seq: visible }, stop)?;
+            let needed = check_recovery(&state.history, Recovered { content: &content, seq: visible }, stop)?;
             let damages = |of: &Option<(usize, Violation)>| of.as_ref().map(|(damages, _)| *damages);
             let kept = S::kept(&mut state.own);
             if damages(&kept.needs_damage) < damages(&needed) {
@@ -192,14 +192,14 @@ impl<S: Database> Shared<S> {
             state.stop = None;
             Ok(())
         });
-        judged.map_err(|violation| self.fail(&violation.kind, violation.message)).is_ok()
+        verdict.map_err(|violation| self.fail(&violation.kind, violation.message)).is_ok()
     }
 
     /// Completes the final open. The recovered database must accept `batch`, which deletes key 0, and give it the
     /// highest sequence number. Then verifies the database and checks all reads since the open.
     pub(super) fn finish(&self, engine: &Engine<SimEnv>, batch: WriteBatch) {
         if let Err(error) = engine.flush() {
-            self.complain(|| "flush in the final open".into(), &error);
+            self.record_error(|| "flush in the final open".into(), &error);
         }
         let index = self.commit_called(OWN_STEP, vec![(0, None)], batch.len() as u64, Promise::Power);
         let written = engine.write_opt(batch, WriteOptions { durability: Some(Durability::Sync) });
@@ -214,7 +214,7 @@ impl<S: Database> Shared<S> {
     /// Has the engine verify its structure, and records every error.
     pub(super) fn verify(&self, engine: &Engine<SimEnv>, who: &str) {
         for problem in engine.validate_integrity().map_or_else(|error| vec![error], |report| report.problems) {
-            self.complain(|| format!("validate_integrity {who}"), &problem);
+            self.record_error(|| format!("validate_integrity {who}"), &problem);
         }
     }
 
@@ -307,7 +307,11 @@ pub(super) fn state_hash(history: &History) -> u64 {
 
 /// Checks the contents, first assuming no corruption and then progressively more. Returns how many corrupted locations
 /// are needed to explain them, and the violation that applies otherwise.
-fn judge(history: &History, recovered: Recovered<'_>, stop: Stop) -> Result<Option<(usize, Violation)>, Violation> {
+fn check_recovery(
+    history: &History,
+    recovered: Recovered<'_>,
+    stop: Stop,
+) -> Result<Option<(usize, Violation)>, Violation> {
     let mut wrong = None;
     for damages in [0, 1, 2, 4, 8] {
         match durability::check(history, recovered, stop, damages) {

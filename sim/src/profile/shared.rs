@@ -50,7 +50,7 @@ pub(super) trait Subject: Sized + 'static {
     fn tick(history: &mut Self::History) -> Time;
 
     /// Records an error that a call returned.
-    fn complained(_state: &mut State<Self>, _error: &Error) {}
+    fn on_error(_state: &mut State<Self>, _error: &Error) {}
 
     /// Opens the subject, checks recovery, serves the clients, and closes or drops it. Returns whether the process is
     /// done.
@@ -175,12 +175,12 @@ impl<S: Subject> Shared<S> {
     }
 
     /// Records an error, to be matched against the injected faults when the run ends.
-    pub(super) fn complain(&self, what: impl FnOnce() -> String, error: &Error) {
+    pub(super) fn record_error(&self, what: impl FnOnce() -> String, error: &Error) {
         let what = what();
         tell(|| format!("{what}: {error}"));
         self.with(|state| {
             state.complaints.push(Complaint::new(what, error));
-            S::complained(state, error);
+            S::on_error(state, error);
         });
     }
 
@@ -228,13 +228,13 @@ impl<S: Subject> Shared<S> {
 
     /// Runs the steps of a client in the current segment that were not started yet.
     fn each_step(&self, client: usize, mut step: impl FnMut(StepId, &Op<S>)) {
-        let mut troubled = 0;
+        let mut steps_since_failure = 0;
         loop {
             let next = self.with(|state| {
-                if state.violation.is_some() || troubled > STEPS_AFTER_WRITE_FAILURE {
+                if state.violation.is_some() || steps_since_failure > STEPS_AFTER_WRITE_FAILURE {
                     return None;
                 }
-                troubled += u32::from(state.trouble.is_some());
+                steps_since_failure += u32::from(state.trouble.is_some());
                 let step = self.plan().segments[state.segment].clients[client].get(state.begun[client])?;
                 state.begun[client] += 1;
                 state.counts.operations += 1;
@@ -277,7 +277,7 @@ impl<S: Subject> Shared<S> {
             match call() {
                 Ok(done) => return Some(done),
                 Err(error) => {
-                    self.complain(|| what.into(), &error);
+                    self.record_error(|| what.into(), &error);
                     if lasting(&error) {
                         self.with(|state| state.unavailable = true);
                         return None;
@@ -293,7 +293,7 @@ impl<S: Subject> Shared<S> {
     /// `promised` and returns true.
     pub(super) fn left(&self, closed: Option<Result<()>>, promised: impl FnOnce(&mut State<S>)) -> bool {
         let closed =
-            closed.is_some_and(|closed| closed.map_err(|error| self.complain(|| "close".into(), &error)).is_ok());
+            closed.is_some_and(|closed| closed.map_err(|error| self.record_error(|| "close".into(), &error)).is_ok());
         if closed {
             self.with(promised);
         }

@@ -95,7 +95,7 @@ impl<S: Database> Walker<'_, S> {
                 None => MoveResult::Error,
             },
             Some(Err(error)) => {
-                self.shared.complain(|| format!("iterator in step {}", self.id), &error);
+                self.shared.record_error(|| format!("iterator in step {}", self.id), &error);
                 let more = (0..3).any(|at| {
                     let next = if (at % 2 == 0) == forward { iterator.next() } else { iterator.next_back() };
                     matches!(next, Some(Ok(_)))
@@ -153,7 +153,7 @@ impl<S: Database> Walker<'_, S> {
             Ok(())
         })();
         if let Err(error) = walked {
-            shared.complain(|| format!("cursor in step {}", self.id), &error);
+            shared.record_error(|| format!("cursor in step {}", self.id), &error);
         }
         sights
     }

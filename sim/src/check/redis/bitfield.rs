@@ -93,6 +93,6 @@ fn bitfield(db: &mut Db, call: Call<'_>) -> Outcome {
     if has_written {
         db.change(&call.args[1], bytes);
     }
-    let told = |result: Option<i128>| result.map_or(Reply::Null, |value| Reply::Integer(value as i64));
-    Ok(Reply::Array(results.into_iter().map(told).collect()))
+    let to_reply = |result: Option<i128>| result.map_or(Reply::Null, |value| Reply::Integer(value as i64));
+    Ok(Reply::Array(results.into_iter().map(to_reply).collect()))
 }

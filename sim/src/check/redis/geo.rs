@@ -58,14 +58,14 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
             Ok(Reply::count(points.len() - before))
         },
         "geopos" => |points, call| {
-            let tell = |(number, name): (usize, &Vec<u8>)| {
+            let to_reply = |(number, name): (usize, &Vec<u8>)| {
                 let Some(score) = points.get(name) else { return Reply::Null };
                 let given = call.given.elements().get(number).map_or(&[][..], Reply::elements);
                 let (longitude, latitude) = point(*score);
                 let one = |at: usize, value| about(value, given.get(at).unwrap_or(&Reply::Null));
                 Reply::Array(vec![one(0, longitude), one(1, latitude)])
             };
-            Ok(Reply::Array(call.args[2..].iter().enumerate().map(tell).collect()))
+            Ok(Reply::Array(call.args[2..].iter().enumerate().map(to_reply).collect()))
         },
         "geodist" => |points, call| {
             let of = |at: usize| points.get(&call.args[at]).map(|score| point(*score));

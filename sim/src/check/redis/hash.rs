@@ -67,8 +67,8 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
         "httl" | "hpttl" | "hexpiretime" | "hpexpiretime" => |hash, call| {
             let base = if call.word(0).ends_with("ttl") { call.now_ms } else { 0 };
             let unit_ms = if call.word(0).starts_with("hp") { 1 } else { 1000 };
-            let told = |field: &Field| field.expiry.map_or(-1, |expiry| (expiry - base).div_ceil(unit_ms) as i64);
-            each(call, 2, |name| hash.get(name).map_or(-2, told))
+            let to_reply = |field: &Field| field.expiry.map_or(-1, |expiry| (expiry - base).div_ceil(unit_ms) as i64);
+            each(call, 2, |name| hash.get(name).map_or(-2, to_reply))
         },
         _ => return None,
     };

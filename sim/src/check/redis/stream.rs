@@ -103,12 +103,12 @@ fn next((ms, seq): Id) -> Id {
     seq.checked_add(1).map_or((ms + 1, 0), |seq| (ms, seq))
 }
 
-fn told((ms, seq): Id) -> Reply {
+fn id_reply((ms, seq): Id) -> Reply {
     Reply::Bulk(format!("{ms}-{seq}").into_bytes())
 }
 
 fn entry(id: Id, fields: &[Vec<u8>]) -> Reply {
-    Reply::Array(vec![told(id), Reply::bulks(fields)])
+    Reply::Array(vec![id_reply(id), Reply::bulks(fields)])
 }
 
 /// Returns the number after the word `name`.
@@ -197,7 +197,7 @@ fn add(db: &mut Db, call: Call<'_>) -> Outcome {
         stream.last = new;
         trim(stream, call)?;
     }
-    Ok(told(new))
+    Ok(id_reply(new))
 }
 
 /// Removes the oldest entries as `MAXLEN` or `MINID` requests, if the command has one of them.
@@ -237,11 +237,11 @@ fn streams(args: &[Vec<u8>]) -> impl Iterator<Item = (&Vec<u8>, &Vec<u8>)> {
 fn read(db: &mut Db, call: Call<'_>) -> Outcome {
     let count = option(call, "count")?.unwrap_or(usize::MAX);
     let mut found = Vec::new();
-    for (key, behind) in streams(call.args) {
+    for (key, after) in streams(call.args) {
         let Some(stream) = db.stream(key)? else { continue };
-        let behind = if behind == b"$" { stream.last } else { id(behind, 0).ok_or(ERR)? };
+        let after = if after == b"$" { stream.last } else { id(after, 0).ok_or(ERR)? };
         let entries: Vec<Reply> =
-            stream.entries.range(next(behind)..).take(count).map(|(id, fields)| entry(*id, fields)).collect();
+            stream.entries.range(next(after)..).take(count).map(|(id, fields)| entry(*id, fields)).collect();
         if !entries.is_empty() {
             found.push(Reply::Array(vec![Reply::Bulk(key.clone()), Reply::Array(entries)]));
         }
@@ -262,17 +262,17 @@ fn groups(db: &mut Db, call: Call<'_>) -> Outcome {
     }
 
     let stream = db.stream(key)?.ok_or(ERR)?;
-    let behind = |stream: &Stream| if args[4] == b"$" { Ok(stream.last) } else { id(&args[4], 0).ok_or(ERR) };
+    let after = |stream: &Stream| if args[4] == b"$" { Ok(stream.last) } else { id(&args[4], 0).ok_or(ERR) };
     match call.word(1).as_str() {
         "create" if stream.groups.contains_key(name) => Err("BUSYGROUP"),
         "create" => {
-            let last = behind(stream)?;
+            let last = after(stream)?;
             stream.groups.insert(name.clone(), Group { last, ..Group::default() });
             Ok(Reply::ok())
         }
         "destroy" => Ok(Reply::Integer(stream.groups.remove(name).is_some().into())),
         "setid" => {
-            let last = behind(stream)?;
+            let last = after(stream)?;
             stream.groups.get_mut(name).ok_or(NO_GROUP)?.last = last;
             Ok(Reply::ok())
         }
@@ -296,14 +296,14 @@ fn read_group(db: &mut Db, call: Call<'_>) -> Outcome {
     let consumer = &call.args[3];
     let count = option(call, "count")?.unwrap_or(usize::MAX);
     let keeps = !call.args.iter().any(|arg| arg == b"noack");
-    let (key, behind) = streams(call.args).next().ok_or(ERR)?;
+    let (key, after) = streams(call.args).next().ok_or(ERR)?;
     let (entries, group) = db.group(key, name)?;
-    let is_new = behind == b">";
+    let is_new = after == b">";
     let ids: Vec<Id> = if is_new {
         entries.range(next(group.last)..).map(|(id, _)| *id).take(count).collect()
     } else {
-        let behind = id(behind, 0).ok_or(ERR)?;
-        let own = group.pending.range(next(behind)..).filter(|(_, pending)| pending.consumer == *consumer);
+        let after = id(after, 0).ok_or(ERR)?;
+        let own = group.pending.range(next(after)..).filter(|(_, pending)| pending.consumer == *consumer);
         own.map(|(id, _)| *id).take(count).collect()
     };
 
@@ -311,7 +311,7 @@ fn read_group(db: &mut Db, call: Call<'_>) -> Outcome {
     let mut found = Vec::new();
     for id in ids {
         let Some(fields) = entries.get(&id) else {
-            found.push(Reply::Array(vec![told(id), Reply::Null]));
+            found.push(Reply::Array(vec![id_reply(id), Reply::Null]));
             continue;
         };
         found.push(entry(id, fields));
@@ -334,13 +334,14 @@ fn pending(db: &mut Db, call: Call<'_>) -> Outcome {
     if call.args.len() > 3 {
         let start = bound(&call.args[3], 0)?;
         let end = bound(&call.args[4], u64::MAX)?;
-        let tell = |(id, of): (&Id, &Pending)| {
+        let to_reply = |(id, of): (&Id, &Pending)| {
             let idle = call.now_ms.saturating_sub(of.at_ms) as i64;
-            let parts = [told(*id), Reply::Bulk(of.consumer.clone()), Reply::Integer(idle), Reply::Integer(of.count)];
+            let parts =
+                [id_reply(*id), Reply::Bulk(of.consumer.clone()), Reply::Integer(idle), Reply::Integer(of.count)];
             Reply::Array(parts.to_vec())
         };
         let inside = group.pending.iter().filter(|(id, _)| (start..=end).contains(id));
-        return Ok(Reply::Array(inside.take(call.number(5)? as usize).map(tell).collect()));
+        return Ok(Reply::Array(inside.take(call.number(5)? as usize).map(to_reply).collect()));
     }
 
     let (Some(first), Some(last)) = (group.pending.keys().next(), group.pending.keys().last()) else {
@@ -349,7 +350,12 @@ fn pending(db: &mut Db, call: Call<'_>) -> Outcome {
     let of = |name: &Vec<u8>| group.pending.values().filter(|pending| pending.consumer == *name).count();
     let consumers = group.consumers.iter().filter(|name| of(name) > 0);
     let consumers = consumers.map(|name| Reply::bulks([name.clone(), of(name).to_string().into_bytes()])).collect();
-    Ok(Reply::Array(vec![Reply::count(group.pending.len()), told(*first), told(*last), Reply::Array(consumers)]))
+    Ok(Reply::Array(vec![
+        Reply::count(group.pending.len()),
+        id_reply(*first),
+        id_reply(*last),
+        Reply::Array(consumers),
+    ]))
 }
 
 /// Delivers a pending entry to a claiming consumer, if it has been pending for at least `idle_ms`. Removes it if the
@@ -386,15 +392,15 @@ fn claim_any(db: &mut Db, call: Call<'_>) -> Outcome {
 
     // The command examines this many entries for each one that it may return.
     let mut ids = group.pending.range(start..).map(|(id, _)| *id).collect::<Vec<_>>().into_iter();
-    let mut looks = count * 10;
-    while found.len() + gone.len() < count && looks > 0 {
-        looks -= 1;
+    let mut attempts = count * 10;
+    while found.len() + gone.len() < count && attempts > 0 {
+        attempts -= 1;
         let Some(id) = ids.next() else { break };
         match take(entries, group, id, idle_ms, call) {
             Some(entry) => found.push(entry),
-            None if !group.pending.contains_key(&id) => gone.push(told(id)),
+            None if !group.pending.contains_key(&id) => gone.push(id_reply(id)),
             None => {}
         }
     }
-    Ok(Reply::Array(vec![told(ids.next().unwrap_or_default()), Reply::Array(found), Reply::Array(gone)]))
+    Ok(Reply::Array(vec![id_reply(ids.next().unwrap_or_default()), Reply::Array(found), Reply::Array(gone)]))
 }

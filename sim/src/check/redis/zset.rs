@@ -18,7 +18,7 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
         "zincrby" => |zset, call| {
             let new = zset.get(&call.args[3]).unwrap_or(&0.0) + score(&call.args[2])?;
             zset.insert(call.args[3].clone(), new);
-            Ok(told(new))
+            Ok(score_reply(new))
         },
         "zrem" => {
             |zset, call| Ok(Reply::count(call.args[2..].iter().filter(|old| zset.remove(*old).is_some()).count()))
@@ -27,16 +27,17 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
         "zpopmax" => |zset, call| pops(zset, true, call),
         "zrandmember" => |zset, call| sample(zset.len(), call),
         "zcard" => |zset, _| Ok(Reply::count(zset.len())),
-        "zscore" => |zset, call| Ok(zset.get(&call.args[2]).map_or(Reply::Null, |score| told(*score))),
+        "zscore" => |zset, call| Ok(zset.get(&call.args[2]).map_or(Reply::Null, |score| score_reply(*score))),
         "zmscore" => |zset, call| {
-            let scores = call.args[2..].iter().map(|member| zset.get(member).map_or(Reply::Null, |score| told(*score)));
+            let scores =
+                call.args[2..].iter().map(|member| zset.get(member).map_or(Reply::Null, |score| score_reply(*score)));
             Ok(Reply::Array(scores.collect()))
         },
         "zcount" => |zset, call| Ok(Reply::count(range(zset, 2, call)?.len())),
         "zrank" => |zset, call| Ok(rank(&sorted(zset), &call.args[2])),
         "zrevrank" => |zset, call| Ok(rank(&reversed(zset), &call.args[2])),
         "zrange" | "zrevrange" | "zrangebyscore" | "zrevrangebyscore" => {
-            |zset, call| Ok(tell(&range(zset, 2, call)?, call))
+            |zset, call| Ok(members_reply(&range(zset, 2, call)?, call))
         }
         "zremrangebyrank" | "zremrangebyscore" => |zset, call| {
             let found = range(zset, 2, call)?;
@@ -54,7 +55,7 @@ pub(super) fn score(bytes: &[u8]) -> Result<f64, Code> {
     std::str::from_utf8(bytes).ok().and_then(|text| text.parse().ok()).ok_or(ERR)
 }
 
-fn told(score: f64) -> Reply {
+fn score_reply(score: f64) -> Reply {
     Reply::Bulk(score.to_string().into_bytes())
 }
 
@@ -106,14 +107,14 @@ fn pop(zset: &mut Zset, highest: bool, count: usize) -> Vec<(Vec<u8>, f64)> {
 /// `ZPOPMIN key count`, or from the other end.
 fn pops(zset: &mut Zset, highest: bool, call: Call<'_>) -> Outcome {
     let popped = pop(zset, highest, usize::try_from(call.number(2)?).unwrap_or(0)).into_iter();
-    Ok(Reply::Array(popped.flat_map(|(member, score)| [Reply::Bulk(member), told(score)]).collect()))
+    Ok(Reply::Array(popped.flat_map(|(member, score)| [Reply::Bulk(member), score_reply(score)]).collect()))
 }
 
 /// `BZPOPMIN (key)+ timeout`, or from the other end: nothing if all sets are empty.
 fn first(db: &mut Db, highest: bool, call: Call<'_>) -> Outcome {
     for key in &call.args[1..call.args.len() - 1] {
         if let Some((member, score)) = db.collection(key, |zset: &mut Zset| Ok(pop(zset, highest, 1).pop()))? {
-            return Ok(Reply::Array(vec![Reply::Bulk(key.clone()), Reply::Bulk(member), told(score)]));
+            return Ok(Reply::Array(vec![Reply::Bulk(key.clone()), Reply::Bulk(member), score_reply(score)]));
         }
     }
     Ok(Reply::Null)
@@ -128,7 +129,8 @@ fn pop_many(db: &mut Db, at: usize, call: Call<'_>) -> Outcome {
     for key in keys {
         let popped = db.collection(key, |zset: &mut Zset| Ok(pop(zset, highest, count)))?;
         if !popped.is_empty() {
-            let pairs = popped.into_iter().map(|(member, score)| Reply::Array(vec![Reply::Bulk(member), told(score)]));
+            let pairs =
+                popped.into_iter().map(|(member, score)| Reply::Array(vec![Reply::Bulk(member), score_reply(score)]));
             return Ok(Reply::Array(vec![Reply::Bulk(key.clone()), Reply::Array(pairs.collect())]));
         }
     }
@@ -140,10 +142,13 @@ fn rank(all: &[(Vec<u8>, f64)], member: &[u8]) -> Reply {
 }
 
 /// Returns members, and their scores if the request asks for them.
-pub(super) fn tell(all: &[(Vec<u8>, f64)], call: Call<'_>) -> Reply {
+pub(super) fn members_reply(all: &[(Vec<u8>, f64)], call: Call<'_>) -> Reply {
     let scores = call.find("withscores", 3).is_some();
     let pair = |(member, score): &(Vec<u8>, f64)| {
-        [Some(Reply::Bulk(member.clone())), scores.then(|| told(*score))].into_iter().flatten().collect::<Vec<_>>()
+        [Some(Reply::Bulk(member.clone())), scores.then(|| score_reply(*score))]
+            .into_iter()
+            .flatten()
+            .collect::<Vec<_>>()
     };
     Reply::Array(all.iter().flat_map(pair).collect())
 }

@@ -2,11 +2,11 @@
 
 use super::model::{Call, Code, Db, Outcome, Value, WRONG_TYPE};
 use super::reply::Reply;
-use super::zset::{Zset, score, sorted, store, tell};
+use super::zset::{Zset, members_reply, score, sorted, store};
 
 pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
     Some(match name {
-        "zunion" | "zinter" | "zdiff" => combine(db, 1, call).map(|zset| tell(&sorted(&zset), call)),
+        "zunion" | "zinter" | "zdiff" => combine(db, 1, call).map(|zset| members_reply(&sorted(&zset), call)),
         "zunionstore" | "zinterstore" | "zdiffstore" => combine(db, 2, call).map(|zset| store(db, &call.args[1], zset)),
         "zintercard" => count_common(db, call),
         _ => return None,

@@ -70,7 +70,7 @@ impl AclUsers {
     }
 
     /// Checks the reply to a command that `user` ran in the given interval, and tracks logins and ACL changes.
-    pub(super) fn judge(
+    pub(super) fn check_access(
         &mut self,
         user: &mut Option<Vec<u8>>,
         (began, now): (Time, Time),
@@ -88,27 +88,27 @@ impl AclUsers {
         };
 
         let is_login = spec.name == "auth";
-        let judged_user = if is_login {
+        let checked_user = if is_login {
             args.get(1).cloned()
         } else if spec.has(NO_AUTH) {
             None
         } else {
             user.clone()
         };
-        let Some(name) = judged_user else {
+        let Some(name) = checked_user else {
             return ensure(has_run, "wrong-rights", || format!("the default user was denied access; {reply}"));
         };
 
         let allows = |rules: &[String]| {
             if is_login {
-                rules.iter().any(|rule| rule == "on") && takes_password(rules, &args[2])
+                rules.iter().any(|rule| rule == "on") && accepts_password(rules, &args[2])
             } else {
                 selectors(rules).any(|selector| permits(&selector, spec, args))
             }
         };
         let possible = self.since(&name, began);
-        let is_followed = !possible.is_empty();
-        if is_followed && !possible.iter().any(|rules| allows(rules) == has_run) {
+        let is_tracked = !possible.is_empty();
+        if is_tracked && !possible.iter().any(|rules| allows(rules) == has_run) {
             let why =
                 format!("a reply contradicts the user's ACL rules; {} got {reply} under {possible:?}", show(args));
             return Err(("wrong-rights", why));
@@ -128,7 +128,7 @@ impl AclUsers {
     }
 }
 
-fn takes_password(rules: &[String], password: &[u8]) -> bool {
+fn accepts_password(rules: &[String], password: &[u8]) -> bool {
     let mut takes_any = false;
     let mut has_it = false;
     for rule in rules {

@@ -557,7 +557,7 @@ impl ServerModel {
         if is_stored {
             self.note_modifications(place, &batch.changes, now);
             if batch.is_relayed && !batch.commands.is_empty() && self.serves(place.node, place.group) {
-                self.adopt(place, "after a batch from its master", false)?;
+                self.match_history(place, "after a batch from its master", false)?;
             }
         }
 

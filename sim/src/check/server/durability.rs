@@ -47,8 +47,8 @@ pub(super) struct DataCopy {
     pub(super) ever: WriteSet,
     /// The writes in `ever` that were missing when the contents were last matched to the history, and the time of that
     /// match.
-    lacked: WriteSet,
-    adopted_ns: u64,
+    missing: WriteSet,
+    matched_ns: u64,
     /// Writes that were dropped under an exemption and have not been received again from their origin.
     excused: WriteSet,
     /// The writes that must survive its process.
@@ -337,7 +337,7 @@ impl ServerModel {
 
     /// Determines which writes a node's new contents include. `has_lost_memory` is true if the node restarted without a
     /// log.
-    pub(super) fn adopt(&mut self, place: Place, when: &str, has_lost_memory: bool) -> CheckResult {
+    pub(super) fn match_history(&mut self, place: Place, when: &str, has_lost_memory: bool) -> CheckResult {
         let horizon_ms = self.advance_horizon();
         let copy = self.copies.entry((place.node, place.group)).or_default();
         let content = copy.content.as_ref().expect("the node's contents have been captured");
@@ -366,11 +366,11 @@ impl ServerModel {
         }
 
         let copy = self.copies.entry((place.node, place.group)).or_default();
-        let lacked = copy.ever.without(&copy.has);
-        let discarded = lacked.without(&copy.lacked);
-        let since_last = since(copy.adopted_ns);
-        copy.lacked = lacked;
-        copy.adopted_ns = now_ns();
+        let missing = copy.ever.without(&copy.has);
+        let discarded = missing.without(&copy.missing);
+        let since_last = since(copy.matched_ns);
+        copy.missing = missing;
+        copy.matched_ns = now_ns();
 
         // A replica crash must not exempt writes that its master loses later.
         copy.excused = copy.excused.without(&copy.has.within(&at_authors));
@@ -473,7 +473,7 @@ impl ServerModel {
 
         let when = if occasion == Occasion::Start { "after startup" } else { "after a load or an election" };
         let has_lost_memory = occasion == Occasion::Start && !self.has_log(place.node);
-        self.adopt(place, when, has_lost_memory)?;
+        self.match_history(place, when, has_lost_memory)?;
         if self.is_cluster {
             // Each reply of a leader is checked against the acknowledged writes.
             return Ok(());

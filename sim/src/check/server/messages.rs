@@ -138,7 +138,7 @@ impl ServerModel {
                 begun_ns: now_ns(),
                 ..Publication::default()
             };
-            self.posts.push(post);
+            self.publications.push(post);
         }
     }
 
@@ -147,26 +147,26 @@ impl ServerModel {
         // The messages of a batch follow earlier ones, which may wait for another group. Later ones of its client wait
         // with them.
         let is_in_own_batch = |post: &Publication| post.batch.is_some_and(|batch| batch.place.fiber == place.fiber);
-        if self.groups > 1 && self.posts.iter().any(is_in_own_batch) {
+        if self.groups > 1 && self.publications.iter().any(is_in_own_batch) {
             return;
         }
 
-        for post in self.posts.iter_mut().filter(|post| post.text == text) {
+        for post in self.publications.iter_mut().filter(|post| post.text == text) {
             post.left.entry(place.node).or_insert(self.clock);
         }
     }
 
     /// Assigns a batch's messages and events their position in the delivery order, and returns their indexes.
     pub(super) fn place_messages(&mut self, place: Place, commit: &ObservedCommit<'_>, began: Time) -> Vec<usize> {
-        let number_of = |text: &Vec<u8>| self.posts.iter().rposition(|post| post.text == *text);
+        let number_of = |text: &Vec<u8>| self.publications.iter().rposition(|post| post.text == *text);
         let messages = commit.plan.messages();
         let mut numbers: Vec<usize> = messages.iter().filter_map(|message| number_of(&message.text)).collect();
 
         if self.setting(place.node, "notify-keyspace-events") == "EA" {
             for change in commit.plan.changes().filter(|change| !change.event.is_empty()) {
                 let channel = format!("__keyevent@{}__:{}", change.db, change.event).into();
-                numbers.push(self.posts.len());
-                self.posts.push(Publication {
+                numbers.push(self.publications.len());
+                self.publications.push(Publication {
                     channel,
                     text: change.key.to_vec(),
                     begun: began,
@@ -177,7 +177,7 @@ impl ServerModel {
         }
 
         for number in &numbers {
-            let post = &mut self.posts[*number];
+            let post = &mut self.publications[*number];
             post.batch = Some(BatchSpan { place, began, ended: Time::MAX });
             if !commit.is_relayed {
                 post.origin = post.batch;
@@ -189,7 +189,7 @@ impl ServerModel {
     /// Records the commit result of the batch that published these messages.
     pub(super) fn commit_messages(&mut self, place: Place, numbers: &[usize], is_stored: bool) {
         for number in numbers {
-            let post = &mut self.posts[*number];
+            let post = &mut self.publications[*number];
             // A replica may have the message before its master's batch ends.
             for span in [&mut post.batch, &mut post.origin].into_iter().flatten() {
                 if span.place == place {
@@ -224,7 +224,8 @@ impl ServerModel {
         };
 
         let is_equal = |(_, post): &(usize, &Publication)| post.text == text && post.channel == channel;
-        let mut candidates: Vec<(usize, &Publication)> = self.posts.iter().enumerate().filter(is_equal).collect();
+        let mut candidates: Vec<(usize, &Publication)> =
+            self.publications.iter().enumerate().filter(is_equal).collect();
         if candidates.is_empty() {
             // The model does not track its publisher.
             return Ok(());
@@ -252,7 +253,7 @@ impl ServerModel {
         }
 
         let is_new = subscription.received.insert(number);
-        let is_late = is_new && subscription.received.iter().any(|other| post.precedes(&self.posts[*other]));
+        let is_late = is_new && subscription.received.iter().any(|other| post.precedes(&self.publications[*other]));
         // A link that breaks may bring the messages of another node late.
         let is_ordered = post.is_from(node)
             || applies("messages of other nodes keep their order", ABRUPT, Nodes::All, lately(post.begun_ns));
@@ -268,13 +269,13 @@ impl ServerModel {
         for (key @ (kind, name), subscription) in &session.subscriber.0 {
             // A login keeps earlier subscriptions, as in Redis.
             if (session.logged_in..sent).contains(&subscription.since) {
-                let may_listen = self.rights.may_listen(session.user.as_ref(), sent, name, *kind == PATTERN);
+                let may_listen = self.acl_users.may_listen(session.user.as_ref(), sent, name, *kind == PATTERN);
                 ensure(may_listen, "wrong-rights", || {
                     format!("a subscription outlived its ACL permission; {}", name.escape_ascii())
                 })?;
             }
 
-            for (number, post) in self.posts.iter().enumerate() {
+            for (number, post) in self.publications.iter().enumerate() {
                 let has_left = post.left.get(&session.place.node).is_some_and(|left| *left < sent);
                 let is_owed = post.begun > subscription.since && has_left && post.reaches(key);
                 if is_owed && !subscription.received.contains(&number) {

@@ -150,8 +150,8 @@ pub(crate) struct ServerModel {
     open_unpauses: u32,
     /// The time of the last reply to a `CLIENT UNPAUSE`.
     unpaused: Time,
-    posts: Vec<messages::Publication>,
-    rights: acl::AclUsers,
+    publications: Vec<messages::Publication>,
+    acl_users: acl::AclUsers,
 }
 
 impl ServerModel {
@@ -180,7 +180,7 @@ impl ServerModel {
     }
 
     /// Checks an event. The caller handles events that need the environment.
-    pub(crate) fn judge(&mut self, place: Place, event: Observed<'_>) -> CheckResult {
+    pub(crate) fn check_event(&mut self, place: Place, event: Observed<'_>) -> CheckResult {
         self.has_clock_stepped |= wall(place.node).ahead_us != 0;
 
         match event {

@@ -153,11 +153,11 @@ impl Reference {
             // other rules.
             None
         } else {
-            self.ask_model(content, &keys, (db, spec), call, protocol)
+            self.compare_with_model(content, &keys, (db, spec), call, protocol)
         };
 
-        let is_judged = is_predictable || sampled.is_some() || removal.is_some();
-        Expected { changes, reply: is_judged.then_some(reply), mismatch }
+        let is_checked = is_predictable || sampled.is_some() || removal.is_some();
+        Expected { changes, reply: is_checked.then_some(reply), mismatch }
     }
 
     /// Runs a command as if its expired keys had been removed before. Returns its reply, and the hashes of its keys
@@ -300,7 +300,7 @@ impl Reference {
     }
 
     /// Describes any disagreement between the model and either the reply or the resulting values of `keys`.
-    fn ask_model(
+    fn compare_with_model(
         &self,
         before: &Content,
         keys: &[DbKey],

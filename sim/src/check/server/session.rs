@@ -137,7 +137,7 @@ impl ServerModel {
     /// Records a request that the client at `port` begins to send.
     pub(crate) fn note_request(&mut self, port: u16, args: Words) {
         let now = self.tick();
-        self.rights.note_request(&args, now);
+        self.acl_users.note_request(&args, now);
         self.note_messages(port, &args);
         if args.last().is_some_and(|word| word == b"unpause") {
             self.open_unpauses += 1;
@@ -335,12 +335,12 @@ impl ServerModel {
         if let Some(db) = selected(args, reply) {
             session.db = db;
         }
-        self.follow(session, answered)?;
+        self.apply_to_session(session, answered)?;
 
         let calls = script_calls(args).unwrap_or_default();
         for (args, reply) in calls.iter().zip(reply.elements()) {
             if let Some(spec) = spec_of(args) {
-                self.follow(session, Answered { spec, args, reply, ..answered })?;
+                self.apply_to_session(session, Answered { spec, args, reply, ..answered })?;
             }
         }
         Ok(())
@@ -364,10 +364,10 @@ impl ServerModel {
     }
 
     /// Checks a command's permissions and applies its effect to the session.
-    fn follow(&mut self, session: &mut SessionModel, answered: Answered<'_>) -> CheckResult {
+    fn apply_to_session(&mut self, session: &mut SessionModel, answered: Answered<'_>) -> CheckResult {
         let Answered { spec, args, reply, began, .. } = answered;
         let now = self.tick();
-        self.rights.judge(&mut session.user, (began, now), (spec, args), reply)?;
+        self.acl_users.check_access(&mut session.user, (began, now), (spec, args), reply)?;
         if let Some(text) = reply.error() {
             return self.check_error(session.place.node, spec, text);
         }

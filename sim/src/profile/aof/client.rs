@@ -94,7 +94,7 @@ impl Client {
 
     /// Records the result of an operation other than an append; returns whether it succeeded.
     fn done(&self, id: StepId, name: &str, result: Result<()>) -> bool {
-        result.map_err(|error| self.shared.trouble(|| format!("{name} in step {id}"), &error)).is_ok()
+        result.map_err(|error| self.shared.record_write_error(|| format!("{name} in step {id}"), &error)).is_ok()
     }
 
     fn append(&self, id: StepId, lengths: &[u32], tag: u32, wait: Wait) {
@@ -130,7 +130,7 @@ impl Client {
                     );
                 }
             }
-            Err(error) => self.shared.trouble(|| format!("wait in step {id}"), &error),
+            Err(error) => self.shared.record_write_error(|| format!("wait in step {id}"), &error),
         }
     }
 
@@ -138,7 +138,7 @@ impl Client {
         if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Conflict) {
             self.shared.append_refused(id);
         }
-        self.shared.trouble(|| format!("append in step {id}"), error);
+        self.shared.record_write_error(|| format!("append in step {id}"), error);
     }
 
     fn append_sync(&self, id: StepId, id_min: u64, record: &[u8]) {
@@ -151,7 +151,7 @@ impl Client {
             Err(error) if self.truncated(&error, ids.start) => {
                 self.shared.with(|state| state.history.first_max = state.history.first_max.max(ids.end));
             }
-            Err(error) => self.shared.complain(|| format!("reading back step {id}"), &error),
+            Err(error) => self.shared.record_error(|| format!("reading back step {id}"), &error),
         }
     }
 
@@ -203,7 +203,7 @@ impl Client {
                     return self.shared.fail("wrong-read", format!("step {step} asked for id {id} and got {}", got.id));
                 }
                 let who = format!("read in step {step}");
-                if self.shared.judge(&who, &got) {
+                if self.shared.check_record(&who, &got) {
                     reader::seen(&self.shared, &self.aof, &who, &got, false);
                 }
             }
@@ -212,7 +212,7 @@ impl Client {
                 if self.truncated(&error, id) || not_yet && id >= durable {
                     return;
                 }
-                self.shared.complain(|| format!("read of id {id} in step {step}, where {durable} is next"), &error);
+                self.shared.record_error(|| format!("read of id {id} in step {step}, where {durable} is next"), &error);
             }
         }
     }
@@ -229,7 +229,7 @@ impl Client {
         match self.aof.truncate_before(id) {
             // A pin may keep older records. Truncated records never return.
             Ok(first) => self.shared.with(|state| state.history.first_min = state.history.first_min.max(first.min(id))),
-            Err(error) => self.shared.trouble(|| format!("truncate_before in step {step}"), &error),
+            Err(error) => self.shared.record_write_error(|| format!("truncate_before in step {step}"), &error),
         }
     }
 
@@ -239,7 +239,9 @@ impl Client {
         let pinned = self.aof.pin(&pin_name(name), id);
         self.shared.with(|state| state.history.pin_returned(name, call, pinned.is_ok().then_some(id)));
         match pinned {
-            Err(error) if !self.truncated(&error, id) => self.shared.trouble(|| format!("pin in step {step}"), &error),
+            Err(error) if !self.truncated(&error, id) => {
+                self.shared.record_write_error(|| format!("pin in step {step}"), &error)
+            }
             _ => {}
         }
     }
@@ -257,7 +259,7 @@ impl Client {
         match Aof::open(self.env.clone(), DIR, config) {
             Ok(_) => self.shared.fail("two-opens", format!("step {step} opened the log a second time")),
             Err(error) if *error.kind() == ErrorKind::Locked => {}
-            Err(error) => self.shared.complain(|| format!("second open in step {step}"), &error),
+            Err(error) => self.shared.record_error(|| format!("second open in step {step}"), &error),
         }
     }
 
@@ -271,7 +273,7 @@ impl Client {
                     .fail("watch", format!("a watch from {durable} returned {said}; the durable position is {now}"));
             }
             Ok(_) => {}
-            Err(error) => self.shared.complain(|| "watch".into(), &error),
+            Err(error) => self.shared.record_error(|| "watch".into(), &error),
         }
     }
 }

@@ -137,7 +137,7 @@ pub(super) fn workload(seed: u64, steps_max: u64) -> Workload {
     let tamper_one_in = [4, 12, u64::MAX, u64::MAX][random.below(4) as usize];
     let end = |random: &mut Salted| end(random, tamper_one_in);
     let op = |random: &mut Salted, client| op(random, &mix, client < readers);
-    let steps = steps::draw(&mut random, 1..count as u32 + 1, clients, reopen_one_in, end, op);
+    let steps = steps::generate(&mut random, 1..count as u32 + 1, clients, reopen_one_in, end, op);
     let followers = (0..[0, 0, 1, 2][random.below(4) as usize]).map(|_| Follower {
         from: position(&mut random, &mix),
         written: random.below(100) < mix.written_percent,

@@ -96,7 +96,7 @@ pub(super) fn check_no_strays(env: &SimEnv, shared: &Shared) {
 fn objects(env: &SimEnv, shared: &Shared) {
     let state = match ManifestView::open(env.clone(), Path::new(DIR)) {
         Ok(view) => view.state(),
-        Err(error) => return shared.complain(|| "reading the manifest at the end".into(), &error),
+        Err(error) => return shared.record_error(|| "reading the manifest at the end".into(), &error),
     };
     let archived = state.entries.values().map(|entry| &entry.archived_key);
     let named: BTreeSet<&String> = archived.chain(state.attempts.keys()).collect();

@@ -99,17 +99,17 @@ fn calm(faults: &FaultConfig) -> FaultConfig {
 /// A random subset of the archive's faults. One seed in three has none.
 fn archive_faults(faults: &mut FaultConfig, seed: u64) {
     let mut site = 0;
-    let mut draw = |n: u64| {
+    let mut random_below = |n: u64| {
         site += 1;
         roll(seed, "archive swarm", site) % n
     };
-    faults.remote_latency_ns_max = [0, 0, 100_000, 50_000_000][draw(4) as usize];
-    if draw(3) == 0 {
+    faults.remote_latency_ns_max = [0, 0, 100_000, 50_000_000][random_below(4) as usize];
+    if random_below(3) == 0 {
         return;
     }
 
     let mut some = |one_in: u64, rates: [u32; 3]| {
-        if draw(one_in) == 0 { Rate::one_in(rates[draw(3) as usize]) } else { Rate(0) }
+        if random_below(one_in) == 0 { Rate::one_in(rates[random_below(3) as usize]) } else { Rate(0) }
     };
     faults.remote_fail = some(3, [2, 6, 30]);
     faults.remote_lost = some(3, [3, 10, 30]);

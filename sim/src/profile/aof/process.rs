@@ -156,13 +156,13 @@ fn establish(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> bool {
     let fired = env.fired();
     let archive_lost = fired.iter().any(super::loses_objects);
     let rot_bytes = aof_recovery::ROT_BYTES + fired.iter().map(super::damaged_bytes).max().unwrap_or(0);
-    let judged = shared.with(|state| {
+    let verdict = shared.with(|state| {
         let first_retained = retained(&state.history, &state.own.limits, peak);
         let manifest_kept = state.own.manifest_kept;
         let stop = state.stop.unwrap_or(Stop::Close);
         let rules = Rules { stop, damaged: false, rot_bytes, manifest_kept, archive_lost, first_retained };
         state.counts.recoveries += 1;
-        let judged = aof_recovery::check(&state.history, &recovered, rules).or_else(|fault| {
+        let verdict = aof_recovery::check(&state.history, &recovered, rules).or_else(|fault| {
             // Whether a fault corrupted data is known only once the incarnation ends.
             let lenient = aof_recovery::check(&state.history, &recovered, Rules { damaged: true, ..rules });
             if lenient.is_ok() {
@@ -171,7 +171,7 @@ fn establish(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> bool {
             lenient.map_err(|_| fault)
         });
 
-        judged.map(|known| {
+        verdict.map(|known| {
             let history = &mut state.history;
             let before = std::mem::replace(&mut history.known, known);
             history.truncated.extend(before.range(..recovered.first_id));
@@ -189,7 +189,7 @@ fn establish(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> bool {
             state.stop = None;
         })
     });
-    judged.map_err(violation).map_err(|wrong| shared.fail(&wrong.kind, wrong.message)).is_ok()
+    verdict.map_err(violation).map_err(|wrong| shared.fail(&wrong.kind, wrong.message)).is_ok()
 }
 
 fn violation(fault: Fault) -> Violation {
@@ -209,7 +209,7 @@ fn read_all(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> Option<Recovere
     while let Err(error) = read_on(aof, &mut recovered, from) {
         let truncated = matches!(LogError::of(&error), Some(LogError::Truncated { .. }));
         if !truncated {
-            shared.complain(|| "reading everything".into(), &error);
+            shared.record_error(|| "reading everything".into(), &error);
         }
 
         let next = recovered.records.last().map_or(recovered.first_id, |last| last.id + 1);
@@ -222,16 +222,16 @@ fn read_all(env: &SimEnv, shared: &Shared, aof: &Aof<SimEnv>) -> Option<Recovere
             from = CursorStart::First;
         } else if error.is_corruption() || *error.kind() == ErrorKind::NotFound {
             let lost = env.fired().iter().any(super::loses_objects);
-            let behind = aof.segments().into_iter().find(|entry| entry.base_id <= next && next < entry.next_id);
-            let behind = match behind {
-                Some(behind) if lost => behind,
+            let segment = aof.segments().into_iter().find(|entry| entry.base_id <= next && next < entry.next_id);
+            let segment = match segment {
+                Some(segment) if lost => segment,
                 _ => {
                     shared.with(|state| state.unavailable = true);
                     return None;
                 }
             };
-            recovered.unreadable.push((next, behind.next_id));
-            from = CursorStart::Id(behind.next_id);
+            recovered.unreadable.push((next, segment.next_id));
+            from = CursorStart::Id(segment.next_id);
             attempts = 0;
         }
 
@@ -264,7 +264,7 @@ fn append_once_more(shared: &Shared, aof: &Aof<SimEnv>) {
         aof.append(&crate::check::aof_record::encode(stamp)).and_then(|ticket| ticket.wait().map(|()| ticket));
     match appended {
         Ok(ticket) => shared.append_returned(OWN_STEP, id_min, (&ticket).into()),
-        Err(error) => shared.complain(|| "the final append".into(), &error),
+        Err(error) => shared.record_error(|| "the final append".into(), &error),
     }
 }
 

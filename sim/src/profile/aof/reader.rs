@@ -140,7 +140,7 @@ impl Reading<'_> {
                 None => self.first(&record, start),
             }
 
-            if !self.shared.judge(&self.who, &record) || self.shared.failed() {
+            if !self.shared.check_record(&self.who, &record) || self.shared.failed() {
                 return Ended::Error;
             }
             seen(self.shared, self.aof, &self.who, &record, self.written);
@@ -187,7 +187,7 @@ impl Reading<'_> {
             return;
         }
         if !matches!(error.kind(), ErrorKind::Closed) {
-            self.shared.complain(|| format!("{} before id {next:?}", self.who), error);
+            self.shared.record_error(|| format!("{} before id {next:?}", self.who), error);
         }
     }
 
@@ -246,11 +246,11 @@ pub(super) fn read_only(env: &SimEnv, shared: &Shared, step: StepId) {
     let who = format!("the reader of step {step}");
     let reader = match Aof::open_read_only(env.clone(), DIR, process::config(shared)) {
         Ok(reader) => reader,
-        Err(error) => return shared.complain(|| format!("open_read_only in step {step}"), &error),
+        Err(error) => return shared.record_error(|| format!("open_read_only in step {step}"), &error),
     };
     let cursor = match reader.cursor(CursorStart::First) {
         Ok(cursor) => cursor,
-        Err(error) => return shared.complain(|| who, &error),
+        Err(error) => return shared.record_error(|| who, &error),
     };
     let may_go = || if shared.plan().workload.options.archive { u64::MAX } else { shared.oldest_required_id(env) };
     let mut next = None;
@@ -275,7 +275,7 @@ pub(super) fn read_only(env: &SimEnv, shared: &Shared, step: StepId) {
                 let truncated = matches!(LogError::of(&error), Some(LogError::Truncated { .. }));
                 let gone = truncated || *error.kind() == ErrorKind::NotFound;
                 if !(gone && next.is_none_or(|next| next < may_go())) {
-                    shared.complain(|| format!("{who} before id {next:?}"), &error);
+                    shared.record_error(|| format!("{who} before id {next:?}"), &error);
                 }
                 break;
             }

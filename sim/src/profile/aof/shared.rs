@@ -71,9 +71,9 @@ impl Shared {
         });
     }
 
-    /// Like [`complain`](Self::complain), for an operation that changes the log: the clients stop soon.
-    pub(super) fn trouble(&self, what: impl FnOnce() -> String, error: &Error) {
-        self.complain(what, error);
+    /// Like [`record_error`](Self::record_error), for an operation that changes the log: the clients stop soon.
+    pub(super) fn record_write_error(&self, what: impl FnOnce() -> String, error: &Error) {
+        self.record_error(what, error);
         if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Remote) {
             self.note_write_failure();
         }
@@ -137,9 +137,9 @@ impl Shared {
     }
 
     /// Checks a record returned to a reader.
-    pub(super) fn judge(&self, who: &str, got: &Got) -> bool {
-        let judged = self.with(|state| state.history.judge(got));
-        judged.map_err(|message| self.fail("wrong-read", format!("{who}: {message}"))).is_ok()
+    pub(super) fn check_record(&self, who: &str, got: &Got) -> bool {
+        let verdict = self.with(|state| state.history.judge(got));
+        verdict.map_err(|message| self.fail("wrong-read", format!("{who}: {message}"))).is_ok()
     }
 
     /// Has the log verify its files, and records every error.
@@ -148,10 +148,10 @@ impl Shared {
             Ok(report) => {
                 for fault in &report.faults {
                     let error = Error::corruption(&fault.file, fault.offset, &fault.what);
-                    self.complain(|| format!("verify {who}"), &error);
+                    self.record_error(|| format!("verify {who}"), &error);
                 }
             }
-            Err(error) => self.complain(|| format!("verify {who}"), &error),
+            Err(error) => self.record_error(|| format!("verify {who}"), &error),
         }
     }
 

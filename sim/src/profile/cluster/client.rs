@@ -36,24 +36,24 @@ impl Client {
     /// Runs a step.
     pub(super) fn step(&mut self, id: StepId, op: &Op) {
         self.env.sleep(Duration::from_millis(op.pause_ms.into()));
-        let patience = Duration::from_millis(self.shared.workload.patience_ms.into());
-        self.ask(id, op.key, &op.calls, SEARCH, patience);
+        let timeout = Duration::from_millis(self.shared.workload.patience_ms.into());
+        self.ask(id, op.key, &op.calls, SEARCH, timeout);
     }
 
     /// Tries until a node has executed the commands, or may have, or the time is over. Returns whether they were
     /// executed.
-    pub(super) fn ask(&mut self, step: StepId, key: u8, calls: &[Call], search: Duration, patience: Duration) -> bool {
+    pub(super) fn ask(&mut self, step: StepId, key: u8, calls: &[Call], search: Duration, timeout: Duration) -> bool {
         let called = self.shared.tick();
         let until = self.env.now().after(search);
         while !until.since(self.env.now()).is_zero() {
-            let told = self.request(key, calls, patience);
-            if let Some(Response::Elsewhere(leader)) = told {
+            let response = self.request(key, calls, timeout);
+            if let Some(Response::Elsewhere(leader)) = response {
                 self.node = leader.map_or_else(|| self.shared.next_node(self.node), |leader| leader as u8);
                 self.env.sleep(PAUSE);
                 continue;
             }
 
-            let (executed, answer) = match told {
+            let (executed, answer) = match response {
                 Some(Response::Done(replies)) => {
                     let (executed, replies) = without_failed(calls, &replies);
                     (executed, Some((self.shared.tick(), replies)))
@@ -73,20 +73,20 @@ impl Client {
     }
 
     /// Sends one request to one node. `None` if there is no reply in time.
-    fn request(&mut self, key: u8, calls: &[Call], patience: Duration) -> Option<Response> {
+    fn request(&mut self, key: u8, calls: &[Call], timeout: Duration) -> Option<Response> {
         let sent = self.shared.tick();
         let request = Request::Batch { number: sent, key, calls: calls.to_vec() };
         self.net.post(self.node, encode(&request));
-        let until = self.env.now().after(patience);
+        let until = self.env.now().after(timeout);
         loop {
             let left = until.since(self.env.now());
             let Some(frame) = self.net.wait(Some(left)) else {
                 self.node = self.shared.next_node(self.node);
                 return None;
             };
-            let (number, told): (u64, Response) = serde_json::from_slice(&frame.bytes).expect("an answer");
+            let (number, response): (u64, Response) = serde_json::from_slice(&frame.bytes).expect("an answer");
             if number == sent {
-                return Some(told);
+                return Some(response);
             }
         }
     }

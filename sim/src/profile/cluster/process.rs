@@ -77,7 +77,7 @@ struct Opened {
 pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>, number: u8, dir: &Path) {
     let opened = match open(env, shared, number, dir) {
         Ok(opened) => opened,
-        Err(error) => return shared.complain(format!("opening node {number}"), &error),
+        Err(error) => return shared.record_error(format!("opening node {number}"), &error),
     };
     shared.with(|state| {
         state.counts.recoveries += 1;
@@ -89,14 +89,14 @@ pub(super) fn run(env: &SimEnv, shared: &Rc<Shared>, number: u8, dir: &Path) {
     let started = opened.node.start(opened.databases.clone(), move || net.post(number, look.clone()));
     if let Err(error) = started {
         let error = Error::io("start threads of", dir, error);
-        shared.complain(format!("starting node {number}"), &error);
+        shared.record_error(format!("starting node {number}"), &error);
     }
 
     opened.serve();
     let closed = opened.node.close();
     let failure = opened.node.failure().map_or(closed, Err);
     if let Err(error) = failure {
-        shared.complain(format!("node {number}"), &error);
+        shared.record_error(format!("node {number}"), &error);
     }
 }
 
@@ -152,7 +152,7 @@ impl Opened {
                 Request::Look if self.node.has_ended() => return,
                 Request::Look => {
                     for group in 0..self.node.groups() {
-                        self.look(group);
+                        self.check_leader(group);
                     }
                 }
                 Request::Close => return self.compare_all(),
@@ -161,7 +161,7 @@ impl Opened {
     }
 
     /// Records that the node leads a group, and has the databases compare their derived state with the records.
-    fn look(&self, group: usize) {
+    fn check_leader(&self, group: usize) {
         let Some(lead) = self.node.lead(group) else { return };
         self.enforce("two-leaders", self.replicas(group, |replicas| replicas.leads(self.number, lead.0)));
         let checked = self.databases[group].check();
@@ -170,7 +170,7 @@ impl Opened {
         }
         match checked {
             Ok(wrong) => self.enforce("databases-apart", wrong.first().map_or(Ok(()), |first| Err(first.clone()))),
-            Err(error) => self.shared.complain(format!("database self-check on node {}", self.number), &error),
+            Err(error) => self.shared.record_error(format!("database self-check on node {}", self.number), &error),
         }
     }
 
@@ -198,7 +198,7 @@ impl Opened {
         let read: Result<Vec<Entry>> = self.node.engine().range(range).collect();
         let content = match read {
             Ok(content) => content,
-            Err(error) => return self.shared.complain(format!("reading node {}", self.number), &error),
+            Err(error) => return self.shared.record_error(format!("reading node {}", self.number), &error),
         };
         let applied = content.iter().find(|entry| entry.key == format::applied_key(generation));
         let Some((last, _)) = applied.and_then(|entry| format::decode_applied(&entry.value)) else { return };
@@ -213,24 +213,24 @@ impl Opened {
     fn answer(&self, client: u8, number: u64, key: u8, calls: &[Call]) {
         let net = self.net;
         let group = usize::from(key) % self.node.groups();
-        let tell = move |told: Response| net.post(client, encode(&(number, told)));
+        let respond = move |response: Response| net.post(client, encode(&(number, response)));
         let elsewhere = || Response::Elsewhere(self.node.leader(group).map(|node| node.0));
         let mut reply = Reply::to(self, group);
-        let Some(lead) = self.node.lead(group) else { return tell(elsewhere()) };
+        let Some(lead) = self.node.lead(group) else { return respond(elsewhere()) };
         self.enforce("two-leaders", self.replicas(group, |replicas| replicas.leads(self.number, lead.0)));
         let key = format!("key{key}");
         reply.term = lead.0;
-        let Some(replies) = self.execute(group, &key, calls) else { return tell(elsewhere()) };
+        let Some(replies) = self.execute(group, &key, calls) else { return respond(elsewhere()) };
 
         // A command whose read of the disk has failed writes nothing.
         let is_good = !replies.lines().any(|line| line.starts_with('-'));
         reply.write = if is_good { LastWrite::of(&key, calls) } else { None };
         let answer = move |outcome| match outcome {
             Confirmation::Reached => {
-                reply.judge();
-                tell(Response::Done(replies));
+                reply.check_quorum();
+                respond(Response::Done(replies));
             }
-            Confirmation::Lost => tell(Response::Unknown),
+            Confirmation::Lost => respond(Response::Unknown),
         };
         self.node.ask(group, lead, Box::new(answer));
     }
@@ -256,11 +256,11 @@ impl Opened {
 
         let context = Context { now_ms: self.env.wall().0 / 1000, seed: self.env.rand_u64() };
         let mut batch = self.databases[group].begin(&mut plan, context);
-        let mut unheard = Encoder::new(Protocol::Resp2);
+        let mut discarded = Encoder::new(Protocol::Resp2);
         for (number, (row, args)) in rows.iter().zip(&views).enumerate() {
-            let out = if number < calls.len() { &mut out } else { &mut unheard };
-            let came = batch.execute(0, row.run, row, args, out);
-            assert_eq!(came, Executed::Done, "no command here waits or needs other keys");
+            let out = if number < calls.len() { &mut out } else { &mut discarded };
+            let executed = batch.execute(0, row.run, row, args, out);
+            assert_eq!(executed, Executed::Done, "no command here waits or needs other keys");
         }
         batch.commit().ok()?;
         Some(String::from_utf8_lossy(out.bytes()).into_owned())
@@ -302,7 +302,7 @@ impl Reply {
     }
 
     /// Checks that the reply is backed by a quorum.
-    fn judge(&self) {
+    fn check_quorum(&self) {
         // If the node has lost its leadership, a later leader has committed the entry that the reply waited for.
         let Some(node) = self.node.upgrade() else { return };
         let voters = &self.voters;

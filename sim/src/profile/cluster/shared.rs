@@ -115,7 +115,7 @@ impl Shared {
     }
 
     /// Records an error, to be matched against the injected faults when the run ends.
-    pub(super) fn complain(&self, what: String, error: &Error) {
+    pub(super) fn record_error(&self, what: String, error: &Error) {
         tell(|| format!("{what}: {error}"));
         self.with(|state| state.complaints.push(Complaint::new(what, error)));
     }

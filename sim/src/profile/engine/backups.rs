@@ -108,7 +108,7 @@ fn purge(env: &SimEnv, shared: &Shared) {
 }
 
 /// Opens the copies created since the last open, and adds their contents to the history.
-pub(super) fn judge(env: &SimEnv, shared: &Shared) {
+pub(super) fn check_all(env: &SimEnv, shared: &Shared) {
     while let Some(copy) = shared.with(|state| state.own.copies.last().cloned()) {
         match copy.kind {
             Kind::Checkpoint => check_checkpoint(env, shared, &copy),
@@ -171,7 +171,7 @@ fn check_checkpoint(env: &SimEnv, shared: &Shared, copy: &Copy) {
         check_one(env, shared, copy, |_| read(env, shared, copy, &dir));
     }
     if is_whole && !shared.failed() {
-        repair::judge(env, shared, copy.step, &dir);
+        repair::check(env, shared, copy.step, &dir);
     }
 }
 
@@ -205,9 +205,9 @@ fn verify_and_purge_backups(env: &SimEnv, shared: &Shared) {
 }
 
 fn saw(shared: &Shared, copy: &Copy, content: Content, seq: u64) {
-    if let Some((_, told)) = copy.made.filter(|(_, told)| *told != seq) {
+    if let Some((_, reported)) = copy.made.filter(|(_, reported)| *reported != seq) {
         // A corrupted log tail looks like a torn write.
-        let what = format!("it opened at sequence {seq}, but its creation reported {told}");
+        let what = format!("it opened at sequence {seq}, but its creation reported {reported}");
         return shared.record_side_error(|| copy.name(), &Error::corruption(&checkpoint_dir(copy.step), 0, what));
     }
 

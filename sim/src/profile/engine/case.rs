@@ -23,7 +23,7 @@ pub enum Level {
 }
 
 impl Level {
-    pub(in crate::profile) fn draw(random: &mut Salted, weights: &[u64; 3]) -> Level {
+    pub(in crate::profile) fn generate(random: &mut Salted, weights: &[u64; 3]) -> Level {
         [Level::Buffered, Level::Os, Level::Sync][random.weighted(weights)]
     }
 
@@ -201,7 +201,7 @@ pub struct End {
 }
 
 impl End {
-    pub(in crate::profile) fn draw(random: &mut Salted) -> End {
+    pub(in crate::profile) fn generate(random: &mut Salted) -> End {
         End { close: random.below(3) != 0, power_loss: random.below(2) == 0 }
     }
 }

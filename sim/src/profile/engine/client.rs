@@ -80,7 +80,7 @@ impl Client {
             Op::Verify => shared.verify(engine, &format!("in step {id}")),
             Op::Checkpoint => backups::checkpoint(engine, shared, id),
             Op::Backup => backups::backup(&self.env, engine, shared, id),
-            Op::Look => read_only::look(&self.env, shared, id),
+            Op::Look => read_only::read_and_record(&self.env, shared, id),
             Op::Sleep { us } => self.env.sleep(Duration::from_micros((*us).into())),
         }
     }
@@ -131,7 +131,7 @@ impl Client {
             (None, true) => ("multi_get", self.opened.multi_get(id, names)),
             (None, false) => ("get", self.opened.get(id, name(&wanted[0])).map(alone)),
         };
-        let Ok(values) = result.map_err(|error| shared.complain(|| format!("{call} in step {id}"), &error)) else {
+        let Ok(values) = result.map_err(|error| shared.record_error(|| format!("{call} in step {id}"), &error)) else {
             return;
         };
 

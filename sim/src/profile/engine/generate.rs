@@ -107,7 +107,7 @@ struct Mix {
 /// Builds the workload of `seed`.
 pub(super) fn workload(seed: u64, steps_max: u64) -> Workload {
     let mut random = Salted::new(seed ^ 0x776f_726b_6c6f_6164);
-    let key_shape = KeyShape::draw(&mut random);
+    let key_shape = KeyShape::generate(&mut random);
     let keys = [4, 12, 40, 40, 120, 300][random.below(6) as usize];
     let options = options(&mut random, seed);
     let mix = mix(&mut random, keys, options.memtable_bytes as u64);
@@ -116,7 +116,7 @@ pub(super) fn workload(seed: u64, steps_max: u64) -> Workload {
     let reopen_one_in = [10, 40, 200, u64::MAX][random.below(4) as usize];
     let readers = if clients > 1 { random.below(clients) } else { 0 };
     let op = |random: &mut Salted, client| op(random, &mix, client < readers);
-    let steps = steps::draw(&mut random, 0..count as u32, clients, reopen_one_in, End::draw, op);
+    let steps = steps::generate(&mut random, 0..count as u32, clients, reopen_one_in, End::generate, op);
     let mut workload = Workload { options, key_shape, keys: keys as KeyId, steps };
     make_merges(&mut workload, seed);
     delete_ranges(&mut workload.steps, &mix, seed);
@@ -444,7 +444,7 @@ fn mix(random: &mut Salted, keys: u64, memtable_bytes: u64) -> Mix {
 fn op(random: &mut Salted, mix: &Mix, reader: bool) -> Op {
     let kinds = if reader { &mix.ops[WRITE_KINDS..] } else { &mix.ops[..] };
     let commit =
-        |writes: Vec<Write>, random: &mut Salted| Op::Write { writes, level: Level::draw(random, &mix.levels) };
+        |writes: Vec<Write>, random: &mut Salted| Op::Write { writes, level: Level::generate(random, &mix.levels) };
 
     match random.choose(kinds) {
         OpKind::Put => commit(vec![write(random, mix, false)], random),
@@ -458,7 +458,7 @@ fn op(random: &mut Salted, mix: &Mix, reader: bool) -> Op {
         OpKind::Release => Op::Release,
         OpKind::FlushOrCompact if random.one_in(3) => Op::Compact,
         OpKind::FlushOrCompact => Op::Flush,
-        OpKind::Persist => Op::Persist { level: Level::draw(random, &mix.levels) },
+        OpKind::Persist => Op::Persist { level: Level::generate(random, &mix.levels) },
         OpKind::SleepOrVerify if random.one_in(4) => Op::Verify,
         OpKind::SleepOrVerify => Op::Sleep { us: 1 << random.below(20) },
     }

@@ -81,12 +81,12 @@ pub fn check(seed: u64, sets: u64, planted: &BTreeSet<String>) -> Option<Differe
     let plain = answers(seed, planted, &log);
     let mut random = Salted::new(seed ^ 0x6d65_7461);
     (0..sets).find_map(|set| {
-        let drawn = generate::options(&mut random, seed ^ set);
+        let generated = generate::options(&mut random, seed ^ set);
         let twin_memtable_bytes = match log.options.twin_memtable_bytes {
             0 => 0,
-            _ => drawn.twin_memtable_bytes.max(TWIN_BYTES_MIN),
+            _ => generated.twin_memtable_bytes.max(TWIN_BYTES_MIN),
         };
-        let options = EngineOptions { twin_memtable_bytes, ..drawn };
+        let options = EngineOptions { twin_memtable_bytes, ..generated };
         let other = answers(seed, planted, &log.with(|of| of.options = options.clone()));
         let answers = first_difference(&plain, &other)?;
         Some(Difference { seed, planted: planted.clone(), log: log.clone(), options, answers })
@@ -125,23 +125,23 @@ fn answers(seed: u64, planted: &BTreeSet<String>, workload: &Workload) -> Answer
     (shared.with(|state| state.own.answers.take()).unwrap_or_default(), run.outcome.violation)
 }
 
-/// Records the clients' answers since the last opening, followed by `behind`, if a comparison needs them.
-pub(super) fn note(state: &mut State, behind: impl FnOnce() -> String) {
+/// Records the clients' answers since the last opening, followed by `trailer`, if a comparison needs them.
+pub(super) fn note(state: &mut State, trailer: impl FnOnce() -> String) {
     let Some(answers) = &mut state.own.answers else { return };
     let history = &state.history;
     for commit in &history.commits {
-        let told = match commit.ending {
+        let reported = match commit.ending {
             Ending::Acknowledged { first, last, .. } => format!("got sequence numbers {first} to {last}"),
             Ending::Refused | Ending::Unknown => "failed".into(),
         };
-        answers.push(format!("step {} {told}", commit.step));
+        answers.push(format!("step {} {reported}", commit.step));
     }
 
     for view in &history.views {
         let at = view.seq.map_or(String::new(), |seq| format!(" at sequence number {seq}"));
         answers.push(format!("step {} read{at}: {}", view.step, sights(view)));
     }
-    answers.push(behind());
+    answers.push(trailer());
 }
 
 fn sights(view: &crate::check::history::View) -> String {

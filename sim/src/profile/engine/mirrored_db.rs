@@ -25,7 +25,7 @@ pub(super) struct Opened {
     pub(super) engine: Engine<SimEnv>,
     pub(super) twin: Option<Keyspace<SimEnv>>,
     /// The events that the engine's listener received, if it has one.
-    pub(super) told: Option<Told>,
+    pub(super) event_log: Option<Told>,
     /// Present if the workload has async steps.
     pub(super) async_handles: Option<AsyncHandles>,
 }
@@ -49,8 +49,8 @@ impl Opened {
     /// Opens the database, for opening number `opening`.
     pub(super) fn open(env: &SimEnv, workload: &Workload, opening: u64) -> aidb::Result<Opened> {
         let options = &workload.options;
-        let told = options.listener.then(Told::default);
-        let listener = told.as_ref().map(Told::listener);
+        let event_log = options.listener.then(Told::default);
+        let listener = event_log.as_ref().map(Told::listener);
         let own = Options { listener, ..options.opened(opening, env.incarnation()) };
 
         let mut builder = DB::builder(DIR).options(own);
@@ -60,7 +60,7 @@ impl Opened {
             }
         }
         if !StepMode::Async.occurs_in(workload) && !StepMode::Cancelled.occurs_in(workload) {
-            return Ok(Opened { told, ..Opened::with_twin(builder.open_in(env.clone())?, options)? });
+            return Ok(Opened { event_log, ..Opened::with_twin(builder.open_in(env.clone())?, options)? });
         }
 
         let db = block_on(builder.open_async_in(env.clone()))?;
@@ -68,7 +68,7 @@ impl Opened {
         Ok(Opened {
             engine: block_on(db.run(|engine| Ok(engine.clone())))?,
             twin: twin.as_ref().map(|twin| twin.as_ref().clone()),
-            told,
+            event_log,
             async_handles: Some(AsyncHandles { db, twin }),
         })
     }
@@ -81,7 +81,7 @@ impl Opened {
 
     fn with_twin(engine: Engine<SimEnv>, options: &EngineOptions) -> aidb::Result<Opened> {
         let twin = options.twin().map(|own| engine.keyspace("twin", own)).transpose()?;
-        Ok(Opened { engine, twin, told: None, async_handles: None })
+        Ok(Opened { engine, twin, event_log: None, async_handles: None })
     }
 
     /// Returns a batch of changes for both keyspaces.

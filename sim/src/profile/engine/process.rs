@@ -37,8 +37,8 @@ impl common::Subject for Subject {
         history.tick()
     }
 
-    fn complained(state: &mut State, error: &aidb::Error) {
-        state.own.kept.complained(&mut state.history, error);
+    fn on_error(state: &mut State, error: &aidb::Error) {
+        state.own.kept.on_error(&mut state.history, error);
     }
 
     /// Opens the database, serves the clients, and closes or drops it; returns whether the process is done.
@@ -110,16 +110,16 @@ fn leave(env: &SimEnv, shared: &Shared, opened: Opened, close: bool) {
         async_client::cancel_close(shared, &opened);
         None
     });
-    let told = opened.told.clone();
+    let event_log = opened.event_log.clone();
     drop(opened);
     if !close {
         return;
     }
 
-    let Some(told) = told else { return };
+    let Some(event_log) = event_log else { return };
     for _ in 0..POLLS_MAX {
-        if told.is_closed() {
-            if let Err(message) = told.check(&statistics) {
+        if event_log.is_closed() {
+            if let Err(message) = event_log.check(&statistics) {
                 shared.fail("events", message);
             }
             return;
@@ -139,7 +139,7 @@ fn open(env: &SimEnv, shared: &Shared) -> Option<Opened> {
 /// reading fails.
 fn establish(env: &SimEnv, shared: &Shared, opened: &Opened) -> bool {
     let Some(content) = shared.read_all(env, |backward| read_keyspaces(shared, opened, backward)) else { return false };
-    backups::judge(env, shared);
+    backups::check_all(env, shared);
     if shared.failed() {
         return false;
     }

@@ -17,7 +17,7 @@ use crate::profile::database::DIR;
 use aidb::lsm::Engine;
 
 /// Opens a view, reads every entry, and adds it to the history.
-pub(super) fn look(env: &SimEnv, shared: &Shared, step: StepId) {
+pub(super) fn read_and_record(env: &SimEnv, shared: &Shared, step: StepId) {
     let least = shared.with(|state| {
         state.history.tick();
         let kept = |promise: Promise| promise >= Promise::Process;
@@ -42,7 +42,7 @@ pub(super) fn look(env: &SimEnv, shared: &Shared, step: StepId) {
                 state.history.views.push(View { step, called: 0, opened: Time::MAX, seq, late: true, sights });
             });
         }
-        Err(error) => shared.complain(|| format!("the read-only view of step {step}"), &error),
+        Err(error) => shared.record_error(|| format!("the read-only view of step {step}"), &error),
     }
 }
 

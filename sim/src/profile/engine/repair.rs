@@ -68,8 +68,8 @@ impl Losses {
     }
 
     fn cover(&self, key: &[u8]) -> bool {
-        let between = |(before, behind): &Between| {
-            before.as_deref().is_none_or(|before| before <= key) && behind.as_deref().is_none_or(|behind| key <= behind)
+        let between = |(before, upper): &Between| {
+            before.as_deref().is_none_or(|before| before <= key) && upper.as_deref().is_none_or(|upper| key <= upper)
         };
         self.any || self.between.iter().any(between)
     }
@@ -81,12 +81,12 @@ pub(super) fn is_changed(shared: &Shared, step: StepId) -> bool {
 }
 
 /// Corrupts, repairs and checks the checkpoint of `step` in `dir`, or resumes an interrupted trial.
-pub(super) fn judge(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) {
+pub(super) fn check(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) {
     if values_can_vanish(shared) {
         return;
     }
     for _ in 0..ATTEMPTS {
-        if is_struck() || shared.failed() {
+        if has_injected_corruption() || shared.failed() {
             break;
         }
         match resume(env, shared, step, dir) {
@@ -94,7 +94,7 @@ pub(super) fn judge(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) {
             Err(error) if matches!(error.kind(), ErrorKind::Io | ErrorKind::NoSpace | ErrorKind::Poisoned) => {
                 shared.record_side_error(|| format!("repair of the checkpoint of step {step}"), &error);
             }
-            Err(_) if is_struck() => break,
+            Err(_) if has_injected_corruption() => break,
             Err(error) => shared.fail("repair", format!("the checkpoint of step {step}: {error}")),
         }
         env.sleep(Duration::from_millis(10));
@@ -104,7 +104,7 @@ pub(super) fn judge(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) {
 
 /// Returns whether a fault caused additional corruption or permanent read errors, which the reported losses do not
 /// cover.
-fn is_struck() -> bool {
+fn has_injected_corruption() -> bool {
     crate::runtime::env::is_damaged() || crate::runtime::env::has_bad_sectors()
 }
 
@@ -154,16 +154,16 @@ fn resume(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Resu
         // Unreadable data counts as corruption, so only runs without failed reads are checked.
         let failed = failed_reads(env);
         let again = repair(true)?;
-        if !again.needed || failed_reads(env) == failed || is_struck() {
+        if !again.needed || failed_reads(env) == failed || has_injected_corruption() {
             break again;
         }
     };
-    if again.needed && !is_struck() {
+    if again.needed && !has_injected_corruption() {
         shared.fail("repair", format!("step {step}: {report}; a second repair found: {again}"));
     }
 
     let Some(after) = read(env, shared, dir, &options, |_| Ok(()))? else { return Ok(()) };
-    if is_struck() {
+    if has_injected_corruption() {
         return Ok(());
     }
 

@@ -70,19 +70,19 @@ pub(super) struct FailoverOrder {
 }
 
 /// Generates a random admin request.
-pub(super) fn draw(random: &mut Salted) -> Action {
+pub(super) fn generate(random: &mut Salted) -> Action {
     for (name, _) in EXCLUDED {
         assert!(specs().contains_key(name), "the server has no command {name}");
     }
 
-    let is_drawn = |spec: &&Spec| spec.has(ADMIN) && EXCLUDED.iter().all(|(name, _)| *name != spec.name);
-    let names: Vec<&str> = specs().values().copied().filter(is_drawn).map(|spec| spec.name).collect();
+    let is_eligible = |spec: &&Spec| spec.has(ADMIN) && EXCLUDED.iter().all(|(name, _)| *name != spec.name);
+    let names: Vec<&str> = specs().values().copied().filter(is_eligible).map(|spec| spec.name).collect();
     let name = random.pick(&names);
-    draw_of(name, random)
+    generate_for(name, random)
 }
 
 /// Generates a request for one command. If it can be cancelled, a second operator sometimes cancels it.
-pub(super) fn draw_of(name: &str, random: &mut Salted) -> Action {
+pub(super) fn generate_for(name: &str, random: &mut Salted) -> Action {
     if name == "config|set" {
         return Action::Order(format!("config set {}", random.pick(&DURABILITY)));
     }
@@ -125,12 +125,12 @@ fn append_arguments(arguments: &[Argument], random: &mut Salted, words: &mut Vec
                 let at = random.below(argument.arguments.len() as u64) as usize;
                 append_arguments(&argument.arguments[at..=at], random, words);
             }
-            _ => words.push(draw_value(argument, random)),
+            _ => words.push(generate_value(argument, random)),
         }
     }
 }
 
-fn draw_value(argument: &Argument, random: &mut Salted) -> String {
+fn generate_value(argument: &Argument, random: &mut Salted) -> String {
     match (argument.name.as_str(), argument.kind) {
         ("host", _) => format!("{REPLICA}{}", random.below(2)),
         ("port", _) => PORT.to_string(),
@@ -184,7 +184,7 @@ impl Client {
     }
 
     fn order_failover(&mut self, words: &[&str]) {
-        let replicas = self.shared.nodes_where(|of| of.master.is_some());
+        let replicas = self.shared.nodes_where(|node_state| node_state.master.is_some());
         let mut target = None;
         let mut request = Vec::new();
         for word in words {
@@ -210,7 +210,7 @@ impl Client {
     }
 
     fn abort_failover(&mut self) {
-        for master in self.shared.nodes_where(|of| of.master.is_none()) {
+        for master in self.shared.nodes_where(|node_state| node_state.master.is_none()) {
             if matches!(self.ask_node(master, "FAILOVER ABORT"), Outcome::Done(_) | Outcome::Open) {
                 // The target may be a master already, and then there are two.
                 add_exemption(Cause::Roles, Nodes::All, Lasts::ToTheEnd);
@@ -221,16 +221,16 @@ impl Client {
     fn order_shutdown(&mut self, node: u8, request: &str) {
         let nosaves = u32::from(request.contains("NOSAVE"));
         self.shared.with(|state| state.note_interruption());
-        self.shared.node(node, |of| {
-            of.shutdowns += 1;
-            of.open_nosaves += nosaves;
+        self.shared.node(node, |node_state| {
+            node_state.shutdowns += 1;
+            node_state.open_nosaves += nosaves;
         });
 
         // A successful shutdown has no reply, and a failed one must leave no trace.
         let has_failed = matches!(self.ask_node(node, request), Outcome::Failed(_));
-        self.shared.node(node, |of| {
-            of.open_nosaves -= nosaves;
-            of.skips_last_save |= nosaves > 0 && !has_failed;
+        self.shared.node(node, |node_state| {
+            node_state.open_nosaves -= nosaves;
+            node_state.skips_last_save |= nosaves > 0 && !has_failed;
         });
     }
 
@@ -246,7 +246,9 @@ impl Client {
             self.kill(Some(node), false);
         } else if outcome.is_done() {
             // The process may have received a signal, so it may either exit or keep running.
-            self.shared.node(node, |of| of.shutdowns += u32::from(std::mem::take(&mut of.is_stopping)));
+            self.shared.node(node, |node_state| {
+                node_state.shutdowns += u32::from(std::mem::take(&mut node_state.is_stopping))
+            });
         }
     }
 
@@ -254,7 +256,7 @@ impl Client {
     /// the change.
     fn change_durability(&mut self, node: u8, name: &str, value: &str) {
         let request = format!("CONFIG SET {name} {value}");
-        if self.shared.node(node, |of| std::mem::replace(&mut of.is_changing_durability, true)) {
+        if self.shared.node(node, |node_state| std::mem::replace(&mut node_state.is_changing_durability, true)) {
             return;
         }
         if setting(&self.shared, node, name) != value {
@@ -279,7 +281,7 @@ impl Client {
             }
             self.note_setting(node, name, value);
         }
-        self.shared.node(node, |of| of.is_changing_durability = false);
+        self.shared.node(node, |node_state| node_state.is_changing_durability = false);
     }
 
     fn note_setting(&self, node: u8, name: &str, value: &str) {

@@ -217,38 +217,38 @@ const FILTERS: AgingWorkload = &[
 ];
 
 /// Generates a request for an aging workload. Its keys start with the hash `tag`.
-pub(super) fn draw(aging_workload: AgingWorkload, tag: &str, random: &mut Salted) -> String {
+pub(super) fn generate(aging_workload: AgingWorkload, tag: &str, random: &mut Salted) -> String {
     let form = random.pick(aging_workload);
-    draw_words(form, tag, random)
+    generate_words(form, tag, random)
 }
 
-fn draw_words(words: &[Word], tag: &str, random: &mut Salted) -> String {
-    let drawn: Vec<String> = words.iter().map(|word| draw_word(*word, tag, random)).collect();
-    drawn.join(" ")
+fn generate_words(words: &[Word], tag: &str, random: &mut Salted) -> String {
+    let generated: Vec<String> = words.iter().map(|word| generate_word(*word, tag, random)).collect();
+    generated.join(" ")
 }
 
-fn draw_word(word: Word, tag: &str, random: &mut Salted) -> String {
+fn generate_word(word: Word, tag: &str, random: &mut Salted) -> String {
     match word {
         Text(text) => text.to_owned(),
         Key(name) => format!("{tag}{name}"),
         OneOfTwoKeys(name) => format!("{tag}{name}{}", random.below(2)),
-        OneOfManyKeys(name) => format!("{tag}{name}{}", draw_count(random)),
+        OneOfManyKeys(name) => format!("{tag}{name}{}", generate_count(random)),
         Element(prefix) => format!("{prefix}{}", random.below(ELEMENTS)),
-        Count(prefix) => format!("{prefix}{}", draw_count(random)),
+        Count(prefix) => format!("{prefix}{}", generate_count(random)),
         Field => format!("f{}", random.below(FIELDS)),
         Offset => random.below(OFFSET_MAX).to_string(),
         Filler(bytes_max) => format!("v{}*{}", random.below(ELEMENTS), 1 + random.below(bytes_max)),
-        Joined(words) => words.iter().map(|word| draw_word(*word, tag, random)).collect(),
+        Joined(words) => words.iter().map(|word| generate_word(*word, tag, random)).collect(),
         Consumer => format!("c{}", random.below(2)),
-        LargeValue => format!("v*{}", 1000 * draw_count(random)),
+        LargeValue => format!("v*{}", 1000 * generate_count(random)),
         Repeated(words) => {
-            let drawn: Vec<String> = (0..REPEATS).map(|_| draw_words(words, tag, random)).collect();
-            drawn.join(" ")
+            let generated: Vec<String> = (0..REPEATS).map(|_| generate_words(words, tag, random)).collect();
+            generated.join(" ")
         }
         RepeatCount => REPEATS.to_string(),
     }
 }
 
-fn draw_count(random: &mut Salted) -> u64 {
+fn generate_count(random: &mut Salted) -> u64 {
     1 + random.below(COUNT_MAX)
 }

@@ -213,7 +213,7 @@ impl Client {
 }
 
 /// Checks the saved files and backup targets.
-pub(super) fn judge(harness: &mut Harness, shared: &Shared) {
+pub(super) fn check_all(harness: &mut Harness, shared: &Shared) {
     let env = harness.env();
     // Outside a simulated process, the thread that reads large files cannot be spawned.
     world().machines.borrow_mut().get(env.process().node).limits.insert("rdb.parallel_bytes", u64::MAX);
@@ -226,11 +226,11 @@ pub(super) fn judge(harness: &mut Harness, shared: &Shared) {
         let path = Path::new("/backup.rdb");
         write_file_atomic(env.disk(), path, file).expect("no faults are injected outside a process");
 
-        let judged = match dump::load(&env, &databases, path, CONTEXT, &mut |_, _| {}) {
+        let verdict = match dump::load(&env, &databases, path, CONTEXT, &mut |_, _| {}) {
             Ok(_) => check_cut(shared, &databases, *began),
             Err(error) => Err(format!("a backup cannot be loaded: {error}")),
         };
-        if let Err(why) = judged {
+        if let Err(why) = verdict {
             harness.violation("backup-gap", why);
         }
     }

@@ -195,7 +195,7 @@ pub enum Action {
 }
 
 impl Action {
-    pub(super) fn is_of_operator(&self) -> bool {
+    pub(super) fn is_operator_action(&self) -> bool {
         let is_of_client = matches!(
             self,
             Action::Calls(..)

@@ -211,13 +211,13 @@ impl Connection {
 
     /// Reads until each request has its reply.
     pub(super) fn await_replies(&mut self, deadline_ns: u64) -> io::Result<()> {
-        while self.lacks_replies() {
+        while self.has_pending_replies() {
             self.fill(deadline_ns)?;
         }
         Ok(())
     }
 
-    fn lacks_replies(&self) -> bool {
+    fn has_pending_replies(&self) -> bool {
         let Some(shared) = current() else { return false };
         !shared.with(|state| state.model.is_answered(self.port()))
     }

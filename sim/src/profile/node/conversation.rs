@@ -127,8 +127,8 @@ fn crowds(stem: &str) -> [Crowd; 3] {
 }
 
 /// Generates a conversation for step `id`, weighting each topic by how often it is listed.
-pub(super) fn draw(draw: &mut RequestGenerator, topics: &[Topic], id: u32) -> Talk {
-    let mut talk = Talker { draw, topics, id, rounds: Vec::new() };
+pub(super) fn generate(generator: &mut RequestGenerator, topics: &[Topic], id: u32) -> Talk {
+    let mut talk = Talker { generator, topics, id, rounds: Vec::new() };
     if topics.contains(&Topic::User) {
         talk.change_user();
     }
@@ -136,18 +136,18 @@ pub(super) fn draw(draw: &mut RequestGenerator, topics: &[Topic], id: u32) -> Ta
         talk.greet(connection);
     }
 
-    let fillings = [talk.draw.filling(), talk.draw.filling()].concat();
+    let fillings = [talk.generator.filling(), talk.generator.filling()].concat();
     // Clients block only on empty keys.
-    if talk.draw.random.one_in(if topics.contains(&Topic::Block) { 6 } else { 2 }) {
+    if talk.generator.random.one_in(if topics.contains(&Topic::Block) { 6 } else { 2 }) {
         talk.push(0, fillings);
     }
 
-    for _ in 0..talk.draw.random.pick(&[3, 8, 20]) {
+    for _ in 0..talk.generator.random.pick(&[3, 8, 20]) {
         talk.round();
     }
 
-    let goes_anywhere = talk.draw.random.one_in(6);
-    let key = if goes_anywhere { None } else { Some(format!("{}nothing", talk.draw.tag)) };
+    let goes_anywhere = talk.generator.random.one_in(6);
+    let key = if goes_anywhere { None } else { Some(format!("{}nothing", talk.generator.tag)) };
     Talk { key, rounds: talk.rounds }
 }
 
@@ -176,7 +176,7 @@ pub(super) fn burst(db: u64) -> Talk {
 }
 
 struct Talker<'t> {
-    draw: &'t mut RequestGenerator,
+    generator: &'t mut RequestGenerator,
     topics: &'t [Topic],
     id: u32,
     rounds: Vec<Round>,
@@ -184,13 +184,13 @@ struct Talker<'t> {
 
 impl Talker<'_> {
     fn push(&mut self, connection: u8, requests: Vec<String>) {
-        let pause_ms = if self.draw.random.one_in(8) { self.draw.random.pick(&[1, 5, 50]) } else { 0 };
-        self.rounds.push(Round { connection, requests, waits: self.draw.random.one_in(3), pause_ms });
+        let pause_ms = if self.generator.random.one_in(8) { self.generator.random.pick(&[1, 5, 50]) } else { 0 };
+        self.rounds.push(Round { connection, requests, waits: self.generator.random.one_in(3), pause_ms });
     }
 
     /// Randomly returns true if the conversation includes the topic.
     fn adds(&mut self, topic: Topic, one_in: u64) -> bool {
-        self.topics.contains(&topic) && self.draw.random.one_in(one_in)
+        self.topics.contains(&topic) && self.generator.random.one_in(one_in)
     }
 
     /// Adds the first requests of a connection, if the topics need any.
@@ -199,7 +199,7 @@ impl Talker<'_> {
         let subscribes = self.topics.contains(&Topic::Messages);
 
         let mut requests = Vec::new();
-        if caches || subscribes || self.draw.random.one_in(8) {
+        if caches || subscribes || self.generator.random.one_in(8) {
             requests.push("hello 3".to_owned());
         }
         if caches {
@@ -219,8 +219,8 @@ impl Talker<'_> {
 
     /// Adds a round, or several that belong together.
     fn round(&mut self) {
-        let connection = self.draw.random.below(CONNECTIONS) as u8;
-        let topic = self.draw.random.pick(self.topics);
+        let connection = self.generator.random.below(CONNECTIONS) as u8;
+        let topic = self.generator.random.pick(self.topics);
         let requests = match topic {
             Topic::Transaction => return self.transaction(connection),
             Topic::Watch => {
@@ -228,32 +228,32 @@ impl Talker<'_> {
                 return self.transaction(connection);
             }
             Topic::User if connection == 0 => return self.change_user(),
-            Topic::User if self.draw.random.one_in(4) => {
-                let password = self.draw.random.pick(&["one", "one", "two"]);
+            Topic::User if self.generator.random.one_in(4) => {
+                let password = self.generator.random.pick(&["one", "one", "two"]);
                 vec![format!("auth user{} {password}", self.id)]
             }
-            Topic::User | Topic::Cache | Topic::Messages if connection > 0 && self.draw.random.one_in(12) => {
-                vec!["reset".to_owned(), "hello 3".to_owned(), self.draw.request(0)]
+            Topic::User | Topic::Cache | Topic::Messages if connection > 0 && self.generator.random.one_in(12) => {
+                vec!["reset".to_owned(), "hello 3".to_owned(), self.generator.request(0)]
             }
-            Topic::Flood => (0..30).map(|_| self.draw.request(0)).collect(),
+            Topic::Flood => (0..30).map(|_| self.generator.request(0)).collect(),
             Topic::Script => vec![self.script()],
             Topic::Expired => return self.meet_expired(connection),
-            Topic::Block if self.draw.random.one_in(3) => return self.crowd(),
-            Topic::Block => vec![self.draw.request(BLOCKING)],
+            Topic::Block if self.generator.random.one_in(3) => return self.crowd(),
+            Topic::Block => vec![self.generator.request(BLOCKING)],
             Topic::Wait => return self.write_and_wait(connection),
             Topic::Cache if connection > 0 => self.cache_requests(),
             Topic::Messages if connection > 0 => {
-                let begins = self.draw.random.one_in(2);
+                let begins = self.generator.random.one_in(2);
                 vec![self.subscription(begins)]
             }
-            Topic::Upkeep if self.draw.random.one_in(3) => {
-                vec![format!("config set {}", settings::draw(&mut self.draw.random, true))]
+            Topic::Upkeep if self.generator.random.one_in(3) => {
+                vec![format!("config set {}", settings::generate(&mut self.generator.random, true))]
             }
-            Topic::Upkeep if self.draw.random.one_in(2) => vec![self.draw.random.pick(&UPKEEP).to_owned()],
+            Topic::Upkeep if self.generator.random.one_in(2) => vec![self.generator.random.pick(&UPKEEP).to_owned()],
             Topic::Ballast => {
-                let key = self.draw.random.below(40);
-                let expiry = self.draw.random.pick(&["", " EX 9000"]);
-                vec![format!("set {}big{key} b*30000{expiry}", self.draw.tag)]
+                let key = self.generator.random.below(40);
+                let expiry = self.generator.random.pick(&["", " EX 9000"]);
+                vec![format!("set {}big{key} b*30000{expiry}", self.generator.tag)]
             }
             Topic::Pipeline | Topic::User | Topic::Cache | Topic::Messages | Topic::Upkeep => self.requests(true),
         };
@@ -261,34 +261,34 @@ impl Talker<'_> {
     }
 
     fn write_and_wait(&mut self, connection: u8) {
-        if self.draw.random.one_in(2) {
+        if self.generator.random.one_in(2) {
             self.transaction(connection);
         } else {
-            let write = self.draw.request(WRITE);
+            let write = self.generator.request(WRITE);
             self.push(connection, vec![write]);
         }
 
-        let wait = self.draw.random.pick(&WAITS).to_owned();
+        let wait = self.generator.random.pick(&WAITS).to_owned();
         self.push(connection, vec![wait]);
     }
 
     fn cache_requests(&mut self) -> Vec<String> {
-        match self.draw.random.choose(&CACHE_ROUNDS) {
+        match self.generator.random.choose(&CACHE_ROUNDS) {
             CacheRound::Retrack => vec!["client tracking off".to_owned(), self.tracking()],
             CacheRound::FlippedRead => {
-                let answer = self.draw.random.pick(&["yes", "no"]);
-                vec![format!("client caching {answer}"), self.draw.request(READONLY)]
+                let answer = self.generator.random.pick(&["yes", "no"]);
+                vec![format!("client caching {answer}"), self.generator.request(READONLY)]
             }
-            CacheRound::Read => vec![self.draw.request(READONLY)],
+            CacheRound::Read => vec![self.generator.request(READONLY)],
         }
     }
 
     /// Adds two requests whose keys have just expired.
     fn meet_expired(&mut self, connection: u8) {
-        let requests = vec![self.draw.request(WRITE), self.draw.request(0)];
+        let requests = vec![self.generator.request(WRITE), self.generator.request(0)];
         let mut expiries = Vec::new();
         for request in &requests {
-            if let Some(key) = self.draw.key_in(request) {
+            if let Some(key) = self.generator.key_in(request) {
                 expiries.extend([format!("set {key} 1 NX"), format!("pexpire {key} 1")]);
             }
         }
@@ -299,12 +299,12 @@ impl Talker<'_> {
 
     /// Lets all other connections block on one key, which the first one then fills.
     fn crowd(&mut self) {
-        let crowds = crowds(&format!("{}crowd{}", self.draw.tag, self.id % 3));
-        let Crowd { prepare, blocking, fill } = self.draw.random.pick(&crowds.each_ref());
+        let crowds = crowds(&format!("{}crowd{}", self.generator.tag, self.id % 3));
+        let Crowd { prepare, blocking, fill } = self.generator.random.pick(&crowds.each_ref());
 
         self.rounds.push(Round { connection: 0, requests: vec![prepare.clone()], waits: true, pause_ms: 0 });
         for connection in 1..CONNECTIONS as u8 {
-            let request = self.draw.random.pick(&Vec::from_iter(blocking)).clone();
+            let request = self.generator.random.pick(&Vec::from_iter(blocking)).clone();
             self.rounds.push(Round { connection, requests: vec![request], waits: false, pause_ms: 0 });
         }
         self.rounds.push(Round { connection: 0, requests: vec![fill.clone()], waits: false, pause_ms: 10 });
@@ -312,12 +312,12 @@ impl Talker<'_> {
 
     /// Generates a few requests, including scripts only if `may_nest` is set.
     fn requests(&mut self, may_nest: bool) -> Vec<String> {
-        let count = self.draw.random.pick(&[1, 1, 2, 3, 6]);
+        let count = self.generator.random.pick(&[1, 1, 2, 3, 6]);
         (0..count).map(|_| self.request(may_nest)).collect()
     }
 
     fn request(&mut self, may_nest: bool) -> String {
-        self.draw.serial += 1;
+        self.generator.serial += 1;
         if let Some(select) = self.selection(8) {
             return select;
         }
@@ -325,47 +325,47 @@ impl Talker<'_> {
             return self.script();
         }
         if self.adds(Topic::Messages, 12) {
-            return format!("spublish {}news text{}", self.draw.tag, self.draw.serial);
+            return format!("spublish {}news text{}", self.generator.tag, self.generator.serial);
         }
         if self.adds(Topic::Messages, 3) {
-            return format!("publish {} text{}", self.draw.random.pick(&CHANNELS), self.draw.serial);
+            return format!("publish {} text{}", self.generator.random.pick(&CHANNELS), self.generator.serial);
         }
-        self.draw.request(0)
+        self.generator.request(0)
     }
 
     /// Sometimes returns a `SELECT`, if the seed uses several databases.
     fn selection(&mut self, one_in: u64) -> Option<String> {
-        let databases = self.draw.databases;
-        if databases == 1 || !self.draw.random.one_in(one_in) {
+        let databases = self.generator.databases;
+        if databases == 1 || !self.generator.random.one_in(one_in) {
             return None;
         }
-        Some(format!("select {}", self.draw.random.below(databases)))
+        Some(format!("select {}", self.generator.random.below(databases)))
     }
 
     fn script(&mut self) -> String {
         let mut calls = self.requests(false);
         for (call, one_in) in [("fail", 6), ("spin", 12), ("keys *", 12)] {
-            if self.draw.random.one_in(one_in) {
-                let at = self.draw.random.below(calls.len() as u64 + 1) as usize;
+            if self.generator.random.one_in(one_in) {
+                let at = self.generator.random.below(calls.len() as u64 + 1) as usize;
                 calls.insert(at, call.to_owned());
             }
         }
 
-        let kind = if self.draw.random.one_in(10) { "LUA_RO" } else { "LUA" };
-        let key = self.draw.key("generic");
+        let kind = if self.generator.random.one_in(10) { "LUA_RO" } else { "LUA" };
+        let key = self.generator.key("generic");
         format!("{kind} {key};{}", calls.join(";"))
     }
 
     /// Watches a key, which may expire soon. At times it also watches another key, or the same one in another database.
     fn watch(&mut self, connection: u8) {
-        let key = self.draw.key("generic");
+        let key = self.generator.key("generic");
         let mut requests = Vec::new();
-        if self.draw.random.one_in(4) {
-            requests.push(format!("pexpire {key} {}", self.draw.random.pick(&[1, 4, 20])));
+        if self.generator.random.one_in(4) {
+            requests.push(format!("pexpire {key} {}", self.generator.random.pick(&[1, 4, 20])));
         }
         requests.push(format!("watch {key}"));
-        if self.draw.random.one_in(3) {
-            requests.push(format!("watch {}", self.draw.key("generic")));
+        if self.generator.random.one_in(3) {
+            requests.push(format!("watch {}", self.generator.key("generic")));
         }
         if let Some(select) = self.selection(4) {
             requests.extend([select, format!("watch {key}")]);
@@ -373,7 +373,7 @@ impl Talker<'_> {
         self.push(connection, requests);
 
         // A rival watches the same key, and gives up before it writes.
-        if self.draw.random.one_in(4) {
+        if self.generator.random.one_in(4) {
             let rival = vec![format!("watch {key}"), "unwatch".to_owned(), format!("pexpire {key} 900000")];
             self.push((connection + 1) % CONNECTIONS as u8, rival);
         }
@@ -384,7 +384,7 @@ impl Talker<'_> {
         let mut requests = vec!["multi".to_owned()];
         requests.extend(self.requests(true));
         // A listing has to show the earlier writes of its own transaction, and no others.
-        if self.draw.random.one_in(4) {
+        if self.generator.random.one_in(4) {
             requests.push("keys *".to_owned());
         }
         // A script may make the transaction start again, after it has changed the session.
@@ -392,9 +392,9 @@ impl Talker<'_> {
             requests.extend([select, self.script()]);
         }
 
-        if connection > 0 && self.draw.random.one_in(2) {
+        if connection > 0 && self.generator.random.one_in(2) {
             self.push(connection, std::mem::take(&mut requests));
-            let write = self.draw.request(WRITE);
+            let write = self.generator.request(WRITE);
             if self.adds(Topic::User, 2) {
                 self.change_user();
             } else {
@@ -402,27 +402,28 @@ impl Talker<'_> {
             }
         }
 
-        let end = if self.draw.random.one_in(12) { "discard" } else { "exec" };
+        let end = if self.generator.random.one_in(12) { "discard" } else { "exec" };
         requests.push(end.to_owned());
         self.push(connection, requests);
     }
 
     fn tracking(&mut self) -> String {
-        let prefixes = format!(" BCAST PREFIX {} PREFIX big", self.draw.key("generic"));
-        let options = self.draw.random.pick(&["", "", "", " OPTIN", " OPTOUT", " BCAST", " BCAST NOLOOP", &prefixes]);
+        let prefixes = format!(" BCAST PREFIX {} PREFIX big", self.generator.key("generic"));
+        let options =
+            self.generator.random.pick(&["", "", "", " OPTIN", " OPTOUT", " BCAST", " BCAST NOLOOP", &prefixes]);
         format!("client tracking on{options}")
     }
 
     /// Generates a request that starts one or two subscriptions if `begins` is set, and otherwise ends them.
     fn subscription(&mut self, begins: bool) -> String {
-        let random = &mut self.draw.random;
+        let random = &mut self.generator.random;
         let count = random.pick(&[1, 1, 2]);
         let patterns = [random.pick(&PATTERNS), random.pick(&PATTERNS)][..count].join(" ");
         let channels = [random.pick(&CHANNELS), random.pick(&CHANNELS)][..count].join(" ");
 
         let verb = if begins { "subscribe" } else { "unsubscribe" };
         match random.choose(&SUBSCRIPTIONS) {
-            SubscriptionKind::ShardChannel if begins => format!("ssubscribe {}news", self.draw.tag),
+            SubscriptionKind::ShardChannel if begins => format!("ssubscribe {}news", self.generator.tag),
             SubscriptionKind::Pattern => format!("p{verb} {patterns}"),
             SubscriptionKind::ShardChannel | SubscriptionKind::Channel => format!("{verb} {channels}"),
         }
@@ -430,12 +431,12 @@ impl Talker<'_> {
 
     /// Generates command, key and channel permissions.
     fn selector(&mut self) -> String {
-        let request = self.draw.request(0);
+        let request = self.generator.request(0);
         let name = request.split(' ').next().unwrap_or_default().to_lowercase();
         let granted = format!("+@pubsub +{name}");
         let revoked = format!("+@all -{name}");
 
-        let random = &mut self.draw.random;
+        let random = &mut self.generator.random;
         let commands =
             random.pick(&["+@all", "+@all", "+@all", "+@all -@write", "+@read +@scripting", &granted, &revoked]);
         let keys = random.pick(&["~*", "~*0", "%R~*", "%W~*", "%R~* ~*0", "%W~*1 %R~*0", "%R~*0 %W~*0", "%R~* %W~*0"]);
@@ -450,12 +451,13 @@ impl Talker<'_> {
         if !is_first {
             logins.extend(CLOSED_LOGINS);
         }
-        let login = self.draw.random.pick(&logins);
-        let undone = self.draw.random.pick(&["", "allkeys allchannels allcommands resetkeys resetchannels nocommands"]);
-        let further = if self.draw.random.one_in(4) { format!(" ({})", self.selector()) } else { String::new() };
+        let login = self.generator.random.pick(&logins);
+        let undone =
+            self.generator.random.pick(&["", "allkeys allchannels allcommands resetkeys resetchannels nocommands"]);
+        let further = if self.generator.random.one_in(4) { format!(" ({})", self.selector()) } else { String::new() };
 
         let id = self.id;
-        let request = if !is_first && self.draw.random.one_in(5) {
+        let request = if !is_first && self.generator.random.one_in(5) {
             format!("acl deluser user{id}")
         } else {
             let rights = self.selector();

@@ -70,7 +70,10 @@ fn fit(file: &FileContent, source: Source, harm: Harm, thousandths: u16) -> Opti
 
 /// Restores the intact file after a server exits with an error, unless the file has changed since.
 pub(super) fn restore_intact_file(shared: &Shared, node: u8) {
-    let Some(DamagedFile { path, sound, damaged }) = shared.node(node, |of| of.damaged_file.take()) else { return };
+    let Some(DamagedFile { path, sound, damaged }) = shared.node(node, |node_state| node_state.damaged_file.take())
+    else {
+        return;
+    };
     let world = world();
     let mut disk = world.disks[usize::from(node)].borrow_mut();
     let Some(present) = disk.content(path.as_ref()) else { return };
@@ -87,12 +90,12 @@ impl Client {
     pub(super) fn corrupt_file(&mut self, node: u8, number: u32, harm: Harm, thousandths: u16) {
         let source = if self.shared.topology().is_cluster() {
             Source::Peers
-        } else if self.shared.node(node, |of| of.master.is_some()) {
+        } else if self.shared.node(node, |node_state| node_state.master.is_some()) {
             Source::Master
         } else {
             Source::None
         };
-        if self.shared.node(node, |of| of.damaged_file.is_some()) {
+        if self.shared.node(node, |node_state| node_state.damaged_file.is_some()) {
             // The operator keeps only one intact file to restore.
             return;
         }
@@ -114,7 +117,7 @@ impl Client {
         if source != Source::Peers {
             let damaged = world().disks[usize::from(node)].borrow().content(file.path.as_ref()).unwrap_or_default();
             let damaged_file = DamagedFile { path: file.path.clone(), sound: file.bytes.clone(), damaged };
-            self.shared.node(node, |of| of.damaged_file = Some(damaged_file));
+            self.shared.node(node, |node_state| node_state.damaged_file = Some(damaged_file));
         }
         if source == Source::Master {
             // The node may quarantine its files and start empty.

@@ -65,12 +65,12 @@ pub(super) fn add_faults(workload: &mut Workload, random: &mut Salted) {
     let mut faults = 0;
     for mut step in std::mem::take(&mut workload.steps) {
         if let Step::Client { client, op: Op { action, node, .. }, .. } = &mut step
-            && action.is_of_operator()
+            && action.is_operator_action()
         {
-            *action = draw_fault(workload.topology, random);
+            *action = generate_fault(workload.topology, random);
             // Half of the faults are production scenarios.
             if random.one_in(2) {
-                let trouble = production::draw(workload.topology, random);
+                let trouble = production::generate(workload.topology, random);
                 production::add_flags(workload, trouble, random);
                 *action = Action::Trouble(trouble);
             }
@@ -87,10 +87,10 @@ pub(super) fn add_faults(workload: &mut Workload, random: &mut Salted) {
     }
 }
 
-fn draw_fault(topology: Topology, random: &mut Salted) -> Action {
+fn generate_fault(topology: Topology, random: &mut Salted) -> Action {
     let fault = match random.choose(&weights_in(topology, &FAULTS)) {
         FaultKind::Table => DiskFault::Table(random.pick(&HARMS), random.below(1000) as u16, random.one_in(3)),
-        FaultKind::File => return Action::Trouble(draw_damaged_file(random)),
+        FaultKind::File => return Action::Trouble(generate_damaged_file(random)),
         FaultKind::Slow => DiskFault::Slow,
         FaultKind::Hang => DiskFault::Hang,
         FaultKind::Replaced => DiskFault::Replaced,
@@ -98,7 +98,7 @@ fn draw_fault(topology: Topology, random: &mut Salted) -> Action {
     Action::Ail(fault)
 }
 
-pub(super) fn draw_damaged_file(random: &mut Salted) -> Trouble {
+pub(super) fn generate_damaged_file(random: &mut Salted) -> Trouble {
     let thousandths = if random.one_in(3) { 0 } else { random.below(1000) as u16 };
     Trouble::DamagedFile(random.bits() as u32, random.pick(&HARMS), thousandths)
 }

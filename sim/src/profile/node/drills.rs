@@ -44,8 +44,8 @@ impl Client {
                 Drill::Save => self.retry_until_ok(|client| client.save(node, false)),
                 Drill::Rewrite => self.rewrite_log(node),
                 Drill::Setting => {
-                    let drawn = settings::draw(&mut random, true);
-                    let name = drawn.split(' ').next().unwrap_or_default();
+                    let generated = settings::generate(&mut random, true);
+                    let name = generated.split(' ').next().unwrap_or_default();
                     self.retry_until_ok(|client| client.set_again(node, name));
                 }
                 Drill::IdleTime => self.check_idle_time(),

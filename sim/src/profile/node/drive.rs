@@ -45,7 +45,7 @@ impl Pace {
                 continue;
             }
 
-            if op.action.is_of_operator() {
+            if op.action.is_operator_action() {
                 gate = Some(*id);
             } else if let Some(gate) = gate {
                 pace.gates.insert(*id, gate);
@@ -89,7 +89,7 @@ pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> (Run
         let mine = shared.clone();
         harness.run_process(move |env| outside(&env, &mine));
         if !harness.violated() {
-            backups::judge(harness, &shared);
+            backups::check_all(harness, &shared);
         }
         rules = world().core.borrow().exemptions.counts();
     });
@@ -163,7 +163,7 @@ fn run_clients(env: &SimEnv, shared: &Shared, pace: &Rc<Pace>, clients: &[Vec<(S
 
 fn step(client: &mut Client, pace: &Pace, id: StepId, op: &Op) {
     let pause = Duration::from_millis(op.pause_ms.into());
-    if op.action.is_of_operator() {
+    if op.action.is_operator_action() {
         pace.await_operation(&client.env, id, pause);
         write_concurrently(&client.shared, &client.env);
     } else {
@@ -224,7 +224,7 @@ fn act(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
         }
         Action::Stop(how, away_ms) => client.stop(node, *how, away_ms.map_or(u64::MAX, ns_after)),
         Action::Cut(others, ms, is_mutual) => client.cut(node, others, *ms, *is_mutual),
-        Action::GoBack(how) => client.go_back(node, *how),
+        Action::GoBack(how) => client.downgrade_node(node, *how),
         Action::Mute => client.mute(node),
         #[cfg(target_os = "linux")]
         Action::Intrude => client.intrude(node),

@@ -52,7 +52,7 @@ pub(super) fn check_discard(shared: &Shared, node: u8, mark: &str) -> CheckResul
 
     // Quarantined files can be restored.
     let is_final = !has_copy && mark != "server.engine_set_aside";
-    let peers = shared.nodes_where(|of| !of.is_retired);
+    let peers = shared.nodes_where(|node_state| !node_state.is_retired);
     let known_ns = now_ns().saturating_sub(GOSSIP_NS);
     let is_better =
         |peer: &u8| *peer != node && !world.disks[usize::from(*peer)].borrow().has_damage_known_at(known_ns);
@@ -208,7 +208,7 @@ impl Client {
             }
         }
         self.env.sleep(4 * SECOND);
-        self.shared.node(lagging, |of| of.down_until_ns = 0);
+        self.shared.node(lagging, |node_state| node_state.down_until_ns = 0);
     }
 
     /// Corrupts all nodes, except that one may get an `empty` directory instead.
@@ -265,8 +265,8 @@ impl Client {
 
     /// Checks that two of three replicas stay available without the other nodes.
     fn scale_down(&mut self) {
-        let spares = self.shared.nodes_where(|of| !of.has_copies);
-        let holders = self.shared.nodes_where(|of| of.has_copies);
+        let spares = self.shared.nodes_where(|node_state| !node_state.has_copies);
+        let holders = self.shared.nodes_where(|node_state| node_state.has_copies);
         let [stopped, asked, _] = holders[..] else { return };
 
         // The voters of the meta group follow the copies.

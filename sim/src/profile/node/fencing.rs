@@ -21,7 +21,7 @@ const ARRIVAL: Duration = Duration::from_millis(30);
 const PIPELINED: usize = 100;
 
 /// Generates the step. Client IDs overlap between cluster nodes, so a different leader would kill the wrong client.
-pub(super) fn draw(random: &mut Salted, is_cluster: bool) -> Action {
+pub(super) fn generate(random: &mut Salted, is_cluster: bool) -> Action {
     let obstacle =
         random.pick(&[Obstacle::Locks, Obstacle::Locks, Obstacle::Pause, Obstacle::EmptyList, Obstacle::Pipeline]);
     let filters: &[&str] = if is_cluster { &["addr", "name"] } else { &["addr", "name", "id"] };

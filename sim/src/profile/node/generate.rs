@@ -130,7 +130,7 @@ struct Generator {
     old_nodes: Vec<u8>,
     /// Maximum network latency.
     latency_ns_max: u64,
-    draw: RequestGenerator,
+    request_generator: RequestGenerator,
     topics: Vec<Topic>,
     /// Whether conversations switch commands and topics during the run.
     is_touring: bool,
@@ -238,11 +238,11 @@ impl Generator {
         };
 
         let is_divided = topology.is_cluster() && !topology.has_one_group();
-        let draw_seed = random.bits();
+        let request_seed = random.bits();
         let databases = if is_divided { 1 } else { random.pick(&[1, 1, 2, DATABASES as u64]) };
         // Preserve the counters that check multi-group backups, and the tables that a scenario targets.
         let may_flush = !is_divided && !is_production;
-        let draw = RequestGenerator::new(draw_seed, databases, may_flush);
+        let request_generator = RequestGenerator::new(request_seed, databases, may_flush);
 
         let latency_ns_max = random.pick(&[1_000, 100_000, 2_000_000, 10_000_000]);
         let mut topics = topics(&mut random, topology);
@@ -255,7 +255,17 @@ impl Generator {
         let is_upgraded = topology.is_cluster() && !is_production && (has_upgrade_turn || random.one_in(12));
         let old_nodes = if is_upgraded { old_nodes(&mut random, topology) } else { Vec::new() };
 
-        Generator { random, topology, is_gentle, focus, old_nodes, latency_ns_max, draw, topics, is_touring }
+        Generator {
+            random,
+            topology,
+            is_gentle,
+            focus,
+            old_nodes,
+            latency_ns_max,
+            request_generator,
+            topics,
+            is_touring,
+        }
     }
 
     fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
@@ -427,7 +437,7 @@ impl Generator {
     /// snapshots.
     fn add_backups(&mut self, workload: &mut Workload) {
         workload.flags.extend([backups::TARGET_FLAG, backups::HTTP_FLAG].map(Flag::for_all));
-        for setting in settings::draw_all_with(&mut self.random, Need::BackupTarget) {
+        for setting in settings::generate_all_with(&mut self.random, Need::BackupTarget) {
             workload.flags.push(Flag::for_all(&setting));
         }
 
@@ -447,7 +457,7 @@ impl Generator {
                 | Action::Order(_) => {
                     *action = beside(backup, delay_ms, action.clone());
                 }
-                _ if !action.is_of_operator() && self.one_in(20) => *action = Action::AskReadiness,
+                _ if !action.is_operator_action() && self.one_in(20) => *action = Action::AskReadiness,
                 _ => {}
             }
         }
@@ -544,7 +554,7 @@ impl Generator {
             RequestKind::Tune => Action::Tune(self.one_of(&[1, 8])),
             RequestKind::Talk => self.talk(id),
             RequestKind::Inspect => Action::Inspect,
-            RequestKind::Fence => fencing::draw(&mut self.random, self.topology.is_cluster()),
+            RequestKind::Fence => fencing::generate(&mut self.random, self.topology.is_cluster()),
         }
     }
 
@@ -559,7 +569,7 @@ impl Generator {
 
     fn unchecked_requests(&mut self, id: u32) -> Vec<String> {
         if self.one_in(3) {
-            return vec![self.draw.inquiry(), self.draw.inquiry()];
+            return vec![self.request_generator.inquiry(), self.request_generator.inquiry()];
         }
 
         let own = if self.topology.is_cluster() { IN_CLUSTER } else { OUTSIDE_CLUSTER };
@@ -569,15 +579,15 @@ impl Generator {
 
     fn talk(&mut self, id: u32) -> Action {
         if self.is_touring && self.one_in(2) {
-            self.draw.choose_commands();
+            self.request_generator.choose_commands();
             // The flags of the run depend on its ballast, so that topic stays.
             self.topics.retain(|topic| *topic == Topic::Ballast);
             self.topics.extend(topics(&mut self.random, self.topology));
         }
         if self.topology.is_cluster() && !self.topology.has_one_group() {
-            self.draw.tag = self.one_of(&["{a}", "{b}"]);
+            self.request_generator.tag = self.one_of(&["{a}", "{b}"]);
         }
-        Action::Talk(conversation::draw(&mut self.draw, &self.topics, id))
+        Action::Talk(conversation::generate(&mut self.request_generator, &self.topics, id))
     }
 
     /// Returns the weights of this seed's operations.
@@ -681,9 +691,9 @@ impl Generator {
     /// Returns a failover or shutdown, usually with random options.
     fn failover_or_shutdown(&mut self, kind: OperationKind, plain: Action) -> Vec<Action> {
         let operation = if kind == OperationKind::Failover && !self.one_in(8) {
-            admin_requests::draw_of("failover", &mut self.random)
+            admin_requests::generate_for("failover", &mut self.random)
         } else if kind == OperationKind::Stop && self.focus.is_none() && self.one_in(2) {
-            admin_requests::draw_of("shutdown", &mut self.random)
+            admin_requests::generate_for("shutdown", &mut self.random)
         } else {
             plain
         };
@@ -787,9 +797,9 @@ impl Generator {
             }
             OperationKind::StepClock => Action::StepClock(self.one_of(&[7200, 7200, -7200])),
             OperationKind::SavingOrder => {
-                admin_requests::draw_of(self.one_of(&admin_requests::SAVING), &mut self.random)
+                admin_requests::generate_for(self.one_of(&admin_requests::SAVING), &mut self.random)
             }
-            OperationKind::Orders => admin_requests::draw(&mut self.random),
+            OperationKind::Orders => admin_requests::generate(&mut self.random),
         }
     }
 
@@ -800,7 +810,7 @@ impl Generator {
             flags.push(Flag::for_all("notify-keyspace-events EA"));
         }
         for _ in 0..self.one_of(&[0, 4, 12]) {
-            flags.push(Flag::for_all(&settings::draw(&mut self.random, false)));
+            flags.push(Flag::for_all(&settings::generate(&mut self.random, false)));
         }
         flags.extend(self.one_of(&[None, None, None, Some("tracking-table-max-keys 1")]).map(Flag::for_all));
         if self.one_in(COMPATIBLE_ONE_IN) || self.allows_downgrade() {
@@ -813,7 +823,7 @@ impl Generator {
         }
 
         if self.one_in(4) {
-            for setting in settings::draw_all_with(&mut self.random, Need::NoCluster) {
+            for setting in settings::generate_all_with(&mut self.random, Need::NoCluster) {
                 flags.push(Flag::for_all(&setting));
             }
         }

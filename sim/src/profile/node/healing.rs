@@ -46,7 +46,8 @@ impl Client {
     /// # Errors
     /// The text names a node that is unhealthy, and its state.
     pub(super) fn health(&mut self) -> Result<(), String> {
-        let changes = |state: &mut State| (state.removals, state.nodes.iter().map(|of| of.starts).sum::<u64>());
+        let changes =
+            |state: &mut State| (state.removals, state.nodes.iter().map(|node_state| node_state.starts).sum::<u64>());
         let members = self.shared.members();
         let asked_ns = now_ns();
         let changes_before = self.shared.with(changes);
@@ -65,8 +66,11 @@ impl Client {
             self.check_tables(*node)?;
         }
 
-        let is_up =
-            |node: &u8| self.shared.node(*node, |of| of.is_running && !of.is_stopping && of.next_disk.is_none());
+        let is_up = |node: &u8| {
+            self.shared.node(*node, |node_state| {
+                node_state.is_running && !node_state.is_stopping && node_state.next_disk.is_none()
+            })
+        };
         if self.shared.with(changes) != changes_before || !members.iter().all(is_up) {
             return Err("a node restarted during the check".to_owned());
         }
@@ -74,7 +78,9 @@ impl Client {
         self.shared.with(|state| {
             state.is_healthy = true;
             state.is_replacing = false;
-            if state.upgraded.is_none() && state.nodes_where(|of| of.is_old && of.is_member()).is_empty() {
+            if state.upgraded.is_none()
+                && state.nodes_where(|node_state| node_state.is_old && node_state.is_member()).is_empty()
+            {
                 state.upgraded = Some(state.tick());
             }
         });
@@ -91,14 +97,14 @@ impl Client {
             if matches!(outcome, Outcome::Refused(_)) && self.shared.topology().has_one_group() {
                 self.introduce(node);
             }
-            let error = self.shared.node(node, |of| of.last_error.clone()).unwrap_or_default();
+            let error = self.shared.node(node, |node_state| node_state.last_error.clone()).unwrap_or_default();
             return Err(format!("a node is not responding: {error}; node {node}, {outcome:?}"));
         };
 
-        self.shared.node(node, |of| {
-            of.leads = count_field(&info, "aidb_cluster_groups_led_here") > 0;
-            of.has_copies = count_field(&info, "aidb_cluster_groups_here") > 0;
-            of.has_served |= field(&info, "cluster_state") == "ok";
+        self.shared.node(node, |node_state| {
+            node_state.leads = count_field(&info, "aidb_cluster_groups_led_here") > 0;
+            node_state.has_copies = count_field(&info, "aidb_cluster_groups_here") > 0;
+            node_state.has_served |= field(&info, "cluster_state") == "ok";
         });
 
         let members = members.to_string();
@@ -109,7 +115,7 @@ impl Client {
                 ("cluster_state", "ok"),
                 ("aidb_cluster_copies_missing", "0"),
             ]
-        } else if self.shared.node(node, |of| of.master.is_some()) {
+        } else if self.shared.node(node, |node_state| node_state.master.is_some()) {
             vec![("loading", "0"), ("master_link_status", "up")]
         } else {
             vec![("loading", "0"), ("role", "master")]
@@ -154,7 +160,7 @@ impl Client {
     fn await_served(&mut self, what: &str, mut is_served: impl FnMut(&mut Client, u8) -> bool) {
         let mut attempts = 0;
         self.retry_until_ok(|client| {
-            let nodes = client.shared.nodes_where(|of| of.is_running && !of.is_forgotten);
+            let nodes = client.shared.nodes_where(|node_state| node_state.is_running && !node_state.is_forgotten);
             attempts += 1;
             if !nodes.is_empty() && is_served(client, nodes[attempts % nodes.len()]) {
                 return Ok(());
@@ -205,7 +211,7 @@ impl Client {
         }
         self.patience_ms = TIMEOUT_MS;
 
-        let has_outage = !self.shared.nodes_where(|of| !of.is_running).is_empty();
+        let has_outage = !self.shared.nodes_where(|node_state| !node_state.is_running).is_empty();
         if has_outage && self.shared.topology().has_replicas() {
             // The outage outlasts the master's short timeouts while it keeps writing.
             self.env.sleep(Duration::from_secs(3));
@@ -214,8 +220,8 @@ impl Client {
 
         world().tcp.borrow_mut().cuts.clear();
         self.shared.with(|state| {
-            for of in &mut state.nodes {
-                of.down_until_ns = 0;
+            for node_state in &mut state.nodes {
+                node_state.down_until_ns = 0;
             }
         });
         if !self.shared.topology().is_cluster() {
@@ -243,7 +249,8 @@ impl Client {
     fn restart_stragglers(&mut self) {
         let mut stragglers = self.shared.workload().old_nodes.clone();
         if self.shared.with(|state| state.removals > 0) {
-            stragglers.extend(self.shared.nodes_where(|of| of.may_wait_to_join() && !of.is_retired));
+            stragglers
+                .extend(self.shared.nodes_where(|node_state| node_state.may_wait_to_join() && !node_state.is_retired));
         }
         for node in stragglers {
             self.stop(node, Stop::Kill, 0);
@@ -320,10 +327,10 @@ impl Client {
         for node in self.shared.nodes_where(NodeState::is_leaving) {
             let name = self.ask_node(node, "CLUSTER MYID").text();
             let is_served = self.ask_node(node, "ACL WHOAMI").is_done();
-            self.shared.node(node, |of| {
-                if is_served && name.is_some_and(|name| name != of.forgotten_name) {
-                    of.is_forgotten = false;
-                    of.open_forgets = 0;
+            self.shared.node(node, |node_state| {
+                if is_served && name.is_some_and(|name| name != node_state.forgotten_name) {
+                    node_state.is_forgotten = false;
+                    node_state.open_forgets = 0;
                 }
             });
         }
@@ -332,7 +339,7 @@ impl Client {
     /// Kills all servers. Each replica with a log must start at the offset that it had, although its master is still
     /// down. With `power_loss` the master loses power, once `everysec` must have synced.
     fn restart_replicas_first(&mut self, power_loss: bool) {
-        let mut replicas = self.shared.nodes_where(|of| of.master.is_some());
+        let mut replicas = self.shared.nodes_where(|node_state| node_state.master.is_some());
         replicas.retain(|node| self.shared.with(|state| state.model.has_log(*node)));
         let master = self.shared.pick(MASTER);
 
@@ -342,7 +349,7 @@ impl Client {
         let taken_ns = now_ns();
         let offsets: Vec<u64> = replicas.iter().map(|node| self.await_offset(*node, 0)).collect();
 
-        self.shared.node(master, |of| of.down_until_ns = u64::MAX);
+        self.shared.node(master, |node_state| node_state.down_until_ns = u64::MAX);
         if power_loss {
             self.env.sleep(Duration::from_nanos(SYNCED_NS));
             self.kill(Some(master), true);
@@ -353,7 +360,7 @@ impl Client {
             let must_keep = applies("a replica keeps its position", DISK, Nodes::One(node), since(taken_ns));
             self.await_offset(node, if must_keep { offset } else { 0 });
         }
-        self.shared.node(master, |of| of.down_until_ns = 0);
+        self.shared.node(master, |node_state| node_state.down_until_ns = 0);
     }
 
     /// Waits until a replica shows an offset of `least` or more. It shows 0 until its link has read the stored
@@ -435,8 +442,8 @@ impl Client {
         let members = self.shared.members();
         let called = self.shared.with(|state| state.tick());
         let agreed = self.retry_until_ok(|client| client.agreed_metadata(&members));
-        self.judge(Metadata::Library, (members[0], called), agreed.library);
-        self.judge(Metadata::Setting, (members[0], called), agreed.setting);
+        self.check_metadata_read(Metadata::Library, (members[0], called), agreed.library);
+        self.check_metadata_read(Metadata::Setting, (members[0], called), agreed.setting);
     }
 
     /// Returns the metadata that all `members` act on. Outside a cluster, their library must also be that of the model.
@@ -562,7 +569,7 @@ impl Client {
     /// Sends SIGTERM to all nodes and waits for them to exit. They are then restarted.
     pub(super) fn terminate_all(&mut self) {
         let signalled_ns = now_ns();
-        let running = self.shared.nodes_where(|of| of.is_running);
+        let running = self.shared.nodes_where(|node_state| node_state.is_running);
         let processes: Vec<(u8, u64)> = running.iter().map(|node| (*node, self.shared.starts(*node))).collect();
         for node in running {
             self.stop(node, Stop::Terminate, 0);

@@ -90,7 +90,7 @@ impl Client {
         match what {
             Metadata::Library => {
                 if let Some(version) = self.library(node, step) {
-                    self.judge(what, (node, called), version);
+                    self.check_metadata_read(what, (node, called), version);
                 }
             }
             Metadata::User => {
@@ -104,7 +104,7 @@ impl Client {
     }
 
     /// Fails unless a read that began at `called` may find `value`.
-    pub(super) fn judge(&self, what: Metadata, (node, called): (u8, Time), value: Option<u32>) {
+    pub(super) fn check_metadata_read(&self, what: Metadata, (node, called): (u8, Time), value: Option<u32>) {
         let allowed = self.allowed(what, node, called);
         // Outside a cluster the library is ordinary data, which the model checks.
         let is_data = what == Metadata::Library && !self.shared.topology().is_cluster();
@@ -166,7 +166,7 @@ impl Client {
                 return None;
             }
             self.tell(node, || format!("logs in with the password of step {value}"));
-            self.judge(Metadata::User, (node, called), working);
+            self.check_metadata_read(Metadata::User, (node, called), working);
         }
 
         if working.is_some() {
@@ -179,7 +179,7 @@ impl Client {
             }
         } else if self.allowed(Metadata::User, node, called).len() == 1 {
             // No change is in flight. During one, each attempt may meet the other password.
-            self.judge(Metadata::User, (node, called), None);
+            self.check_metadata_read(Metadata::User, (node, called), None);
         }
         Some(working)
     }

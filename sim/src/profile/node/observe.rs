@@ -30,7 +30,7 @@ const PROBES_MAX: u32 = 3;
 /// Read attempts before a failing disk is treated as corrupted.
 const READS_MAX: usize = 200;
 /// Inverse probability of a random delay or concurrent snapshot, in seeds that enable them.
-const DRAWN_ONE_IN: u64 = 8;
+const SAMPLE_ONE_IN: u64 = 8;
 /// Substrings that identify coverage points in full syncs, rewrites and role changes.
 const BULK_WORK: [&str; 8] = [
     "server.copy",
@@ -56,8 +56,8 @@ pub(super) fn current() -> Option<Shared> {
 }
 
 /// Records a violation. The fiber runs on until its next operation, because it may be in a destructor.
-pub(super) fn report(judged: CheckResult) {
-    if let Err((kind, message)) = judged {
+pub(super) fn report(verdict: CheckResult) {
+    if let Err((kind, message)) = verdict {
         world().violate(kind, message);
     }
 }
@@ -148,7 +148,7 @@ fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
 
     if let Observed::Committing(commit) = &event {
         maybe_delay(&shared);
-        if commit.has_changes && !shared.topology().is_cluster() && draw(&shared, "snapshot").is_some() {
+        if commit.has_changes && !shared.topology().is_cluster() && sample(&shared, "snapshot").is_some() {
             snapshot_concurrently(&shared, place.node);
         }
         report(fencing::check_commit(&shared, place.node, commit));
@@ -166,7 +166,7 @@ fn on_event(databases: &Databases<SimEnv>, event: Observed<'_>) {
             }
             report(shared.with(|state| state.model.check_content(place, occasion, content)));
         }
-        event => report(shared.with(|state| state.model.judge(place, event))),
+        event => report(shared.with(|state| state.model.check_event(place, event))),
     }
 
     probe_suspect(&shared);
@@ -189,7 +189,7 @@ fn probe_suspect(shared: &Shared) {
 }
 
 /// Returns random bits in a third of the seeds, until faults stop.
-fn draw(shared: &Shared, site: &'static str) -> Option<u64> {
+fn sample(shared: &Shared, site: &'static str) -> Option<u64> {
     if shared.with(|state| state.is_healing) {
         return None;
     }
@@ -198,13 +198,13 @@ fn draw(shared: &Shared, site: &'static str) -> Option<u64> {
     let seed = world().seed();
     let is_site_active = roll(seed, site, 0).is_multiple_of(3);
     let bits = roll(seed, site, moment);
-    (is_site_active && bits.is_multiple_of(DRAWN_ONE_IN)).then_some(bits / DRAWN_ONE_IN)
+    (is_site_active && bits.is_multiple_of(SAMPLE_ONE_IN)).then_some(bits / SAMPLE_ONE_IN)
 }
 
 /// Occasionally delays a thread long enough for a request to arrive, so that other clients can interleave around
 /// commits and coverage points.
 fn maybe_delay(shared: &Shared) {
-    if let Some(bits) = draw(shared, "hesitation") {
+    if let Some(bits) = sample(shared, "hesitation") {
         sleep_trips(1, bits);
     }
 }
@@ -251,8 +251,8 @@ fn snapshot_concurrently(shared: &Shared, node: u8) {
         let Ok(Some(content)) = read(&|| databases.freeze(0)) else { return };
         // A load that has begun meanwhile may have replaced a part of the data.
         if is_serving() && loads() == loads_before {
-            let judged = shared.with(|state| state.model.check_backup(content, 0));
-            report(judged.map_err(|why| ("backup-gap", why)));
+            let verdict = shared.with(|state| state.model.check_backup(content, 0));
+            report(verdict.map_err(|why| ("backup-gap", why)));
         }
     });
 }
@@ -380,11 +380,11 @@ fn inspect_within(shared: &Shared, node: u8, findings: &RefCell<Vec<String>>) {
     }
 
     for store in applied.iter().filter_map(|data| data()) {
-        let judged = match read(&|| DatabaseSnapshot::of(store.clone(), 0)) {
+        let verdict = match read(&|| DatabaseSnapshot::of(store.clone(), 0)) {
             Ok(content) => shared.with(|state| state.model.check_backup(content.unwrap_or_default(), 0)),
             Err(why) => Err(why),
         };
-        if let Err(why) = judged {
+        if let Err(why) = verdict {
             findings.borrow_mut().push(why);
         }
     }

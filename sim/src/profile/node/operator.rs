@@ -50,7 +50,9 @@ impl Client {
 
     /// Kills one node or all; with `power_loss` they lose power.
     pub(super) fn kill(&self, node: Option<u8>, power_loss: bool) {
-        for killed in node.map_or_else(|| self.shared.nodes_where(|of| !of.is_retired), |node| vec![node]) {
+        for killed in
+            node.map_or_else(|| self.shared.nodes_where(|node_state| !node_state.is_retired), |node| vec![node])
+        {
             add_exemption(Cause::Crash, Nodes::One(killed), Lasts::UntilRestart);
         }
         let loss = if power_loss { Some(self.env.loss(roll(world().seed(), "loss", now_ns()))) } else { None };
@@ -61,12 +63,12 @@ impl Client {
     pub(super) fn stop(&mut self, node: u8, how: Stop, until_ns: u64) {
         self.note(node, || format!("stops it: {how:?}"));
         self.shared.with(|state| state.note_interruption());
-        self.shared.node(node, |of| {
-            of.down_until_ns = until_ns;
+        self.shared.node(node, |node_state| {
+            node_state.down_until_ns = until_ns;
             // Its next process is of the current release.
-            of.is_old = false;
-            of.is_downgraded = false;
-            of.is_stopping |= how != Stop::Shutdown;
+            node_state.is_old = false;
+            node_state.is_downgraded = false;
+            node_state.is_stopping |= how != Stop::Shutdown;
         });
 
         let handler = world().machines.borrow_mut().get(node).terminate.clone();
@@ -74,7 +76,7 @@ impl Client {
             (Stop::Terminate, Some(handler)) => handler(),
             (Stop::Shutdown, _) => {
                 // The request may be lost, or reach a later process of the node.
-                self.shared.node(node, |of| of.shutdowns += 1);
+                self.shared.node(node, |node_state| node_state.shutdowns += 1);
                 self.ask_node(node, "SHUTDOWN");
             }
             // SIGTERM kills a process that has no handler yet.
@@ -151,7 +153,7 @@ impl Client {
 
     /// Introduces a server that waits for `CLUSTER MEET` to the cluster.
     pub(super) fn introduce(&mut self, node: u8) {
-        if self.shared.node(node, |of| of.origin != Origin::Met) {
+        if self.shared.node(node, |node_state| node_state.origin != Origin::Met) {
             return;
         }
 
@@ -164,7 +166,7 @@ impl Client {
 
     /// Asks `node` to forget another one.
     pub(super) fn forget(&mut self, node: u8, target: u8, prefers_down: bool) {
-        let down = self.shared.nodes_where(|of| of.is_member() && !of.is_running);
+        let down = self.shared.nodes_where(|node_state| node_state.is_member() && !node_state.is_running);
         let target = if prefers_down && !down.is_empty() {
             down[usize::from(target) % down.len()]
         } else {
@@ -180,9 +182,9 @@ impl Client {
             state.is_healthy = false;
             state.removals += 1;
         });
-        self.shared.node(target, |of| {
-            of.open_forgets += 1;
-            of.forgotten_name.clone_from(&name);
+        self.shared.node(target, |node_state| {
+            node_state.open_forgets += 1;
+            node_state.forgotten_name.clone_from(&name);
         });
 
         self.note(target, || format!("asks node {node} to forget it"));
@@ -191,7 +193,7 @@ impl Client {
         self.patience_ms -= TIMEOUT_MS;
 
         match outcome {
-            Outcome::Done(_) => self.shared.node(target, |of| of.is_forgotten = true),
+            Outcome::Done(_) => self.shared.node(target, |node_state| node_state.is_forgotten = true),
             Outcome::Failed(text) if !UNKNOWN_OUTCOME.matches(&text) => self.note_forget_rejected(target, &text),
             Outcome::Refused(text) if text.starts_with(NO_CONNECTION) => self.note_forget_rejected(target, &text),
             // The request may have been carried out.
@@ -201,7 +203,7 @@ impl Client {
 
     /// Returns the first running node starting at `node` and wrapping around, or `node` if none is running.
     fn running_node_from(&self, node: u8) -> u8 {
-        let running = self.shared.nodes_where(|of| of.is_running);
+        let running = self.shared.nodes_where(|node_state| node_state.is_running);
         let later = running.iter().find(|other| **other >= node);
         later.or(running.first()).copied().unwrap_or(node)
     }
@@ -217,8 +219,8 @@ impl Client {
     /// Records that a `CLUSTER FORGET` was refused. Its target must not have left, unless another request explains
     /// that.
     fn note_forget_rejected(&self, target: u8, why: &str) {
-        self.shared.node(target, |of| of.open_forgets -= 1);
-        if self.shared.node(target, |of| of.is_retired && of.open_forgets == 0) {
+        self.shared.node(target, |node_state| node_state.open_forgets -= 1);
+        if self.shared.node(target, |node_state| node_state.is_retired && node_state.open_forgets == 0) {
             let why = format!("node {target} left although CLUSTER FORGET was rejected; {why}");
             self.env.violation("false-refusal", why);
         }
@@ -235,7 +237,7 @@ impl Client {
     /// Replaces a node's directory by the copy from before its last start.
     pub(super) fn restore(&mut self, node: u8) {
         if self.await_health()
-            && let Some(copy) = self.shared.node(node, |of| of.older_disk.clone())
+            && let Some(copy) = self.shared.node(node, |node_state| node_state.older_disk.clone())
             && self.replace_disk(node, Some(copy))
         {
             self.note(node, || "gives it an older directory".to_owned());
@@ -247,7 +249,8 @@ impl Client {
     /// writes, and the rest is down. The lagging node must reject the stale copy, provided that it heard from the
     /// original long enough after the copy was made.
     pub(super) fn roll_back(&mut self, at @ (_, node): (StepId, u8)) {
-        let has_old_nodes = !self.shared.nodes_where(|of| of.is_old || of.is_downgraded).is_empty();
+        let has_old_nodes =
+            !self.shared.nodes_where(|node_state| node_state.is_old || node_state.is_downgraded).is_empty();
         if has_old_nodes || !self.await_health() {
             return;
         }
@@ -283,7 +286,7 @@ impl Client {
         self.note(node, || format!("restores the directory copy; only node {lagging} starts with it"));
         for other in members {
             let until_ns = if other == node || other == lagging { 0 } else { ns_after(OUTAGE_MS) };
-            self.shared.node(other, |of| of.down_until_ns = until_ns);
+            self.shared.node(other, |node_state| node_state.down_until_ns = until_ns);
         }
         self.kill(None, false);
     }
@@ -300,7 +303,8 @@ impl Client {
 
     /// As [`replace_disk`](Self::replace_disk), without the operator's rule.
     pub(super) fn give_disk(&self, node: u8, copy: Option<DiskState>) {
-        let initial_members = self.shared.nodes_where(|of| of.origin == Origin::Initial && of.is_member());
+        let initial_members =
+            self.shared.nodes_where(|node_state| node_state.origin == Origin::Initial && node_state.is_member());
         let is_last_listed = self.shared.topology().is_cluster() && initial_members == [node];
         let is_older = copy.is_some();
         let disk = copy.or_else(|| self.shared.with(|state| state.blank_disk.clone()));
@@ -314,14 +318,14 @@ impl Client {
             // The file of its users is on that disk.
             state.registers.remove(&(Metadata::User, node));
         });
-        self.shared.node(node, |of| {
-            of.next_disk = disk;
-            of.is_replaced = true;
-            of.is_restored = is_older;
-            of.has_served = false;
+        self.shared.node(node, |node_state| {
+            node_state.next_disk = disk;
+            node_state.is_replaced = true;
+            node_state.is_restored = is_older;
+            node_state.has_served = false;
             if is_last_listed {
                 // All other nodes in its `cluster-nodes` list have left.
-                of.origin = Origin::JoinedByFlag;
+                node_state.origin = Origin::JoinedByFlag;
             }
         });
     }
@@ -330,7 +334,8 @@ impl Client {
         let has_other_copies = self.shared.topology() != Topology::Single;
         let are_copies_complete = self.shared.with(|state| state.is_healthy && !state.is_replacing);
         // A request to forget a node may still arrive.
-        let is_forgetting = !self.shared.nodes_where(|of| of.is_member() && of.open_forgets > 0).is_empty();
+        let is_forgetting =
+            !self.shared.nodes_where(|node_state| node_state.is_member() && node_state.open_forgets > 0).is_empty();
         has_other_copies && are_copies_complete && !is_forgetting && self.shared.members().contains(&node)
     }
 
@@ -338,7 +343,7 @@ impl Client {
     /// that would leave a stale member entry.
     pub(super) fn relocate(&mut self, node: u8, name_delay_ms: u32) {
         let is_admitted = world().disks[usize::from(node)].borrow().content(ADMISSION.as_ref()).is_some();
-        let is_joining = !is_admitted && self.shared.node(node, |of| of.origin != Origin::Initial);
+        let is_joining = !is_admitted && self.shared.node(node, |node_state| node_state.origin != Origin::Initial);
         if !self.shared.workload().has_names || is_joining {
             return;
         }
@@ -398,7 +403,7 @@ impl Client {
         if !self.shared.topology().has_replicas() {
             return;
         }
-        let masters = self.shared.nodes_where(|of| of.master.is_none());
+        let masters = self.shared.nodes_where(|node_state| node_state.master.is_none());
         let Some(&master) = masters.first() else { return };
 
         self.shared.with(|state| state.note_interruption());
@@ -442,7 +447,8 @@ impl Client {
 
     /// Returns the number of starts of each node, and whether it runs.
     fn processes(&self) -> Vec<(u64, bool)> {
-        self.shared.with(|state| state.nodes.iter().map(|of| (of.starts, of.is_running)).collect())
+        self.shared
+            .with(|state| state.nodes.iter().map(|node_state| (node_state.starts, node_state.is_running)).collect())
     }
 
     /// Records that a `former` master follows the node at `host`. After a failover that was given up, `host` is empty.
@@ -452,8 +458,8 @@ impl Client {
 
         self.shared.with(|state| {
             // Another operator may have named a master meanwhile.
-            for of in &mut state.nodes {
-                of.master.get_or_insert(successor);
+            for node_state in &mut state.nodes {
+                node_state.master.get_or_insert(successor);
             }
             state.roles_changed_ns = now_ns();
             state.node(former).master = Some(successor);
@@ -471,7 +477,7 @@ impl Client {
                 _ if is_chain => Some(order[at - 1]),
                 _ => Some(order[0]),
             };
-            self.shared.node(*node, |of| of.master = master);
+            self.shared.node(*node, |node_state| node_state.master = master);
         }
 
         let mut are_all_told = true;
@@ -492,7 +498,7 @@ impl Client {
 
     /// Sends a server its replication role. Returns whether it replied.
     pub(super) fn assign_role(&mut self, node: u8) -> bool {
-        let request = match self.shared.node(node, |of| of.master) {
+        let request = match self.shared.node(node, |node_state| node_state.master) {
             Some(master) => format!("REPLICAOF {} {PORT}", host_of(&self.shared, master)),
             None => "REPLICAOF NO ONE".to_owned(),
         };

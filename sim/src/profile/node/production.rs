@@ -114,12 +114,12 @@ pub(super) fn turn_of(seed: u64) -> Option<u64> {
 }
 
 /// Picks a fault scenario for a topology.
-pub(super) fn draw(topology: Topology, random: &mut Salted) -> Trouble {
+pub(super) fn generate(topology: Topology, random: &mut Salted) -> Trouble {
     let kind = random.pick(kinds(topology));
-    draw_of(kind, random)
+    generate_for(kind, random)
 }
 
-fn draw_of(kind: TroubleKind, random: &mut Salted) -> Trouble {
+fn generate_for(kind: TroubleKind, random: &mut Salted) -> Trouble {
     match kind {
         TroubleKind::ShortStrings => Trouble::Turnover(BEYOND_GARBAGE, 4, random.pick(&REMOVALS)),
         TroubleKind::LongStrings => Trouble::Turnover(BEYOND_GARBAGE, 1, random.pick(&REMOVALS)),
@@ -131,7 +131,7 @@ fn draw_of(kind: TroubleKind, random: &mut Salted) -> Trouble {
         TroubleKind::HangingReads => Trouble::HangingReads,
         TroubleKind::HangingSyncs => Trouble::HangingSyncs,
         TroubleKind::FullDisks => Trouble::FullDisks,
-        TroubleKind::DamagedFile => disks::draw_damaged_file(random),
+        TroubleKind::DamagedFile => disks::generate_damaged_file(random),
         TroubleKind::LostVolume => Trouble::LostVolume,
         TroubleKind::RestoredMaster => Trouble::RestoredMaster,
         TroubleKind::Rot => Trouble::Rot(random.one_in(2)),
@@ -145,12 +145,12 @@ fn draw_of(kind: TroubleKind, random: &mut Salted) -> Trouble {
 /// Replaces the operator steps with the scenario for this `turn`.
 pub(super) fn stage(workload: &mut Workload, turn: u64, random: &mut Salted) {
     let kinds = kinds(workload.topology);
-    let trouble = draw_of(kinds[turn as usize % kinds.len()], random);
+    let trouble = generate_for(kinds[turn as usize % kinds.len()], random);
     workload.flags.extend(SMALL_ENGINE.map(Flag::for_all));
     workload.flags.push(Flag::for_all(HTTP_FLAG));
     add_flags(workload, trouble, random);
 
-    workload.steps.retain(|step| !matches!(step, Step::Client { op, .. } if op.action.is_of_operator()));
+    workload.steps.retain(|step| !matches!(step, Step::Client { op, .. } if op.action.is_operator_action()));
     let node = if trouble == Trouble::HangingReads { MASTER } else { random.pick(&[MASTER, 2, 3]) };
     let at = random.below(workload.steps.len() as u64) as usize;
     insert(workload, at, Op { pause_ms: 0, node, action: Action::Trouble(trouble) });

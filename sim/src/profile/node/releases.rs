@@ -37,10 +37,10 @@ fn old_version() -> u32 {
 pub(super) fn install(shared: &Shared, node: u8) {
     // Under `compatible-with`, no format marker would stop a release older than the named one.
     let former = setting(shared, node, "compatible-with").parse().unwrap_or(DOWNGRADE_TARGET);
-    let version = shared.node(node, |of| {
-        if of.is_old {
+    let version = shared.node(node, |node_state| {
+        if node_state.is_old {
             old_version()
-        } else if of.is_downgraded {
+        } else if node_state.is_downgraded {
             former.protocol()
         } else {
             Release::CURRENT.protocol()
@@ -85,7 +85,7 @@ pub(super) fn check_formats(
     // The model handles unreadable contents.
     let Ok(snapshot) = snapshot() else { return Ok(()) };
 
-    let mut judged = Ok(());
+    let mut verdict = Ok(());
     for db in 0..snapshot.sizes().count() {
         let _ = snapshot.visit(db, &mut |ctx, key| {
             if let Some(release) = ctx.header(key)?.map(first_reader).filter(|release| *release > limit) {
@@ -93,12 +93,12 @@ pub(super) fn check_formats(
                     "a record requires a newer release; {} requires {release}, but the limit is {limit}",
                     key.escape_ascii()
                 );
-                judged = Err(("old-node-misreads", why));
+                verdict = Err(("old-node-misreads", why));
             }
             Ok(())
         });
     }
-    judged
+    verdict
 }
 
 /// Returns the first release that reads a record, as far as its header shows that.
@@ -116,7 +116,7 @@ fn first_reader(header: Header) -> Release {
 #[cfg(target_os = "linux")]
 pub(super) fn check_version(shared: &Shared, version: u32, address: &str) -> CheckResult {
     let host = address.split(':').next().unwrap_or(address);
-    let mut old_nodes = shared.nodes_where(|of| of.is_old && !of.is_replaced).into_iter();
+    let mut old_nodes = shared.nodes_where(|node_state| node_state.is_old && !node_state.is_replaced).into_iter();
     let Some(node) = old_nodes.find(|node| super::supervisor::host_of(shared, *node) == host) else { return Ok(()) };
 
     crate::runtime::exemptions::count("a cluster has the version of its oldest node", true);
@@ -130,7 +130,9 @@ pub(super) fn check_version(shared: &Shared, version: u32, address: &str) -> Che
 
 /// Checks the exit of a node that is too old for the data, and upgrades it.
 pub(super) fn on_refusal(shared: &Shared, node: u8, why: &str) {
-    let may_be_refused = shared.node(node, |of| of.has_ever_gone_back || of.is_replaced || of.open_forgets > 0);
+    let may_be_refused = shared.node(node, |node_state| {
+        node_state.was_ever_downgraded || node_state.is_replaced || node_state.open_forgets > 0
+    });
     if !may_be_refused {
         world().violate("false-refusal", format!("node {node} was rejected although it never left the cluster: {why}"));
     }
@@ -138,9 +140,9 @@ pub(super) fn on_refusal(shared: &Shared, node: u8, why: &str) {
 }
 
 fn upgrade(shared: &Shared, node: u8) {
-    shared.node(node, |of| {
-        of.is_old = false;
-        of.is_downgraded = false;
+    shared.node(node, |node_state| {
+        node_state.is_old = false;
+        node_state.is_downgraded = false;
     });
 }
 
@@ -150,22 +152,22 @@ impl Client {
         let count = self.shared.with(|state| state.nodes.len());
         if joins && count < NODES_MAX {
             add_node(&self.env, &self.shared, Origin::JoinedByFlag);
-            self.go_back(count as u8 + 1, Stop::Kill);
+            self.downgrade_node(count as u8 + 1, Stop::Kill);
         } else {
-            self.go_back(node, Stop::Terminate);
+            self.downgrade_node(node, Stop::Terminate);
         }
         self.write_for(self.shared.topology().node_after(node), 3000);
     }
 
     /// Restarts a node on the previous release.
-    pub(super) fn go_back(&mut self, node: u8, how: Stop) {
+    pub(super) fn downgrade_node(&mut self, node: u8, how: Stop) {
         // A node that is refused ends at once, whatever its clients wait for.
         add_exemption(Cause::Outage, Nodes::One(node), Lasts::ToTheEnd);
         self.stop(node, how, u64::MAX);
-        self.shared.node(node, |of| {
-            of.is_downgraded = true;
-            of.has_ever_gone_back = true;
-            of.down_until_ns = 0;
+        self.shared.node(node, |node_state| {
+            node_state.is_downgraded = true;
+            node_state.was_ever_downgraded = true;
+            node_state.down_until_ns = 0;
         });
     }
 }

@@ -90,7 +90,7 @@ impl RequestGenerator {
         let elements_max = random.pick(&[2, 2, 3, 3, 10, 120, 120, 190]);
         let bytes_max = random.pick(&[10, 10, 10, 100, 100, 1500, 9000, 20_000]);
 
-        let mut draw = RequestGenerator {
+        let mut generator = RequestGenerator {
             random,
             commands: Vec::new(),
             arguments: BTreeMap::new(),
@@ -105,8 +105,8 @@ impl RequestGenerator {
             is_filling: false,
             serial: 0,
         };
-        draw.choose_commands();
-        draw
+        generator.choose_commands();
+        generator
     }
 
     /// Returns whether this seed may generate the command.
@@ -196,7 +196,7 @@ impl RequestGenerator {
             && let Some(aging_workload) = self.aging_workload
             && !self.random.one_in(8)
         {
-            return aging::draw(aging_workload, self.tag, &mut self.random);
+            return aging::generate(aging_workload, self.tag, &mut self.random);
         }
 
         let spec = self.find_command(50, |spec| spec.has(flags)).unwrap_or(self.commands[0]);

@@ -20,9 +20,9 @@ use aidb::repository::restore::RESTORE_FILE;
 
 /// Checks a node's initial `content` if it was expected to restore a backup.
 pub(super) fn check_start(shared: &Shared, node: u8, content: &Content) -> CheckResult {
-    let Some(requested) = shared.node(node, |of| of.restores_backup_of.take()) else { return Ok(()) };
-    let judged = shared.with(|state| state.model.check_backup(content.clone(), requested));
-    judged.map_err(|why| ("lost-backup", format!("a server that lost its volume did not restore its backup; {why}")))
+    let Some(requested) = shared.node(node, |node_state| node_state.restores_backup_of.take()) else { return Ok(()) };
+    let verdict = shared.with(|state| state.model.check_backup(content.clone(), requested));
+    verdict.map_err(|why| ("lost-backup", format!("a server that lost its volume did not restore its backup; {why}")))
 }
 
 impl Client {
@@ -57,7 +57,7 @@ impl Client {
         disk.sync_all();
 
         self.give_disk(master, Some(disk));
-        self.shared.node(master, |of| of.restores_backup_of = Some(requested));
+        self.shared.node(master, |node_state| node_state.restores_backup_of = Some(requested));
         self.restart_behind_replicas(step, master);
     }
 
@@ -74,7 +74,7 @@ impl Client {
         self.env.sleep(POLL_INTERVAL);
 
         let mut newer_replicas = Vec::new();
-        for node in self.shared.nodes_where(|of| of.master == Some(master)) {
+        for node in self.shared.nodes_where(|node_state| node_state.master == Some(master)) {
             if self.ask_node(node, format!("GET later{step}")).text().is_some() {
                 newer_replicas.push(node);
             }

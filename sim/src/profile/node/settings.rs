@@ -174,7 +174,7 @@ struct Setting {
 
 impl Setting {
     /// Returns its name, a space, and a value.
-    fn draw(&self, random: &mut Salted) -> String {
+    fn generate(&self, random: &mut Salted) -> String {
         let at = random.below(self.values.len() as u64) as usize;
         format!("{} {}", self.name, self.values[at])
     }
@@ -188,11 +188,11 @@ fn row<T: Copy>(table: &[(&str, T)], name: &str) -> Option<T> {
 ///
 /// # Panics
 /// A table here names no setting of the server, or a setting has no values.
-fn drawn() -> &'static [Setting] {
-    static DRAWN: OnceLock<Vec<Setting>> = OnceLock::new();
+fn candidates() -> &'static [Setting] {
+    static CANDIDATES: OnceLock<Vec<Setting>> = OnceLock::new();
     let Some(program) = Program::installed() else { return &[] };
 
-    DRAWN.get_or_init(|| {
+    CANDIDATES.get_or_init(|| {
         let all = (program.settings)(false);
         let live = (program.settings)(true);
 
@@ -220,13 +220,13 @@ fn drawn() -> &'static [Setting] {
 }
 
 /// Picks a setting and value that are valid in any run. With `live`, it is also valid for `CONFIG SET`.
-pub(super) fn draw(random: &mut Salted, live: bool) -> String {
+pub(super) fn generate(random: &mut Salted, live: bool) -> String {
     let suits = |setting: &&Setting| setting.need.is_none() && (setting.is_live || !live);
-    let suitable: Vec<&Setting> = drawn().iter().filter(suits).collect();
-    random.pick(&suitable).draw(random)
+    let suitable: Vec<&Setting> = candidates().iter().filter(suits).collect();
+    random.pick(&suitable).generate(random)
 }
 
 /// Picks a value for each setting with this `need`.
-pub(super) fn draw_all_with(random: &mut Salted, need: Need) -> Vec<String> {
-    drawn().iter().filter(|setting| setting.need == Some(need)).map(|setting| setting.draw(random)).collect()
+pub(super) fn generate_all_with(random: &mut Salted, need: Need) -> Vec<String> {
+    candidates().iter().filter(|setting| setting.need == Some(need)).map(|setting| setting.generate(random)).collect()
 }

@@ -45,7 +45,7 @@ pub(super) struct NodeState {
     pub(super) is_old: bool,
     /// Whether an operator has downgraded the node, for its current process and for any process.
     pub(super) is_downgraded: bool,
-    pub(super) has_ever_gone_back: bool,
+    pub(super) was_ever_downgraded: bool,
     pub(super) is_running: bool,
     /// Whether its process has received a signal to end.
     pub(super) is_stopping: bool,
@@ -185,9 +185,9 @@ impl State {
         others.rotate_left(first);
 
         let doubts = |node: &u8| {
-            let of = &self.nodes[usize::from(*node) - 1];
+            let node_state = &self.nodes[usize::from(*node) - 1];
             // A newcomer may wait itself, and a `CLUSTER FORGET` without a reply may have removed a node.
-            (of.may_wait_to_join(), of.open_forgets > 0)
+            (node_state.may_wait_to_join(), node_state.open_forgets > 0)
         };
         others.into_iter().min_by_key(doubts).expect("a cluster has another node")
     }
@@ -248,12 +248,12 @@ impl Shared {
 
     /// Returns the number of a node's starts, which identifies its process.
     pub(super) fn starts(&self, node: u8) -> u64 {
-        self.node(node, |of| of.starts)
+        self.node(node, |node_state| node_state.starts)
     }
 
     /// Returns whether a node is still running the process with start count `starts`.
     pub(super) fn still_runs(&self, node: u8, starts: u64) -> bool {
-        self.node(node, |of| of.is_running && of.starts == starts)
+        self.node(node, |node_state| node_state.is_running && node_state.starts == starts)
     }
 
     /// Returns whether the cluster may have had old nodes at this moment. Those have no leases on the metadata.

@@ -111,7 +111,7 @@ fn settings(shared: &Shared, node: u8) -> Vec<(String, String)> {
     let address = |node| format!("{}:{PORT}", host_of(shared, node));
     let mut flags = COMMON_FLAGS.map(str::to_owned).to_vec();
 
-    match (workload.topology, shared.node(node, |of| of.origin)) {
+    match (workload.topology, shared.node(node, |node_state| node_state.origin)) {
         (Topology::Cluster { nodes, .. }, Origin::Initial) => {
             let addresses: Vec<String> = (1..=nodes).map(address).collect();
             flags.push(format!("cluster-nodes {}", addresses.join(",")));
@@ -131,7 +131,7 @@ fn settings(shared: &Shared, node: u8) -> Vec<(String, String)> {
     if workload.has_names && workload.topology.is_cluster() {
         flags.push(format!("cluster-secret-file {SECRET}"));
     }
-    if let Some(master) = shared.node(node, |of| of.master) {
+    if let Some(master) = shared.node(node, |node_state| node_state.master) {
         flags.push(format!("replicaof {} {PORT}", host_of(shared, master)));
     }
     let own = workload.flags.iter().filter(|flag| flag.node.is_none_or(|only| only == node));
@@ -142,7 +142,7 @@ fn settings(shared: &Shared, node: u8) -> Vec<(String, String)> {
         (name.to_owned(), value.to_owned())
     };
     let mut settings: Vec<(String, String)> = flags.iter().map(split).collect();
-    settings.extend(shared.node(node, |of| of.changed_settings.clone()));
+    settings.extend(shared.node(node, |node_state| node_state.changed_settings.clone()));
     settings
 }
 
@@ -173,7 +173,7 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
     }
 
     while !shared.with(|state| state.is_over || state.node(node).is_retired) {
-        if shared.node(node, |of| of.down_until_ns) > now_ns() {
+        if shared.node(node, |node_state| node_state.down_until_ns) > now_ns() {
             env.sleep(POLL_INTERVAL);
             continue;
         }
@@ -182,9 +182,9 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
         let pause_ms = run_process(env, shared, node);
 
         shared.with(|state| state.model.counts.recoveries += 1);
-        shared.node(node, |of| {
-            of.is_running = false;
-            of.down_until_ns = of.down_until_ns.max(ns_after(pause_ms));
+        shared.node(node, |node_state| {
+            node_state.is_running = false;
+            node_state.down_until_ns = node_state.down_until_ns.max(ns_after(pause_ms));
         });
     }
 }
@@ -193,25 +193,25 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
 fn prepare_start(shared: &Shared, node: u8, keeps_copies: bool) {
     let world = world();
     let disk = &world.disks[usize::from(node)];
-    if let Some(mut next) = shared.node(node, |of| of.next_disk.take()) {
+    if let Some(mut next) = shared.node(node, |node_state| node_state.next_disk.take()) {
         shared.with(|state| state.model.exempt_disk(node));
         // A disk copy keeps the files, but not transient backup-target faults.
         next.unmounted = None;
         next.undeletable = None;
         *disk.borrow_mut() = next;
-        shared.node(node, |of| of.older_disk = None);
+        shared.node(node, |node_state| node_state.older_disk = None);
     } else if keeps_copies {
-        shared.node(node, |of| of.older_disk = Some(disk.borrow().clone()));
+        shared.node(node, |node_state| node_state.older_disk = Some(disk.borrow().clone()));
     }
 
-    shared.node(node, |of| {
-        of.databases.clear();
-        of.applied.clear();
-        of.starts += 1;
-        of.started_ns = now_ns();
-        of.is_running = true;
-        of.is_stopping = false;
-        of.skips_last_save = false;
+    shared.node(node, |node_state| {
+        node_state.databases.clear();
+        node_state.applied.clear();
+        node_state.starts += 1;
+        node_state.started_ns = now_ns();
+        node_state.is_running = true;
+        node_state.is_stopping = false;
+        node_state.skips_last_save = false;
     });
     releases::install(shared, node);
 }
@@ -257,15 +257,15 @@ fn switch_log_on(shared: &Shared, node: u8) {
     let paths = world().disks[usize::from(node)].borrow().file_paths();
     let has_had_log = paths.iter().any(|path| path.contains(".aof"));
     if !has_had_log && !shared.with(|state| state.model.has_log(node)) {
-        shared.node(node, |of| of.changed_settings.insert("appendonly".to_owned(), "yes".to_owned()));
+        shared.node(node, |node_state| node_state.changed_settings.insert("appendonly".to_owned(), "yes".to_owned()));
     }
 }
 
 /// Returns whether an operator has told a server without a log to end without a snapshot.
 fn skips_last_save(shared: &Shared, node: u8) -> bool {
-    let is_by_request = shared.node(node, |of| of.open_nosaves > 0 || of.skips_last_save);
-    let is_by_signal =
-        shared.node(node, |of| of.is_stopping) && setting(shared, node, "shutdown-on-sigterm") == "nosave";
+    let is_by_request = shared.node(node, |node_state| node_state.open_nosaves > 0 || node_state.skips_last_save);
+    let is_by_signal = shared.node(node, |node_state| node_state.is_stopping)
+        && setting(shared, node, "shutdown-on-sigterm") == "nosave";
     (is_by_request || is_by_signal) && !shared.with(|state| state.model.has_log(node))
 }
 
@@ -282,13 +282,13 @@ fn killed(env: &SimEnv, shared: &Shared, node: u8, exit: Exit) -> u32 {
 /// Checks an exit with status 0. Returns the restart delay in milliseconds.
 fn ended(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
     env.tell(|| format!("node {node}: exits with status 0"));
-    if shared.node(node, |of| of.is_stopping) {
+    if shared.node(node, |node_state| node_state.is_stopping) {
         // After a signal, a `SHUTDOWN` may still be on its way to the next process, so it stays counted.
         return 0;
     }
 
-    if shared.node(node, |of| of.shutdowns > 0) {
-        shared.node(node, |of| of.shutdowns -= 1);
+    if shared.node(node, |node_state| node_state.shutdowns > 0) {
+        shared.node(node, |node_state| node_state.shutdowns -= 1);
     } else {
         retire(env, shared, node, "it exited with status 0");
     }
@@ -308,9 +308,9 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
         retire(env, shared, node, &why);
     } else if is(exits::TOO_OLD) {
         releases::on_refusal(shared, node, &why);
-    } else if wants_empty_directory && shared.node(node, |of| of.is_restored) {
+    } else if wants_empty_directory && shared.node(node, |node_state| node_state.is_restored) {
         shared.with(|state| state.node(node).next_disk = state.blank_disk.clone());
-        shared.node(node, |of| of.has_served = false);
+        shared.node(node, |node_state| node_state.has_served = false);
     } else if has_failed_sync && let Some((path, offset)) = damaged_append_only_file(&why) {
         // After a failed sync an append-only file may lack earlier appends and have later ones. The operator cuts those
         // off.
@@ -320,15 +320,17 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
     }
 
     corruption::restore_intact_file(shared, node);
-    shared.node(node, |of| of.last_error = Some(why));
+    shared.node(node, |node_state| node_state.last_error = Some(why));
     RESTART_MS
 }
 
 /// Returns whether a cause explains any error of the process that has just ended.
 fn may_fail(shared: &Shared, node: u8) -> bool {
-    let process = since(shared.node(node, |of| of.started_ns));
+    let process = since(shared.node(node, |node_state| node_state.started_ns));
     // A joining server may find the cluster unavailable.
-    let is_joining = shared.node(node, |of| (of.origin != Origin::Initial || of.is_replaced) && !of.has_served);
+    let is_joining = shared.node(node, |node_state| {
+        (node_state.origin != Origin::Initial || node_state.is_replaced) && !node_state.has_served
+    });
     (is_joining && shared.topology().is_cluster())
         || is_exempt(DISK, Nodes::One(node), process.clone())
         || is_exempt(&[Cause::Move], Nodes::One(node), process)
@@ -342,9 +344,9 @@ fn damaged_append_only_file(why: &str) -> Option<(&str, u64)> {
 
 /// Records that a node has permanently left its cluster, which is valid only after `CLUSTER FORGET`.
 fn retire(env: &SimEnv, shared: &Shared, node: u8, why: &str) {
-    if shared.node(node, |of| of.open_forgets == 0) {
+    if shared.node(node, |node_state| node_state.open_forgets == 0) {
         let why = format!("node {node} left although no CLUSTER FORGET was accepted for it; {why}");
         env.violation("false-refusal", why);
     }
-    shared.node(node, |of| of.is_retired = true);
+    shared.node(node, |node_state| node_state.is_retired = true);
 }

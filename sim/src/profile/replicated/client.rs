@@ -177,21 +177,21 @@ impl MapClient {
     pub(super) fn step(&self, id: StepId, action: Action) -> Result<()> {
         let env = self.node.env();
         env.tell(|| format!("step {id} begins: {action:?}"));
-        let draws = &mut StepChoices { id, random: Salted::new(roll(self.run.seed, "step", id.into())), values: 0 };
+        let choices = &mut StepChoices { id, random: Salted::new(roll(self.run.seed, "step", id.into())), values: 0 };
 
         let outcome = match action {
-            Action::Put => self.put(draws),
-            Action::PutExpiring => self.put_expiring(draws),
-            Action::Delete => self.delete(draws),
-            Action::Read => self.read(draws),
-            Action::Transact => self.transact(draws),
-            Action::Command => self.command(draws),
-            Action::Register => self.register(draws),
-            Action::Lock => self.lock(draws),
-            Action::Watch => self.watch(draws.random.below(6), draws.one_of(&[false, false, true])),
+            Action::Put => self.put(choices),
+            Action::PutExpiring => self.put_expiring(choices),
+            Action::Delete => self.delete(choices),
+            Action::Read => self.read(choices),
+            Action::Transact => self.transact(choices),
+            Action::Command => self.command(choices),
+            Action::Register => self.register(choices),
+            Action::Lock => self.lock(choices),
+            Action::Watch => self.watch(choices.random.below(6), choices.one_of(&[false, false, true])),
             Action::Cache => self.inspect_cache().map(drop),
             Action::HandOver => self.db().hand_over(),
-            Action::Abandon => self.abandon(draws),
+            Action::Abandon => self.abandon(choices),
         };
         if let Err(error) = &outcome {
             env.tell(|| format!("step {id} failed: {error}"));
@@ -220,15 +220,15 @@ impl MapClient {
     }
 
     /// Returns a value that no other put has.
-    fn new_value(&self, draws: &mut StepChoices, lifetime: Lifetime) -> String {
-        draws.values += 1;
-        let value = format!("{}.{}", draws.id, draws.values);
+    fn new_value(&self, choices: &mut StepChoices, lifetime: Lifetime) -> String {
+        choices.values += 1;
+        let value = format!("{}.{}", choices.id, choices.values);
         self.run.history.borrow_mut().announce(&value, lifetime);
         value
     }
 
     /// Checks the outcome of a call that started at `began` and puts `values` on success.
-    fn settle<T>(&self, values: &[String], began: MapMoment, outcome: Result<T>) -> Result<T> {
+    fn check_outcome<T>(&self, values: &[String], began: MapMoment, outcome: Result<T>) -> Result<T> {
         for value in values {
             let verdict = match &outcome {
                 Ok(_) => self.run.history.borrow().check_put(value, began).map(drop),
@@ -247,16 +247,16 @@ impl MapClient {
         self.require(returned == revision, "wrong-revision", || format!("the put at {revision} returned {returned}"));
     }
 
-    fn put(&self, draws: &mut StepChoices) -> Result<()> {
-        let key = draws.one_of(&KEYS);
-        if draws.random.one_in(3) {
-            return self.put_again(draws, key, None);
+    fn put(&self, choices: &mut StepChoices) -> Result<()> {
+        let key = choices.one_of(&KEYS);
+        if choices.random.one_in(3) {
+            return self.put_again(choices, key, None);
         }
 
-        let values = [self.new_value(draws, Lifetime::Lasting)];
+        let values = [self.new_value(choices, Lifetime::Lasting)];
         let began = self.now();
-        if draws.one_of(&[false, true]) {
-            let revision = self.settle(&values, began, self.db().put_versioned(key, &values[0]))?;
+        if choices.one_of(&[false, true]) {
+            let revision = self.check_outcome(&values, began, self.db().put_versioned(key, &values[0]))?;
             self.require_revision(&values[0], began, revision);
             return Ok(());
         }
@@ -267,30 +267,31 @@ impl MapClient {
         for _ in 0..self.run.workload.ballast_bytes / 50_000 {
             batch.delete([b'~'; 50_000]);
         }
-        self.settle(&values, began, self.write(draws, batch))
+        self.check_outcome(&values, began, self.write(choices, batch))
     }
 
     /// Writes a batch, sometimes with a deadline.
-    fn write(&self, draws: &mut StepChoices, batch: WriteBatch) -> Result<()> {
-        if !draws.random.one_in(4) {
+    fn write(&self, choices: &mut StepChoices, batch: WriteBatch) -> Result<()> {
+        if !choices.random.one_in(4) {
             return self.db().write(batch);
         }
 
-        let time = draws.millis(&DEADLINES_MS);
+        let time = choices.millis(&DEADLINES_MS);
         let call = self.db().to_async().with_timeout(time).write(batch);
         await_within(&self.node.env(), time, "a write overran its deadline", call)
     }
 
     /// Rewrites a key's current value, as an application renewing an entry would: with a `lease`, with a TTL, or
     /// permanently.
-    fn put_again(&self, draws: &mut StepChoices, key: &str, lease: Option<&Lease<SimEnv>>) -> Result<()> {
+    fn put_again(&self, choices: &mut StepChoices, key: &str, lease: Option<&Lease<SimEnv>>) -> Result<()> {
         let Some(value) = self.db().get(key)? else { return Ok(()) };
         let leased = lease.map(|lease| Lifetime::Lease(lease.id().0));
-        let drawn = draws.one_of(&[Lifetime::Lasting, Lifetime::Lasting, Lifetime::TtlMs(300), Lifetime::TtlMs(2000)]);
-        let lifetime = leased.unwrap_or(drawn);
+        let random_lifetime =
+            choices.one_of(&[Lifetime::Lasting, Lifetime::Lasting, Lifetime::TtlMs(300), Lifetime::TtlMs(2000)]);
+        let lifetime = leased.unwrap_or(random_lifetime);
 
         // Put a unique value first, so that the model can identify the call.
-        let values = [self.new_value(draws, leased.unwrap_or(Lifetime::Lasting))];
+        let values = [self.new_value(choices, leased.unwrap_or(Lifetime::Lasting))];
         self.run.history.borrow_mut().announce_repetition(&values[0], lifetime);
 
         let began = self.now();
@@ -306,41 +307,41 @@ impl MapClient {
             }
             self.db().write(batch)
         };
-        self.settle(&values, began, outcome)?;
+        self.check_outcome(&values, began, outcome)?;
 
         let verdict = self.run.history.borrow().check_repetition(&values[0], began);
         self.enforce(verdict);
         self.read_versioned(key).map(drop)
     }
 
-    fn put_expiring(&self, draws: &mut StepChoices) -> Result<()> {
-        let ttl_ms = draws.one_of(&[0, 50, 300, 2000]);
+    fn put_expiring(&self, choices: &mut StepChoices) -> Result<()> {
+        let ttl_ms = choices.one_of(&[0, 50, 300, 2000]);
         let mut batch = WriteBatch::new();
         let mut values = Vec::new();
-        let keys: Vec<&str> = (0..draws.one_of(&[1, 2, 6])).map(|_| draws.one_of(&KEYS)).collect();
+        let keys: Vec<&str> = (0..choices.one_of(&[1, 2, 6])).map(|_| choices.one_of(&KEYS)).collect();
         for key in &keys {
-            let value = self.new_value(draws, Lifetime::TtlMs(ttl_ms));
+            let value = self.new_value(choices, Lifetime::TtlMs(ttl_ms));
             batch.put_with_ttl(key, &value, Duration::from_millis(ttl_ms));
             values.push(value);
         }
 
         let began = self.now();
-        self.settle(&values, began, self.write(draws, batch))?;
-        if draws.random.one_in(4) {
-            return self.put_again(draws, keys[0], None);
+        self.check_outcome(&values, began, self.write(choices, batch))?;
+        if choices.random.one_in(4) {
+            return self.put_again(choices, keys[0], None);
         }
-        if draws.one_of(&[false, true]) { self.command(draws) } else { self.read(draws) }
+        if choices.one_of(&[false, true]) { self.command(choices) } else { self.read(choices) }
     }
 
-    fn delete(&self, draws: &mut StepChoices) -> Result<()> {
-        let is_range = draws.one_of(&[false, true]);
-        let key = draws.one_of(&KEYS);
+    fn delete(&self, choices: &mut StepChoices) -> Result<()> {
+        let is_range = choices.one_of(&[false, true]);
+        let key = choices.one_of(&KEYS);
         let end = end_of(key);
-        let (from, to) = if is_range { draws.one_of(&RANGES) } else { (key, end.as_str()) };
-        let values = [self.new_value(draws, Lifetime::Lasting)];
+        let (from, to) = if is_range { choices.one_of(&RANGES) } else { (key, end.as_str()) };
+        let values = [self.new_value(choices, Lifetime::Lasting)];
 
         let began = self.now();
-        let outcome = if draws.random.one_in(3) {
+        let outcome = if choices.random.one_in(3) {
             let keys = if is_range { format!("{from} {to}") } else { key.to_owned() };
             self.db().call("remove", format!("{} {keys}", values[0])).map(drop)
         } else {
@@ -350,10 +351,10 @@ impl MapClient {
             } else {
                 batch.delete(key);
             }
-            batch.put(draws.one_of(&KEYS), &values[0]);
-            self.write(draws, batch)
+            batch.put(choices.one_of(&KEYS), &values[0]);
+            self.write(choices, batch)
         };
-        self.settle(&values, began, outcome)?;
+        self.check_outcome(&values, began, outcome)?;
 
         self.require_removal(&values[0], from, to);
         Ok(())
@@ -364,13 +365,13 @@ impl MapClient {
         self.enforce(verdict);
     }
 
-    fn read(&self, draws: &mut StepChoices) -> Result<()> {
-        let key = draws.one_of(&KEYS);
+    fn read(&self, choices: &mut StepChoices) -> Result<()> {
+        let key = choices.one_of(&KEYS);
         let began = self.now();
-        let value = match draws.random.choose(&READS) {
+        let value = match choices.random.choose(&READS) {
             ReadKind::Plain => self.db().get(key)?,
             ReadKind::WithDeadline => {
-                let time = draws.millis(&DEADLINES_MS);
+                let time = choices.millis(&DEADLINES_MS);
                 let call = self.db().to_async().with_timeout(time).get(key);
                 await_within(&self.node.env(), time, "a read overran its deadline", call)?
             }
@@ -407,12 +408,12 @@ impl MapClient {
         Ok(found)
     }
 
-    fn transact(&self, draws: &mut StepChoices) -> Result<()> {
-        let key = draws.one_of(&KEYS);
+    fn transact(&self, choices: &mut StepChoices) -> Result<()> {
+        let key = choices.one_of(&KEYS);
         let seen = self.read_versioned(key)?;
-        self.node.env().sleep(draws.millis(&[0, 0, 200]));
+        self.node.env().sleep(choices.millis(&[0, 0, 200]));
 
-        let kind = draws.one_of(&CONDITIONS);
+        let kind = choices.one_of(&CONDITIONS);
         let condition = match (&seen, kind) {
             (None, _) | (_, ConditionKind::Exists) => Condition::exists(key),
             (Some(seen), ConditionKind::Value) => Condition::value(key, &seen.value),
@@ -420,14 +421,14 @@ impl MapClient {
             (Some(seen), ConditionKind::UnchangedSince) => Condition::unchanged_since(key, seen.modified),
             (Some(seen), ConditionKind::Created) => Condition::created(key, seen.created),
         };
-        let is_negated = draws.one_of(&[false, true]);
+        let is_negated = choices.one_of(&[false, true]);
 
-        let values = [(); 3].map(|()| self.new_value(draws, Lifetime::Lasting));
+        let values = [(); 3].map(|()| self.new_value(choices, Lifetime::Lasting));
         let mut otherwise = WriteBatch::new();
         otherwise.put(OTHERWISE, &values[2]);
         let txn = Txn::new().when(if is_negated { !condition } else { condition });
         let mut txn = txn.put(THEN, &values[0]);
-        let deleted = if draws.random.one_in(3) { Some(draws.one_of(&KEYS)) } else { None };
+        let deleted = if choices.random.one_in(3) { Some(choices.one_of(&KEYS)) } else { None };
         if let Some(deleted) = deleted {
             txn = txn.delete(deleted);
         }
@@ -436,14 +437,14 @@ impl MapClient {
         let began = self.now();
         let outcome = match self.db().transact(txn) {
             Ok(outcome) => outcome,
-            Err(error) => return self.settle(&values, began, Err(error)),
+            Err(error) => return self.check_outcome(&values, began, Err(error)),
         };
         let (then, otherwise) = values.split_at(2);
         let (written, unwritten) = if outcome.succeeded { (then, otherwise) } else { (otherwise, then) };
-        self.settle(written, began, Ok(()))?;
+        self.check_outcome(written, began, Ok(()))?;
 
         // Ignore the result, which is just the error passed in.
-        let _ = self.settle::<()>(unwritten, began, Err(Error::conflict("the other batch was written")));
+        let _ = self.check_outcome::<()>(unwritten, began, Err(Error::conflict("the other batch was written")));
         self.require_revision(&written[written.len() - 1], began, outcome.revision);
         if outcome.succeeded
             && let Some(deleted) = deleted
@@ -469,42 +470,42 @@ impl MapClient {
         Ok(())
     }
 
-    fn command(&self, draws: &mut StepChoices) -> Result<()> {
-        let key = draws.one_of(&KEYS);
-        let values = [self.new_value(draws, Lifetime::Lasting)];
+    fn command(&self, choices: &mut StepChoices) -> Result<()> {
+        let key = choices.one_of(&KEYS);
+        let values = [self.new_value(choices, Lifetime::Lasting)];
         let argument = format!("{key} {}", values[0]);
-        let is_once = draws.random.one_in(3);
+        let is_once = choices.random.one_in(3);
 
         let began = self.now();
         let outcome = if is_once {
-            self.db().call_once(draws.id.to_string(), "copy", argument)
+            self.db().call_once(choices.id.to_string(), "copy", argument)
         } else {
             self.db().call("copy", argument)
         };
-        let seen = text(&self.settle(&values, began, outcome)?);
+        let seen = text(&self.check_outcome(&values, began, outcome)?);
 
         let shows = |model: Option<&ModelKey>| model.map_or("", |model| &model.value) == seen;
         let is_right = self.run.history.borrow().may_have_seen(&values[0], key, shows);
         self.require(is_right, "wrong-read", || format!("a command saw {seen:?} in {key}"));
-        if is_once { self.command_again(draws, &values[0], &seen) } else { Ok(()) }
+        if is_once { self.command_again(choices, &values[0], &seen) } else { Ok(()) }
     }
 
     /// Repeats `call_once` with the same idempotency key. The first call wrote `first` and returned `reply`.
-    fn command_again(&self, draws: &mut StepChoices, first: &str, reply: &str) -> Result<()> {
-        self.node.env().sleep(draws.millis(&[0, 200, 1500]));
-        let values = [self.new_value(draws, Lifetime::Lasting)];
-        let argument = format!("{} {}", draws.one_of(&KEYS), values[0]);
+    fn command_again(&self, choices: &mut StepChoices, first: &str, reply: &str) -> Result<()> {
+        self.node.env().sleep(choices.millis(&[0, 200, 1500]));
+        let values = [self.new_value(choices, Lifetime::Lasting)];
+        let argument = format!("{} {}", choices.one_of(&KEYS), values[0]);
 
         let began = self.now();
-        let again = match self.db().call_once(draws.id.to_string(), "copy", argument) {
+        let again = match self.db().call_once(choices.id.to_string(), "copy", argument) {
             Ok(again) => text(&again),
-            Err(error) => return self.settle(&values, began, Err(error)),
+            Err(error) => return self.check_outcome(&values, began, Err(error)),
         };
 
         let has_run = self.run.history.borrow().has_put(&values[0]);
         if has_run {
             let passed = self.run.history.borrow().time_between(first, &values[0]);
-            self.require(passed >= self.run.memory, "wrong-outcome", || {
+            self.require(passed >= self.run.call_retention, "wrong-outcome", || {
                 format!("call_once ran again after {passed:?}")
             });
             return Ok(());
@@ -517,18 +518,18 @@ impl MapClient {
     }
 
     /// Attaches one of the usual keys to a lease, and one that nobody else writes.
-    fn attach(&self, draws: &mut StepChoices, lease: &Lease<SimEnv>) -> Result<()> {
-        let values = [(); 2].map(|()| self.new_value(draws, Lifetime::Lease(lease.id().0)));
-        let key = draws.one_of(&KEYS);
-        let txn = Txn::new().put(key, &values[0]).put(format!("service/{}", draws.id), &values[1]);
+    fn attach(&self, choices: &mut StepChoices, lease: &Lease<SimEnv>) -> Result<()> {
+        let values = [(); 2].map(|()| self.new_value(choices, Lifetime::Lease(lease.id().0)));
+        let key = choices.one_of(&KEYS);
+        let txn = Txn::new().put(key, &values[0]).put(format!("service/{}", choices.id), &values[1]);
         let began = self.now();
-        self.settle(&values, began, self.db().transact(txn.with_lease(lease.id())))?;
+        self.check_outcome(&values, began, self.db().transact(txn.with_lease(lease.id())))?;
 
-        match draws.random.below(6) {
-            0 => self.put_again(draws, key, None),
+        match choices.random.below(6) {
+            0 => self.put_again(choices, key, None),
             1 => {
-                let other = draws.one_of(&KEYS);
-                self.put_again(draws, other, Some(lease))
+                let other = choices.one_of(&KEYS);
+                self.put_again(choices, other, Some(lease))
             }
             _ => Ok(()),
         }
@@ -542,18 +543,18 @@ impl MapClient {
         self.run.history.borrow_mut().note_promise(lease.id().0, now_ns + remaining_ns * TRUE_TIME_PERCENT / 100);
     }
 
-    fn register(&self, draws: &mut StepChoices) -> Result<()> {
-        let lease = self.db().grant(draws.millis(&[500, 1000, 2000]))?;
-        self.attach(draws, &lease)?;
-        self.hold(draws, &lease, "a key has expired", || self.run.history.borrow().has_expired(lease.id().0));
-        if draws.one_of(&[false, true]) { lease.close() } else { Ok(()) }
+    fn register(&self, choices: &mut StepChoices) -> Result<()> {
+        let lease = self.db().grant(choices.millis(&[500, 1000, 2000]))?;
+        self.attach(choices, &lease)?;
+        self.hold(choices, &lease, "a key has expired", || self.run.history.borrow().has_expired(lease.id().0));
+        if choices.one_of(&[false, true]) { lease.close() } else { Ok(()) }
     }
 
     /// Holds a lease for a random duration. `is_lost` must not detect `what` while the lease is guaranteed to be valid.
-    fn hold(&self, draws: &mut StepChoices, lease: &Lease<SimEnv>, what: &str, is_lost: impl Fn() -> bool) {
+    fn hold(&self, choices: &mut StepChoices, lease: &Lease<SimEnv>, what: &str, is_lost: impl Fn() -> bool) {
         let env = self.node.env();
         let mut promised = Mono(0);
-        for _ in 0..draws.one_of(&[2, 4, 10, 50]) {
+        for _ in 0..choices.one_of(&[2, 4, 10, 50]) {
             // The evidence is read before the clock, since the process may be paused in between.
             let was_lost = is_lost();
             let now = env.now();
@@ -567,18 +568,18 @@ impl MapClient {
         self.run.history.borrow_mut().release(lease.id().0);
     }
 
-    fn abandon(&self, draws: &mut StepChoices) -> Result<()> {
-        let lease = self.db().grant(draws.millis(&[1000, 2000]))?;
-        self.attach(draws, &lease)?;
+    fn abandon(&self, choices: &mut StepChoices) -> Result<()> {
+        let lease = self.db().grant(choices.millis(&[1000, 2000]))?;
+        self.attach(choices, &lease)?;
         self.rely_on(&lease);
         self.handles.abandoned.borrow_mut().push(lease);
         Ok(())
     }
 
-    fn lock(&self, draws: &mut StepChoices) -> Result<()> {
-        let ttl = draws.millis(&[500, 1000, 2000]);
-        let calls = self.db().to_async().with_timeout(draws.millis(&[100, 500, 4000]));
-        let lock = match draws.random.choose(&LOCKS) {
+    fn lock(&self, choices: &mut StepChoices) -> Result<()> {
+        let ttl = choices.millis(&[500, 1000, 2000]);
+        let calls = self.db().to_async().with_timeout(choices.millis(&[100, 500, 4000]));
+        let lock = match choices.random.choose(&LOCKS) {
             LockKind::Try => calls.try_lock(LOCK, ttl).wait()?,
             LockKind::Campaign => Some(self.node.block_on(calls.election(LOCK).campaign("candidate", ttl))?),
             LockKind::Wait => Some(calls.lock(LOCK, ttl).wait()?),
@@ -587,15 +588,15 @@ impl MapClient {
 
         self.run.history.borrow_mut().note_holder(LOCK, lock.token());
         let has_successor = || self.run.history.borrow().last_token(LOCK) > lock.token();
-        self.hold(draws, lock.lease(), "a newer token holds the lock", has_successor);
-        self.write_fenced(draws, &lock)?;
-        if draws.one_of(&[false, true]) { lock.unlock() } else { Ok(()) }
+        self.hold(choices, lock.lease(), "a newer token holds the lock", has_successor);
+        self.write_fenced(choices, &lock)?;
+        if choices.one_of(&[false, true]) { lock.unlock() } else { Ok(()) }
     }
 
     /// Makes a write fenced by `lock`, which must fail once a newer token has held the lock.
-    fn write_fenced(&self, draws: &mut StepChoices, lock: &Lock<SimEnv>) -> Result<()> {
+    fn write_fenced(&self, choices: &mut StepChoices, lock: &Lock<SimEnv>) -> Result<()> {
         let last_token = self.run.history.borrow().last_token(LOCK);
-        let value = self.new_value(draws, Lifetime::Lasting);
+        let value = self.new_value(choices, Lifetime::Lasting);
         let succeeded = self.db().transact(Txn::new().when(lock.held()).put(THEN, value))?.succeeded;
         let is_wrong = succeeded && last_token > lock.token();
         self.require(!is_wrong, "false-holder", || "a previous lock holder passed the fencing check".to_owned());
@@ -610,11 +611,11 @@ impl MapClient {
             return Ok(());
         }
 
-        let mut former = handles.watch.take();
+        let mut previous = handles.watch.take();
         if restarts_watch {
-            former = None;
+            previous = None;
         }
-        let mut watch = former.unwrap_or_else(|| self.db().watch(handles.prefix, self.watched()));
+        let mut watch = previous.unwrap_or_else(|| self.db().watch(handles.prefix, self.watched()));
 
         let mut outcome = self.take_changes(&mut watch, count);
         match &outcome {

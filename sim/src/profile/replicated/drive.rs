@@ -35,7 +35,7 @@ pub(super) struct MapRun {
     pub(super) seed: u64,
     pub(super) workload: Workload,
     /// The time for which the map remembers sessions and the keys of `call_once`.
-    pub(super) memory: Duration,
+    pub(super) call_retention: Duration,
     pub(super) history: RefCell<MapHistory>,
     /// The first violation found in a log entry, stored here because the observer cannot end the run itself.
     finding: RefCell<Option<Finding>>,
@@ -58,7 +58,7 @@ impl MapRun {
         MapRun {
             seed,
             workload: workload.clone(),
-            memory: if roll(seed, "memory", 0).is_multiple_of(4) { SHORT_RETENTION } else { LONG_RETENTION },
+            call_retention: if roll(seed, "memory", 0).is_multiple_of(4) { SHORT_RETENTION } else { LONG_RETENTION },
             history: RefCell::default(),
             finding: RefCell::default(),
             open_steps: RefCell::new(open_steps),
@@ -88,7 +88,7 @@ impl MapRun {
     /// Returns whether the map has data that must expire before the run ends.
     fn has_transient_data(&self) -> bool {
         let history = self.history.borrow();
-        history.has_transient_data() || (self.memory == SHORT_RETENTION && history.remembers_calls())
+        history.has_transient_data() || (self.call_retention == SHORT_RETENTION && history.remembers_calls())
     }
 }
 
@@ -125,7 +125,7 @@ fn process(node: &SimNode, run: &Rc<MapRun>) -> Result<()> {
     let cluster = Cluster::over(node.net())
         .command("copy", copy_key)
         .command("remove", remove_keys)
-        .remember(run.memory)
+        .remember(run.call_retention)
         .timeout(Duration::from_millis(workload.patience_ms.into()))
         .log_bytes(workload.log_bytes);
     let options = Options { memtable_bytes: workload.memtable_bytes, ..Options::default() };
@@ -183,14 +183,14 @@ fn run_clients(node: &SimNode, run: &Rc<MapRun>, handles: &Rc<NodeHandles>) -> R
 fn finish(node: &SimNode, run: &Rc<MapRun>, handles: &Rc<NodeHandles>) -> Result<()> {
     let env = node.env();
     let client = MapClient { node: node.clone(), run: run.clone(), handles: handles.clone() };
-    let is_restless = roll(run.seed, "restless", 0).is_multiple_of(4);
+    let churns_leaders = roll(run.seed, "restless", 0).is_multiple_of(4);
 
     while run.has_open_steps() || run.has_transient_data() {
         run.enforce(&env, Ok(()));
         handles.check_alive()?;
         env.sleep(POLL_INTERVAL);
         // Transfer leadership so often that no leader outlasts a lease.
-        if is_restless && !run.has_open_steps() && run.history.borrow().has_leases() {
+        if churns_leaders && !run.has_open_steps() && run.history.borrow().has_leases() {
             env.sleep(2 * POLL_INTERVAL);
             // Ignore the result: the next poll retries.
             let _ = handles.db.hand_over();

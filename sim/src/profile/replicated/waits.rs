@@ -22,8 +22,8 @@ fn poll_once<F: Future>(future: Pin<&mut F>) -> Poll<F::Output> {
     future.poll(&mut Context::from_waker(Waker::noop()))
 }
 
-/// Returns the output of `future`. Ends the run with `complaint` if it does not complete within `time`.
-pub(super) fn await_within<F: Future>(env: &SimEnv, time: Duration, complaint: &str, future: F) -> F::Output {
+/// Returns the output of `future`. Ends the run with `message` if it does not complete within `time`.
+pub(super) fn await_within<F: Future>(env: &SimEnv, time: Duration, message: &str, future: F) -> F::Output {
     let mut future = pin!(future);
     let polls = (time + DELAY_MAX).as_millis() / POLL_PAUSE.as_millis();
     for _ in 0..=polls {
@@ -32,7 +32,7 @@ pub(super) fn await_within<F: Future>(env: &SimEnv, time: Duration, complaint: &
         }
         env.sleep(POLL_PAUSE);
     }
-    env.violation("endless-wait", format!("{complaint} by more than {DELAY_MAX:?}"))
+    env.violation("endless-wait", format!("{message} by more than {DELAY_MAX:?}"))
 }
 
 /// Starts two lock waits and closes the node after the given number of `polls`, which must end both the waits and their

@@ -76,7 +76,7 @@ pub(super) struct Attempt<'a> {
     begun: Time,
     /// The view of its snapshot.
     view: usize,
-    did: Accesses,
+    accesses: Accesses,
     /// The number of values that the step has written so far, in all attempts.
     written: &'a mut u32,
 }
@@ -103,8 +103,8 @@ impl<'a> Attempt<'a> {
             state.own.begun
         });
         let pessimistic = options.pessimistic;
-        let did = Accesses::default();
-        Attempt { env, opened, shared, id, number, pessimistic, txn: Some(txn), begun, view, did, written }
+        let accesses = Accesses::default();
+        Attempt { env, opened, shared, id, number, pessimistic, txn: Some(txn), begun, view, accesses, written }
     }
 
     pub(super) fn act(&mut self, act: &Act) -> Result<(), Aborted> {
@@ -164,7 +164,7 @@ impl<'a> Attempt<'a> {
         if error.is_retryable() {
             return Aborted::Conflict;
         }
-        self.shared.complain(|| format!("{what} in step {}", self.id), error);
+        self.shared.record_error(|| format!("{what} in step {}", self.id), error);
         Aborted::Failed
     }
 
@@ -177,14 +177,14 @@ impl<'a> Attempt<'a> {
     ) -> aidb::Result<T> {
         let me = self.number;
         let held = self.shared.with(|state| state.own.locks.held(me).get(&key).copied());
-        let asks = self.pessimistic && held < Some(mode);
-        if asks {
+        let requests_lock = self.pessimistic && held < Some(mode);
+        if requests_lock {
             let now_ns = self.env.now().0;
             self.shared.with(|state| state.own.locks.called(me, key, mode, state.history.tick(), now_ns));
         }
 
         let done = call(self.txn.as_mut().expect("the transaction is active"));
-        if asks {
+        if requests_lock {
             let answer = match done.as_ref().map_err(aidb::Error::kind) {
                 Ok(_) => Answer::Given,
                 Err(ErrorKind::TimedOut) => Answer::TimedOut,
@@ -193,8 +193,8 @@ impl<'a> Attempt<'a> {
             };
 
             let now_ns = self.env.now().0;
-            let judged = self.shared.with(|state| state.own.locks.answered(me, answer, state.history.tick(), now_ns));
-            if let Err(fault) = judged {
+            let verdict = self.shared.with(|state| state.own.locks.answered(me, answer, state.history.tick(), now_ns));
+            if let Err(fault) = verdict {
                 let (kind, message) = match fault {
                     Fault::TwoHolders(message) => ("two-holders", message),
                     Fault::Refused(message) => ("refused-lock", message),
@@ -208,20 +208,24 @@ impl<'a> Attempt<'a> {
 
     fn get(&mut self, key: KeyId, lock: Lock) -> Result<Option<Stamp>, Aborted> {
         let shared = self.shared;
-        let of = self.opened.of(key).cloned();
+        let keyspace = self.opened.keyspace_of(key).cloned();
         let bytes = shared.keys().bytes(key);
         let lock = if self.pessimistic { lock } else { Lock::None };
-        let is_own = self.did.own.iter().any(|(own, _)| *own == key);
-        let was_locked = self.did.locked.iter().any(|read| read.sight.start == key);
+        let is_own = self.accesses.own.iter().any(|(own, _)| *own == key);
+        let was_locked = self.accesses.locked.iter().any(|read| read.sight.start == key);
         let newest = !is_own && (lock != Lock::None || was_locked);
         let called = shared.tick();
-        let value = match (lock, &of) {
-            (Lock::None, None) => self.under_way().get(bytes),
-            (Lock::None, Some(of)) => self.under_way().get_in(of, bytes),
+        let value = match (lock, &keyspace) {
+            (Lock::None, None) => self.active_txn().get(bytes),
+            (Lock::None, Some(keyspace)) => self.active_txn().get_in(keyspace, bytes),
             (Lock::Share, None) => self.locking(key, Mode::Shared, |txn| txn.get_for_share(bytes)),
-            (Lock::Share, Some(of)) => self.locking(key, Mode::Shared, |txn| txn.get_for_share_in(of, bytes)),
+            (Lock::Share, Some(keyspace)) => {
+                self.locking(key, Mode::Shared, |txn| txn.get_for_share_in(keyspace, bytes))
+            }
             (Lock::Update, None) => self.locking(key, Mode::Exclusive, |txn| txn.get_for_update(bytes)),
-            (Lock::Update, Some(of)) => self.locking(key, Mode::Exclusive, |txn| txn.get_for_update_in(of, bytes)),
+            (Lock::Update, Some(keyspace)) => {
+                self.locking(key, Mode::Exclusive, |txn| txn.get_for_update_in(keyspace, bytes))
+            }
         };
         let value = value.map_err(|error| self.failed("get", &error))?;
         let found = match value {
@@ -234,22 +238,22 @@ impl<'a> Attempt<'a> {
         if newest {
             let view = shared.view(self.id, called, None);
             shared.saw(view, [sight.clone()]);
-            self.did.locked.push(LockedRead { called, sight });
+            self.accesses.locked.push(LockedRead { called, sight });
         } else {
-            self.did.asked.push((key, key + 1));
+            self.accesses.asked.push((key, key + 1));
             self.saw(sight);
         }
         Ok(stamp)
     }
 
-    fn under_way(&self) -> &Transaction<SimEnv> {
+    fn active_txn(&self) -> &Transaction<SimEnv> {
         self.txn.as_ref().expect("the transaction is active")
     }
 
     /// Iterates over a range in one keyspace; returns the entries it saw.
     fn walk(&mut self, scan: &Scan, part: (KeyId, KeyId)) -> Vec<Sight> {
-        self.did.asked.push(part);
-        let iterator = self.opened.seen_by(self.shared, self.under_way(), part);
+        self.accesses.asked.push(part);
+        let iterator = self.opened.seen_by(self.shared, self.active_txn(), part);
         let sights = Walker { env: self.env, shared: self.shared, id: self.id, scan, range: part }.walk(iterator);
         for sight in &sights {
             self.saw(sight.clone());
@@ -269,7 +273,7 @@ impl<'a> Attempt<'a> {
         if range == (0, self.shared.keys().count()) {
             // Reads under locks may be newer than the snapshot, until the commit confirms that they are equal.
             match self.pessimistic {
-                true => self.did.whole.push(all.clone()),
+                true => self.accesses.whole.push(all.clone()),
                 false => self.shared.balanced(|| format!("the transaction of step {}", self.id), all.iter().copied()),
             }
         }
@@ -278,7 +282,7 @@ impl<'a> Attempt<'a> {
 
     /// Checks a read of the transaction's own writes, and records any other read.
     fn saw(&mut self, sight: Sight) {
-        let own: BTreeMap<KeyId, Option<Stamp>> = self.did.own.iter().copied().collect();
+        let own: BTreeMap<KeyId, Option<Stamp>> = self.accesses.own.iter().copied().collect();
         let mut start = sight.start;
         let mut others = Vec::new();
         for (key, written) in own.range(sight.start..sight.end.max(sight.start)) {
@@ -296,7 +300,7 @@ impl<'a> Attempt<'a> {
         for (start, end) in others.into_iter().filter(|(start, end)| start < end) {
             let found = sight.found.iter().filter(|(key, _)| (start..end).contains(key)).copied().collect();
             let sight = Sight { start, end, found };
-            self.did.reads.push(sight.clone());
+            self.accesses.reads.push(sight.clone());
             self.shared.saw(self.view, [sight]);
         }
     }
@@ -316,7 +320,7 @@ impl<'a> Attempt<'a> {
             return self.write(key, None);
         }
         self.write(key, Some(VALUE_BYTES_MIN))?;
-        if let Some((key, Some(stamp))) = self.did.own.last().copied() {
+        if let Some((key, Some(stamp))) = self.accesses.own.last().copied() {
             self.shared.with(|state| state.own.amounts.insert((key, stamp), amount));
         }
         Ok(())
@@ -328,15 +332,15 @@ impl<'a> Attempt<'a> {
         // Values of one step differ in length.
         let stamp = bytes.map(|bytes| Stamp::put(self.id, bytes + *self.written));
         let name = self.shared.keys().bytes(key);
-        let of = self.opened.of(key).cloned();
-        let done = self.locking(key, Mode::Exclusive, |txn| match (of, stamp.map(|stamp| encode(key, stamp))) {
+        let keyspace = self.opened.keyspace_of(key).cloned();
+        let done = self.locking(key, Mode::Exclusive, |txn| match (keyspace, stamp.map(|stamp| encode(key, stamp))) {
             (None, Some(value)) => txn.put(name, value),
             (None, None) => txn.delete(name),
-            (Some(of), Some(value)) => txn.put_in(&of, name, value),
-            (Some(of), None) => txn.delete_in(&of, name),
+            (Some(keyspace), Some(value)) => txn.put_in(&keyspace, name, value),
+            (Some(keyspace), None) => txn.delete_in(&keyspace, name),
         });
         done.map_err(|error| self.failed("write", &error))?;
-        self.did.own.push((key, stamp));
+        self.accesses.own.push((key, stamp));
         Ok(())
     }
 
@@ -345,14 +349,14 @@ impl<'a> Attempt<'a> {
         for part in self.opened.parts(range) {
             let bounds = bounds(self.shared.keys(), part);
             let txn = self.txn.as_mut().expect("the transaction is active");
-            let done = match self.opened.of(part.0) {
+            let done = match self.opened.keyspace_of(part.0) {
                 None => txn.delete_range::<&[u8]>(bounds),
-                Some(of) => txn.delete_range_in::<&[u8]>(of, bounds),
+                Some(keyspace) => txn.delete_range_in::<&[u8]>(keyspace, bounds),
             };
             done.map_err(|error| self.failed("delete_range", &error))?;
-            let first = self.did.own.len();
-            self.did.own.extend((part.0..part.1).map(|key| (key, None)));
-            self.did.ranges.push(first..self.did.own.len());
+            let first = self.accesses.own.len();
+            self.accesses.own.extend((part.0..part.1).map(|key| (key, None)));
+            self.accesses.ranges.push(first..self.accesses.own.len());
         }
         Ok(())
     }
@@ -360,23 +364,24 @@ impl<'a> Attempt<'a> {
     /// Returns the number of operations of its commit: each range delete, and each key whose last write is not a range
     /// delete.
     fn operations(&self) -> u64 {
-        let last: BTreeMap<KeyId, usize> = self.did.own.iter().enumerate().map(|(at, (key, _))| (*key, at)).collect();
-        let by_range = |at: &usize| self.did.ranges.iter().any(|range| range.contains(at));
-        (self.did.ranges.len() + last.values().filter(|at| !by_range(at)).count()) as u64
+        let last: BTreeMap<KeyId, usize> =
+            self.accesses.own.iter().enumerate().map(|(at, (key, _))| (*key, at)).collect();
+        let by_range = |at: &usize| self.accesses.ranges.iter().any(|range| range.contains(at));
+        (self.accesses.ranges.len() + last.values().filter(|at| !by_range(at)).count()) as u64
     }
 
     fn set_savepoint(&mut self) {
         let savepoint = self.txn.as_mut().expect("the transaction is active").savepoint();
         let held = self.shared.with(|state| state.own.locks.held(self.number));
-        let own = self.did.own.len();
-        let locked = self.did.locked.len();
-        self.did.savepoints.push(Mark { savepoint, own, locked, held });
+        let own = self.accesses.own.len();
+        let locked = self.accesses.locked.len();
+        self.accesses.savepoints.push(Mark { savepoint, own, locked, held });
     }
 
     fn roll_back(&mut self, to: u8) -> Result<(), Aborted> {
-        let Some(at) = self.did.savepoints.len().checked_sub(1 + usize::from(to)) else { return Ok(()) };
-        self.did.savepoints.truncate(at + 1);
-        let mark = &self.did.savepoints[at];
+        let Some(at) = self.accesses.savepoints.len().checked_sub(1 + usize::from(to)) else { return Ok(()) };
+        self.accesses.savepoints.truncate(at + 1);
+        let mark = &self.accesses.savepoints[at];
         let savepoint = mark.savepoint;
         let own = mark.own;
         let locked = mark.locked;
@@ -384,10 +389,10 @@ impl<'a> Attempt<'a> {
         let done = self.txn.as_mut().expect("the transaction is active").rollback_to(savepoint);
         self.release();
         done.map_err(|error| self.failed("rollback_to", &error))?;
-        self.did.own.truncate(own);
-        self.did.ranges.retain(|range| range.end <= own);
-        self.did.locked.truncate(locked);
-        self.did.whole.clear();
+        self.accesses.own.truncate(own);
+        self.accesses.ranges.retain(|range| range.end <= own);
+        self.accesses.locked.truncate(locked);
+        self.accesses.whole.clear();
         Ok(())
     }
 
@@ -414,10 +419,10 @@ impl<'a> Attempt<'a> {
         let id = self.id;
         let begun = self.begun;
         let operations = self.operations();
-        let has_ranges = !self.did.ranges.is_empty();
-        let writes: BTreeMap<KeyId, Option<Stamp>> = self.did.own.drain(..).collect();
-        let mut reads = std::mem::take(&mut self.did.reads);
-        reads.extend(self.did.locked.iter().map(|read| read.sight.clone()));
+        let has_ranges = !self.accesses.ranges.is_empty();
+        let writes: BTreeMap<KeyId, Option<Stamp>> = self.accesses.own.drain(..).collect();
+        let mut reads = std::mem::take(&mut self.accesses.reads);
+        reads.extend(self.accesses.locked.iter().map(|read| read.sight.clone()));
         let index = if writes.is_empty() {
             None
         } else {
@@ -447,7 +452,7 @@ impl<'a> Attempt<'a> {
                 return Err(Aborted::Conflict);
             }
             (Err(error), index) => {
-                shared.complain(|| format!("commit in step {id}"), &error);
+                shared.record_error(|| format!("commit in step {id}"), &error);
                 if let Some(index) = index {
                     shared.commit_failed(index, &error);
                 }
@@ -455,7 +460,7 @@ impl<'a> Attempt<'a> {
             }
         }
 
-        for found in self.did.whole.drain(..) {
+        for found in self.accesses.whole.drain(..) {
             shared.balanced(|| format!("the transaction of step {id}"), found);
         }
         Ok(())
@@ -464,19 +469,19 @@ impl<'a> Attempt<'a> {
     /// Searches for the cause of a conflict.
     fn explain(&self, error: &aidb::Error) {
         let has_cause = self.shared.with(|state| {
-            let asked = |key: KeyId| self.did.asked.iter().any(|(start, end)| (*start..*end).contains(&key));
+            let asked = |key: KeyId| self.accesses.asked.iter().any(|(start, end)| (*start..*end).contains(&key));
             let written = since(state, self.begun).flat_map(|(_, commit)| &commit.writes);
             let by_others = written.map(|(key, _)| *key).any(asked);
-            let heedless = |read: &LockedRead| {
+            let was_overwritten = |read: &LockedRead| {
                 let unlocked = since(state, read.called).filter(|(at, _)| !state.own.locked.contains(at));
                 unlocked.flat_map(|(_, commit)| &commit.writes).any(|(key, _)| *key == read.sight.start)
             };
-            by_others || self.did.locked.iter().any(heedless)
+            by_others || self.accesses.locked.iter().any(was_overwritten)
         });
 
         if !has_cause {
-            let asked = &self.did.asked;
-            let locked: Vec<KeyId> = self.did.locked.iter().map(|read| read.sight.start).collect();
+            let asked = &self.accesses.asked;
+            let locked: Vec<KeyId> = self.accesses.locked.iter().map(|read| read.sight.start).collect();
             let message = format!(
                 "step {} requested {asked:?} and locked {locked:?}, but no other write explains the conflict: {error}",
                 self.id

@@ -105,7 +105,7 @@ impl Client {
         for part in self.opened.parts((0, self.shared.keys().count())) {
             let iterator = match self.opened.seen(&self.shared, &snapshot, part) {
                 Ok(iterator) => iterator,
-                Err(error) => return self.shared.complain(|| format!("snapshot in step {id}"), &error),
+                Err(error) => return self.shared.record_error(|| format!("snapshot in step {id}"), &error),
             };
             let scan = &whole(part, back);
             let sights = Walker { env: &self.env, shared: &self.shared, id, scan, range: part }.walk(iterator);

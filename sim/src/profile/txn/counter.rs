@@ -84,7 +84,7 @@ pub(super) fn open(env: &SimEnv, shared: &Shared) -> Option<Engine<SimEnv>> {
 
     match opened {
         Ok((engine, value)) => {
-            judge(shared, |counted| counted.reopens(value, is_damaged()));
+            check_counter(shared, |counted| counted.reopens(value, is_damaged()));
             Some(engine)
         }
         Err(error) => {
@@ -108,14 +108,14 @@ pub(super) fn increment(shared: &Shared, engine: &Engine<SimEnv>, id: StepId, wa
     };
 
     match done {
-        Ok(Some(before)) => judge(shared, |counted| counted.counts(before)),
+        Ok(Some(before)) => check_counter(shared, |counted| counted.counts(before)),
         Err(error) if !error.is_retryable() => shared.record_side_error(|| format!("{way:?} in step {id}"), &error),
         Ok(None) | Err(_) => {}
     }
 }
 
-fn judge(shared: &Shared, judge: impl FnOnce(&mut Counted) -> std::result::Result<(), String>) {
-    if let Err(message) = shared.with(|state| judge(&mut state.own.counted)) {
+fn check_counter(shared: &Shared, rule: impl FnOnce(&mut Counted) -> std::result::Result<(), String>) {
+    if let Err(message) = shared.with(|state| rule(&mut state.own.counted)) {
         shared.fail("lost-increment", message);
     }
 }

@@ -84,7 +84,7 @@ struct Mix {
 /// Builds the workload for `seed`, with at least 10 and fewer than `10 + steps_max` steps.
 pub(super) fn workload(seed: u64, steps_max: u64) -> Workload {
     let mut random = Salted::new(seed ^ 0x74_7861_6374);
-    let key_shape = KeyShape::draw(&mut random);
+    let key_shape = KeyShape::generate(&mut random);
     let keys = [6, 9, 16, 16, 30, 60][random.below(6) as usize];
     let options = options(&mut random, seed);
     let mix = mix(&mut random, keys);
@@ -92,7 +92,9 @@ pub(super) fn workload(seed: u64, steps_max: u64) -> Workload {
     let count = 10 + random.below(steps_max);
     let reopen_one_in = [15, 60, u64::MAX, u64::MAX][random.below(4) as usize];
     let mut steps =
-        steps::draw(&mut random, 0..count as u32, clients, reopen_one_in, End::draw, |random, _| op(random, &mix));
+        steps::generate(&mut random, 0..count as u32, clients, reopen_one_in, End::generate, |random, _| {
+            op(random, &mix)
+        });
     count_instead(seed, &mut steps);
     Workload { options, key_shape, keys: keys as KeyId, steps }
 }
@@ -155,12 +157,12 @@ fn op(random: &mut Salted, mix: &Mix) -> Op {
         OpKind::Batch => {
             let count = 1 + random.below(4);
             let writes = (0..count).map(|_| write(random, mix)).collect();
-            Op::Write { writes, level: Level::draw(random, &mix.levels) }
+            Op::Write { writes, level: Level::generate(random, &mix.levels) }
         }
         OpKind::Audit => Op::Audit { back: random.one_in(2) },
         OpKind::Flush => Op::Flush,
         OpKind::Compact => Op::Compact,
-        OpKind::Persist => Op::Persist { level: Level::draw(random, &mix.levels) },
+        OpKind::Persist => Op::Persist { level: Level::generate(random, &mix.levels) },
         OpKind::Sleep => Op::Sleep { us: 1 << random.below(14) },
     }
 }
@@ -171,7 +173,7 @@ fn transaction(random: &mut Salted, mix: &Mix) -> Op {
 
     let percentile = random.below(100);
     let close = if percentile < mix.commit_percent {
-        Close::Commit(Level::draw(random, &mix.levels))
+        Close::Commit(Level::generate(random, &mix.levels))
     } else if percentile.is_multiple_of(2) {
         Close::RollBack
     } else {

@@ -26,27 +26,27 @@ impl Opened {
     }
 
     /// Returns the keyspace that a key is in; `None` is the default one.
-    pub(super) fn of(&self, key: KeyId) -> Option<&Keyspace<SimEnv>> {
+    pub(super) fn keyspace_of(&self, key: KeyId) -> Option<&Keyspace<SimEnv>> {
         if key >= self.border { self.second.as_ref() } else { None }
     }
 
     /// Adds a put, or a delete, to a batch.
     pub(super) fn push(&self, batch: &mut WriteBatch, keys: &Keys, key: KeyId, value: Option<&[u8]>) {
         let bytes = keys.bytes(key);
-        match (self.of(key), value) {
+        match (self.keyspace_of(key), value) {
             (None, Some(value)) => batch.put(bytes, value),
             (None, None) => batch.delete(bytes),
-            (Some(of), Some(value)) => batch.put_in(of, bytes, value),
-            (Some(of), None) => batch.delete_in(of, bytes),
+            (Some(keyspace), Some(value)) => batch.put_in(keyspace, bytes, value),
+            (Some(keyspace), None) => batch.delete_in(keyspace, bytes),
         }
     }
 
     /// Adds a delete of the range that contains only `key` to a batch.
     pub(super) fn push_range(&self, batch: &mut WriteBatch, keys: &Keys, key: KeyId) {
         let bounds = bounds(keys, (key, key + 1));
-        match self.of(key) {
+        match self.keyspace_of(key) {
             None => batch.delete_range::<&[u8]>(bounds),
-            Some(of) => batch.delete_range_in::<_, &[u8]>(of, bounds),
+            Some(keyspace) => batch.delete_range_in::<_, &[u8]>(keyspace, bounds),
         }
     }
 
@@ -64,18 +64,18 @@ impl Opened {
         range: (KeyId, KeyId),
     ) -> aidb::Result<DbIterator> {
         let bounds = bounds(shared.keys(), range);
-        Ok(match self.of(range.0) {
+        Ok(match self.keyspace_of(range.0) {
             None => snapshot.range::<&[u8]>(bounds),
-            Some(of) => snapshot.of(of)?.range::<&[u8]>(bounds),
+            Some(keyspace) => snapshot.of(keyspace)?.range::<&[u8]>(bounds),
         })
     }
 
     /// Returns the entries of a range in one keyspace, as a transaction shows them.
     pub(super) fn seen_by(&self, shared: &Shared, txn: &Transaction<SimEnv>, range: (KeyId, KeyId)) -> DbIterator {
         let bounds = bounds(shared.keys(), range);
-        match self.of(range.0) {
+        match self.keyspace_of(range.0) {
             None => txn.range::<&[u8]>(bounds),
-            Some(of) => txn.range_in::<&[u8]>(of, bounds),
+            Some(keyspace) => txn.range_in::<&[u8]>(keyspace, bounds),
         }
     }
 }

@@ -31,8 +31,8 @@ impl common::Subject for Subject {
         history.tick()
     }
 
-    fn complained(state: &mut State, error: &aidb::Error) {
-        state.own.kept.complained(&mut state.history, error);
+    fn on_error(state: &mut State, error: &aidb::Error) {
+        state.own.kept.on_error(&mut state.history, error);
     }
 
     /// Opens the database, serves the clients, and closes or drops it; returns whether the process is done.
@@ -149,15 +149,15 @@ fn nothing_is_locked(shared: &Shared, opened: &Opened) {
     let mut txn = opened.engine.transaction(options);
     for key in 0..shared.keys().count() {
         let bytes = shared.keys().bytes(key);
-        let locked = match opened.of(key) {
+        let locked = match opened.keyspace_of(key) {
             None => txn.get_for_update(bytes),
-            Some(of) => txn.get_for_update_in(of, bytes),
+            Some(keyspace) => txn.get_for_update_in(keyspace, bytes),
         };
         match locked {
             Err(error) if error.is_retryable() => {
                 return shared.fail("lock-left", format!("a lock is still held after all transactions ended: {error}"));
             }
-            Err(error) => shared.complain(|| "get_for_update at the end".into(), &error),
+            Err(error) => shared.record_error(|| "get_for_update at the end".into(), &error),
             Ok(_) => {}
         }
     }

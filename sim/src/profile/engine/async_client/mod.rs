@@ -134,6 +134,6 @@ impl<'a> AsyncStep<'a> {
         let polls_max = self.polls_max();
         let first = self.drive(call(), polls_max);
         let result = first.unwrap_or_else(|| block_on(call()));
-        result.map_err(|error| self.shared.complain(|| format!("async {what} in step {}", self.id), &error)).ok()
+        result.map_err(|error| self.shared.record_error(|| format!("async {what} in step {}", self.id), &error)).ok()
     }
 }

@@ -76,7 +76,7 @@ impl<'a> AsyncStep<'a> {
 
         note_ttls_committed(shared, id, writes);
         if let Err(error) = result {
-            shared.complain(|| format!("async write in step {id}"), &error);
+            shared.record_error(|| format!("async write in step {id}"), &error);
             shared.commit_failed(begun.index, &error);
         }
     }
