@@ -34,10 +34,10 @@ pub(super) fn randomkey(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Ou
 /// Picks a random non-empty slot, if there is one.
 fn random_slot(ctx: &mut Ctx<'_>) -> Result<u64, Failure> {
     let slots = ctx.slots();
-    let drawn = u64::from(slots.start) + ctx.random() % slots.len().max(1) as u64;
-    let Some((mut slot, has_several)) = next_slot(ctx, drawn)? else { return Ok(drawn) };
+    let sampled = u64::from(slots.start) + ctx.random() % slots.len().max(1) as u64;
+    let Some((mut slot, has_several)) = next_slot(ctx, sampled)? else { return Ok(sampled) };
 
-    if slot != drawn && has_several {
+    if slot != sampled && has_several {
         for _ in 0..ctx.random() % SLOTS_SKIPPED {
             slot = next_slot(ctx, slot + 1)?.map_or(slot, |(next, _)| next);
         }

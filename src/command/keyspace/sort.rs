@@ -129,7 +129,7 @@ enum Pattern<'a> {
     /// A constant, without a `*`. It gives no value.
     Constant,
     /// A key, with the parts of its name before and after the element; or a field of the hash at that key.
-    Key { before: &'a [u8], behind: &'a [u8], field: Option<&'a [u8]> },
+    Key { before: &'a [u8], after: &'a [u8], field: Option<&'a [u8]> },
 }
 
 impl<'a> Pattern<'a> {
@@ -138,18 +138,18 @@ impl<'a> Pattern<'a> {
             return if text == b"#" { Pattern::Element } else { Pattern::Constant };
         };
         let before = &text[..star];
-        let behind = &text[star + 1..];
-        match behind.windows(2).position(|pair| pair == b"->") {
-            Some(arrow) if arrow + 2 < behind.len() => {
-                Pattern::Key { before, behind: &behind[..arrow], field: Some(&behind[arrow + 2..]) }
+        let after = &text[star + 1..];
+        match after.windows(2).position(|pair| pair == b"->") {
+            Some(arrow) if arrow + 2 < after.len() => {
+                Pattern::Key { before, after: &after[..arrow], field: Some(&after[arrow + 2..]) }
             }
-            _ => Pattern::Key { before, behind, field: None },
+            _ => Pattern::Key { before, after, field: None },
         }
     }
 
     fn key(&self, element: &[u8]) -> Option<Vec<u8>> {
         match self {
-            Pattern::Key { before, behind, .. } => Some([before, element, behind].concat()),
+            Pattern::Key { before, after, .. } => Some([before, element, after].concat()),
             _ => None,
         }
     }
@@ -171,11 +171,11 @@ impl<'a> Pattern<'a> {
     }
 }
 
-/// Reads the elements of a key. If their order `stays`, it reads only the requested part of an ordered collection.
-fn read(ctx: &mut Ctx<'_>, key: &[u8], stays: bool, options: &Options<'_>) -> Result<Vec<Vec<u8>>, Failure> {
+/// Reads the elements of a key. If their order `keeps_order`, it reads only the requested part of an ordered collection.
+fn read(ctx: &mut Ctx<'_>, key: &[u8], keeps_order: bool, options: &Options<'_>) -> Result<Vec<Vec<u8>>, Failure> {
     let mut found = Vec::new();
-    let backward = stays && options.descending;
-    let window = |len: u64| if stays { options.window(len as usize) } else { (0, len as usize) };
+    let backward = keeps_order && options.descending;
+    let window = |len: u64| if keeps_order { options.window(len as usize) } else { (0, len as usize) };
     match ctx.header(key)?.map(|header| header.kind) {
         None => {}
         Some(Kind::List) => {
@@ -202,7 +202,7 @@ fn read(ctx: &mut Ctx<'_>, key: &[u8], stays: bool, options: &Options<'_>) -> Re
                     ControlFlow::Continue(())
                 })?;
             }
-            if stays {
+            if keeps_order {
                 let (offset, count) = options.window(found.len());
                 found = found.split_off(offset);
                 found.truncate(count);
@@ -251,25 +251,25 @@ fn sort(ctx: &mut Ctx<'_>, args: &[&[u8]], stores: bool, out: &mut Encoder) -> O
     let key = args[1];
     // Only the read of the elements counts as a hit or a miss.
     ctx.reads(false);
-    let mut stays = matches!(options.by, Some(Pattern::Constant | Pattern::Element));
+    let mut keeps_order = matches!(options.by, Some(Pattern::Constant | Pattern::Element));
 
     // Stored results and those for scripts need a defined order, which sets do not have.
     let needs_order = (options.target.is_some() || ctx.is_called())
         && ctx.header(key)?.is_some_and(|header| header.kind == Kind::Set);
-    if stays && needs_order {
-        stays = false;
+    if keeps_order && needs_order {
+        keeps_order = false;
         options.by = None;
         options.alphabetic = true;
     }
 
     ctx.reads(true);
-    let mut elements = read(ctx, key, stays, &options)?;
+    let mut elements = read(ctx, key, keeps_order, &options)?;
     if needs_order && options.alphabetic && options.by.is_some() {
         // Members with equal weights keep this order.
         elements.sort_unstable();
     }
 
-    if !stays {
+    if !keeps_order {
         elements = sort_elements(ctx, elements, &options)?;
         let (offset, count) = options.window(elements.len());
         elements = elements.split_off(offset);

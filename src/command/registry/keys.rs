@@ -84,15 +84,15 @@ impl Keys {
 
     /// Returns first key, last key and step for `COMMAND`; zeros if they depend on the arguments.
     pub(super) fn legacy(self, specs: &[KeySpec]) -> (i64, i64, i64) {
-        let told = |number: usize| i64::try_from(number).unwrap_or(i64::MAX);
+        let to_i64 = |number: usize| i64::try_from(number).unwrap_or(i64::MAX);
         match self {
             Keys::None | Keys::Counted(_) => (0, 0, 0),
-            Keys::Range { first, last, step } => (told(first), last as i64, told(step)),
+            Keys::Range { first, last, step } => (to_i64(first), last as i64, to_i64(step)),
             Keys::FirstAndCounted(_) => (1, 1, 1),
             Keys::Found(_) => match specs.first() {
                 Some(KeySpec { begin: Begin::Index(first), find: Find::Range { last, step, .. }, .. }) => {
                     let last = *last as i64;
-                    (told(*first), if last < 0 { last } else { told(*first) + last }, told(*step))
+                    (to_i64(*first), if last < 0 { last } else { to_i64(*first) + last }, to_i64(*step))
                 }
                 _ => (0, 0, 0),
             },

@@ -10,9 +10,9 @@ use crate::persistence::value::{Kind, Piece, PieceResult};
 /// Receives the pieces of a value.
 pub type Give<'g> = dyn FnMut(Piece<'_>) -> PieceResult + 'g;
 
-/// Returns the type of a value from `form`, the byte before a key.
-pub(super) fn kind(form: u8) -> Option<Kind> {
-    Some(match form {
+/// Returns the type of a value from `encoding`, the byte before a key.
+pub(super) fn kind(encoding: u8) -> Option<Kind> {
+    Some(match encoding {
         types::STRING => Kind::String,
         types::LIST | types::LIST_ZIPLIST | types::LIST_ZIPLISTS | types::LIST_LISTPACKS => Kind::List,
         types::SET | types::SET_INTSET | types::SET_LISTPACK => Kind::Set,
@@ -30,71 +30,71 @@ pub(super) fn kind(form: u8) -> Option<Kind> {
     })
 }
 
-/// Reads a value with the encoding `form`, which [`kind`] must know.
-pub(super) fn read(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Result<()> {
-    match form {
+/// Reads a value with the encoding `encoding`, which [`kind`] must know.
+pub(super) fn read(input: &mut Input<'_>, encoding: u8, emit: &mut Give<'_>) -> Result<()> {
+    match encoding {
         types::STRING => {
             let offset = input.offset();
             let text = input.string()?;
-            input.explain(offset, give(Piece::Text(&text)))
+            input.explain(offset, emit(Piece::Text(&text)))
         }
         types::LIST | types::SET => {
             for _ in 0..input.count()? {
                 let offset = input.offset();
                 let item = input.string()?;
-                input.explain(offset, give(Piece::Item(&item)))?;
+                input.explain(offset, emit(Piece::Item(&item)))?;
             }
             Ok(())
         }
-        types::ZSET_TEXT | types::ZSET => scored(input, form, give),
+        types::ZSET_TEXT | types::ZSET => scored(input, encoding, emit),
         types::HASH => {
             for _ in 0..input.count()? {
-                field(input, None, give)?;
+                field(input, None, emit)?;
             }
             Ok(())
         }
-        types::HASH_TIMED_DRAFT if input.is_valkey => valkey_expiring_hash(input, give),
-        types::HASH_TIMED | types::HASH_TIMED_DRAFT => timed(input, form, give),
+        types::HASH_TIMED_DRAFT if input.is_valkey => valkey_expiring_hash(input, emit),
+        types::HASH_TIMED | types::HASH_TIMED_DRAFT => timed(input, encoding, emit),
         types::LIST_ZIPLISTS => {
             for _ in 0..input.count()? {
-                packed(input, form, give)?;
+                packed(input, encoding, emit)?;
             }
             Ok(())
         }
-        types::LIST_LISTPACKS => listpacks(input, give),
+        types::LIST_LISTPACKS => listpacks(input, emit),
         types::STREAM_5 | types::STREAM | types::STREAM_72 | types::STREAM_86 | types::STREAM_88 => {
-            stream::read(input, form, give)
+            stream::read(input, encoding, emit)
         }
-        _ => packed(input, form, give),
+        _ => packed(input, encoding, emit),
     }
 }
 
 /// Reads a field with the given expiry.
-fn field(input: &mut Input<'_>, expiry: Option<u64>, give: &mut Give<'_>) -> Result<()> {
+fn field(input: &mut Input<'_>, expiry: Option<u64>, emit: &mut Give<'_>) -> Result<()> {
     let offset = input.offset();
     let name = input.string()?;
     let value = input.string()?;
-    input.explain(offset, give(Piece::Field { name: &name, value: &value, expiry }))
+    input.explain(offset, emit(Piece::Field { name: &name, value: &value, expiry }))
 }
 
 /// Reads a hash with field expiry. Each expiry is stored as its offset from the earliest one plus 1, and 0 means none.
-fn timed(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Result<()> {
-    let first = if form == types::HASH_TIMED { Some(input.u64()?) } else { None };
+fn timed(input: &mut Input<'_>, encoding: u8, emit: &mut Give<'_>) -> Result<()> {
+    let first = if encoding == types::HASH_TIMED { Some(input.u64()?) } else { None };
     for _ in 0..input.count()? {
         let offset = input.offset();
         let expiry = match (input.len()?, first) {
             (0, _) => Some(None),
             (time, None) => Some(Some(time)),
-            (behind, Some(first)) => first.checked_add(behind - 1).map(Some),
+            (delta, Some(first)) => first.checked_add(delta - 1).map(Some),
         };
         let expiry = expiry.filter(|expiry| expiry.is_none_or(|time| i64::try_from(time).is_ok()));
-        field(input, expiry.ok_or_else(|| input.wrong(offset, "invalid field expiry time"))?, give)?;
+        field(input, expiry.ok_or_else(|| input.wrong(offset, "invalid field expiry time"))?, emit)?;
     }
     Ok(())
 }
 
 /// Reads a hash with field expiry in Valkey's encoding, where each field is followed by its expiry or -1.
-fn valkey_expiring_hash(input: &mut Input<'_>, give: &mut Give<'_>) -> Result<()> {
+fn valkey_expiring_hash(input: &mut Input<'_>, emit: &mut Give<'_>) -> Result<()> {
     for _ in 0..input.count()? {
         let offset = input.offset();
         let name = input.string()?;
@@ -103,17 +103,17 @@ fn valkey_expiring_hash(input: &mut Input<'_>, give: &mut Give<'_>) -> Result<()
             -1 => None,
             time => Some(u64::try_from(time).map_err(|_| input.wrong(offset, "invalid field expiry time"))?),
         };
-        input.explain(offset, give(Piece::Field { name: &name, value: &value, expiry }))?;
+        input.explain(offset, emit(Piece::Field { name: &name, value: &value, expiry }))?;
     }
     Ok(())
 }
 
 /// Reads a sorted set member by member. Scores are binary, or text after its length.
-fn scored(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Result<()> {
+fn scored(input: &mut Input<'_>, encoding: u8, emit: &mut Give<'_>) -> Result<()> {
     for _ in 0..input.count()? {
         let member = input.string()?;
         let offset = input.offset();
-        let score = if form == types::ZSET {
+        let score = if encoding == types::ZSET {
             f64::from_bits(input.u64()?)
         } else {
             match input.byte()? {
@@ -126,7 +126,7 @@ fn scored(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Result<()> {
         if score.is_nan() {
             return Err(input.wrong(offset, "a score is not a number"));
         }
-        input.explain(offset, give(Piece::Scored(score, &member)))?;
+        input.explain(offset, emit(Piece::Scored(score, &member)))?;
     }
     Ok(())
 }
@@ -136,7 +136,7 @@ fn parse_score(text: &[u8]) -> f64 {
 }
 
 /// Reads a list of listpacks. Long elements are stored separately.
-fn listpacks(input: &mut Input<'_>, give: &mut Give<'_>) -> Result<()> {
+fn listpacks(input: &mut Input<'_>, emit: &mut Give<'_>) -> Result<()> {
     const PLAIN: u64 = 1;
     const PACKED: u64 = 2;
     for _ in 0..input.count()? {
@@ -144,9 +144,9 @@ fn listpacks(input: &mut Input<'_>, give: &mut Give<'_>) -> Result<()> {
         match input.len()? {
             PLAIN => {
                 let item = input.string()?;
-                input.explain(offset, give(Piece::Item(&item)))?;
+                input.explain(offset, emit(Piece::Item(&item)))?;
             }
-            PACKED => packed(input, types::LIST_LISTPACKS, give)?,
+            PACKED => packed(input, types::LIST_LISTPACKS, emit)?,
             other => return Err(input.wrong(offset, format_args!("unknown list node encoding {other}"))),
         }
     }
@@ -154,11 +154,11 @@ fn listpacks(input: &mut Input<'_>, give: &mut Give<'_>) -> Result<()> {
 }
 
 /// Reads a collection, or a part of a list, that is packed into one string.
-fn packed(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Result<()> {
-    let first = if form == types::HASH_LISTPACK_TIMED { Some(input.u64()?) } else { None };
+fn packed(input: &mut Input<'_>, encoding: u8, emit: &mut Give<'_>) -> Result<()> {
+    let first = if encoding == types::HASH_LISTPACK_TIMED { Some(input.u64()?) } else { None };
     let offset = input.offset();
     let bytes = input.string()?;
-    let packing = match form {
+    let packing = match encoding {
         types::HASH_ZIPMAP => Form::Zipmap,
         types::SET_INTSET => Form::Intset,
         types::LIST_ZIPLIST | types::LIST_ZIPLISTS | types::ZSET_ZIPLIST | types::HASH_ZIPLIST => Form::Ziplist,
@@ -166,8 +166,8 @@ fn packed(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Result<()> {
     };
     let items = Items::new(packing, &bytes);
     let mut items = items.ok_or_else(|| input.wrong(offset, "packed collection length mismatch"))?;
-    let timed = first.is_some() || form == types::HASH_LISTPACK_TIMED_DRAFT;
-    let kind = kind(form);
+    let timed = first.is_some() || encoding == types::HASH_LISTPACK_TIMED_DRAFT;
+    let kind = kind(encoding);
     let wrong = |what| input.wrong(offset, what);
 
     while let Some(item) = items.next().map_err(wrong)? {
@@ -184,16 +184,16 @@ fn packed(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Result<()> {
                 if score.is_nan() {
                     return Err(input.wrong(offset, "a score is not a number"));
                 }
-                give(Piece::Scored(score, &item))
+                emit(Piece::Scored(score, &item))
             }
             Some(Kind::Hash) => {
                 let value = other()?.text();
                 let time = if timed { other()?.number() } else { Some(0) };
                 let time = time.and_then(|time| u64::try_from(time).ok());
                 let time = time.ok_or_else(|| input.wrong(offset, "invalid field expiry time"))?;
-                give(Piece::Field { name: &item, value: &value, expiry: (time != 0).then_some(time) })
+                emit(Piece::Field { name: &item, value: &value, expiry: (time != 0).then_some(time) })
             }
-            _ => give(Piece::Item(&item)),
+            _ => emit(Piece::Item(&item)),
         };
         input.explain(offset, taken)?;
     }

@@ -75,10 +75,10 @@ impl Part {
 
     /// Passes an item to `content`.
     fn give(&self, item: &Call, content: &mut dyn Content) -> PieceResult {
-        let of = |span: &Span| &self.bytes[span.clone()];
+        let slice = |span: &Span| &self.bytes[span.clone()];
         let piece = match item {
-            Call::About(name, value) => return content.about(of(name), of(value)),
-            Call::Library(code) => return content.library(of(code)),
+            Call::About(name, value) => return content.about(slice(name), slice(value)),
+            Call::Library(code) => return content.library(slice(code)),
             Call::Database(db) => return content.database(*db),
             Call::Size(db, keys) => {
                 content.size(*db, *keys);
@@ -90,28 +90,28 @@ impl Part {
             }
             Call::Offset(_) => return Ok(()),
             Call::Key { db, key, expiry, kind } => {
-                return content.key(Head { db: *db, key: of(key), expiry: *expiry, kind: *kind });
+                return content.key(Head { db: *db, key: slice(key), expiry: *expiry, kind: *kind });
             }
             Call::ModuleKey { db, key, expiry, id } => {
-                return content.module_key(ModuleHead { db: *db, key: of(key), expiry: *expiry, id: *id });
+                return content.module_key(ModuleHead { db: *db, key: slice(key), expiry: *expiry, id: *id });
             }
             Call::ModuleField(field) => return content.module_field(*field),
             Call::ModuleBytes { len, at, part } => {
-                return content.module_field(Field::Bytes { len: *len, at: *at, part: of(part) });
+                return content.module_field(Field::Bytes { len: *len, at: *at, part: slice(part) });
             }
             Call::EndKey => return content.end_key(),
-            Call::Text(text) => Piece::Text(of(text)),
-            Call::Item(item) => Piece::Item(of(item)),
-            Call::Scored(score, member) => Piece::Scored(*score, of(member)),
-            Call::Field { name, value, expiry } => Piece::Field { name: of(name), value: of(value), expiry: *expiry },
+            Call::Text(text) => Piece::Text(slice(text)),
+            Call::Item(item) => Piece::Item(slice(item)),
+            Call::Scored(score, member) => Piece::Scored(*score, slice(member)),
+            Call::Field { name, value, expiry } => Piece::Field { name: slice(name), value: slice(value), expiry: *expiry },
             Call::Entry(id, fields) => {
-                let fields: Vec<&[u8]> = fields.iter().map(of).collect();
+                let fields: Vec<&[u8]> = fields.iter().map(slice).collect();
                 return content.piece(Piece::Entry(*id, &fields));
             }
             Call::Stream(state) => Piece::Stream(*state),
-            Call::Group { name, last, read } => Piece::Group { name: of(name), last: *last, read: *read },
+            Call::Group { name, last, read } => Piece::Group { name: slice(name), last: *last, read: *read },
             Call::Consumer { name, seen_ms, active_ms } => {
-                Piece::Consumer { name: of(name), seen_ms: *seen_ms, active_ms: *active_ms }
+                Piece::Consumer { name: slice(name), seen_ms: *seen_ms, active_ms: *active_ms }
             }
             Call::Pending { id, delivered_ms, count } => {
                 Piece::Pending { id: *id, delivered_ms: *delivered_ms, count: *count }
@@ -126,7 +126,7 @@ struct Queue<R> {
     parts: VecDeque<Part>,
     result: Option<Result<R>>,
     /// The caller has stopped consuming.
-    is_over: bool,
+    is_closed: bool,
 }
 
 struct Channel<E: Env, R> {
@@ -147,11 +147,11 @@ impl<E: Env, R> Sender<E, R> {
             return Ok(());
         }
         let mut queue = self.channel.queue.lock();
-        while queue.parts.len() >= PARTS_MAX && !queue.is_over {
+        while queue.parts.len() >= PARTS_MAX && !queue.is_closed {
             self.channel.changed.wait(&mut queue);
         }
 
-        if queue.is_over {
+        if queue.is_closed {
             return Err(PieceError::Failed(Error::closed()));
         }
         queue.parts.push_back(std::mem::take(&mut self.part));
@@ -236,7 +236,7 @@ pub fn read_beside<E: Env, R: Send + 'static>(
     content: &mut dyn Content,
     tick: &mut dyn FnMut(),
 ) -> Result<R> {
-    let queue = Queue { parts: VecDeque::new(), result: None, is_over: false };
+    let queue = Queue { parts: VecDeque::new(), result: None, is_closed: false };
     let channel: Arc<Channel<E, R>> =
         Arc::new(Channel { queue: Mutex::<E, _>::new(queue), changed: Condvar::<E>::default() });
     let mut sender = Sender { channel: channel.clone(), part: Part::default() };
@@ -253,7 +253,7 @@ pub fn read_beside<E: Env, R: Send + 'static>(
     });
     let thread = thread.map_err(|error| Error::io("start a thread for", name, error))?;
     let taken = take_all(&channel, name, content, tick);
-    channel.queue.lock().is_over = true;
+    channel.queue.lock().is_closed = true;
     channel.changed.notify_all();
     assert!(thread.join(), "the reader thread does not panic");
     taken

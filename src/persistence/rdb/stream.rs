@@ -36,7 +36,7 @@ const DELETED: i64 = 1;
 const SAME_NAMES: i64 = 2;
 
 /// Reads a stream with the encoding `form`.
-pub(super) fn read(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Result<()> {
+pub(super) fn read(input: &mut Input<'_>, form: u8, emit: &mut Give<'_>) -> Result<()> {
     let mut oldest = StreamId::default();
     let mut newest = StreamId::default();
     let mut entries = 0;
@@ -45,8 +45,8 @@ pub(super) fn read(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Resu
         let first = input.string()?;
         let first = parse_id(&first).ok_or_else(|| input.wrong(offset, "a stream ID must be 16 bytes long"))?;
         let pack = input.string()?;
-        let mut pack = Pack::new(&pack, first).ok_or_else(|| input.wrong(offset, DAMAGED))?;
-        while let Some((id, fields)) = pack.next().map_err(|()| input.wrong(offset, DAMAGED))? {
+        let mut pack = Pack::new(&pack, first).ok_or_else(|| input.wrong(offset, CORRUPT_ENTRIES))?;
+        while let Some((id, fields)) = pack.next().map_err(|()| input.wrong(offset, CORRUPT_ENTRIES))? {
             if id <= newest && entries > 0 {
                 return Err(input.wrong(offset, "stream entries are out of order"));
             }
@@ -56,7 +56,7 @@ pub(super) fn read(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Resu
             newest = id;
             entries += 1;
             let fields: Vec<&[u8]> = fields.iter().map(|field| &field[..]).collect();
-            input.explain(offset, give(Piece::Entry(id, &fields)))?;
+            input.explain(offset, emit(Piece::Entry(id, &fields)))?;
         }
     }
 
@@ -72,7 +72,7 @@ pub(super) fn read(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Resu
     if counted != entries || state.last < newest {
         return Err(input.wrong(offset, "stream entry count mismatch"));
     }
-    input.explain(offset, give(Piece::Stream(state)))?;
+    input.explain(offset, emit(Piece::Stream(state)))?;
 
     // Redis 5 and 6 do not store the number of entries that a group has read. It is known at both ends of the stream.
     let count_to = |last: StreamId| match last {
@@ -81,7 +81,7 @@ pub(super) fn read(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Resu
         _ => (last == state.last).then_some(entries),
     };
     for _ in 0..input.count()? {
-        group(input, form, &count_to, give)?;
+        group(input, form, &count_to, emit)?;
     }
     if form >= types::STREAM_86 { skip_producers(input) } else { Ok(()) }
 }
@@ -112,7 +112,7 @@ fn skip_producers(input: &mut Input<'_>) -> Result<()> {
     Ok(())
 }
 
-const DAMAGED: &str = "corrupt stream entries";
+const CORRUPT_ENTRIES: &str = "corrupt stream entries";
 
 fn id(input: &mut Input<'_>) -> Result<StreamId> {
     Ok(StreamId { ms: input.len()?, seq: input.len()? })
@@ -127,7 +127,7 @@ fn group(
     input: &mut Input<'_>,
     form: u8,
     count_to: &dyn Fn(StreamId) -> Option<u64>,
-    give: &mut Give<'_>,
+    emit: &mut Give<'_>,
 ) -> Result<()> {
     const UNKNOWN: u64 = u64::MAX;
     let offset = input.offset();
@@ -137,7 +137,7 @@ fn group(
         types::STREAM_5 => count_to(last),
         _ => Some(input.len()?).filter(|read| *read != UNKNOWN),
     };
-    input.explain(offset, give(Piece::Group { name: &name, last, read }))?;
+    input.explain(offset, emit(Piece::Group { name: &name, last, read }))?;
     let mut pending = BTreeMap::new();
 
     for _ in 0..input.count()? {
@@ -176,12 +176,12 @@ fn group(
 
     let piece = |&(id, (delivered_ms, count)): &Delivery| Piece::Pending { id, delivered_ms, count };
     for delivery in &unowned {
-        input.explain(offset, give(piece(delivery)))?;
+        input.explain(offset, emit(piece(delivery)))?;
     }
     for (name, seen_ms, active_ms, owned) in &consumers {
-        input.explain(offset, give(Piece::Consumer { name, seen_ms: *seen_ms, active_ms: *active_ms }))?;
+        input.explain(offset, emit(Piece::Consumer { name, seen_ms: *seen_ms, active_ms: *active_ms }))?;
         for delivery in owned {
-            input.explain(offset, give(piece(delivery)))?;
+            input.explain(offset, emit(piece(delivery)))?;
         }
     }
     Ok(())

@@ -24,7 +24,7 @@ impl Ctx<'_> {
     pub(super) fn copy_elements(&mut self, epoch: u32, id: u64, key: &[u8]) -> Result<u64, Failure> {
         let new_id = self.new_id(key)?;
         let prefix = self.element_key(new_id);
-        let mark = copy_key(self.epoch, new_id);
+        let marker = copy_key(self.epoch, new_id);
 
         // A copy in one part is held in memory whole, so it counts towards the limit of the command.
         let in_parts = self.shared.copies_in_parts();
@@ -45,7 +45,7 @@ impl Ctx<'_> {
 
             let mut writes = WriteBatch::new();
             if !is_marked {
-                writes.put(&mark, key);
+                writes.put(&marker, key);
             }
             for (raw, value) in copies.drain(..) {
                 writes.put(raw, value);
@@ -65,7 +65,7 @@ impl Ctx<'_> {
             self.put_element(&raw, value);
         }
         if is_marked {
-            self.delete_element(&mark);
+            self.delete_element(&marker);
         }
         Ok(new_id)
     }

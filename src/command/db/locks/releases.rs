@@ -102,8 +102,8 @@ impl<E: Env> Drop for Listener<'_, E> {
     fn drop(&mut self) {
         let Releases { listeners, end, latest, .. } = self.releases;
         let is_last = listeners.fetch_sub(1, Ordering::SeqCst) == 1;
-        let has_heard_any = end.load(Ordering::SeqCst) > self.next || !self.used.is_empty() || self.has_missed;
-        if !is_last || !has_heard_any {
+        let has_seen_releases = end.load(Ordering::SeqCst) > self.next || !self.used.is_empty() || self.has_missed;
+        if !is_last || !has_seen_releases {
             return;
         }
 

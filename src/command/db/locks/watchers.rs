@@ -113,32 +113,32 @@ impl<E: Env> KeyWatchers<E> {
 
     /// Visits the clients that are blocked on a key, if it is watched or awaited.
     pub(super) fn visit_waiters(&self, db: usize, key: &[u8], visit: &mut dyn FnMut(&Waiters<E>)) {
-        self.visit(lock_of_key(key), &mut |known| {
-            if known.is(db, key) {
-                visit(&known.waiters);
+        self.visit(lock_of_key(key), &mut |clients| {
+            if clients.is(db, key) {
+                visit(&clients.waiters);
             }
         });
     }
 
     /// Changes the clients that are blocked on a key.
     pub(super) fn change_waiters(&self, db: usize, key: &[u8], change: &mut dyn FnMut(&mut Waiters<E>)) {
-        self.change(db, key, &mut |known| change(&mut known.waiters));
+        self.change(db, key, &mut |clients| change(&mut clients.waiters));
     }
 
     /// Ends the watches of one client.
     pub(in crate::command::db) fn unwatch(&self, keys: &[WatchedKey], flag: &Arc<WatchFlag>) {
         for WatchedKey { db, key, .. } in keys {
-            self.change(*db, key, &mut |known| known.watches.retain(|watch| !Arc::ptr_eq(&watch.flag, flag)));
+            self.change(*db, key, &mut |clients| clients.watches.retain(|watch| !Arc::ptr_eq(&watch.flag, flag)));
         }
     }
 
     /// Raises the watches of a changed key. An expiry affects only the watches that began while the key existed.
     pub(in crate::command::db) fn raise(&self, db: usize, key: &[u8], expired: bool) {
-        self.visit(lock_of_key(key), &mut |known| {
-            if !known.is(db, key) {
+        self.visit(lock_of_key(key), &mut |clients| {
+            if !clients.is(db, key) {
                 return;
             }
-            for watch in &known.watches {
+            for watch in &clients.watches {
                 if watch.existed || !expired {
                     watch.flag.raise();
                 }
@@ -151,8 +151,8 @@ impl<E: Env> KeyWatchers<E> {
     pub(in crate::command::db) fn raise_all(&self, db: usize, changed: &mut dyn FnMut(bool, &[u8]) -> bool) {
         // `changed` may read the store, so call it outside of the locks of the shards.
         let mut watches = Vec::new();
-        self.visit_all(db, &mut |known| {
-            watches.extend(known.watches.iter().map(|watch| (known.key.clone(), watch.clone())))
+        self.visit_all(db, &mut |clients| {
+            watches.extend(clients.watches.iter().map(|watch| (clients.key.clone(), watch.clone())))
         });
 
         for (key, watch) in watches {
@@ -164,15 +164,15 @@ impl<E: Env> KeyWatchers<E> {
 
     /// Appends the hashes of the further keys that the clients blocked under a lock write.
     pub(super) fn put_targets(&self, lock: LockId, hashes: &mut Vec<u64>) {
-        self.visit(lock, &mut |known| hashes.extend(known.waiters.targets()));
+        self.visit(lock, &mut |clients| hashes.extend(clients.waiters.targets()));
     }
 
     /// Lists the keys of database `db` on which clients are blocked.
     pub(super) fn awaited(&self, db: usize) -> Vec<Vec<u8>> {
         let mut keys = Vec::new();
-        self.visit_all(db, &mut |known| {
-            if !known.waiters.is_empty() {
-                keys.push(known.key.clone());
+        self.visit_all(db, &mut |clients| {
+            if !clients.waiters.is_empty() {
+                keys.push(clients.key.clone());
             }
         });
         keys
@@ -191,8 +191,8 @@ impl<E: Env> KeyWatchers<E> {
 
         let by_lock = shard.by_lock.lock();
         let Some(keys) = by_lock.get(&lock) else { return };
-        for known in keys {
-            visit(known);
+        for clients in keys {
+            visit(clients);
         }
     }
 
@@ -204,9 +204,9 @@ impl<E: Env> KeyWatchers<E> {
             }
 
             let by_lock = shard.by_lock.lock();
-            for known in by_lock.values().flatten() {
-                if known.db == db {
-                    visit(known);
+            for clients in by_lock.values().flatten() {
+                if clients.db == db {
+                    visit(clients);
                 }
             }
         }
@@ -219,7 +219,7 @@ impl<E: Env> KeyWatchers<E> {
         let mut by_lock = shard.by_lock.lock();
         let keys = by_lock.entry(lock).or_default();
 
-        let at = match keys.iter().position(|known| known.is(db, key)) {
+        let at = match keys.iter().position(|clients| clients.is(db, key)) {
             Some(at) => at,
             None => {
                 shard.len.fetch_add(1, Ordering::AcqRel);
@@ -229,12 +229,12 @@ impl<E: Env> KeyWatchers<E> {
             }
         };
 
-        let known = &mut keys[at];
-        let before = known.awaited();
-        change(known);
-        self.count_awaited(before, known.awaited());
+        let clients = &mut keys[at];
+        let before = clients.awaited();
+        change(clients);
+        self.count_awaited(before, clients.awaited());
 
-        if known.watches.is_empty() && known.waiters.is_empty() {
+        if clients.watches.is_empty() && clients.waiters.is_empty() {
             shard.len.fetch_sub(1, Ordering::AcqRel);
             self.len.fetch_sub(1, Ordering::AcqRel);
             keys.swap_remove(at);
@@ -270,7 +270,7 @@ impl<E: Env> Batch<'_, E> {
 
         let existed = header.is_some();
         let watchers = self.databases.locks.watchers();
-        watchers.change(db, key, &mut |known| known.watches.push(KeyWatch { flag: watch.clone(), existed }));
+        watchers.change(db, key, &mut |clients| clients.watches.push(KeyWatch { flag: watch.clone(), existed }));
         self.databases.observe(|| Observed::Watched { db, key, now_ms: self.context.now_ms });
         Ok(WatchedKey { db, key: key.to_vec(), expiry: header.and_then(|header| header.expiry) })
     }

@@ -132,11 +132,11 @@ impl<E: Env> Following<E> {
         let _layout = locks.layout();
         let mut current = self.lock_term();
         let is_current = current.term() == term;
-        let obeyed = self.store.get(ORDER_KEY)?.and_then(|bytes| decode_order(&bytes)).unwrap_or(0);
-        if !is_current || obeyed > number {
+        let last_applied = self.store.get(ORDER_KEY)?.and_then(|bytes| decode_order(&bytes)).unwrap_or(0);
+        if !is_current || last_applied > number {
             return Ok(None);
         }
-        if obeyed == number {
+        if last_applied == number {
             return Ok(Some(term));
         }
 

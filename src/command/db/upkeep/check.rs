@@ -51,7 +51,7 @@ fn leaked_epochs<E: Env>(databases: &Databases<E>, layout: &Layout) -> Result<Ve
 
     // A batch may have flushed a database, and copied to its new epoch.
     let marked = marked_copies(databases)?;
-    epochs.retain(|epoch| !marked.iter().any(|(of, _)| of == epoch));
+    epochs.retain(|epoch| !marked.iter().any(|(copy_epoch, _)| copy_epoch == epoch));
     Ok(epochs)
 }
 

@@ -133,16 +133,16 @@ impl Idle {
 
     /// Evicts companions until both limits hold. The caller drops them outside of the lock.
     fn evict(&mut self, bytes_max: usize, share: &CompanionShare) -> Vec<Box<dyn Companion>> {
-        let mut gone = Vec::new();
+        let mut removed = Vec::new();
         self.report(share);
         while (self.bytes > bytes_max || share.is_exceeded())
             && self.companions.len() > 1
             && let Some((_, &oldest)) = self.order.first_key_value()
         {
-            gone.extend(self.take(oldest));
+            removed.extend(self.take(oldest));
             self.report(share);
         }
-        gone
+        removed
     }
 
     /// Brings the share up to date with the memory of this cache.
@@ -182,16 +182,16 @@ impl<E: Env> CollectionCache<E> {
 
     /// Drops all companions.
     pub(in crate::command::db) fn forget(&self) {
-        let gone = std::mem::take(&mut *self.idle.lock());
-        self.share.held_bytes.fetch_sub(gone.reported_bytes, Ordering::Relaxed);
+        let removed = std::mem::take(&mut *self.idle.lock());
+        self.share.held_bytes.fetch_sub(removed.reported_bytes, Ordering::Relaxed);
     }
 
     /// Sets the limit for all groups together, and evicts companions of this one while that is exceeded.
     pub(in crate::command::db) fn limit_share(&self, bytes_max: Option<usize>) {
         self.share.bytes_max.store(bytes_max.unwrap_or(0), Ordering::Relaxed);
         if self.share.is_exceeded() {
-            let gone = self.idle.lock().evict(self.bytes_max, &self.share);
-            drop(gone);
+            let removed = self.idle.lock().evict(self.bytes_max, &self.share);
+            drop(removed);
         }
     }
 

@@ -82,8 +82,8 @@ impl<E: Env> Leftovers<E> {
 
     /// Deletes the elements of copies that no batch has completed. After a failure the next call tries again.
     pub(super) fn delete_copies(&self, databases: &Databases<E>, plan: &mut Plan) -> Result<()> {
-        let may_have_marks = self.may_have_copy_markers.swap(false, Ordering::AcqRel);
-        if !may_have_marks {
+        let may_have_markers = self.may_have_copy_markers.swap(false, Ordering::AcqRel);
+        if !may_have_markers {
             return Ok(());
         }
 
@@ -132,32 +132,32 @@ pub(in crate::command::db) fn has_copy_markers(store: &dyn Store) -> Result<bool
 /// Lists the copy markers with their destination keys.
 pub(super) fn copy_markers(store: &dyn Store) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
     let (low, high) = copy_keys();
-    let mut marks = Vec::new();
+    let mut markers = Vec::new();
     let mut walk = store.walk(&low, &high, false)?;
-    while let Some(mark) = walk.key() {
-        marks.push((mark.to_vec(), walk.value()?.to_vec()));
+    while let Some(marker) = walk.key() {
+        markers.push((marker.to_vec(), walk.value()?.to_vec()));
         walk.next()?;
     }
-    Ok(marks)
+    Ok(markers)
 }
 
 /// Deletes each mark that no running copy owns, together with its elements.
 fn delete_marked_copies<E: Env>(databases: &Databases<E>, plan: &mut Plan) -> Result<()> {
     let store = &*databases.store;
-    for (mark, key) in copy_markers(store)? {
+    for (marker, key) in copy_markers(store)? {
         // A running copy holds the lock of its key, and its commit deletes the mark.
         plan.clear();
         plan.add_key(&key);
         let _locked = databases.locks.lock(plan);
-        if store.get(&mark)?.is_none() {
+        if store.get(&marker)?.is_none() {
             continue;
         }
 
-        let (epoch, id) = parse_copy_key(&mark).ok_or_else(|| damaged("malformed copy marker"))?;
+        let (epoch, id) = parse_copy_key(&marker).ok_or_else(|| damaged("malformed copy marker"))?;
         let (low, high) = records::element_range(epoch, id);
         let mut writes = WriteBatch::new();
         writes.delete_range(low..high);
-        writes.delete(&mark);
+        writes.delete(&marker);
         store.write(&mut writes)?;
     }
     Ok(())

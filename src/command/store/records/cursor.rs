@@ -98,8 +98,8 @@ impl RecordCursor {
             self.at = Some(at);
             return self.bucket.entry(*slot).write_key(self.root, &mut self.key);
         }
-        let behind = self.paths.end() + 1;
-        if self.enter(Path { root: self.root + (behind >> BITS), below: behind & LAST }, false) {
+        let next_path = self.paths.end() + 1;
+        if self.enter(Path { root: self.root + (next_path >> BITS), below: next_path & LAST }, false) {
             self.go_to(0);
         }
     }

@@ -140,7 +140,7 @@ impl Node {
 
     /// Changes the bucket of a path. It copies the nodes on the way that a clone shares.
     fn change(&mut self, below: u64, bits: u32, change: impl FnOnce(&mut Bucket)) {
-        let has_wrong_form = match self {
+        let needs_rebuild = match self {
             Node::Bucket(bucket) => {
                 change(bucket);
                 bucket.len() > BUCKET_ENTRIES_MAX && bits > 0
@@ -155,7 +155,7 @@ impl Node {
                 *len <= BUCKET_ENTRIES_MAX / 4
             }
         };
-        if has_wrong_form {
+        if needs_rebuild {
             *self = Node::of(self.take_entries(), bits);
         }
     }
@@ -283,8 +283,8 @@ impl RecordTable {
         let (Ok(at) | Err(at)) = self.root_of(*hand);
         let Some((root, node)) = self.roots.get(at) else { return false };
         let path = (*hand).max(Path { root: *root, below: 0 });
-        let behind = (path.below | ((1 << node.bucket_of(path.below).1) - 1)) + 1;
-        *hand = Path { root: path.root + (behind >> BITS), below: behind % (1 << BITS) };
+        let next_path = (path.below | ((1 << node.bucket_of(path.below).1) - 1)) + 1;
+        *hand = Path { root: path.root + (next_path >> BITS), below: next_path % (1 << BITS) };
         self.change(path, |bucket| {
             let mut entries = bucket.take_entries();
             entries.retain(|entry| entry.touch() != unused);

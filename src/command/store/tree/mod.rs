@@ -126,7 +126,7 @@ impl Tree {
             node = loop {
                 let child = children.next()?;
                 match left.checked_sub(child.entries) {
-                    Some(behind) => left = behind,
+                    Some(remaining) => left = remaining,
                     None => break &child.node,
                 }
             };

@@ -190,15 +190,15 @@ impl Node {
 
         // Children at the ends of the range lose a part. Those in between are removed whole.
         let between = first + usize::from(from.is_some())..last + usize::from(to.is_none());
-        let behind = between.start;
+        let after_gap = between.start;
         removed.extend(node.remove_children(between));
         if to.is_some() {
-            node.change(behind, |child| Node::cut(child, None, to, removed));
+            node.change(after_gap, |child| Node::cut(child, None, to, removed));
         }
         if from.is_some() {
             node.change(first, |child| Node::cut(child, from, None, removed));
         }
-        node.rebalance(behind);
+        node.rebalance(after_gap);
         node.rebalance(first);
     }
 
