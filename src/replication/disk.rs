@@ -47,7 +47,7 @@ const OVERHEAD_SEGMENTS: u64 = 4;
 const INITIAL_SEGMENTS: u64 = 8;
 /// The smallest segment that a log takes.
 const SEGMENT_BYTES_MIN: u64 = 8 << 10;
-/// The index has an entry for about this many bytes.
+/// The approximate distance between index entries, in stream bytes.
 const INDEX_STEP_BYTES: u64 = 256 << 10;
 
 /// Stores the replication stream in an on-disk log for partial resyncs.

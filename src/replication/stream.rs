@@ -61,11 +61,11 @@ pub struct Stream<E: Env> {
     disk: Mutex<E, OnDisk<E>>,
     /// The offset before the first byte on disk, or the maximum value if there is no on-disk backlog.
     disk_start: AtomicU64,
-    /// The last write has failed in the store, so the next one goes to the backlog on disk only at its commit.
+    /// The last write has failed in the store, so the next one goes to the on-disk backlog only at its commit.
     has_failed_write: AtomicBool,
 }
 
-/// The backlog on disk. Only the thread that has the turn changes it.
+/// The on-disk backlog. Only the thread that has the turn changes it.
 struct OnDisk<E: Env> {
     open: Option<Open<E>>,
     backlog: Option<DiskBacklog<E>>,
@@ -91,7 +91,7 @@ struct Inner {
     history: History,
     /// The position of the data.
     position: StreamPosition,
-    /// The database that the next command finds selected; `None` if some reader does not know it.
+    /// The stream's selected database, or `None` if the next command must emit a `SELECT`.
     selected: Option<u32>,
     /// The offset up to which the data survives a power loss.
     synced: u64,
@@ -207,7 +207,7 @@ impl<E: Env> Stream<E> {
         self.disk_start.load(Ordering::Acquire) != u64::MAX
     }
 
-    /// Changes the size of the backlog on disk, if there is one, from the next trim on.
+    /// Changes the size of the on-disk backlog, if there is one, from the next trim on.
     pub fn resize_disk(&self, bytes_max: u64) {
         if let Some(backlog) = &mut self.disk.lock().backlog {
             backlog.set_bytes_max(bytes_max);
@@ -228,7 +228,7 @@ impl<E: Env> Stream<E> {
         }
     }
 
-    /// Makes the backlog on disk survive a power loss. Call it before the data is synced, so that the backlog is not
+    /// Makes the on-disk backlog survive a power loss. Call it before the data is synced, so that the backlog is not
     /// behind.
     pub fn sync_disk(&self) {
         if self.has_disk() {
@@ -410,7 +410,7 @@ pub struct Turn<'s, E: Env> {
     stream: &'s Stream<E>,
     /// The selected database and position before the append, and the position after it.
     before: Option<(Option<u32>, StreamPosition, StreamPosition)>,
-    /// The appended bytes, if the backlog on disk gets them at the commit.
+    /// Bytes whose write to the on-disk backlog is deferred until the commit.
     held_back: Vec<u8>,
 }
 

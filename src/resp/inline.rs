@@ -21,7 +21,7 @@ pub(super) fn split(line: &mut [u8], base: usize, words: &mut Vec<Span>) -> Resu
             read += 1;
         }
 
-        // A NUL ends the line, because the original uses C strings.
+        // A NUL ends the line, because Redis uses C strings.
         if line.get(read).is_none_or(|&byte| byte == 0) {
             return Ok(());
         }

@@ -47,7 +47,7 @@ impl Default for Limits {
     }
 }
 
-/// Memory for ranges that is kept between batches: 64 KiB.
+/// Maximum span capacity retained between batches (64 KiB).
 const SPANS_KEPT_MAX: usize = 8192;
 const UNAUTHENTICATED_ARGS_MAX: i64 = 10;
 const UNAUTHENTICATED_BULK_BYTES_MAX: i64 = 16 * 1024;

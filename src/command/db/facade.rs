@@ -285,7 +285,7 @@ impl<E: Env> Databases<E> {
         self.following.openings()
     }
 
-    /// Changes the history of the stream, unless `term` is over.
+    /// Changes the replication history, unless `term` is over.
     ///
     /// # Errors
     /// The store fails, and nothing has changed.
@@ -370,7 +370,7 @@ impl<E: Env> Databases<E> {
         stream_records::stream_state(&*self.store)
     }
 
-    /// Returns the history of the stream that the databases follow, with the master.
+    /// Returns the replication history that the databases follow, with the master.
     ///
     /// # Errors
     /// The store fails.

@@ -133,8 +133,8 @@ impl Feature {
     }
 }
 
-/// Refuses a `form` of a command that only `release` and later ones apply, if `compatible-with` names an earlier one.
-/// Logs and replicas get the command as it is.
+/// Rejects a command variant introduced in `release` if `compatible-with` names an earlier release, because the command
+/// is logged and replicated verbatim.
 #[cfg(feature = "json")]
 pub(in crate::command) fn admit_logged_form(ctx: &Ctx<'_>, form: &str, release: Release) -> Outcome {
     match ctx.shared.readers().compatible_with {
@@ -159,7 +159,7 @@ impl Common {
         self.compatible_with.get_or_init(|| release);
     }
 
-    /// Adds the settings of the process to those of a `store`.
+    /// Combines the store's compatibility requirements with the process-wide settings.
     pub(super) fn readers(&self, store: &dyn Store) -> Readers {
         let mut readers = store.readers();
         readers.compatible_with = readers.compatible_with.or(self.compatible_with.get().copied());
@@ -172,7 +172,7 @@ impl Common {
     }
 }
 
-/// Marks the directory of a store for the features that the store names.
+/// Writes a format marker for each feature recorded in the store.
 pub(super) fn mark_stored(store: &dyn Store, upkeep_of: UpkeepOf) -> Result<()> {
     for need in stored_needs(store, upkeep_of)? {
         unless_full(store.require(need))?;

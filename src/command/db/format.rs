@@ -25,7 +25,7 @@ const _: () = assert!(Zone::System as u8 == 0, "each key here begins with that z
 pub const LAYOUT_KEY: &[u8] = b"\x00layout";
 /// Store key of the upper bound of ids.
 pub const IDS_KEY: &[u8] = b"\x00ids";
-/// Store key of the id of a stream that comes from Redis 8 or later.
+/// Store key for the replication id of a Redis 8 or later master.
 pub(super) const REDIS_8_KEY: &[u8] = b"\x00redis8";
 const COPY_PREFIX: &[u8] = b"\x00copy";
 const FEATURE_PREFIX: &[u8] = b"\x00feature";

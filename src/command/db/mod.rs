@@ -204,7 +204,7 @@ pub struct Common {
     refuses_writes: AtomicBool,
     /// Whether too few replicas are within the allowed lag.
     lacks_replicas: AtomicBool,
-    /// The flag of the engine for a nearly full disk.
+    /// The engine's low disk space flag.
     is_disk_nearly_full: OnceLock<Arc<AtomicBool>>,
     export_guard: OnceLock<ExportGuard>,
     /// Whether enough other nodes have disk space to continue without this one.
@@ -220,7 +220,7 @@ pub struct Common {
     expiry_paused_until_ms: AtomicU64,
     /// Maximum bytes of elements that one command may buffer; 0 means unlimited.
     collected_bytes_max: AtomicU64,
-    /// The same for its unwritten changes and their undo.
+    /// Maximum bytes for one command's pending changes and undo values; 0 means unlimited.
     changed_bytes_max: AtomicU64,
     /// The version of the protocol that all nodes understand; 0 if it is unknown, or there is no cluster.
     cluster_version: AtomicU32,
@@ -231,7 +231,7 @@ pub struct Common {
 }
 
 impl Common {
-    /// Returns why commands that write are refused.
+    /// Returns why write commands are refused.
     fn refusal(&self) -> Refusal {
         if self.refuses_writes.load(Ordering::Relaxed) {
             Refusal::Unsaved
@@ -563,7 +563,7 @@ impl<E: Env> Databases<E> {
         batch.ctx(db).walk_slot(slot, visit)
     }
 
-    /// Returns why commands that write are refused.
+    /// Returns why write commands are refused.
     fn refusal(&self) -> Refusal {
         if self.following.has_master() { Refusal::Follows } else { self.common.refusal() }
     }
@@ -624,7 +624,7 @@ impl<E: Env> Databases<E> {
         self.store.prefetch(&raw)
     }
 
-    /// Returns the store key of a record, as far as a caller without locks can know it.
+    /// Returns a record's store key, which may be stale because no key lock is held.
     fn record_key(&self, db: usize, key: &[u8]) -> Option<Vec<u8>> {
         let epoch = self.sizes.lock().get(db)?.epoch;
         let mut raw = Vec::new();
@@ -738,7 +738,7 @@ impl Stored {
             writes.put(LAYOUT_KEY, encoded);
         }
 
-        // The store of a follower is empty, and takes no write. Its databases are reopened before they serve.
+        // A Raft follower's store is empty and rejects writes. Its databases are reopened before they serve.
         if !writes.is_empty()
             && let Err(error) = store.write(&mut writes)
             && *error.kind() != ErrorKind::NotLeader

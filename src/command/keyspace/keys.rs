@@ -130,7 +130,7 @@ fn rename(ctx: &mut Ctx<'_>, only_absent: bool, args: &[&[u8]], out: &mut Encode
     Ok(())
 }
 
-/// Deletes a key that a master or a log has replaced by a value of a type that is left out.
+/// Deletes a key that a replayed command overwrote with a value skipped by `leave-out-types`.
 fn replace_by_left_out(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
     if ctx.delete(key)? {
         ctx.propagate_as(&[b"DEL", key]);

@@ -70,7 +70,7 @@ fn next_slot(ctx: &mut Ctx<'_>, from: u64) -> Result<Option<(u64, bool)>, Failur
 /// Skips `passed` keys starting at position `from`, wrapping around, and replies with the next one. Returns false if
 /// there are no keys.
 fn reply_nth(ctx: &mut Ctx<'_>, mut from: u64, mut passed: u64, out: &mut Encoder) -> Result<bool, Failure> {
-    // The count of the database includes expired keys, so a whole round may find fewer keys than are to be passed.
+    // The count of the database includes expired keys, so a full pass may find fewer keys than must be skipped.
     loop {
         let mut seen = 0;
         ctx.walk_keys(from, &mut |_, key, _| {

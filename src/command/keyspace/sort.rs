@@ -171,7 +171,7 @@ impl<'a> Pattern<'a> {
     }
 }
 
-/// Reads the elements of a key. If their order `keeps_order`, it reads only the requested part of an ordered collection.
+/// Reads a key's elements. If `keeps_order` is set, no sorting follows, so only the `LIMIT` range is returned.
 fn read(ctx: &mut Ctx<'_>, key: &[u8], keeps_order: bool, options: &Options<'_>) -> Result<Vec<Vec<u8>>, Failure> {
     let mut found = Vec::new();
     let backward = keeps_order && options.descending;
@@ -244,7 +244,7 @@ fn sort_elements(ctx: &mut Ctx<'_>, elements: Vec<Vec<u8>>, options: &Options<'_
     Ok(numbered.into_iter().map(|(_, element)| element).collect())
 }
 
-/// `SORT`, and `SORT_RO` if it never `stores`.
+/// Implements `SORT`, or `SORT_RO` if `stores` is false.
 fn sort(ctx: &mut Ctx<'_>, args: &[&[u8]], stores: bool, out: &mut Encoder) -> Outcome {
     let mut options = Options::parse(&args[2..], stores)?;
     options.check_rights(ctx, args)?;

@@ -75,7 +75,7 @@ impl Failure {
     pub const READ_ONLY: Failure = Failure::Text("READONLY You can't write against a read only replica.");
     /// Too few replicas are within the allowed lag (`min-replicas-to-write`).
     pub const LACKS_REPLICAS: Failure = Failure::Text("NOREPLICAS Not enough good replicas to write.");
-    /// The command accesses a key that belongs to other databases.
+    /// The command accessed an undeclared key outside its slot.
     pub const CROSS_SLOT: Failure =
         Failure::Text("CROSSSLOT Keys in request don't hash to the same slot: the command accessed an undeclared key");
     /// The command needs all keys of a node, but these databases have only some of them.

@@ -125,7 +125,7 @@ impl Kind {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Encoding {
-    /// By its value: a string is `int`, `embstr` or `raw`, and a collection has the name for the smallest form.
+    /// Inferred from the value: `int`, `embstr` or `raw` for a string, and the most compact encoding for a collection.
     #[default]
     ByValue = 0,
     /// A string that has grown in place (`raw`), or a collection that has passed the limits of small ones.

@@ -13,11 +13,11 @@ use std::str::FromStr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
-/// A type of Redis that this server lacks.
+/// A Redis data type that this server does not support.
 struct Foreign {
     /// Its name in the reply of `TYPE`.
     name: &'static str,
-    /// Its types in files, in any version.
+    /// The module type ids in RDB files, ignoring the version.
     ids: &'static [ModuleId],
     /// The name prefixes of its write commands.
     commands: &'static [&'static str],

@@ -31,7 +31,7 @@ pub(in crate::command) fn request<'a>(name: &str, args: &[&'a [u8]], now_ms: u64
     }
 }
 
-/// Returns a request on several fields or members of `key`.
+/// Builds the argument list `name key rest...`.
 pub(in crate::command) fn words<'a>(
     name: &'a [u8],
     key: &'a [u8],

@@ -14,7 +14,7 @@ pub const FEATURE_RULED_OUT: Template =
 /// The same, for a command variant that would be logged or replicated.
 pub const FORM_RULED_OUT: Template =
     Template("ERR {} needs release {}, and compatible-with is {}: restart without that setting");
-/// It is not yet known whether all nodes support a feature. Takes the feature name.
+/// At least one node does not support a feature. Takes the feature name.
 pub const FEATURE_LACKING_AT_NODE: Template = Template(
     "ERR a node of this cluster runs a release without the feature {}, or has compatible-with set: upgrade all nodes first",
 );

@@ -88,7 +88,7 @@ impl<E: Env> EngineStore<E> {
         }
     }
 
-    /// Applies `writes` to the cache, and by `commit` to the engine.
+    /// Applies `writes` to the cache, then calls `commit` to write them to the engine.
     fn write_by(
         &self,
         writes: &mut WriteBatch,

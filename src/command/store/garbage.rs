@@ -8,7 +8,7 @@ use super::records::RemovedRecords;
 use super::tree::Removed;
 use crate::env::{Env, Mutex};
 
-/// A writer frees less than this itself, within about a tenth of a millisecond.
+/// Smaller amounts are freed inline, which takes at most about 0.1 ms.
 const QUEUED_BYTES_MIN: usize = 128 << 10;
 
 /// The entries that one write has removed by ranges.

@@ -144,7 +144,7 @@ impl<E: Env> MemoryStore<E> {
             operations.extend(shards_of(&operation)?.map(|shard| (operation, shard)));
         }
 
-        // The operations of each shard form a list: the index of the next one replaces the number of the shard.
+        // Build a linked list per shard by replacing each shard number with the index of its next operation.
         let mut firsts = [usize::MAX; SHARDS];
         for (at, (_, link)) in operations.iter_mut().enumerate().rev() {
             touched.insert(*link);

@@ -12,8 +12,8 @@ use crate::persistence::append_only::{CommandLog, Files, Loaded, LogPaths};
 use std::path::Path;
 use std::sync::Arc;
 
-/// A time before every expiry. A base keeps expired keys: a replica that copies them later waits for their removal in
-/// the stream.
+/// A time before every expiry. The AOF base keeps expired keys, because a replica that syncs later expects the stream
+/// to delete them.
 const BASE_MS: u64 = 0;
 
 /// The result of a [`load`].

@@ -80,7 +80,7 @@ impl<'d, E: Env> Replayer<'d, E> {
         self.failed
     }
 
-    /// Returns the annotations of the loaded log about a replication stream.
+    /// Returns the replication state recorded in the log's annotations.
     pub(in crate::command) fn into_position(self) -> AnnotatedPosition {
         self.annotated
     }

@@ -34,7 +34,7 @@ pub struct CommandFile<E: Env> {
     arguments: Vec<u8>,
     count: usize,
     pieces: usize,
-    /// The part of a string that is not written yet, and whether an earlier part was.
+    /// The buffered part of the current string.
     text: Vec<u8>,
     is_begun: bool,
     /// The expiry of fields in that command.

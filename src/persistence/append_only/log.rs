@@ -65,7 +65,7 @@ struct WriterState<E: Env> {
     number: u64,
     /// The number of the file whose end is unknown, and the cause. Appends fail until the log is rewritten.
     stopped: Option<(u64, Error)>,
-    /// The number of the file during which all data was replaced. Commands are refused until the log is rewritten.
+    /// The file that was active when the dataset was replaced. Commands are refused until the log is rewritten.
     outdated: Option<u64>,
     /// The database of the last command in the file.
     selected: Option<u32>,
@@ -337,7 +337,7 @@ impl<E: Env> CommandLog<E> {
         writing.write(Some(db))
     }
 
-    /// Returns whether a planted bug is switched on. Databases in memory have no environment to ask.
+    /// Returns whether a planted bug is switched on. In-memory databases use this because they have no `Env`.
     pub fn planted(&self, name: &'static str) -> bool {
         self.env.planted(name)
     }
@@ -414,8 +414,8 @@ impl<E: Env> CommandLog<E> {
     pub fn switch(&self, prepared: Prepared<E>) -> Result<Switched> {
         self.sync_last()?;
         let mut writing = self.writing.lock();
-        // Annotations that are left belong to a file with an unknown end. Nothing is appended until that file is
-        // removed.
+        // Any remaining annotations belong to a file whose tail is unknown after an I/O failure. Nothing is appended
+        // until that file is removed.
         writing.deferred.clear();
         let before = std::mem::replace(&mut writing.file, prepared.file);
         writing.number = prepared.number;

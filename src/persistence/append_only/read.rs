@@ -17,7 +17,7 @@ use std::path::Path;
 
 /// The number of bytes in each read.
 const CHUNK_BYTES: usize = 256 << 10;
-/// The overlap of adjacent parts in the search for commands after a torn one.
+/// The overlap between chunks when searching for a valid command after a torn one.
 const OVERLAP_BYTES: usize = 64 << 10;
 
 /// The next item of a log.

@@ -30,7 +30,7 @@ pub(super) fn kind(encoding: u8) -> Option<Kind> {
     })
 }
 
-/// Reads a value with the encoding `encoding`, which [`kind`] must know.
+/// Reads a value with the given `encoding`, which [`kind`] must know.
 pub(super) fn read(input: &mut Input<'_>, encoding: u8, emit: &mut Give<'_>) -> Result<()> {
     match encoding {
         types::STRING => {

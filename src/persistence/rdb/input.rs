@@ -27,7 +27,7 @@ pub struct Input<'i> {
     buffer: Vec<u8>,
     /// The offset of the buffer in the file.
     start: u64,
-    /// The number of bytes read from the buffer, and of those in the checksum.
+    /// The read position in the buffer, and how much of the buffer has been checksummed.
     at: usize,
     summed: usize,
     sum: Crc64,

@@ -67,7 +67,7 @@ pub struct ModuleHead<'h> {
 }
 
 impl ModuleHead<'_> {
-    /// Returns the error of a reader that lacks the type.
+    /// Returns the error for an unsupported module type.
     pub(crate) fn refusal(&self) -> PieceError {
         PieceError::Wrong(self.unreadable())
     }

@@ -103,7 +103,9 @@ impl Part {
             Call::Text(text) => Piece::Text(slice(text)),
             Call::Item(item) => Piece::Item(slice(item)),
             Call::Scored(score, member) => Piece::Scored(*score, slice(member)),
-            Call::Field { name, value, expiry } => Piece::Field { name: slice(name), value: slice(value), expiry: *expiry },
+            Call::Field { name, value, expiry } => {
+                Piece::Field { name: slice(name), value: slice(value), expiry: *expiry }
+            }
             Call::Entry(id, fields) => {
                 let fields: Vec<&[u8]> = fields.iter().map(slice).collect();
                 return content.piece(Piece::Entry(*id, &fields));

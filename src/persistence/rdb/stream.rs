@@ -86,7 +86,7 @@ pub(super) fn read(input: &mut Input<'_>, form: u8, emit: &mut Give<'_>) -> Resu
     if form >= types::STREAM_86 { skip_producers(input) } else { Ok(()) }
 }
 
-/// Skips the latest requests of idempotent producers, by which Redis recognises repeated ones.
+/// Skips the deduplication state that Redis keeps for idempotent producers.
 fn skip_producers(input: &mut Input<'_>) -> Result<()> {
     let _seconds = input.len()?;
     let _ids_max = input.len()?;
@@ -159,7 +159,7 @@ fn group(
         let mut owned = take_pending(input, &mut pending)?;
         if name.is_empty() {
             unowned.extend(owned.extract_if(.., |(_, (delivered_ms, _))| *delivered_ms == 0));
-            // The writer has added this consumer.
+            // Skip the placeholder consumer that our writer adds for unowned entries.
             if seen_ms == 0 && owned.is_empty() && !unowned.is_empty() {
                 continue;
             }

@@ -20,7 +20,7 @@ pub fn put_string(out: &mut Vec<u8>, text: &[u8]) {
     put_string_as(out, text, true);
 }
 
-/// As [`put_string`]. Only compresses a long string with `compresses`.
+/// As [`put_string`]. Long strings are compressed only if `compresses` is set.
 pub(super) fn put_string_as(out: &mut Vec<u8>, text: &[u8], compresses: bool) {
     const DIGITS_MAX: usize = 11;
     if text.len() <= DIGITS_MAX
@@ -128,7 +128,7 @@ impl Body {
         Body::of_payload_as(out, shape, true)
     }
 
-    /// As [`of_payload`](Self::of_payload). Only compresses long strings with `compresses`.
+    /// As [`of_payload`](Self::of_payload). Long strings are compressed only if `compresses` is set.
     #[doc(hidden)]
     pub fn of_payload_as(out: &mut Vec<u8>, shape: Shape, compresses: bool) -> Body {
         out.push(form(&shape, false));

@@ -3,7 +3,7 @@
 //! As in Redis, each key or element that is added, removed or overwritten counts as one change. When the reply does not
 //! contain the count, it is estimated from the request and may be slightly too high.
 
-/// Returns the number of changes of a request for command `name` that has changed something. `reply` is its reply.
+/// Returns how many changes command `name` made, given its arguments and its `reply`.
 #[inline]
 pub(in crate::command::db) fn changes(name: &str, args: &[&[u8]], reply: &[u8]) -> u64 {
     // Most commands change one thing, so check that first.

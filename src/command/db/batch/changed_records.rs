@@ -16,7 +16,7 @@ const POOL_MAX: usize = 64;
 const POOL_BYTES_MAX: usize = 4096;
 /// A batch larger than this frees its memory.
 const KEEP_BYTES_MAX: usize = 1 << 20;
-/// The same for its index, by the number of entries.
+/// An index with more entries than this is freed too.
 const KEEP_INDEX_MAX: usize = KEEP_BYTES_MAX / 64;
 /// Ends a chain of entries with the same hash.
 const NONE: u32 = u32::MAX;
@@ -110,7 +110,7 @@ impl Delta {
         self.keys == 0 && self.expires == 0
     }
 
-    /// Adds it to the sum of its epoch. Returns that sum.
+    /// Adds this delta to its epoch's total, and returns the new total.
     pub(in crate::command::db) fn add_to(self, sums: &mut Vec<Delta>) -> Delta {
         let Some(sum) = sums.iter_mut().find(|sum| sum.epoch == self.epoch) else {
             sums.push(self);
@@ -128,7 +128,7 @@ pub(in crate::command::db) struct ChangedRecords {
     pub(in crate::command::db) entries: Vec<TouchedKey>,
     pub(in crate::command::db) keys: Vec<u8>,
     index: Map<u64, u32>,
-    /// The numbers of entries by their store keys. Only commands that list keys extend it.
+    /// Entry indexes, sorted by store key. Only commands that list keys extend it.
     ordered: BTreeMap<Vec<u8>, usize>,
     /// The entries whose keys were removed because they had expired.
     pub(in crate::command::db) expired: Vec<usize>,
@@ -216,7 +216,7 @@ impl ChangedRecords {
         };
         self.entries.push(entry);
 
-        // The index begins with the first entry that is too many for a linear search.
+        // Build the index once there are too many entries for a linear search.
         if at == LINEAR_MAX {
             for at in 0..=at {
                 self.index_entry(at);
@@ -249,7 +249,7 @@ impl ChangedRecords {
         old
     }
 
-    /// Returns whether the sum of `deltas` is that of the entries.
+    /// Returns whether `deltas` matches the totals recomputed from the entries.
     pub(super) fn deltas_match(&self) -> bool {
         let add = |(keys, expires): (i64, i64), delta: Delta| (keys + delta.keys, expires + delta.expires);
         let of_entries = self.entries.iter().map(TouchedKey::delta).fold((0, 0), add);

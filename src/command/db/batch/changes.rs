@@ -105,7 +105,7 @@ pub(in crate::command::db) struct Changes {
     message_places: Vec<usize>,
     /// The number of changes before the innermost running command.
     call_start: usize,
-    /// Whether one change of each key is enough.
+    /// Whether repeated changes to a key may be deduplicated.
     pub(super) may_merge: bool,
     /// Whether to record new and missed keys.
     pub(in crate::command::db) all: bool,
@@ -121,13 +121,13 @@ impl Changes {
         self.message_places.clear();
     }
 
-    /// Starts a command, also one that a script calls.
+    /// Starts a top-level command or a call from a script.
     pub(super) fn begin_call(&mut self) {
         self.call_start = self.noted.len();
         self.replaces = false;
     }
 
-    /// Drops all but the first changes and messages. Returns the missed keys among them, which are
+    /// Truncates the changes and messages to the given lengths. Returns the dropped key miss events, which are
     /// [reported](Self::restore) anyway.
     pub(in crate::command::db) fn undo_to(&mut self, changes: usize, messages: usize) -> Vec<RecordedChange> {
         self.messages.truncate(messages);
@@ -144,7 +144,7 @@ impl Changes {
         self.noted.len() * size_of::<RecordedChange>() + self.keys.len()
     }
 
-    /// Drops the repeated changes from number `from` on, if nobody gets their events.
+    /// Deduplicates the changes starting at index `from`, unless keyspace events are enabled.
     pub(in crate::command::db) fn compact(&mut self, from: usize) {
         if !self.may_merge {
             return;
@@ -204,7 +204,7 @@ impl Changes {
         self.noted.push(RecordedChange { db: db as u32, class, event, modifies, key: start..self.keys.len() });
     }
 
-    /// Records that a key is new, before the other changes of the running command to it.
+    /// Inserts a `new` event ahead of the running command's other changes to the key.
     pub(super) fn note_new(&mut self, db: usize, key: &[u8]) {
         let mut at = self.noted.len();
         self.note(db, key, Class::New, "new", false);
@@ -215,7 +215,7 @@ impl Changes {
                 continue;
             }
 
-            // The key was absent after such an event, so it is new only later.
+            // This event left the key absent, so the `new` event must follow it.
             let leaves_absent = matches!(change.class, Class::Expired | Class::Missed) || change.event == "del";
             if leaves_absent {
                 break;
@@ -225,7 +225,7 @@ impl Changes {
         self.noted[at..].rotate_right(1);
     }
 
-    /// Drops the changes that did not take effect: all except events without a modification.
+    /// Drops the events for writes that were discarded, and keeps the rest.
     pub(super) fn drop_modifying(&mut self) {
         self.noted.retain(|noted| !noted.modifies);
     }

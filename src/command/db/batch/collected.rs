@@ -33,7 +33,7 @@ pub(in crate::command) struct Collected {
     changed_bytes: Cell<u64>,
     /// How many copies of each element are charged.
     copies: u64,
-    /// Whether its arguments ask for several elements.
+    /// Whether the command pops or samples more than one element.
     wants_multiple: bool,
 }
 
@@ -111,7 +111,7 @@ impl Collected {
         }
     }
 
-    /// Returns the reply to a command that has failed.
+    /// Replaces `failure` with an `OOM` error if the command exceeded a limit.
     #[cold]
     pub(in crate::command) fn explain(&self, command: &str, failure: Failure) -> Failure {
         let (Some(bytes_max), Failure::Store(_)) = (self.exceeded_limit(), &failure) else { return failure };

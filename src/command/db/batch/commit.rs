@@ -72,7 +72,7 @@ impl CommitFailure {
         let given = out.bytes()[first..].to_vec();
         out.truncate(first);
 
-        // Keep the bytes between the wrong replies.
+        // Keep the bytes between the invalidated replies.
         let mut at = first;
         for (from, to) in replies() {
             out.raw(&given[at - first..from - first]);
@@ -213,7 +213,7 @@ impl<E: Env> Batch<'_, E> {
         self.raise_watches();
     }
 
-    /// Returns whether the batch has removed expired keys only for its own reads, so that they stay in the store.
+    /// Returns whether the batch's lazy expirations must be discarded, as on a replica or while expiry is paused.
     fn must_keep_expired(&self) -> bool {
         let only_reads = self.plan.work.ran == CommandsRun::OnlyReads;
         if self.plan.work.refusal == Refusal::Follows {
@@ -271,8 +271,7 @@ impl<E: Env> Batch<'_, E> {
         }
     }
 
-    /// Raises the watches of a flushed or swapped database, for all keys that existed before it or exist in its
-    /// `epoch`.
+    /// After a flush or swap, triggers the watches on keys that existed before or that exist in the new `epoch`.
     fn raise_exchanged(&mut self, db: usize, epoch: u32) {
         let store = &*self.databases.store;
         let now_ms = self.context.now_ms;
@@ -417,7 +416,7 @@ pub(in crate::command::db) fn collect<E: Env>(databases: &Databases<E>, work: &m
             _ => writes.delete(&*raw),
         }
 
-        // A key whose time has changed moves in the index by time.
+        // Move the expiry index entry if the expiry time changed.
         let states = [entry.before.as_ref(), now.as_ref()];
         let expiry = states.map(|header| header?.expiry);
         let fields = states.map(|header| header?.fields);

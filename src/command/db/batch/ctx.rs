@@ -44,11 +44,11 @@ pub struct Ctx<'c> {
     pub(in crate::command::db) shared: &'c dyn BatchServices,
     pub(in crate::command::db) state: &'c State,
     pub(in crate::command::db) work: &'c mut BatchOverlay,
-    /// The locks of the batch; `None` if no other thread sees the data.
+    /// The batch's locks; `None` if no other thread sees the data.
     pub(in crate::command::db) locks: Option<&'c mut dyn Reach>,
-    /// Whether the batch has the exclusive lock of the layout.
+    /// Whether the batch holds the layout lock exclusively.
     pub(in crate::command::db) exclusive: bool,
-    /// Whether other batches may read the keys of the command meanwhile.
+    /// Whether the command's keys are locked in shared mode.
     pub(in crate::command::db) shares: bool,
     /// Whether lookups count as hits or misses.
     pub(in crate::command::db) reading: bool,
@@ -71,7 +71,7 @@ pub struct Ctx<'c> {
     pub command: &'static str,
     /// The command's Unix timestamp in milliseconds.
     pub now_ms: u64,
-    /// The microseconds beyond `now_ms`.
+    /// The sub-millisecond part of the timestamp, in microseconds.
     pub(in crate::command::db) micros: u16,
     pub(in crate::command::db) seed: u64,
     pub(in crate::command::db) db: usize,

@@ -18,7 +18,7 @@ use std::any::Any;
 
 /// Initial buffer capacity for an element's store key, enough for most keys.
 pub(in crate::command::db) const ELEMENT_KEY_CAPACITY: usize = 64;
-/// The lower bits of an id are the number of the collection. The slot of its key lies above them.
+/// The width of the collection number in an id. The bits above it hold the key's slot.
 const NUMBER_BITS: u32 = 48;
 /// Up to this many elements are deleted one by one; more are deleted as a range.
 const SINGLE_DELETES_MAX: u64 = 64;
@@ -79,7 +79,7 @@ impl Ctx<'_> {
         self.set_element(raw, None::<&[u8]>);
     }
 
-    /// Removes an element, and returns it. In memory that is one search.
+    /// Removes an element, and returns it. With the in-memory store, this takes a single tree lookup.
     #[inline]
     pub(in crate::command) fn take_element(&mut self, raw: &[u8]) -> Result<Option<Value>, Failure> {
         let Some(trees) = self.trees else {
@@ -108,7 +108,8 @@ impl Ctx<'_> {
         self.work.changed = true;
     }
 
-    /// Sets the bits of `mask` in byte `at` of an element, which grows to that byte with zeros. That is one search.
+    /// Sets the bits of `mask` in byte `at` of an element, zero-extending it if necessary. This takes a single tree
+    /// lookup.
     ///
     /// # Panics
     /// Elements are not changed [in place](Self::is_in_place).
@@ -150,7 +151,7 @@ impl Ctx<'_> {
         Ok(walk.counted(collected, holds_values))
     }
 
-    /// Returns the store key at which one call of a scan for `count` entries has passed enough tombstones; see
+    /// Returns the store key at which a scan for `count` entries reaches its tombstone limit; see
     /// [`Store::horizon`](crate::command::Store::horizon).
     pub(in crate::command) fn horizon(&self, from: &[u8], to: &[u8], count: i64) -> Result<Option<Vec<u8>>, Failure> {
         let count = usize::try_from(count).unwrap_or(usize::MAX);

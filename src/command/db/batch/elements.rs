@@ -103,7 +103,7 @@ impl Elements {
         self.undo_bytes
     }
 
-    /// Keeps only the state of each element before `mark`. Later marks become invalid.
+    /// Keeps only each element's first undo entry after `mark`. Later savepoints become invalid.
     pub(in crate::command::db) fn compact(&mut self, mark: usize) {
         let mut seen = BTreeSet::new();
         for step in self.undo.split_off(mark) {
@@ -255,13 +255,13 @@ pub struct Merged<'e> {
     changed: Changed<'e>,
     backward: bool,
     last: Last,
-    /// Counts the stored elements that it returns, if the command holds them in memory.
+    /// The memory accounting to charge for stored elements, if the command buffers them.
     collected: Option<&'e Collected>,
     counts_values: bool,
 }
 
 impl<'e> Merged<'e> {
-    /// Makes it count the elements that it returns, with or without their values.
+    /// Charges the returned elements to `collected`, with or without their values.
     pub(in crate::command::db) fn counted(self, collected: Option<&'e Collected>, counts_values: bool) -> Merged<'e> {
         Merged { collected, counts_values, ..self }
     }
@@ -331,7 +331,7 @@ impl<'e> Merged<'e> {
         Ok(())
     }
 
-    /// Moves the store's side past ranges that the batch has deleted.
+    /// Advances the store iterator past ranges that the batch has deleted.
     fn skip_deleted(&mut self) -> Result<()> {
         if self.elements.ranges.is_empty() {
             return Ok(());

@@ -24,7 +24,7 @@ use crate::command::store::{Edit, ElementTrees, LogId, Position, Store, Tree};
 use crate::lsm::{Value, WriteBatch};
 use std::collections::BTreeMap;
 
-/// A longer list frees its memory after its batch.
+/// Maximum step capacity retained between batches.
 const KEPT_STEPS_MAX: usize = 4096;
 /// The approximate memory of a step, here and in its log.
 const STEP_BYTES: usize = 96;
@@ -64,7 +64,7 @@ impl InPlace {
         self.kept_bytes
     }
 
-    /// Keeps only the state of each element before change number `from`.
+    /// Keeps only each element's first undo entry at or after index `from`.
     pub(in crate::command::db) fn compact(&mut self, trees: Option<ElementTrees<'_>>, from: usize) {
         let Some(trees) = trees else { return };
 
@@ -136,7 +136,7 @@ impl InPlace {
         Err(Error::invalid_argument(format_args!("a batch of {} bytes (at most {BATCH_BYTES_MAX})", self.grown)))
     }
 
-    /// Writes to the store, and makes the changes final with that.
+    /// Writes to the store and atomically commits the in-place updates.
     #[inline]
     pub(in crate::command::db) fn commit(&self, store: &dyn Store, writes: &mut WriteBatch) -> Result<Position> {
         if !self.logs.is_empty()
@@ -148,7 +148,7 @@ impl InPlace {
         store.write(writes)
     }
 
-    /// Forgets the changes, which must be written.
+    /// Clears the undo state after the changes have been committed.
     #[inline]
     pub(in crate::command::db) fn clear(&mut self) {
         if self.steps.capacity() > KEPT_STEPS_MAX {
@@ -191,14 +191,14 @@ impl Ctx<'_> {
         })
     }
 
-    /// Prepares the lookups of a few elements of one collection, if they are in memory.
+    /// Prefetches a few elements of one collection, if they are in memory.
     pub(in crate::command) fn warm_elements(&self, keys: &[impl AsRef<[u8]>]) {
         let Some(trees) = self.trees else { return };
         let [first, _, ..] = keys else { return };
         trees.0.read(first.as_ref(), &mut |tree| tree.warm(keys.iter().map(AsRef::as_ref)));
     }
 
-    /// Reads a tree, also in a snapshot.
+    /// Reads the tree that holds `key`, in the live store or in a snapshot.
     fn read_tree<R>(&self, key: &[u8], read: impl Fn(&Tree) -> Option<R>) -> Option<R> {
         let trees = self.store.in_memory()?.element_trees()?;
         let mut found = None;

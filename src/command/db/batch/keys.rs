@@ -95,7 +95,7 @@ impl Ctx<'_> {
     }
 }
 
-/// Returns the first store key of the records of `epoch` from `position` on, and the exclusive end of all of them.
+/// Returns the half-open key range for the records in `epoch`, starting at `position`.
 fn records_from(epoch: u32, position: u64) -> (Vec<u8>, Vec<u8>) {
     let mut low = Vec::with_capacity(16);
     format::put_prefix(&mut low, Zone::Record, epoch);

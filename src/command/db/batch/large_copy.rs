@@ -16,11 +16,11 @@ use crate::command::db::format::copy_key;
 use crate::command::db::{Ctx, records};
 use crate::lsm::WriteBatch;
 
-/// The bytes of elements that are written together.
+/// The chunk size for a large copy.
 const PART_BYTES: u64 = 1 << 20;
 
 impl Ctx<'_> {
-    /// Copies the elements of an epoch and an id to a new id for `key`, in the selected database. Returns that id.
+    /// Copies collection `id` in `epoch` to a new id for `key`, in the selected database. Returns that id.
     pub(super) fn copy_elements(&mut self, epoch: u32, id: u64, key: &[u8]) -> Result<u64, Failure> {
         let new_id = self.new_id(key)?;
         let prefix = self.element_key(new_id);
@@ -60,7 +60,7 @@ impl Ctx<'_> {
         }
         drop(walk);
 
-        // The last part and the deletion of the mark commit with the batch.
+        // The last chunk and the marker deletion commit with the batch.
         for (raw, value) in copies {
             self.put_element(&raw, value);
         }

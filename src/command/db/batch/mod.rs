@@ -52,7 +52,7 @@ pub struct Batch<'d, E: Env> {
     pub(super) locks: KeyLocks<'d, E>,
     pub(super) plan: &'d mut Plan,
     pub(super) context: Context,
-    /// The microseconds beyond the time of the context.
+    /// The sub-millisecond part of the timestamp, in microseconds.
     pub(super) micros: u16,
     pub(super) served: Vec<ServedClient<E>>,
     /// The options for blocking the client of the last command.
@@ -62,7 +62,7 @@ pub struct Batch<'d, E: Env> {
     /// Databases that the batch has flushed or swapped, even if a later command has swapped them back. Each comes with
     /// every epoch that it has had meanwhile.
     exchanged: Vec<(usize, u32)>,
-    /// Whether it ends a load.
+    /// Whether this batch swaps in newly loaded data.
     is_load: bool,
     /// Whether the memory limit applies to commands, and the bytes of arguments executed so far.
     pub(super) is_limited: bool,
@@ -283,7 +283,7 @@ impl<'d, E: Env> Batch<'d, E> {
     }
 }
 
-/// Returns the slot of the first key of a request as a range; an empty range if it has no keys.
+/// Returns the first key's slot as a range, which is empty if the request has no keys.
 fn named_slot(spec: &Spec, args: &[&[u8]]) -> Range<u16> {
     let mut first = None;
     spec.key_positions(args, &mut |at| first = first.or(Some(at)));

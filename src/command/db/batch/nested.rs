@@ -34,7 +34,7 @@ impl Ctx<'_> {
             self.undo_to(mark);
         }
 
-        // A called command never blocks. It replies that it has found nothing.
+        // A called command never blocks. It returns its empty reply instead.
         let Failure::Empty(empty) = failure else { return Err(failure) };
         empty.reply(out);
         Ok(())
@@ -72,7 +72,7 @@ impl Ctx<'_> {
         let outer_no_touch = self.no_touch;
         self.is_called = true;
 
-        // The arguments of another call may have had the same addresses.
+        // The memo is keyed by address, and a previous call may have used the same addresses.
         self.work.memo = Memo::default();
         self.work.output.changes.begin_call();
         let result = self.run(run, spec, args, out);

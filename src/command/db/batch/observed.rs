@@ -49,7 +49,7 @@ pub enum Observed<'a> {
     },
     /// No batch runs, and the function takes a snapshot with the expired keys.
     Shown(Occasion, &'a dyn Fn() -> Result<DatabaseSnapshot>),
-    /// A session begins on this thread, or sends these bytes next.
+    /// A session starts on this thread. `Sent` reports the bytes that it sends.
     Connected {
         peer: &'a str,
     },
@@ -74,7 +74,7 @@ pub struct ObservedCommit<'a> {
     pub now_ms: u64,
     pub has_changes: bool,
     pub is_transaction: bool,
-    /// Whether it comes from a master, or else belongs to a replica's own clients or maintenance.
+    /// Whether the batch was replicated from a master.
     pub is_relayed: bool,
     pub is_at_replica: bool,
 }
@@ -122,7 +122,7 @@ pub(in crate::command::db) fn show<E: Env>(databases: &Databases<E>, occasion: O
 /// As [`show`], for a caller that has the exclusive lock of `state`.
 pub(in crate::command::db) fn show_locked<E: Env>(databases: &Databases<E>, occasion: Occasion, state: &State) {
     let snapshot = || {
-        // The store of a group is empty while its node does not lead.
+        // A group's store appears empty unless this node is its leader.
         if databases.store.get(LAYOUT_KEY)?.is_none() {
             return Err(Error::not_leader());
         }

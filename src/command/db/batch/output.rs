@@ -17,9 +17,9 @@ pub(in crate::command::db) struct BatchOutput {
     pub(in crate::command::db) called: Vec<Called>,
     /// The options for blocking the client of the running command.
     pub(in crate::command::db) block_options: BlockOptions,
-    /// The milliseconds after which the running command may find data, although no key changes.
+    /// The retry delay for a blocked command that can succeed merely because time passes.
     pub(in crate::command::db) retry_ms: Option<u64>,
-    /// The line in which its client would wait.
+    /// The wait queue that the client joins if it blocks.
     pub(in crate::command::db) line: Option<WaitingLine>,
     /// The commit has flushed or swapped a database.
     pub(in crate::command::db) exchanged: bool,

@@ -29,12 +29,12 @@ use crate::command::store::ElementTrees;
 use crate::lsm::WriteBatch;
 use std::cell::Cell;
 
-/// A longer undo log frees its memory after its batch.
+/// Maximum undo log capacity retained between batches.
 const KEPT_STATES_MAX: usize = 4096;
 /// Minimum undo log size worth compacting. Tests use a small value to exercise compaction.
 const COMPACTED_BYTES_MIN: usize = if cfg!(test) { 256 } else { 1 << 20 };
-/// Within one call, smaller saved values are not worth it either: they take about as much memory as the arguments that
-/// replace them.
+/// Minimum average value size for compacting the undo log within a call. Smaller values take about as much memory as
+/// the arguments that replace them.
 const COMPACTED_VALUE_BYTES_MIN: usize = if cfg!(test) { 16 } else { 256 };
 
 /// The key that the running command read last. Many commands then write it.
@@ -49,26 +49,27 @@ pub(in crate::command::db) struct Memo {
     pub(in crate::command::db) seen: Option<Option<Header>>,
 }
 
-/// Why commands that write are refused.
+/// Why write commands are refused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::command::db) enum Refusal {
     /// Writes are allowed.
     #[default]
     None,
-    /// A restart would lose their data.
+    /// A restart would lose new writes.
     Unsaved,
     /// The databases follow a master.
     Follows,
-    /// Too few replicas would get their data.
+    /// Too few replicas are within the allowed lag.
     LacksReplicas,
     /// The disk is nearly full. Only commands that may add data are refused.
     LacksSpace,
-    /// The same, in a batch whose own commands were admitted. Only those that its scripts call are refused.
+    /// The disk is nearly full, but the batch's top-level commands were already admitted. Only those that its scripts
+    /// call are refused.
     LacksSpaceForScripts,
 }
 
 impl Refusal {
-    /// Returns the error of every command that writes.
+    /// Returns the error to reply with, if this state rejects all write commands.
     pub(in crate::command::db) fn failure(self) -> Option<Failure> {
         match self {
             Refusal::None | Refusal::LacksSpace | Refusal::LacksSpaceForScripts => None,
@@ -114,11 +115,11 @@ pub(in crate::command::db) struct BatchOverlay {
 
     pub(in crate::command::db) ran: CommandsRun,
     pub(in crate::command::db) refusal: Refusal,
-    /// Whether the commands come from a log of Redis 8 or later. It outlasts the batch.
+    /// Whether the commands come from a log of Redis 8 or later. The flag persists across batches.
     pub(in crate::command::db) replays_redis_8: bool,
     pub(in crate::command::db) collected: Collected,
     pub(in crate::command::db) memo: Memo,
-    /// Memory for a store key.
+    /// A scratch buffer for store keys.
     pub(in crate::command::db) raw: Vec<u8>,
 }
 
@@ -145,9 +146,9 @@ struct UndoLog {
     /// The undo log size after the last compaction, within the running command and between commands.
     compacted_in_command: usize,
     compacted_in_batch: usize,
-    /// The bytes of saved elements at the latest mark, or after the last compaction since.
+    /// The bytes of saved elements at the latest savepoint, or after the last compaction since.
     saved_in_call: Cell<usize>,
-    /// The changes of elements before the latest mark: in the overlay, and in place.
+    /// The changes of elements before the latest savepoint: in the overlay, and in place.
     marked_steps: Cell<(usize, usize)>,
 }
 
@@ -181,7 +182,7 @@ impl BatchOverlay {
         }
     }
 
-    /// Starts a command. No earlier change can be undone alone any more.
+    /// Starts a command. Earlier changes can now be rolled back only with the whole batch.
     pub(in crate::command::db) fn begin_command(&mut self) {
         self.memo = Memo::default();
         self.elements.begin_command();
@@ -211,7 +212,7 @@ impl BatchOverlay {
         }
     }
 
-    /// Drops the saved states of repeated changes by the running command. Only marks at its start stay valid.
+    /// Drops the saved states of repeated changes by the running command. Only savepoints at its start stay valid.
     pub(super) fn compact_command(&mut self, trees: Option<ElementTrees<'_>>) {
         if !has_doubled(self.undo_bytes(), self.undo.compacted_in_command) {
             return;
@@ -234,7 +235,8 @@ impl BatchOverlay {
         self.undo.bytes + self.elements.undo_bytes() + self.in_place.undo_bytes() + self.output.changes.bytes()
     }
 
-    /// Drops the saved values of elements that have changed repeatedly since the latest mark. All marks stay valid.
+    /// Drops the saved values of elements that have changed repeatedly since the latest savepoint. All savepoints stay
+    /// valid.
     #[inline]
     pub(super) fn compact_call(&mut self, trees: Option<ElementTrees<'_>>) {
         let saved = self.saved_bytes();
@@ -244,7 +246,7 @@ impl BatchOverlay {
             return;
         }
 
-        // An undo may have gone back beyond that mark.
+        // A rollback may have truncated the logs to before the savepoint.
         let (in_overlay, in_place) = self.undo.marked_steps.get();
         self.elements.compact(in_overlay.min(self.elements.mark()));
         self.in_place.compact(trees, in_place.min(self.in_place.len()));

@@ -27,7 +27,7 @@ fn copy_with_room(bytes: &[u8]) -> Vec<u8> {
 }
 
 impl RecordPayload {
-    /// Copies bytes of the batch. A few need no allocation.
+    /// Copies a record from the batch's overlay. Short records need no allocation.
     pub(super) fn copy_of(bytes: &[u8]) -> RecordPayload {
         const INLINE_BYTES_MAX: usize = 46;
         if bytes.len() <= INLINE_BYTES_MAX {

@@ -78,7 +78,7 @@ impl Ctx<'_> {
         self.look_up(key, self.reading)
     }
 
-    /// Reads a key. If it `counts`, that is a hit or a miss.
+    /// Reads a key. If `counts` is set, the lookup counts as a keyspace hit or miss.
     #[inline]
     fn look_up(&mut self, key: &[u8], counts: bool) -> Result<Option<Object<'_>>, Failure> {
         let key = self.key(key)?;
@@ -301,7 +301,7 @@ impl Ctx<'_> {
         self.put_elsewhere(from, to, to_db, true)
     }
 
-    /// Puts the record of `from` at `to` of database `to_db`. With `copies` it gets elements of its own.
+    /// Writes the record at `from` to key `to` in `to_db`. If `copies` is set, its elements are duplicated too.
     fn put_elsewhere(&mut self, from: &[u8], to: &[u8], to_db: usize, copies: bool) -> Result<(), Failure> {
         let (mut header, mut payload, is_expensive) = self.record(from)?;
         // A copy is treated as a fresh write, so a small value is stored inline again.
@@ -317,7 +317,7 @@ impl Ctx<'_> {
         let from_db = self.db;
         let from_epoch = self.epoch;
 
-        // Return to the database of the command also after a failure.
+        // The command's database must be reselected even on failure.
         self.select(to_db);
         let result = if copies {
             self.put_copy(to, from_epoch, header, &payload)
@@ -400,7 +400,7 @@ impl Ctx<'_> {
         Ok(Key { bytes, hash: memo.hash, position: memo.position })
     }
 
-    /// Returns whether the batch has the lock of a key, or gets it now.
+    /// Tries to lock a key unless the batch already holds it, and returns whether it is now locked.
     fn reach(&mut self, hash: u64) -> bool {
         let Some(locks) = &mut self.locks else { return true };
         if locks.holds(hash) {

@@ -17,20 +17,20 @@ use std::sync::atomic::Ordering;
 pub(in crate::command::db) trait BatchServices: Sync {
     /// Returns a new number for a collection.
     fn new_number(&self) -> Result<u64>;
-    /// Takes the companion of a collection. The caller holds the key's lock.
+    /// Takes a collection's companion. The caller holds the key's lock.
     fn take_companion(&self, id: u64) -> Option<Box<dyn Companion>>;
     /// Returns the data attached by the layer above.
     fn attached(&self) -> Option<&(dyn Any + Send + Sync)>;
     /// Returns the limits for small collections.
     fn limits(&self) -> &Limits;
-    /// Returns the settings for data of Redis modules. A reader of a snapshot needs none of them.
+    /// Returns the settings for data of Redis modules. Snapshot readers use the default.
     fn module_settings(&self) -> &ModuleSettings {
         static USUAL: ModuleSettings = ModuleSettings::new();
         &USUAL
     }
-    /// Returns the table of last uses, if the store does not keep them.
+    /// Returns the access time table, if the store does not keep them.
     fn last_uses(&self) -> Option<&LastUses>;
-    /// Returns the functions of a type. A reader of a snapshot needs none of them.
+    /// Returns a data type's housekeeping hooks. Snapshot readers use the default.
     fn upkeep(&self, _kind: Kind) -> &'static Upkeep {
         &Upkeep::PLAIN
     }
@@ -38,7 +38,7 @@ pub(in crate::command::db) trait BatchServices: Sync {
     fn readers(&self) -> Readers {
         Readers::default()
     }
-    /// Returns the space for further data.
+    /// Returns the space available for new data, in bytes.
     fn free_bytes(&self) -> u64 {
         u64::MAX
     }

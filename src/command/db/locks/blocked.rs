@@ -48,7 +48,7 @@ impl Ctx<'_> {
         self.work.output.block_options = block_options;
     }
 
-    /// States that the client finds nothing whenever another client of `line` finds nothing.
+    /// Places the client in `line`, whose members all compete for the same data.
     pub(in crate::command) fn wait_in_line(&mut self, line: WaitingLine) {
         self.work.output.line = Some(line);
     }
@@ -86,7 +86,7 @@ pub struct BlockedClient<E: Env> {
     args: Vec<Vec<u8>>,
     /// The positions of the keys that it waits for.
     keys: Vec<usize>,
-    /// The hashes of further keys that it changes.
+    /// The hashes of the command's destination keys, as in `BLMOVE`.
     targets: Vec<u64>,
     pub(super) place: WaiterPlace,
     protocol: Protocol,
@@ -114,7 +114,7 @@ impl<E: Env> BlockedClient<E> {
         keys.iter().map(|at| &self.args[*at][..])
     }
 
-    /// Returns the hashes of the further keys that are locked to serve this client.
+    /// Returns the hashes of the destination keys that must be locked to serve this client.
     pub(super) fn targets(&self) -> &[u64] {
         &self.targets
     }
@@ -177,7 +177,7 @@ pub(in crate::command::db) struct ServedClient<E: Env> {
     changes_seen: usize,
 }
 
-/// The next client of each line, by its number.
+/// The first client in each line, keyed by arrival number.
 type Heads<E> = BTreeMap<u64, Arc<BlockedClient<E>>>;
 
 /// The number of changes in the batch when a key of a database was last served.
@@ -379,7 +379,7 @@ impl<E: Env> Batch<'_, E> {
         Attempt::Over
     }
 
-    /// Sends the replies of the served clients, or the refusal of the store.
+    /// Sends each served client its reply, or the error if the commit failed.
     pub(in crate::command::db) fn deliver(&mut self, refusal: Option<&str>) {
         for ServedClient { waiter, reply, changes_seen } in self.served.drain(..) {
             let has_read = |key: &[u8]| waiter.keys.iter().any(|at| waiter.args[*at] == key);

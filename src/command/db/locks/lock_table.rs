@@ -36,10 +36,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-/// The name of a lock: 48 bits.
+/// A 48-bit lock id.
 pub(in crate::command::db) type LockId = u64;
 
-/// The lock of all keys. Its word has a cache line to itself.
+/// The global lock, which covers all keys. Its word has a cache line to itself.
 pub(in crate::command::db) const WHOLE: LockId = 0;
 
 const WORDS_PER_LINE: usize = 8;
@@ -49,7 +49,7 @@ const LINES_MIN: usize = 256;
 const WRITER: u64 = 0x7fff;
 /// Marks a word that has one of its locks in the map.
 const CONTENDED: u64 = 0x8000;
-/// The upper bits of a word name the lock of its holders.
+/// A word's upper bits hold the id of the lock that occupies it.
 const LOCK_SHIFT: u32 = 16;
 /// How long a blocked thread sleeps before it looks for tasks that cannot run.
 const REVOKE_TIMEOUT: Duration = Duration::from_millis(100);
@@ -60,7 +60,7 @@ pub(in crate::command::db) fn lock_of(key_hash: u64) -> LockId {
     (key_hash >> LOCK_SHIFT).max(WHOLE + 1)
 }
 
-/// Returns the lock of a key.
+/// Returns a key's lock.
 #[inline]
 pub(in crate::command::db) fn lock_of_key(key: &[u8]) -> LockId {
     lock_of(key_hash(key))
@@ -185,14 +185,14 @@ impl<E: Env> LockTable<E> {
         LockTable { lines: (0..line_count).map(line).collect(), queue: Mutex::<E, _>::new(queue) }
     }
 
-    /// Returns the number of a lock's word. It grows with the name, so the locks of a word are neighbours in the map.
+    /// Returns a lock's word index. The mapping is monotonic, so locks that share a word are adjacent in the map.
     #[inline]
     fn word_number(&self, lock: LockId) -> usize {
         if lock == WHOLE {
             return 0;
         }
 
-        // Scale the upper 32 bits of the name to the words after the first line.
+        // Scale the upper 32 bits of the id to the words after the first line.
         let count = ((self.lines.len() - 1) * WORDS_PER_LINE) as u64;
         let upper_bits = lock >> 16;
         WORDS_PER_LINE + ((upper_bits * count) >> 32) as usize
@@ -204,7 +204,7 @@ impl<E: Env> LockTable<E> {
         &self.lines[number / WORDS_PER_LINE].0[number % WORDS_PER_LINE]
     }
 
-    /// Changes the word of a lock, unless `change` returns `None`. The error has the word.
+    /// Changes the word of a lock, unless `change` returns `None`. On failure, returns the word's current value.
     #[inline]
     fn update(&self, lock: LockId, change: impl FnMut(u64) -> Option<u64>) -> Result<u64, u64> {
         self.word(lock).fetch_update(Ordering::AcqRel, Ordering::Acquire, change)
@@ -251,13 +251,13 @@ impl<E: Env> LockTable<E> {
         true
     }
 
-    /// Takes a lock without the mutex. The error has the word that prevents that.
+    /// Takes a lock without the mutex. On failure, returns the word's current value.
     #[inline]
     fn take_in_word(&self, claim: Claim) -> Result<u64, u64> {
         self.update(claim.lock(), |word| if word & CONTENDED == 0 { claim.added_to(word) } else { None })
     }
 
-    /// Takes a lock whose word may be crowded or taken, unless its holders or its queue forbid that.
+    /// Tries to acquire a lock under the mutex, when its word is contended or occupied by another lock.
     #[cold]
     fn take_in_map(&self, queue: &mut Queue<E>, claim: Claim) -> bool {
         let mapped = self.mapped(queue, claim.lock());
@@ -309,7 +309,7 @@ impl<E: Env> LockTable<E> {
         is_alone
     }
 
-    /// Releases locks, the first one last, and passes them on.
+    /// Releases locks in reverse order and grants them to waiters.
     #[inline]
     pub(in crate::command::db) fn release(&self, claims: &[Claim]) {
         let mut queue = None;
@@ -336,8 +336,8 @@ impl<E: Env> LockTable<E> {
         self.grant(queue, claim.lock());
     }
 
-    /// Blocks until the locks are acquired. Polls `keeps_waiting` every [`REVOKE_TIMEOUT`], and returns false if it
-    /// does.
+    /// Blocks until the locks are acquired. Polls `keeps_waiting` every [`REVOKE_TIMEOUT`], and gives up, returning
+    /// false, as soon as the callback returns false.
     pub(super) fn acquire(&self, claims: &[Claim], keeps_waiting: &mut dyn FnMut() -> bool) -> bool {
         let granted = Arc::<Condvar<E>>::default();
         let mut queue = self.queue.lock();
@@ -384,7 +384,7 @@ impl<E: Env> LockTable<E> {
         }
     }
 
-    /// Ends the request of a task. Returns its claims if it holds them.
+    /// Dequeues a task's request. Returns its claims if it holds them.
     pub(super) fn pick_up(&self, id: RequestId) -> Option<Vec<Claim>> {
         let mut queue = self.queue.lock();
         if queue.requests.get(&id)?.missing > 0 {
@@ -394,7 +394,7 @@ impl<E: Env> LockTable<E> {
         queue.requests.remove(&id).map(|request| request.claims)
     }
 
-    /// Ends the request of a task, and passes its locks on.
+    /// Cancels a task's request and releases any locks that it was granted.
     pub(super) fn cancel(&self, id: RequestId) {
         self.remove(&mut self.queue.lock(), id);
     }

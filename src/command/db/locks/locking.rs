@@ -53,7 +53,7 @@ pub(in crate::command::db) enum Scope {
 /// The locks that a batch needs.
 #[derive(Debug, Default)]
 pub(in crate::command::db) struct LockSet {
-    /// The hashes of the keys that it may write, and of those that it reads.
+    /// Key hashes for the batch's write set and read set.
     pub(in crate::command::db) written: Vec<u64>,
     pub(in crate::command::db) read: Vec<u64>,
     pub(in crate::command::db) scope: Scope,
@@ -144,7 +144,7 @@ impl Deref for Claims {
     }
 }
 
-/// The lock of the layout.
+/// A guard for the layout lock.
 pub(in crate::command::db) enum Access<'d, E: Env> {
     Shared(RwLockReadGuard<'d, E::RawRwLock, State>),
     Exclusive(RwLockWriteGuard<'d, E::RawRwLock, State>),
@@ -209,7 +209,8 @@ pub(in crate::command::db) struct HeldKeys<'d, E: Env> {
     claims: Claims,
     /// The exclusive locks that were added since.
     reached: BTreeSet<LockId>,
-    /// The locks that others have released since the batch read the clock for a command that may reach keys.
+    /// The locks that others have released since the batch read the clock for a command that may access undeclared
+    /// keys.
     listener: Option<Listener<'d, E>>,
 }
 
@@ -220,7 +221,7 @@ impl<E: Env> Drop for HeldKeys<'_, E> {
             self.claims.list_mut().extend(self.reached.iter().copied().map(Claim::exclusive));
         }
 
-        // List the locks first, so that a script that gets one of them finds it listed.
+        // Record the release first, so that a script that acquires one of these locks sees it.
         self.manager.releases.note(&self.claims);
         self.manager.table.release(&self.claims);
     }
@@ -250,7 +251,7 @@ impl<'d, E: Env> HeldKeys<'d, E> {
         is_claimed || self.reached.contains(&wanted.lock())
     }
 
-    /// Returns a number that concurrent batches seldom share.
+    /// Returns a hint that spreads concurrent batches across counter stripes.
     pub(in crate::command::db) fn last_lock(&self) -> u32 {
         self.claims[self.claims.len() - 1].lock() as u32
     }
@@ -274,7 +275,7 @@ impl<'d, E: Env> HeldKeys<'d, E> {
         self.listener.as_mut().is_none_or(|listener| listener.is_unused(lock))
     }
 
-    /// Tries to share one lock.
+    /// Tries to acquire one lock in shared mode.
     fn try_share(&mut self, lock: LockId) -> bool {
         let claim = Claim::new(lock, true);
         if self.covers(claim) {
@@ -315,7 +316,7 @@ impl<'d, E: Env> HeldKeys<'d, E> {
         true
     }
 
-    /// Tries to lock the keys that the clients blocked on its own keys write, and appends them to `hashes`.
+    /// Tries to lock the destination keys of clients blocked on this batch's keys, and appends them to `hashes`.
     #[inline]
     fn try_add_targets(&mut self, hashes: &mut Vec<u64>) -> bool {
         let watchers = &self.manager.watchers;
@@ -362,7 +363,7 @@ impl<E: Env> Reach for HeldKeys<'_, E> {
     }
 
     fn upgrade(&mut self, lacked: &mut LockSet) -> bool {
-        // The first claim is that of all keys, which stays shared.
+        // The first claim is the global lock, which stays shared.
         for at in 1..self.claims.len() {
             let claim = self.claims[at];
             if claim.is_shared() && !self.try_add(claim.lock()) {
@@ -415,7 +416,7 @@ pub(in crate::command::db) struct LockManager<E: Env> {
     table: Arc<LockTable<E>>,
     releases: Releases<E>,
     layout: RwLock<E, State>,
-    /// The blocked clients among them decide which further locks a batch needs.
+    /// Watching and blocked clients. Serving a blocked client may require additional locks.
     watchers: KeyWatchers<E>,
 }
 
@@ -440,7 +441,7 @@ impl<E: Env> LockManager<E> {
         &self.watchers
     }
 
-    /// Shares the lock of the layout, without any key. While it is held, no database changes its epoch or is reopened.
+    /// Acquires only the layout lock, in shared mode. While it is held, no database changes its epoch or is reopened.
     pub(in crate::command::db) fn layout(&self) -> RwLockReadGuard<'_, E::RawRwLock, State> {
         self.layout.read()
     }
@@ -450,12 +451,12 @@ impl<E: Env> LockManager<E> {
         self.layout.try_read()
     }
 
-    /// Returns whether nobody holds or awaits the lock of a key at this moment.
+    /// Returns whether nobody holds or awaits a key's lock at this moment.
     pub(in crate::command::db) fn is_free(&self, key: &[u8]) -> bool {
         self.table.is_free(Claim::exclusive(lock_of_key(key)))
     }
 
-    /// Returns whether a batch holds or awaits the lock of all keys at this moment.
+    /// Returns whether a batch holds or awaits the global lock at this moment.
     pub(in crate::command::db) fn is_all_locked(&self) -> bool {
         !self.table.is_free(Claim::new(WHOLE, true))
     }
@@ -516,7 +517,7 @@ impl<E: Env> LockManager<E> {
             plan.locks.written.append(&mut ticket.locks.written);
         }
 
-        // A ticket of another table keeps its request, so dropping it cancels that.
+        // A ticket from another lock table cannot be redeemed here, and is cancelled when dropped.
         let is_valid = Arc::ptr_eq(&ticket.table, &self.table);
         planted!(self, "cmd_lock_jumps_queue" => let is_valid = false);
         let request = if is_valid { ticket.request.take() } else { None };
@@ -558,7 +559,7 @@ impl<E: Env> Batch<'_, E> {
     #[doc(hidden)]
     #[inline]
     pub fn read_clock(&mut self, may_reach: bool, now_us: &dyn Fn() -> u64) {
-        // Listen first, so that the listener knows every release after the reading of the clock.
+        // Start listening before reading the clock, so that no later release is missed.
         if may_reach {
             self.locks.keys.listener = Some(self.databases.locks.releases.listen());
         }

@@ -17,7 +17,7 @@ use std::ops::Range;
 /// Warming fewer keys is not worth it, and more would push each other out of the cache.
 const KEYS_MIN: usize = 3;
 const KEYS_MAX: usize = 1024;
-/// The keys whose lookups begin together.
+/// The number of keys prefetched together.
 const PREFETCH_BATCH: usize = 32;
 /// Copying and comparing a longer key takes as long as hashing it.
 const KEY_BYTES_MAX: usize = 128;
@@ -88,8 +88,7 @@ impl PlannedKeys {
 }
 
 impl<E: Env> Batch<'_, E> {
-    /// Prepares the lookups of some elements of `key`, if they are in memory. `complete` finishes the store key of
-    /// each.
+    /// Prefetches some elements of `key`, if they are in memory. `complete` finishes the store key of each.
     pub(in crate::command) fn warm_elements<T>(
         &mut self,
         db: usize,

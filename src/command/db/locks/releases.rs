@@ -27,7 +27,7 @@ pub(in crate::command::db) struct Releases<E: Env> {
     listeners: AtomicUsize,
     /// The number of locks that were ever listed. It changes under the mutex.
     end: AtomicU64,
-    /// The last of them, oldest first.
+    /// The most recently released locks, oldest first.
     latest: Mutex<E, VecDeque<LockId>>,
     locks_max: usize,
 }
@@ -64,10 +64,10 @@ impl<E: Env> Releases<E> {
     }
 }
 
-/// The locks that other batches have released since a moment.
+/// The locks that other batches have released since the listener was created.
 pub(super) struct Listener<'r, E: Env> {
     releases: &'r Releases<E>,
-    /// The number of the first listed lock that `used` lacks.
+    /// The sequence number of the first release not yet added to `used`.
     next: u64,
     used: Set<LockId>,
     /// Whether the listener has fallen behind and must treat every lock as used.

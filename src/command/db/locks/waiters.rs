@@ -17,7 +17,7 @@ pub(in crate::command) enum WaitingLine {
     SortedSet,
     /// The hash of the group's name.
     Group(u64),
-    /// A client that shares its line with no other one, by its number.
+    /// A client in a line by itself, identified by its arrival number.
     Alone(u64),
 }
 
@@ -33,7 +33,7 @@ pub(super) struct Waiters<E: Env> {
     by_place: BTreeMap<WaiterPlace, Arc<BlockedClient<E>>>,
     /// The number of clients whose wait ends with an error of their command.
     failing: usize,
-    /// The hashes of the further keys that the clients write, each with the number of such clients.
+    /// The clients' destination key hashes, with reference counts.
     targets: BTreeMap<u64, usize>,
 }
 

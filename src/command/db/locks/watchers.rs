@@ -106,7 +106,7 @@ impl<E: Env> KeyWatchers<E> {
         self.len.load(Ordering::Acquire) == 0
     }
 
-    /// Returns the number of a client that blocks now.
+    /// Allocates the next arrival number.
     pub(super) fn next_arrival(&self) -> u64 {
         self.arrivals.fetch_add(1, Ordering::Relaxed)
     }
@@ -132,7 +132,7 @@ impl<E: Env> KeyWatchers<E> {
         }
     }
 
-    /// Raises the watches of a changed key. An expiry affects only the watches that began while the key existed.
+    /// Triggers the watches on a changed key. An expiry affects only the watches that began while the key existed.
     pub(in crate::command::db) fn raise(&self, db: usize, key: &[u8], expired: bool) {
         self.visit(lock_of_key(key), &mut |clients| {
             if !clients.is(db, key) {
@@ -146,8 +146,8 @@ impl<E: Env> KeyWatchers<E> {
         });
     }
 
-    /// Raises the watches of all keys in database `db` for which `changed` returns true. It gets whether the key
-    /// existed, and its name.
+    /// Triggers the watches on all keys in database `db` for which `changed` returns true. The callback receives
+    /// whether the key existed, and the key.
     pub(in crate::command::db) fn raise_all(&self, db: usize, changed: &mut dyn FnMut(bool, &[u8]) -> bool) {
         // `changed` may read the store, so call it outside of the locks of the shards.
         let mut watches = Vec::new();
@@ -162,7 +162,7 @@ impl<E: Env> KeyWatchers<E> {
         }
     }
 
-    /// Appends the hashes of the further keys that the clients blocked under a lock write.
+    /// Appends the destination key hashes for all clients blocked under `lock`.
     pub(super) fn put_targets(&self, lock: LockId, hashes: &mut Vec<u64>) {
         self.visit(lock, &mut |clients| hashes.extend(clients.waiters.targets()));
     }
@@ -244,7 +244,7 @@ impl<E: Env> KeyWatchers<E> {
         }
     }
 
-    /// Updates the counts of the process for a key whose [state](Interested::awaited) has changed.
+    /// Updates the process-wide counts for a key whose [state](KeyClients::awaited) has changed.
     fn count_awaited(&self, before: [bool; 2], after: [bool; 2]) {
         for (at, count) in self.common.awaited_keys.iter().enumerate() {
             if after[at] && !before[at] {

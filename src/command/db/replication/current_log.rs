@@ -48,10 +48,11 @@ impl<E: Env> CurrentLog<E> {
         changed
     }
 
-    /// Appends the commands of a batch, if there is a log. `position` is that of the stream after them.
+    /// Appends a batch's commands, if there is a log. `position` is the replication position after the batch.
     ///
-    /// The caller holds the locks of the batch and its turn in the stream, so that the log has the order of both. It
-    /// writes to the store afterwards, since the log may refuse a write, and a store in memory never does.
+    /// The caller holds the locks of the batch and its turn in the stream, so that the log order matches both the store
+    /// and the stream. It writes to the store afterwards, since the log may refuse a write, and a store in memory never
+    /// does.
     pub(in crate::command::db) fn append(&self, logged: &Logged, position: Option<StreamPosition>) -> Result<()> {
         if !self.is_on() {
             return Ok(());
@@ -70,8 +71,7 @@ impl<E: Env> CurrentLog<E> {
     pub(super) fn annotate(&self, annotations: impl IntoIterator<Item = Annotation>) {
         let Some(log) = self.get() else { return };
         defer_annotations(&log, annotations);
-        // Ignore the result: without the annotations the log has an earlier state of the stream, which fits its
-        // commands.
+        // A failure is harmless: the log then records an earlier replication state that still matches its commands.
         let _ = log.append_annotations(|_| ());
     }
 

@@ -36,7 +36,7 @@ use std::path::Path;
 
 /// A time before every expiry.
 const BEFORE_ANY_EXPIRY: Context = Context { now_ms: 0, seed: 0 };
-/// Memory that is kept for the next batch: its arguments, and the replies, which nobody reads.
+/// Maximum buffer capacity retained between batches.
 const BYTES_KEPT: usize = 4 << 20;
 
 /// Finds the function of a request. Returns `None` if there is no such data command, or the number of arguments is
@@ -68,7 +68,7 @@ struct Request {
     args: Range<usize>,
 }
 
-/// The outcome of running the commands of a batch.
+/// The outcome of running a batch's commands.
 enum BatchRun {
     Complete,
     /// The batch has to be repeated with more locks.
@@ -94,7 +94,7 @@ pub struct Follower<'d, E: Env> {
     /// Function library changes, and the corresponding requests for the command log.
     functions: WriteBatch,
     function_requests: Vec<Vec<Vec<u8>>>,
-    /// The bytes of the stream since the last batch, for replicas of these databases.
+    /// Stream bytes received since the last batch, to relay to sub-replicas.
     relayed: Vec<u8>,
 }
 
@@ -145,7 +145,8 @@ impl<'d, E: Env> Follower<'d, E> {
         !self.functions.is_empty()
     }
 
-    /// Selects a database that need not exist here. Only the position names it: no command may be taken for it.
+    /// Selects a database that need not exist here. The index is only stored in the position, and no command may be
+    /// queued for it.
     pub(in crate::command) fn select(&mut self, database: u32) {
         self.db = database as usize;
     }
@@ -226,7 +227,8 @@ impl<'d, E: Env> Follower<'d, E> {
                     continue;
                 }
                 BatchRun::Diverged(diverged) => {
-                    // After the term the data may be that of another master, so the failure means nothing.
+                    // Once the term has ended, the data may come from another master, so a failure does not imply
+                    // divergence.
                     let is_current = databases.following.term() == self.term;
                     return Ok(if is_current { Some(vec![diverged]) } else { None });
                 }
@@ -258,7 +260,7 @@ impl<'d, E: Env> Follower<'d, E> {
         Ok(Some(Vec::new()))
     }
 
-    /// Forgets the commands of a batch that was written.
+    /// Forgets a batch's commands that was written.
     fn clear(&mut self) {
         self.requests.clear();
         self.ends.clear();
@@ -271,7 +273,7 @@ impl<'d, E: Env> Follower<'d, E> {
     }
 }
 
-/// Runs the commands of a batch, up to one that fails.
+/// Runs a batch's commands, up to one that fails.
 ///
 /// # Errors
 /// The store failed during a command. This does not indicate divergence, so the batch must be retried.
@@ -305,7 +307,7 @@ fn run_all<E: Env>(
     Ok(BatchRun::Complete)
 }
 
-/// Returns the database that a `SELECT` of a master or a log names, if it is among the `count` databases here.
+/// Parses a replayed `SELECT`, and checks that the index is below `count`.
 pub(in crate::command) fn selected_database(args: &[&[u8]], count: usize) -> Result<usize, String> {
     let wanted = args.get(1).copied().unwrap_or_default();
     if let Some(number) = parse_integer(wanted)
@@ -320,7 +322,7 @@ pub(in crate::command) fn selected_database(args: &[&[u8]], count: usize) -> Res
 }
 
 impl<E: Env> Batch<'_, E> {
-    /// Makes this a batch of the stream that the databases follow, up to `position`.
+    /// Marks this as a replicated batch that advances the data to `position`.
     fn follow(&mut self, position: StreamPosition) {
         self.stream_position = Some(position);
         self.plan.work.logged.relayed = Some(position);

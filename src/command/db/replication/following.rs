@@ -28,13 +28,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 pub(in crate::command::db) struct Following<E: Env> {
     store: Arc<dyn Store>,
     has_master: AtomicBool,
-    /// Counts the changes of the master, and of the link to it. Its mutex is the lock of the term.
+    /// Incremented whenever the master or the replication link changes. Its mutex is the term lock.
     changes: Mutex<E, u64>,
     /// How often the databases were reopened. It changes under the exclusive lock, and counts towards the term.
     openings: AtomicU64,
 }
 
-/// Holds the lock of the term, so that the master does not change.
+/// Holds the term lock, so that the master does not change.
 pub(in crate::command::db) struct TermLock<'f, E: Env> {
     following: &'f Following<E>,
     changes: MutexGuard<'f, E, u64>,
@@ -107,7 +107,7 @@ impl<E: Env> Following<E> {
             let history = stream_history(&*self.store)?.unwrap_or_else(|| History::new(id));
             propagator.write_records(&turn, Some(&History { master, ..history }), None)?;
         } else if stream_state(&*self.store)?.is_some() {
-            // Commands that write are still refused, so no write is under way.
+            // Write commands are still refused, so no write is under way.
             propagator.take_over(id)?;
         } else {
             let turn = propagator.stream().turn();
@@ -159,7 +159,7 @@ impl<E: Env> Following<E> {
         Ok(Some(term + 1))
     }
 
-    /// Changes the history of the stream, unless `term` is over.
+    /// Changes the replication history, unless `term` is over.
     pub(in crate::command::db) fn set_history(
         &self,
         locks: &LockManager<E>,
@@ -183,7 +183,7 @@ impl<E: Env> Following<E> {
         self.has_master.store(false, Ordering::Release);
     }
 
-    /// Follows the master that the data names, if there is one.
+    /// Resumes replicating from the master recorded in the store, if any.
     pub(in crate::command::db) fn resume(&self) -> Result<()> {
         let has_master = stream_history(&*self.store)?.is_some_and(|history| history.master.is_some());
         self.has_master.store(has_master, Ordering::Release);

@@ -45,7 +45,7 @@ pub struct Loading<'d, E: Env> {
     stream: Option<(u64, StreamPosition, History)>,
     /// The databases' reopen count when the load started.
     opening: u64,
-    /// Whether the loaded data may differ from the current one, although it comes from no master.
+    /// Whether the loaded data may differ from the current data, even though this is not a full resync.
     differs: bool,
     /// Whether that stream comes from Redis 8 or later.
     is_from_redis_8: bool,
@@ -125,7 +125,7 @@ impl<'d, E: Env> Loading<'d, E> {
         self.is_from_redis_8 = true;
     }
 
-    /// Declares that the loaded data may differ from the current one. The command log then takes no command until it is
+    /// Declares that the loaded data may differ from the current one. The command log then rejects appends until it is
     /// rewritten.
     pub(in crate::command) fn expect_other_data(&mut self) {
         self.differs = true;
@@ -203,7 +203,7 @@ impl<'d, E: Env> Loading<'d, E> {
         }
 
         batch.plan.work.refusal = Refusal::None;
-        // The loaded file lacks expired keys, and the command log has to lack them too, so log their removal.
+        // Loading skips expired keys, so log their deletion to keep the command log consistent.
         let log = databases.propagator.log();
         let is_logged = log.get().is_some();
         planted!(databases, "cmdlog_load_unlogged" => let is_logged = false);
@@ -248,7 +248,7 @@ impl<'d, E: Env> Loading<'d, E> {
                 log.outdate();
             }
 
-            // Clients write as soon as the locks are free, and replicas have to get that.
+            // Start the stream before releasing the locks, so that replicas miss no client write.
             if leads && let Some((position, history)) = position.zip(history) {
                 databases.propagator.begin_stream(position, history);
             }

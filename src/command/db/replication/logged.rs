@@ -222,8 +222,8 @@ impl Ctx<'_> {
 }
 
 impl<E: Env> Batch<'_, E> {
-    /// Lets the commands of a log or a master write. They were admitted when they first ran, so no limit of this server
-    /// applies.
+    /// Allows writes by commands replayed from a log or a master. They were admitted when they first ran, so no limit
+    /// of this server applies.
     pub(in crate::command) fn admit_logged(&mut self) {
         self.plan.work.refusal = Refusal::None;
         self.plan.work.collected.bytes_max = 0;

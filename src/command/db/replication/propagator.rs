@@ -79,7 +79,7 @@ impl<E: Env> SuspendedStream<'_, E> {
 }
 
 impl<E: Env> Propagator<E> {
-    /// Creates one without a stream and without a log.
+    /// Creates a propagator with no active stream or log.
     pub(in crate::command::db) fn new(store: Arc<dyn Store>) -> Propagator<E> {
         let bugs = store.clone();
         let stream = Arc::new(Stream::new(move |name| bugs.planted(name)));
@@ -121,12 +121,12 @@ impl<E: Env> Propagator<E> {
         logged: &Logged,
         on_stored: impl FnOnce(),
     ) -> Result<Position> {
-        // The log comes before the store, so it must not get a batch that no store accepts.
+        // Validate the batch first, because it is logged before the store can reject it.
         if logged.on {
             writes.accepted()?;
         }
 
-        // A batch of the master has its turn already, and its bytes are in the stream.
+        // A replicated batch already holds the turn, and its bytes are in the stream.
         let needs_turn = self.stream.is_on() && !logged.is_empty() && logged.relayed.is_none();
         if !needs_turn {
             self.log.append(logged, logged.relayed)?;
@@ -161,7 +161,7 @@ impl<E: Env> Propagator<E> {
         writes: &mut WriteBatch,
         commands: &[Vec<&[u8]>],
     ) -> Result<()> {
-        // A load that replaces all data holds this lock, and sees the count of changes.
+        // A load holds this lock while it swaps in its data, so it sees an up-to-date change count.
         let _term = databases.following.lock_term();
         // Always take a turn, so that a stream starting concurrently includes this write in either its snapshot or its
         // commands.
@@ -187,7 +187,7 @@ impl<E: Env> Propagator<E> {
         Ok(())
     }
 
-    /// Passes a command to replicas that changes no data. Without a stream of its own it does nothing.
+    /// Replicates a command that changes no data. Does nothing unless this is a master with an active stream.
     pub(in crate::command::db) fn propagate<A: AsRef<[u8]>>(
         &self,
         following: &Following<E>,
@@ -250,7 +250,7 @@ impl<E: Env> Propagator<E> {
             return Ok(());
         }
 
-        // Batches collect their commands from the beginning, so none may be under way.
+        // A batch decides when it starts whether to record its commands, so wait for running batches to finish.
         let _exclusive_lock = locks.lock_exclusive();
         if self.stream.is_on() || following.has_master() {
             return Ok(());
@@ -258,7 +258,7 @@ impl<E: Env> Propagator<E> {
         self.take_over(id)
     }
 
-    /// Passes the stream of the master on to other replicas, from the position of the data.
+    /// Starts relaying the master's stream to sub-replicas at the data's position.
     pub(in crate::command::db) fn relay(&self) -> Result<()> {
         let _turn = self.turn_to_read();
         if let Some((position, history)) = stream_state(&*self.store)? {
@@ -267,7 +267,7 @@ impl<E: Env> Propagator<E> {
         Ok(())
     }
 
-    /// Ends the stream, unless it is that of a master.
+    /// Stops the stream, unless it is being relayed from a master.
     pub(in crate::command::db) fn end_stream(&self, locks: &LockManager<E>, following: &Following<E>) -> Result<()> {
         let _exclusive_lock = locks.lock_exclusive();
         let turn = self.stream.turn();
@@ -287,7 +287,7 @@ impl<E: Env> Propagator<E> {
         let was_on = self.stream.is_on();
         let (history, position) = turn.state();
 
-        // The backlog on disk belongs to the old data. If the store cannot tell whether that had a stream, clear it
+        // The on-disk backlog belongs to the old data. If the store cannot tell whether that had a stream, clear it
         // too.
         self.stream.end();
         if was_on || has_stream(&*self.store).unwrap_or(true) {
@@ -394,7 +394,7 @@ impl<E: Env> Propagator<E> {
         Ok((changed, snapshot))
     }
 
-    /// Takes a turn in which the store shows the writes of all earlier turns.
+    /// Takes a turn, and waits until all earlier writes are visible in the store.
     fn turn_to_read(&self) -> Turn<'_, E> {
         let turn = self.stream.turn();
         planted!(self, "repl_copy_before_insert" => return turn);

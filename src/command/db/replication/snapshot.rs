@@ -24,7 +24,7 @@ use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The first number for collections that a reader creates for itself: half of those that the 48 bits in an id allow.
+/// The first collection number for a snapshot reader's temporary data, halfway through the 48-bit range.
 const FIRST_UNWRITTEN_NUMBER: u64 = 1 << 47;
 
 /// A snapshot of all databases that can be read concurrently with writes.
@@ -84,8 +84,7 @@ impl DatabaseSnapshot {
     ) -> Result<DatabaseSnapshot> {
         let uses = databases.evictor.saved_uses(now_ms);
 
-        // Master and replicas have a key until the stream removes it, so such a snapshot is read at a time before every
-        // expiry.
+        // A replicated key exists until the stream deletes it, so the snapshot must include expired keys.
         let keeps_expired = databases.propagator.stream().is_on() || databases.following.has_master();
         let now_ms = if keeps_expired { 0 } else { now_ms };
 

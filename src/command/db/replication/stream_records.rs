@@ -7,7 +7,7 @@ use crate::lsm::WriteBatch;
 use crate::replication::position::{HISTORY_KEY, POSITION_KEY};
 use crate::replication::{History, StreamPosition};
 
-/// Reads the history of the stream, with the master.
+/// Reads the replication history, with the master.
 pub(in crate::command::db) fn stream_history(store: &dyn Store) -> Result<Option<History>> {
     Ok(store.get(HISTORY_KEY)?.and_then(|bytes| History::decode(&bytes)))
 }

@@ -8,7 +8,7 @@ use crate::command::model::format::{Header, Zone};
 use crate::env::Env;
 use std::collections::BTreeSet;
 
-/// The times of records: zone, milliseconds, position, key.
+/// Expected expiry index entries: zone, milliseconds, position, key.
 type Times = BTreeSet<(u8, u64, u64, Vec<u8>)>;
 
 /// Compares counters, times, elements, layout and the data in memory with the records, under the exclusive lock.
@@ -121,7 +121,7 @@ fn check_db<E: Env>(databases: &Databases<E>, db: &Db, report: &mut Report<'_>) 
     check_elements(databases, db, &split, report)
 }
 
-/// Checks that the indexes by time list exactly the `times` of the records, and that maintenance will search each.
+/// Checks that the expiry indexes match `times` exactly, and that active expiry will reach every entry.
 fn check_times<E: Env>(databases: &Databases<E>, db: &Db, mut times: Times, report: &mut Report<'_>) -> Result<()> {
     for zone in [Zone::Expiry, Zone::Fields] {
         let (low, high) = records::epoch_range(zone, db.epoch);

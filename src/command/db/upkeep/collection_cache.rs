@@ -31,7 +31,7 @@ pub(in crate::command) trait Companion: Any + Debug + Send + Sync {
     fn bytes(&self) -> usize;
 }
 
-/// The memory of the companions of all groups of a process.
+/// The collection cache budget, shared by all groups in the process.
 #[derive(Debug, Default)]
 pub(in crate::command::db) struct CompanionShare {
     held_bytes: AtomicUsize,
@@ -145,7 +145,7 @@ impl Idle {
         removed
     }
 
-    /// Brings the share up to date with the memory of this cache.
+    /// Updates the shared total with this cache's current size.
     fn report(&mut self, share: &CompanionShare) {
         let bytes = self.bytes + self.companions.len() * ENTRY_BYTES;
         if bytes != self.reported_bytes {
@@ -170,12 +170,12 @@ impl<E: Env> CollectionCache<E> {
         CollectionCache { idle: Mutex::<E, _>::new(Idle::default()), bytes_max, share }
     }
 
-    /// Takes the companion of a collection. The caller holds the key's lock.
+    /// Takes a collection's companion. The caller holds the key's lock.
     pub(in crate::command::db) fn take(&self, id: u64) -> Option<Box<dyn Companion>> {
         self.idle.lock().take(id)
     }
 
-    /// Calls `look` with the companion of a collection, if it is cached.
+    /// Calls `look` with a collection's companion, if it is cached.
     pub(in crate::command::db) fn look<R>(&self, id: u64, look: impl FnOnce(Option<&dyn Companion>) -> R) -> R {
         look(self.idle.lock().companions.get(&id).map(|(_, companion)| &**companion))
     }
@@ -195,7 +195,7 @@ impl<E: Env> CollectionCache<E> {
         }
     }
 
-    /// Returns the companions of a batch. Its changes are in the store, and it still holds its locks.
+    /// Puts a batch's companions back in the cache, after its commit and before it releases its locks.
     pub(in crate::command::db) fn give_back(&self, taken: &mut BatchCompanions) {
         for (id, companion) in taken.companions.drain() {
             let mut idle = self.idle.lock();

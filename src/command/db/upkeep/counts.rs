@@ -52,7 +52,7 @@ impl<E: Env> Counts<E> {
         }
     }
 
-    /// Takes the first free stripe from `hint` on. If none is free, it waits for that of `hint`.
+    /// Takes the first free stripe from `hint` on. If none is free, waits for the hinted stripe.
     pub(in crate::command::db) fn take(&self, hint: u32) -> Stripe<'_, E> {
         let first = hint as usize % STRIPES_USED;
         for number in (first..STRIPES_USED).chain(0..first) {

@@ -53,7 +53,7 @@ impl<E: Env> Leftovers<E> {
         }
     }
 
-    /// Returns whether an epoch of this opening waits for its deletion.
+    /// Returns whether `epoch` is pending deletion for the reopen count `opening`.
     pub(super) fn has_epoch(&self, opening: u64, epoch: u32) -> bool {
         self.epochs.lock().contains(&LeftoverEpoch { opening, epoch })
     }
@@ -109,7 +109,7 @@ pub(in crate::command::db) fn write_in_opening<E: Env>(
     Ok(())
 }
 
-/// Deletes the data of an unfinished load. A later opening has done so already.
+/// Deletes the data of an unfinished load. If the databases were reopened since, the data is already gone.
 fn delete_epochs<E: Env>(databases: &Databases<E>, opening: u64, epochs: impl Iterator<Item = u32>) -> Result<()> {
     let mut writes = WriteBatch::new();
     for epoch in epochs {
@@ -141,11 +141,11 @@ pub(super) fn copy_markers(store: &dyn Store) -> Result<Vec<(Vec<u8>, Vec<u8>)>>
     Ok(markers)
 }
 
-/// Deletes each mark that no running copy owns, together with its elements.
+/// Deletes each copy marker that no running copy owns, together with its elements.
 fn delete_marked_copies<E: Env>(databases: &Databases<E>, plan: &mut Plan) -> Result<()> {
     let store = &*databases.store;
     for (marker, key) in copy_markers(store)? {
-        // A running copy holds the lock of its key, and its commit deletes the mark.
+        // A running copy holds its key's lock, and its commit deletes the marker.
         plan.clear();
         plan.add_key(&key);
         let _locked = databases.locks.lock(plan);

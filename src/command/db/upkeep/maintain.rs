@@ -14,7 +14,7 @@ use crate::command::store::Store;
 use crate::env::Env;
 use crate::planted;
 
-/// The indexes by time: of keys that expire, and of hashes with fields that do.
+/// The expiry indexes for keys and for hash fields.
 const TIME_ZONES: [Zone; 2] = [Zone::Expiry, Zone::Fields];
 
 /// The result of one call.
@@ -71,7 +71,7 @@ pub(in crate::command::db) struct ExpiryRound<'r, E: Env> {
     databases: &'r Databases<E>,
     plan: &'r mut Plan,
     context: Context,
-    /// Gets each batch, under its locks.
+    /// Called after each batch commits, while its locks are still held.
     notify: &'r mut dyn FnMut(&Plan),
 }
 
@@ -103,7 +103,7 @@ impl<'r, E: Env> ExpiryRound<'r, E> {
         let Some(from) = databases.due.begin_scan(self.context.now_ms) else { return Ok(Maintained::default()) };
         let done = self.search_all(from, limit);
         if done.is_err() {
-            // The search has raised the bound, and has not seen all entries.
+            // The failed scan raised the bound without seeing every entry, so restore it.
             databases.due.lower_to(from);
         }
         done

@@ -78,7 +78,7 @@ struct Candidate {
     rank: u32,
     db: usize,
     key: Vec<u8>,
-    /// Its touch when it was sampled.
+    /// The key's access metadata when it was sampled.
     touch: u32,
 }
 
@@ -102,7 +102,7 @@ impl Pool {
 }
 
 impl<E: Env> Evictor<E> {
-    /// Creates one without a limit.
+    /// Creates an evictor with no memory limit.
     pub(in crate::command::db) fn new(store: Arc<dyn Store>) -> Evictor<E> {
         Evictor {
             uses: UseTracker::new(store.clone()),
@@ -173,8 +173,8 @@ impl<E: Env> Evictor<E> {
         self.counted_bytes().saturating_add(coming) <= limit
     }
 
-    /// Evicts keys until `coming` more bytes are within the limit, or slightly more than `bytes_max` are freed. It
-    /// waits for the locks of keys if it finds no free ones.
+    /// Evicts keys until `coming` more bytes are within the limit, or slightly more than `bytes_max` are freed. Blocks
+    /// if all candidates are locked.
     pub(in crate::command::db) fn evict(
         &self,
         databases: &Databases<E>,
@@ -381,8 +381,8 @@ fn sample_database(dbs: &[(u32, u64)], seed: u64) -> Option<(usize, u32)> {
     None
 }
 
-/// Returns the key that an `entry` of the expiry index lists, with the touch of its record. `raw` is memory for a store
-/// key.
+/// Returns the key that an `entry` of the expiry index lists, with the touch of its record. `raw` is a scratch buffer
+/// for a store key.
 fn expiring_key<'e>(memory: &dyn InMemory, epoch: u32, entry: &'e [u8], raw: &mut Vec<u8>) -> Option<(&'e [u8], u32)> {
     let (_, position, key) = records::parse_expiry_key(entry)?;
     raw.clear();

@@ -32,7 +32,7 @@ type Gather = fn(&Ctx<'_>, id: u64, size: u64, payload: &[u8]) -> Result<Option<
 
 /// A data type's housekeeping hooks.
 pub(in crate::command) struct Upkeep {
-    /// Names a type that the first releases lack.
+    /// The format feature that this type requires, if early releases do not support it.
     pub(in crate::command) feature: Option<Feature>,
     /// Writes a record, whose payload may be too long to stay in it.
     pub(in crate::command) put: Put,

@@ -13,8 +13,7 @@ use crate::persistence::value::KeyUse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Marks an LFU policy in the number that packs its settings. Below it lie 31 bits of the log factor, and 32 of the
-/// decay time.
+/// The LFU flag in the packed settings. Below it lie 31 bits of the log factor, and 32 of the decay time.
 const BY_FREQUENCY: u64 = 1 << 63;
 const LOG_FACTOR_SHIFT: u32 = 32;
 const LOG_FACTOR_MAX: u32 = i32::MAX as u32;
@@ -26,7 +25,7 @@ pub(in crate::command::db) struct UseTracker {
     on_disk: Option<LastUses>,
     /// The packed settings of an LFU policy, which every read needs; 0 for other policies.
     frequency: AtomicU64,
-    /// The time of the touch that new keys get.
+    /// The initial access time for new keys.
     latest_seconds: AtomicU64,
 }
 
@@ -48,7 +47,7 @@ impl UseTracker {
         self.frequency.store(packed, Ordering::Relaxed);
     }
 
-    /// Returns the table of last uses, if the store keeps no touches.
+    /// Returns the access time table, if the store keeps no touches.
     pub(in crate::command::db) fn on_disk(&self) -> Option<&LastUses> {
         self.on_disk.as_ref()
     }
@@ -64,7 +63,8 @@ impl UseTracker {
         Some(Uses::new(now_ms, frequency))
     }
 
-    /// As [`at`](Self::at). Snapshots and loads without a time go by that of the last write or maintenance.
+    /// As [`at`](Self::at). Snapshots and loads that have no timestamp use the time of the last write or maintenance
+    /// round.
     pub(super) fn at_or_latest(&self, now_ms: u64) -> Option<Uses> {
         let latest_ms = self.latest_seconds.load(Ordering::Relaxed) * 1000;
         self.at(now_ms.max(latest_ms))

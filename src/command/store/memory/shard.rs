@@ -37,7 +37,7 @@ impl Shard {
         Shard { records: self.records.clone(), others: self.others.clone(), undo: UndoLogs::default() }
     }
 
-    /// As [`frozen`](Self::frozen), without the changes of running batches.
+    /// Like [`frozen`](Self::frozen), but excludes uncommitted changes.
     pub(super) fn committed(&self) -> Shard {
         let mut frozen = self.frozen();
         self.undo.revert_all(&mut frozen.others);

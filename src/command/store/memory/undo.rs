@@ -10,7 +10,7 @@ use super::super::tree::{Removed, Tree};
 use crate::lsm::Value;
 use std::collections::BTreeSet;
 
-/// A longer log frees its memory when it ends.
+/// Maximum step capacity retained when a log is closed.
 const KEPT_STEPS_MAX: usize = 128;
 
 /// Names the log of one batch in one shard.
@@ -142,7 +142,7 @@ impl UndoLogs {
         (*id, replaced)
     }
 
-    /// Reverts the last change of a log. The log ends with its first change.
+    /// Reverts the last change of a log. The log is closed once it is empty.
     pub(super) fn revert_last(&mut self, id: LogId, tree: &mut Tree) {
         let Some(log) = self.find(Some(id)).map(|at| &mut self.logs[at]) else { return };
         log.revert(log.steps.len() - 1, tree);

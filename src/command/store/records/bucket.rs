@@ -33,7 +33,7 @@ const SHARED_BYTES_MIN: usize = 128;
 const PADDED_BYTES: Range<usize> = 1024..160 << 10;
 const COUNTS_BYTES: usize = 2 * size_of::<usize>();
 
-/// A part of a key's hash. It leaves one byte of a slot for the variant.
+/// A part of a key's hash. Three bytes leave room for the enum discriminant.
 type Tag = [u8; 3];
 /// The tag of a free slot.
 const FREE: Tag = [0; 3];

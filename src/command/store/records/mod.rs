@@ -28,7 +28,7 @@ use crate::base::prefetch::prefetch;
 use bucket::{Bucket, Probe};
 use std::sync::Arc;
 
-/// The bytes of a path that select a root, and all of them.
+/// The length of the prefix that selects a root, and the length of a full path.
 const ROOT_BYTES: usize = 6;
 const PATH_BYTES: usize = 11;
 /// The bits of a path below a root, and those that each branch takes.
@@ -168,7 +168,8 @@ impl Node {
         }
     }
 
-    /// Returns the entry after `skipped` others, in no useful order. If there are fewer, it subtracts their number.
+    /// Returns the entry after `skipped` others, in no useful order. If the node has too few entries, subtracts its
+    /// size from `skipped`.
     fn nth(&self, skipped: &mut usize) -> Option<&Entry> {
         match (self, skipped.checked_sub(self.len())) {
             (_, Some(left)) => {
@@ -356,7 +357,7 @@ impl RecordTable {
         self.roots_to_pick(from, to).map(|(_, root)| root.len()).sum()
     }
 
-    /// Leaves out the root of the next epoch, at which the range of an epoch ends.
+    /// Returns the roots to sample from, excluding the next epoch's root at the end of the range.
     fn roots_to_pick(&self, from: &[u8], to: &[u8]) -> impl Iterator<Item = &(u64, Node)> {
         let end = (to.len() <= ROOT_BYTES).then(|| Path::of(to).root);
         self.roots_between(from, Some(to)).iter().filter(move |(root, _)| Some(*root) != end)

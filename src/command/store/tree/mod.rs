@@ -144,7 +144,7 @@ impl Tree {
         old
     }
 
-    /// Sets the bits of `mask` in byte `at` of a value, which grows to that byte with zeros. Returns the old value.
+    /// Sets the bits of `mask` in byte `at` of a value, zero-extending it if necessary. Returns the old value.
     pub(crate) fn set_bits(&mut self, key: &[u8], at: usize, mask: u8) -> Option<Value> {
         let mut node = Arc::make_mut(&mut self.root);
         while !node.is_leaf() {

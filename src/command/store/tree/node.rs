@@ -49,7 +49,7 @@ impl Sum {
     }
 }
 
-/// A subtree with the number of its entries, so that a rank is a sum within each node of one path.
+/// A subtree with its entry count, which lets a rank be computed in one descent.
 #[derive(Clone, Debug)]
 pub(super) struct Child {
     pub(super) node: Arc<Node>,

@@ -1,10 +1,10 @@
 //! [`Page`]: sorted, prefix-compressed entries.
 //!
 //! ```text
-//! prefix   the bytes with which all keys begin
-//! bytes    length of the suffix u8, suffix, value | ..      in order of the keys, without gaps
-//! ends     u16 for each entry: its end in `bytes`
-//! apart    entries with a long key or value, each at its index; in `bytes` they have only the length 255
+//! prefix        the bytes with which all keys begin
+//! bytes         length of the suffix u8, suffix, value | ..      in order of the keys, without gaps
+//! ends          u16 for each entry: its end in `bytes`
+//! out_of_line   entries with a long key or value, by index; `bytes` holds only the length marker 255
 //! ```
 //!
 //! The elements of a collection share most of their key, so a list's element takes four bytes in addition to its value.
@@ -25,7 +25,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The longest prefix. With it a node fills a size class of the allocator.
+/// Maximum prefix length, chosen so that a node exactly fills an allocator size class.
 const PREFIX_BYTES_MAX: usize = 39;
 /// Vectors grow by at least this many bytes.
 const GROWTH_BYTES_MIN: usize = 64;
@@ -242,7 +242,7 @@ impl Page {
     fn estimate(&self, head: u64) -> usize {
         let (first, last) = self.outer_heads;
         let width = last.saturating_sub(first);
-        // The share has 16 bits, and is below 1.
+        // `share` is a 16-bit fixed-point fraction below 1.
         let shift = 48_u32.saturating_sub(width.leading_zeros());
         let passed = (head.saturating_sub(first).min(width) >> shift) as u32;
         let share = ((passed << 16) / ((width >> shift) as u32 + 1)) as usize;
@@ -444,7 +444,7 @@ impl Page {
         let middle = self.middle();
         let len = self.len();
         let saved = |range: Range<usize>| (range.len() - 1) * self.shared(range).len();
-        // No part with one end of the page shares more than the two entries at that end.
+        // Neither half can have a longer common prefix than its two outermost entries.
         if len * self.shared(0..2).len().max(self.shared(len - 2..len).len()) <= bonus_bytes {
             return middle;
         }

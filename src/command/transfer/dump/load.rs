@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The size at which collected data is written to the store.
 const BATCH_BYTES: usize = if cfg!(test) { 1 << 10 } else { 4 << 20 };
-/// The same in a running cluster. A node applies a batch at once, and sends no heartbeats meanwhile.
+/// The write batch size in a running cluster. A node applies a batch at once, and sends no heartbeats meanwhile.
 const REPLICATED_BATCH_BYTES: usize = 128 << 10;
 
 /// Minimum file size for reading on a separate thread.
@@ -275,7 +275,7 @@ pub fn receive<'d, E: Env, R: Send + 'static>(
 }
 
 impl<E: Env> Received<'_, E> {
-    /// Returns the number of keys that were loaded, that the snapshot has, and that the master has announced.
+    /// Returns three key counts: loaded, present in the snapshot, and announced by the master.
     pub fn keys(&self) -> [u64; 3] {
         [self.0.loaded.keys, self.0.loaded.keys + self.0.skipped, self.0.announced]
     }

@@ -168,7 +168,7 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// Returns whether the payload of a master or a log has a type that is left out, and counts it then.
+/// Returns whether a replayed payload is skipped by `leave-out-types`, and counts it if so.
 fn is_left_out(ctx: &Ctx<'_>, payload: &[u8]) -> Result<bool, Failure> {
     let Some(foreign) = rdb::payload_module_or_array(payload).and_then(ForeignType::of_id) else { return Ok(false) };
     if !ctx.module_settings().leaves_out(foreign) {
@@ -240,7 +240,7 @@ fn take(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u64>) -> R
     })
 }
 
-/// As [`take`], for the value of a module. The client gets the error of its type.
+/// As [`take`], for the value of a module. Type-specific errors are passed on to the client.
 fn take_module(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], mut builder: ValueBuilder) -> Result<bool, Failure> {
     let mut taken = Ok(());
     let read = rdb::read_module_payload(payload, &mut |field| {

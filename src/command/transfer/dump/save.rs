@@ -162,7 +162,7 @@ pub fn save_with_remote<E: Env>(
     write_with_remote(begin, snapshots, remote, progress)
 }
 
-/// Passes a file to `sink` as it grows. It names no replication stream. With `remote` keys, all keys are in database 0.
+/// Streams an RDB file, without a replication position, to `sink`. With `remote` keys, all keys are in database 0.
 pub(crate) fn save_to_sink<E: Env>(
     env: &E,
     snapshots: &[DatabaseSnapshot],
