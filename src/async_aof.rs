@@ -23,14 +23,14 @@ pub struct LocalFileSystem {
     dir: PathBuf,
 }
 
-/// The same for archives, under the name that existing programs use.
+/// An alias of [`LocalFileSystem`], kept for existing applications.
 pub type AsyncFileSystem = LocalFileSystem;
 
 impl LocalFileSystem {
     /// Uses directory `dir`, creating it if there is none.
     ///
     /// # Errors
-    /// Errors of the disk.
+    /// Any I/O error.
     pub fn new(dir: impl AsRef<Path>) -> Result<LocalFileSystem> {
         let dir = StdEnv.disk().absolute(dir.as_ref());
         StdEnv.disk().create_dir_all(&dir).map_err(|error| Error::io("create directory", &dir, error))?;
@@ -53,7 +53,7 @@ impl FilesystemArchiveStorage {
     /// Opens the archive in folder `name` of `fs`, creating it if there is none. Several logs may share it.
     ///
     /// # Errors
-    /// Errors of the disk.
+    /// Any I/O error.
     pub async fn new(fs: Arc<AsyncFileSystem>, name: &str) -> Result<FilesystemArchiveStorage> {
         let root = fs.dir.join(name);
         let opened = blocking(&StdEnv, move || archive::FilesystemArchiveStorage::new(StdEnv, root)).await?;
@@ -98,7 +98,8 @@ impl From<FlushStrategy> for aof::FlushStrategy {
 /// Options for opening a log. The other options of [`aof::AofConfig`] have their defaults.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AofConfig {
-    /// Bytes of a segment file: a multiple of 4096 in 8 KiB..=4 GiB, default 64 MiB. As [`aof::AofConfig::segment_bytes`].
+    /// Bytes of a segment file: a multiple of 4096 in 8 KiB..=4 GiB, default 64 MiB. As
+    /// [`aof::AofConfig::segment_bytes`].
     pub segment_size: u64,
     /// When the log syncs on its own. Default every 1,000 records or 100 ms.
     pub flush_strategy: FlushStrategy,
@@ -106,16 +107,15 @@ pub struct AofConfig {
     pub segment_cache_size: usize,
     /// Whether the next segment's file is made in advance. Default true.
     pub pre_allocate_enabled: bool,
-    /// Without effect: the next segment's file is always made in the background, once a quarter of a segment is filled. That is early
-    /// enough for any load.
+    /// Ignored. The next segment is always preallocated in the background once the active one is a quarter full.
     pub pre_allocate_threshold: f64,
     /// Whether full segments are moved to the archive. Default true.
     pub archive_enabled: bool,
-    /// Number of archived segments that stay in the log's own directory, the newest ones. Older ones are read from the archive. Default 1.
+    /// Number of most recently archived segments to keep on the local disk. Default 1.
     pub archive_threshold: usize,
     /// Compression level of zstd for archived segments, 1 (fast) to 22; 0 archives them uncompressed. Default 3.
     pub archive_compression_level: i32,
-    /// Without effect, and the file is not made: each segment has the index of its records.
+    /// Ignored, because each segment contains its own index.
     pub index_path: Option<String>,
 }
 
@@ -151,8 +151,7 @@ impl AofConfig {
     }
 }
 
-/// The flushes of a log from its open to the call that returned them. The counters are atomic for programs that load them, but they do not
-/// change.
+/// A snapshot of the flush counters since the log was opened. The fields are atomic only for compatibility.
 #[derive(Debug, Default)]
 pub struct FlushMetrics {
     /// All flushes.
@@ -178,13 +177,13 @@ impl FlushMetrics {
 }
 
 impl From<FlushControllerMetrics> for FlushMetrics {
-    fn from(of: FlushControllerMetrics) -> FlushMetrics {
+    fn from(metrics: FlushControllerMetrics) -> FlushMetrics {
         FlushMetrics {
-            total_flushes: of.total_flushes.into(),
-            successful_flushes: of.successful_flushes.into(),
-            failed_flushes: of.failed_flushes.into(),
-            records_flushed: of.records_flushed.into(),
-            bytes_flushed: of.bytes_flushed.into(),
+            total_flushes: metrics.total_flushes.into(),
+            successful_flushes: metrics.successful_flushes.into(),
+            failed_flushes: metrics.failed_flushes.into(),
+            records_flushed: metrics.records_flushed.into(),
+            bytes_flushed: metrics.bytes_flushed.into(),
         }
     }
 }
@@ -213,8 +212,8 @@ pub struct Aof<E: Env = StdEnv> {
 }
 
 impl Aof {
-    /// Opens the log in the directory of `fs`, creating it if there is none. Full segments are moved to `archive`, unless `config` disables
-    /// that.
+    /// Opens the log in the directory of `fs`, creating it if there is none. Full segments are moved to `archive`,
+    /// unless `config` disables that.
     ///
     /// # Errors
     /// As [`aof::Aof::open`]; an option out of range is reported with its name in [`aof::AofConfig`].
@@ -238,15 +237,15 @@ impl<E: Env> Aof<E> {
         Ok(Aof { log: Arc::new(log) })
     }
 
-    /// Returns the underlying log, for all other functions. Its calls block.
+    /// Returns the underlying blocking log, which has the full API.
     pub fn log(&self) -> &aof::Aof<E> {
         self.log.target_now()
     }
 
     /// Appends a record and returns its id.
     ///
-    /// Copies the record into memory. It waits, on the calling thread, only if [`pending_bytes_max`](aof::AofConfig::pending_bytes_max)
-    /// bytes are not yet durable.
+    /// Copies the record into memory. It waits, on the calling thread, only if
+    /// [`pending_bytes_max`](aof::AofConfig::pending_bytes_max) bytes are not yet durable.
     ///
     /// # Errors
     /// As [`aof::Aof::append`].

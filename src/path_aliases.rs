@@ -1,4 +1,5 @@
-//! Paths of the first release whose items have moved to a higher layer. The lower layer exports them, and uses none.
+//! Aliases that keep the first release's paths working for items that moved to a higher layer. The lower layers
+//! re-export them but never use them.
 
 #[cfg(feature = "command")]
 pub use crate::replication::psync;
@@ -10,7 +11,7 @@ pub use crate::cluster::bus::request;
 
 #[cfg(all(feature = "server", target_os = "linux"))]
 impl crate::server::NodeList {
-    /// Reads the list from `config`; none if it has no list. Names may be looked up, which blocks.
+    /// Reads the node list from `config`, if it has one. May block to resolve host names.
     ///
     /// # Errors
     /// The list is invalid, or lacks this server; the text gives the reason.

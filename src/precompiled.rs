@@ -1,8 +1,9 @@
-//! Compiles the engine and the record log for [`StdEnv`] in this crate, so that no program has to.
+//! Instantiates the engine and the record log for [`StdEnv`], so that applications do not have to compile them.
 //!
-//! Both are generic over their environment, and generic code is compiled by the crate that calls it. An optimised build makes one
-//! exception: it links to a function with `#[inline(never)]`, if a dependency has compiled it for the same types. So each large operation
-//! passes through such a function, whose only type parameter is the environment, and this file calls them all.
+//! Both are generic over their environment, and generic code is compiled by the crate that calls it. An optimised build
+//! makes one exception: it links to a function with `#[inline(never)]`, if a dependency has compiled it for the same
+//! types. So each large operation passes through such a function, whose only type parameter is the environment, and
+//! this file calls them all.
 //!
 //! Nothing here ever runs. The linker drops it, with all operations that a program does not use.
 
@@ -50,7 +51,7 @@ fn transactions(dir: &Path, key: &[u8]) -> Result<()> {
     transaction.commit().map(drop)
 }
 
-/// The tool `aidb` needs these. Few other programs do, so the library alone spares them the time.
+/// Operations for the `aidb` CLI. Few applications need them, so library-only builds skip them to save compile time.
 #[cfg(feature = "server")]
 fn maintenance(dir: &Path, _: &[u8]) -> Result<()> {
     use crate::{RepairOptions, backup};

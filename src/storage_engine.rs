@@ -1,8 +1,8 @@
 //! [`LSMStorageEngine`]: a minimal async interface to the default keyspace.
 //!
-//! It is a thin wrapper around [`AsyncDb`], which new code should use directly. Writes take effect in the order in which
-//! their futures were first polled. Unlike in `AsyncDb`, a write whose future is dropped after that is always completed,
-//! however many such writes are queued.
+//! It is a thin wrapper around [`AsyncDb`], which new code should use directly. Writes take effect in the order in
+//! which their futures were first polled. Unlike in `AsyncDb`, a write whose future is dropped after that is always
+//! completed, however many such writes are queued.
 
 use crate::async_db::{AsyncDb, AsyncKeyspace};
 use crate::base::Result;
@@ -10,7 +10,7 @@ use crate::blocking::OnCancel;
 use crate::lsm::{DB, IntegrityReport, Options, Statistics, WriteBatch, WriteOptions};
 use std::path::PathBuf;
 
-/// The thresholds for compaction, for programs that need no other [`Options`].
+/// Compaction thresholds, for applications that need no other [`Options`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompactionConfig {
     /// Tables in level 0 at which writes stop, as [`Options::l0_stall_files`]. Default 24.
@@ -26,7 +26,8 @@ impl Default for CompactionConfig {
     }
 }
 
-/// A database whose calls are futures. Cheap to clone. All clones are the same database, which closes when the last one is dropped.
+/// A database whose calls are futures. Cheap to clone. All clones are the same database, which closes when the last one
+/// is dropped.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -74,8 +75,8 @@ impl LSMStorageEngine {
     /// As [`open`](Self::open), with the thresholds in `config`.
     ///
     /// # Errors
-    /// As [`DB::open`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) with the name of the option that corresponds to a field out
-    /// of range.
+    /// As [`DB::open`]; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) with the name of the option that
+    /// corresponds to a field out of range.
     pub async fn with_compaction(path: impl Into<PathBuf>, config: CompactionConfig) -> Result<LSMStorageEngine> {
         let CompactionConfig { max_sstables: l0_stall_files, min_compaction_files: l0_compaction_files } = config;
         LSMStorageEngine::open_with(path, Options { l0_stall_files, l0_compaction_files, ..Options::default() }).await
@@ -91,7 +92,7 @@ impl LSMStorageEngine {
         Ok(LSMStorageEngine { keyspace: db.default_keyspace(), db })
     }
 
-    /// Returns the underlying database, for all other functions. Its calls block, and this one waits for writes whose futures were dropped.
+    /// Returns the underlying blocking database, after waiting for any writes whose futures were dropped.
     pub fn db(&self) -> &DB {
         self.db.engine.target()
     }
@@ -130,7 +131,8 @@ impl LSMStorageEngine {
         self.write(move |batch| batch.delete(key)).await
     }
 
-    /// Returns every entry whose key begins with `prefix`, in key order, as of one point in time. All of them are in memory at once.
+    /// Returns every entry whose key begins with `prefix`, in key order, as of one point in time. All of them are in
+    /// memory at once.
     ///
     /// # Errors
     /// As [`DB::get`].
@@ -167,7 +169,7 @@ impl LSMStorageEngine {
         self.db.after_writes(DB::cleanup_wal).await
     }
 
-    /// Reads every table and compares it with the expected content.
+    /// Reads every table and verifies its integrity.
     ///
     /// # Errors
     /// As [`DB::validate_integrity`].

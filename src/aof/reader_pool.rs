@@ -163,8 +163,7 @@ impl<E: Env> SegmentChain<E> for ReaderPool<E> {
 
     fn open(&self, span: &SegmentMeta) -> Result<Arc<SegmentReader<E>>> {
         let known = self.table.lock().get(span.number).filter(|reader| reader.is_of(span));
-        // The span of an archived segment does not show whether a file that was opened before the segment left the disk
-        // is still that segment.
+        // Archived metadata has no salt, so check separately that a cached local file has not been recycled.
         let known = match known {
             Some(reader) if span.salt == [0; 16] && !self.chain.is_current(&reader)? => None,
             known => known,

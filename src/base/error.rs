@@ -91,7 +91,7 @@ impl Inner {
     }
 }
 
-/// The system's numbers for a bad sector. On Linux, a file system reports its own checksums by `EBADMSG` and `EUCLEAN`.
+/// OS error codes for a bad sector. Linux file systems report checksum failures as `EBADMSG` or `EUCLEAN`.
 const BAD_SECTOR: &[i32] = match () {
     () if cfg!(windows) => &[23, 1117],
     () if cfg!(target_os = "linux") => &[5, 74, 117],

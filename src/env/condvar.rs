@@ -17,8 +17,8 @@ use std::time::Duration;
 #[derive(Debug, Default)]
 pub struct StdCondvar {
     /// Changes with each notification. A waiter sleeps until it differs from the value that it read.
-    told: AtomicU32,
-    /// Changes while the lock is held. So a notifier that changed the condition under the lock always sees the waiters.
+    generation: AtomicU32,
+    /// Number of waiters. It is updated under the caller's lock, so a notifier that held that lock never misses one.
     waiting: AtomicU32,
 }
 
@@ -27,18 +27,18 @@ impl StdCondvar {
     fn sleep<T>(&self, guard: &mut MutexGuard<'_, T>, timeout: Option<Duration>) -> bool {
         // A timeout beyond the kernel's range means no timeout.
         let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
-        let told = self.told.load(Ordering::Relaxed);
+        let generation = self.generation.load(Ordering::Relaxed);
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        let sleep = || futex::wait(&self.told, Flags::PRIVATE, told, timeout.as_ref());
+        let sleep = || futex::wait(&self.generation, Flags::PRIVATE, generation, timeout.as_ref());
         let slept = wait_hook::wait(|| MutexGuard::unlocked(guard, sleep));
         self.waiting.fetch_sub(1, Ordering::Relaxed);
         slept == Err(Errno::TIMEDOUT)
     }
 
     fn wake(&self, most: u32) {
-        self.told.fetch_add(1, Ordering::Relaxed);
+        self.generation.fetch_add(1, Ordering::Relaxed);
         if self.waiting.load(Ordering::Relaxed) > 0 {
-            futex::wake(&self.told, Flags::PRIVATE, most).expect("the futex address is valid");
+            futex::wake(&self.generation, Flags::PRIVATE, most).expect("the futex address is valid");
         }
     }
 }

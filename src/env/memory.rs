@@ -25,7 +25,7 @@ enum Node {
     File(MemoryFile),
 }
 
-/// By path. The content of a directory follows it.
+/// All files and directories, sorted by path so that a directory is followed by its contents.
 static NODES: Mutex<BTreeMap<PathBuf, Node>> = Mutex::new(BTreeMap::new());
 
 /// Returns true if `path` belongs to this module.

@@ -28,8 +28,8 @@ static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 pub(super) mod marks {
     std::thread_local! {
         /// See [`set_wait_hook`](crate::env::set_wait_hook).
-        pub(in crate::env) static ASIDE: std::cell::Cell<Option<crate::env::WaitHook>> = const { std::cell::Cell::new(None) };
-        /// The same for reads of the device, if they have a hook of their own.
+        pub(in crate::env) static WAIT_HOOK: std::cell::Cell<Option<crate::env::WaitHook>> = const { std::cell::Cell::new(None) };
+        /// Overrides the wait hook for disk reads.
         pub(in crate::env) static READ_HOOK: std::cell::Cell<Option<crate::env::WaitHook>> = const { std::cell::Cell::new(None) };
         /// See [`take_device_reads`](crate::env::take_device_reads).
         pub(in crate::env) static DEVICE_READS: std::cell::Cell<u32> = const { std::cell::Cell::new(0) };
@@ -460,7 +460,7 @@ impl DiskFile for SystemFile {
         if from >= to || self.file.with(|file| system::allocate(file, from, to))? {
             return Ok(());
         }
-        // Written zeros have the same effect once they have a place, which may be as late as the next sync.
+        // Fall back to writing zeros. With delayed allocation, only the sync guarantees that they have disk space.
         write_zeros(self, from, to)?;
         self.sync(SyncKind::Data)
     }

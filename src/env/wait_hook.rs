@@ -4,14 +4,14 @@
 //! [`set_wait_hook`] to install a hook that hands its other work to another thread, and [`StdEnv`](super::StdEnv) then
 //! runs blocking calls inside that hook. Threads without a hook simply block.
 
-use super::std::marks::{ASIDE, DEVICE_READS, READ_HOOK};
+use super::std::marks::{DEVICE_READS, READ_HOOK, WAIT_HOOK};
 
 /// Calls its argument once, while another thread continues the calling thread's other work.
 pub type WaitHook = fn(&mut dyn FnMut());
 
 /// Sets the hook for the calling thread.
-pub fn set_wait_hook(aside: WaitHook) {
-    ASIDE.set(Some(aside));
+pub fn set_wait_hook(hook: WaitHook) {
+    WAIT_HOOK.set(Some(hook));
 }
 
 /// Sets a separate hook for disk reads. They complete without help from other threads, so this hook may choose to block
@@ -24,12 +24,12 @@ pub(crate) fn set_read_hook(hook: WaitHook) {
 /// Returns true if the calling thread has a hook.
 #[inline]
 pub(super) fn has_wait_hook() -> bool {
-    ASIDE.get().is_some()
+    WAIT_HOOK.get().is_some()
 }
 
 /// Runs blocking work inside the hook, if there is one.
 pub(super) fn wait<R>(work: impl FnOnce() -> R) -> R {
-    wait_in(ASIDE.get(), work)
+    wait_in(WAIT_HOOK.get(), work)
 }
 
 fn wait_in<R>(hook: Option<WaitHook>, work: impl FnOnce() -> R) -> R {
@@ -43,7 +43,7 @@ fn wait_in<R>(hook: Option<WaitHook>, work: impl FnOnce() -> R) -> R {
 /// As [`wait`], for a read of a file.
 pub(super) fn wait_for_read<R>(read: impl FnOnce() -> R) -> R {
     DEVICE_READS.set(DEVICE_READS.get().saturating_add(1));
-    wait_in(READ_HOOK.get().or(ASIDE.get()), read)
+    wait_in(READ_HOOK.get().or(WAIT_HOOK.get()), read)
 }
 
 /// Returns how many reads of the calling thread have waited inside its hook since the last call.

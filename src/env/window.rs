@@ -52,7 +52,7 @@ pub(super) struct Window {
     writes: u32,
     /// How often the step is doubled.
     doublings: u32,
-    /// Time of the first of them, or of the last move of the window.
+    /// When the current run of writes began, or when the window last moved.
     since: Duration,
     /// Whether the file system supports the window, once this was checked.
     is_mappable: Option<bool>,
@@ -187,7 +187,7 @@ fn is_mappable(_file: &File) -> bool {
     false
 }
 
-/// Makes pages writable that are in memory.
+/// Prefaults cached pages for writing.
 #[cfg(target_os = "linux")]
 fn populate(pages: &MmapRaw, at: usize, bytes: usize) -> io::Result<()> {
     pages.advise_range(memmap2::Advice::PopulateWrite, at, bytes)

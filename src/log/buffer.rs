@@ -60,7 +60,7 @@ pub(super) struct LogBuffer {
     /// Time of the current group of frames.
     ts: u64,
     /// Set while the wall clock is behind `ts`: the monotonic time from which `ts` advances.
-    behind: Option<Mono>,
+    wall_behind_since: Option<Mono>,
     /// Id of the next record, if ids are contiguous.
     next_id: u64,
     /// Highest position that a frame records as durable.
@@ -174,7 +174,7 @@ impl LogBuffer {
             key,
             keys: options.keys.clone(),
             ts,
-            behind: None,
+            wall_behind_since: None,
             next_id,
             claimed,
             content_end,
@@ -201,7 +201,7 @@ impl LogBuffer {
     /// Returns the space that a frame with a payload of `len` bytes needs. If it would be the first frame of the
     /// segment, the segment may become longer.
     pub(super) fn wants(&mut self, len: usize) -> SpaceNeeded {
-        let until = self.end + self.segment.frame_bytes(len as u64) + self.held_back();
+        let until = self.end + self.segment.frame_bytes(len as u64) + self.trailer_bytes();
         if until <= self.room {
             return SpaceNeeded::Enough;
         }
@@ -213,11 +213,11 @@ impl LogBuffer {
 
     /// Raises the segment's limit so that a frame with a payload of `len` bytes fits, with some space after it.
     pub(super) fn lengthen(&mut self, len: usize) {
-        let need = self.end + self.segment.frame_bytes(len as u64) + self.held_back();
+        let need = self.end + self.segment.frame_bytes(len as u64) + self.trailer_bytes();
         self.limit = self.limit.max(need + self.segment_bytes / 8 / ALIGN * ALIGN);
     }
 
-    /// Returns the state that [`undo_append`](Self::undo_append) needs to undo the next append.
+    /// Returns the state that [`undo_append`](Self::undo_append) needs to roll back the next append.
     pub(super) fn undo(&self) -> Undo {
         let LogBuffer { end, next_id, claimed, content_end, counts, .. } = *self;
         Undo { end, next_id, claimed, content_end, counts }
@@ -236,7 +236,7 @@ impl LogBuffer {
     }
 
     /// Returns the bytes after the next frame that are kept free for the frames that end the segment.
-    fn held_back(&self) -> u64 {
+    fn trailer_bytes(&self) -> u64 {
         // The next frame may add an index entry.
         MARK_BYTES + self.index.as_ref().map_or(0, |index| footer_frame_bytes(index.sparse.entries().len() + 1))
     }
@@ -333,11 +333,11 @@ impl LogBuffer {
     pub(super) fn time<E: Env>(&mut self, env: &E) -> u64 {
         let wall = env.wall().0;
         if wall >= self.ts {
-            self.behind = None;
+            self.wall_behind_since = None;
             return wall;
         }
         let now = env.now();
-        let since = *self.behind.get_or_insert(now);
+        let since = *self.wall_behind_since.get_or_insert(now);
         self.ts + now.since(since).as_micros() as u64 / 2
     }
 
@@ -417,16 +417,16 @@ impl LogBuffer {
     /// Adds an append to the open frame, if it is allowed there and fits.
     #[inline]
     fn join(&mut self, append: &Append<'_>, first_id: u64, len: usize) -> Option<Appended> {
-        let held_back = self.held_back();
+        let trailer_bytes = self.trailer_bytes();
         let Open { lsn, header } = self.open.as_mut()?;
         let lsn = *lsn;
         let before = header.len as usize;
         let joined = before + len;
         let count = header.count.checked_add(append.count)?;
-        let goes_on = header.first_id + u64::from(header.count) == first_id && header.tag == append.tag;
+        let is_contiguous = header.first_id + u64::from(header.count) == first_id && header.tag == append.tag;
         let end = lsn + frame_bytes(joined as u64);
         let grows = end > self.end;
-        if joined > self.joined_bytes || !goes_on || !grows || end + held_back > self.room {
+        if joined > self.joined_bytes || !is_contiguous || !grows || end + trailer_bytes > self.room {
             return None;
         }
 
@@ -514,8 +514,8 @@ impl LogBuffer {
         self.ids_contiguous && append.kind == FrameKind::Data
     }
 
-    /// Stages the space of a frame's header. Returns the header without the payload's checksum, or `None` if the frame
-    /// does not fit.
+    /// Reserves buffer space for a frame header. Returns the header, still without a payload checksum, or `None` if the
+    /// frame does not fit.
     fn begin_frame<E: Env>(
         &mut self,
         env: &E,
@@ -526,14 +526,15 @@ impl LogBuffer {
     ) -> Option<(Appended, FrameHeader)> {
         let is_mark = append.kind == FrameKind::Mark;
         let size = if is_mark { MARK_BYTES } else { self.segment.frame_bytes(len as u64) };
-        if self.end + size + if is_mark { 0 } else { self.held_back() } > self.room {
+        if self.end + size + if is_mark { 0 } else { self.trailer_bytes() } > self.room {
             return None;
         }
 
         if self.bytes.is_empty() {
             // Read the clock once per group.
             let ts = self.time(env);
-            self.behind = self.behind.map(|since| since.after(Duration::from_micros(2 * (ts - self.ts))));
+            self.wall_behind_since =
+                self.wall_behind_since.map(|since| since.after(Duration::from_micros(2 * (ts - self.ts))));
             self.ts = ts;
         }
 

@@ -113,8 +113,8 @@ impl<E: Env> LogInner<E> {
         Ok(())
     }
 
-    /// Appends a frame and writes it to the operating system, or does neither. No roll is in progress afterwards, unless
-    /// `carries` is set.
+    /// Atomically appends a frame and writes it to the OS. If `carries` is set, the frame may be carried across a roll
+    /// in progress (see `roll`). Otherwise the roll is finished first.
     pub(super) fn append_through(&self, append: &Append<'_>, carries: bool) -> Result<Appended> {
         let len = self.admit(append)?;
         let crc = if self.encrypts() { 0 } else { crc32c(&[], append.parts) };

@@ -48,16 +48,16 @@ pub(super) struct SyncGroup<E: Env> {
 struct State {
     /// The generation that is gathering. Earlier ones are being served, or were released.
     generation: u64,
-    /// Threads that have joined it.
+    /// Number of threads that have joined the generation.
     joined: u64,
-    /// Threads that make it complete.
+    /// Number of threads that the generation waits for.
     expected: u64,
     led: bool,
     /// A thread was appointed to lead.
     appointed: bool,
     /// Approximate duration of recent syncs.
     sync_time: Duration,
-    /// Generations that remain without gathering, and the length of the last such pause.
+    /// Number of upcoming generations that skip gathering. `pauses` is the length of the last such backoff.
     pause: u32,
     pauses: u32,
 }
@@ -142,7 +142,7 @@ impl<E: Env> Default for SyncGroup<E> {
 impl<E: Env> SyncGroup<E> {
     /// Joins the generation that is gathering. Returns when the caller should lead it, or when it was released.
     pub(super) fn join(&self, env: &E) -> Turn {
-        let (waiter, mut gather_timeout, is_brisk) = {
+        let (waiter, mut gather_timeout, should_spin) = {
             let mut state = self.state.lock();
             let waiter = WaiterId { generation: state.generation, number: state.joined };
             state.joined += 1;
@@ -155,7 +155,7 @@ impl<E: Env> SyncGroup<E> {
         };
 
         loop {
-            let call = self.wait(env, waiter, gather_timeout, is_brisk);
+            let call = self.wait(env, waiter, gather_timeout, should_spin);
             if matches!(call, Call::Released) {
                 return Turn::Released;
             }
@@ -171,10 +171,10 @@ impl<E: Env> SyncGroup<E> {
     }
 
     /// Waits for a signal, for at most `gather_timeout`. Spins first if syncs are fast.
-    fn wait(&self, env: &E, waiter: WaiterId, gather_timeout: Option<Duration>, is_brisk: bool) -> Call {
+    fn wait(&self, env: &E, waiter: WaiterId, gather_timeout: Option<Duration>, should_spin: bool) -> Call {
         let seat = self.seat(waiter.generation, waiter.number);
         let until = gather_timeout.map(|gather_timeout| env.now().after(gather_timeout));
-        if is_brisk {
+        if should_spin {
             env.spin(|| seat.woken.load(Ordering::Acquire) >= waiter.generation);
         }
 
@@ -247,8 +247,8 @@ impl<E: Env> SyncGroup<E> {
     fn call(&self, generation: u64, number: u64, what: impl FnOnce(&mut Calls) -> &mut u64) {
         let seat = self.seat(generation, number);
         let mut calls = seat.calls.lock();
-        let told = what(&mut calls);
-        *told = generation.max(*told);
+        let signaled = what(&mut calls);
+        *signaled = generation.max(*signaled);
         drop(calls);
         seat.woken.fetch_max(generation, Ordering::AcqRel);
         seat.called.notify_all();

@@ -68,7 +68,7 @@ pub(super) struct LogInner<E: Env> {
     /// Fork count of the process that opened the log.
     pub(super) forks: u64,
     pub(super) options: LogOptions,
-    /// Held during each step of a roll; has the remaining work of an unfinished roll.
+    /// Held during each step of a roll. Contains the remaining work if a roll is unfinished.
     pub(super) rolling: Mutex<E, Option<Ended<E>>>,
     pub(super) stage: Mutex<E, LogBuffer>,
     pub(super) io: Mutex<E, ActiveSegment<E>>,
@@ -78,7 +78,7 @@ pub(super) struct LogInner<E: Env> {
     pub(super) poison: Mutex<E, Option<Error>>,
     pub(super) is_poisoned: AtomicBool,
     pub(super) damage: SegmentDamage<E>,
-    /// The reason why appended frames wait to be written.
+    /// The out-of-space error that is keeping appended frames from being written.
     pub(super) full: Mutex<E, Option<Error>>,
     pub(super) is_full: AtomicBool,
     /// The reserve (R9) has been incomplete since the log was opened, because the disk is full.
@@ -511,7 +511,7 @@ impl<E: Env> Log<E> {
         self.0.check_reserve()
     }
 
-    /// Returns the reason why appended frames wait to be written, if they do.
+    /// Returns the error that is keeping appended frames from being written, if any.
     pub(crate) fn stall_reason(&self) -> Option<Error> {
         if self.0.is_full.load(Ordering::Acquire) { self.0.full.lock().clone() } else { None }
     }
@@ -534,7 +534,7 @@ impl<E: Env> Log<E> {
         }
     }
 
-    /// Returns the reason why the log refuses writes, if it does.
+    /// Returns the error that poisoned the log, if any.
     pub fn poisoned(&self) -> Option<Error> {
         self.0.check().err()
     }

@@ -184,7 +184,7 @@ impl<E: Env> SegmentReader<E> {
         Ok(SegmentReader { env, source, header, end, lookup: Mutex::<E, _>::new(None), key })
     }
 
-    /// Opens the segment file `number` in `dir`, which another process may write. Without an `end` it is the last one.
+    /// Opens segment `number` in `dir`, which another process may be writing. `end` is `None` for the last segment.
     pub(super) fn open_foreign(
         env: &E,
         dir: &Path,

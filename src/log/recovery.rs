@@ -271,7 +271,7 @@ impl<E: Env> Opening<'_, E> {
         Ok((chain, stale))
     }
 
-    /// Checks that the segments belong together and none is missing between them.
+    /// Checks that the segments belong to one log and are contiguous.
     fn check_chain(&self, chain: &[Found<E>]) -> Result<()> {
         for pair in chain.windows(2) {
             let before = &pair[0].segment.header;
@@ -409,12 +409,12 @@ impl<E: Env> Opening<'_, E> {
         }
 
         let segment = &last.segment;
-        let behind = scan_past_bad_frame(self.env, last.source(), header, last.file_bytes, end)?;
-        let was_durable = behind.durable > end;
+        let trailing = scan_past_bad_frame(self.env, last.source(), header, last.file_bytes, end)?;
+        let was_durable = trailing.durable > end;
         planted!(self.env, "aof_marks_ignored" => let was_durable = false);
         if was_durable {
             self.env.reached("aof.damage_below_mark");
-            let witness = segment.offset(behind.witness);
+            let witness = segment.offset(trailing.witness);
             let what = format_args!("frame {fault}, and the one at offset {witness} says that it was durable");
             return Err(last.damage(end, what));
         }
@@ -425,7 +425,7 @@ impl<E: Env> Opening<'_, E> {
             return Err(last.damage(end, what));
         }
 
-        report.torn_bytes = behind.end - end;
+        report.torn_bytes = trailing.end - end;
         if report.torn_bytes > 0 {
             self.env.reached("aof.torn_tail");
         }
@@ -510,9 +510,9 @@ impl<E: Env> Opening<'_, E> {
         let (next_id, ts) = self.first_at_or_after(last, copy_from, end, seen)?;
         let from_copy = Seen { next_id, ts, ..*seen };
         let header = self.successor(old, copy_from, &from_copy, copy_from < end);
-        let vouch = seen.content_end > copy_from && !seen.copied;
+        let add_mark = seen.content_end > copy_from && !seen.copied;
         self.follow(last, &header, segments);
-        let mut copy = |tail: &mut TailWriter<'_, E>| self.copy(last, copy_from, end, vouch, tail);
+        let mut copy = |tail: &mut TailWriter<'_, E>| self.copy(last, copy_from, end, add_mark, tail);
         let made = or_if_full(segments.make(&header, false, &mut copy), || {
             self.env.reached("aof.full_disk_open");
             segments.make(&header, true, &mut copy)
@@ -619,8 +619,8 @@ impl<E: Env> Opening<'_, E> {
         header
     }
 
-    /// Copies the frames of `from..end`, resealed for their new location, and adds a MARK if `vouch` is set.
-    fn copy(&self, last: &Found<E>, from: u64, end: u64, vouch: bool, tail: &mut TailWriter<'_, E>) -> Result<()> {
+    /// Copies the frames of `from..end`, resealed for their new location, and adds a MARK if `add_mark` is set.
+    fn copy(&self, last: &Found<E>, from: u64, end: u64, add_mark: bool, tail: &mut TailWriter<'_, E>) -> Result<()> {
         let to = *tail.header();
         let key = segment_key(self.options.keys.as_ref(), &to, &last.segment.path)?;
         let mut stored = Vec::new();
@@ -662,7 +662,7 @@ impl<E: Env> Opening<'_, E> {
             }
         }
 
-        if vouch {
+        if add_mark {
             self.env.reached("aof.tail_copied");
             let mark = FrameHeader {
                 payload_crc: crc32c(&[], &[&MARK_PAYLOAD]),

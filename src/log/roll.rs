@@ -22,7 +22,7 @@
 //! **If a step fails** for lack of space or of a file descriptor, the roll stops there, and the next caller continues
 //! it. A step that panics poisons the log, because nobody can tell how much of it was done.
 //!
-//! **Invariant:** at each moment, the frames that callers know to be written are in segments that have a name.
+//! **Invariant:** every frame acknowledged as written is in a segment file, never only in a spare.
 //! **Tripped by** `aof_carried_in_memory_only`.
 
 use super::buffer::LogBuffer;
@@ -111,7 +111,8 @@ impl<E: Env> LogInner<E> {
         }
 
         self.env.reached("aof.roll");
-        // First do the steps that may run out of space. The reserve comes before a segment that no spare could hold.
+        // Do the steps that may run out of space first. The reserve must be complete before a new segment starts,
+        // because no spare could hold a copy of that segment.
         self.check_reserve()?;
         let (blank, first_no) = {
             let mut segments = self.segments.lock();
@@ -340,8 +341,8 @@ impl<E: Env> LogInner<E> {
         self.write_batch(io)
     }
 
-    /// Makes the next segment the active one, after the one that has `ended`. Returns the lock of the segments, which
-    /// prevents drops of earlier segments until the new name is durable.
+    /// Replaces `ended` with the next segment as the active one. Returns the segment list's guard, which keeps earlier
+    /// segments from being dropped until the rename is durable.
     fn enter(&self, ended: &SegmentFile<E>) -> Result<MutexGuard<'_, E, Segments<E>>> {
         let mut io = self.io.lock();
         let Some(next) = &mut io.next else { unreachable!("a roll is in progress") };

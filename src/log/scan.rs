@@ -263,13 +263,13 @@ pub(crate) fn scan_past_bad_frame<E: Env>(
     file_bytes: u64,
     bad: u64,
 ) -> Result<TrailingScan> {
-    let mut behind = TrailingScan { end: bad, ..TrailingScan::default() };
+    let mut trailing = TrailingScan { end: bad, ..TrailingScan::default() };
     let mut window = Window::new(source, file_bytes);
     let mut lsn = bad;
     loop {
         let offset = offset_of(segment, lsn);
         if offset + FRAME_BYTES as u64 > file_bytes {
-            return Ok(behind);
+            return Ok(trailing);
         }
 
         let range = window.get(offset, WINDOW_BYTES)?;
@@ -279,17 +279,17 @@ pub(crate) fn scan_past_bad_frame<E: Env>(
             if format::may_be_frame(&bytes[at..])
                 && let Ok(header) = FrameHeader::decode(&bytes[at..], &frame_location(env, segment, lsn))
             {
-                if let Some(durable) = header.durable(lsn).filter(|durable| *durable > behind.durable) {
-                    behind = TrailingScan { durable, witness: lsn, ..behind };
+                if let Some(durable) = header.durable(lsn).filter(|durable| *durable > trailing.durable) {
+                    trailing = TrailingScan { durable, witness: lsn, ..trailing };
                 }
-                behind.end = behind.end.max(lsn + header.frame_bytes());
+                trailing.end = trailing.end.max(lsn + header.frame_bytes());
             }
             at += format::ALIGN as usize;
             lsn += format::ALIGN;
         }
 
         if at == 0 {
-            return Ok(behind);
+            return Ok(trailing);
         }
     }
 }

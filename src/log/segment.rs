@@ -37,7 +37,7 @@ const AHEAD_BYTES_MIN: u64 = 64 << 10;
 const AHEAD_BYTES_MAX: u64 = 1 << 20;
 /// Zeros written to a spare between two syncs. Syncs of other files wait for them.
 const SPARE_STEP_BYTES: u64 = 512 << 10;
-/// Minimum space of a segment's file before its predecessor has ended.
+/// Space allocated for the next segment before the active one ends.
 const NEXT_BYTES_MIN: u64 = 4 << 20;
 /// The same minimum if the device is nearly full.
 const NEXT_BYTES_FULL: u64 = 8 << 10;
@@ -282,7 +282,7 @@ pub(super) struct Segments<E: Env> {
     pub(super) active: Option<SegmentHeader>,
     /// Length of its file at the start of the segment.
     pub(super) active_bytes: u64,
-    /// The directory has unsynced changes, because a file descriptor was lacking.
+    /// The directory has unsynced changes, because no file descriptor was available to sync it.
     pub(super) is_unsynced: bool,
     /// Segments that are open for reading, by number.
     pub(super) readers: BTreeMap<u64, Weak<SegmentReader<E>>>,
@@ -373,8 +373,8 @@ impl<E: Env> Segments<E> {
         }
     }
 
-    /// Returns true if new segments are encrypted and spare `number` may contain data of an unencrypted one, by its
-    /// header or because its header is torn.
+    /// Returns true if the log is encrypted and spare `number` may still contain plaintext, meaning that its header is
+    /// unencrypted or torn.
     fn holds_plain(&self, number: u64) -> Result<bool> {
         if !self.encrypts() {
             return Ok(false);
@@ -390,7 +390,8 @@ impl<E: Env> Segments<E> {
         self.keys.as_ref().is_some_and(|keys| keys.current() != 0)
     }
 
-    /// Overwrites the old content of `blank` with zeros. The header is last, because it shows that the file needs this.
+    /// Zeroes the old contents of `blank`. The header is left intact, so that an interrupted wipe is detected and
+    /// redone.
     fn wiped(&mut self, blank: SpareFile<E>) -> Result<SpareFile<E>> {
         let wiped = zero(&*blank.file, &blank.path, HEADER_BYTES as u64, blank.file_bytes.max(HEADER_BYTES as u64))
             .and_then(|()| blank.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &blank.path, error)));
@@ -435,7 +436,7 @@ impl<E: Env> Segments<E> {
         }
     }
 
-    /// Returns a file that did not become a segment.
+    /// Puts an unused file back among the spares, or removes it if it was newly created.
     pub(super) fn put_back(&mut self, blank: SpareFile<E>) {
         if blank.recycled {
             self.spares.push((blank.number, blank.file_bytes));
@@ -636,7 +637,7 @@ impl<E: Env> Segments<E> {
         // The reserve is kept in addition to the spares.
         let wanted = self.spares.len() < self.spares_max + RESERVES && file_bytes <= 2 * self.segment_bytes;
         let wanted = wanted && !(self.encrypts() && oldest.header.key_id == 0);
-        // A long file would keep all its space as a part of the reserve.
+        // Do not let a large file join the reserve, where it would hold on to its space.
         let wanted = wanted && (file_bytes <= 2 * self.reserve_bytes() || !self.is_short_of_reserve());
         if self.may_recycle(number) && wanted {
             self.env.reached("aof.recycle");

@@ -96,11 +96,11 @@ impl VerifyReport {
 /// # Errors
 /// Fails if listing or reading fails. Corruption is returned in the report, not as an error.
 pub fn verify<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<VerifyReport> {
-    look_at(env, dir, ids_contiguous).map(|(report, _)| report)
+    verify_dir(env, dir, ids_contiguous).map(|(report, _)| report)
 }
 
 /// As [`verify`]; also returns the numbers of the segments.
-fn look_at<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<(VerifyReport, BTreeSet<u64>)> {
+fn verify_dir<E: Env>(env: &E, dir: &Path, ids_contiguous: bool) -> Result<(VerifyReport, BTreeSet<u64>)> {
     let mut report = VerifyReport::default();
     let listing = Listing::classify(env.disk().list(dir).map_err(|error| Error::io("list", dir, error))?);
     let mut chain: Vec<(LocalFile<E>, SegmentHeader)> = Vec::new();
@@ -166,7 +166,7 @@ const ATTEMPTS: u32 = 10;
 /// As [`verify_store`]; also returns the numbers of the local segments.
 pub(crate) fn inspect_store<E: Env>(env: &E, dir: &Path) -> Result<(VerifyReport, BTreeSet<u64>)> {
     let once = || -> Result<(VerifyReport, BTreeSet<u64>)> {
-        let (mut report, local) = look_at(env, dir, true)?;
+        let (mut report, local) = verify_dir(env, dir, true)?;
         report.merge(verify_if_there(env, &dir.join(MANIFEST_DIR), false)?);
         Ok((report, local))
     };
@@ -536,13 +536,13 @@ impl<'a, E: Env> Check<'a, E> {
     /// Classifies the end of the last segment at `lsn` as clean, torn, or corrupt (below a durable LSN recorded by a
     /// later frame).
     fn end_of_last(&mut self, lsn: u64) -> Result<()> {
-        let behind = scan_past_bad_frame(self.env, self.file, self.header, self.file.bytes(), lsn)?;
-        if behind.durable > lsn {
-            let witness = self.offset(behind.witness);
+        let trailing = scan_past_bad_frame(self.env, self.file, self.header, self.file.bytes(), lsn)?;
+        if trailing.durable > lsn {
+            let witness = self.offset(trailing.witness);
             let what = format_args!("frame is damaged, and the one at offset {witness} says that it was durable");
             self.damage(self.offset(lsn), what);
         } else {
-            self.report.torn_bytes += behind.end - lsn;
+            self.report.torn_bytes += trailing.end - lsn;
         }
         Ok(())
     }

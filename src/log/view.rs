@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a listing is repeated if the directory changes meanwhile.
+/// Maximum number of attempts to list a directory that is changing.
 const ATTEMPTS: u32 = 20;
 /// The pause before the directory is listed again for more records.
 const POLL: Duration = Duration::from_millis(5);
@@ -120,7 +120,7 @@ impl<E: Env> ReadOnlyChain<E> {
     pub fn open(env: E, dir: &Path, keys: Option<KeyRing>) -> Result<ReadOnlyChain<E>> {
         let seen = Mutex::<E, _>::new(Seen { headers: Vec::new(), tail: None });
         let chain = ReadOnlyChain { dir: env.disk().absolute(dir), env, keys, seen };
-        chain.look()?;
+        chain.refresh()?;
         Ok(chain)
     }
 
@@ -134,14 +134,14 @@ impl<E: Env> ReadOnlyChain<E> {
         &self.dir
     }
 
-    /// Returns the log's id and the number of its last opening, at the last listing.
+    /// Returns the log ID and epoch as of the last listing.
     pub(super) fn opening(&self) -> Option<([u8; 16], u64)> {
         self.seen.lock().headers.last().map(|last| (last.log_id, last.epoch))
     }
 
     /// Lists the directory again and returns the segments, oldest first.
     pub(super) fn spans(&self) -> Result<Vec<SegmentMeta>> {
-        self.look()?;
+        self.refresh()?;
         let seen = self.seen.lock();
         Ok((0..seen.headers.len()).map(|index| seen.span(index)).collect())
     }
@@ -157,31 +157,31 @@ impl<E: Env> ReadOnlyChain<E> {
     }
 
     /// Reads the directory and the last segment again.
-    fn look(&self) -> Result<()> {
+    fn refresh(&self) -> Result<()> {
         if self.read_on_unchanged() {
             return Ok(());
         }
         let mut attempt = 0;
         loop {
             let mut seen = self.seen.lock();
-            let looked = self.headers(&seen.headers).and_then(|headers| {
+            let refreshed = self.headers(&seen.headers).and_then(|headers| {
                 seen.headers = headers;
                 seen.read_on(self)
             });
             drop(seen);
             attempt += 1;
-            match looked {
+            match refreshed {
                 Err(error) if attempt < ATTEMPTS && (*error.kind() == ErrorKind::NotFound || error.is_corruption()) => {
                     // The directory changed during the listing.
                     self.env.relax();
                 }
-                looked => return looked,
+                refreshed => return refreshed,
             }
         }
     }
 
-    /// Reads on in the last segment, without a listing. Returns false if the segments may have changed: that happens
-    /// only at the two ends.
+    /// Reads new frames in the last segment without listing the directory. Returns false if the chain may have changed,
+    /// which can only happen at either end.
     fn read_on_unchanged(&self) -> bool {
         let mut seen = self.seen.lock();
         let is_there = |known: Option<&SegmentHeader>| {
@@ -246,7 +246,7 @@ impl<E: Env> SegmentChain<E> for ReadOnlyChain<E> {
     }
 
     fn visible(&self, visibility: Visibility) -> Result<Lsn> {
-        self.look()?;
+        self.refresh()?;
         Ok(self.seen_to(visibility))
     }
 

@@ -237,8 +237,8 @@ impl<E: Env> LogInner<E> {
         }
     }
 
-    /// Raises the segment's limit if the next one's file cannot be made for lack of a file descriptor, which is
-    /// `error`. This lack is temporary.
+    /// Extends the active segment if `error` says that no file descriptor was available for the next one, since that is
+    /// temporary. Otherwise returns `error`.
     fn lengthen(&self, len: usize, error: Error) -> Result<()> {
         if !error.is_out_of_descriptors() || self.check().is_err() {
             return Err(error);
@@ -306,7 +306,7 @@ impl<E: Env> LogInner<E> {
     /// the log is closed. A failure only wastes space.
     pub(super) fn trim(&self) {
         let mut rolling = self.rolling.lock();
-        // Without a whole reserve the active segment's file is a part of it.
+        // While the reserve is incomplete, the active segment's preallocated space stands in for it.
         if self.settle(&mut rolling).is_err() || !self.restore_reserve() {
             return;
         }
@@ -474,7 +474,7 @@ impl<E: Env> LogInner<E> {
         led
     }
 
-    /// Makes everything before `target` durable, which ends in `file`.
+    /// Syncs `file`, the segment that contains `target`, and advances the durable position to `target`.
     pub(super) fn sync(&self, file: &SegmentFile<E>, target: SyncTarget, cause: FlushCause) -> Result<()> {
         let mut reached = self.syncing.lock();
         self.check()?;

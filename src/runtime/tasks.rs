@@ -236,13 +236,13 @@ impl Latch {
     }
 }
 
-/// Passes each connection that `accept` yields to `welcome`.
+/// Passes each connection that `accept` yields to `on_accept`.
 pub async fn accept_each<P: Platform, C, F: Future<Output = io::Result<C>>>(
     accept: impl Fn() -> F,
-    mut welcome: impl FnMut(C),
+    mut on_accept: impl FnMut(C),
 ) {
     loop {
-        match accept().await.map(&mut welcome) {
+        match accept().await.map(&mut on_accept) {
             Ok(()) => continue,
             // File descriptors may have run out, or the peer has disconnected. Keep accepting others.
             Err(error) => tracing::warn!(%error, "cannot accept a connection"),

@@ -187,7 +187,8 @@ impl<E: Env> FilesystemArchiveStorage<E> {
         }
     }
 
-    /// Adds the objects below `dir`, whose keys begin with `parent`, and whose keys begin with `prefix`.
+    /// Recursively collects the objects in `dir` whose keys begin with `prefix`. `parent` is the key prefix for `dir`
+    /// itself.
     fn walk(&self, dir: &Path, parent: &str, prefix: &str, found: &mut Vec<ObjectInfo>) -> io::Result<()> {
         let entries = match self.env.disk().list(dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

@@ -77,7 +77,7 @@ impl KnownArchive {
         Ok(())
     }
 
-    /// Fails if `storage` is known to be another archive, by the stored id alone, because the manifest was lost.
+    /// Checks `storage` against the stored archive ID only. Used when the manifest was lost.
     pub(super) fn check_alone<E: Env>(&self, env: &E, storage: &dyn ArchiveStorage) -> Result<()> {
         let Some(known) = self.read(env)? else { return Ok(()) };
         match storage.place()? {

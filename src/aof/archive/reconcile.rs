@@ -162,7 +162,7 @@ impl<E: Env> Prepared<E> {
         if self.existed {
             self.check_log(oldest, log_id)?;
             self.check_ends(log.env(), &segments)?;
-            self.adopt(oldest, source)?;
+            self.recover_uploads(oldest, source)?;
             self.note_missing(oldest, &mut report)?;
             self.check_joined(log.env(), oldest)?;
         } else {
@@ -219,7 +219,7 @@ impl<E: Env> Prepared<E> {
     ///
     /// A local file is removed only after its segment is committed as archived, so a complete object exists even if
     /// corruption destroyed that commit.
-    fn adopt(&self, oldest: &SegmentInfo, source: Option<Source<'_>>) -> Result<()> {
+    fn recover_uploads(&self, oldest: &SegmentInfo, source: Option<Source<'_>>) -> Result<()> {
         let state = self.manifest.state();
         let is_lost = |entry: &&SegmentEntry| {
             entry.number < oldest.number

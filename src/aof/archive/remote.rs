@@ -125,8 +125,8 @@ impl<E: Env> RemoteSegments<E> {
             return Err(Error::corruption(Path::new(key), 0, what));
         }
         self.env.reached("aof.archived_read");
-        let pace = Mutex::<E, _>::new(ReadAhead { next: 0, blocks: 1 });
-        Ok(Image { cache: self.cache.clone(), open: self.open.clone(), object, entry, pace })
+        let readahead = Mutex::<E, _>::new(ReadAhead { next: 0, blocks: 1 });
+        Ok(Image { cache: self.cache.clone(), open: self.open.clone(), object, entry, readahead })
     }
 
     /// Returns true if segment `number` is archived and readable.
@@ -134,8 +134,8 @@ impl<E: Env> RemoteSegments<E> {
         self.manifest.with(|state| state.entries.get(&number).is_some_and(is_archived))
     }
 
-    /// Returns true if the object of segment `number` was archived and another process has deleted it. That process
-    /// does not know the readers here.
+    /// Returns true if segment `number` is no longer archived. A writer in another process may delete it at any time,
+    /// because it cannot see this process's readers.
     pub(crate) fn has_lost(&self, number: u64) -> bool {
         self.manifest.refresh().is_ok() && !self.has(number)
     }
@@ -155,17 +155,17 @@ impl<E: Env> RemoteSegments<E> {
             entry.map(|entry| (entry, state.log_id))
         });
         let (entry, log_id) = found.ok_or_else(|| gone(number))?;
-        let mut looked = VerifyReport { objects: 1, ..VerifyReport::default() };
+        let mut findings = VerifyReport { objects: 1, ..VerifyReport::default() };
         match verify_object(&self.storage, &entry, &log_id, self.keys.as_ref()) {
-            Ok(found) => looked.faults = found,
-            Err(error) => looked.note(missing(&entry, error))?,
+            Ok(found) => findings.faults = found,
+            Err(error) => findings.note(missing(&entry, error))?,
         }
 
-        let is_clean = looked.is_clean();
+        let is_clean = findings.is_clean();
         if !is_clean && self.has_lost(number) {
             return Err(gone(number));
         }
-        report.merge(looked);
+        report.merge(findings);
         Ok(is_clean)
     }
 
@@ -250,19 +250,20 @@ struct Image<E: Env> {
     open: Arc<Mutex<E, Open<E>>>,
     object: ObjectReader,
     entry: SegmentEntry,
-    pace: Mutex<E, ReadAhead>,
+    readahead: Mutex<E, ReadAhead>,
 }
 
 impl<E: Env> Image<E> {
     /// Returns the blocks to read from the archive when the first one of `wanted` is not cached.
     fn ahead(&self, wanted: &Range<u64>) -> Range<u64> {
         let cached = (self.cache.bytes_max() / BLOCK_BYTES / 2) as u64;
-        let mut pace = self.pace.lock();
-        pace.blocks = if pace.next == wanted.start { (2 * pace.blocks).min(AHEAD_BLOCKS_MAX) } else { 1 };
+        let mut readahead = self.readahead.lock();
+        readahead.blocks =
+            if readahead.next == wanted.start { (2 * readahead.blocks).min(AHEAD_BLOCKS_MAX) } else { 1 };
         // Blocks beyond the size of the cache would be read twice.
-        let count = pace.blocks.min(cached).max(wanted.end - wanted.start).min(AHEAD_BLOCKS_MAX);
+        let count = readahead.blocks.min(cached).max(wanted.end - wanted.start).min(AHEAD_BLOCKS_MAX);
         let end = (wanted.start + count).min(self.object.blocks());
-        pace.next = end;
+        readahead.next = end;
         wanted.start..end
     }
 
@@ -321,9 +322,9 @@ impl<E: Env> ReadAt for Image<E> {
 }
 
 /// A store without an archive.
-struct Nowhere(Arc<dyn ManifestSource>);
+struct NoArchive(Arc<dyn ManifestSource>);
 
-impl ArchivedSegments for Nowhere {
+impl ArchivedSegments for NoArchive {
     fn first_id(&self) -> u64 {
         self.0.with(|state| state.first_id)
     }
@@ -357,7 +358,7 @@ pub fn joined<E: Env>(
 ) -> TieredChain<E> {
     let archived: Arc<dyn ArchivedSegments> = match remote {
         Some(remote) => remote,
-        None => Arc::new(Nowhere(manifest)),
+        None => Arc::new(NoArchive(manifest)),
     };
     TieredChain::new(env, local, archived)
 }

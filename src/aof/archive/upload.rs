@@ -117,7 +117,7 @@ pub(super) struct Backoff {
     failures: u32,
     until: Mono,
     /// Hash of the last reported permanent failure.
-    told: Option<u64>,
+    last_reported: Option<u64>,
 }
 
 impl Backoff {
@@ -151,7 +151,7 @@ impl Backoff {
     /// Returns true if the last failure was the same, and records this one.
     fn is_repeat(&mut self, what: &str) -> bool {
         let what = Some(hash64(what.as_bytes(), 0));
-        std::mem::replace(&mut self.told, what) == what
+        std::mem::replace(&mut self.last_reported, what) == what
     }
 
     pub(super) fn succeeded(&mut self) {
@@ -168,7 +168,7 @@ pub struct Archiver<E: Env> {
     pub(super) remote: Arc<RemoteSegments<E>>,
     pub(super) options: ArchiverOptions,
     pub(super) stats: ArchiveStats,
-    /// Attempts whose objects were removed by an earlier open of the store.
+    /// Keys of attempts whose objects were deleted in an earlier run, and must be deleted again in case of a late put.
     pub(super) again: BTreeSet<String>,
     known_archive: KnownArchive,
     upload: Option<Upload<E>>,
@@ -182,7 +182,7 @@ pub fn log_prefix(prefix: &str, log_id: &[u8; 16]) -> String {
     format!("{prefix}/{hex}/")
 }
 
-/// Returns the number of the segment whose attempt has `key`, if it is one of the log with this [`log_prefix`].
+/// Parses the segment number from an object key under this [`log_prefix`].
 pub fn segment_of_key(log_prefix: &str, key: &str) -> Option<u64> {
     let (number, attempt) = key.strip_prefix(log_prefix)?.strip_suffix(".seg")?.split_once('-')?;
     let hex = attempt.len() == 16 && attempt.bytes().all(|byte| byte.is_ascii_hexdigit());

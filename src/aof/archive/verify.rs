@@ -36,12 +36,12 @@ pub(super) fn verify_object(
     keys: Option<&KeyRing>,
 ) -> Result<Vec<Damage>> {
     let path = Path::new(&entry.archived_key);
-    let mut look = ObjectCheck { storage, entry, path, found: Vec::new() };
-    if let Some(parts) = look.parts(log_id, keys)? {
-        look.content(parts)?;
+    let mut check = ObjectCheck { storage, entry, path, found: Vec::new() };
+    if let Some(parts) = check.parts(log_id, keys)? {
+        check.content(parts)?;
     }
-    look.found.sort_by_key(|damage| damage.offset);
-    Ok(look.found)
+    check.found.sort_by_key(|damage| damage.offset);
+    Ok(check.found)
 }
 
 struct ObjectCheck<'a> {

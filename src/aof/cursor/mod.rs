@@ -96,8 +96,8 @@ impl Default for Ends {
 }
 
 impl Ends {
-    /// Returns an id before which the cursor meets none of these ends. The records begin at `id` and take at most
-    /// `bytes`.
+    /// Returns an ID below which no stop condition can trigger, for a frame whose records begin at `id` and total at
+    /// most `bytes`.
     fn open_until(&self, id: u64, ts: u64, bytes: usize) -> u64 {
         if self.reached_at(id, ts) || self.shown_bytes.saturating_add(bytes as u64) > self.bytes {
             return id;
@@ -117,8 +117,7 @@ struct Batch {
     at: usize,
     left: u16,
     id: u64,
-    /// Records before this id are neither the last one of the frame nor at an end of the cursor, so they need no
-    /// further checks.
+    /// Records below this ID take the fast path, because they neither end the frame nor trigger a stop condition.
     open_until: u64,
     lsn: u64,
     ts: u64,
@@ -157,7 +156,7 @@ enum Next {
 /// By default all returned records survive a power loss.
 pub struct Cursor<E: Env> {
     chain: Arc<dyn SegmentChain<E>>,
-    stand: CursorState<E>,
+    state: CursorState<E>,
     wanted: SeekTarget,
     batch: Batch,
     /// The next record's id, once the cursor has found a record.
@@ -173,7 +172,7 @@ impl<E: Env> Cursor<E> {
     pub fn new(chain: Arc<dyn SegmentChain<E>>, from: CursorStart) -> Cursor<E> {
         Cursor {
             chain,
-            stand: CursorState::Seek(from),
+            state: CursorState::Seek(from),
             wanted: SeekTarget::default(),
             batch: Batch::default(),
             next_id: None,
@@ -216,7 +215,7 @@ impl<E: Env> Cursor<E> {
 
     /// Restarts at `from`. Stop conditions are kept, but their record and byte counts are reset.
     pub fn seek(&mut self, from: CursorStart) {
-        self.stand = CursorState::Seek(from);
+        self.state = CursorState::Seek(from);
         self.wanted = SeekTarget::default();
         self.batch = Batch::default();
         self.next_id = None;
@@ -234,12 +233,12 @@ impl<E: Env> Cursor<E> {
         if let Some(record) = self.buffered_record() {
             return Some(Ok(self.show(record)));
         }
-        self.next_anywhere()
+        self.next_slow()
     }
 
-    /// As [`next_ref`](Self::next_ref), also at the end of a frame or of the cursor.
+    /// The slow path of [`next_ref`](Self::next_ref), which handles frame boundaries and stop conditions.
     #[inline(never)]
-    fn next_anywhere(&mut self) -> Option<Result<RecordRef<'_>>> {
+    fn next_slow(&mut self) -> Option<Result<RecordRef<'_>>> {
         loop {
             match self.prepare() {
                 Ok(Next::Record(record)) => return Some(Ok(self.show(record))),
@@ -289,7 +288,7 @@ impl<E: Env> Cursor<E> {
     /// Returns the range of the next record if it needs no check or read.
     #[inline]
     fn buffered_record(&self) -> Option<Range<usize>> {
-        let CursorState::In(frames) = &self.stand else { return None };
+        let CursorState::In(frames) = &self.state else { return None };
         if self.batch.id >= self.batch.open_until {
             return None;
         }
@@ -310,8 +309,8 @@ impl<E: Env> Cursor<E> {
         self.prepare_unfused().map_err(|error| self.failed(error))
     }
 
-    /// Returns true if another attempt may succeed. A start that moves with the log may have been truncated while the
-    /// log still exists.
+    /// Returns true if retrying after `error` may succeed. A relative start, such as the first record, can be resolved
+    /// again after a truncation.
     ///
     /// The file may also be gone without any record being missing, if the segment was archived or only records before
     /// the next one were truncated. A writer in another process may drop the segment during a seek. Real corruption
@@ -319,14 +318,14 @@ impl<E: Env> Cursor<E> {
     fn has_moved(&mut self, error: &Error) -> bool {
         let truncated = LogError::of(error);
         if matches!(
-            self.stand,
+            self.state,
             CursorState::Seek(CursorStart::First | CursorStart::Time(_) | CursorStart::TailMinus(_))
         ) && matches!(truncated, Some(LogError::Truncated { .. }))
         {
             return true;
         }
 
-        if self.chain.is_foreign() && error.is_corruption() && matches!(self.stand, CursorState::Seek(_)) {
+        if self.chain.is_foreign() && error.is_corruption() && matches!(self.state, CursorState::Seek(_)) {
             return true;
         }
         let Some(LogError::Truncated { id, .. }) = truncated else { return false };
@@ -346,7 +345,7 @@ impl<E: Env> Cursor<E> {
             return false;
         }
 
-        self.stand = CursorState::Seek(CursorStart::Id(next));
+        self.state = CursorState::Seek(CursorStart::Id(next));
         self.batch = Batch::default();
         self.next_id = None;
         true
@@ -354,7 +353,7 @@ impl<E: Env> Cursor<E> {
 
     /// Ends the cursor with `error`.
     fn failed(&mut self, error: Error) -> Error {
-        self.stand = CursorState::Failed;
+        self.state = CursorState::Failed;
         self.batch = Batch::default();
         error
     }
@@ -364,7 +363,7 @@ impl<E: Env> Cursor<E> {
             if self.ends.shown >= self.ends.count {
                 return Ok(Next::Ended);
             }
-            match &mut self.stand {
+            match &mut self.state {
                 CursorState::Failed => return Ok(Next::Ended),
                 CursorState::Seek(from) => {
                     let from = *from;
@@ -380,7 +379,7 @@ impl<E: Env> Cursor<E> {
                         Ok(Some(Ok(_))) => {}
                         Ok(Some(Err(fault))) => {
                             if !self.continued_elsewhere(lsn)? {
-                                let CursorState::In(frames) = &self.stand else { unreachable!("seen above") };
+                                let CursorState::In(frames) = &self.state else { unreachable!("seen above") };
                                 return Err(self.explain(self.bad_frame(frames, fault)));
                             }
                             if let Some(nothing) = self.cross()? {
@@ -401,7 +400,7 @@ impl<E: Env> Cursor<E> {
 
     /// Finds the next record of the batch in its frame.
     fn decode(&self) -> Result<Next> {
-        let CursorState::In(frames) = &self.stand else { unreachable!("a cursor with a record has an open segment") };
+        let CursorState::In(frames) = &self.state else { unreachable!("a cursor with a record has an open segment") };
         let batch = &self.batch;
         if self.ends.reached_at(batch.id, batch.ts) {
             return Ok(Next::Ended);
@@ -423,7 +422,7 @@ impl<E: Env> Cursor<E> {
     /// Returns the next record, whose range in the payload is `record`.
     #[inline(always)]
     fn show(&mut self, record: Range<usize>) -> RecordRef<'_> {
-        let CursorState::In(frames) = &self.stand else { unreachable!("a cursor with a record has an open segment") };
+        let CursorState::In(frames) = &self.state else { unreachable!("a cursor with a record has an open segment") };
         let batch = self.batch;
         assert!(batch.left > 0 && record.start > batch.at, "a record must be returned only once");
         let bytes = &frames.payload()[record.clone()];
@@ -448,7 +447,7 @@ impl<E: Env> Iterator for Cursor<E> {
 
 impl<E: Env> std::fmt::Debug for Cursor<E> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let at: &dyn std::fmt::Debug = match &self.stand {
+        let at: &dyn std::fmt::Debug = match &self.state {
             CursorState::Seek(from) => from,
             CursorState::In(frames) => frames.source(),
             CursorState::Failed => &"failed",

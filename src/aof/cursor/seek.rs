@@ -120,7 +120,7 @@ impl<E: Env> Cursor<E> {
             None => hint.map(|lsn| lsn.0).filter(|lsn| *lsn >= base),
         };
         let from = from.unwrap_or(base).min(limit);
-        self.stand = CursorState::In(reader.frames(from, limit).probing());
+        self.state = CursorState::In(reader.frames(from, limit).probing());
         Ok(())
     }
 
@@ -170,10 +170,10 @@ impl<E: Env> Cursor<E> {
         let Some(span) = self.chain.locate(SegmentQuery::Lsn(visible))? else { return Ok(self.chain.first()?.id) };
         let mut probe = Cursor::new(self.chain.clone(), CursorStart::First).visibility(self.visibility);
         probe.open_at(&span, SegmentQuery::Lsn(visible))?;
-        let CursorState::In(frames) = &mut probe.stand else { unreachable!("the segment was just opened") };
+        let CursorState::In(frames) = &mut probe.state else { unreachable!("the segment was just opened") };
         match self.next_id_after(frames)? {
             Some(next) => Ok(next),
-            // After the index entry there are only frames of other kinds, so use the summary of the whole segment.
+            // No DATA frame follows the index entry, so scan the whole segment.
             None => {
                 let mut frames = self.open(&span)?.frames(span.base_lsn.0, self.limit(&span)?.1);
                 Ok(self.next_id_after(&mut frames)?.unwrap_or(span.base_id))
@@ -195,7 +195,7 @@ impl<E: Env> Cursor<E> {
 
     /// Starts to return the records of the data frame at `lsn`.
     pub(super) fn enter(&mut self, lsn: u64, header: &FrameHeader) -> Result<()> {
-        let CursorState::In(frames) = &self.stand else { unreachable!("a cursor with a frame has an open segment") };
+        let CursorState::In(frames) = &self.state else { unreachable!("a cursor with a frame has an open segment") };
         let end = header.first_id.saturating_add(u64::from(header.count));
         if let Some(next) = self.next_id.filter(|next| *next != header.first_id) {
             let what = format_args!("frame begins with id {}, the next id is {next}", header.first_id);
@@ -243,7 +243,7 @@ impl<E: Env> Cursor<E> {
     /// Returns true if the frame at `lsn` is in a later segment. During a roll it was stored after the end of this one.
     #[cold]
     pub(super) fn continued_elsewhere(&self, lsn: u64) -> Result<bool> {
-        let CursorState::In(frames) = &self.stand else { unreachable!("only a segment has frames") };
+        let CursorState::In(frames) = &self.state else { unreachable!("only a segment has frames") };
         self.chain.visible(self.visibility)?;
         let holder = self.chain.locate(SegmentQuery::Lsn(Lsn(lsn)))?;
         Ok(holder.is_some_and(|span| span.number > frames.source().header().segment_no && span.base_lsn.0 <= lsn))
@@ -261,7 +261,7 @@ impl<E: Env> Cursor<E> {
     /// Handles the end of the reader's visible part: looks for more records here or in the next segment. Returns the
     /// result if there are none.
     pub(super) fn cross(&mut self) -> Result<Option<Next>> {
-        let CursorState::In(frames) = &mut self.stand else { unreachable!("only a segment has an end") };
+        let CursorState::In(frames) = &mut self.state else { unreachable!("only a segment has an end") };
         let lsn = frames.lsn();
         let number = frames.source().header().segment_no;
         let visible = self.chain.visible(self.visibility)?;
@@ -314,7 +314,7 @@ impl<E: Env> Cursor<E> {
         let first = self.chain.first()?.id;
         let Some(id) = self.next_id.filter(|id| *id >= first) else { return Err(self.gone()) };
         self.next_id = None;
-        self.stand = CursorState::Seek(CursorStart::Id(id));
+        self.state = CursorState::Seek(CursorStart::Id(id));
         Ok(None)
     }
 
@@ -326,7 +326,7 @@ impl<E: Env> Cursor<E> {
         if limit <= lsn && (limit < lsn || end.is_none()) {
             return Ok(Some(Next::Nothing(visible)));
         }
-        self.stand = CursorState::In(reader.frames(lsn, limit));
+        self.state = CursorState::In(reader.frames(lsn, limit));
         Ok(None)
     }
 
@@ -346,7 +346,7 @@ impl<E: Env> Cursor<E> {
         if *error.kind() == crate::ErrorKind::NotFound && LogError::of(&error).is_none() {
             return self.gone();
         }
-        match &self.stand {
+        match &self.state {
             CursorState::In(frames) if error.is_corruption() => match self.chain.is_current(frames.source()) {
                 Ok(true) => error,
                 Ok(false) => self.gone(),

@@ -322,7 +322,7 @@ impl<E: Env> Manifest<E> {
     /// # Errors
     /// Any error from the write.
     pub fn mark(&self) -> Result<()> {
-        let _no_look = self.writer.lock();
+        let _writer = self.writer.lock();
         self.log.mark()
     }
 
@@ -356,7 +356,7 @@ impl<E: Env> Manifest<E> {
     /// # Errors
     /// Any error from the final sync.
     pub fn close(&self) -> Result<()> {
-        let _no_look = self.writer.lock();
+        let _writer = self.writer.lock();
         self.log.close()
     }
 }

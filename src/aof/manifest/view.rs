@@ -26,7 +26,7 @@ use crate::log::view::ReadOnlyChain;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// How often a read is repeated if the manifest changes meanwhile.
+/// Maximum number of attempts to read a manifest that is changing.
 const ATTEMPTS: u32 = 10;
 
 /// A read-only view of the manifest of one store.
@@ -193,16 +193,17 @@ impl<E: Env> ManifestView<E> {
         }
     }
 
-    /// Searches for a frame after the last good one that records later frames as durable.
+    /// Fails if a later frame proves that the bad frame at `end` was durable, and is therefore corrupt rather than
+    /// torn.
     fn check_past_bad_frame(&self, chain: &ReadOnlyChain<E>, reader: &Arc<SegmentReader<E>>, end: Lsn) -> Result<()> {
-        let behind = scan_past_bad_frame(&self.env, reader.clone(), reader.header(), reader.bytes(), end.0)?;
-        if behind.durable <= end.0 {
+        let trailing = scan_past_bad_frame(&self.env, reader.clone(), reader.header(), reader.bytes(), end.0)?;
+        if trailing.durable <= end.0 {
             return Ok(());
         }
         if chain.visible(Visibility::Written)? != end || !chain.is_current(reader)? {
             return Err(changed(&self.dir));
         }
-        let witness = reader.offset(Lsn(behind.witness));
+        let witness = reader.offset(Lsn(trailing.witness));
         let what = format_args!("frame is damaged, and the one at offset {witness} says that it was durable");
         Err(Error::corruption(reader.name(), reader.offset(end), what))
     }

@@ -20,9 +20,9 @@
 use crate::aof::manifest::SegmentEntry;
 use crate::env::Mono;
 
-/// 2020-01-01: a clock that was set never shows an earlier time.
+/// 2020-01-01. An earlier time means that the clock has not been set.
 const CLOCK_SET: u64 = 1_577_836_800_000_000;
-/// A smaller difference between the two clocks is not a jump, microseconds.
+/// Minimum drift between the two clocks that counts as a jump, in microseconds.
 const JUMP_MIN: u64 = 1_000_000;
 /// Number of jumps kept separately.
 const JUMPS_MAX: usize = 16;
@@ -77,7 +77,7 @@ impl Ages {
     pub(super) fn is_past(&self, ts: u64, age: u64, now: Times) -> bool {
         let leaps = self.leaps.iter().filter(|(at, _)| ts <= *at).map(|(_, ahead)| ahead);
         let by_log = now.log.saturating_sub(ts).saturating_sub(leaps.sum());
-        // A last record from the future puts the log's time ahead, and makes no earlier record older.
+        // A future-dated record advances the log's time, so cap the age by the wall clock.
         let passed = now.wall.checked_sub(ts).map_or(by_log, |by_wall| by_wall.min(by_log));
         passed > age
     }

@@ -76,11 +76,11 @@ impl<E: Env> Background<E> {
         self.signal.lock().stop
     }
 
-    /// Sleeps for `time`. A call wakes the thread earlier unless it is `deaf`. Returns false if the thread should end.
-    fn sleep(&self, env: &E, time: Duration, deaf: bool) -> bool {
+    /// Sleeps for `time`, or until kicked unless `is_backoff` is set. Returns false if the thread should exit.
+    fn sleep(&self, env: &E, time: Duration, is_backoff: bool) -> bool {
         let until = env.now().after(time);
         let mut signal = self.signal.lock();
-        while !signal.stop && (deaf || !signal.called) {
+        while !signal.stop && (is_backoff || !signal.called) {
             let left = until.since(env.now());
             if left.is_zero() {
                 break;
@@ -95,7 +95,7 @@ impl<E: Env> Background<E> {
 /// State of the thread between rounds.
 #[derive(Default)]
 struct Rounds {
-    /// The end of the log, and the time since it has not moved.
+    /// The end of the log, and when it last moved.
     idle: Option<(u64, Mono)>,
     marked: bool,
     /// Time when a spare could not be made.
@@ -111,7 +111,7 @@ impl<E: Env> Shared<E> {
         let mut rounds = Rounds::default();
         let mut pause = PAUSE_MIN;
         loop {
-            let (time, deaf) = match self.round(&mut rounds) {
+            let (time, is_backoff) = match self.round(&mut rounds) {
                 Ok(()) => {
                     pause = PAUSE_MIN;
                     (if self.may_sleep_long(&rounds) { DORMANT } else { interval }, false)
@@ -129,14 +129,14 @@ impl<E: Env> Shared<E> {
             };
 
             // A poisoned log stays poisoned.
-            if self.log.poisoned().is_some() || !self.background.sleep(&self.env, time, deaf) {
+            if self.log.poisoned().is_some() || !self.background.sleep(&self.env, time, is_backoff) {
                 return;
             }
         }
     }
 
-    /// Returns true if only an append can make work. The flag is set one round before, so an append sees it, or that
-    /// round sees the append.
+    /// Returns true if there is no work until the next append. `is_dormant` is set one round in advance, so either the
+    /// append sees the flag or that round sees the append.
     fn may_sleep_long(&self, rounds: &Rounds) -> bool {
         let is_done = rounds.is_settled && rounds.full.is_none() && self.config.archive.is_none();
         let is_done = is_done && self.keeping.lock().retention.age.is_none();
@@ -201,12 +201,12 @@ impl<E: Env> Shared<E> {
         Ok(())
     }
 
-    /// Keeps an error of background work, and returns it to the next caller.
+    /// Records a background error, which the next caller will receive.
     pub(super) fn background_failed(&self, error: Error) {
         self.take_error(error, Errors::push);
     }
 
-    /// Keeps an error of background work that loses no record.
+    /// Records a background error that cannot lose data, without failing any call.
     pub(super) fn background_delayed(&self, error: Error) {
         self.take_error(error, Errors::keep);
     }

@@ -120,8 +120,8 @@ pub struct AofConfig {
     pub segment_bytes: u64,
     /// When appended records become durable. Default every 1,000 records or 100 ms.
     pub flush_strategy: FlushStrategy,
-    /// Number of bytes buffered before writing to the OS. At most 1 GiB, default 1 MiB. This bounds how much a process
-    /// crash can lose from appends that nobody waited for.
+    /// Number of bytes buffered before writing to the OS. At most 1 GiB, default 128 KiB. This bounds how much a
+    /// process crash can lose from appends that nobody waited for.
     pub buffer_bytes: usize,
     /// Bytes that may be appended but not yet durable. 4 KiB to 1 TiB, default 64 MiB. Beyond this, appends wait, and
     /// `try_append` returns [`WouldBlock`](crate::ErrorKind::WouldBlock). One batch may exceed it.
@@ -150,7 +150,7 @@ pub struct AofConfig {
     pub encryption: Option<KeyRing>,
     /// The archive for sealed segments. Default none: they stay local.
     pub archive: Option<ArchiveConfig>,
-    /// How often the background thread checks for unannounced work (ages, retries). 1 ms to 1 h, default 100 ms.
+    /// How often the background thread polls for expired segments and retries. 1 ms to 1 h, default 100 ms.
     pub background_interval: Duration,
 }
 

@@ -13,13 +13,13 @@ const KEPT_MAX: usize = 64;
 
 /// The errors of one store.
 pub(super) struct Errors<E: Env> {
-    untold: AtomicBool,
+    unreported: AtomicBool,
     lists: Mutex<E, Lists>,
 }
 
 #[derive(Default)]
 struct Lists {
-    untold: VecDeque<Error>,
+    unreported: VecDeque<Error>,
     kept: VecDeque<Error>,
     total: u64,
 }
@@ -40,7 +40,7 @@ fn add(list: &mut VecDeque<Error>, error: Error) {
 
 impl<E: Env> Default for Errors<E> {
     fn default() -> Errors<E> {
-        Errors { untold: AtomicBool::new(false), lists: Mutex::<E, _>::new(Lists::default()) }
+        Errors { unreported: AtomicBool::new(false), lists: Mutex::<E, _>::new(Lists::default()) }
     }
 }
 
@@ -48,9 +48,9 @@ impl<E: Env> Errors<E> {
     /// Adds an error that the next caller gets.
     pub(super) fn push(&self, error: Error) {
         let lists = &mut *self.lists.lock();
-        add(&mut lists.untold, error.clone());
+        add(&mut lists.unreported, error.clone());
         lists.keep(error);
-        self.untold.store(true, Ordering::Release);
+        self.unreported.store(true, Ordering::Release);
     }
 
     /// Adds an error to the list only.
@@ -61,15 +61,15 @@ impl<E: Env> Errors<E> {
     /// Returns true if an error waits for a caller.
     #[inline]
     pub(super) fn has_unreported(&self) -> bool {
-        self.untold.load(Ordering::Relaxed)
+        self.unreported.load(Ordering::Relaxed)
     }
 
     /// Takes the oldest error that was not returned yet.
     #[cold]
     pub(super) fn take(&self) -> Option<Error> {
         let mut lists = self.lists.lock();
-        let error = lists.untold.pop_front();
-        self.untold.store(!lists.untold.is_empty(), Ordering::Release);
+        let error = lists.unreported.pop_front();
+        self.unreported.store(!lists.unreported.is_empty(), Ordering::Release);
         error
     }
 

@@ -183,10 +183,10 @@ impl<E: Env> Shared<E> {
     pub(super) fn run_flusher(&self) {
         let limits = Limits::new(self.config.flush_strategy, self.config.pending_bytes_max);
         let mut seen = Seen::default();
-        let mut is_told = false;
+        let mut is_reported = false;
         while !self.flusher.stopping() {
             let Err(error) = self.flush_when_due(&limits, &mut seen) else {
-                is_told = false;
+                is_reported = false;
                 continue;
             };
             if self.log.poisoned().is_some() {
@@ -196,7 +196,7 @@ impl<E: Env> Shared<E> {
             }
 
             // The log itself returns this error to callers that append or wait.
-            if !std::mem::replace(&mut is_told, true) {
+            if !std::mem::replace(&mut is_reported, true) {
                 self.background_delayed(error);
             }
             self.flusher.sleep(&self.env, Some(self.env.now().after(FULL_PAUSE)));

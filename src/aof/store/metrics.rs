@@ -97,8 +97,8 @@ impl<E: Env> Aof<E> {
         let mut text = Text(Exposition::new("aidb_aof"));
         text.flushes(&self.flush_metrics());
         text.performance(&self.performance_metrics());
-        text.0.gauge("first_id", "Oldest record that is shown.", self.first_id() as f64);
-        text.0.gauge("next_id", "Id that the next record gets.", self.next_id() as f64);
+        text.0.gauge("first_id", "ID of the oldest visible record.", self.first_id() as f64);
+        text.0.gauge("next_id", "ID of the next record.", self.next_id() as f64);
         text.0.gauge("durable_id", "Id after the last durable record.", self.durable_id() as f64);
         text.0.into_text()
     }
@@ -150,56 +150,60 @@ impl Text {
         self.0.labelled((MetricKind::Counter, name, help), label, values.iter().copied());
     }
 
-    fn summary(&mut self, name: &str, help: &str, of: &Distribution, unit: f64) {
-        let at = |quantile| (quantile, of.percentile(quantile * 100.0) as f64 / unit);
-        self.0.summary(name, help, &[0.5, 0.9, 0.99, 0.999].map(at), of.sum() as f64 / unit, of.count());
+    fn summary(&mut self, name: &str, help: &str, metrics: &Distribution, unit: f64) {
+        let at = |quantile| (quantile, metrics.percentile(quantile * 100.0) as f64 / unit);
+        self.0.summary(name, help, &[0.5, 0.9, 0.99, 0.999].map(at), metrics.sum() as f64 / unit, metrics.count());
     }
 
-    fn flushes(&mut self, of: &FlushControllerMetrics) {
+    fn flushes(&mut self, metrics: &FlushControllerMetrics) {
         let causes = [
-            ("forced", of.forced_flushes),
-            ("sync", of.sync_flushes),
-            ("batched", of.batched_flushes),
-            ("periodic", of.periodic_flushes),
-            ("roll", of.roll_flushes),
-            ("close", of.close_flushes),
+            ("forced", metrics.forced_flushes),
+            ("sync", metrics.sync_flushes),
+            ("batched", metrics.batched_flushes),
+            ("periodic", metrics.periodic_flushes),
+            ("roll", metrics.roll_flushes),
+            ("close", metrics.close_flushes),
         ];
         self.labelled("flushes_total", "Flushes by cause.", "cause", &causes);
-        self.0.counter("flushes_failed_total", "Flushes that failed.", of.failed_flushes);
-        self.0.counter("flushed_records_total", "Records made durable.", of.records_flushed);
-        self.0.counter("flushed_bytes_total", "Bytes of frames made durable.", of.bytes_flushed);
-        self.0.gauge("pending_records", "Records appended and not durable.", of.pending_records as f64);
-        self.0.gauge("pending_bytes", "Bytes of frames appended and not durable.", of.pending_bytes as f64);
-        self.summary("flush_seconds", "Time of a flush.", &of.flush_nanos, 1e9);
-        self.summary("flush_records", "Records a flush.", &of.flush_records, 1.0);
-        self.summary("flush_bytes", "Bytes a flush.", &of.flush_bytes, 1.0);
+        self.0.counter("flushes_failed_total", "Flushes that failed.", metrics.failed_flushes);
+        self.0.counter("flushed_records_total", "Records made durable.", metrics.records_flushed);
+        self.0.counter("flushed_bytes_total", "Bytes of frames made durable.", metrics.bytes_flushed);
+        self.0.gauge("pending_records", "Records appended and not durable.", metrics.pending_records as f64);
+        self.0.gauge("pending_bytes", "Bytes of frames appended and not durable.", metrics.pending_bytes as f64);
+        self.summary("flush_seconds", "Flush duration.", &metrics.flush_nanos, 1e9);
+        self.summary("flush_records", "Records per flush.", &metrics.flush_records, 1.0);
+        self.summary("flush_bytes", "Bytes per flush.", &metrics.flush_bytes, 1.0);
     }
 
-    fn performance(&mut self, of: &PerformanceMetrics) {
-        self.0.counter("appended_records_total", "Records appended.", of.records_appended);
-        self.0.counter("appended_bytes_total", "Bytes of frames appended.", of.bytes_appended);
-        self.0.counter("pressure_waits_total", "Appends that waited for room.", of.pressure_waits);
-        self.0.counter("would_block_total", "Appends refused for want of room.", of.would_block);
-        self.0.counter("background_errors_total", "Errors of background work.", of.background_errors);
-        self.0.counter("writes_total", "Writes handed to the operating system.", of.writes);
-        self.0.counter("syncs_total", "Data syncs.", of.syncs);
+    fn performance(&mut self, metrics: &PerformanceMetrics) {
+        self.0.counter("appended_records_total", "Records appended.", metrics.records_appended);
+        self.0.counter("appended_bytes_total", "Bytes of frames appended.", metrics.bytes_appended);
+        self.0.counter("pressure_waits_total", "Appends that waited because of backpressure.", metrics.pressure_waits);
+        self.0.counter("would_block_total", "Appends rejected because of backpressure.", metrics.would_block);
+        self.0.counter("background_errors_total", "Background errors.", metrics.background_errors);
+        self.0.counter("writes_total", "Writes to the operating system.", metrics.writes);
+        self.0.counter("syncs_total", "Data syncs.", metrics.syncs);
         let segments = [
-            ("created", of.segments_created),
-            ("finalised", of.segments_finalised),
-            ("recycled", of.segments_recycled),
-            ("archived", of.segments_archived),
-            ("deleted_locally", of.segments_deleted_locally),
-            ("deleted_remotely", of.segments_deleted_remotely),
+            ("created", metrics.segments_created),
+            ("finalised", metrics.segments_finalised),
+            ("recycled", metrics.segments_recycled),
+            ("archived", metrics.segments_archived),
+            ("deleted_locally", metrics.segments_deleted_locally),
+            ("deleted_remotely", metrics.segments_deleted_remotely),
         ];
-        self.labelled("segments_total", "Segments by what became of them.", "event", &segments);
-        self.0.gauge("segments_unarchived", "Segments sealed and not archived.", of.segments_unarchived as f64);
-        self.0.counter("archived_bytes_total", "Bytes of archived objects.", of.archived_bytes);
-        self.0.counter("archive_attempts_abandoned_total", "Uploads given up.", of.archive_attempts_abandoned);
-        self.0.gauge("cursors", "Cursors.", of.cursors as f64);
-        self.0.gauge("open_segments", "Segments open for reading.", of.open_segments as f64);
-        self.0.counter("cache_hits_total", "Segments found open and blocks found in memory.", of.cache_hits);
-        self.0.counter("cache_misses_total", "Segments opened and blocks fetched.", of.cache_misses);
-        self.0.gauge("uptime_seconds", "Time since the store was opened.", of.uptime.as_secs_f64());
+        self.labelled("segments_total", "Segment lifecycle events.", "event", &segments);
+        self.0.gauge("segments_unarchived", "Segments sealed and not archived.", metrics.segments_unarchived as f64);
+        self.0.counter("archived_bytes_total", "Bytes of archived objects.", metrics.archived_bytes);
+        self.0.counter(
+            "archive_attempts_abandoned_total",
+            "Abandoned upload attempts.",
+            metrics.archive_attempts_abandoned,
+        );
+        self.0.gauge("cursors", "Open cursors.", metrics.cursors as f64);
+        self.0.gauge("open_segments", "Segments open for reading.", metrics.open_segments as f64);
+        self.0.counter("cache_hits_total", "Segment and block cache hits.", metrics.cache_hits);
+        self.0.counter("cache_misses_total", "Segment and block cache misses.", metrics.cache_misses);
+        self.0.gauge("uptime_seconds", "Time since the store was opened.", metrics.uptime.as_secs_f64());
     }
 }
 

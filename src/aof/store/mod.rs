@@ -395,8 +395,8 @@ impl<E: Env> Shared<E> {
         self.log.check_process().inspect_err(|_| self.leave_to_parent())
     }
 
-    /// Called in a forked process. Closes the files that would prevent another open there after the parent has ended. A
-    /// lock that was held at the fork stays locked here.
+    /// Closes a forked child's copy of the directory lock, which would otherwise prevent reopening the store after the
+    /// parent exits. Uses `try_lock`, because a mutex held at the fork is never released in the child.
     #[cold]
     fn leave_to_parent(&self) {
         if let Some(mut lock) = self.dir_lock.try_lock() {

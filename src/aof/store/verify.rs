@@ -22,10 +22,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// Returns the result, or `None` if the segment was truncated meanwhile.
-fn unless_gone<T>(looked: Result<T>) -> Result<Option<T>> {
-    match looked {
+fn unless_gone<T>(checked: Result<T>) -> Result<Option<T>> {
+    match checked {
         Err(error) if *error.kind() == ErrorKind::NotFound => Ok(None),
-        looked => looked.map(Some),
+        checked => checked.map(Some),
     }
 }
 
@@ -49,17 +49,17 @@ fn inspect_archive<E: Env>(
             continue;
         }
 
-        let mut looked = VerifyReport::default();
+        let mut checked = VerifyReport::default();
         let frames =
-            remote.open(*number).and_then(|image| verify::verify_segment(env, &*image, *end, true, &mut looked));
+            remote.open(*number).and_then(|image| verify::verify_segment(env, &*image, *end, true, &mut checked));
         match unless_gone(frames) {
             Ok(Some(())) => {}
             Ok(None) => continue,
-            Err(error) => looked.note(error)?,
+            Err(error) => checked.note(error)?,
         }
 
-        if looked.is_clean() || !remote.has_lost(*number) {
-            report.merge(looked);
+        if checked.is_clean() || !remote.has_lost(*number) {
+            report.merge(checked);
         }
     }
     Ok(())
@@ -74,18 +74,18 @@ fn inspect_local<E: Env>(
 ) -> Result<bool> {
     let Shared { env, log, .. } = shared;
     let end = segment.end_lsn.map_or(written.max(segment.base_lsn.0), |end| end.0);
-    let mut looked = VerifyReport::default();
+    let mut checked = VerifyReport::default();
     let opened = match unless_gone(log.open_segment(segment.number)) {
         Ok(None) => return Ok(false),
         Ok(Some(reader)) => {
-            verify::verify_segment(env, &reader, end, false, &mut looked)?;
+            verify::verify_segment(env, &reader, end, false, &mut checked)?;
             // A failed write or sync may have lost unsynced frames.
-            if !looked.is_clean() && segment.end_lsn.is_none() && log.check_synced(log.end()).is_err() {
+            if !checked.is_clean() && segment.end_lsn.is_none() && log.check_synced(log.end()).is_err() {
                 let durable = log.durable().0.clamp(segment.base_lsn.0, end);
-                looked = VerifyReport { torn_bytes: end - durable, ..VerifyReport::default() };
-                verify::verify_segment(env, &reader, durable, false, &mut looked)?;
+                checked = VerifyReport { torn_bytes: end - durable, ..VerifyReport::default() };
+                verify::verify_segment(env, &reader, durable, false, &mut checked)?;
             }
-            report.merge(looked);
+            report.merge(checked);
             return Ok(true);
         }
         Err(error) => error,
@@ -95,16 +95,16 @@ fn inspect_local<E: Env>(
     // recycled.
     if opened.is_corruption() {
         let Some(file) = unless_gone(LocalFile::open(env, &segment.path))? else { return Ok(false) };
-        verify::verify_segment(env, &file, end, false, &mut looked)?;
+        verify::verify_segment(env, &file, end, false, &mut checked)?;
         if !log.segments().iter().any(|other| other.number == segment.number) {
             return Ok(false);
         }
     }
 
-    if looked.is_clean() {
-        looked.note(opened)?;
+    if checked.is_clean() {
+        checked.note(opened)?;
     }
-    report.merge(looked);
+    report.merge(checked);
     Ok(true)
 }
 

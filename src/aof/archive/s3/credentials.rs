@@ -49,8 +49,8 @@ const SERVICES: &[(&str, Key)] = &[
 ///
 /// # Errors
 /// An incomplete pair of keys, a named profile that is missing or unusable, a file that cannot be read, a bad endpoint.
-pub(super) fn find(config: &S3Config, world: &ConfigSources<'_>) -> Result<Access> {
-    let variable = |name: &str| (world.variable)(name).filter(|value| !value.is_empty());
+pub(super) fn find(config: &S3Config, sources: &ConfigSources<'_>) -> Result<Access> {
+    let variable = |name: &str| (sources.variable)(name).filter(|value| !value.is_empty());
     let mut access = Access {
         keys: None,
         service: Vec::new(),
@@ -68,7 +68,7 @@ pub(super) fn find(config: &S3Config, world: &ConfigSources<'_>) -> Result<Acces
 
     let decided = access.keys.is_some() || access.origin == WEB_IDENTITY;
     let named = if config.profile.is_none() && !decided { variable("AWS_PROFILE") } else { config.profile.clone() };
-    let profile = find_profile(named.as_deref(), decided, world, &variable)?;
+    let profile = find_profile(named.as_deref(), decided, sources, &variable)?;
     if !decided && let Some(keys) = profile.keys {
         access.keys = Some(keys);
         access.origin = format!("the profile {}", named.as_deref().unwrap_or("default"));
@@ -121,7 +121,7 @@ fn environment_keys(access: &mut Access, variable: &dyn Fn(&str) -> Option<Strin
 fn find_profile(
     named: Option<&str>,
     decided: bool,
-    world: &ConfigSources<'_>,
+    sources: &ConfigSources<'_>,
     variable: &dyn Fn(&str) -> Option<String>,
 ) -> Result<Profile> {
     let home = variable("HOME").map(PathBuf::from);
@@ -132,8 +132,8 @@ fn find_profile(
     let credentials = path("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials");
     let config = path("AWS_CONFIG_FILE", ".aws/config");
     let found = profile::find(
-        &read_text(credentials.as_deref(), named.is_some(), world)?,
-        &read_text(config.as_deref(), named.is_some(), world)?,
+        &read_text(credentials.as_deref(), named.is_some(), sources)?,
+        &read_text(config.as_deref(), named.is_some(), sources)?,
         named.unwrap_or("default"),
     );
     let refuse = |error: ProfileError| {
@@ -155,9 +155,9 @@ fn find_profile(
 }
 
 /// Reads a file of profiles. A missing file counts as empty. So does an unreadable one, unless a profile was named.
-fn read_text(path: Option<&Path>, named: bool, world: &ConfigSources<'_>) -> Result<String> {
+fn read_text(path: Option<&Path>, named: bool, sources: &ConfigSources<'_>) -> Result<String> {
     let Some(path) = path else { return Ok(String::new()) };
-    match (world.read)(path) {
+    match (sources.read)(path) {
         Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
         Err(error) if error.kind() == io::ErrorKind::NotFound || !named => Ok(String::new()),
         Err(error) => Err(Error::read(path, error)),

@@ -68,7 +68,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(180);
 pub struct S3ArchiveStorage {
     plain: Arc<AmazonS3>,
     /// The same client, with checksums.
-    summing: Arc<AmazonS3>,
+    checksummed: Arc<AmazonS3>,
     wants_checksums: AtomicBool,
     ignores_conditions: AtomicBool,
     config: S3Config,
@@ -90,15 +90,15 @@ impl S3ArchiveStorage {
         S3ArchiveStorage::within(config, &ConfigSources { variable: &variable, read: &read })
     }
 
-    fn within(config: S3Config, world: &ConfigSources<'_>) -> Result<S3ArchiveStorage> {
+    fn within(config: S3Config, sources: &ConfigSources<'_>) -> Result<S3ArchiveStorage> {
         config.validate()?;
-        let access = credentials::find(&config, world)?;
+        let access = credentials::find(&config, sources)?;
         let plain = client(&config, &access, false)?;
-        let summing = client(&config, &access, true)?;
+        let checksummed = client(&config, &access, true)?;
         tracing::debug!(bucket = config.bucket, keys = access.origin, "using an S3 archive");
         Ok(S3ArchiveStorage {
             plain: Arc::new(plain),
-            summing: Arc::new(summing),
+            checksummed: Arc::new(checksummed),
             wants_checksums: AtomicBool::new(false),
             ignores_conditions: AtomicBool::new(false),
             runtime: Runtime::start()?,
@@ -114,7 +114,7 @@ impl S3ArchiveStorage {
 
     /// Returns the client whose puts this store accepts.
     fn store(&self) -> Arc<AmazonS3> {
-        if self.wants_checksums.load(Ordering::Relaxed) { self.summing.clone() } else { self.plain.clone() }
+        if self.wants_checksums.load(Ordering::Relaxed) { self.checksummed.clone() } else { self.plain.clone() }
     }
 
     /// Returns the location of `key` in the bucket.
@@ -255,7 +255,7 @@ impl S3ArchiveStorage {
     ) -> Result<Result<Vec<PartId>, Failure>> {
         let bytes = source.bytes();
         let step = part_bytes(source.bytes(), self.config.part_bytes);
-        let mut flying: VecDeque<Pending<object_store::Result<PartId>>> = VecDeque::new();
+        let mut in_flight: VecDeque<Pending<object_store::Result<PartId>>> = VecDeque::new();
         let mut parts = Vec::new();
         let mut outcome = Ok(Ok(()));
         for (number, offset) in (0..bytes).step_by(step as usize).enumerate() {
@@ -276,9 +276,9 @@ impl S3ArchiveStorage {
                 let payload = payload.clone();
                 async move { store.put_part(&at, &upload, number, payload).await }
             };
-            flying.push_back(self.runtime.start_task(with_retries(self.retry_policy(), send)));
-            if flying.len() == PARTS_IN_FLIGHT {
-                outcome = Ok(self.take_part(&mut flying, &mut parts));
+            in_flight.push_back(self.runtime.start_task(with_retries(self.retry_policy(), send)));
+            if in_flight.len() == PARTS_IN_FLIGHT {
+                outcome = Ok(self.take_part(&mut in_flight, &mut parts));
             }
 
             if !matches!(outcome, Ok(Ok(()))) {
@@ -286,8 +286,8 @@ impl S3ArchiveStorage {
             }
         }
 
-        while !flying.is_empty() {
-            let taken = self.take_part(&mut flying, &mut parts);
+        while !in_flight.is_empty() {
+            let taken = self.take_part(&mut in_flight, &mut parts);
             if matches!(outcome, Ok(Ok(()))) {
                 outcome = Ok(taken);
             }
@@ -298,10 +298,10 @@ impl S3ArchiveStorage {
     /// Waits for the oldest part that is being sent.
     fn take_part(
         &self,
-        flying: &mut VecDeque<Pending<object_store::Result<PartId>>>,
+        in_flight: &mut VecDeque<Pending<object_store::Result<PartId>>>,
         parts: &mut Vec<PartId>,
     ) -> Result<(), Failure> {
-        if let Some(oldest) = flying.pop_front() {
+        if let Some(oldest) = in_flight.pop_front() {
             parts.push(self.settle(oldest)?);
         }
         Ok(())
@@ -454,8 +454,8 @@ where
     }
 }
 
-/// Makes the client, with a checksum in each put if `summing` is set.
-fn client(config: &S3Config, access: &Access, summing: bool) -> Result<AmazonS3> {
+/// Makes the client, with a checksum in each put if `checksummed` is set.
+fn client(config: &S3Config, access: &Access, checksummed: bool) -> Result<AmazonS3> {
     // Ignore the result, because the application may already have installed a crypto provider.
     #[allow(deprecated, reason = "ring has no post-quantum key exchange, but builds without cmake")]
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -480,7 +480,7 @@ fn client(config: &S3Config, access: &Access, summing: bool) -> Result<AmazonS3>
         builder = builder.with_endpoint(endpoint);
     }
 
-    if summing {
+    if checksummed {
         builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
     match &access.keys {
