@@ -111,7 +111,7 @@ impl<E: Env> Cuts<E> {
     }
 }
 
-/// The groups in which a leader marks a cut.
+/// Tracks a cut's markers until each has committed or failed.
 struct Marking {
     left: usize,
     marked: Vec<usize>,

@@ -76,7 +76,7 @@ impl Unchanged {
 pub enum Way {
     Here,
     To(NodeId),
-    /// This node relays it.
+    /// Relayed through the given node.
     Through(NodeId),
 }
 
@@ -271,12 +271,12 @@ impl<P: Platform> Membership<P> {
             None => self.links.requester(node).await.ok()?,
         };
         let relayed = encode_request(kind, data);
-        let is_released = requester.other.greeting.speaks < VERSION_WITH_GOSSIP;
+        let is_legacy_peer = requester.other.greeting.speaks < VERSION_WITH_GOSSIP;
         let (kind, data) = match kind {
             _ if way == Way::Through(node) => (RequestKind::Relay, &relayed[..]),
             // An empty change returns the confirmed revision too.
-            RequestKind::Lease if is_released => (RequestKind::Users, &[][..]),
-            RequestKind::Together if is_released => return Some(Outcome::Refused(NOT_UPGRADED.to_owned())),
+            RequestKind::Lease if is_legacy_peer => (RequestKind::Users, &[][..]),
+            RequestKind::Together if is_legacy_peer => return Some(Outcome::Refused(NOT_UPGRADED.to_owned())),
             _ => (kind, data),
         };
         let outcome = requester.ask(kind, data).await.ok();
@@ -286,7 +286,8 @@ impl<P: Platform> Membership<P> {
         decided
     }
 
-    /// Like [`ask_once`](Self::ask_once), at this node. A request that an election may allow waits for that.
+    /// Like [`ask_once`](Self::ask_once), at this node. Retries while a pending election could still let the request
+    /// succeed.
     async fn decide_here(&self, kind: RequestKind, data: &[u8], is_open: &mut bool) -> Option<Outcome> {
         let asked = Instant::<P>::now();
         loop {

@@ -101,7 +101,7 @@ impl<P: Platform> Membership<P> {
         self.links.vitals(self.number).unwrap_or_default().health
     }
 
-    /// Returns the state of a node that answers. One of an earlier release counts as healthy.
+    /// Returns a reachable node's health. Nodes on older releases count as healthy.
     pub(super) fn state_of(&self, node: NodeId) -> Option<HealthState> {
         let has_reported = self.answers(node) && (node == self.number || self.links.applied(node).is_some());
         has_reported.then(|| self.links.vitals(node).unwrap_or_default().health.state)
@@ -154,21 +154,21 @@ impl<P: Platform> Membership<P> {
         let now_ms = env.wall().0 / 1000;
         self.node.engine().set_has_copies(members.len() > 1);
 
-        // The syncs of a node without these groups have far less to write.
+        // Compare only with voters in the same groups, because other nodes sync far less data.
         let voters: BTreeSet<NodeId> = (0..self.groups()).flat_map(|group| self.own_voters(group)).flatten().collect();
         let others = members.others().filter(|node| voters.contains(node)).filter_map(|node| self.links.vitals(node));
         let fastest =
             others.filter(|other| other.health.state.is_ready() && other.sync_us > 0).map(|other| other.sync_us).min();
         watch.syncs.sample(now, self.node.syncs(), fastest.map(Duration::from_micros));
         let hanging = stall(self.node.engine().device_wait());
-        let holds_reads_up = hanging.is_some();
-        planted!(env, "health_hanging_leader_stays" => let holds_reads_up = false);
-        if holds_reads_up {
+        let are_reads_hanging = hanging.is_some();
+        planted!(env, "health_hanging_leader_stays" => let are_reads_hanging = false);
+        if are_reads_hanging {
             // A bad sector only hangs the reads that touch it, so avoid leading for a while after this read ends.
             watch.syncs.leads_from = now.after(SLOW_PAUSE);
         }
 
-        raft.set_slow(now < watch.syncs.leads_from, holds_reads_up);
+        raft.set_slow(now < watch.syncs.leads_from, are_reads_hanging);
 
         let applied: Vec<u64> = (0..self.node.groups()).map(|group| self.node.progress(group).0).collect();
         let leaders: Vec<Option<u64>> = (0..applied.len()).map(|group| self.applied_by_leader(group)).collect();

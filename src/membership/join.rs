@@ -341,9 +341,9 @@ impl<P: Platform> Membership<P> {
     /// Records that the node at `address` has metadata. If this is an initial node with no entries, its ID previously
     /// belonged to another directory, so it stops in order to join as a new node.
     pub(crate) fn note_metadata_at(&self, address: &ListedNode) {
-        let is_unborn = self.links.cluster() == 0 && self.node.is_new() && self.node.is_empty();
+        let is_uninitialized = self.links.cluster() == 0 && self.node.is_new() && self.node.is_empty();
         planted!(P::current(), "cluster_empty_node_stays" => return);
-        if is_unborn {
+        if is_uninitialized {
             self.rejoin_as_new(address);
         }
     }

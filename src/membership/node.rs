@@ -113,9 +113,9 @@ pub struct Membership<P: Platform> {
     pub(super) rivals: Rivals<P>,
     pub(super) repairs: Repairs<P>,
     pub(super) has_caught_up: AtomicBool,
-    /// The node had caught up, and lacks only entries since then.
+    /// The node caught up earlier and still has its replicas, but is now lagging.
     pub(super) has_fallen_behind: AtomicBool,
-    /// The clusters before a recovery at this node, until the metadata names them.
+    /// IDs of the clusters that a recovery on this node replaced. Used until the metadata records them.
     pub(super) former_clusters: Vec<u64>,
 }
 

@@ -85,7 +85,7 @@ pub(super) struct ReplicaConfig {
     pub(super) replica: ReplicaId,
     /// The nodes `1..=nodes` are the initial members of the group. 0 for a replica that joins one.
     pub(super) nodes: u64,
-    /// The members as of the applied index, or `None` if the replica joins and has no data yet.
+    /// The members as of the applied index. Empty if the replica is joining and has no data yet.
     pub(super) members: Members,
     /// The preferred leader.
     pub(super) preferred: NodeId,
@@ -117,7 +117,7 @@ pub(super) struct RaftCore<E: Env> {
     recovery_messages: Vec<Message>,
     /// Remaining ticks for which timeouts are suspended because a node is writing a large entry.
     suspended_ticks: u64,
-    /// Set from the end of the leader's process until the next election.
+    /// Set from when the leader's process exits until the next election.
     failover: Option<FastFailover>,
     /// The last index at the previous tick, if the log [records the commit index](Self::record_commit).
     last_at_tick: Option<u64>,
@@ -189,15 +189,15 @@ impl<E: Env> RaftCore<E> {
     /// Sets the election timeout, overriding the random one that raft-rs picks on every term or role change.
     fn set_timeout(&mut self) {
         let raft = &self.node.raft;
-        let drawn = hash64(b"election", self.seed ^ raft.term.rotate_left(32) ^ raft.id);
+        let jitter = hash64(b"election", self.seed ^ raft.term.rotate_left(32) ^ raft.id);
 
         let extra_ticks = if !self.may_campaign() {
             // This timeout never passes: `tick` holds the timer below it.
             ELECTION_TICKS as u64 - 1
         } else if self.is_preferred && self.fitness() == Fitness::Fit {
-            drawn % PREFERRED_TICKS
+            jitter % PREFERRED_TICKS
         } else {
-            PREFERRED_TICKS + drawn % (ELECTION_TICKS as u64 - PREFERRED_TICKS)
+            PREFERRED_TICKS + jitter % (ELECTION_TICKS as u64 - PREFERRED_TICKS)
         };
         self.node.raft.set_randomized_election_timeout(ELECTION_TICKS + extra_ticks as usize);
     }
@@ -228,7 +228,7 @@ impl<E: Env> RaftCore<E> {
         self.node.store().log.is_new()
     }
 
-    /// Returns whether the group has begun here.
+    /// Returns whether the group has started on this node.
     pub(super) fn has_begun(&self) -> bool {
         self.node.store().log.has_begun()
     }
@@ -258,7 +258,7 @@ impl<E: Env> RaftCore<E> {
     /// Records the reply from another node. If all replies show a new cluster, the recovery ends.
     ///
     /// # Errors
-    /// The data that this node was given is not that with which the cluster begins.
+    /// Fails if this node's seed data conflicts with the cluster's.
     fn handle_recovery_reply(&mut self, reply: &Message) -> Result<()> {
         let base = self.node.store().log.entries().base().index;
         let Some(recovering) = &mut self.recovering else { return Ok(()) };
@@ -313,8 +313,8 @@ impl<E: Env> RaftCore<E> {
         self.node.tick();
 
         if let Some(failover) = &mut self.failover {
-            let goes_on = failover.tick();
-            if !goes_on {
+            let is_running = failover.tick();
+            if !is_running {
                 self.failover = None;
             }
         }
@@ -389,7 +389,7 @@ impl<E: Env> RaftCore<E> {
         self.set_timeout();
     }
 
-    /// Asks for pre-votes if this replica has the turn in a failover. A leader or a new term ends the failover.
+    /// Requests pre-votes if it is this replica's turn in a failover. A leader or a new term ends the failover.
     fn take_turn(&mut self) {
         let Some(failover) = &self.failover else { return };
         let (leader, term) = self.leader();

@@ -89,7 +89,7 @@ pub(super) struct GroupShared<E: Env> {
     pub(super) has_readers: AtomicBool,
     /// The group keeps its log short on a full disk. That frees a file only if all groups of the node do so.
     pub(super) trims_log_when_full: AtomicBool,
-    /// The bytes of log that stay for those readers, unless the disk is full.
+    /// Bytes of log retained for local readers, unless the disk is full.
     pub(super) history_bytes: AtomicU64,
     /// Readers wait at a follower. So the leader announces each commit, and followers apply it at once.
     pub(super) is_prompt: AtomicBool,
@@ -327,7 +327,7 @@ impl<E: Env> GroupDriver<E> {
         Ok(())
     }
 
-    /// Handles the end of another node's process. Neighbouring groups get different successors.
+    /// Handles a peer process exiting. Neighbouring groups get different successors.
     pub(super) fn node_ended(&mut self, node: NodeId) {
         self.has_input = true;
         self.core.node_ended(node, self.group.id.index());
@@ -587,7 +587,7 @@ impl<E: Env> GroupDriver<E> {
         Ok(())
     }
 
-    /// Applies the next committed entries in one batch. A full disk begins a pause instead.
+    /// Applies the next committed entries in one batch. Backs off if the disk is full.
     fn apply_batch(&mut self) -> Result<()> {
         // End the batch at a membership change or an anchor, since both must take effect before the next entry.
         let ends_batch = |entry: &Entry| is_change(&entry.data) || self.is_anchor(entry);

@@ -138,7 +138,7 @@ struct Staged {
 /// The owner of a log, and its settings.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogConfig {
-    /// The replica that a new log has of each group.
+    /// The replica ID that every group starts with in a new log.
     pub(super) replica: ReplicaId,
     /// A new log belongs to replicas that join their groups: it has no entries before the first snapshot.
     pub(super) joins: bool,
@@ -437,7 +437,7 @@ impl<E: Env> NodeLog<E> {
         let bytes_when_full = self.was_full.load(Ordering::Relaxed).then(|| self.bytes());
         self.delete_unneeded_files()?;
         if bytes_when_full.is_some_and(|before| self.bytes() < before) {
-            // The dropped files would stay as spares.
+            // Free the dropped segments, which would otherwise be kept for reuse.
             self.was_full.store(false, Ordering::Relaxed);
             self.log.release_space();
         }
@@ -557,7 +557,7 @@ impl<E: Env> GroupLog<E> {
         self.joins = self.state.is_new;
     }
 
-    /// Returns whether that state is still to be staged.
+    /// Returns whether the end of recovery has yet to be staged.
     pub(super) fn joins(&self) -> bool {
         self.joins
     }

@@ -224,7 +224,7 @@ impl Cluster {
         Cluster { waiting_bytes_max: bytes, has_waiting_limit: true, ..self }
     }
 
-    /// Returns the time without progress after which that limit counts.
+    /// Returns how long calls may make no progress before `waiting_bytes_max` is enforced.
     pub(crate) fn stall_time(&self) -> Duration {
         if self.has_waiting_limit { STALL_TIME } else { self.timeout / 2 }
     }

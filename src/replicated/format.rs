@@ -219,7 +219,7 @@ pub(crate) fn attachment_key(lease: u64, key: &[u8]) -> Vec<u8> {
     [ATTACHMENT, &lease.to_be_bytes(), key].concat()
 }
 
-/// Reads the key of the group from an `attachment_key`.
+/// Extracts the store key from an `attachment_key`.
 pub fn attached(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(ATTACHMENT)?.get(size_of::<u64>()..)
 }
@@ -327,7 +327,7 @@ impl SessionRecord {
         value
     }
 
-    /// Reads that call from the stored value.
+    /// Decodes the number of the first call that has a stored reply.
     pub(crate) fn first_stored(value: &[u8]) -> Option<u64> {
         get_u64(value, 16)
     }

@@ -409,7 +409,7 @@ mod tests {
     #[test]
     fn three_nodes_stay() {
         let mut metadata = ClusterMetadata::bootstrap(4, 9, members(3), 32);
-        let refused = "two nodes would be left, which stop when one does: add one first";
+        let refused = "only two nodes would be left, too few to survive a node failure: add one first";
         assert_eq!(metadata.forget(NodeId(1), 5, false).unwrap_err(), refused);
         assert_eq!(metadata.forget(NodeId(1), 5, true).unwrap_err(), refused);
         metadata.join(candidate("db4:6379", 7), 5, |_| false).unwrap();

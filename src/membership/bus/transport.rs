@@ -132,7 +132,7 @@ impl<P: Platform> Guard<P> {
         Ok(Guard { program, file: Some(file.to_owned()), last: Mutex::<P, _>::new(Some(secrets)) })
     }
 
-    /// Returns whether this node proves no secret when it connects.
+    /// Returns whether outgoing connections are unauthenticated.
     pub fn is_open(&self) -> bool {
         self.last.lock().as_ref().is_none_or(|secrets| secrets.client_config().is_none())
     }

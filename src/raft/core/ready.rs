@@ -30,7 +30,7 @@ use ::raft::{ReadState, Ready};
 pub(in crate::raft) struct PendingReady {
     ready: Ready,
     restored: Option<(Generation, EntryId)>,
-    /// Messages of a leader whose own vote is not durable yet, since it has elected itself alone.
+    /// Messages held back because this leader, the only voter, has not synced its own vote yet.
     held_back: Vec<proto::Message>,
 }
 

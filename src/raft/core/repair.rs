@@ -60,7 +60,7 @@ pub(super) struct Repair {
     /// The applied entry and the members of a candidate that lacks entries of this empty replica.
     candidate: Option<(EntryId, Members)>,
     relays_until: u64,
-    /// The generation and the base that the next frame gives to the log.
+    /// The new generation and log base to record in the next frame.
     pub(super) replacement: Option<(Generation, EntryId)>,
 }
 
@@ -265,7 +265,7 @@ impl<E: Env> RaftCore<E> {
         self.repair.source = Some(source);
     }
 
-    /// Records a candidate that lacks entries of this empty replica.
+    /// Records a candidate whose log is behind this empty replica's.
     fn record_candidate(&mut self, pre_vote: &Message) {
         if self.lacks_data()
             && !self.node.raft.raft_log.is_up_to_date(pre_vote.index, pre_vote.log_term)
@@ -275,7 +275,7 @@ impl<E: Env> RaftCore<E> {
         }
     }
 
-    /// Does the work of a tick that sends messages.
+    /// Sends the snapshot requests and leadership transfers that a repair needs on this tick.
     pub(super) fn tick_repair(&mut self) {
         // The seed data exists on only one disk, so no write may commit until it has been replicated.
         let is_first_copy = self.lacks_data() && self.node.store().log.entries().base().term == BASE.term;
@@ -345,7 +345,7 @@ impl<E: Env> RaftCore<E> {
         self.back_off();
     }
 
-    /// Returns whether the snapshot of `offer` is one for [`replace_data`](Self::replace_data).
+    /// Returns whether the offered snapshot should be installed with [`replace_data`](Self::replace_data).
     pub(in crate::raft) fn is_repaired_by(&self, offer: &Message) -> bool {
         let is_current = self.lacks_data() || offer.index >= self.applied_to();
         self.is_paused()

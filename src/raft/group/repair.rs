@@ -12,9 +12,9 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering::Relaxed};
 /// The next step for a corrupt or empty replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RepairOrder {
-    /// It asks for a snapshot.
+    /// Request a snapshot.
     Copy,
-    /// It drops its data, to make space for one.
+    /// Drop the local data to make room for a snapshot.
     Discard,
     #[cfg(feature = "replicated")]
     Wait,

@@ -61,7 +61,7 @@ impl TransferDelay {
 }
 
 impl<E: Env> GroupDriver<E> {
-    /// Sets the node that should lead. It need not wait as long as its predecessor would have.
+    /// Sets the preferred leader, and resets the transfer backoff if it changed.
     pub(in crate::raft) fn prefer(&mut self, node: NodeId) {
         if self.preferred != node {
             self.preferred = node;

@@ -100,7 +100,7 @@ impl CallEffect {
     }
 }
 
-/// The store of the map under one leadership.
+/// Executes calls against the map's store during one leader term.
 pub(crate) struct Leader<'n, P: Platform> {
     node: &'n Arc<MapNode<P>>,
     store: TermStore<P>,
@@ -253,7 +253,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         }
     }
 
-    /// Reads a key, or its version too.
+    /// Reads a key's value, and its version if requested.
     fn look_up(&self, term: Term<'_, P>, key: &[u8]) -> Result<Vec<u8>> {
         let hidden_ms = term.hidden_until(term.state.time.expired_ms());
         match (Lookup::decode(key), term.state.recording) {
@@ -650,7 +650,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         Ok(has_more)
     }
 
-    /// Staged writes are proposed when a caller asks for them.
+    /// Proposes the staged writes without waiting for them to commit.
     pub(crate) fn propose(&self) {
         self.node.membership.node.ask(GROUP, self.store.lead, Box::new(drop));
     }

@@ -56,7 +56,7 @@ pub(crate) struct Executor<P: Platform> {
 }
 
 impl<P: Platform> Executor<P> {
-    /// Adds an attempt. It takes the place of an earlier one of the same node.
+    /// Queues an attempt, replacing any earlier one from the same node.
     pub(crate) fn push(&self, from: NodeId, body: Vec<u8>) {
         let mut queue = self.queue.lock();
         match queue.attempts.iter_mut().find(|queued| queued.from == from) {
@@ -78,7 +78,7 @@ impl<P: Platform> Executor<P> {
         self.filled.notify_one();
     }
 
-    /// Executes attempts until it is closed. With `expires` they are writes, and it removes expired keys in between.
+    /// Executes attempts until closed. `expires` is set for the write executor, which also removes expired keys.
     pub(crate) fn run(&self, node: &Arc<MapNode<P>>, expires: bool) {
         let env = P::current();
         let pause = (node.cluster.memory / SESSIONS_PAUSE_DIVISOR).clamp(SESSIONS_PAUSE_MIN, SESSIONS_PAUSE_MAX);
@@ -121,11 +121,11 @@ impl<P: Platform> Executor<P> {
             env.sleep(delay);
         }
 
-        let mut word_at = env.now().after(STALL_NOTICE_INTERVAL);
+        let mut next_notice_at = env.now().after(STALL_NOTICE_INTERVAL);
         while node.membership.is_stalled() && !self.queue.lock().is_closed {
             env.sleep(STALL_PAUSE);
-            if env.now() >= word_at {
-                word_at = env.now().after(STALL_NOTICE_INTERVAL);
+            if env.now() >= next_notice_at {
+                next_notice_at = env.now().after(STALL_NOTICE_INTERVAL);
                 if let Some((attempt, _)) = split_number(body) {
                     send_queued_notice(node, from, attempt);
                 }
