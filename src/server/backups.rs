@@ -54,7 +54,7 @@ pub(crate) struct BackupStatus {
     /// The newest backup at the target.
     pub(crate) newest: Option<Arc<BackupManifest>>,
     pub(crate) is_late: bool,
-    /// Why the last attempt has failed, unless a backup has followed.
+    /// Why the last attempt failed. Cleared by the next successful backup.
     pub(crate) error: Option<ServerError>,
     /// The duration of the last attempt.
     pub(crate) took: Duration,
@@ -74,9 +74,9 @@ struct State {
     has_read_target: bool,
     /// Set while the target lacks the last backup.
     loss: Option<ServerError>,
-    /// Whether the running backup accepts such a target.
+    /// Whether the running backup may proceed although the target has lost the last one (`BACKUP ANEW`).
     is_anew: bool,
-    /// Takes the outcome of the running backup.
+    /// Receives the running backup's result.
     outcome: SharedOutcome,
     /// The time of the last failure, and the number of failures right before it.
     failed: Option<(Mono, u32)>,
@@ -144,7 +144,7 @@ impl Backups {
         started.map(drop).map_err(|error| failure!("cannot start a thread: {error}"))
     }
 
-    /// Lets the thread and a waiting client see that the server stops.
+    /// Wakes the backup thread and any waiting client so that they notice a shutdown.
     pub(crate) fn wake(&self) {
         drop(self.state.lock());
         self.changed.notify_all();
@@ -180,7 +180,7 @@ impl Backups {
         Ok(state.outcome.clone())
     }
 
-    /// Asks for a backup, and blocks until it has ended. With `is_anew` the target need not have the last one.
+    /// Requests a backup and blocks until it finishes. `is_anew` accepts a target that has lost the last backup.
     ///
     /// # Errors
     /// As [`request`](Self::request), or the backup fails.
@@ -292,7 +292,7 @@ impl Backups {
         state.status.newest = newest;
     }
 
-    /// Returns whether a single master is empty, although a `backup` has keys.
+    /// Returns whether this is an empty standalone master although `backup` contains keys.
     fn has_lost_keys_of(&self, backup: Option<&BackupManifest>) -> bool {
         let is_master = self.cluster.is_none() && !self.replication.follows();
         is_master
@@ -445,7 +445,7 @@ impl Backups {
     }
 }
 
-/// Replaces a small file. A server in memory may have no directory yet.
+/// Atomically replaces a small file, creating its directory, which may not exist with the memory engine.
 fn write_file(path: &Path, bytes: &[u8]) -> Result<(), ServerError> {
     let disk = HostEnv.disk();
     let written =

@@ -78,7 +78,7 @@ pub(super) async fn run(server: Arc<Server>) {
     }
 }
 
-/// Runs `work` on a blocking thread, unless that of an earlier tick still runs.
+/// Runs `work` on a blocking thread, unless the previous run is still in progress.
 fn start_unless_running(
     name: &'static str,
     server: &Arc<Server>,

@@ -271,7 +271,7 @@ const DRAIN_SECONDS_MAX: u64 = 5;
 pub struct Server {
     env: HostEnv,
     settings: Arc<Settings>,
-    /// Held during a change of addresses or of TLS, also while the cluster is asked.
+    /// Serializes address and TLS changes. May be held during requests to other cluster nodes.
     network_writer: Mutex<()>,
     stats: Arc<Stats>,
     slowlog: SlowLog,
@@ -294,20 +294,20 @@ pub struct Server {
     tls: Arc<Tls>,
     /// This server's node, if it belongs to a cluster.
     cluster: Option<Arc<Cluster>>,
-    /// Set if this server only waits until its process can become a node.
+    /// Set if this is a placeholder server waiting to join a cluster.
     idle: OnceLock<Idle>,
     publisher: Arc<Publisher>,
     replication: Arc<Replication>,
     backups: Arc<Backups>,
     http: http::HttpState,
-    /// The last health of a server outside a cluster.
+    /// A standalone server's most recently computed health.
     health: Mutex<NodeHealth>,
     /// The addresses bound at start.
     addresses: Vec<SocketAddr>,
     endpoints: Endpoints,
     since: Mono,
     run_id: String,
-    /// Whether keys are removed once they have expired, without a request for them.
+    /// Whether expired keys are removed in the background.
     expires_actively: AtomicBool,
     stopping: Arc<Latch>,
     stopped: Latch,
@@ -444,7 +444,7 @@ impl Server {
         Ok(Arc::new(server).connected())
     }
 
-    /// Lets the lower layers call back, and gives them their settings.
+    /// Registers callbacks with the lower layers and applies the initial configuration.
     fn connected(self: Arc<Self>) -> Arc<Server> {
         let server = Arc::downgrade(&self);
         let config = self.config();
@@ -561,7 +561,7 @@ impl Server {
         }
     }
 
-    /// Gives each part its settings.
+    /// Applies the configuration to every component.
     fn adopt(&self, config: &Config) {
         self.latency.set_threshold(config.value(setting::LATENCY_MONITOR_THRESHOLD));
         self.stats.set_histograms(config.value(setting::LATENCY_TRACKING));
@@ -599,7 +599,7 @@ impl Server {
         if self.is_sharded() { "cluster" } else { "standalone" }
     }
 
-    /// Returns whether several nodes lead parts of the slots, so that clients need to know them.
+    /// Returns whether clients must route requests by hash slot.
     fn is_sharded(&self) -> bool {
         self.idle.get().is_some() || self.cluster.as_ref().is_some_and(|cluster| !cluster.has_one_group())
     }
@@ -639,7 +639,7 @@ async fn shut_down_gracefully(server: Arc<Server>) {
     server.stopping.wait().await;
     server.backups.wake();
     if let Some(cluster) = server.cluster.as_ref().filter(|cluster| cluster.has_one_group()) {
-        // The clients of this node connect again at once, and find the next leader.
+        // Transfer leadership first, so that reconnecting clients find the new leader immediately.
         cluster.leave().await;
     }
 

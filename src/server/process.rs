@@ -21,7 +21,7 @@ use crate::server::os::version;
 use crate::server::storage::loading::Loading;
 use crate::server::{Server, tls};
 
-/// The pause between two tests of a disk that fails. It doubles.
+/// Bounds for the exponential backoff between probes of a failing disk.
 const DISK_PAUSE_MIN: Duration = Duration::from_millis(100);
 const DISK_PAUSE_MAX: Duration = Duration::from_secs(3);
 
@@ -78,7 +78,7 @@ async fn await_disk(config: &Config) -> Result<(), ServerError> {
     Ok(())
 }
 
-/// As [`open_unless_stopped`], once the disk answers.
+/// Calls [`open_unless_stopped`] once the disk is readable.
 async fn open_with_disk(config: &Config, signals: &mut Signals) -> Result<Option<Arc<Server>>, ServerError> {
     loop {
         tokio::select! {
@@ -93,7 +93,7 @@ async fn open_with_disk(config: &Config, signals: &mut Signals) -> Result<Option
     }
 }
 
-/// Opens the server. Returns `None` after a signal: a node that joins may wait a minute for its cluster.
+/// Opens the server, or returns `None` if a signal arrives first. Joining a cluster can take a minute.
 async fn open_unless_stopped(config: &Config, signals: &mut Signals) -> Result<Option<Arc<Server>>, ServerError> {
     let config = tokio::select! {
         biased;
@@ -158,7 +158,7 @@ async fn serve(config: Config) -> Result<(), ServerError> {
             biased;
             loaded = &mut loaded => loaded??,
             () = ending(&mut signals, &server) => {
-                // Clients are served from the end of the load on, and then the stop has to send their replies.
+                // Once loading has finished, clients may have pending replies, so a graceful shutdown is required.
                 if !is_replaced() && server.loading.abandon() {
                     // Other nodes may have refused this one already.
                     return outcome().inspect(|()| tracing::info!(
@@ -192,7 +192,7 @@ async fn serve(config: Config) -> Result<(), ServerError> {
     }
 }
 
-/// Says where the data of a server is.
+/// Describes the data location for the startup banner.
 fn describe_data(config: &Config) -> String {
     match config.engine {
         EngineKind::Memory if config.logs_writes() => {

@@ -32,7 +32,7 @@ pub(crate) fn parse(
 /// Returns the content of the ACL file `name` with these users.
 ///
 /// # Errors
-/// [`parse`] would refuse the line of a user. The format has no escapes.
+/// Fails if [`parse`] would reject a user's line, which can happen because the format has no escapes.
 pub(crate) fn format(users: &UserSet, name: &str) -> Result<Vec<u8>, ServerError> {
     let text = format_lines(users);
     let Some((index, found)) = plain::first_ambiguous_line_end(&text) else { return Ok(text) };
@@ -79,7 +79,7 @@ pub(crate) fn load(commands: &'static CommandTable, config: &Config) -> Result<U
 pub(crate) fn save(config: &Config, users: &UserSet) -> Result<(), ReplyError> {
     let path = path_of(config).ok_or(NO_FILE)?;
     let mut users = users.clone();
-    // A line with the hash of an external password would outlive that password.
+    // Do not save an external password's hash, because it would remain valid after the password is rotated.
     if config.is_external(setting::REQUIREPASS.parameter) {
         config.check_unchanged(setting::REQUIREPASS.parameter).map_err(ReplyError::because)?;
         remove_plain_default(&mut users, config.requirepass.reveal());

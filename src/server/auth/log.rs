@@ -13,7 +13,7 @@ const JOIN_MS: u64 = 60_000;
 /// How many of the newest entries are searched for a match.
 const SEARCHED: usize = 10;
 
-/// The kind of a refusal.
+/// Why access was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reason {
     Auth,
@@ -42,7 +42,7 @@ pub(crate) struct Event {
     pub(crate) client: String,
 }
 
-/// Equal events.
+/// A log entry, which merges identical events.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) id: u64,

@@ -20,7 +20,7 @@ use crate::server::user::selector::Denial;
 /// A client's access level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// Authentication commands only.
+    /// Not authenticated: only authentication commands are allowed.
     Stranger,
     /// Everything. Commands are not checked.
     Full,
@@ -52,7 +52,7 @@ impl Principal {
         Principal { users: users.clone(), client, user, access, generation }
     }
 
-    /// Creates a principal that may do everything, for commands that were checked before.
+    /// Creates an unrestricted principal, for commands that are already authorized.
     pub(crate) fn unlimited(users: &Arc<Users>, client: Arc<Client>) -> Principal {
         Principal { access: Access::Full, ..Principal::new(users, client) }
     }
@@ -81,7 +81,7 @@ impl Principal {
         Principal { access: access_of(&user), user, generation, ..self }
     }
 
-    /// Returns true unless the users have changed since.
+    /// Returns true if no user has changed since this principal was created.
     #[inline]
     pub(crate) fn is_current(&self) -> bool {
         planted!(HostEnv, "acl_old_rights" => return true);
@@ -98,7 +98,7 @@ impl Principal {
         Some(Principal { access: access_of(&user), user, generation, ..self.clone() })
     }
 
-    /// Checks a request, whose number of arguments fits the command.
+    /// Checks permissions for a request that has passed the arity check.
     #[inline]
     pub(crate) fn check(&self, command: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
         match self.access {
@@ -117,8 +117,7 @@ impl Principal {
         self.renewed().map_or(Err(Denial::Command), |renewed| renewed.check(command, args))
     }
 
-    /// Returns whether the user still exists, and may send a request that has made the connection a replica's link or a
-    /// monitor.
+    /// Returns whether the user still exists and may send `request`. Used to recheck replicas and monitors.
     pub(crate) fn may_still(&self, request: &[&[u8]]) -> bool {
         self.users.commands.get(request[0]).is_some_and(|command| self.check_now(command, request).is_ok())
     }
@@ -128,7 +127,7 @@ impl Principal {
         self.access == Access::Full || self.user.permits_channel(name, is_pattern)
     }
 
-    /// Shows the running command to `ACL LOG`. Other readers see it after the batch.
+    /// Records the running command for `ACL LOG`. The client info is otherwise updated only after the batch.
     pub(crate) fn begin_command(&self, name: &'static str) {
         self.client.notes(|notes| notes.command = name);
     }

@@ -31,7 +31,7 @@ pub(crate) struct Users {
 }
 
 impl Users {
-    /// Begins with `first`, which has a user `default`.
+    /// Creates the registry from the initial users, which must include `default`.
     pub(crate) fn new(commands: &'static CommandTable, first: UserSet) -> Users {
         let users = Users {
             commands,
@@ -101,7 +101,7 @@ impl Users {
     /// Applies rules to a user, which is created if there is none of that name.
     ///
     /// # Errors
-    /// A rule is refused. No rule has an effect then.
+    /// Fails if any rule is invalid, in which case none is applied.
     pub(crate) fn set(&self, name: &[u8], rules: &[&[u8]]) -> Result<(), Refusal> {
         let all_channels = self.has_all_channels();
         planted!(HostEnv, "acl_half_set" => for count in 1..rules.len() {
@@ -153,7 +153,7 @@ impl Users {
         self.replace_keeping(users, |known, user| known.describe() == user.describe());
     }
 
-    /// Replaces all users. A user keeps the identity of its namesake if `is_same` says so.
+    /// Replaces all users. A new user inherits the ID of the old one with the same name if `is_same` returns true.
     fn replace_keeping(&self, users: UserSet, is_same: impl Fn(&User, &User) -> bool) {
         assert!(users.contains_key(DEFAULT), "the default user always exists");
         let Ok(()) = self.change::<_, Infallible>(|current| {

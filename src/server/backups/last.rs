@@ -48,7 +48,7 @@ impl LastBackup {
         Ok((words.next() == Some(&target_of(config))).then_some(LastBackup { number, origin }))
     }
 
-    /// Remembers a backup. In a cluster it blocks until all nodes know it.
+    /// Records `backup` as the last one. In a cluster, blocks until the record is replicated.
     pub(super) fn write(
         backup: &BackupManifest,
         config: &Config,
@@ -69,7 +69,7 @@ impl LastBackup {
     }
 }
 
-/// The nodes of a cluster may mount their target under different names.
+/// The name includes a hash of the target path, because nodes may mount the same target at different paths.
 fn setting_name(config: &Config) -> String {
     format!("{NAME}-{:08x}", crc32fast::hash(target_of(config).as_bytes()))
 }

@@ -44,7 +44,7 @@ impl Origin {
         }
     }
 
-    /// Returns the file of a directory that continues the origin of `backup`.
+    /// Returns the origin file's contents for a directory restored from `backup`.
     pub(super) fn after(backup: &BackupManifest) -> Vec<u8> {
         encode(&[backup.origin, backup.created_ms])
     }
@@ -54,7 +54,7 @@ impl Origin {
         backup.origin == self.number && self.begun_ms.contains(&backup.created_ms)
     }
 
-    /// Stores that a backup of `now_ms` begins. Returns its origin.
+    /// Durably records that a backup is starting at `now_ms`, and returns the origin to use for it.
     pub(super) fn begin_backup(self, repository: &Repository<HostEnv>, now_ms: u64) -> Result<u64, ServerError> {
         let last = repository.newest_of(self.number)?;
         let line = match last {

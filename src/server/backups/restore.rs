@@ -29,7 +29,7 @@ use crate::server::storage::opening::keys;
 use crate::server::table::CommandTable;
 use crate::server::user::DEFAULT;
 
-/// Returns whether the settings may fill an empty directory, which may take hours.
+/// Returns whether startup may restore or load data into an empty directory, which can take hours.
 pub(crate) fn may_fill(config: &Config) -> bool {
     config.value(setting::BACKUP_RESTORE_IF_EMPTY) && config.value(setting::REPLICAOF).is_none()
         || !config.value(setting::CLUSTER_LOAD).is_empty()
@@ -59,7 +59,7 @@ pub(crate) fn prepare_dir(
     Ok(config)
 }
 
-/// Loads the backup that [`prepare_dir`] has chosen into the memory of a server.
+/// Loads the backup selected by [`prepare_dir`] into the memory engine.
 pub(crate) fn load(number: u64, config: &Config, backend: &Backend, loading: &Loading) -> Result<Loaded, ServerError> {
     let loaded = open(config)?
         .backup(Some(number))
@@ -104,7 +104,7 @@ fn restore_if_empty(
 
     let plan = RestorePlan { dir: &dir, dump: None, files, allows_others: true };
     backup.restore_for(config.value(setting::COMPATIBLE_WITH), &plan, &mut loading.reporter())?;
-    // The ACL file may have been among the remains of an earlier restore.
+    // The restore may have deleted the ACL file while cleaning up after an interrupted attempt.
     restore_users(commands, config, &backup.users)
 }
 

@@ -13,18 +13,18 @@ use crate::command::number::parse_integer;
 use crate::env::Mono;
 
 const SYNTAX: &str = "ERR syntax error";
-/// The flags of Valkey. Some never occur here.
+/// The client flags that Valkey accepts. This server never sets some of them.
 const FLAGS: &[u8] = b"ABEIMNOPRSTUbcdeirtux";
 
-/// The command, where the two differ.
+/// The command that uses the filter.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FilterPurpose {
-    /// The asking client is left out by default, and 0 is no ID.
+    /// Skips the calling client by default, and rejects ID 0.
     Kill,
     List,
 }
 
-/// The things that a filter may name.
+/// The context needed to validate filter options.
 pub(crate) struct FilterScope<'s> {
     pub(crate) purpose: FilterPurpose,
     pub(crate) databases: usize,
@@ -60,7 +60,7 @@ enum Condition<'a> {
 
 /// A set of conditions that a connection must all match.
 pub(crate) struct ClientFilter<'a> {
-    /// The conditions by their option, each with the outcome that it must have.
+    /// The conditions by option name, each with its required result (false for `NOT-` options).
     conditions: BTreeMap<Vec<u8>, (Condition<'a>, bool)>,
     skips_asker: bool,
 }
@@ -83,7 +83,7 @@ impl<'a> ClientFilter<'a> {
                     continue;
                 }
                 b"id" => {
-                    // The list ends at the first word that is no number.
+                    // The list ends at the first non-numeric argument.
                     let further = rest.iter().take_while(|word| parse_integer(word).is_some()).count();
                     options = &rest[further..];
                     let words = std::iter::once(value).chain(&rest[..further]);
@@ -97,7 +97,7 @@ impl<'a> ClientFilter<'a> {
         Ok(filter)
     }
 
-    /// Returns whether the filter chooses `client` for the client with the ID `asker`. A killed client counts as gone.
+    /// Returns whether `client` matches. `caller` is the calling client's ID. Killed clients never match.
     pub(crate) fn matches(&self, client: &Client, asker: u64, now: Mono) -> bool {
         if client.is_killed() || self.skips_asker && client.id == asker {
             return false;

@@ -127,17 +127,17 @@ pub struct Client {
     calls: AtomicU8,
     wake: Notify,
     route: OnceLock<Route>,
-    /// The name of a user in its certificate.
+    /// The user name from the client's TLS certificate.
     certified_user: OnceLock<String>,
     /// Whether the client is waiting for a pause to end or for its writes to replicate.
     is_held: AtomicBool,
     /// The epoch of the [pauses](pause) in which its running requests began; 0 between requests.
     pause_epoch: AtomicU64,
-    /// Whether its running requests take effect, even if it is killed meanwhile.
+    /// Whether the running requests are past the point where a kill can cancel them.
     has_effects: AtomicBool,
-    /// Since when its request waits for the locks of keys, in nanoseconds; [`NOT_WAITING`] otherwise.
+    /// When the current key lock wait began, in nanoseconds, or [`NOT_WAITING`].
     key_wait_since: AtomicU64,
-    /// The nanoseconds of all its earlier such waits.
+    /// Total duration of completed key lock waits, in nanoseconds.
     key_wait_nanos: AtomicU64,
     /// Whether it has sent `CLIENT CAPA redirect`.
     can_redirect: AtomicBool,
@@ -240,7 +240,7 @@ impl Client {
         self.certified_user.get().map(String::as_str)
     }
 
-    /// Records that name, before the session begins.
+    /// Records the certificate's user name. Call this before starting the session.
     pub(super) fn set_certified_user(&self, name: String) {
         let _ = self.certified_user.set(name);
     }
@@ -295,23 +295,23 @@ impl Client {
         !self.is_killed()
     }
 
-    /// Records that those requests have ended.
+    /// Records that the running requests have finished taking effect.
     #[inline]
     pub(super) fn end_effects(&self) {
         self.has_effects.store(false, Ordering::Release);
     }
 
-    /// Returns whether the client is killed, and one of its requests still takes effect.
+    /// Returns whether the client was killed while a request is still taking effect.
     pub(super) fn outlives_kill(&self) -> bool {
         self.is_killed() && self.has_effects.load(Ordering::SeqCst)
     }
 
-    /// Records that its request waits for the locks of keys.
+    /// Records the start of a key lock wait.
     pub(super) fn begin_key_wait(&self, now: Mono) {
         self.key_wait_since.store(now.0, Ordering::Relaxed);
     }
 
-    /// Records the end of that wait. Returns its length.
+    /// Records the end of a key lock wait and returns its duration.
     pub(super) fn end_key_wait(&self, now: Mono) -> Duration {
         let waited = self.key_wait(now).unwrap_or_default();
         self.key_wait_since.store(NOT_WAITING, Ordering::Relaxed);
@@ -319,7 +319,7 @@ impl Client {
         waited
     }
 
-    /// Returns for how long its request has waited for the locks of keys, if it does.
+    /// Returns the duration of the current key lock wait, if any.
     pub(super) fn key_wait(&self, now: Mono) -> Option<Duration> {
         let since = self.key_wait_since.load(Ordering::Relaxed);
         (since != NOT_WAITING).then(|| now.since(Mono(since)))
@@ -371,13 +371,13 @@ impl Client {
         });
     }
 
-    /// Records that a key has delivered the reply to a blocked command. Later messages go after that reply.
+    /// Records that a blocked command has been served. Later messages are sent after its reply.
     pub(super) fn reply_given(&self) {
         let mut outbox = self.outbox.lock();
         outbox.before_reply = Some(outbox.frames.len());
     }
 
-    /// Records that this reply is written, so that later messages may follow.
+    /// Records that the blocked command's reply is written, which releases the messages queued after it.
     pub(super) fn reply_written(&self) {
         let mut outbox = self.outbox.lock();
         outbox.before_reply = None;
@@ -398,7 +398,7 @@ impl Client {
         }
     }
 
-    /// Ends the session, because too much output waits for it.
+    /// Disconnects the client for exceeding its output buffer limit.
     pub(super) fn give_up(&self) {
         let id = self.id;
         self.outbox_limit.overflows.fetch_add(1, Ordering::Relaxed);

@@ -20,7 +20,7 @@ pub(crate) struct Notifier {
 }
 
 impl Notifier {
-    /// Announces the keys that a batch has evicted, under its locks. Only a single server evicts keys.
+    /// Announces a batch's evictions while its locks are held. Only standalone servers evict keys.
     pub(crate) fn evicted(&self, plan: &Plan) {
         let mut publish = |channel: &[u8], text: &[u8]| {
             self.pubsub.publish(ChannelKind::Channel, channel, text);
@@ -33,7 +33,7 @@ impl Notifier {
         }
     }
 
-    /// Passes the channel and the text of each keyspace event of a change to `put`, if its class is wanted.
+    /// Calls `put` with the channel and payload of each enabled keyspace event for `change`.
     pub(crate) fn events_of(&self, change: &Change<'_>, put: &mut dyn FnMut(&[u8], &[u8])) {
         let wanted = self.settings.events();
         if wanted.is_empty() || change.event.is_empty() || !wanted.has(change.class as u8) {

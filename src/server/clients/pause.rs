@@ -47,7 +47,7 @@ pub(crate) struct Pause {
     is_on: AtomicBool,
     /// Grows with each pause.
     epoch: AtomicU64,
-    /// By cause: the suspended clients, and the end.
+    /// The scope and deadline of each pause, indexed by cause.
     pauses: Mutex<[(Whom, Mono); 3]>,
     over: Notify,
 }
@@ -59,8 +59,8 @@ impl Default for Pause {
 }
 
 impl Pause {
-    /// Suspends clients until a moment. Overlapping pauses of one cause combine: the later end and the wider choice of
-    /// clients apply.
+    /// Suspends clients until the deadline. Overlapping pauses with the same cause use the later deadline and the wider
+    /// scope.
     pub(crate) fn begin(&self, cause: PauseCause, whom: Whom, until: Mono) {
         let mut pauses = self.pauses.lock();
         let own = &mut pauses[cause as usize];
@@ -75,13 +75,13 @@ impl Pause {
         self.over.notify_waiters();
     }
 
-    /// Records that a session executes requests, each after a look at the pauses so far.
+    /// Records that a session is executing requests, and will honor every pause started so far.
     #[inline]
     pub(crate) fn enter(&self, client: &Client) {
         client.pause_epoch.store(self.epoch.load(Ordering::SeqCst), Ordering::SeqCst);
     }
 
-    /// Records that a session executes no request.
+    /// Records that a session has stopped executing requests.
     #[inline]
     pub(crate) fn leave(&self, client: &Client) {
         client.pause_epoch.store(0, Ordering::Release);
@@ -100,7 +100,7 @@ impl Pause {
         self.is_on.load(Ordering::SeqCst)
     }
 
-    /// Returns true if data must not change by itself, such as by expiry.
+    /// Returns true if a pause forbids background changes to the data, such as expiry.
     pub(crate) fn holds_data(&self, env: &HostEnv) -> bool {
         self.is_on() && self.whom_at(env.now()) != Whom::Nobody
     }
@@ -136,7 +136,7 @@ impl Pause {
             (*pauses, env.now())
         };
         if let Some(until) = pauses.iter().map(|(_, until)| *until).filter(|until| *until > now).min() {
-            // Ignore the result: either is a reason to check.
+            // Ignore the result: the caller rechecks after both a timeout and a wakeup.
             let _ = timeout(until.since(now), ended).await;
         }
     }

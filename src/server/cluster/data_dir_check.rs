@@ -23,7 +23,7 @@ fn exists(path: &Path) -> bool {
     !matches!(opened, Err(error) if error.kind() == std::io::ErrorKind::NotFound)
 }
 
-/// Returns whether the engine of a single server has keys or functions. An unreadable one may have some.
+/// Returns whether a standalone engine contains keys or functions. An unreadable engine is assumed to.
 fn has_keys(config: &Config) -> bool {
     if !exists(&config.data_dir.join("CURRENT")) {
         return false;
@@ -37,7 +37,7 @@ fn has_keys(config: &Config) -> bool {
 /// The Raft log directory, relative to the node's data directory.
 const LOG_DIR: &str = "raft";
 
-/// Returns the files that a single server with its data in memory loads at startup.
+/// Returns the RDB file or AOF directory that the memory engine would load, if one exists.
 fn files(config: &Config) -> Option<PathBuf> {
     let files = [config.dump_path(), config.data_dir.join(config.value(setting::APPENDDIRNAME))];
     files.into_iter().find(|path| exists(path))

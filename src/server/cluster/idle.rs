@@ -22,10 +22,10 @@ use crate::server::config::{Config, setting};
 use crate::server::error::{ReplyError, ServerError};
 use crate::server::host::HostEnv;
 
-/// The commands that an idle server answers, and the containers whose subcommands it does.
+/// The commands that an idle server accepts, including all their subcommands.
 const SERVED: [&str; 12] =
     ["auth", "client", "cluster", "command", "echo", "hello", "info", "ping", "quit", "reset", "role", "time"];
-/// The commands that it answers until it has become a node. Libraries are not kept: a node has those of its cluster.
+/// Commands accepted only until the server becomes a node. Restored libraries are replaced by the cluster's.
 const SERVED_BEFORE: [&str; 5] = ["config|get", "function|dump", "function|list", "function|restore", "shutdown"];
 
 /// Maximum number of pending `CLUSTER MEET` addresses. The server joins the first and then invites the others.
@@ -34,7 +34,7 @@ const INTRODUCTIONS_MAX: usize = 16;
 /// The state of a server that is waiting to join a cluster.
 pub(crate) struct Idle {
     name: String,
-    /// Whether it was given slots. Tools wait until all servers report the same ones, which is then not yet the case.
+    /// Whether a tool has assigned slots. Reporting them makes the servers disagree, so the tool keeps waiting.
     has_slots: AtomicBool,
     meet: mpsc::Sender<ListedNode>,
     node: OnceLock<Arc<Cluster>>,
@@ -102,8 +102,8 @@ impl Idle {
         self.meet.try_send(address).map_err(|_| "ERR too many pending CLUSTER MEET requests: try again".into())
     }
 
-    /// Returns the state of the complete cluster, and until then that of this server alone. The client has connected to
-    /// the address `local`.
+    /// Reports the cluster once it is fully replicated, and only this server until then. `local` is the address that
+    /// the client connected to.
     pub(crate) fn report(&self, config: &Config, local: &str) -> Report {
         if let Some(cluster) = self.node().filter(|cluster| cluster.is_complete()) {
             return cluster.report();
@@ -123,7 +123,7 @@ impl Idle {
     }
 }
 
-/// Returns the port at which a server without a list of nodes listens for others; 0 if there is none.
+/// Returns the cluster bus port for a server without a node list, or 0 if the default would overflow.
 pub(super) fn link_port(config: &Config) -> u16 {
     match config.value(setting::CLUSTER_PORT) {
         0 => config.port.checked_add(PORT_OFFSET).unwrap_or_default(),

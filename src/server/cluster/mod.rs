@@ -37,9 +37,9 @@ pub(crate) type Sockets = transport::Sockets<HostEnv>;
 
 /// Callbacks from a node into the layers above it.
 pub(crate) trait ClusterEvents: Send + Sync {
-    /// Returns the function that serves a client of another node, if this node leads or may pass it on.
+    /// Returns a handler for a forwarded client, if this node is the leader or can relay the connection.
     fn admit_client(self: Arc<Self>, from: NodeId, client: PassedClient) -> Option<ServeClient>;
 
-    /// Reports the settings of new cluster metadata, before clients are told that it is in force.
+    /// Reports new shared settings before the change is acknowledged to clients.
     fn settings_changed(&self, settings: &BTreeMap<String, String>);
 }

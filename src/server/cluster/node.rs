@@ -45,43 +45,43 @@ use crate::server::user::set::UserSet;
 
 /// How long a request waits for an election.
 const ELECTION_TIME: Duration = Duration::from_secs(2);
-/// The pause between two checks of how many nodes have a write.
+/// The polling interval while waiting for a write to replicate.
 const COPY_PAUSE: Duration = Duration::from_millis(5);
-/// The pause between two checks of the cluster's state.
+/// The interval between cluster status checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The difference between the port for clients and the default port of the node itself.
+/// The offset from the client port to the default node administration port.
 const NODE_PORT_OFFSET: u16 = 20_000;
 
 /// This server's cluster node.
 pub(crate) struct Cluster {
     membership: Arc<Membership<HostEnv>>,
-    /// The IP address that the name of this node stands for; empty if it has no name, or that is not known.
+    /// The IP address that this node's host name resolves to, or empty if unknown.
     pub(super) own_ip: Mutex<String>,
-    /// The port of the node itself; 0 for none.
+    /// The node administration port (`cluster-sentinel-port`), or 0 if there is none.
     pub(super) node_port: u16,
     /// The keys that encrypt the data.
     pub(super) keys: Option<KeyRing>,
-    /// Listens at the port of the node itself, if there is one group of slots.
+    /// The administration port's listener. Only single-group clusters have one.
     node_listener: Mutex<Option<Sockets>>,
     pub(crate) parts: Parts,
     events: OnceLock<Weak<dyn ClusterEvents>>,
-    /// The runtime of its tasks.
+    /// The runtime for the node's tasks.
     runtime: Host,
     /// For each group, the leadership and the term seen last.
     seen: Mutex<Vec<(Option<LeaderTerm>, u64)>>,
-    /// The node that led all slots last, if there is one group.
+    /// The last known leader in a single-group cluster.
     last_leader: Mutex<Option<NodeId>>,
     pub(super) marks: Arc<Marks>,
     pub(super) lease: Lease,
     /// The revision of the active users, or 0 if they come from the settings.
     pub(super) users_revision: AtomicU64,
-    /// Their lines. Those from the file have no checksum, so the metadata has to confirm them.
+    /// The active users in ACL file format. The cache file has no checksum, so this is compared with the metadata.
     pub(super) users_lines: Mutex<Vec<u8>>,
-    /// The users of the settings whose passwords the cluster lacked at the start.
+    /// Configured users whose passwords were overridden by the cluster's at startup.
     pub(super) overridden_users: OnceLock<UserSet>,
     /// The state that the databases of all groups share.
     pub(super) common: Arc<Common>,
-    /// The checksums of its settings at the last look.
+    /// Checksums of this node's settings as of the last tick.
     pub(super) checksums: Mutex<BTreeMap<String, u32>>,
 }
 
@@ -104,7 +104,7 @@ struct Steady {
 }
 
 impl Steady {
-    /// Returns the state if it is the same as at the last call, and was not returned last.
+    /// Returns the status once it has been the same for two calls, unless it was already reported.
     fn changed(&mut self, now: String) -> Option<&str> {
         let is_stable = std::mem::replace(&mut self.before, now) == self.before;
         if !is_stable || self.before == self.reported {
@@ -147,8 +147,8 @@ pub(super) fn note_groups(dir: &NodeDir, groups: usize) -> Result<(), ServerErro
     dir.write(NodeFile::Groups, format!("{groups}\n"))
 }
 
-/// Binds the port for other nodes: at the addresses of `bind`, or at that of the node's entry if no other machine
-/// reaches it.
+/// Binds the cluster bus port on the `bind` addresses, or only on the node's listed address if the whole cluster is on
+/// one machine.
 ///
 /// # Errors
 /// An address cannot be bound; the text names it.
@@ -165,7 +165,7 @@ fn bind_link_port(members: &NodeList, config: &Config) -> Result<Sockets, Server
     bound.map_err(|why| failure!("{why} (cluster bus): see --cluster-port"))
 }
 
-/// Binds the port where the node answers for itself.
+/// Binds the node administration port.
 fn bind_node_port(config: &Config) -> Result<Sockets, ServerError> {
     let port = match config.value(setting::CLUSTER_SENTINEL_PORT) {
         0 => config.port.checked_add(NODE_PORT_OFFSET),
@@ -176,8 +176,8 @@ fn bind_node_port(config: &Config) -> Result<Sockets, ServerError> {
 }
 
 impl Cluster {
-    /// Opens this node's data, if the settings name the nodes of a cluster. A cluster syncs every write. It has one
-    /// database, unless it has one group of slots.
+    /// Opens this node's data if cluster mode is configured. A cluster syncs every write, and a sharded cluster has
+    /// only one database.
     ///
     /// # Errors
     /// Fails if the node list is invalid, the peer address is in use, or the data cannot be opened. The message
@@ -291,12 +291,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// Hands out the sockets at which the node answers for itself, if it has such a port.
+    /// Takes the administration port's listener, if there is one.
     pub(crate) fn take_node_listener(&self) -> Option<Sockets> {
         self.node_listener.lock().take()
     }
 
-    /// Returns the rest of the server, unless it has ended or not started yet.
+    /// Returns the server's callbacks, or `None` before startup and after shutdown.
     pub(crate) fn events(&self) -> Option<Arc<dyn ClusterEvents>> {
         self.events.get()?.upgrade()
     }
@@ -309,7 +309,7 @@ impl Cluster {
         run_blocking(|| self.runtime.block_on(result)).ok()
     }
 
-    /// Lists the groups that this node serves, each with its leadership.
+    /// Lists the groups that this node leads, with their leader terms.
     pub(crate) fn leads(&self) -> Vec<(usize, LeaderTerm)> {
         (0..self.groups()).filter_map(|group| Some((group, self.lead(group)?))).collect()
     }
@@ -327,7 +327,7 @@ impl Cluster {
         let all = leads.iter().map(|(group, _)| *group).collect();
         let confirm = async move {
             let lost = cluster.confirm_writes(&leads).await;
-            // Such a thread writes on as soon as this returns.
+            // Apply backpressure here, because the caller resumes writing as soon as this returns.
             cluster.admit_writes().await;
             lost
         };
@@ -341,22 +341,22 @@ impl Cluster {
         Route { has_tls: port == Some(self.parts.settings.value(setting::TLS_PORT)), is_passed_on: false, is_at_node }
     }
 
-    /// Returns another node that leads all slots and takes clients of this one.
+    /// Returns the single group's leader if it is another node and accepts forwarded clients.
     pub(crate) fn leader_elsewhere(&self) -> Option<NodeId> {
         self.leader(0).filter(|leader| *leader != self.number && self.links.takes_requests(*leader))
     }
 
-    /// Returns the other nodes that take clients of this one.
+    /// Returns the other nodes that accept forwarded clients.
     pub(crate) fn others_for_clients(&self) -> impl Iterator<Item = NodeId> {
         self.links.members().others().filter(|node| self.links.takes_requests(*node))
     }
 
-    /// Completes when a leadership of the only group ends.
+    /// Completes when this node stops leading the single group in term `lead`.
     pub(crate) async fn lead_ends(&self, lead: LeaderTerm) {
         self.changes.until(|| !self.holds(0, lead)).await;
     }
 
-    /// Completes when there is no connection to `node` any more; never without a node.
+    /// Completes when the link to `node` is down. Never completes for `None`.
     pub(crate) async fn is_cut_off(&self, node: Option<NodeId>) {
         let Some(node) = node else { return std::future::pending().await };
         self.changes.until(|| !self.links.is_up(node)).await;
@@ -367,7 +367,7 @@ impl Cluster {
         let Parts { clients, notifier, .. } = &self.parts;
         let now: Vec<_> = (0..self.groups()).map(|group| (self.lead(group), self.node.term(group))).collect();
         if std::mem::replace(&mut *self.seen.lock(), now.clone()) != now {
-            // Keys cached by clients may have changed without a notice to them.
+            // Tracking clients may have missed invalidations.
             notifier.tracking.flushed();
             // Another node may lead the keys that blocked clients wait for, so each session checks that.
             let blocked = clients.all().into_iter().filter(|client| client.notes(|notes| notes.blocked));
@@ -456,14 +456,14 @@ impl Cluster {
         }
     }
 
-    /// Returns the last entry of each group that this node leads, to count its copies.
+    /// Captures the last log index of each group that this node leads, for `WAIT`.
     pub(crate) fn written(&self) -> Copied {
         let led = (0..self.groups()).filter(|group| self.node.lead(*group).is_some());
         Copied(led.map(|group| (group, self.node.progress(group).1)).collect())
     }
 
-    /// Returns how many other nodes have the writes so far. At least those of a majority have all committed writes;
-    /// more count if they have everything in `written`.
+    /// Returns how many followers have everything in `written`. The result is at least the number needed for a
+    /// majority, because those have every committed write.
     pub(crate) fn copies(&self, written: &Copied) -> usize {
         let majority = |group: usize| self.node.members(group).voters().count() / 2;
         let copies = written.0.iter().map(|(group, last)| self.node.copies(*group, *last).max(majority(*group))).min();
@@ -482,7 +482,8 @@ impl Cluster {
     pub(crate) async fn wait_for_leaders(&self, groups: &[usize]) -> bool {
         let had_majority = self.has_majority();
         let are_led = || groups.iter().all(|group| self.is_led(*group));
-        // Ignore the result: a leader behind a broken link counts after some time, without a change.
+        // Ignore the result: a leader that is reachable only indirectly is recognized after a delay, with no
+        // notification.
         let _ = timeout(ELECTION_TIME, self.changes.until(|| are_led() || had_majority && !self.has_majority())).await;
         are_led()
     }
@@ -523,7 +524,7 @@ impl Replicated for Cluster {
             }));
         }
 
-        // A leader may lose writes that nobody has confirmed.
+        // Confirm the leadership after freezing, because the view may include uncommitted writes.
         let lead = self.lead(0).ok_or("ERR this node is not a leader, so it has nothing to save")?;
         Ok(Box::new(move |freeze| {
             let view = freeze()?;

@@ -66,7 +66,7 @@ impl Cluster {
             None => members.all().filter(|node| self.answers(*node)).count(),
         };
 
-        // The leader of a group knows which of the target's copies are complete.
+        // Only a group's leader knows which of its assigned replicas are complete.
         let reached = |group: usize| {
             let led = reports.values().flat_map(|status| &status.leads).filter(|led| led.group.index() == group);
             led.max_by_key(|led| led.term).map_or_else(|| answering(group), |led| led.copies.into())
@@ -85,8 +85,7 @@ impl Cluster {
         }
     }
 
-    /// Returns a node as clients see it: with the addresses that it announces, or those of the list while they are not
-    /// known.
+    /// Describes a node for clients, using its announced addresses or, until those are known, its listed ones.
     pub(super) fn peer(&self, members: &NodeList, node: NodeId) -> Peer {
         let is_own = node == self.number;
         let listed = members.node(node);
@@ -98,7 +97,7 @@ impl Cluster {
             Some(EndpointType::Unknown) => None,
             Some(EndpointType::Hostname) => Some(if hostname.is_empty() { "?".to_owned() } else { hostname.clone() }),
             Some(EndpointType::Ip) => Some(if ip.is_empty() { listed.host.clone() } else { ip.clone() }),
-            // As the list is written.
+            // By default, use the same address type as the node list.
             None if listed.ip().is_some() => Some(if ip.is_empty() { listed.host.clone() } else { ip.clone() }),
             None => Some(if hostname.is_empty() { listed.host.clone() } else { hostname.clone() }),
         };
@@ -151,7 +150,7 @@ impl Cluster {
         }
     }
 
-    /// Describes the change of the nodes that is under way.
+    /// Describes the membership change in progress.
     fn describe_change(
         &self,
         metadata: &ClusterMetadata,

@@ -20,7 +20,7 @@ use view::{Health, LeaseState, Parts, Report};
 
 type NodeDir = crate::membership::node_dir::NodeDir<crate::HostEnv>;
 
-/// Writes to count copies of.
+/// Stub for the log positions that `WAIT` tracks.
 pub(crate) enum Copied {}
 
 /// The bootstrap of an idle server.
@@ -29,7 +29,7 @@ pub(crate) enum BootstrapListener {}
 /// A stub for the cluster node. The Linux version documents each function.
 pub(crate) enum Cluster {}
 
-/// Declares methods of a type without values.
+/// Declares methods on an uninhabited type.
 macro_rules! unreachable_methods {
     ($($(#[$attribute:meta])* $($word:ident)+ ($($argument:ty),*) -> $result:ty;)*) => {
         $($(#[$attribute])* pub(crate) $($word)+(&self, $(_: $argument),*) -> $result {

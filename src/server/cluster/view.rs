@@ -23,7 +23,7 @@ pub(crate) struct Parts {
     pub(crate) scripts: Arc<Scripts>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) notifier: Notifier,
-    /// Set when the server is to stop. That also ends the wait of a node that joins.
+    /// Set on shutdown, which also cancels a pending join.
     pub(crate) stopping: Arc<Latch>,
 }
 
@@ -32,9 +32,9 @@ pub(crate) struct Parts {
 #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "this build has no cluster support"))]
 pub(crate) enum LeaseState {
     Held,
-    /// It does not, and clients wait until it does.
+    /// There is no lease, and clients are waiting for one.
     Awaited,
-    /// It does not, and clients are refused.
+    /// The wait for a lease has timed out, and clients are rejected.
     Missing,
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct Health {
     pub(crate) copies_missing: usize,
     /// The sum of the terms of all groups.
     pub(crate) elections: u64,
-    /// The groups of which this node has a copy.
+    /// The number of groups with a replica on this node.
     pub(crate) groups_here: usize,
     /// The settings in which another node differs from this one.
     pub(crate) differing: Vec<String>,
@@ -129,7 +129,7 @@ impl Report {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Peer {
     pub(crate) name: String,
-    /// Where clients are sent to; `None` stands for the host that they have connected to.
+    /// The host used in redirects. `None` tells clients to reuse the host that they connected to.
     pub(crate) host: Option<String>,
     /// Its IP address; empty if it is not known.
     pub(crate) ip: String,
@@ -138,18 +138,18 @@ pub(crate) struct Peer {
     pub(crate) port: u16,
     /// The port for clients that use TLS; 0 for none.
     pub(crate) tls_port: u16,
-    /// The port for other nodes.
+    /// The cluster bus port.
     pub(crate) link_port: u16,
-    /// The port of the node itself; 0 for none.
+    /// The node administration port, or 0 if there is none.
     pub(crate) node_port: u16,
     pub(crate) connected: bool,
-    /// It has no vote, so it counts for no majority.
+    /// Whether the node is a non-voter, which does not count toward a majority.
     pub(crate) is_spare: bool,
-    /// Only other nodes are connected to it.
+    /// Whether the node is reachable only through other nodes.
     pub(crate) is_behind_broken_link: bool,
-    /// The time of the connection to it, in milliseconds since 1970.
+    /// When the link to the node was established, in Unix milliseconds.
     pub(crate) since_ms: u64,
-    /// Its health, and the entries that it is behind; none unless it reports them.
+    /// The node's reported health and its lag in log entries.
     pub(crate) health: Option<(NodeHealth, u64)>,
 }
 

@@ -56,7 +56,7 @@ const SUBCOMMANDS: &[Command] = &[
         .docs(SERVER, "6.0.0", "O(1)", "Returns the name of the connection's user."),
 ];
 
-/// Replies to more arguments than a subcommand takes.
+/// Rejects a subcommand with too many arguments.
 fn refuse_arguments(state: &mut SessionState, args: &[&[u8]]) -> Flow {
     let name = String::from_utf8_lossy(args[1]).into_owned();
     state.refuse(format!("ERR unknown subcommand or wrong number of arguments for '{name}'. Try ACL HELP."))

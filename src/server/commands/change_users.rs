@@ -13,7 +13,7 @@ use crate::server::error::ReplyError;
 use crate::server::user::set::{UserSet, format_lines, parse_shared};
 use crate::server::user::{hash, hex};
 
-/// Returns the comment that names a request; nothing for an empty request.
+/// Returns the comment line holding a request's hash, or nothing for an empty request.
 fn request_comment(request: &[&[u8]]) -> Vec<u8> {
     if request.is_empty() {
         return Vec::new();
@@ -22,7 +22,7 @@ fn request_comment(request: &[&[u8]]) -> Vec<u8> {
     format!("# {}\n", hex(&hash(&hashes))).into_bytes()
 }
 
-/// Returns the lines of users that every node reads back as these users.
+/// Serializes users, and fails unless the text parses back to the same users.
 fn round_trip_lines(users: &UserSet) -> Result<Vec<u8>, Vec<u8>> {
     let lines = format_lines(users);
     match parse_shared(&COMMANDS, &lines) {
@@ -41,7 +41,7 @@ fn round_trip_lines(users: &UserSet) -> Result<Vec<u8>, Vec<u8>> {
 /// be called several times.
 ///
 /// # Errors
-/// `change` fails, or the cluster takes no change.
+/// Fails if `change` fails or the cluster cannot commit the result.
 pub(super) fn change_users(
     server: &Server,
     settings: &[(&str, String)],

@@ -77,7 +77,7 @@ fn subcommands(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     Flow::Continue
 }
 
-/// Updates the notes of this connection before `CLIENT LIST` reads them. Otherwise they are updated after each batch.
+/// Refreshes this connection's client info for `CLIENT LIST`. It is otherwise updated only after each batch.
 fn note(server: &Server, state: &mut SessionState, command: &'static str) {
     state.client.notes(|notes| {
         notes.db = state.db;
@@ -140,7 +140,7 @@ fn pause(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     let rest = server.pause.rest(&server.env).as_millis() as u64;
     server.backend.databases().pause_expiry(server.now_ms().saturating_add(rest));
 
-    // A transaction holds locks, for which other requests may wait.
+    // Do not drain inside a transaction, because other requests may be waiting for its locks.
     if state.messages.is_some() {
         return state.ok();
     }
@@ -240,7 +240,7 @@ fn capa(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     state.ok()
 }
 
-/// Returns the clients that the options after the subcommand choose. The error is the reply.
+/// Returns the clients that match the filter options, or an error reply.
 fn chosen(
     server: &Server,
     state: &SessionState,
@@ -299,7 +299,7 @@ fn end(server: &Server, state: &SessionState, clients: &[Arc<Client>]) -> Flow {
         }
     }
 
-    // The reply waits for the requests that have begun to take effect, also for those of an earlier kill.
+    // Delay the reply until no killed client's request is taking effect, including those from earlier kills.
     if server.clients.any_outlives_kill() {
         Flow::Run(Task::Killed { ends_itself })
     } else if ends_itself {

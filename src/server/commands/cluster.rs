@@ -127,7 +127,7 @@ fn change(server: &Server, state: &mut SessionState, change: impl FnOnce() -> Re
     }
     match change() {
         Ok(()) => state.ok(),
-        // An operator who changes the members gets the error of an unknown outcome too.
+        // Report an unknown outcome to the operator as an error instead of closing the connection.
         Err(error) => state.refuse(error),
     }
 }
@@ -183,7 +183,7 @@ fn keeps_slots(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     )
 }
 
-/// Refuses a change that this cluster does not know.
+/// Rejects an unsupported cluster operation.
 fn refuse(server: &Server, state: &mut SessionState, text: &str) -> Flow {
     match of(server, state) {
         Some(_) => state.refuse(text),
@@ -347,7 +347,7 @@ fn slots(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 
         out.integer(node.port_for(has_tls).into());
         out.bulk(node.name.as_bytes());
-        // The names of the node besides the one that clients are sent to.
+        // List the node's addresses other than its preferred endpoint.
         let others = [("ip", &node.ip), ("hostname", &node.hostname)];
         let others = others.into_iter().filter(|(_, name)| !name.is_empty() && node.host.as_ref() != Some(name));
         let others: Vec<_> = others.flat_map(|(kind, name)| [kind, &**name]).collect();

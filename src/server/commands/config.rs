@@ -123,7 +123,7 @@ fn change(server: &Server, changes: &[(&str, &str)]) -> Result<(), ReplyError> {
         }
     })?;
 
-    // The common settings come from the metadata, which may have later values by now.
+    // Skip shared settings: they are applied from the metadata, which may already have newer values.
     let is_own = |(name, _): &(&str, &str)| common.iter().all(|(common, _)| !common.eq_ignore_ascii_case(name));
     let own: Vec<(&str, &str)> = changes.iter().copied().filter(is_own).collect();
     server.settings.try_update(|before| {

@@ -26,7 +26,7 @@ mod memory;
 
 type Section = (&'static str, fn(&Server, &mut FigureList));
 
-/// The sections with a line for each command. `INFO` has them only on request.
+/// The per-command sections, which `INFO` omits by default.
 const OF_COMMANDS: [&str; 2] = ["Commandstats", "Latencystats"];
 
 const SECTIONS: &[Section] = &[
@@ -336,8 +336,8 @@ fn cpu_section(server: &Server, list: &mut FigureList) {
 }
 
 fn keyspace_section(server: &Server, list: &mut FigureList) {
-    // With one group, a follower counts its copy as a replica does. With several, tools add up the keys that the nodes
-    // lead.
+    // In a single-group cluster a follower reports its local keys, like a Redis replica. In a sharded cluster each node
+    // reports only the keys that it leads, because tools sum the counts.
     let follower = server.cluster.as_ref().filter(|cluster| cluster.has_one_group() && cluster.lead(0).is_none());
     let sizes = follower.map_or_else(|| server.backend.keyspace(), |cluster| cluster.stored_keys());
     for (index, (keys, expires)) in sizes.into_iter().enumerate() {

@@ -97,14 +97,14 @@ impl std::ops::Deref for Commands {
 
 pub(crate) use state::{Flow, SYNTAX, SessionState, integer};
 
-/// Executes a session command. The number of arguments matches its row.
+/// A session command handler. The request has already passed the arity check.
 pub(super) type Handler = fn(&Server, &mut SessionState, &[&[u8]]) -> Flow;
 
-/// The row of a session command.
+/// A session command's entry in the command table.
 pub(super) type Command = registry::Command<Handler>;
 
-/// Finds the function that applies a request of a master. Its messages join the batch too, and so keep their place
-/// among the events.
+/// Finds the handler for a replicated command. Published messages join the batch, which keeps them in order with
+/// keyspace events.
 pub(crate) fn find_data(args: &[&[u8]]) -> Option<(command::CommandFn, &'static Spec)> {
     let command = COMMANDS.get(args[0])?.called(args).ok()?;
     match command.run {

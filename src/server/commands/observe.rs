@@ -66,7 +66,7 @@ fn subcommands(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 }
 
 fn monitor(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    // A client without replies begins to monitor when it switches them on.
+    // With `CLIENT REPLY OFF`, monitoring starts once replies are enabled again.
     if state.replies != Replies::Off {
         server.monitors.join(&state.client);
     }
@@ -170,7 +170,7 @@ pub(crate) fn is_seen(server: &Server, command: &Registered, took: Duration) -> 
     is_slow(server, command, took) || is_shown(server, command)
 }
 
-/// Reports an executed command. The wait of the session for keys counts as its time in `SLOWLOG`.
+/// Reports an executed command. For `SLOWLOG`, its duration includes the wait for key locks.
 #[inline]
 pub(crate) fn executed(server: &Server, state: &mut SessionState, execution: &Execution<'_>) {
     let Execution { command, args, took, reply_bytes, called, .. } = *execution;

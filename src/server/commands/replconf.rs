@@ -25,13 +25,13 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs(SERVER, "1.0.0", "", "Starts a replication stream with a full copy. Sent by old replicas."),
 ];
 
-/// Returns the reason why this server cannot serve a replica now, which has the data at `known` already.
+/// Returns an error reply if this server cannot serve a replica now. `known` is the replica's position.
 fn refusal(server: &Server, known: Option<(ReplicationId, u64)>) -> Option<&'static str> {
     if server.cluster.is_some() {
         return Some("ERR a cluster node cannot have external replicas. BGSAVE on any node saves all slots");
     }
     let is_down = server.replication.replica.role().is_some_and(|(_, link, _)| link != LinkState::Up);
-    // After a power loss this server may have less than its replica, until its own master has sent that again.
+    // After a power loss this server may be behind its own replica until it catches up with its master.
     let stream = server.backend.databases().stream();
     let lags = |(id, offset)| offset > stream.written() && stream.report().history.id == id;
     let waits = is_down || server.backend.databases().follows() && known.is_some_and(lags);
@@ -45,7 +45,7 @@ fn sync(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     }
 }
 
-/// Makes this server the master, as its master asks. Both must have the same stream.
+/// Promotes this server for `PSYNC FAILOVER`. The replication IDs must match.
 fn promote(server: &Server, known: Option<(ReplicationId, u64)>) -> Result<(), ReplyError> {
     let databases = server.backend.databases();
     if !databases.follows() {
@@ -101,7 +101,7 @@ fn replconf(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
                 asks_for_condition |= value.eq_ignore_ascii_case(MasterCondition::CAPABILITY.as_bytes());
             }
             b"version" => replica.is_valkey = value.split(|byte| *byte == b'.').next().and_then(integer) >= Some(9),
-            // A replica acknowledges without a reply. Before PSYNC that has no meaning.
+            // Acknowledgements get no reply, and are ignored before `PSYNC`.
             b"ack" | b"fack" | b"getack" => return Flow::Continue,
             b"rdb-only" => match integer(value) {
                 Some(only) => replica.wants_snapshot_only = only == 1,

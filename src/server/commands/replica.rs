@@ -29,7 +29,7 @@ fn replicaof(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow 
         Err(text) => return state.refuse(text),
     };
 
-    // Tools repeat this command. For a link that is up it decides nothing.
+    // Tools repeat this command, so naming a master that is already connected is not consent to a rollback.
     let linked = server.replication.replica.role().filter(|(_, state, _)| *state == LinkState::Up);
     let is_choice = master.is_some() && linked.map(|(linked, ..)| linked) != master;
     server.replication.guard.set_consent(is_choice);

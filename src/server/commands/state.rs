@@ -62,7 +62,7 @@ pub(crate) struct SessionState {
     pub(crate) tracks: ClientTracking,
     /// Messages to publish once the running transaction is stored.
     pub(crate) messages: Option<Vec<Message>>,
-    /// The wait of the next request for its locks.
+    /// The next request's place in the lock queue.
     pub(crate) turn: Turn,
     /// How long that request has waited for them.
     pub(crate) key_wait: Duration,
@@ -103,13 +103,13 @@ pub(crate) enum Flow {
     Run(Task),
     /// Wait until other nodes or replicas have the writes, then reply.
     Copy(Wanted),
-    /// Send the client, a replica, all changes from now on.
+    /// Turn the connection into a replication link.
     ReplicaLink(SyncRequest),
     /// Retry the request after an election in this group of slots, or after a timeout.
     Elect(usize),
     /// Retry the request once this node holds a lease, or after a timeout.
     Lease,
-    /// Retry the request once the disks of the cluster take more writes.
+    /// Retry the request once the cluster's write stall ends.
     Stalled,
     /// Retry the request when it has got its [`Turn`].
     Queue,
@@ -154,13 +154,13 @@ impl SessionState {
         self.principal.access == Access::Stranger
     }
 
-    /// Makes the client another user.
+    /// Switches the session to another user.
     pub(crate) fn become_principal(&mut self, principal: Principal) {
         principal.introduce();
         self.principal = Arc::new(principal);
     }
 
-    /// Adopts changes of the users. Returns false if the client's user was deleted.
+    /// Reloads the client's permissions if users have changed. Returns false if its user was deleted.
     #[inline]
     pub(crate) fn refresh_permissions(&mut self) -> bool {
         if self.principal.is_current() {

@@ -11,9 +11,9 @@ use crate::server::config::{self, EngineKind};
 use crate::server::error::ReplyError;
 use crate::server::{Server, auth};
 
-/// How long writers wait at most for the last snapshot.
+/// Maximum time that writers are paused for the shutdown snapshot.
 const WRITERS_WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
-/// The interval at which a pause or a kill looks for requests that still run.
+/// The polling interval while a pause or kill waits for running requests.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Work that waits for a device. The session that requests it replies when it is done.
@@ -21,14 +21,14 @@ const DRAIN_INTERVAL: Duration = Duration::from_millis(1);
 pub(crate) enum Task {
     /// Writes a snapshot.
     Save,
-    /// Adds a backup to the target; with `is_anew` also to one that has lost the earlier ones.
+    /// Writes a backup. `is_anew` accepts a target that has lost its earlier backups.
     Backup { is_anew: bool },
     /// Writes a snapshot if `saves` is set, then loads the file in place.
     Reload { saves: bool },
     /// Stops the server, after a snapshot if there is to be one. If that fails, the server stops only with `force`.
     /// With `waits`, replicas get all data first.
     Shutdown { force: bool, waits: bool },
-    /// Writes a snapshot because all keys of the last one were deleted. The reply is written already.
+    /// Saves after a flush, so that a restart cannot restore the deleted keys. The reply is already written.
     Emptied,
     /// Writes the settings to their configuration file.
     Rewrite,
@@ -92,7 +92,7 @@ pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
             let _ = server.saves.save_last();
             Ok(())
         }
-        // The options of a shutdown that has failed, or was aborted, must not decide about the next one.
+        // A failed or aborted shutdown's options must not carry over to the next shutdown.
         Task::Shutdown { force, waits } => shut_down(server, force, waits).inspect_err(|_| server.saves.reset_at_end()),
     }
 }

@@ -60,7 +60,7 @@ pub(crate) fn leave(server: &Server, state: &mut SessionState) {
     }
 }
 
-/// Updates the notes that other sessions read.
+/// Copies the tracking state to the client info.
 fn note(state: &SessionState) {
     let targets = state.tracks.on.as_ref().map(|(targets, _)| targets);
     let protocol = state.out.protocol;

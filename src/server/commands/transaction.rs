@@ -374,7 +374,7 @@ fn attempt(
     server.tracking.read(state.client.id, batch.take_reads());
     let ran_write_command = batch.ran_write_command();
 
-    // Any node runs a transaction without data, and it may never lead `state.group`.
+    // A transaction without data commands can run on any node, including one that never leads `state.group`.
     let has_group = !server.is_sharded()
         || !state.watching.keys.is_empty()
         || requests.iter().any(|(command, _)| matches!(command.run, Dispatch::Data(_)));

@@ -35,7 +35,7 @@ pub(crate) struct Wanted {
     copies: usize,
     /// The timeout; zero waits forever.
     timeout: Duration,
-    /// The copies on the local disk, if the reply begins with them (`WAITAOF`).
+    /// For `WAITAOF`, whether the write is on the local disk. `None` for `WAIT`.
     own: Option<bool>,
     /// The replication offset just past the session's last write.
     offset: u64,
@@ -50,7 +50,7 @@ pub(crate) struct Copies {
 }
 
 impl Wanted {
-    /// Begins to wait for copies of the writes committed so far.
+    /// Starts waiting for the writes committed so far to replicate.
     pub(crate) fn begin(self, server: &Server) -> Copies {
         let until = (!self.timeout.is_zero()).then(|| Instant::now() + self.timeout);
         Copies { wanted: self, written: server.cluster.as_ref().map(|cluster| cluster.written()), until }
@@ -71,7 +71,7 @@ impl Wanted {
 }
 
 impl Copies {
-    /// Completes when there are enough copies, or at the timeout.
+    /// Completes when enough replicas have the writes, or on timeout.
     pub(crate) async fn over(&self, server: &Server) {
         let Wanted { copies, offset, own, .. } = self.wanted;
         let copied = async {
@@ -82,14 +82,14 @@ impl Copies {
         };
         match self.until {
             Some(until) => {
-                // Ignore the result: on timeout the reply still has the number of copies.
+                // Ignore the result: the reply reports the replica count even after a timeout.
                 let _ = timeout_at(until, copied).await;
             }
             None => copied.await,
         }
     }
 
-    /// Replies with the number of copies.
+    /// Replies with the replica count.
     pub(crate) fn reply(&self, server: &Server, out: &mut Encoder) {
         let copies = match server.cluster.as_ref().zip(self.written.as_ref()) {
             Some((cluster, written)) => cluster.copies(written),

@@ -32,7 +32,7 @@ impl EventClasses {
         LETTERS.iter().position(|known| *known == letter).is_some_and(|bit| self.0 >> bit & 1 == 1)
     }
 
-    /// Returns the classes of the set that have no events here.
+    /// Returns the enabled classes for which this server emits no events.
     pub(super) fn silent(self) -> EventClasses {
         EventClasses(self.0 >> FIRST_SILENT << FIRST_SILENT)
     }

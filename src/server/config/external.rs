@@ -22,7 +22,7 @@ const PASSWORD_FILES: [(&Parameter, Setting<String>); 2] = [
 ];
 
 impl Config {
-    /// Applies the variables that name a setting, unless it `has_flag`. Others with the prefix get a
+    /// Applies `AIKV_` variables to settings that no flag overrides. Unrecognized variables cause a
     /// [warning](Self::warnings).
     ///
     /// # Errors
@@ -75,10 +75,10 @@ impl Config {
         Ok(())
     }
 
-    /// Reads the files with passwords, once.
+    /// Reads the password files. Later calls do nothing.
     ///
     /// # Errors
-    /// A file cannot be read or has no single line, or its password is set too.
+    /// Fails if a file is unreadable or does not contain exactly one line, or if the password is also set directly.
     pub(crate) fn read_passwords<E: Env>(&mut self, env: &E) -> Result<(), ServerError> {
         if std::mem::replace(&mut self.sources.has_read_passwords, true) {
             return Ok(());
@@ -109,12 +109,12 @@ impl Config {
         Ok(())
     }
 
-    /// Returns whether the server has got a setting from outside.
+    /// Returns whether a setting came from an environment variable or a password file.
     pub(crate) fn is_external(&self, parameter: &Parameter) -> bool {
         self.sources.external.0.contains_key(parameter.name)
     }
 
-    /// Fails if a setting from outside has changed, since the next start would undo that.
+    /// Fails if an external setting was changed at runtime, since a restart would revert it.
     pub(crate) fn check_unchanged(&self, parameter: &Parameter) -> Result<(), ServerError> {
         if self.sources.external.0.get(parameter.name).is_none_or(|value| *value == self.get(parameter)) {
             return Ok(());

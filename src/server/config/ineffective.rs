@@ -81,7 +81,7 @@ pub(crate) fn ineffective_settings(config: &Config, users: &UserSet) -> Vec<Inef
     rules.filter(|(_, applies, _)| *applies).map(|(name, _, why)| (name, why)).chain(kept).collect()
 }
 
-/// Lists the kinds of servers that restore no backup at their start.
+/// Lists the configurations in which `backup-restore-if-empty` has no effect.
 fn restore_rules(config: &Config) -> [(&'static str, bool, &'static str); 2] {
     let name = setting::BACKUP_RESTORE_IF_EMPTY.name();
     let restores = config.value(setting::BACKUP_RESTORE_IF_EMPTY);
@@ -92,7 +92,7 @@ fn restore_rules(config: &Config) -> [(&'static str, bool, &'static str); 2] {
     ]
 }
 
-/// Describes what this server does instead of a Redis setting; `None` if that is what the changed setting asks for.
+/// Explains why a Redis setting is ignored. Returns `None` if the server already behaves as requested.
 fn instead(config: &Config, name: &str) -> Option<&'static str> {
     Some(match name {
         "cluster-require-full-coverage" | "sanitize-dump-payload" => return None,

@@ -72,7 +72,7 @@ impl Secret {
         let own = self.0.as_bytes();
         let mut difference = own.len() ^ offered.len();
         for (index, &byte) in offered.iter().enumerate() {
-            // Repeat the own password, so that its length does not end the comparison.
+            // Cycle through the stored password so that timing does not reveal its length.
             let expected = if own.is_empty() { 0 } else { own[index % own.len()] };
             difference |= usize::from(byte ^ expected);
         }
@@ -86,8 +86,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Bounds of settings for which Redis accepts further numbers. The server uses the nearest number within the bounds,
-/// and logs that.
+/// Supported ranges for settings where Redis accepts wider ones. Other values are clamped, with a warning.
 const SERVED: &[(&str, i64, i64)] = &[
     ("client-query-buffer-limit", 1 << 20, 1 << 30),
     ("databases", 1, 1 << 16),
@@ -95,7 +94,7 @@ const SERVED: &[(&str, i64, i64)] = &[
     ("proto-max-bulk-len", 1 << 20, 512 << 20),
 ];
 
-/// Settings by name. Their values may be secrets too.
+/// Setting values by name. `Debug` omits the values, which may be secrets.
 #[derive(Clone, Default)]
 struct Given(BTreeMap<&'static str, String>);
 
@@ -163,7 +162,7 @@ pub enum AppendFsync {
     No,
 }
 
-/// The memory that one command may take for elements under any limit.
+/// The floor for the limit on memory that one command may use to collect elements.
 const COLLECTED_BYTES_MIN: u64 = 32 << 20;
 
 /// The server configuration.
@@ -228,18 +227,18 @@ pub struct Config {
 pub(crate) struct Sources {
     /// The text of each setting that was given.
     given: Given,
-    /// Those of them that come from variables, or from files with passwords.
+    /// The subset that came from environment variables or password files.
     external: Given,
     has_read_passwords: bool,
     /// Warnings about variables and files with passwords.
     warnings: Vec<String>,
-    /// The periods that are a bare number.
+    /// Interval settings that were given without a unit.
     periods_without_unit: BTreeSet<&'static str>,
-    /// The backup that a server in memory loads at its start.
+    /// The backup for the memory engine to load at startup.
     pub(crate) backup_to_load: Option<u64>,
     /// Previous passwords of the `default` user.
     pub(crate) password_history: PasswordHistory,
-    /// Numbers used instead of given ones that are out of bounds, by setting.
+    /// The clamped values of out-of-range settings.
     replaced: BTreeMap<&'static str, i64>,
     /// Renamed commands, each with its new name. An empty name disables the command.
     pub(crate) renamed: Vec<(String, String)>,
@@ -326,8 +325,8 @@ impl Config {
         self.sources.given.0.contains_key(parameter.name)
     }
 
-    /// Returns whether a parameter has another effect than in `other`. `data-umask` has one as soon as it is set, also
-    /// to its default.
+    /// Returns whether a parameter's effect differs in `other`. Setting `data-umask` explicitly counts as a difference,
+    /// even with its default value.
     pub(crate) fn differs(&self, other: &Config, parameter: &Parameter) -> bool {
         let is_umask = parameter.name == setting::DATA_UMASK.name();
         self.get(parameter) != other.get(parameter) || is_umask && self.has(parameter) && !other.has(parameter)
@@ -347,7 +346,7 @@ impl Config {
         self.sources.given.0.keys().copied().filter(move |name| is_kept(name))
     }
 
-    /// Returns log messages about settings that have another effect than in Redis.
+    /// Returns warnings about settings that may not do what the operator expects.
     pub(super) fn warnings(&self) -> Vec<String> {
         let replaced = self
             .sources
@@ -386,7 +385,7 @@ impl Config {
         matches!(self.value(setting::REPL_DISKLESS_LOAD), DisklessLoad::FlushBeforeLoad | DisklessLoad::Flush)
     }
 
-    /// Returns how the rules of users are read under these settings.
+    /// Returns the context for parsing ACL rules.
     pub(crate) fn rule_context(&self, commands: &'static CommandTable) -> RuleContext {
         RuleContext { commands, all_channels: self.value(setting::ACL_PUBSUB_DEFAULT) == DefaultChannels::All }
     }
@@ -445,7 +444,7 @@ impl Config {
         self.data_dir.join(&self.dbfilename)
     }
 
-    /// Warns that `key-file` does not protect a file in a format of Redis, if the data is encrypted.
+    /// Warns, if the data is encrypted, that `key-file` does not cover an RDB or append-only file.
     pub(crate) fn warn_if_unencrypted(&self, path: &Path) {
         if self.engine == EngineKind::Aidb && !self.key_file.as_os_str().is_empty() {
             tracing::warn!(
@@ -554,7 +553,7 @@ impl Config {
             }
 
             let is_immutable = parameter.effect == Effect::AtStart;
-            // Redis can change it, so setting the current value must succeed.
+            // Redis allows changing `dir`, so at least setting its current value must succeed.
             let is_unchanged = parameter.name == "dir" && value == self.get(parameter);
             if is_immutable && !is_unchanged {
                 return refuse("can't set immutable config");

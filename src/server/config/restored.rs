@@ -19,7 +19,7 @@ use crate::server::host::HostEnv;
 impl Config {
     /// Returns the settings that a backup records. A cluster has none.
     pub(crate) fn recorded(&self) -> BTreeMap<String, String> {
-        // That release refuses a backup with settings.
+        // Release 0.1.0 rejects backups that contain settings.
         if self.value(setting::COMPATIBLE_WITH) == Some(Release::V0_1_0) {
             return BTreeMap::new();
         }
@@ -43,7 +43,7 @@ impl Config {
         settings
     }
 
-    /// Fits these settings and a restored directory together. Other directories stay as they are.
+    /// Applies the settings recorded in a restored directory. Does nothing for other directories.
     ///
     /// # Errors
     /// The settings would hide the restored data, or the disk fails.
@@ -92,12 +92,12 @@ impl Config {
             }
         }
 
-        // Ignore the result: a server in memory may start from a disk that is read-only.
+        // Ignore the result: the memory engine may start from a read-only disk.
         let _ = disk.sync_dir(&self.data_dir).and_then(|()| write_file_atomic(disk, &path, rest.as_bytes()));
         Ok(())
     }
 
-    /// Returns whether these settings alone would not show the `restored` data, or not keep its changes.
+    /// Returns whether the current settings would hide the `restored` data or fail to persist new writes.
     fn needs_settings_of(&self, restored: &Config) -> Result<bool, ServerError> {
         if self.engine == restored.engine {
             let has_chosen = self.has(setting::SAVE.parameter) || self.has(setting::APPENDONLY.parameter);
@@ -131,7 +131,7 @@ impl Config {
         }
     }
 
-    /// Returns whether the directory has a file, be it unreadable.
+    /// Returns whether a file exists in the data directory, even if it is unreadable.
     pub(crate) fn has_file(&self, name: &str) -> bool {
         let opened = HostEnv.disk().open(&self.data_dir.join(name), OpenMode::Read);
         !opened.is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory))

@@ -10,7 +10,7 @@ use crate::server::error::ServerError;
 
 const UNITS: [(char, u32); 4] = [('d', 86_400), ('h', 3600), ('m', 60), ('s', 1)];
 const HOUR_MS: u64 = 3_600_000;
-/// The units of `backup-keep`, with their hours. There is no `m`, which could delete months in place of minutes.
+/// The `backup-keep` units, in hours. `m` is rejected because it could mean minutes or months.
 const AGES: [(&str, u64); 5] = [("h", 1), ("d", 24), ("w", 7 * 24), ("mo", 30 * 24), ("y", 365 * 24)];
 
 /// A length of time in seconds.
@@ -55,7 +55,7 @@ impl SettingValue for TimeOfDay {
     }
 }
 
-/// The periods of backups. All times are milliseconds since 1970.
+/// The backup schedule. Timestamps are Unix milliseconds.
 #[derive(Clone, Copy)]
 pub(crate) struct Schedule {
     pub(crate) period_ms: u64,
@@ -88,7 +88,7 @@ impl Schedule {
 
 /// The value of `backup-keep`.
 pub(crate) enum Keep {
-    /// Backups, and periods of the schedule if there is one; 0 for all.
+    /// Keep the latest N backups, plus one from each of the last N scheduled periods. 0 keeps all.
     Count(u32),
     /// Numbers of periods, each with its entry of [`AGES`].
     Ages(Vec<(u32, (&'static str, u64))>),

@@ -20,7 +20,7 @@ type Apply = dyn Fn(&Config, &Config) + Send + Sync;
 #[derive(Default)]
 pub(crate) struct Settings {
     current: Mutex<Arc<Config>>,
-    /// It is never held while the cluster is asked.
+    /// Serializes updates. Never held during a request to other cluster nodes.
     writer: Mutex<()>,
     apply: OnceLock<Box<Apply>>,
     // Copies of the settings that every batch reads.
@@ -41,7 +41,7 @@ impl Settings {
         settings
     }
 
-    /// Sets the function that puts each later change in force.
+    /// Registers the callback that applies configuration changes.
     pub(crate) fn on_change(&self, apply: impl Fn(&Config, &Config) + Send + Sync + 'static) {
         assert!(self.apply.set(Box::new(apply)).is_ok(), "settings belong to one server");
     }
@@ -54,7 +54,7 @@ impl Settings {
         self.get().value(setting)
     }
 
-    /// Replaces the settings by those that `change` makes of them, unless it fails.
+    /// Replaces the configuration with the result of `change`, unless that fails.
     pub(crate) fn try_update<E>(&self, change: impl FnOnce(&Config) -> Result<Config, E>) -> Result<(), E> {
         // Another writer may be waiting for the disk.
         let _writer = self.writer.try_lock().unwrap_or_else(|| run_blocking(|| self.writer.lock()));

@@ -72,7 +72,7 @@ macro_rules! integers {
 
 integers!(u16, u32, u64, usize, i64);
 
-/// Gives each variant of an enum its word, and may declare the enum.
+/// Maps enum variants to configuration keywords, optionally declaring the enum too.
 macro_rules! words {
     ($(#[$doc:meta])+ enum $type:ident { $($variant:ident = $word:literal),* }) => {
         $(#[$doc])+
@@ -119,11 +119,11 @@ words! {
     enum LogFormat { Legacy = "legacy", Logfmt = "logfmt", Json = "json" }
 }
 words! {
-    /// The program that watches the server.
+    /// The process supervisor to notify.
     enum Supervisor { No = "no", Upstart = "upstart", Systemd = "systemd", Auto = "auto" }
 }
 words! {
-    /// The nodes whose clients get the keyspace events of this one.
+    /// Which nodes' clients receive this node's keyspace events.
     enum EventScope { Own = "own", All = "all" }
 }
 words! {
@@ -131,7 +131,7 @@ words! {
     enum Groups { One = "1", Many = "32" }
 }
 words! {
-    /// The name by which clients are sent to a node.
+    /// The address type used in redirects.
     enum EndpointType { Ip = "ip", Hostname = "hostname", Unknown = "unknown-endpoint" }
 }
 words! {
@@ -143,7 +143,7 @@ words! {
     enum ClientAuth { Yes = "yes", No = "no", Optional = "optional" }
 }
 
-/// Implements [`SettingValue`] by two expressions.
+/// Implements [`SettingValue`] from a parsing expression and a formatting expression.
 macro_rules! value {
     ($type:ty, |$text:ident| $parse:expr, |$value:ident| $show:expr) => {
         impl SettingValue for $type {

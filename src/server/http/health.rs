@@ -7,7 +7,7 @@ use crate::server::cluster::view::LeaseState;
 
 pub(super) const STOPPING: &str = "the server is stopping";
 
-/// Nothing, or the reason why a client would get an error or no reply.
+/// A health check result. The error explains why clients cannot be served.
 pub(super) type Verdict = Result<(), &'static str>;
 
 fn unless(is_so: bool, why: &'static str) -> Verdict {
@@ -52,7 +52,7 @@ pub(super) fn serves_clients(server: &Server) -> Verdict {
     unless(server.pause.holds(&server.env, || false), "clients are paused")
 }
 
-/// Checks that a new client could read, and that another server may be taken away.
+/// Checks that a new client could read and that local data is current, so that a rolling restart can proceed.
 pub(super) fn serves_reads(server: &Server) -> Verdict {
     serves_clients(server)?;
     has_data(server)
@@ -70,7 +70,7 @@ pub(super) fn may_stop(server: &Server) -> Verdict {
     unless(is_needed, "stopping this node would leave a group with no majority of ready nodes")
 }
 
-/// Checks that it could also write, unless this is a replica.
+/// Checks that a new client could read and, except on a replica, write.
 pub(super) fn serves_all(server: &Server) -> Verdict {
     serves_reads(server)?;
     is_alive(server)?;

@@ -14,7 +14,7 @@ use crate::server::metrics::stats::Calls;
 
 const GAUGE: &str = "gauge";
 const COUNTER: &str = "counter";
-/// Databases that have series while they are empty.
+/// The number of databases that are exported even when empty.
 const EMPTY_DATABASES_MAX: usize = 16;
 
 pub(super) fn text(server: &Server, fields: &FigureList) -> String {
@@ -86,7 +86,7 @@ fn show_instance(text: &mut Exposition, server: &Server, fields: &FigureList) {
     }
 
     text.head("errors_total", "Error replies with a code.", COUNTER);
-    // A script may begin its error with any data.
+    // Export only uppercase codes, because a script's error can start with arbitrary user data.
     for (code, errors) in server.stats.error_codes() {
         if code.bytes().all(|byte| byte.is_ascii_uppercase()) {
             text.series("errors_total", &[("err", &code)], errors);

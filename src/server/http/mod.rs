@@ -33,9 +33,9 @@ use crate::server::storage::loading::Loading;
 
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 const CONNECTION_TIME: Duration = Duration::from_secs(10);
-/// For each address.
+/// Maximum number of open connections per listening address.
 const CONNECTIONS_MAX: usize = 32;
-/// The pause between two connections.
+/// The delay between accepts, which limits the connection rate.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(4);
 const FRESH_TIME: Duration = Duration::from_millis(500);
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -65,7 +65,7 @@ pub(crate) async fn accept(server: Arc<Server>, listener: TcpListener) {
     }
 }
 
-/// The tasks of open connections, oldest first. They end with it.
+/// Connection tasks, oldest first. They are aborted on drop.
 #[derive(Default)]
 struct OpenConnections(VecDeque<Task>);
 
@@ -77,7 +77,7 @@ impl Drop for OpenConnections {
     }
 }
 
-/// Runs `serve` for each connection, within the limits of the module.
+/// Runs `serve` for each connection, limiting the number, rate and duration of connections.
 pub(crate) async fn accept_bounded<F: Future<Output = ()> + Send + 'static>(
     listener: TcpListener,
     serve: impl Fn(TcpStream, SocketAddr) -> F,
@@ -122,9 +122,9 @@ async fn serve<F: Future<Output = Response<String>>>(stream: TcpStream, respond:
         async move { Ok::<_, Infallible>(response.await) }
     });
     let mut builder = http1::Builder::new();
-    // That date would come from a clock that the simulator does not know.
+    // Disable the automatic `Date` header, which would bypass the simulated clock.
     builder.keep_alive(false).half_close(true).auto_date_header(false).max_buf_size(REQUEST_BYTES_MAX);
-    // Ignore the result: a malformed request has its reply, and a log line for each would fill the disk.
+    // Ignore the result: malformed requests get an error response, and logging them could fill the disk.
     let _ = builder.serve_connection(TokioIo::new(stream), service).await;
 }
 
@@ -169,7 +169,7 @@ async fn documents(server: Arc<Server>) -> Result<Arc<Documents>, &'static str> 
         return Ok(fresh.clone());
     }
 
-    // The thread has the lock, since it may outlive this connection.
+    // Move the lock guard into the thread, which may outlive this connection.
     let made = unblock("figures", move || {
         let mut fields = info::figures(&server);
         let report = server.cluster.as_ref().map(|cluster| cluster.report());

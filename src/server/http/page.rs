@@ -17,7 +17,7 @@ use crate::server::replication::replica::guard::MASTER_IS_RESTORED;
 use crate::server::user::DEFAULT;
 
 const STYLE: &str = include_str!("page.css");
-/// Less free space needs attention, and so does less than a fifth of the tables' size.
+/// The page warns when free space is below this value or below a fifth of the total table size.
 const FREE_BYTES_MIN: f64 = (1 << 30) as f64;
 const CERTIFICATE_SECONDS_MIN: u64 = 14 * 86_400;
 
@@ -72,7 +72,7 @@ fn address(node: &Peer) -> String {
     format!("{}:{}", node.host.as_deref().unwrap_or(node.address()), node.port)
 }
 
-/// Returns the rest of a sentence about a node that needs attention.
+/// Describes a node's problem, if any, as text to follow its address.
 fn peer_problem(node: &Peer) -> Option<String> {
     match &node.health {
         _ if !node.connected && node.is_behind_broken_link => Some("is reachable only from other nodes".to_owned()),
@@ -224,7 +224,7 @@ fn section(title: &'static str, html: &str) -> String {
     format!("<section><h2>{title}</h2>{html}</section>")
 }
 
-/// Each row comes with whether it needs attention.
+/// Renders a table, highlighting rows whose flag is true.
 fn table<const N: usize>(heads: [&str; N], rows: impl IntoIterator<Item = (bool, [String; N])>) -> String {
     let row = |(is_bad, cells): (bool, [String; N])| {
         format!("<tr{}>{}</tr>", if is_bad { " class=bad" } else { "" }, each("td", &cells))
@@ -233,12 +233,12 @@ fn table<const N: usize>(heads: [&str; N], rows: impl IntoIterator<Item = (bool,
     format!("<table><tr>{}</tr>{rows}</table>", each("th", &heads))
 }
 
-/// Returns one element for each text.
+/// Wraps each string in an HTML element.
 fn each(tag: &'static str, texts: &[impl AsRef<str>]) -> String {
     texts.iter().map(|text| format!("<{tag}>{}</{tag}>", escaped(text.as_ref()))).collect()
 }
 
-/// Returns text as the content of an element.
+/// Escapes text for use as HTML element content.
 fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }

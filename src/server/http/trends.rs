@@ -11,9 +11,9 @@ use crate::server::config::setting;
 use crate::server::host::Mutex;
 use crate::server::metrics::stats::Calls;
 
-/// One for each second.
+/// The window size, at one sample per second.
 const SAMPLES_MAX: usize = 300;
-/// A title, and the words for a value.
+/// A plot's title and value formatter.
 type Plot = (&'static str, fn(f64) -> String);
 const PLOTS: [Plot; 3] =
     [("Commands a second", count), ("Command latency, p99", latency), ("Sync latency, mean", latency)];
@@ -31,7 +31,7 @@ struct Samples {
 }
 
 impl Trends {
-    /// Takes a sample if the server has the page. Call it each second.
+    /// Takes a sample if `http-port` is enabled. Called once a second.
     pub(crate) fn sample(&self, server: &Server) {
         if server.settings.value(setting::HTTP_PORT) == 0 {
             return;

@@ -8,7 +8,7 @@ pub(super) fn count(number: f64) -> String {
     }
 }
 
-/// Returns about three digits, and the largest of `units` that fits. Each is `step` times the one before.
+/// Formats a number with about three digits in the largest unit that fits. Consecutive units differ by `step`.
 fn scaled(number: f64, step: f64, units: &[&str]) -> String {
     let at = (1..units.len()).take_while(|at| number >= step.powi(*at as i32)).count();
     let number = number / step.powi(at as i32);

@@ -9,12 +9,12 @@ use std::fmt::{self, Write as _};
 
 use crate::base::exposition::MetricKind;
 
-/// The value of a figure. It is displayed as `INFO` has it.
+/// A statistic's value, displayed in `INFO` format.
 pub(crate) enum FigureValue {
     Integer(i128),
-    /// With the number of its decimal places.
+    /// A value and the number of decimal places to show.
     Decimal(f64, usize),
-    /// Whether a state is good, with the words for a good and for a bad one.
+    /// A success flag, followed by the labels for success and failure.
     Status(bool, &'static str, &'static str),
     Text(String),
     /// Named values, such as `keys=1,expires=0`.
@@ -86,13 +86,13 @@ pub(crate) struct Figure {
 pub(crate) struct Metric {
     pub(crate) kind: MetricKind,
     pub(crate) help: &'static str,
-    /// Its names after the prefix, unless it has that of its figure.
+    /// Metric names, without the prefix. If empty, the figure's name is used.
     pub(crate) names: &'static [&'static str],
     pub(crate) labels: Vec<(&'static str, String)>,
 }
 
 impl Metric {
-    /// Gives it the names that redis_exporter uses.
+    /// Overrides the metric's names, to match redis_exporter.
     pub(crate) fn named(&mut self, names: &'static [&'static str]) -> &mut Metric {
         self.names = names;
         self

@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::env::Env;
 use crate::server::host::{HostEnv, Mutex};
 
-/// Samples kept of each event, one for a second.
+/// Maximum number of samples per event, at most one per second.
 const SAMPLES_MAX: usize = 160;
 /// Lines of a graph.
 const GRAPH_LINES: u64 = 4;
@@ -57,7 +57,7 @@ impl LatencyLog {
         self.threshold.load(Ordering::Relaxed)
     }
 
-    /// Records that an event `took` so long, if that reaches the threshold.
+    /// Records an event if its duration reaches the threshold.
     #[inline]
     pub(crate) fn note(&self, event: &'static str, took: Duration) {
         let threshold = self.threshold();

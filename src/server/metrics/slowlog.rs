@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use crate::env::Wall;
 use crate::server::host::Mutex;
 
-/// Arguments kept of a command. If there are more, the last one gives their number.
+/// Maximum number of arguments per entry. If there are more, the last one says how many were omitted.
 const ARGS_MAX: usize = 32;
 /// Bytes kept of each argument.
 const ARG_BYTES_MAX: usize = 128;
@@ -21,7 +21,7 @@ pub(crate) struct SlowCommand {
     pub(crate) id: u64,
     /// Seconds since 1970.
     pub(crate) at: u64,
-    /// The microseconds or bytes that have passed the threshold.
+    /// The duration in microseconds or the size in bytes, depending on the log.
     pub(crate) amount: u64,
     pub(crate) args: Vec<Vec<u8>>,
     pub(crate) peer: String,
@@ -29,7 +29,7 @@ pub(crate) struct SlowCommand {
 }
 
 impl SlowCommand {
-    /// Creates the entry of a command that ended `at` a moment. [`SlowLog::note`] adds the number and the arguments.
+    /// Creates an entry for a finished command. [`SlowLog::note`] fills in the ID and arguments.
     pub(crate) fn new(at: Wall, amount: u64, peer: String, name: String) -> SlowCommand {
         SlowCommand { id: 0, at: at.0 / 1_000_000, amount, args: Vec::new(), peer, name }
     }

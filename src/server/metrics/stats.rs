@@ -73,7 +73,7 @@ pub struct Stats {
     histograms: AtomicBool,
 }
 
-/// Tables of counts by name. Each session uses one of them, which reduces contention.
+/// The number of per-command counter tables. Sessions are spread over them to reduce contention.
 const SHARDS: usize = 16;
 
 #[derive(Debug, Default)]

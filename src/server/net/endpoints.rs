@@ -26,7 +26,7 @@ use crate::server::{Server, http};
 /// Maximum number of 1 ms pauses while waiting for stopped tasks to close their sockets.
 const PAUSES_MAX: usize = 1000;
 
-/// The protocol of a port. `INFO` and the line for users name the first port in this order.
+/// A port's protocol. `INFO` and the startup banner report the first available port in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PortKind {
     Plain,
@@ -62,7 +62,7 @@ pub(crate) struct Bound {
 }
 
 impl Bound {
-    /// Returns its address, if it is for clients of Redis.
+    /// Returns the local address, unless this is an HTTP listener.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
         let address = Listener::local_addr(&self.listener).ok()?;
         (self.endpoint.kind != PortKind::Http).then_some(address)
@@ -140,8 +140,8 @@ pub(super) fn bind_free(config: &Config) -> Result<Vec<(PortKind, TcpListener)>,
     Ok(fixed.filter_map(|endpoint| Some((endpoint.kind, bind_one(endpoint, config).ok()?))).collect())
 }
 
-/// Binds `wanted`, without optional addresses that cannot be bound. With `tells_overlap` an optional address that is in
-/// use is an error too.
+/// Binds `wanted`, skipping optional addresses that fail. With `reports_overlap`, an optional address that is already
+/// in use is an error.
 fn bind_all(wanted: &[Endpoint], config: &Config, tells_overlap: bool) -> Result<Vec<Bound>, Refusal> {
     let mut all = Vec::new();
     for endpoint in wanted {
@@ -241,7 +241,7 @@ impl Endpoints {
         Some((first.address, first.endpoint.kind == PortKind::Tls))
     }
 
-    /// Returns the addresses in words for users.
+    /// Formats the listening addresses for display.
     pub(crate) fn names(&self) -> Vec<String> {
         let open = self.0.lock();
         let name = |known: &Serving| match known.endpoint.kind {

@@ -22,7 +22,7 @@ use crate::server::tls::reason;
 const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
 /// The first byte of a TLS connection: a record of the handshake.
 const HANDSHAKE: u8 = 0x16;
-/// The first read takes a whole plain request, since unread input would make the system drop the reply to it.
+/// Large enough for a whole plaintext request, because closing with unread input would discard the error reply.
 const FIRST_BYTES_MAX: usize = 4096;
 const PLAIN: &[u8] = b"-ERR this port speaks TLS\r\n";
 
@@ -48,7 +48,7 @@ pub(crate) fn welcome(server: &Arc<Server>, listener: &TcpListener, stream: TcpS
                 }),
                 Err(why) => listener::refuse(&server, stream, why),
             },
-            // Load balancers connect and say nothing, to see whether the server runs.
+            // Load balancer health checks connect without sending anything.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
             Err(error) => {
                 server.stats.rejected.add(1);

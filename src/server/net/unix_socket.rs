@@ -21,7 +21,7 @@ use crate::server::os::umask;
 pub(crate) struct Local {
     listener: UnixListener,
     path: PathBuf,
-    /// Whether the server has made its file, and removes it at the end.
+    /// Whether the server created the socket file and must remove it on shutdown.
     is_own: bool,
 }
 

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 
 use crate::server::config::{Config, setting};
 
-/// Huge pages take some megabytes more, and gain nothing while the data is small.
+/// Minimum dataset size for huge pages, which cost a few megabytes and do not help small datasets.
 const HUGE_PAGES_BYTES_MIN: u64 = 256 << 20;
 
 /// An allocator's name and statistics callback.
@@ -73,7 +73,7 @@ pub fn set_thread_thrift_switch(switch: fn()) {
     let _ = THREAD_THRIFT.set(switch);
 }
 
-/// Makes the allocator keep little memory for the calling thread, which is one of many in a small container.
+/// Shrinks the calling thread's allocator cache, since per-thread caches add up in a small container.
 pub(crate) fn minimize_thread_retention() {
     if let Some(switch) = THREAD_THRIFT.get() {
         switch();

@@ -9,7 +9,7 @@ use std::path::Path;
 use crate::env::{Disk, DiskFile, Env, OpenMode};
 use crate::server::host::HostEnv;
 
-/// Bytes to read from such a file, whose length the system does not report.
+/// Read size for `/proc` and `/sys` files, which do not report their length.
 const READ_BYTES: usize = 4096;
 
 /// Reads the beginning of a file.
@@ -33,8 +33,7 @@ pub(crate) fn allowed_bytes(env: &HostEnv) -> Option<u64> {
     groups.lines().filter_map(|group| limit_of(env, group)).chain(memory_bytes(env)).min()
 }
 
-/// Returns the lowest memory limit of a group and those above it. `group` is a line with a number, the controllers and
-/// the name.
+/// Returns the lowest memory limit of a cgroup and its ancestors. `group` is a line from `/proc/self/cgroup`.
 fn limit_of(env: &HostEnv, group: &str) -> Option<u64> {
     let mut parts = group.splitn(3, ':').skip(1);
     let about = parts.next()?;

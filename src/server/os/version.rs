@@ -11,7 +11,7 @@ pub fn set_commit(commit: &'static str) {
     let _ = COMMIT.set(commit);
 }
 
-/// Returns the commit, with the suffix `-dirty` if files had changed since.
+/// Returns the commit, with the suffix `-dirty` if the build had uncommitted changes.
 pub(crate) fn commit() -> Option<&'static str> {
     COMMIT.get().copied().filter(|commit| !commit.is_empty())
 }

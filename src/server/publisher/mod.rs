@@ -25,9 +25,9 @@ use outbox::{Outbox, Source};
 /// The author of changes that no client has requested, such as expiries. No client has this identifier.
 pub(crate) const SERVER: u64 = 0;
 
-/// A message on its way.
+/// A message or keyspace event waiting to be delivered.
 struct Post {
-    /// Whether it is a keyspace event. Replicas make their own.
+    /// Whether this is a keyspace event. Events are not replicated, because replicas generate their own.
     is_event: bool,
     message: Message,
 }
@@ -94,8 +94,8 @@ impl Publisher {
         self.sync_for_replicas();
     }
 
-    /// Requests a sync if replicas wait for one. Under `appendfsync always` only the writes of clients sync by
-    /// themselves, and `PING`, messages and expiries would stay behind.
+    /// Requests a sync if the replication stream is waiting for one. Under `appendfsync always` only client writes
+    /// trigger syncs, so pings, messages and expirations would otherwise be delayed.
     pub(crate) fn sync_for_replicas(&self) {
         planted!(HostEnv, "server_stream_unsynced" => return);
         if self.notifier.settings.syncs_always() && self.backend.databases().stream().awaits_sync() {
@@ -129,7 +129,7 @@ impl Publisher {
         }
     }
 
-    /// Sends the messages of a transaction that has run in no group. They wait only for earlier ones of their client.
+    /// Sends the messages from a transaction that used no slot group, after its client's earlier messages.
     pub(crate) fn announce_without_group(&self, plan: &Plan, author: u64) {
         let posts: Vec<_> =
             plan.messages().iter().map(|message| Post { is_event: false, message: message.clone().into() }).collect();

@@ -10,7 +10,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::Post;
 
-/// A group of slots under one leadership of this node.
+/// A slot group during one of this node's leader terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Source {
     pub(super) group: usize,
@@ -44,7 +44,7 @@ impl Outbox {
         self.entries.iter().rev().any(|entry| entry.client == client)
     }
 
-    /// Returns the number of the last entry, unless none waits.
+    /// Returns the last entry's number, or `None` if the outbox is empty.
     pub(super) fn last(&self) -> Option<u64> {
         self.entries.back().map(|entry| entry.number)
     }
@@ -53,8 +53,8 @@ impl Outbox {
         self.entries.iter().filter_map(|entry| Some(entry.source?.group)).collect()
     }
 
-    /// Records that the entries of the `confirmed` sources up to number `last` are committed, and takes all that may
-    /// leave. It drops the unconfirmed entries of leaderships that are over: the outcome of their writes is unknown.
+    /// Marks entries from the `confirmed` sources as committed up to `last`, and returns those ready to send. Drops
+    /// unconfirmed entries from past leader terms, because the outcome of their writes is unknown.
     pub(super) fn take(&mut self, confirmed: &[Source], last: u64, is_over: impl Fn(Source) -> bool) -> Vec<Post> {
         let mut posts = Vec::new();
         let mut waiting_sources = BTreeSet::new();

@@ -28,7 +28,7 @@ enum Step {
     None,
     WaitingForSync(FailoverPlan),
     InProgress(FailoverPlan),
-    /// The replica is the master, so a timeout takes nothing back.
+    /// The replica has been promoted, so a timeout no longer rolls back.
     Accepted(FailoverPlan),
 }
 
@@ -64,12 +64,12 @@ impl Failover {
         }
     }
 
-    /// Returns whether there is one.
+    /// Returns whether a failover is active.
     pub(crate) fn is_on(&self) -> bool {
         *self.0.lock() != Step::None
     }
 
-    /// Returns whether the followed server is to become the master.
+    /// Returns whether the next handshake should ask the target to promote itself.
     pub(super) fn is_in_progress(&self) -> bool {
         matches!(*self.0.lock(), Step::InProgress(_))
     }
@@ -101,7 +101,7 @@ impl Replication {
         self.pause.begin(PauseCause::Failover, Whom::Writers, self.env.now().after(DEFAULT_TIMEOUT));
         *step = Step::WaitingForSync(plan);
         drop(step);
-        // Ignore the result: without the question the replicas acknowledge within a second.
+        // Ignore the result: replicas acknowledge within a second even without `GETACK`.
         let _ = databases.propagate(&["REPLCONF", "GETACK", "*"]);
         tracing::info!("failover: waiting for a replica to catch up");
         Ok(())
@@ -153,8 +153,7 @@ impl Replication {
                     self.env.observe(&target);
                     self.env.reached("server.failed_over");
                     tracing::info!(host = %target.0, port = %target.1, "failover: promoting the replica");
-                    // A replica that has been asked becomes a master, even if this server has given up. So it gets the
-                    // time to answer.
+                    // The replica promotes itself even if this server has timed out, so give it time to answer.
                     let until = plan.until.map(|until| until.max(self.env.now().after(HANDOVER_TIME_MIN)));
                     planted!(self.env, "server_handover_given_up_at_once" => let until = plan.until);
                     *self.failover.0.lock() = Step::InProgress(FailoverPlan { until, ..plan });

@@ -16,8 +16,7 @@ use crate::server::table::REDIS_VERSION;
 
 type Args = Variadic<Value>;
 
-/// Stack bytes for each repetition in a pattern. Without optimisation, as dependencies are built for tests, the frames
-/// take 170.
+/// Stack usage per pattern repetition. Unoptimized builds, as used for tests, need 170 bytes.
 const FRAMES_BYTES: usize = 192;
 const LEVELS: [&str; 4] = ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"];
 

@@ -25,7 +25,7 @@ use crate::env::{Env, Mono};
 use crate::resp::{Encoder, spell};
 use crate::server::host::HostEnv;
 
-/// The arguments of a call, or the error reply if they are none.
+/// A call's arguments, or an error reply if they are missing or invalid.
 pub(super) type Words<'a, 'w> = Result<&'a mut [&'w [u8]], &'static str>;
 /// The keys of a script, and its other arguments.
 pub(super) type Given<'a> = (&'a [&'a [u8]], &'a [&'a [u8]]);
@@ -38,7 +38,7 @@ pub(super) trait Host {
     /// Replies whether the client may send a request.
     fn check(&mut self, words: Words<'_, '_>, out: &mut Encoder) -> Result<(), CallError>;
 
-    /// Learns that the script still runs at this time.
+    /// Called periodically with the current time while the script runs.
     fn note_time(&mut self, _now: Mono) {}
 }
 
@@ -48,7 +48,7 @@ pub(super) enum CallError {
     Reply(Vec<u8>),
     /// The script has to end.
     Ended,
-    /// It must not unwind through Lua.
+    /// A panic, caught because it must not unwind through Lua.
     Panic(Box<dyn Any + Send>),
 }
 
@@ -253,8 +253,8 @@ unsafe extern "C-unwind" fn write_reply(state: *mut lua_State) -> c_int {
     unsafe { enter(state, body) }
 }
 
-/// Stands in for upvalue 1, a function of Lua's library that has no upvalues. If the first argument is a key of upvalue
-/// 2, it calls upvalue 3 before. The function runs in this frame, so its errors keep their name and line.
+/// Wraps upvalue 1, a Lua library function without upvalues. If the first argument is a key in upvalue 2, calls upvalue
+/// 3 first. The wrapped function runs in this frame so that its errors keep their name and line.
 unsafe extern "C-unwind" fn watched(state: *mut lua_State) -> c_int {
     unsafe {
         if ffi::lua_gettop(state) > 0 {

@@ -108,7 +108,7 @@ impl Libraries {
         if self.by_name.remove(name).is_some() || is_repeated { Ok(()) } else { Err(NOT_FOUND.into()) }
     }
 
-    /// Returns the writes that lead from these libraries to `next`, and the same as commands.
+    /// Returns the difference to `next`, both as a write batch and as `FUNCTION` commands.
     fn changes_to<'l>(&'l self, next: &'l Libraries) -> (WriteBatch, Vec<Vec<&'l [u8]>>) {
         let mut writes = WriteBatch::new();
         let mut logged = Vec::new();
@@ -223,7 +223,7 @@ impl Scripts {
 impl Library {
     /// Returns a function's code in `vm`. The library runs there first, unless it has done so before.
     pub(super) fn load_into(self: &Arc<Library>, vm: &mut Vm, name: &[u8]) -> Result<Callback, Vec<u8>> {
-        // While a library is held here, no other one can have its address.
+        // The VM keeps the library alive, so its address is a unique ID.
         let id = Arc::as_ptr(self) as usize;
         if !vm.functions.contains_key(&id) {
             let (_, code) = parse(&self.text)?;

@@ -53,7 +53,7 @@ use vm::{Control, End, Vm};
 
 /// Maximum number of idle Lua states to keep.
 const IDLE_MAX: usize = 64;
-/// The idle states that stay although no script has used them since the last collection of garbage.
+/// The number of idle states kept even if they were unused since the last garbage collection.
 const IDLE_MIN: usize = 2;
 
 /// A session command invoked by a script or a master, without a session or permission checks.
@@ -68,7 +68,7 @@ pub(crate) struct GuestCall<'c> {
     pub(crate) out: &'c mut Encoder,
 }
 
-/// The session commands, as scripts reach them.
+/// The interface through which scripts call session commands.
 pub(crate) trait SessionCommands: Send + Sync {
     fn call(&self, call: &mut GuestCall<'_>);
 
@@ -157,7 +157,7 @@ impl Scripts {
         Duration::from_millis(self.threshold_ms.load(Ordering::Relaxed).max(1))
     }
 
-    /// Returns the time before a script can have run for `busy-reply-threshold`.
+    /// Returns the minimum time until any script reaches `busy-reply-threshold`.
     pub(super) fn time_until_busy(&self) -> Duration {
         let longest = self.running.lock().iter().map(|run| HostEnv.now().since(run.since)).max();
         self.threshold().saturating_sub(longest.unwrap_or_default())
@@ -203,8 +203,8 @@ impl Scripts {
         }
     }
 
-    /// Returns whether a request calls a script or function whose flags say that it writes. A script without a first
-    /// line of flags says nothing.
+    /// Returns whether a request calls a script or function whose flags permit writes. Returns false for a script
+    /// without a shebang.
     pub(super) fn declares_writes(&self, command: &str, args: &[&[u8]]) -> bool {
         match command {
             "eval" => Body::parse(args[1]).is_ok_and(|body| body.writes == Some(true)),
@@ -277,7 +277,7 @@ impl Running {
     }
 }
 
-/// Returns true if a request changes data, or has another effect that a successor would have to repeat.
+/// Returns true if a request changes data or has another effect that must be replicated.
 pub(crate) fn changes_data(scripts: &Scripts, command: &Registered, args: &[&[u8]]) -> bool {
     match command.name {
         "eval" | "evalsha" | "fcall" => scripts.may_write(command.name, args),

@@ -90,7 +90,7 @@ pub(super) struct Call<'c> {
     /// The number of arguments.
     pub(super) arguments: c_int,
     pub(super) name: &'static str,
-    /// It is empty when the call begins.
+    /// A scratch buffer, empty at the start of each call.
     pub(super) buffer: &'c mut Vec<u8>,
     pub(super) json: &'c mut json::State,
 }
@@ -140,7 +140,7 @@ impl<'c> Call<'c> {
     /// Converts an argument to a string; numbers are accepted.
     pub(super) fn text(&mut self, at: c_int) -> Outcome<&'c [u8]> {
         let text = if at <= self.arguments { self.coerce_text(at).map(std::ptr::from_ref) } else { None };
-        // SAFETY: the invariant of the module. Lua never moves a string.
+        // SAFETY: arguments stay on the stack for the whole call, and Lua never moves a string.
         text.map(|text| unsafe { &*text }).ok_or_else(|| self.expected(at, "string"))
     }
 

@@ -220,7 +220,7 @@ fn run(ctx: &mut Ctx<'_>, scripts: &Scripts, vm: Vm, task: &Task<'_>, out: &mut 
         }
         (Some(end), _) => {
             drop(ran);
-            // It runs again. A function may have changed variables of its library, so that gets another state.
+            // The script will be retried. Discard the state after a function, which may have changed library variables.
             if !task.named && vm.reset_hook().is_ok() {
                 scripts.keep(vm);
             }
@@ -277,7 +277,7 @@ struct Calls<'a, 'c, 's, 'v> {
     /// The error for commands that need data, if this replica must not serve it.
     stale_refusal: Option<&'static [u8]>,
     listed: Option<Listed<'s>>,
-    /// The running time at which it next offers its sessions to another thread.
+    /// The elapsed time at which the script next moves other sessions off its thread.
     yields_after: Duration,
     /// The failure that forces the script to end, if a call met one.
     end: Option<Failure>,
@@ -305,7 +305,7 @@ impl Host for Calls<'_, '_, '_, '_> {
         let time = now.since(self.control.began());
         if time >= self.yields_after {
             self.listed.get_or_insert_with(|| Listed::new(self.scripts, self.control, self.task));
-            // The runtime may have had no thread for them, so the offer is repeated.
+            // Repeat with backoff, because the runtime may not have had a spare thread.
             host::Host::yield_thread();
             self.yields_after = 2 * time;
         }

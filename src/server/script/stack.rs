@@ -83,14 +83,14 @@ impl Stack {
         }
     }
 
-    /// Returns a string. It replaces a number by its text.
+    /// Returns a value as a string, converting a number in place.
     pub(super) fn coerce_text(&mut self, index: c_int) -> Option<&[u8]> {
         let mut len = 0;
         let start = unsafe { ffi::lua_tolstring(self.0, index, &mut len) };
         (!start.is_null()).then(|| unsafe { std::slice::from_raw_parts(start.cast(), len) })
     }
 
-    /// Makes space for as many values as a function has when it begins.
+    /// Reserves `LUA_MINSTACK` more stack slots.
     pub(super) fn reserve(&mut self) {
         unsafe { ffi::luaL_checkstack(self.0, ffi::LUA_MINSTACK, c"too many values".as_ptr()) }
     }
@@ -135,7 +135,7 @@ impl Stack {
     /// Pushes a table of `len` values. `push` pushes the one at an index, from 0 on.
     #[inline]
     pub(super) fn push_array(&mut self, len: usize, mut push: impl FnMut(&mut Stack, usize)) {
-        // The memory limit refuses a longer one.
+        // Saturating is safe because such a table would exceed the memory limit.
         let len = c_int::try_from(len).unwrap_or(c_int::MAX);
         unsafe { ffi::lua_createtable(self.0, len, 0) };
         for at in 0..len {

@@ -59,7 +59,7 @@ pub(crate) struct Control {
     time: AtomicU64,
     /// Whether `redis.setresp` has selected RESP3.
     pub(super) resp3: AtomicBool,
-    /// Whether a script has left a trace for the next one.
+    /// Whether a script has modified the state in a way that the next script could observe.
     pub(super) is_tainted: AtomicBool,
     random: AtomicU64,
     /// Memory of the state at the last check, in bytes.
@@ -389,7 +389,7 @@ impl Vm {
 
     /// Returns the state without its garbage.
     pub(super) fn collected(self) -> mlua::Result<Vm> {
-        // Each cycle only halves the table of strings, and Lua's buffer.
+        // Repeat, because each cycle only halves Lua's string table and buffer.
         let mut before = usize::MAX;
         while self.held_bytes() + GARBAGE_BYTES_MAX / 8 < before {
             before = self.held_bytes();

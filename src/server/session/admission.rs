@@ -19,8 +19,8 @@ pub(super) enum Unit {
     Session(&'static Registered, HandlerId),
 }
 
-/// Returns the requests that need not wait, and whether the users and functions are known to be the latest. Otherwise
-/// it returns what the session does first.
+/// Returns the requests that can run now, and whether the node holds its lease. If none can run, the error is the
+/// session's next action.
 #[inline]
 pub(super) fn admit<'r>(
     server: &Server,
@@ -51,7 +51,7 @@ pub(super) fn admit<'r>(
     Ok((Requests { list: &parsed.list[..free], ..parsed }, has_lease))
 }
 
-/// Checks the first request, and the data commands behind it that fit into the same batch.
+/// Authorizes the first request and any following data commands that can share its batch.
 #[inline]
 pub(super) fn authorize(
     server: &Server,
@@ -81,7 +81,7 @@ pub(super) fn authorize(
     }
 }
 
-/// Checks a request that is no plain data command. If it is refused or queued, it has its reply.
+/// Authorizes one request on the slow path. Writes the reply if the request is rejected or queued.
 fn authorize_one(
     server: &Server,
     state: &mut SessionState,
@@ -162,7 +162,7 @@ fn writes(server: &Server, state: &SessionState, request: &Request, args: &[&[u8
     changes_data(scripts, command, &args[request.args.clone()])
 }
 
-/// Replies with the reason why a request calls no command.
+/// Rejects a request, closing the connection if it looks like HTTP.
 fn refuse(state: &mut SessionState, args: &[&[u8]], text: Vec<u8>) -> Flow {
     // A malicious web page may make a browser send requests here. Close the connection before it sends more.
     if [&b"post"[..], b"host:"].iter().any(|word| args[0].eq_ignore_ascii_case(word)) {

@@ -44,12 +44,12 @@ use crate::server::table::request::Request;
 use crate::server::table::{Dispatch, Registered};
 
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
-/// Commands between databases. A cluster has only one database.
+/// Cross-database commands, which are rejected because a sharded cluster has only one database.
 const ONE_DATABASE: [&str; 2] = ["swapdb", "move"];
 /// The reply to a request about all slots, if another node has taken over some of them meanwhile.
 const AGAIN: &str = "TRYAGAIN This node has just lost some slots: ask again";
 
-/// The reply to a request for data at the port of a node itself.
+/// The reply to a data command on the node administration port.
 const AT_NODE: &str = "ERR this port is for node administration: send data commands to the client port of any node";
 
 /// The commands that need no lease, and the containers whose subcommands need none.
@@ -81,7 +81,7 @@ const WITHOUT_LEASE: [&str; 24] = [
 ];
 /// The subcommands of these containers that do need one.
 const WITH_LEASE: [&str; 3] = ["cluster|countkeysinslot", "cluster|forget", "cluster|getkeysinslot"];
-/// The commands that wait for a lease, and go by the last known users without one.
+/// Commands that wait for a lease, but fall back to the last known users on timeout.
 const LOGINS: [&str; 2] = ["auth", "hello"];
 const NO_LEASE: &str = "no majority has confirmed this node's users and functions: see CLUSTER INFO";
 
@@ -214,7 +214,7 @@ fn depends_on_data(state: &SessionState, command: &Registered, args: &[&[u8]]) -
     has_keys || executes || command.has(WRITE) || command.has(WHOLE)
 }
 
-/// Refuses the command `name` on a server that waits to become a node, unless it helps with that.
+/// Rejects commands that an idle server does not support while waiting to join a cluster.
 fn refuse_while_idle(server: &Server, name: &str) -> Result<(), RouteError> {
     match server.idle.get() {
         Some(idle) if idle.serves(name) => Ok(()),
@@ -300,7 +300,7 @@ impl PendingReplies {
                     return Err(RouteError::Ended);
                 }
 
-                // The client has waited for an election in vain. Refuse its requests until there is a leader.
+                // Redirect to the leader, or fail fast if this session has already timed out waiting for an election.
                 if is_led || state.leaderless.contains(&group) {
                     refuse(cluster.moved(slot, state.client.has_tls()))
                 } else {
@@ -516,8 +516,8 @@ impl PendingReplies {
         goes_on
     }
 
-    /// Corrects the replies of lost groups, up to the first reply to a write, or to the first one of all if the session
-    /// `ends`. Returns false if there is such a reply.
+    /// Replaces replies from `lost` groups with redirects. At the first such write, or the first such reply if `ends`
+    /// is set, truncates the output and returns false.
     fn correct(&self, out: &mut Encoder, lost: &[usize], ends: bool, moved: &dyn Fn(u16) -> String) -> bool {
         let given = out.bytes().to_vec();
         let mut at = 0;
@@ -548,8 +548,8 @@ impl PendingReplies {
 }
 
 impl LeaderBinding {
-    /// Waits until the writes under this leadership are committed. Returns false if it was lost, with the element
-    /// served to a client.
+    /// Waits for this term's writes to commit. Returns false if leadership was lost, in which case the write that
+    /// served the blocked client may be lost too.
     pub(super) async fn holds(self, cluster: &Cluster) -> bool {
         HostEnv.race_point();
         cluster.confirm_writes(&[(self.group, self.lead)]).await.is_empty()
@@ -560,7 +560,7 @@ impl LeaderBinding {
         cluster.lead(self.group) != Some(self.lead)
     }
 
-    /// Returns the redirection for a client that has left its key. With one group there is none: the session ends.
+    /// Returns the redirect for an unblocked client, or `None` in a single-group cluster, where the session closes.
     pub(super) async fn redirection(self, cluster: &Cluster, has_tls: bool) -> Option<String> {
         if cluster.has_one_group() {
             return None;

@@ -64,14 +64,14 @@ pub(super) struct Executor {
     writes: Vec<Range<usize>>,
     /// An empty list, whose memory the next batch uses for its arguments.
     spare: Vec<&'static [u8]>,
-    /// An idle session has none.
+    /// Scratch memory for batches, freed while the session is idle.
     plan: Option<Box<Plan>>,
     pub(super) last_command: &'static str,
-    /// The expense of each request of a run.
+    /// The cost of each request in a run.
     expenses: Vec<RunCost>,
     /// The calls of this batch, for the statistics.
     calls: Vec<(&'static str, Calls)>,
-    /// The error replies of the session that the statistics have.
+    /// The number of error replies already added to the statistics.
     counted_errors: u64,
 
     /// The number of requests that the last call has executed.
@@ -115,7 +115,7 @@ impl Executor {
             flow = self.step(server, state, Requests { list: &requests[self.executed..], args: &args });
             state.client.end_effects();
             if flow != Flow::Queue {
-                // A request that was put off or refused leaves its locks to others.
+                // Release any locks reserved for a request that was deferred or rejected.
                 state.turn = Turn::None;
                 state.key_wait = Duration::ZERO;
             }
@@ -146,8 +146,8 @@ impl Executor {
         self.calls.clear();
     }
 
-    /// Counts error replies that were written after their batch. With `is_of_last` they belong to the last command,
-    /// which has waited.
+    /// Counts error replies written after their batch. `is_of_last` attributes them to the last command, whose reply
+    /// was deferred.
     #[inline]
     pub(super) fn count_errors(&mut self, server: &Server, state: &mut SessionState, is_of_last: bool) {
         if state.out.errors() != self.counted_errors {
@@ -246,7 +246,7 @@ impl Executor {
 
     /// Executes a session command, unless it has to queue for its locks.
     fn run_session(&mut self, server: &Server, state: &mut SessionState, args: &[&[u8]], call: SessionCall) -> Flow {
-        // `EXEC` does that itself, once it has its locks.
+        // `EXEC` checks for a kill itself, after acquiring its locks.
         if call.command.name != "exec" && !state.client.begin_effects() {
             return self.abandon(call.awaits_commit.then_some(state.group));
         }
@@ -464,7 +464,7 @@ pub(super) fn request<'a>(server: &Server, own: impl Iterator<Item = &'a [u8]>, 
     Request { command, args: start..args.len() }
 }
 
-/// Lists the first keys that the parsed data commands name, as far as the client may send these commands.
+/// Lists the keys to prefetch for the parsed data commands that the client is permitted to run.
 pub(super) fn keys_to_prefetch<'a>(
     server: &Server,
     state: &SessionState,

@@ -71,10 +71,10 @@ const READ_BYTES_BUSY: usize = 16 << 10;
 const READ_BYTES_MAX: usize = 256 << 10;
 /// The buffer for a long argument grows by at most this factor in one step.
 const INPUT_GROWTH: usize = 4;
-/// How long a peer may take to read the end of the connection.
+/// The timeout for shutting down the connection.
 const CLOSE_TIME: Duration = Duration::from_secs(1);
-/// Memory that a connection keeps until its upkeep for input, and as much for output. New memory costs more than
-/// copying into it.
+/// Maximum capacity retained by each of the input and output buffers until cleanup. Reusing them matters because
+/// allocation costs more than the copy.
 const KEPT_BYTES_MAX: usize = 2 * READ_BYTES_MAX;
 /// The size from which an incomplete request counts as memory of its client.
 const LONG_INPUT_BYTES: usize = 64 << 10;
@@ -136,7 +136,7 @@ where
 /// The reason why a session cannot execute its next request.
 enum BlockedOn {
     No,
-    /// A delay of this session, until this moment.
+    /// `DEBUG SLEEP`, until the deadline.
     Pause(Instant),
     /// `CLIENT PAUSE`, for all clients or for those that write.
     Paused,
@@ -167,7 +167,7 @@ struct Session {
     /// Replies being sent, and the number of bytes sent so far.
     output: Vec<u8>,
     sent: usize,
-    /// The stream holds back some of the bytes that it has taken, as TLS does while the peer does not read.
+    /// Whether the stream still buffers written bytes, as TLS does when the peer is not reading.
     unflushed: bool,
     hold: BlockedOn,
     /// Set if the blocked request is to be repeated before its timeout.
@@ -196,8 +196,8 @@ impl Session {
                 }
                 self.step().await;
                 if has_waited {
-                    // The locks may be reserved for the next session now. It runs before the replies are sent, so that
-                    // the queue dissolves.
+                    // The locks may now be reserved for the next session. Let it run before sending replies, so that
+                    // the queue drains.
                     Host::yield_now().await;
                 }
             }
@@ -342,7 +342,7 @@ impl Session {
         self.note_batch();
     }
 
-    /// Shows the state after a batch to other sessions.
+    /// Updates the client info after a batch.
     fn note_batch(&self) {
         self.state.client.set_held(matches!(self.hold, BlockedOn::Paused | BlockedOn::Copies(_)));
         let now = self.server.env.now();
@@ -396,7 +396,7 @@ impl Session {
 
         let mut idle = self.output.is_empty() && !self.unflushed;
         let drains = self.state.client.called(call::DRAIN) != 0;
-        // A successor may have the data already, so this server must not execute a suspended request any more.
+        // Drop paused requests on shutdown, because a new master may already have taken over.
         let is_abandoned = drains && matches!(self.hold, BlockedOn::Paused);
         if idle && (self.ending || is_abandoned || (drains || self.peer_closed) && !self.more) {
             return false;
@@ -461,7 +461,7 @@ impl Session {
         client.called(call::KILL) == 0 && read.is_none_or(|received| self.received(received, room))
     }
 
-    /// Makes the written replies and the pending messages the next output.
+    /// Moves finished replies and pending messages to the send buffer.
     fn take_output(&mut self) {
         if self.state.client.called(call::SHARD) != 0 {
             self.state.client.withdraw(call::SHARD);
@@ -536,9 +536,9 @@ impl Session {
         let spare = self.input.capacity() - self.input.len();
         let missing = self.parser.missing(self.input.len());
         if missing > self.read_bytes && spare < missing {
-            // For a long argument, grow with the bytes received, not with the announced length. The allocator keeps
-            // outgrown buffers for a while, so the steps are counted back from that length: together the earlier ones
-            // then take a third of it.
+            // For a long argument, grow with the bytes received instead of trusting the announced length. The allocator
+            // retains outgrown buffers for a while, so derive the sizes by dividing the final length, which keeps their
+            // sum to a third of it.
             let received = self.input.len();
             let mut capacity = received + missing;
             while capacity > (INPUT_GROWTH * received).max(received + (1 << 20)) {
@@ -639,8 +639,7 @@ impl Session {
         }
     }
 
-    /// Ends the wait of a client that is blocked on a key. Returns false if it was served before: then it has its
-    /// reply.
+    /// Cancels a blocking command. If it was already served, writes its reply and returns false.
     async fn leave_key(&mut self) -> bool {
         let BlockedOn::Key(waiting, _) = &self.hold else { return false };
         if !self.server.backend.leave(waiting) {
@@ -688,7 +687,8 @@ impl Session {
         }
     }
 
-    /// After a change of the users, ends what the client may no longer do. Returns false if the session has to end.
+    /// Rechecks subscriptions, monitoring and any blocked command after an ACL change. Returns false to close the
+    /// session.
     fn observe_permissions(&mut self) -> bool {
         self.state.client.withdraw(call::ACCESS);
         if !self.state.refresh_permissions() || !subscribe::are_permitted(&self.state) {

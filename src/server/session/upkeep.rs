@@ -45,7 +45,7 @@ impl Upkeep {
 }
 
 impl Session {
-    /// Does the upkeep.
+    /// Frees idle memory, or enforces the soft output limit if replies are pending.
     pub(super) fn run_upkeep(&mut self) {
         let unsent = (self.output.len() - self.sent + self.state.out.len()) as u64;
         if unsent == 0 {

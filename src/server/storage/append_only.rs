@@ -4,7 +4,7 @@
 //! Without `appendonly`, `BGREWRITEAOF` writes a file for other servers to load, and then closes it. It does the same
 //! for data on disk, which has a log of its own.
 //!
-//! Callers such as [`AppendOnlyLog::adopt`] and [`rewrite`](Appending::rewrite) only record a request and return. One
+//! Callers such as [`AppendOnlyLog::adopt`] and [`rewrite`](AppendOnlyLog::rewrite) only record a request and return. One
 //! background thread carries out the recorded requests one after another, and ends when none is left.
 //!
 //! After a failed sync or a full resync from a master, the log accepts no commands until it is rewritten. The rewrite
@@ -27,7 +27,7 @@ use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::ServerError;
 use crate::server::host::{HostEnv, Mutex};
 
-/// The interval of the checks whether another rewrite has ended.
+/// The polling interval while waiting for another rewrite.
 const TURN: Duration = Duration::from_millis(10);
 /// The delay before a failed rewrite is retried.
 const RETRY: Duration = Duration::from_secs(60);
@@ -260,7 +260,7 @@ impl AppendOnlyLog {
         self.note(|work| {
             let Settings { growth, bytes_min, .. } = work.settings;
             let bytes = log.as_ref().map_or(0, |log| log.bytes());
-            // The rewrite that follows a load may be running.
+            // An outdated log needs no new request if the rewrite after a load is already running.
             let refuses_writes = log.is_some_and(|log| log.is_stopped() || log.is_outdated() && !work.busy);
             let limit = work.bytes_then.max(1).saturating_mul(100 + growth) / 100;
             let has_grown = growth > 0 && bytes > bytes_min && bytes >= limit;

@@ -47,12 +47,12 @@ pub(crate) struct Backend {
     server_stats: Arc<Stats>,
     /// Whether the storage refused the last write.
     refuses_writes: AtomicBool,
-    /// The time of all syncs of the syncer.
+    /// Total time spent in the syncer's syncs, in nanoseconds.
     pub(crate) sync_nanos: AtomicU64,
     /// A replica's corrupt files, quarantined until a full resync replaces them.
     pub(crate) aside: Mutex<Option<Arc<SetAside<HostEnv>>>>,
     pub(crate) compaction: ManualCompaction,
-    /// The memory that the process was allowed at its start, if the data is on disk.
+    /// The process's memory limit at startup. Only set for the disk engine.
     allowed_bytes: Option<u64>,
     /// The memory of the Raft log, as of the last second.
     raft_log_bytes: AtomicU64,
@@ -141,7 +141,7 @@ impl Backend {
         })
     }
 
-    /// Loads the append-only file of data in memory, and the libraries of functions, which that file holds too.
+    /// Loads the memory engine's append-only file, then the function libraries, which that file may contain.
     ///
     /// # Errors
     /// One of them cannot be loaded. The message has the reason and the solution.
@@ -248,7 +248,8 @@ impl Backend {
             Ok(commit) => report.stored = commit.position.is_some(),
             Err(failure) => {
                 if let Some(writes) = &mut run.writes {
-                    // The others become errors, at other positions. A write without an effect still needs the sync.
+                    // Keep only the replies that will not be rewritten as errors. No-op writes among them still need
+                    // the sync.
                     writes.retain(|reply| failure.spares(reply.end));
                 }
                 self.fail_replies(&failure, &mut report, out);
@@ -352,7 +353,7 @@ impl Backend {
         }
     }
 
-    /// Checks whether the storage accepts writes again after a refused one. Clients may not try it themselves.
+    /// Probes whether storage has recovered from a failed write, since clients may have stopped trying.
     pub(crate) fn probe_writes(&self) {
         if self.refuses_writes.load(Ordering::Relaxed)
             && let Ok(true) = self.try_write()
@@ -404,7 +405,7 @@ impl Backend {
     /// Applies changed settings. No key is evicted before the data `is_loaded`.
     pub(crate) fn adopt(&self, config: &Config, is_loaded: bool) {
         let databases = self.databases();
-        // Most servers want no events of missed and new keys.
+        // Key-miss and new-key events are rarely enabled, so record them only on request.
         databases.record_all_events(config.events.has(b'm') || config.events.has(b'n'));
         databases.set_has_events(!config.events.is_empty());
         for (setting, limit) in setting::LIMITS {
@@ -448,7 +449,7 @@ impl Backend {
         }
     }
 
-    /// Charges the server's memory to the engine's budget. Clients and Lua take `beside` bytes. Called each second.
+    /// Charges server memory to the engine's budget. `overhead` covers clients and Lua. Called once a second.
     pub(crate) fn charge_memory(&self, beside: u64, cluster: Option<&dyn Replicated>) {
         let Some(store) = &self.engine else { return };
         if store.engine().memory_budget().is_some() {
@@ -505,7 +506,7 @@ impl Backend {
         }
     }
 
-    /// Returns the parts of the memory, if the data is on disk.
+    /// Returns the disk engine's memory breakdown.
     pub(crate) fn memory_parts(&self) -> Option<MemoryParts> {
         self.engine.as_ref().map(|store| self.parts_with(store, &store.engine().statistics()))
     }

@@ -14,17 +14,17 @@ use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Runtime};
 use crate::server::os::allocator;
 
-/// The least memory that a process must be allowed.
+/// The smallest process memory limit that the disk engine supports.
 const ALLOWED_BYTES_MIN: u64 = 32 << 20;
-/// The part of it for the code and the stacks.
+/// Memory reserved for code and thread stacks.
 const PROGRAM_BYTES: u64 = 16 << 20;
 /// Below this budget the allocator returns free pages quickly.
 const THRIFTY_BYTES_MAX: usize = 1 << 30;
-/// Below this limit of the process, it gets a spare thread for each [`ALLOWED_BYTES_PER_THREAD`]. A thread takes about
-/// an eighth of that.
+/// Below this memory limit, the process gets one spare thread per [`ALLOWED_BYTES_PER_THREAD`]. Each thread uses about
+/// an eighth of that amount.
 const SMALL_PROCESS_BYTES_MAX: u64 = 512 << 20;
 const ALLOWED_BYTES_PER_THREAD: u64 = 1 << 20;
-/// Companions may take this part of the budget.
+/// Companions, the cached parts of large collections, may use the budget divided by this number.
 const COMPANION_PART: u64 = 6;
 
 /// Returns the engine's budget in bytes. `allowed` is the process's memory limit, if known.
@@ -33,7 +33,7 @@ pub(super) fn budget_bytes(config: &Config, allowed: Option<u64>) -> Option<usiz
     let of_setting = Some(config.max_memory().bytes).filter(|bytes| *bytes > 0);
     let of_process = allowed.map(|allowed| allowed.saturating_sub(PROGRAM_BYTES) / 8 * 5);
     let bytes = of_setting.into_iter().chain(of_process).min()?;
-    // Earlier releases have started with any `maxmemory`.
+    // Clamp instead of failing, because earlier releases accepted any `maxmemory`.
     Some(usize::try_from(bytes).unwrap_or(usize::MAX).max(MEMORY_BYTES_MIN))
 }
 
@@ -75,7 +75,7 @@ pub(super) fn companion_bytes_max(budget: u64) -> usize {
     (budget / COMPANION_PART) as usize
 }
 
-/// The memory that serves the data on disk, in bytes.
+/// The disk engine's memory usage by component, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemoryParts {
     pub(crate) budget: u64,
@@ -109,8 +109,8 @@ impl MemoryParts {
         self.memtables + self.blocks + self.indexes + self.compactions + self.records + self.companions + self.raft_log
     }
 
-    /// Returns the memory to charge to the engine. Clients and Lua take `beside` bytes, and the allocator uses pages of
-    /// `active` bytes.
+    /// Returns the memory to charge to the engine. `overhead` covers clients and Lua, and `active` is the size of the
+    /// allocator's active pages.
     pub(super) fn charge(self, beside: u64, active: Option<u64>, allowed: Option<u64>) -> u64 {
         // Memtables are mapped, so the allocator does not count them.
         let known = self.total() - self.memtables + beside;

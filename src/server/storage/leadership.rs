@@ -3,12 +3,12 @@
 #[cfg(target_os = "linux")]
 pub(crate) use crate::raft::{LeadPin, LeaderTerm};
 
-/// A leadership; none exists here.
+/// An uninhabited stub for the leader term.
 #[cfg(not(target_os = "linux"))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeaderTerm {}
 
-/// A pin of a leadership; none exists here.
+/// An uninhabited stub for the leadership pin.
 #[cfg(not(target_os = "linux"))]
 #[derive(Clone, Debug)]
 pub(crate) enum LeadPin {}

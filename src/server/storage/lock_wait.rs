@@ -16,9 +16,9 @@ use crate::server::clients::{Client, call};
 use crate::server::host::{HostEnv, sleep};
 use crate::server::script::Scripts;
 
-/// The shortest wait before the reply blames a script. Locks that are held briefly are free by then.
+/// Minimum wait before replying BUSY, so that briefly held locks do not cause that error.
 const WAIT_MIN: Duration = Duration::from_millis(20);
-/// After this time a waiter sees a lower `busy-reply-threshold`.
+/// Maximum interval between checks, so that waiters notice a lowered `busy-reply-threshold`.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The lock wait state of a session's next request.

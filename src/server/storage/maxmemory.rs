@@ -26,16 +26,16 @@ use crate::server::metrics::stats::Stats;
 /// stored.
 const COMING_BYTES_MAX: u64 = 64 << 10;
 
-/// The memory in use before some commands.
+/// The result of evicting keys before a batch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Before {
-    /// The result of making room for them.
+    /// Whether eviction freed enough memory.
     pub(crate) made: Eviction,
-    /// How many of them that covers; the others must wait for the next call.
+    /// The number of requests covered. The rest must wait for the next call.
     pub(crate) requests_max: usize,
-    /// Whether they run although other sessions may take the room first, since keys are evicted for those too.
+    /// Whether the requests may run even if other sessions use the freed memory first, since those also evict.
     pub(crate) is_granted: bool,
-    /// Whether they have to wait for all earlier requests, which hold the keys to evict.
+    /// Whether the batch must lock all keys, because every eviction candidate is locked by an earlier request.
     pub(crate) locks_all: bool,
     counted_bytes: u64,
 }
@@ -97,7 +97,7 @@ impl MemoryLimit {
         }
 
         if coming > COMING_BYTES_MAX && databases.bytes_beside() >= coming {
-            // The request has been counted while it arrived.
+            // The request was already counted as a client buffer, so avoid counting it twice.
             databases.set_bytes_beside(self.bytes_beside().saturating_sub(coming));
         }
 

@@ -36,8 +36,7 @@ pub(crate) mod run;
 pub(crate) mod save;
 pub(crate) mod syncer;
 
-/// Takes the view of a snapshot, and blocks until all data in it is committed. Its argument freezes the data of this
-/// server.
+/// Takes a snapshot view and blocks until all its data is committed. The argument freezes the local data.
 pub(crate) type TakeView = Box<dyn FnOnce(Box<dyn FnOnce() -> Result<View> + Send>) -> Result<View> + Send>;
 
 /// Data replicated across a cluster.

@@ -18,13 +18,14 @@ fn is_external(config: &Config) -> bool {
     config.is_external(setting::REQUIREPASS.parameter)
 }
 
-/// Returns whether stored rules may come to override the password. A cluster may get its first password later.
+/// Returns whether to keep a history, because stored ACL rules could override the password. Cluster nodes always do,
+/// since they may get their first password later.
 fn is_kept(config: &Config) -> bool {
     let stores_rules = config.sources.origin.is_some() || !config.value(setting::ACLFILE).is_empty();
     config.is_in_cluster() || is_external(config) && stores_rules
 }
 
-/// Reads the history, and continues it with the password of this start.
+/// Reads the history and adds the currently configured password.
 pub(crate) fn read(config: &Config) -> PasswordHistory {
     let path = config.data_dir.join(FILE);
     let read = || match read_file(HostEnv.disk(), &path) {
@@ -34,7 +35,7 @@ pub(crate) fn read(config: &Config) -> PasswordHistory {
         bytes => Ok(unseal(data_keys(config)?.as_ref(), &path, &bytes?)?),
     };
 
-    // Its key may be retired. A password that has no effect then shows as such.
+    // Only warn, because the file's encryption key may be retired. An overridden password is reported separately.
     let warn = |why: &ServerError| {
         tracing::warn!(
             path = %path.display(),
@@ -46,7 +47,7 @@ pub(crate) fn read(config: &Config) -> PasswordHistory {
     PasswordHistory::new(&stored.unwrap_or_default(), config.requirepass.reveal())
 }
 
-/// Stores the history, once the password of this start is in force.
+/// Saves the history. Call this once the configured password is active.
 pub(crate) fn write(config: &Config) {
     let disk = HostEnv.disk();
     let path = config.data_dir.join(FILE);

@@ -14,7 +14,7 @@ use crate::base::hash::hash64;
 const QUICK: Duration = Duration::from_millis(5);
 const SCRIPTS_MAX: usize = 32;
 
-/// The hashes of their first arguments: the text, the digest or the name of the function. The oldest one comes first.
+/// Hashes of each quick script's source, digest or function name, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct QuickScripts(VecDeque<u64>);
 

@@ -55,7 +55,7 @@ pub(crate) struct CommandRun<'a> {
     pub(crate) expenses: &'a mut Vec<RunCost>,
     /// Whether a blocking command may block the client.
     pub(crate) may_wait: bool,
-    /// The wait of the session for locked keys. Without one, the thread blocks.
+    /// The session's place in the lock queue. If `None`, the thread blocks on locked keys.
     pub(crate) turn: Option<&'a mut Turn>,
     /// Whether to lock all keys.
     pub(crate) locks_all: bool,
@@ -159,8 +159,8 @@ impl CommandRun<'_> {
             let (command, spec) = data_command(request);
             let args = &self.args[request.args.clone()];
 
-            // Earlier requests are stored first if that may make room, or if this one reads all keys without their
-            // locks.
+            // Commit earlier requests first if that may free memory, or if this one reads all keys without locking
+            // them.
             if report.requests > 0 && (!batch.admits(spec, args) || spec.has(WHOLE) && batch.ran_write_command()) {
                 break;
             }
@@ -173,7 +173,8 @@ impl CommandRun<'_> {
                 break;
             }
 
-            // A slow script may have outlasted its client. It can be dropped until the batch has served other clients.
+            // The client may have been killed during a slow script. The batch can be discarded until it serves other
+            // clients.
             if report.requests == 0 && self.principal.is_some_and(|principal| !principal.client().begin_effects()) {
                 out.truncate(start);
                 report.is_killed = true;
@@ -230,8 +231,8 @@ pub(crate) struct RunReport {
     pub(super) is_killed: bool,
     /// Whether the run wrote data.
     pub(crate) stored: bool,
-    /// Whether it had a write, also one that changed nothing. Such a reply rests on the writes of others, which may not
-    /// be synced yet.
+    /// Whether the run included a write command, even a no-op, whose reply may depend on other clients' unsynced
+    /// writes.
     pub(crate) ran_write_command: bool,
     /// Whether the store refused the writes. All of them are then answered with an error.
     pub(crate) is_refused: bool,
@@ -268,7 +269,7 @@ impl BlockedRequest {
         }
     }
 
-    /// Returns the time after which the request has to be repeated, if time alone may give it data.
+    /// Returns when to retry a request that can succeed just because time has passed.
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         self.waiter.retry_after()
     }

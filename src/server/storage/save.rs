@@ -186,7 +186,7 @@ impl Saves {
                 progress.saves += 1;
                 tracing::info!(keys = %saved.keys, path = %path.display(), "saved the RDB file");
             }
-            // A failure would make the server refuse writes.
+            // Do not record a cancellation as a failure, which would make the server refuse writes.
             Err(_) if self.is_cancelled.load(Ordering::Acquire) => tracing::info!("snapshot cancelled"),
             Err(error) => {
                 progress.failed = Some(now);
@@ -233,8 +233,8 @@ impl Saves {
         }
     }
 
-    /// Marks a snapshot as running. Returns the function that takes its view, with the count of changes before it. With
-    /// `freezes` the data of a single group is frozen at once.
+    /// Marks a snapshot as running and returns a function that yields the change count and the view. With `freezes`, a
+    /// single group's data is frozen immediately.
     fn begin(&self, freezes: bool) -> Result<impl FnOnce() -> Result<(u64, View)> + Send + use<>, ReplyError> {
         let take_view = self.cluster.clone().map(|cluster| cluster.prepare_view(self.options())).transpose()?;
         let mut progress = self.progress.lock();
@@ -287,7 +287,7 @@ impl Saves {
         Ok(())
     }
 
-    /// Ends the snapshot that runs in the background, at its next keys. Returns false if there is none.
+    /// Asks the background snapshot to stop. Returns false if none is running.
     pub(crate) fn cancel(&self) -> bool {
         let progress = self.progress.lock();
         let is_running = progress.began.is_some() && progress.is_in_background;
@@ -307,7 +307,7 @@ impl Saves {
         saved.map(drop).map_err(|error| ReplyError::because(format_args!("cannot save: {error}")))
     }
 
-    /// Names the copy of all data that is being written, if there is one.
+    /// Describes the snapshot or AOF rewrite in progress, if any.
     pub(crate) fn copy_under_way(&self) -> Option<&'static str> {
         let is_saving = self.progress().began.is_some();
         let is_rewriting = || self.backend.appending().report().writing.is_some();
@@ -381,7 +381,7 @@ impl Saves {
         };
 
         for _ in 0..RELOADS_MAX {
-            // Another snapshot may have later changes, while this one is being read.
+            // Compare with this count, because a concurrent snapshot can reset the number of unsaved changes.
             let before = changes(&self.backend);
             if saves {
                 self.save_to(&path)?;

@@ -34,7 +34,7 @@ pub(crate) struct Syncer {
     /// Whether the last sync failed.
     is_failing: AtomicBool,
     underway: Underway,
-    /// The moment from which the present sync is overdue, in nanoseconds of the clock; 0 while none runs or waits.
+    /// When the current sync becomes overdue, in monotonic nanoseconds, or 0 if none is running or pending.
     deadline: AtomicU64,
 }
 
@@ -131,7 +131,7 @@ impl Syncer {
                 let group = std::mem::take(&mut state.waiting);
                 state.tick = false;
                 drop(state);
-                // The previous sync has covered the writes before its beginning.
+                // The oldest unsynced write can date back to the start of the previous sync.
                 self.deadline.store(began.after(UNSYNCED_MAX).0, Ordering::Relaxed);
                 began = HostEnv.now();
                 HostEnv.reached("server.syncing");

@@ -30,7 +30,7 @@ impl CommandNames {
                 if names.renamed.get(new.to_ascii_lowercase().as_bytes()).is_some_and(Option::is_some) {
                     return Err(wrong("another command has that name"));
                 }
-                // The file may be older than that command.
+                // Only warn, because the configuration may predate the command that the new name hides.
                 if let Some(hidden) = names.get(new.as_bytes()) {
                     tracing::warn!(
                         renamed = %old,

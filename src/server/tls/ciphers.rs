@@ -21,7 +21,7 @@ use crate::server::error::{ServerError, failure};
 
 /// Words that stand for all suites.
 const ALL: [&str; 7] = ["ALL", "DEFAULT", "HIGH", "ECDHE", "KECDHE", "EECDH", "KEECDH"];
-/// Suites of TLS 1.2: name, further kinds, suite.
+/// TLS 1.2 cipher suites, each with its OpenSSL name and matching keywords.
 const CIPHERS: [(&str, &[&str], SupportedCipherSuite); 6] = [
     (
         "ECDHE-ECDSA-AES256-GCM-SHA384",
@@ -47,10 +47,10 @@ const CIPHERSUITES: [(&str, &[&str], SupportedCipherSuite); 3] = [
 /// Versions that OpenSSL may still have, and this server does not.
 const OLD_PROTOCOLS: [&str; 4] = ["SSLv2", "SSLv3", "TLSv1", "TLSv1.1"];
 
-/// Returns the cryptography with the cipher suites of the settings.
+/// Returns a crypto provider restricted to the configured cipher suites.
 ///
 /// # Errors
-/// None is left of a list; the text names those to choose from.
+/// Fails if a list selects no suite. The message lists the supported ones.
 pub(super) fn provider(config: &Config) -> Result<CryptoProvider, ServerError> {
     let mut chosen = selected(config, setting::TLS_CIPHERSUITES, &CIPHERSUITES)?;
     chosen.extend(selected(config, setting::TLS_CIPHERS, &CIPHERS)?);

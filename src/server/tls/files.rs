@@ -54,21 +54,21 @@ pub(super) struct Identity {
     pub(super) summary: Summary,
 }
 
-/// The certificates of the CAs that sign those of clients and masters.
+/// The CA certificates that verify clients and masters.
 pub(super) struct Authorities {
     pub(super) roots: Arc<RootCertStore>,
     pub(super) certificates: Listed,
     pub(super) summary: Summary,
 }
 
-/// The certificates in the files of the CAs that have not expired.
+/// The unexpired certificates from the CA files.
 #[derive(Clone, Debug)]
 pub(super) struct Listed(Arc<[(CertificateDer<'static>, Certificate)]>);
 
 impl Listed {
-    /// Returns whether a peer shows one of these certificates itself, within its validity. Small sites use one
-    /// self-signed certificate for everything. It is marked as a CA, so the check of a chain would refuse it. The
-    /// handshake still proves that the peer has its key.
+    /// Returns whether the peer's certificate is itself listed and currently valid. Small deployments use one
+    /// self-signed certificate everywhere, which chain verification rejects because it is marked as a CA. The handshake
+    /// still proves that the peer holds the key.
     pub(super) fn has(&self, shown: &CertificateDer<'_>, now: UnixTime) -> bool {
         self.0.iter().filter(|(bytes, _)| bytes == shown).any(|(_, certificate)| {
             let validity = certificate.tbs_certificate().validity();
@@ -186,8 +186,7 @@ pub(super) fn now_seconds() -> u64 {
     HostEnv.wall().0 / 1_000_000
 }
 
-/// Reads the certificates of `tls-ca-cert-file` and of all files in `tls-ca-cert-dir`. Without both settings there are
-/// none.
+/// Loads the CA certificates from `tls-ca-cert-file` and `tls-ca-cert-dir`. Returns `None` if neither is set.
 ///
 /// # Errors
 /// A file cannot be read, or there is no certificate that is still valid.

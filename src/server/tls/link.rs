@@ -22,14 +22,13 @@ use super::{OneCertificate, Tls, reason};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, Runtime, TcpStream, resolve};
 
-/// The bytes of a connection, encrypted or not.
+/// A plaintext or TLS connection.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// Connects to the server at `host`, a name or an address, as the settings say: over TLS if `tls-replication` is on,
-/// and from `source` if there is one. The name is looked up each time. The caller limits the time: dropping the future
-/// leaves nothing.
+/// Connects to `host`, over TLS if `tls-replication` is on, and from `source` if given. The name is resolved on every
+/// call. The future is cancel-safe, and the caller should apply a timeout.
 ///
 /// # Errors
 /// The server cannot be reached, or the handshake failed; the text gives the reason.
@@ -53,10 +52,10 @@ async fn connect_from(source: Option<IpAddr>, host: &str, port: u16) -> io::Resu
     Err(failure)
 }
 
-/// Returns the configuration of links, which show `own` if the master asks for a certificate.
+/// Builds the TLS client configuration, with `own` as the client certificate.
 ///
 /// # Errors
-/// There is no CA to check the master by.
+/// Fails if no CA is configured to verify the master.
 pub(super) fn config(
     provider: &Arc<CryptoProvider>,
     versions: &[&'static SupportedProtocolVersion],
@@ -91,7 +90,7 @@ impl ResolvesClientCert for OneCertificate {
     }
 }
 
-/// Accepts a certificate that a known CA has signed, or that of such a CA, whatever its name.
+/// Accepts a trusted CA's certificate or one signed by it, without checking the host name.
 struct ByChain {
     roots: Arc<RootCertStore>,
     listed: Listed,

@@ -57,7 +57,7 @@ pub(super) struct Tls {
     renewal: Mutex<Renewal>,
 }
 
-/// The last attempt to take renewed files.
+/// The last certificate reload attempt.
 #[derive(Default)]
 struct Renewal {
     at: Mono,
@@ -139,9 +139,9 @@ impl Tls {
         self.context.lock().clone()
     }
 
-    /// Takes renewed files, if `tls-auto-reload-interval` has passed. Blocks on the disk.
+    /// Reloads certificates if `tls-auto-reload-interval` has elapsed. Blocks on disk I/O.
     pub(super) fn renew(&self, settings: &Settings) {
-        // The context comes first, so that the settings are no older than it.
+        // Read the context first, so that the settings are at least as recent.
         let context = self.context();
         let config = settings.get();
         let now = HostEnv.now();
@@ -157,7 +157,7 @@ impl Tls {
             Ok(next) if next.certificates == context.certificates => None,
             Ok(next) => {
                 let mut current = self.context.lock();
-                // Otherwise `CONFIG SET` has read the files meanwhile, and maybe under other settings.
+                // Do not overwrite a context that `CONFIG SET` has installed in the meantime.
                 if Arc::ptr_eq(&current, &context) {
                     *current = Arc::new(next);
                     tracing::info!("TLS: new connections use the renewed files");
@@ -205,7 +205,7 @@ pub(super) fn client_flags(config: &Config) -> String {
     format!(" --tls{}{own}", authorities.unwrap_or_default())
 }
 
-/// Shows one certificate to all clients. The resolvers of rustls refuse certificates of version 1, which Redis serves.
+/// Presents one certificate to every peer. Unlike rustls' resolvers, it accepts X.509 v1, as Redis does.
 #[derive(Debug)]
 struct OneCertificate(Arc<CertifiedKey>);
 

@@ -47,7 +47,7 @@ impl CommandSet {
         }
     }
 
-    /// Applies a rule such as `get`, `config|get`, `select|0` or `@read`. Only lower and upper case ASCII names exist.
+    /// Applies a rule such as `get`, `config|get`, `select|0` or `@read`, ignoring ASCII case.
     ///
     /// # Errors
     /// There is no such command or category, or the rule is malformed.

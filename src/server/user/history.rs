@@ -19,10 +19,10 @@ use super::{DEFAULT, Hash, User, hash};
 /// The current and retired passwords of the `default` user. The default value changes no user.
 #[derive(Clone, Default)]
 pub(crate) struct PasswordHistory {
-    /// The hash of the password of this start.
+    /// The hash of the password configured at startup.
     current: Hash,
     retired: BTreeSet<Hash>,
-    /// Whether that password is external, and another one than at the last start.
+    /// Whether that password is external and has changed since the previous startup.
     pub(crate) has_changed: bool,
 }
 
@@ -36,7 +36,7 @@ impl PasswordHistory {
     /// The stored form of a last password that is not known, as after a restore.
     pub(crate) const UNKNOWN: &[u8] = &[0; 32];
 
-    /// Continues the `stored` history with the password of this start. Without one, it retires nothing.
+    /// Adds `password` to the `stored` history. If the history is empty, no password is retired.
     pub(crate) fn new(stored: &[u8], password: &str) -> PasswordHistory {
         let digests = stored.as_chunks::<32>().0;
         let current = hash(password.as_bytes());
@@ -52,8 +52,8 @@ impl PasswordHistory {
         [hash(&self.current)].iter().chain(&self.retired).flatten().copied().collect()
     }
 
-    /// As [`replace_retired`](Self::replace_retired). After a change, a user that knows no password of this history
-    /// loses all its own.
+    /// Like [`replace_retired`](Self::replace_retired), but if the password has changed and `default` has none from
+    /// this history, retires all of that user's passwords.
     pub(crate) fn apply(&mut self, users: &mut UserSet) -> bool {
         let user = &users[DEFAULT];
         if self.has_changed && !self.has_retired(user) && !user.passwords.contains(&self.current) {

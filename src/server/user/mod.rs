@@ -84,14 +84,14 @@ impl User {
         self.passwords = if password.is_empty() { Vec::new() } else { vec![hash(password.as_bytes())] };
     }
 
-    /// Takes over the conditions under which `other` may log in.
+    /// Copies the enabled flag and credentials from `other`.
     pub(super) fn log_in_as(&mut self, other: &User) {
         self.is_on = other.is_on;
         self.needs_no_password = other.needs_no_password;
         self.passwords.clone_from(&other.passwords);
     }
 
-    /// Returns true if a client is this user without logging in, provided that it is `default`.
+    /// Returns true if the user is enabled and needs no password.
     pub(super) fn is_open(&self) -> bool {
         self.is_on && self.needs_no_password
     }
@@ -104,17 +104,17 @@ impl User {
         self.is_on && (self.needs_no_password || matches)
     }
 
-    /// Returns true if it needs a password, and `password` is one.
+    /// Returns true if the user requires a password and accepts this one.
     pub(crate) fn requires(&self, password: &str) -> bool {
         !self.needs_no_password && self.accepts(password.as_bytes())
     }
 
-    /// Returns true if it may do everything.
+    /// Returns true if the user has unrestricted permissions.
     pub(super) fn is_all(&self) -> bool {
         self.selectors.iter().any(Selector::is_all)
     }
 
-    /// Checks a request, whose number of arguments fits the command.
+    /// Checks permissions for a request that has passed the arity check.
     #[inline]
     pub(crate) fn check(&self, command: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
         let mut denial = match self.selectors[0].check(command, args) {
@@ -130,17 +130,17 @@ impl User {
         Err(denial)
     }
 
-    /// Returns true if one selector permits a request, and also to read every key.
+    /// Returns true if a single selector permits both the request and reading every key.
     pub(super) fn reads_all_keys(&self, command: &Spec, args: &[&[u8]]) -> bool {
         self.selectors.iter().any(|selector| selector.reads_all_keys() && selector.check(command, args).is_ok())
     }
 
-    /// Returns true if a selector permits to subscribe to a channel, or to a pattern of channels.
+    /// Returns true if any selector permits subscribing to the channel or pattern.
     pub(super) fn permits_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.selectors.iter().any(|selector| selector.permits_channel(name, is_pattern))
     }
 
-    /// Returns the user without its identity, as it is in settings.
+    /// Returns a copy with its ID cleared, for comparison with configured users.
     pub(super) fn without_id(&self) -> Arc<User> {
         Arc::new(User { id: 0, ..self.clone() })
     }

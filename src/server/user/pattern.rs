@@ -11,9 +11,9 @@ pub(super) struct Pattern {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
-    /// The text itself.
+    /// A literal name.
     Exact,
-    /// All that begins with the text before the last `*`.
+    /// A literal prefix followed by `*`.
     Prefix,
     Glob,
 }

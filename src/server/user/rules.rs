@@ -63,7 +63,7 @@ impl RuleError {
 /// A refused list of rules: the rule, and the reason. The rule may be a secret.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// A selector that begins with this word has no end.
+    /// The selector starting at this word has no closing parenthesis.
     Unmatched(Vec<u8>),
     Rule(Vec<u8>, RuleError),
 }
@@ -72,7 +72,7 @@ impl User {
     /// Applies rules in order.
     ///
     /// # Errors
-    /// The first rule that is refused. The user has the earlier rules then, so callers change a copy.
+    /// Returns the first invalid rule. Earlier rules stay applied, so callers should modify a copy.
     pub(crate) fn apply_all(&mut self, words: &[&[u8]], context: RuleContext) -> Result<(), Refusal> {
         for rule in join_selectors(words)? {
             self.apply(&rule, context).map_err(|error| Refusal::Rule(rule, error))?;
@@ -188,8 +188,7 @@ impl Refusal {
         }
     }
 
-    /// Returns the reason for a message about a file or setting, which may be logged. It names the rule, but no
-    /// password.
+    /// Returns a message that is safe to log: it names the rule but redacts passwords.
     pub(crate) fn explain(&self) -> String {
         match self {
             Refusal::Unmatched(word) => {

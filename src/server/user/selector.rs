@@ -9,7 +9,7 @@ use crate::planted;
 use crate::server::host::HostEnv;
 use crate::server::table::CommandTable;
 
-/// The uses of a key by a request, as bits.
+/// A bit mask of key access types.
 type Uses = u8;
 const READS: Uses = 1;
 const WRITES: Uses = 2;
@@ -19,7 +19,7 @@ const WRITES: Uses = 2;
 pub(crate) enum Denial {
     /// No selector permits the command.
     Command,
-    /// The argument at this position is a key that the user may not use so.
+    /// The user lacks the required access to the key at this argument index.
     Key(usize),
     /// The argument at this position is a channel that the user may not use.
     Channel(usize),
@@ -54,7 +54,7 @@ impl Selector {
         self.commands.is_all() && self.keys.is_none() && self.channels.is_none()
     }
 
-    /// Checks a request. Its number of arguments fits the command.
+    /// Checks permissions for a request that has passed the arity check.
     #[inline]
     pub(super) fn check(&self, command: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
         if !command.has(NO_AUTH) && !self.commands.permits(command, args) {
@@ -78,13 +78,13 @@ impl Selector {
         }
     }
 
-    /// Returns true if it permits to read every key.
+    /// Returns true if the selector permits reading every key.
     pub(super) fn reads_all_keys(&self) -> bool {
         let Some(patterns) = &self.keys else { return true };
         patterns.iter().any(|(permitted, pattern)| permitted & READS != 0 && pattern.text() == b"*")
     }
 
-    /// Returns true if it permits to subscribe to a channel, or to a pattern of channels.
+    /// Returns true if the selector permits subscribing to the channel or pattern.
     pub(super) fn permits_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.channels.as_ref().is_none_or(|patterns| permits_channel(patterns, name, is_pattern))
     }
@@ -156,7 +156,7 @@ impl Selector {
         patterns.iter().map(|pattern| [b"&", pattern.text()].concat()).collect::<Vec<_>>().join(&b' ')
     }
 
-    /// Returns all rules. They restore the selector if it permitted nothing before.
+    /// Returns the rules that rebuild this selector from an empty one.
     pub(super) fn describe(&self) -> Vec<u8> {
         let keys = self.describe_keys();
         let mut channels = self.describe_channels();
@@ -195,7 +195,7 @@ fn parse_uses(rest: &[u8]) -> Option<(Uses, &[u8])> {
     (uses != 0).then(|| (uses, &rest[tilde + 1..]))
 }
 
-/// Converts the words of a key spec. `None` means that the argument is a channel.
+/// Converts key spec flags to an access mask. Returns `None` if the argument is a channel.
 #[inline]
 fn uses_of(words: &str) -> Option<Uses> {
     match words {

@@ -17,8 +17,8 @@ pub(crate) fn default_alone(password: &str) -> UserSet {
     UserSet::from([(DEFAULT.to_vec(), Arc::new(User::default_with(password)))])
 }
 
-/// Lists the hashes of the passwords of all users who may add a node to a cluster, or of all users if none may. Returns
-/// `None` if one of these users needs no password.
+/// Returns the password hashes of users who may run `CLUSTER MEET`, or of all enabled users if nobody may. Returns
+/// `None` if any of those users needs no password.
 #[cfg(target_os = "linux")]
 pub(crate) fn admin_hashes(commands: &CommandTable, users: &UserSet) -> Option<Vec<super::Hash>> {
     let request: [&[u8]; 4] = [b"cluster", b"meet", b"host", b"1"];

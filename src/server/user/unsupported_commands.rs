@@ -20,12 +20,12 @@ const COMMANDS: &[&str] = &[
     "clusterscan", "script|show",
 ];
 
-/// The prefixes of the commands of modules that come with Redis 8, each before a dot.
+/// Command prefixes of the modules bundled with Redis 8, such as `ts` in `TS.ADD`.
 const MODULES: &[&str] = &["bf", "cf", "cms", "ft", "json", "tdigest", "topk", "ts"];
 
 const CATEGORIES: &[&str] = &["array", "cms", "cuckoo", "search", "tdigest", "timeseries", "topk"];
 
-/// Returns whether `name`, in lower case, is such a command.
+/// Returns whether the lowercase `name` is a known but unsupported command.
 pub(super) fn is_command(name: &str) -> bool {
     let is_word =
         |word: &str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_|".contains(&byte));
@@ -33,7 +33,7 @@ pub(super) fn is_command(name: &str) -> bool {
         || name.split_once('.').is_some_and(|(module, rest)| MODULES.contains(&module) && is_word(rest))
 }
 
-/// Returns whether `name`, in lower case and without its `@`, is such a category.
+/// Returns whether the lowercase `name`, without its `@`, is a known but unsupported category.
 pub(super) fn is_category(name: &str) -> bool {
     CATEGORIES.contains(&name)
 }

@@ -28,18 +28,18 @@ use crate::server::storage::save::View;
 const MARK: u8 = 5;
 const RELEASE: u8 = 7;
 const FORGET: u8 = 8;
-/// The outcome of a question that was carried out.
+/// The success code in the reply to a question frame.
 const DONE: u8 = 0;
 
 const ATTEMPTS: usize = 10;
 /// The pause before another attempt. An election may be under way.
 const PAUSE: Duration = Duration::from_millis(250);
-/// How long this node may take until it has applied the cut in its groups. It gets the others from their leaders.
+/// How long to wait for local replicas to apply the cut. Groups that take longer are read from their leaders.
 const CATCH_UP_TIME: Duration = Duration::from_secs(2);
-/// The pause between two checks of that.
+/// The polling interval during that wait.
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The node that has marked a cut in each group, and keeps its snapshot.
+/// For each group, the node that wrote the cut marker and holds the snapshot.
 type Markers = BTreeMap<usize, NodeId>;
 
 /// The cut that this node is coordinating.
@@ -47,7 +47,7 @@ type Markers = BTreeMap<usize, NodeId>;
 pub(crate) struct Marks {
     /// Held during a cut, since a snapshot and a backup may overlap.
     alone: tokio::sync::Mutex<()>,
-    /// Its number, the time until which marks count, and the marks so far.
+    /// The cut's ID, the deadline for markers, and the markers received so far.
     marked: Mutex<Option<(CutId, Mono, Markers)>>,
     was_marked: Notify,
     was_released: Notify,
@@ -55,7 +55,7 @@ pub(crate) struct Marks {
 
 impl Marks {
     fn note(&self, number: u64, node: NodeId, groups: Vec<usize>) {
-        // After that time, another group may have let its replies go (D15).
+        // After the deadline, another group may already have released its replies (D15).
         let counts = |(id, until, _): &&mut (CutId, Mono, Markers)| number_of(id) == number && HostEnv.now() < *until;
         if let Some((.., marked)) = self.marked.lock().as_mut().filter(counts) {
             marked.extend(groups.into_iter().map(|group| (group, node)));
@@ -79,7 +79,7 @@ fn draw() -> CutId {
     id.try_into().expect("16 bytes")
 }
 
-/// Returns the number of the questions about a cut.
+/// Returns the request number that identifies a cut in question frames.
 fn number_of(id: &CutId) -> u64 {
     get_u64(id, 0).expect("16 bytes")
 }
@@ -98,8 +98,8 @@ pub(super) fn decode_groups(data: &[u8]) -> Vec<usize> {
 }
 
 impl Cluster {
-    /// Takes a step of a cut for another node. `marked` gets the groups that it has marked. Returns false if the step
-    /// is unknown.
+    /// Executes one step of another node's cut, passing any marked groups to `marked`. Returns false for an unknown
+    /// step.
     fn take_step(&self, step: u8, id: &[u8], marked: impl FnOnce(Vec<usize>) + Send + 'static) -> bool {
         match (step, CutId::try_from(id)) {
             (MARK, Ok(id)) => {
@@ -128,7 +128,7 @@ impl Cluster {
         Some(Outcome::Done(encode_groups(&groups).into()))
     }
 
-    /// Handles a question of a released version, or its answer. Returns false if it is not understood.
+    /// Handles a question or answer frame from a node on an earlier release. Returns false if it is not recognized.
     pub(crate) fn handle_question(&self, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {
         let Some((number, what, data)) = decode_ask(body) else { return false };
         if kind == FrameKind::Told && what == DONE {
@@ -155,7 +155,7 @@ impl Cluster {
             tokio::pin!(released);
             released.as_mut().enable();
             if let Some(until) = held() {
-                // Ignore the result: the loop looks again.
+                // Ignore the result: the loop rechecks the condition.
                 let _ = timeout(until.since(HostEnv.now()), released).await;
             }
         }
@@ -164,7 +164,7 @@ impl Cluster {
     /// Checks that all connected nodes can take part in a cut.
     ///
     /// # Errors
-    /// One cannot. The error is the text of the reply.
+    /// Returns an error reply if a node runs a release that does not support cuts.
     pub(crate) fn check_cuts(&self) -> Result<(), ReplyError> {
         let members = self.links.members();
         let older = members.others().find(|node| self.links.is_up(*node) && !self.links.takes_requests(*node));
@@ -212,8 +212,7 @@ impl Cluster {
         Err(failure!("the nodes did not agree on a cut within {} ms", MARK_TIME.as_millis()))
     }
 
-    /// Connects to the other nodes before any reply is held. Returns the function that asks them all for a step of a
-    /// cut.
+    /// Connects to the other nodes before any replies are held. Returns a function that sends a step to all of them.
     async fn connect_for(&self, id: CutId) -> impl Fn(u8) + Sync {
         let mut queues = Vec::new();
         let mut released = Vec::new();
@@ -264,7 +263,7 @@ impl Cluster {
         timeout(MARK_TIME, all).await.ok()
     }
 
-    /// Collects the snapshots of a cut: from this node's replicas, and else from the nodes that have marked it.
+    /// Collects a cut's snapshots from local replicas, falling back to the nodes that wrote the markers.
     async fn view(&self, id: CutId, mut missing: Markers, options: SaveOptions) -> Result<View, ServerError> {
         // The meta group has the libraries of functions.
         let mut stores = vec![self.node.store(self.meta_group()).applied_data()];

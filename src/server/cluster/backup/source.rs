@@ -14,7 +14,7 @@ use crate::server::error::ServerError;
 use crate::server::storage::save::View;
 use crate::server::user::set::{UserSet, parse_shared};
 
-/// The entry among the common settings that has the origin of a restored cluster.
+/// The shared setting that stores a restored cluster's backup origin.
 const ORIGIN: &str = "backup-origin";
 const NOT_FORMED: &str = "the cluster has not formed yet: see CLUSTER INFO";
 
@@ -29,7 +29,7 @@ impl Cluster {
         is_chosen && self.lease_state() == LeaseState::Held && self.leaderless().is_empty()
     }
 
-    /// Returns the origin of its backups: the number of the cluster, unless that has begun with a backup or a recovery.
+    /// Returns the backup origin, which is the cluster ID unless the cluster was restored or recovered.
     pub(crate) fn backup_origin(&self) -> Result<u64, ServerError> {
         let metadata = self.known_metadata().ok_or(NOT_FORMED)?;
         Ok(metadata
@@ -51,7 +51,7 @@ impl Cluster {
     /// Returns the value of a [shared setting](Self::share_setting).
     ///
     /// # Errors
-    /// This node may lack the latest one.
+    /// Fails if this node's metadata may be stale.
     pub(crate) fn shared_setting(&self, name: &str) -> Result<Option<String>, ServerError> {
         if self.lease_state() != LeaseState::Held {
             return Err("this node is waiting for a majority: see CLUSTER INFO".into());
@@ -62,11 +62,11 @@ impl Cluster {
     /// Returns a cut of all groups, and the users. Blocks.
     ///
     /// # Errors
-    /// There is no cut, or the users and functions of this node may be out of date.
+    /// Fails if no cut can be taken, or if this node's users and functions may be stale.
     pub(crate) fn view_for_backup(self: &Arc<Self>) -> Result<(View, UserSet), ServerError> {
         self.check_cuts().map_err(|error| error.reason())?;
         let known = if self.lease_state() == LeaseState::Held { self.known_metadata() } else { None };
-        // Behind a broken link, the replica of the meta group is older than the metadata in force.
+        // If the link to the leader is down, the local meta group replica can lag behind the active metadata.
         let applied = stored::read(&*self.node.store(self.meta_group()).applied_data())?;
         let known = known.filter(|known| applied.is_some_and(|applied| applied.libraries >= known.libraries));
         let users = match &known.ok_or("this node may lack the latest users and functions: see CLUSTER INFO")?.users {

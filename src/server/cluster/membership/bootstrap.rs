@@ -56,7 +56,7 @@ pub(crate) struct BootstrapListener {
 }
 
 impl Cluster {
-    /// Returns the listener of a server with these settings; none unless it is idle.
+    /// Binds the bootstrap listener. Returns `None` unless the server should start idle.
     ///
     /// # Errors
     /// The directory has other data, the secret cannot be read, or the port for nodes is taken.
@@ -122,7 +122,7 @@ impl BootstrapListener {
     }
 }
 
-/// Answers the request of another server. `seed` is the server that this one has asked to admit it.
+/// Answers another server's request. `seed` is the server that this one is currently trying to join.
 async fn answer_request(
     applicant: &Applicant<'_, HostEnv>,
     config: &Config,

@@ -44,11 +44,11 @@ use crate::server::host::{Host, HostEnv, Runtime, run_blocking};
 use crate::server::storage::opening::{engine_options, keys};
 use crate::server::table::CommandTable;
 
-/// The directory that is being filled, in that of the server.
+/// The staging directory, relative to the data directory.
 const NEW_DIR: &str = "cluster.new";
-/// The directory for the files of a backup, within it.
+/// The scratch directory for backup files, relative to the staging directory.
 const SCRATCH_DIR: &str = "backup";
-/// The pause between two questions to the other nodes.
+/// The interval for polling the other nodes.
 const PAUSE: Duration = Duration::from_millis(200);
 /// Databases that an append-only file may use.
 const DATABASES: usize = 16;
@@ -56,7 +56,7 @@ const DATABASES: usize = 16;
 /// The data that `cluster-load` names.
 enum Found {
     File(PathBuf),
-    /// With the origin of the new cluster.
+    /// A backup, and the backup origin that the new cluster will use.
     Backup(Box<OpenBackup<HostEnv>>, u64),
     Databases {
         snapshot: DatabaseSnapshot,
@@ -76,7 +76,7 @@ impl Cluster {
     /// Loads the data with which the settings begin a cluster, unless there is a cluster already. Blocks.
     ///
     /// # Errors
-    /// As [`open`](Self::open).
+    /// Fails for the same reasons as [`open`](Self::open).
     pub(crate) fn load_at_start(
         commands: &'static CommandTable,
         config: &Config,
@@ -88,7 +88,7 @@ impl Cluster {
         }
 
         data_dir_check::check(config)?;
-        // A server that is not on the list joins.
+        // An unlisted server joins an existing cluster, so it loads nothing.
         let Ok(Some(members)) = config.find_own() else { return Ok(()) };
         config.check_reach(&members)?;
         if !config.value(setting::CLUSTER_LOAD).is_empty() {
@@ -159,7 +159,7 @@ fn restore(
     found(config, members, &target, Found::Backup(Box::new(backup), origin), progress)
 }
 
-/// Creates the data of this node from a source with its name.
+/// Bootstraps this node's data from `source`. `name` identifies the source in the log.
 fn found(
     config: &Config,
     members: &NodeList,
@@ -222,8 +222,7 @@ fn fill(
     Ok(loaded)
 }
 
-/// Moves the libraries of functions from the first group, where a load puts them, to the meta group, which all nodes
-/// have.
+/// Moves function libraries from group 0, where loading puts them, to the meta group, which every node replicates.
 fn move_libraries(from: &dyn Store, to: &dyn Store) -> Result<()> {
     let (low, high) = function_keys();
     let mut puts = WriteBatch::new();
@@ -291,7 +290,7 @@ fn manifest(entries: &[crate::env::DirEntry]) -> Option<&str> {
     entries.iter().filter_map(|entry| entry.name.to_str()?.strip_suffix(".manifest")).max()
 }
 
-/// Opens the data of a stopped server on disk, without a change to it.
+/// Opens a stopped server's on-disk engine read-only.
 fn open_engine(config: &Config, dir: &Path) -> Result<Found, ServerError> {
     let name = dir.display();
     let lock = match HostEnv.disk().lock_dir(dir) {

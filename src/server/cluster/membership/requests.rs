@@ -11,8 +11,8 @@ use crate::server::cluster::Cluster;
 use crate::server::error::ReplyError;
 
 impl Cluster {
-    /// Changes the metadata for a client of this node. Blocks until this node follows the change. `is_open` is set if
-    /// an attempt may have taken effect although it has failed.
+    /// Changes the metadata and blocks until this node has applied the change. Sets `is_in_doubt` if a failed attempt
+    /// may still have taken effect.
     ///
     /// # Errors
     /// The change is refused, or its outcome is unknown.
@@ -52,7 +52,7 @@ impl Cluster {
                 || text == format!("{}:{}", address.host, address.port)
         };
 
-        // A leader of any release knows the ID.
+        // Send the node ID, which is the only form that leaders on every release accept.
         let id = match members.all().filter(is_named).collect::<Vec<_>>()[..] {
             [] => name.to_vec(),
             [node] => members.name(node).into_bytes(),
@@ -65,11 +65,11 @@ impl Cluster {
         self.ask_meta_leader(RequestKind::Forget, &id, &mut false)
     }
 
-    /// Asks the idle server at `address` to join this cluster. A node of the cluster is found there from now on. Blocks
-    /// until it has agreed.
+    /// Invites the idle server at `address` and blocks until it accepts. If it is already a member, updates its
+    /// address.
     ///
     /// # Errors
-    /// It cannot be reached, or refuses; the text says why.
+    /// Fails if the server is unreachable or declines.
     pub(crate) fn invite(&self, address: &ListedNode) -> Result<(), ReplyError> {
         let own = self.links.members().node(self.number).to_string();
         let links = self.links.clone();

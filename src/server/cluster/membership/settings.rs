@@ -33,16 +33,16 @@ use crate::server::user::set::{UserSet, admin_hashes};
 /// already formed a cluster.
 const NAME_TIME: Duration = Duration::from_secs(600);
 const OUTSIDER_TIME: Duration = Duration::from_secs(20);
-/// The pause between two look-ups of its name, before its start and afterwards.
+/// The intervals for resolving this node's host name during startup and afterwards.
 const START_PAUSE: Duration = Duration::from_millis(200);
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// Returns the number of groups that the slots are divided into, unless they are all in one.
+/// Returns the number of slot groups in a sharded cluster.
 pub(crate) fn many_groups() -> usize {
     HostEnv.limit("cluster_groups", 32) as usize
 }
 
-/// The names and addresses that a machine knows.
+/// Name resolution and local address checks, replaceable in tests.
 struct Machine<'m> {
     /// Looks up a name.
     addresses_of: &'m dyn Fn(&str) -> Vec<IpAddr>,
@@ -50,7 +50,7 @@ struct Machine<'m> {
     has: &'m dyn Fn(IpAddr) -> bool,
 }
 
-/// Looks up a name. The caller may block.
+/// Resolves a host name. May block.
 fn look_up(host: &str) -> Vec<IpAddr> {
     Host::look_up(host).unwrap_or_default()
 }
@@ -99,7 +99,7 @@ fn own_of(nodes: &[ListedNode], config: &Config, machine: &Machine<'_>) -> Resul
     Ok(NodeId(own as u64 + 1))
 }
 
-/// Looks up the IP address at which clients reach this node; empty if it is not known. The caller may block.
+/// Resolves the IP address at which clients reach this node, or returns an empty string. May block.
 fn own_ip(members: &NodeList, config: &Config) -> String {
     let own = members.node(members.own);
     // Some systems look up their own name as a loopback address, which no other machine reaches.
@@ -122,7 +122,7 @@ fn first_of(nodes: Vec<ListedNode>, own: NodeId) -> NodeList {
     members
 }
 
-/// Reads the secrets that the settings name, if they do.
+/// Loads the cluster secrets from `cluster-secret-file`, if set.
 pub(in crate::server::cluster) fn guard_of(config: &Config) -> Result<Guard, ServerError> {
     let file = config.value(setting::CLUSTER_SECRET_FILE);
     if file.is_empty() { Ok(Guard::default()) } else { Guard::open(Program::Server, Path::new(&file)) }
@@ -138,7 +138,7 @@ pub(crate) fn passwords_at_start(commands: &'static CommandTable, config: &Confi
     Ok(passwords_of(commands, &auth::file::at_start(commands, config)?))
 }
 
-/// Prepares the requests of a server with these settings.
+/// Creates the client that sends this server's join requests.
 pub(super) fn applicant<'g>(
     commands: &'static CommandTable,
     config: &Config,
@@ -182,7 +182,7 @@ impl NodeSettings for Config {
         self.port != 0
     }
 
-    /// It is the one that the server announces or is bound to, or else `reached`.
+    /// Prefers an announced address, then a bound address, and falls back to `reached`.
     fn own_address(&self, reached: IpAddr) -> Result<ListedNode, ServerError> {
         let announced = [setting::CLUSTER_ANNOUNCE_HOSTNAME, setting::CLUSTER_ANNOUNCE_IP].map(|name| self.value(name));
         let is_better = |ip: &IpAddr| !ip.is_loopback() && !ip.is_unspecified();

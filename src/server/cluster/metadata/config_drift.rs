@@ -21,7 +21,7 @@ const AGREED: [&Parameter; 6] = [
     setting::NOTIFY_KEYSPACE_EVENTS.parameter,
     setting::PROTO_MAX_BULK_LEN.parameter,
 ];
-/// The name for all users, with the password of `default`.
+/// The pseudo-setting under which differences in users or `requirepass` are reported.
 const USERS: &str = "users-or-requirepass";
 
 impl Cluster {

@@ -34,7 +34,7 @@ use crate::server::host::{Changes, HostEnv, Mutex, sleep, timeout};
 
 /// The length of a lease. It outlasts an election in the meta group.
 const LEASE_TIME: Duration = Duration::from_secs(4);
-/// The same for the leader, whose clock may be faster.
+/// How long the leader assumes that a lease lasts, allowing for a faster clock.
 const GRANT_TIME: Duration = Duration::from_millis(4400);
 /// The pause after a renewal, and after a failed attempt.
 const RENEW_PAUSE: Duration = Duration::from_millis(500);
@@ -46,9 +46,9 @@ const WAIT_TIMEOUT_WITHOUT_QUORUM: Duration = Duration::from_secs(2);
 /// The lease of this node, and those that it has granted.
 #[derive(Default)]
 pub(crate) struct Lease {
-    /// Its end, in nanoseconds of the monotonic clock.
+    /// When the lease expires, in monotonic nanoseconds.
     until: AtomicU64,
-    /// The time since which clients wait for the next one.
+    /// When clients started waiting for a renewal.
     missed_at: Mutex<Option<Mono>>,
     /// Announces a renewal.
     changes: Changes,
@@ -82,7 +82,7 @@ impl Cluster {
             return LeaseState::Held;
         }
         if self.links.cluster() == 0 && !self.node.has_begun(self.meta_group()) {
-            // No metadata exists before all of the first nodes have begun its group.
+            // No metadata exists until all initial members have started the meta group.
             return LeaseState::Held;
         }
         let patience = if self.has_majority() { WAIT_TIMEOUT } else { WAIT_TIMEOUT_WITHOUT_QUORUM };
@@ -143,7 +143,7 @@ impl Cluster {
         let group = self.meta_group();
         let (lead, _pin) = self.node.pin_lead(group).ok_or(Unchanged::NotLeader)?;
         {
-            // A change that this lease misses has to find it here.
+            // Record the grant before reading the revision, so that a concurrent change waits for this lease.
             let mut grants = self.lease.grants.lock();
             grants.since(lead);
             grants.requests.insert(NodeId(node), (HostEnv.now(), revision));
@@ -170,7 +170,7 @@ impl Cluster {
                 revision.max(reported) < metadata.revision && HostEnv.now().since(granted_at) < GRANT_TIME
             };
 
-            // A node that is gone may not know it yet.
+            // A removed node may not know about its removal yet.
             let was_here = |node: &&NodeId| {
                 metadata.has(**node) || requests.contains_key(node) || self.has_just_gone(metadata, **node)
             };

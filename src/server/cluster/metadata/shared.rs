@@ -22,13 +22,12 @@ use crate::server::config::{Config, setting};
 use crate::server::error::ReplyError;
 use crate::server::host::{HostEnv, Instant};
 
-/// The settings for which the metadata's value counts, and `CONFIG SET` changes it.
+/// Settings whose authoritative value is in the cluster metadata, where `CONFIG SET` updates it.
 pub(crate) const SETTINGS: [&Parameter; 2] =
     [setting::CLUSTER_COPIES.parameter, setting::CLUSTER_REPLACE_AFTER.parameter];
-/// With one group of slots, `CONFIG SET` changes this one for all nodes too: applications set it, and expect it after a
-/// failover.
+/// Also cluster-wide with a single slot group, because applications expect it to survive a failover.
 const EVENTS: &Parameter = setting::NOTIFY_KEYSPACE_EVENTS.parameter;
-/// How often a node bases a change on a newer state.
+/// Maximum number of compare-and-set attempts.
 const ATTEMPTS: usize = 16;
 
 impl Cluster {
@@ -37,7 +36,7 @@ impl Cluster {
         SETTINGS.into_iter().chain(self.has_one_group().then_some(EVENTS))
     }
 
-    /// Sets a setting of all nodes, or removes it. Blocks until that is committed.
+    /// Sets or removes a cluster-wide setting, and blocks until the change commits.
     ///
     /// # Errors
     /// The error explains why the setting was not changed.
@@ -52,7 +51,7 @@ impl Cluster {
         self.common_settings().filter(is_changed).map(|common| (common.name, next.get(common))).collect()
     }
 
-    /// Sets all of these settings for all nodes, or none. Blocks until that is committed.
+    /// Atomically updates cluster-wide settings, and blocks until the change commits.
     ///
     /// # Errors
     /// As [`share_setting`](Self::share_setting).
@@ -65,7 +64,7 @@ impl Cluster {
     /// again after a conflict.
     ///
     /// # Errors
-    /// `request` fails, or the cluster takes no change. The error is the text of the reply.
+    /// Returns an error reply if `request` fails or the cluster cannot commit the change.
     pub(super) fn compare_and_set(
         self: &Arc<Self>,
         kind: RequestKind,
@@ -101,8 +100,7 @@ impl Cluster {
         decided.map(drop).map_err(|why| if is_open { ReplyError::UnknownOutcome } else { why })
     }
 
-    /// Changes the libraries of all nodes. `change` returns the writes that lead from this node's libraries to the next
-    /// ones.
+    /// Changes the cluster's function libraries. `change` computes the writes from this node's current libraries.
     ///
     /// # Errors
     /// As [`compare_and_set`](Self::compare_and_set).
@@ -137,7 +135,7 @@ impl Cluster {
             }
             Ok(())
         });
-        // Also without a change: it may repeat one that is not acknowledged yet.
+        // Wait even if nothing changed, since this may be a retry of a change that is not acknowledged yet.
         let Changed { metadata, lead, .. } = changed.await?;
         self.wait_for_stale_leases(&metadata, lead).await;
         HostEnv.observe(&LeaseEvent::Acknowledged(metadata.cluster, metadata.revision));
@@ -165,7 +163,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Gives this node the common settings of `metadata`, which may be the first since its start.
+    /// Applies the shared settings in `metadata`. `is_first` is true for the first metadata since startup.
     fn adopt_settings(&self, metadata: &ClusterMetadata, is_first: bool) {
         let config = self.parts.settings.get();
         for (common, value) in
@@ -182,13 +180,13 @@ impl Cluster {
                     "the cluster-wide value overrides this node's setting: see CONFIG SET"
                 );
             }
-            // Ignore the result: a later version may know more values.
+            // Ignore the result: a newer release may have stored a value that this one does not support.
             let _ = self.parts.settings.try_update(|config| config.changed(&[(name, value)]));
         }
     }
 }
 
-/// Returns one request that has `first` and sets all `settings`; none if there is nothing to ask for.
+/// Combines `first` and `settings` into one atomic request. Returns `None` if both are empty.
 fn together(first: Option<(RequestKind, Vec<u8>)>, settings: &[(&str, String)]) -> Option<(RequestKind, Vec<u8>)> {
     let settings = settings.iter().map(|(name, value)| (RequestKind::Setting, format!("{name} {value}").into_bytes()));
     let mut requests: Vec<_> = first.into_iter().chain(settings).collect();

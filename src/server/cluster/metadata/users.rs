@@ -80,7 +80,7 @@ impl Cluster {
 
         self.users_lines.lock().clone_from(&kept.lines);
         if self.keys.is_some() {
-            // The file may be in the clear, or under a key that is about to be retired.
+            // Rewrite the file, which may be plaintext or encrypted with a key that is being retired.
             self.write_users(&kept);
         }
 
@@ -92,9 +92,8 @@ impl Cluster {
         Ok(Some(users))
     }
 
-    /// Shares the users of the backup with which the cluster begins, if that has any. Those of this node's settings
-    /// fill the gaps, and a user `default` that needs a password there keeps needing it. An external password replaces
-    /// that of the backup.
+    /// Merges a backup's users, if any, over the configured ones and stores them in the initial metadata. A
+    /// passwordless `default` user inherits the configured credentials, and an external password replaces the backup's.
     pub(crate) fn restore_users(&self, first: &mut ClusterMetadata, store: &dyn Store) -> Result<(), ServerError> {
         let Some(lines) = store.get(FIRST_USERS)?.filter(|lines| !lines.is_empty()) else { return Ok(()) };
         let context = RuleContext { commands: self.parts.users.commands, all_channels: false };
@@ -113,7 +112,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Puts the password of this start in force for all nodes, if it has changed, and then remembers it.
+    /// Replicates a password that has changed since the last startup, then records it in the password history.
     pub(crate) async fn share_changed_password(self: Arc<Self>) {
         let config = self.parts.settings.get();
         let mut is_pending = config.sources.password_history.has_changed;
@@ -143,19 +142,19 @@ impl Cluster {
         })
     }
 
-    /// Returns whether this node has started with a password that the user of that name in the cluster still lacks.
+    /// Returns whether the cluster's users still override a password configured on this node.
     pub(crate) fn ignores_a_password(&self) -> bool {
         let users = self.parts.users.all();
         self.overridden_users.get().is_some_and(|own| own.values().any(|own| lacks_password_of(&users, own)))
     }
 
-    /// Returns whether this node lets in the users of the cluster.
+    /// Returns whether this node authenticates against the cluster's users.
     pub(crate) fn has_shared_users(&self) -> bool {
         self.users_revision.load(Ordering::Relaxed) > 0
     }
 
-    /// Changes the users of all nodes. `change` gets their lines, if they are shared already, and returns the next
-    /// ones. The common `settings` change together with them.
+    /// Changes the cluster's users atomically with `settings`. `change` receives the current ACL file text, or `None`
+    /// if users are not shared yet, and returns the new text.
     ///
     /// # Errors
     /// As [`compare_and_set`](Self::compare_and_set).
@@ -171,7 +170,7 @@ impl Cluster {
         })
     }
 
-    /// Puts the users of `metadata` in force, unless this node has later ones. Blocks on the disk.
+    /// Applies the `shared` users unless this node already has a later revision. Blocks on disk I/O.
     pub(super) fn adopt_users(&self, shared: &SharedUsers) {
         let revision = self.users_revision.load(Ordering::Relaxed);
         if shared.revision < revision.max(1)
@@ -193,7 +192,7 @@ impl Cluster {
         self.write_users(shared);
         match self.lease_state() {
             LeaseState::Held if self.known_revision() > 0 => self.parts.users.replace(users),
-            // The node has let clients in by users that were out of date.
+            // Clients may have authenticated against stale users.
             _ => self.parts.users.replace_and_log_out(users),
         }
 
@@ -232,8 +231,7 @@ fn revision_of(metadata: &ClusterMetadata) -> u64 {
     metadata.users.as_ref().map_or(0, |users| users.revision)
 }
 
-/// Carries out a request to replace the users. An empty one changes nothing, and neither does one that was carried out
-/// before.
+/// Applies a request to replace the users. Empty and repeated requests have no effect.
 pub(crate) fn store(metadata: &mut ClusterMetadata, request: &[u8]) -> Result<(), Unchanged> {
     let Some(SharedUsers { revision, lines }) = decode_users(request) else { return Ok(()) };
     if metadata.users.as_ref().is_some_and(|users| users.lines == lines) {

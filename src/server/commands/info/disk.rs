@@ -32,7 +32,7 @@ let seconds_since = |seconds: u64| (server.env.wall().0 / 1_000_000).saturating_
     }
 }
 
-/// Returns text as the value of a field. Clients split a line at each colon, and some at commas and equal signs.
+/// Sanitizes a field value. Clients split lines at colons, and some also at commas and equals signs.
 fn one_field(text: &str) -> String {
     text.replace(':', ";").replace(|letter: char| letter.is_control() || ",=".contains(letter), " ")
 }

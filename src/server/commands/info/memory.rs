@@ -70,7 +70,7 @@ let total = system_memory::memory_bytes(&server.env).unwrap_or(0);
     budget(server, list);
 }
 
-/// The parts of `used_memory_dataset` with the data on disk.
+/// Adds the disk engine's breakdown of `used_memory_dataset`.
 #[rustfmt::skip]
 fn budget(server: &Server, list: &mut FigureList) {
     let Some(parts) = server.backend.memory_parts() else { return };

@@ -165,8 +165,8 @@ pub(crate) fn rewrite<E: Env>(env: &E, commands: &'static CommandTable, config: 
     Err(failed(failure!("{name} was rewritten, except for users defined in an included file: change {users} there")))
 }
 
-/// Returns `config` with only the users that its own file has to hold, and the names of included users that have
-/// changed or were deleted. `file` has the settings as the files have them now.
+/// Returns `config` without the users defined in included files, and the names of any such users that were changed or
+/// deleted. `file` is the configuration currently on disk.
 fn without_included(config: &Config, file: &Config) -> (Config, Vec<String>) {
     let current = with_default(config.sources.users.clone(), config.requirepass.reveal());
     let usual = default_alone(config.requirepass.reveal());
@@ -178,7 +178,7 @@ fn without_included(config: &Config, file: &Config) -> (Config, Vec<String>) {
     let mut users = config.own_users();
     users.retain(|name, _| !file.sources.included_users.contains_key(name));
 
-    // A line with the hash of an external password would outlive that password.
+    // Do not save an external password's hash, because it would remain valid after the password is rotated.
     if users == usual || config.is_external(setting::REQUIREPASS.parameter) {
         remove_plain_default(&mut users, config.requirepass.reveal());
     }

@@ -101,13 +101,13 @@ fn ambiguous_line_end(line: &[u8]) -> Option<&'static str> {
         return Some("a NUL byte");
     }
 
-    // The line of a user has no comment. In TOML, `user` is a key like any other.
+    // ACL user lines cannot contain comments. In TOML, `user` is an ordinary key.
     let is_user = line.strip_prefix(b"user ").is_some_and(|rest| !rest.trim_ascii_start().starts_with(b"="));
     let mut quote = None;
     let mut is_escaped = false;
     let mut is_comment = false;
 
-    // An odd end within a value, until the next visible character.
+    // The last ambiguous line ending inside a value. Cleared by the next visible character.
     let mut recent = None;
     let line = String::from_utf8_lossy(line.trim_ascii_end());
     for (at, character) in line.char_indices() {

@@ -20,7 +20,7 @@ use crate::server::table::CommandTable;
 use crate::server::user::set::{add, put_word, quoted_rules};
 use crate::server::words::{self, quote};
 
-/// The deepest nesting of includes. More is taken for a cycle.
+/// Maximum include depth. Deeper nesting is treated as a cycle.
 const DEPTH_MAX: usize = 16;
 /// Directives whose value consists of all words after the name.
 const MULTI_WORD_SETTINGS: [&str; 9] = [
@@ -74,8 +74,8 @@ struct Reader<'e, E: Env> {
     config: Config,
     /// Whether a line has defined save points, which replace the default ones.
     has_saves: bool,
-    /// The place of each `user` line, whether its file is included, and its words. They depend on settings that may
-    /// follow.
+    /// Each `user` line's location, whether it came from an included file, and its words. They are applied last because
+    /// they depend on other settings.
     users: Vec<(String, bool, Vec<String>)>,
 }
 

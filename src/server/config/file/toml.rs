@@ -64,8 +64,7 @@ impl Config {
         self.apply_users(commands, &document).map_err(|why| failure!("{origin}: [users] {why}"))
     }
 
-    /// Applies the section of the users: a key for each, with its rules. It comes last, because it depends on other
-    /// settings.
+    /// Applies the `[users]` section, which maps names to rules. It comes last because it depends on other settings.
     fn apply_users(&mut self, commands: &'static CommandTable, document: &toml::Table) -> Result<(), ServerError> {
         let context = self.rule_context(commands);
         let users = match document.get(USERS) {

@@ -41,12 +41,11 @@ use crate::server::{Server, session};
 const FIRST_BYTES: usize = 4 << 10;
 /// The size of a read while bytes are forwarded.
 const COPY_BYTES: usize = 16 << 10;
-/// The pause between two attempts to find the leader. It may not know yet that it leads.
+/// The delay between attempts to reach the leader, which may not know yet that it was elected.
 const PAUSE: Duration = Duration::from_millis(20);
-/// How long a client waits for a leader before it tries a detour, and then between two of them. Most elections are over
-/// by then.
+/// The delay before the first detour and between later ones. Most elections finish within this time.
 const DETOUR_PAUSE: Duration = Duration::from_secs(1);
-/// The time for the connection to a known leader, however short `cluster-wait` is.
+/// Minimum timeout for connecting to a known leader, regardless of `cluster-wait`.
 const PASSING_TIME: Duration = Duration::from_secs(1);
 /// Separates the local address of a passed client from the user in its certificate.
 const BEFORE_USER: &str = " certificate=";
@@ -69,7 +68,7 @@ where
     if !cluster.has_one_group() || route.is_at_node {
         return session::serve(server, registration, io).await;
     }
-    // The other sessions must not pay for the size of this future.
+    // Box this large future so that it does not increase the size of every session task.
     Box::pin(serve_at_leader(server, cluster, registration, io, route.has_tls)).await;
 }
 
@@ -167,7 +166,7 @@ async fn find_leader(cluster: &Cluster, client: &PassedClient) -> Leader {
     }
 }
 
-/// Runs a session until it ends, or this leadership does. `from` is the node that forwards the connection.
+/// Runs a session until it closes or the leader term ends. `from` is the forwarding node, if any.
 async fn serve_under<IO>(
     server: Arc<Server>,
     cluster: Arc<Cluster>,
@@ -192,7 +191,7 @@ async fn serve_under<IO>(
         () = cluster.is_cut_off(from) => {}
     }
 
-    // A node that was removed has lost its link, and still passes the last replies on.
+    // A removed node loses its cluster link but can still forward the final replies.
     client.drain();
     let is_gone = async {
         cluster.is_cut_off(from).await;
@@ -207,8 +206,7 @@ async fn serve_under<IO>(
     session.await;
 }
 
-/// Returns the function that serves a client of another node, if this node leads, or passes it on to the leader, if it
-/// may.
+/// Returns a handler that serves a forwarded client on the leader, or relays it there if a detour is allowed.
 pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) -> Option<ServeClient> {
     // Without a connection in the other direction, the session would end at once.
     let cluster = server.cluster.clone().filter(|cluster| cluster.has_one_group() && cluster.links.is_up(from))?;
@@ -294,7 +292,7 @@ where
             }
         };
 
-        // Ignore the results: the leader may still send replies, also if it reads no more.
+        // Ignore the results: the leader may still send replies after it stops reading.
         let _ = sent.await;
         let _ = to_leader.shutdown().await;
         std::future::pending().await
@@ -311,7 +309,7 @@ where
     let down = async {
         let mut buffer = Vec::with_capacity(COPY_BYTES);
         loop {
-            // Replies that have arrived are passed on, also after the leader has ended.
+            // Forward replies that have already arrived, even if the leader has stopped.
             let read = tokio::select! {
                 biased;
                 read = from_leader.read_buf(&mut buffer) => read,

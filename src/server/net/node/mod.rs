@@ -17,12 +17,12 @@ use crate::server::storage::Replicated;
 
 pub(crate) use forward::serve_client;
 
-/// Returns a node as the storage sees it.
+/// Converts a node to the storage layer's interface.
 pub(crate) fn replicated(cluster: Arc<Cluster>) -> Arc<dyn Replicated> {
     cluster
 }
 
-/// Starts the node of a server, if it has one, and accepts the clients that ask the node for itself.
+/// Starts the cluster node, if any, and accepts clients on its administration port.
 pub(crate) fn start(server: &Arc<Server>) -> Result<(), ServerError> {
     let Some(cluster) = &server.cluster else { return Ok(()) };
     cluster.start(Arc::<Server>::downgrade(server), server.backend.groups().to_vec())?;

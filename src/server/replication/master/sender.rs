@@ -48,10 +48,10 @@ const CHUNKS_MAX: usize = 4;
 /// Interval for keepalives while a snapshot is prepared, and for timeout checks.
 const BEAT: Duration = Duration::from_secs(1);
 
-/// The request that makes a session the link of a replica.
+/// A `SYNC` or `PSYNC` request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SyncRequest {
-    /// The stream that the replica has a part of, and the offset of its data.
+    /// The replica's replication ID and offset, if it has any.
     pub(crate) known: Option<(ReplicationId, u64)>,
     /// Whether it was `SYNC`, whose reply begins with the snapshot.
     pub(crate) is_sync: bool,
@@ -179,8 +179,8 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
                 let id = if self.options.knows_ids { format!(" {id}") } else { String::new() };
                 self.send(format!("+CONTINUE{id}\r\n").as_bytes()).await?;
                 tracing::info!(replica = %self.link.name(), offset = %reader.offset(), "partial resync accepted");
-                // Its request has named this offset. A copy, by contrast, counts only once the replica has loaded it
-                // and says so.
+                // The `PSYNC` offset counts as an acknowledgement. A full resync counts only after the replica reports
+                // that it has loaded the snapshot.
                 replicas.note_acked(self.link, reader.offset(), None);
                 reader
             }
@@ -195,7 +195,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         self.follow(reader).await
     }
 
-    /// Sends bytes. The replica has to take some of them within `repl-timeout`.
+    /// Sends bytes, failing if the replica reads nothing for `repl-timeout`.
     async fn send(&mut self, mut bytes: &[u8]) -> Result<(), ServerError> {
         let silence_max = self.replication.config().value(setting::REPL_TIMEOUT);
         while !bytes.is_empty() {
@@ -209,7 +209,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         flushed.map_err(ServerError::from)
     }
 
-    /// Sends a snapshot. Returns the reader of the stream behind it, if the replica wants that.
+    /// Runs a full resync. Returns a stream reader at the snapshot's offset, unless only a snapshot was requested.
     async fn copy(&mut self, request: SyncRequest) -> Result<Option<Reader<HostEnv>>, ServerError> {
         let databases = self.replication.backend.databases().clone();
         HostEnv.reached("server.copy_begun");
@@ -225,7 +225,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
             self.link.acked.store(position.offset, Ordering::Relaxed);
         });
         if reader.is_some() && self.options.takes_eof {
-            // It sends empty lines while it loads the snapshot.
+            // The replica sends empty lines as keepalives while it loads the snapshot.
             while timeout(BEAT, self.replication.replicas.first_ack(self.link)).await.is_err() {
                 self.check_silence()?;
             }
@@ -233,7 +233,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         Ok(reader)
     }
 
-    /// Sends the data at a position of a stream. `reader` has the bytes behind it.
+    /// Sends a snapshot taken at `position`. `reader` is used to detect a backlog overflow in the meantime.
     async fn send_snapshot(
         &mut self,
         request: SyncRequest,

@@ -15,7 +15,7 @@ use crate::server::replication::Replication;
 const NONE: u8 = 0;
 const WAITS: u8 = 1;
 const ABORTED: u8 = 2;
-/// The pause between two looks at the acknowledgements.
+/// The interval for polling replica acknowledgements.
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// The state of a shutdown that waits for replicas.
@@ -51,7 +51,7 @@ impl Replication {
         let until = self.env.now().after(Duration::from_secs(seconds));
         self.pause.begin(PauseCause::Shutdown, Whom::Writers, until);
         pending.store(WAITS, Ordering::Release);
-        // Ignore the result: without the question the replicas acknowledge within a second.
+        // Ignore the result: replicas acknowledge within a second even without `GETACK`.
         let _ = databases.propagate(&["REPLCONF", "GETACK", "*"]);
         while pending.load(Ordering::Acquire) == WAITS {
             let is_drained = self.pause.is_drained(&self.clients);

@@ -25,9 +25,9 @@ use crate::server::table::Dispatch;
 /// In a cluster, a load waits for a majority after this many snapshot chunks of up to 256 KiB. Pending writes are
 /// merged into one entry, and applying a large entry can cost a node its leadership.
 const PARTS_UNCONFIRMED_MAX: u64 = 2;
-/// The pause before writes are asked for again, while their leadership is being transferred.
+/// The delay before retrying a confirmation during a leadership transfer.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(5);
-/// The interval of the checks whether `CLIENT PAUSE` is over.
+/// The polling interval during `CLIENT PAUSE`.
 const PAUSE_CHECK: Duration = Duration::from_millis(10);
 
 /// Applies spooled data from the master.
@@ -53,7 +53,7 @@ fn execute(replication: &Replication, args: &[&[u8]]) -> Result<(), String> {
     }
 }
 
-/// Blocks while a pause keeps the data still. The link reads on, into the spool.
+/// Blocks while writes are paused. The link keeps reading into the spool.
 ///
 /// # Errors
 /// The server stops during the pause.
@@ -68,10 +68,10 @@ fn await_end_of_pause(replication: &Replication) -> Result<(), Error> {
 }
 
 impl Applier {
-    /// Fills `members` until the link ends. If there is a `copy`, it arrives before the stream.
+    /// Applies the master's data to `members` until the link closes, starting with the snapshot `copy`, if any.
     ///
     /// # Errors
-    /// The master has to send the data again, from the last position or all of it. The text gives the reason.
+    /// Fails if the data cannot be applied, in which case a partial or full resync is needed.
     pub(super) fn run(
         &self,
         members: &[LinkMember],
@@ -98,7 +98,7 @@ impl Applier {
         self.confirm(&targets);
         self.note_applied(applier.offset());
 
-        // A stream that has stopped at a command resumes at that command, so the link is up only once it was applied.
+        // After a failure the stream resumes at the same command, so report the link as up only once that succeeds.
         if !status.has_stopped.swap(false, Ordering::Relaxed) || rest.is_some() {
             status.set_state(LinkState::Up);
         }
@@ -128,8 +128,8 @@ impl Applier {
         }
     }
 
-    /// Deletes the data of a target, and frees its space. The empty data still names its master, and belongs to no
-    /// stream of that one.
+    /// Deletes a target's data and reclaims the space. The target remembers its master but gets a new replication ID,
+    /// which rules out a partial resync.
     fn flush(&self, target: &Target<'_, HostEnv>, copy: &AnnouncedCopy) -> Result<(), Error> {
         let replication = &self.replication;
         await_end_of_pause(replication)?;
@@ -204,8 +204,8 @@ impl Applier {
             replication.backend.scripts.open(replication.backend.databases())?;
         }
         if replication.backend.databases().command_log().is_some() {
-            // The log has the old data, so the stream waits for a new one. Ignore the result: a failure is logged, and
-            // retried.
+            // The AOF still holds the old dataset, so rewrite it before applying the stream. Ignore the result: a
+            // failure is logged and retried.
             let _ = replication.backend.appending().rewrite_now();
         }
         Ok(())
@@ -272,8 +272,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Ends the link if a library of the master is stored, but cannot be loaded. Only a later copy can bring a better
-    /// one.
+    /// Closes the link if a replicated function library fails to load. Only another full resync can replace it.
     fn check_libraries(&self) -> Result<(), ServerError> {
         let backend = &self.replication.backend;
         let Some(failure) = backend.scripts.load_failure() else { return Ok(()) };
@@ -313,14 +312,14 @@ impl Applier {
         }
     }
 
-    /// In a cluster, waits until a majority has the writes to `targets`. The groups that this node has lost leave the
-    /// link, since its offsets do not hold for them.
+    /// In a cluster, waits for the writes to `targets` to commit. Groups that this node no longer leads are removed
+    /// from the link, since its offsets no longer apply to them.
     fn confirm(&self, targets: &[Target<'_, HostEnv>]) {
         let Some(cluster) = &self.replication.cluster else { return };
         let mut unconfirmed: Vec<usize> = targets.iter().map(|target| target.group).collect();
         loop {
             let leads: Vec<_> = unconfirmed.iter().filter_map(|group| Some((*group, cluster.lead(*group)?))).collect();
-            // Look at the terms behind the leaderships: each leadership begins with a new term.
+            // Check the database terms after reading the leader terms, because each new leader starts a new one.
             let is_filled = |group: usize| targets.iter().any(|of| of.group == group && of.databases.term() == of.term);
             let leads: Vec<_> = leads.into_iter().filter(|(group, _)| is_filled(*group)).collect();
             let lost = self.replication.publisher.confirm_blocking(cluster, leads.clone());
@@ -352,7 +351,7 @@ impl Applier {
     }
 }
 
-/// Commands of the stream that are not about data: they run after the batch.
+/// Replicated non-data commands, which are deferred until the batch commits.
 #[derive(Default)]
 struct Others {
     requests: Vec<Vec<Vec<u8>>>,

@@ -36,13 +36,12 @@ use crate::server::replication::Replication;
 
 /// The metadata setting that stores the `REPLICAOF` order: its number, followed by the master's host and port, if any.
 const SETTING: &str = "replicaof";
-/// The interval of the looks at the groups, while there is a master and without one.
+/// The intervals for checking group leadership, with and without a master.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const CHECK_INTERVAL_IDLE: Duration = Duration::from_millis(50);
-/// Groups get a link once their number has been the same for so long. Elections of several groups end one after the
-/// other.
+/// How long the set of unlinked groups must be stable before a link opens, since elections finish one by one.
 const SETTLE: Duration = Duration::from_millis(100);
-/// Links are merged while none has more bytes to apply. The backlog of the master has to reach back so far.
+/// Maximum unapplied bytes per link for links to merge. The master's backlog must cover this much.
 const MERGE_BYTES_MAX: u64 = 64 << 10;
 
 /// A link of this node, which ends when it is dropped.
@@ -132,7 +131,7 @@ impl GroupLinks {
     }
 }
 
-/// Opens a link for groups. Earlier links write nothing to them any more.
+/// Opens a link for `groups`, fencing off their previous links.
 fn open(replication: &Arc<Replication>, groups: Vec<LinkMember>, master: Master) -> RunningLink {
     let begin = |LinkMember { group, term }| {
         Some(LinkMember { group, term: replication.backend.groups()[group].next_term(term)? })
@@ -145,18 +144,17 @@ fn open(replication: &Arc<Replication>, groups: Vec<LinkMember>, master: Master)
 }
 
 impl Replication {
-    /// Orders all nodes to follow a master, or none. Blocks until that is committed, and the nodes that run have
-    /// obeyed.
+    /// Sets or clears the cluster's master. Blocks until the order commits and all running nodes have applied it.
     ///
     /// # Errors
-    /// The cluster takes no change. The error is the text of the reply.
+    /// Returns an error reply if the cluster cannot commit the change.
     pub(crate) fn order(&self, cluster: &Arc<Cluster>, master: Option<&Master>) -> Result<(), ReplyError> {
         let number = cluster.now_ms().max(self.replica.current().0 + 1);
         let order = master.map_or(number.to_string(), |(host, port)| format!("{number} {host} {port}"));
         cluster.share_setting(SETTING, Some(&order))
     }
 
-    /// Obeys the order among the settings of new metadata, in the groups that this node leads.
+    /// Applies the `REPLICAOF` order in new metadata to the groups that this node leads.
     #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "this build has no cluster support"))]
     pub(crate) fn adopt_order(&self, settings: &BTreeMap<String, String>) {
         let (Some(cluster), Some(order)) = (&self.cluster, settings.get(SETTING)) else { return };
@@ -172,8 +170,7 @@ impl Replication {
         }
     }
 
-    /// Writes an order into the groups that this node leads. Returns those that are under it, and whether these are
-    /// all.
+    /// Stores an order in the groups that this node leads. Returns the groups that accepted it, and whether all did.
     fn obey(&self, cluster: &Cluster, number: u64, master: Option<&Master>) -> (Vec<LinkMember>, bool) {
         let mut obeying = Vec::new();
         let mut are_all = true;
@@ -182,7 +179,7 @@ impl Replication {
             let Some(lead) = cluster.lead(group) else { continue };
             let term = databases.term();
             let followed = databases.follows();
-            // The term belongs to the leadership only if that has lasted.
+            // Recheck the leadership, to be sure that `term` was read under it.
             let obeyed =
                 if cluster.lead(group) == Some(lead) { databases.obey(term, number, master) } else { Ok(None) };
 

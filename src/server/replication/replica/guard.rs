@@ -26,37 +26,37 @@ pub(crate) const MASTER_IS_RESTORED: &str = "the master has restored a backup, a
     writes. To keep them, send REPLICAOF NO ONE here and make the master a replica of this server. To discard them, \
     send REPLICAOF with that master here";
 
-/// Follows the number in the [`RESTORE_FILE`] of a replica.
+/// Suffix in the [`RESTORE_FILE`] that marks a restore ID inherited from a master.
 const FOLLOWED: &str = " followed";
 
 /// Decides whether a full resync may replace this replica's data.
 #[derive(Default)]
 pub(crate) struct CopyGuard {
-    /// The number of the last restore in the past of this server's data, 0 for none.
+    /// The ID of the latest restore in this dataset's history, or 0 if there was none.
     restore: AtomicU64,
-    /// That restore was made here, and no master has been followed since. So an operator has made this server a replica
-    /// after it.
+    /// Whether this server ran that restore itself and has not replicated since, which implies that an operator made it
+    /// a replica afterwards.
     is_own_restore: AtomicBool,
-    /// An operator has named the master, and the data is not that of the master yet.
+    /// Whether an operator chose the master with `REPLICAOF` and the first sync is still pending.
     has_consent: AtomicBool,
     refuses_restored: AtomicBool,
 }
 
 impl CopyGuard {
-    /// Records whether an operator's latest order has chosen a master whose data this server does not follow yet.
+    /// Records whether the latest `REPLICAOF` permits replacing the data with the master's.
     pub(crate) fn set_consent(&self, has_consent: bool) {
         self.has_consent.store(has_consent, Relaxed);
         self.refuses_restored.store(false, Relaxed);
     }
 
-    /// Returns whether the last copy was refused, since the master has restored a backup.
+    /// Returns whether the last full resync was refused because the master had restored a backup.
     pub(crate) fn refuses_restored(&self) -> bool {
         self.refuses_restored.load(Relaxed)
     }
 }
 
 impl Replication {
-    /// Reads the number of the last restore, at the start.
+    /// Reads the restore ID at startup.
     pub(in crate::server::replication) fn read_restore(&self) -> Result<(), ServerError> {
         let path = self.config().data_dir.join(RESTORE_FILE);
         let bytes = match read_file(self.env.disk(), &path) {
@@ -80,7 +80,7 @@ impl Replication {
         MasterCondition { restore: self.guard.restore.load(Relaxed), is_damaged: !self.damaged_tables().is_empty() }
     }
 
-    /// Checks that the copy of a `master` may replace the data.
+    /// Checks that a full resync from `master` may replace the data.
     pub(super) fn check_copy(&self, master: MasterCondition) -> Result<(), ServerError> {
         if self.cluster.is_some() || self.is_empty() {
             return Ok(());
@@ -99,7 +99,7 @@ impl Replication {
         Ok(())
     }
 
-    /// Records that the data is that of `master` now. Blocks on the disk.
+    /// Records the master's restore ID after a successful sync. Blocks on disk I/O.
     pub(super) fn note_master(&self, master: MasterCondition) {
         self.guard.has_consent.store(false, Relaxed);
         self.guard.refuses_restored.store(false, Relaxed);

@@ -30,15 +30,14 @@ use crate::server::host::{Host, Interval, Runtime, sleep, timeout, unblock};
 use crate::server::replication::Replication;
 use crate::server::tls;
 
-/// The pause between two attempts, at first and at most.
+/// Bounds for the reconnection backoff.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Retry delay after a failed full resync.
 const PAUSE_AFTER_COPY: Duration = Duration::from_secs(10);
-/// The pause after a snapshot that cannot be loaded. The next one is no better, unless somebody has changed the
-/// master's data.
+/// Retry delay after an unloadable snapshot. It is long because retries fail until the master's data changes.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(180);
-/// The pause after a copy that has found no space, unless a new setting allows to make some.
+/// Retry delay after a full resync runs out of space. Enabling `flush-before-load` ends it early.
 const PAUSE_WITHOUT_SPACE: Duration = Duration::from_secs(30);
 /// The interval of acknowledgements.
 const BEAT: Duration = Duration::from_secs(1);
@@ -87,7 +86,7 @@ pub(super) async fn keep_link(replication: &Arc<Replication>, status: &Arc<LinkS
         let lacks_space = status.lacks_space.swap(false, Ordering::Relaxed);
         match state {
             _ if lacks_space => pause = PAUSE_WITHOUT_SPACE,
-            // A command that cannot be applied fails again, and its error stays.
+            // Reset the backoff only if the previous error was cleared, since a failing command would fail again.
             LinkState::Up if before.is_empty() => pause = PAUSE_MIN,
             // Full resyncs are expensive for the master.
             _ if status.has_refused_copy.swap(false, Ordering::Relaxed) => pause = PAUSE_AFTER_REFUSAL,
@@ -115,7 +114,7 @@ pub(super) async fn keep_link(replication: &Arc<Replication>, status: &Arc<LinkS
     }
 }
 
-/// Waits before another copy fills the disk again.
+/// Waits before retrying a full resync that ran out of space.
 async fn await_space(replication: &Replication) {
     let flushed = replication.flushes_before_copy();
     for _ in 0..PAUSE_WITHOUT_SPACE.as_secs() {
@@ -126,7 +125,7 @@ async fn await_space(replication: &Replication) {
     }
 }
 
-/// Waits after a refused snapshot, until the next one is due or other types are left out.
+/// Waits after a rejected snapshot until the retry is due or `leave-out-types` changes.
 async fn await_other_types(replication: &Replication) {
     let left_out = replication.settings.value(setting::LEAVE_OUT_TYPES);
     for _ in 0..PAUSE_AFTER_REFUSAL.as_secs() {
@@ -144,7 +143,7 @@ struct Link<'l> {
     master: &'l Master,
 }
 
-/// Ends the thread that applies when the connection ends.
+/// Closes the spool on drop, which stops the apply thread.
 struct Closing(Arc<Spool>);
 
 impl Drop for Closing {
@@ -153,10 +152,10 @@ impl Drop for Closing {
     }
 }
 
-/// The part of the conversation behind the handshake.
+/// What the master is sending after the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// A snapshot arrives. Its last bytes are known, or its remaining length.
+    /// A snapshot, delimited by an EOF marker or by its remaining length.
     Snapshot(SnapshotEnd),
     Stream,
 }
@@ -167,7 +166,7 @@ impl Link<'_> {
         self.replication.config().value(setting::REPL_TIMEOUT)
     }
 
-    /// Connects, and copies the master until the connection breaks.
+    /// Connects to the master and replicates until the connection fails.
     async fn run(&self) -> Result<Infallible, ServerError> {
         self.status.set_state(LinkState::Connecting);
         let mut targets = self.status.targets(self.replication);
@@ -214,7 +213,7 @@ impl Link<'_> {
                 self.replication.check_copy(condition)?;
                 self.status.begin_copy(if let SnapshotEnd::After(bytes) = end { Some(bytes) } else { None });
                 self.replication.repair.wants_copy.store(false, Ordering::Relaxed);
-                // The master must not take the old data for its own.
+                // Acknowledge offset 0 until the snapshot is loaded, so that the master does not count the old data.
                 self.status.set_offsets(offset, 0);
                 self.replication.env.reached("server.full_copy");
                 tracing::info!(%host, %port, "starting a full resync from the master");
@@ -225,8 +224,8 @@ impl Link<'_> {
         self.apply(stream, input, targets.iter().map(LinkMember::of).collect(), copy, condition).await
     }
 
-    /// Passes the stream to a thread that applies it. Returns once the connection has broken and the thread has ended,
-    /// so that the next one begins behind its last command.
+    /// Feeds the stream to the apply thread. After a disconnect, waits for the thread to finish so that the next
+    /// connection resumes after the last applied command.
     async fn apply(
         &self,
         stream: impl AsyncRead + AsyncWrite,
@@ -290,7 +289,7 @@ impl Link<'_> {
     ) -> Result<(Outcome, MasterCondition), ServerError> {
         let config = self.replication.config();
         let has_tls = config.value(setting::TLS_REPLICATION);
-        // Sentinel and the master connect to this port as this server connects to them.
+        // With `tls-replication`, announce the TLS port, because Sentinel and the master will use TLS too.
         let ports =
             [config.value(setting::REPLICA_ANNOUNCE_PORT), if has_tls { config.value(setting::TLS_PORT) } else { 0 }];
         let promotes = self.replication.failover.is_in_progress();
@@ -406,7 +405,7 @@ impl Transfer<'_> {
                 self.phase = Phase::Stream;
             }
             Phase::Snapshot(SnapshotEnd::Before(mark)) => {
-                // The master sends nothing behind the mark before it gets an acknowledgement.
+                // The master sends nothing after the EOF marker until it gets an acknowledgement.
                 tail.extend_from_slice(&bytes[bytes.len().saturating_sub(ID_BYTES)..]);
                 tail.drain(..tail.len().saturating_sub(ID_BYTES));
                 if tail == mark {
@@ -433,7 +432,7 @@ impl Transfer<'_> {
     }
 }
 
-/// Sends bytes at once. A stream over TLS would keep them until it is flushed.
+/// Writes and flushes bytes, which a TLS stream would otherwise buffer.
 async fn send(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> std::io::Result<()> {
     writer.write_all(bytes).await?;
     writer.flush().await

@@ -28,7 +28,7 @@ const CONFIRMING_PAUSE: Duration = Duration::from_millis(200);
 /// The state of a replica's corruption repair.
 #[derive(Default)]
 pub(crate) struct ReplicaRepair {
-    /// The link is to end, and the next one asks for a copy.
+    /// Tells the link to reconnect and request a full resync.
     pub(super) wants_copy: AtomicBool,
     /// A resync ran out of space alongside the corrupt data.
     pub(super) lacks_space: AtomicBool,
@@ -40,7 +40,7 @@ struct Attempts {
     history: RepairHistory,
     /// The current repair's attempt count, and the time of its next attempt.
     next: Option<(u32, Mono)>,
-    /// Tables that wait for older snapshots, with the commit that has replaced them.
+    /// Corrupt tables still pinned by snapshots, and the sequence number at which they were replaced.
     replaced: Option<(Vec<u64>, SeqNum)>,
     repairs: u64,
 }
@@ -69,7 +69,7 @@ impl ReplicaRepair {
 }
 
 impl Replication {
-    /// Returns the engine, unless a cluster repairs that.
+    /// Returns the engine, or `None` on a cluster node, which has its own repair mechanism.
     pub(super) fn own_engine(&self) -> Option<&Engine<HostEnv>> {
         if self.cluster.is_some() { None } else { self.backend.engine() }
     }
@@ -118,7 +118,7 @@ impl Replication {
         }
     }
 
-    /// Returns whether a copy is due, and plans the one after it.
+    /// Returns whether a resync attempt is due, and if so schedules the next one.
     fn begins_attempt(&self) -> bool {
         let link = match self.replica.role() {
             Some((_, link, _)) if self.is_damaged() => Some(link),
@@ -147,7 +147,7 @@ impl Replication {
         true
     }
 
-    /// Records that a copy has found no space.
+    /// Records that a full resync ran out of space.
     pub(super) fn note_lack_of_space(&self) {
         if self.is_damaged() {
             self.repair.lacks_space.store(true, Ordering::Relaxed);

@@ -40,21 +40,21 @@ enum Chunk {
 struct State {
     chunks: VecDeque<Chunk>,
     memory_bytes: usize,
-    /// The path under which files are created, until that fails.
+    /// The path for spill files, or `None` if spilling is disabled or has failed.
     path: Option<PathBuf>,
     /// The bytes in all files.
     file_bytes: u64,
-    /// The disk had no space for another file, and none has ended since.
+    /// Set when there is no room for another spill file, and cleared when one has been consumed.
     is_full: bool,
     is_closed: bool,
 }
 
 struct SpoolFile {
     file: <<HostEnv as Env>::Disk as Disk>::File,
-    /// The bytes from `start` to `end` wait.
+    /// The unread bytes are at `start..end`.
     start: u64,
     end: u64,
-    /// The file takes no further bytes from this length on.
+    /// The size at which a new file is started.
     bytes_max: u64,
 }
 
@@ -65,7 +65,7 @@ impl SpoolFile {
         let dir = path.parent().expect("a file path has a parent");
         disk.create_dir_all(dir)?;
         let share = disk.free_space(dir)?.saturating_add(file_bytes) / SPACE_PARTS;
-        // Larger files for a larger spool keep their number low.
+        // Grow the file size with the spool to limit the number of open files.
         let bytes_max = FILE_BYTES_MIN.max(file_bytes / 8);
         if file_bytes + bytes_max > share {
             return Ok(None);
@@ -116,7 +116,7 @@ impl Spool {
         self.filled.notify_one();
     }
 
-    /// Drops all bytes that wait.
+    /// Discards all buffered bytes.
     pub(super) fn clear(&self) {
         let mut state = self.state.lock();
         state.chunks.clear();

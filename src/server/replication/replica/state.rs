@@ -39,10 +39,10 @@ struct Following {
     term: u64,
     master: Option<Master>,
     links: Vec<Arc<LinkStatus>>,
-    /// Since when some slots have no link; `None` while the links fill all that they should.
+    /// When some slots lost their link, or `None` if all are covered.
     partial_since: Option<Mono>,
     repaired: Option<Mono>,
-    /// Whether an earlier link was up, since this server last had no master.
+    /// Whether any previous link has been up since this server became a replica.
     was_up: bool,
 }
 
@@ -52,7 +52,7 @@ impl Following {
         self.was_up || self.links.iter().any(|link| link.phase.lock().was_up)
     }
 
-    /// Returns the link that is furthest behind, and its phase. That is down while some slots have no link.
+    /// Returns the slowest link and its phase, which is reported as down while any slot has no link.
     fn slowest(&self) -> (Arc<LinkStatus>, LinkPhase) {
         let link = self.links.iter().min_by_key(|link| (link.state(), link.applied.load(Ordering::Relaxed)));
         let link = link.cloned().unwrap_or_default();
@@ -69,13 +69,13 @@ impl Following {
 pub(crate) struct ReplicaState {
     following: Mutex<Following>,
     changed: Notify,
-    /// Whether there is a master, for each command.
+    /// Caches whether there is a master, so that commands can check without locking.
     has_master: AtomicBool,
     /// Commands that have failed here and not at the master.
     pub(super) unexpected: AtomicU64,
     /// Whether clients may not read while the link is down (`replica-serve-stale-data`).
     hides_stale: AtomicBool,
-    /// Whether the data was deleted to make space for a copy, which is not complete yet.
+    /// Whether the data was flushed for a full resync that has not finished.
     pub(super) is_emptied: AtomicBool,
 }
 
@@ -99,7 +99,7 @@ impl ReplicaState {
         }
     }
 
-    /// Begins a term without a link, unless it or a later one has begun. Returns whether it did.
+    /// Starts `term` with no links. Returns false if this term or a later one has already started.
     pub(super) fn begin(&self, term: u64, master: Option<Master>, now: Mono) -> bool {
         let mut following = self.following.lock();
         if term <= following.term {
@@ -115,7 +115,7 @@ impl ReplicaState {
         true
     }
 
-    /// Records the links of `term`, unless it is over, and whether they fill all slots that they should.
+    /// Records the links if `term` is still current. `are_all` is true if they cover every slot that needs one.
     pub(super) fn set_links(&self, term: u64, links: Vec<Arc<LinkStatus>>, are_all: bool, now: Mono) {
         let mut following = self.following.lock();
         if following.term == term {
@@ -125,7 +125,7 @@ impl ReplicaState {
         }
     }
 
-    /// Records the only link of a single server, which fills its databases during `term`.
+    /// Creates and registers a standalone server's link for `term`.
     pub(super) fn only_link(&self, term: u64, now: Mono) -> Arc<LinkStatus> {
         let link = Arc::new(LinkStatus::new(vec![LinkMember { group: 0, term }]));
         self.set_links(term, vec![link.clone()], true, now);
@@ -169,7 +169,7 @@ impl ReplicaState {
         Some((master, phase.state, offset))
     }
 
-    /// Returns the bytes that have arrived of a copy, while one is under way.
+    /// Returns the bytes received so far, if a full resync is in progress.
     pub(super) fn copied_bytes(&self) -> Option<u64> {
         let (link, phase) = self.following.lock().slowest();
         (phase.state == LinkState::Copying).then(|| link.copied_bytes.load(Ordering::Relaxed))
@@ -240,7 +240,7 @@ impl Replication {
         self.replica.has_master.load(Ordering::Relaxed) || self.backend.databases().follows()
     }
 
-    /// Says why a replica has to catch up. One that has only lost its link need not.
+    /// Returns why this replica counts as catching up, if it does. A lost link alone does not count.
     pub(crate) fn lag(&self) -> Option<&'static str> {
         let following = self.replica.following.lock();
         following.master.as_ref()?;
@@ -283,7 +283,7 @@ impl Replication {
     /// Returns the command if a replica may execute it now.
     ///
     /// # Errors
-    /// It writes, or the data may be old and `replica-serve-stale-data` is off. The error is the text of the reply.
+    /// Returns an error reply if writes are not allowed, or if the command needs data that must not be served.
     pub(crate) fn admit_on_replica(&self, command: &'static Registered) -> Result<&'static Registered, Vec<u8>> {
         if command.has(WRITE) && self.follows() {
             return Err(Failure::READ_ONLY.text().as_bytes().to_vec());
@@ -319,7 +319,7 @@ impl Replication {
         let databases = self.backend.databases();
         let id = ReplicationId::random(|| self.env.rand_u64());
 
-        // A master needs a log that takes writes. A copy may still arrive until the term ends.
+        // A master needs a writable AOF. Wait both before and after, since a resync can finish until the term ends.
         let await_log = || {
             if master.is_none() {
                 self.backend.appending().await_copy();
@@ -341,8 +341,7 @@ impl Replication {
         Ok(true)
     }
 
-    /// Makes it durable that the data names no master. Else a power loss could leave two servers that follow each
-    /// other.
+    /// Makes the promotion durable. Otherwise a power loss could leave two servers replicating from each other.
     fn sync_promotion(&self) {
         planted!(self.env, "server_promotion_unsynced" => return);
         if let Err(error) = run_blocking(|| self.backend.sync()) {
@@ -353,8 +352,8 @@ impl Replication {
         }
     }
 
-    /// Follows the master of the settings, or the one that the data names if there is no settings file. Called once the
-    /// data is loaded.
+    /// Follows the configured master or, without a configuration file, the one stored with the data. Called after
+    /// loading.
     ///
     /// # Errors
     /// The storage fails.
@@ -381,7 +380,7 @@ impl Replication {
         Ok(())
     }
 
-    /// Ends the waiting of clients whose commands write: no client may write here any more.
+    /// Unblocks clients waiting in write commands, because this server has become read-only.
     pub(super) fn unblock_writers(&self) {
         for client in self.clients.all() {
             let waits = client.notes(|notes| notes.blocked.then_some(notes.command));

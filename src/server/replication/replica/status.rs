@@ -11,7 +11,7 @@ use crate::env::{Env, Mono};
 use crate::server::host::{HostEnv, Mutex};
 use crate::server::replication::Replication;
 
-/// The state of the link to a master, in the order in which it passes them.
+/// The states of a replication link, in order of progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LinkState {
     /// There is no connection.
@@ -21,7 +21,7 @@ pub(crate) enum LinkState {
     Handshake,
     /// A full resync is in progress.
     Copying,
-    /// The stream arrives.
+    /// The link is receiving the command stream.
     Up,
 }
 
@@ -38,7 +38,7 @@ impl LinkState {
     }
 }
 
-/// A group of slots that a link fills, and the term of its databases in which it does.
+/// A slot group that a link writes to, and the database term in which it may do so.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LinkMember {
     pub(super) group: usize,
@@ -84,13 +84,13 @@ pub(super) struct LinkStatus {
     pub(super) durable: AtomicU64,
     /// Signalled when the master asks for an acknowledgement, or when there is progress to acknowledge.
     pub(super) acknowledge: Notify,
-    /// Whether the next handshake asks for a copy.
+    /// Whether the next handshake requests a full resync.
     pub(super) wants_copy: AtomicBool,
     /// Whether the last snapshot had data that cannot be loaded.
     pub(super) has_refused_copy: AtomicBool,
     /// Whether the next command of the stream could not be applied.
     pub(super) has_stopped: AtomicBool,
-    /// Whether the last copy has failed on a full disk.
+    /// Whether the last full resync ran out of space.
     pub(super) lacks_space: AtomicBool,
 }
 
@@ -114,14 +114,14 @@ impl LinkStatus {
         phase.state = state;
     }
 
-    /// Records the offset from which the stream arrives, and that of the data. An acknowledgement may follow at once.
+    /// Resets the received and applied offsets, which may be reported to the master immediately.
     pub(super) fn set_offsets(&self, received: u64, applied: u64) {
         self.received.store(received, Ordering::Relaxed);
         self.applied.store(applied, Ordering::Relaxed);
         self.durable.store(0, Ordering::Relaxed);
     }
 
-    /// Records that a copy begins, whose length may be known.
+    /// Records the start of a full resync, with the snapshot size if known.
     pub(super) fn begin_copy(&self, bytes: Option<u64>) {
         self.copied_bytes.store(0, Ordering::Relaxed);
         self.set_state(LinkState::Copying);

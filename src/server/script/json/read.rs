@@ -13,7 +13,7 @@ enum Token {
     ArrayEnd,
     Colon,
     Comma,
-    /// The reader has its bytes.
+    /// A string, whose bytes are in the reader's buffer.
     Text,
     Number(f64),
     Truth(bool),

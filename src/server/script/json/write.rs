@@ -7,7 +7,7 @@ use super::{ARRAY_FLAG, Invalid, Open, Settings, begin};
 use crate::server::script::native::{Call, Outcome};
 use crate::server::script::stack::{Item, Stack, TOP};
 
-/// Writes its argument.
+/// Implements `cjson.encode`.
 pub(super) fn encode(call: &mut Call<'_>) -> Outcome {
     let settings = &begin(call)?;
     let stack = &mut call.stack;

@@ -35,7 +35,7 @@ const KEYS_OF_TURN: usize = 64;
 /// The data that some requests will read.
 pub(crate) struct Wanted<'a> {
     pub(crate) keys: Vec<&'a [u8]>,
-    /// Each with its key.
+    /// Pairs of key and collection member.
     pub(crate) members: Vec<(&'a [u8], &'a [u8])>,
 }
 
@@ -56,7 +56,7 @@ impl Prefetcher {
     #[inline]
     pub(crate) fn note(&self, reads: u32, keys: u32) {
         if reads > 0 || keys > 0 {
-            // Sessions may overwrite each other's update, which an estimate can bear.
+            // Lost updates are harmless, since the credit is only an estimate.
             let credit = self.credit.load(Ordering::Relaxed).saturating_add(reads.saturating_mul(CREDIT_OF_READ));
             self.credit.store(credit.saturating_sub(keys).min(KEYS_MAX as u32), Ordering::Relaxed);
         }

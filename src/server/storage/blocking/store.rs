@@ -17,9 +17,9 @@ use crate::server::host::{Host, HostEnv, Runtime, run_blocking};
 
 /// Entries between two checks of the clock.
 const STEPS: u32 = 256;
-/// Size from which a write takes long, in bytes.
+/// The write size at which other sessions are moved to another thread.
 const MANY_BYTES: usize = 1 << 20;
-/// Size from which processing a value takes long, in bytes.
+/// The value size at which a read moves other sessions to another thread.
 const VALUE_BYTES: usize = 1 << 20;
 
 /// A store that yields to other sessions during long operations.
