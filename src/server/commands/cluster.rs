@@ -249,7 +249,7 @@ pub(crate) fn add_figures(server: &Server, report: &Report, list: &mut FigureLis
     list.gauge("aidb_cluster_clock_correction_ms", report.clock_correction_ms,
         "As aidb_cluster_clock_correction_seconds, in milliseconds.");
     list.gauge("aidb_cluster_clock_correction_seconds", Decimal(report.clock_correction_ms as f64 / 1000.0, 3),
-        "Seconds from this node's clock to that of the cluster.");
+        "Offset from this node's clock to cluster time, in seconds.");
     list.gauge("aidb_cluster_settings_differing", health.differing.len(), "Settings in which connected nodes differ from this one.");
     list.field("aidb_cluster_settings_differing_names", health.differing.join(","));
 }

@@ -144,9 +144,9 @@ fn clients_section(server: &Server, list: &mut FigureList) {
     list.gauge("blocked_clients", clients.iter().filter(|client| client.is_blocked()).count(), "Clients that wait in a blocking command.");
     let now = server.env.now();
     let key_waits = || clients.iter().filter_map(|client| client.key_wait(now));
-    list.gauge("aidb_key_waiting_clients", key_waits().count(), "Clients that wait for keys of other requests.");
+    list.gauge("aidb_key_waiting_clients", key_waits().count(), "Clients waiting for key locks.");
     list.gauge("aidb_key_wait_longest_seconds", Decimal(key_waits().max().unwrap_or_default().as_secs_f64(), 3),
-        "Seconds for which the first of them has waited.");
+        "Longest current key lock wait, in seconds.");
     list.gauge("tracking_clients", server.tracking.sizes().clients, "Clients with CLIENT TRACKING on.");
     list.gauge("pubsub_clients", notes(|notes| usize::from(notes.listens())).sum::<usize>(), "Clients with subscriptions.");
     list.gauge("watching_clients", notes(|notes| usize::from(notes.watched > 0)).sum::<usize>(), "Clients that watch keys.");
@@ -175,7 +175,7 @@ fn persistence_section(server: &Server, list: &mut FigureList) {
     let saves = server.saves.progress();
 let now = server.env.now();
     let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs() as i64);
-    list.gauge("rdb_changes_since_last_save", server.saves.unsaved_changes(), "Changes of keys since the last snapshot.");
+    list.gauge("rdb_changes_since_last_save", server.saves.unsaved_changes(), "Key changes since the last snapshot.");
     list.gauge("rdb_bgsave_in_progress", saves.began.is_some(), "1 while a snapshot is being written.");
     list.gauge("rdb_last_save_time", saves.last_seconds, "Time of the last snapshot or of the start, in seconds since 1970.")
         .named(&["rdb_last_save_timestamp_seconds"]);
@@ -193,7 +193,7 @@ let now = server.env.now();
     list.field("current_fork_perc", Decimal(written as f64 * 100.0 / all.max(1) as f64, 2));
     list.field("current_save_keys_processed", written);
     list.field("current_save_keys_total", all);
-    list.gauge("rdb_last_load_keys_expired", saves.loaded.expired, "Expired keys that the load at the start has skipped.")
+    list.gauge("rdb_last_load_keys_expired", saves.loaded.expired, "Expired keys skipped while loading at startup.")
         .named(&["rdb_last_load_expired_keys"]);
     list.gauge("rdb_last_load_keys_loaded", saves.loaded.keys, "Keys loaded from a snapshot at the start.")
         .named(&["rdb_last_load_loaded_keys"]);
@@ -221,7 +221,7 @@ let now = server.env.now();
     list.field("aof_last_cow_size", 0);
 
     if let Some((bytes, base)) = report.bytes.or(server.backend.log_bytes().map(|bytes| (bytes, 0))) {
-        list.gauge("aof_current_size", bytes, "Bytes in the log of writes.").named(&["aof_current_size_bytes"]);
+        list.gauge("aof_current_size", bytes, "Size of the AOF or write-ahead log in bytes.").named(&["aof_current_size_bytes"]);
         list.gauge("aof_base_size", base, "Bytes of the append-only file after its last load or rewrite.").named(&["aof_base_size_bytes"]);
         list.field("aof_pending_rewrite", 0);
         list.field("aof_buffer_length", 0);
@@ -246,7 +246,7 @@ fn stats_section(server: &Server, list: &mut FigureList) {
         .named(&["replica_partial_resync_accepted"]);
     list.gauge("sync_partial_err", server.replication.replicas.refused.get(), "Partial resyncs denied.")
         .named(&["replica_partial_resync_denied"]);
-    list.counter("expired_subkeys", server.backend.stats().expired_fields.load(Ordering::Relaxed), "Fields of hashes that have expired.");
+    list.counter("expired_subkeys", server.backend.stats().expired_fields.load(Ordering::Relaxed), "Expired hash fields.");
     list.counter("expired_keys", server.backend.stats().expired_keys.load(Ordering::Relaxed), "Keys that have expired.");
     list.field("expired_stale_perc", "0.00");
     list.field("expired_time_cap_reached_count", 0);
@@ -256,11 +256,11 @@ fn stats_section(server: &Server, list: &mut FigureList) {
     list.zeros(&["io_threads_active", "io_threaded_reads_processed", "io_threaded_writes_processed"]);
     let [logins, commands, keys, channels] = server.users.log.counts();
     list.counter("acl_access_denied_auth", logins, "Failed logins.");
-    list.counter("acl_access_denied_cmd", commands, "Requests refused since the user lacks the command.");
-    list.counter("acl_access_denied_key", keys, "Requests refused since the user lacks a key.");
-    list.counter("acl_access_denied_channel", channels, "Requests refused since the user lacks a channel.");
-    list.counter("total_reads_processed", stats.reads.get(), "Reads from the sockets of clients.").named(&["total_reads_processed"]);
-    list.counter("total_writes_processed", stats.writes.get(), "Writes to the sockets of clients.").named(&["total_writes_processed"]);
+    list.counter("acl_access_denied_cmd", commands, "Requests denied by command permissions.");
+    list.counter("acl_access_denied_key", keys, "Requests denied by key permissions.");
+    list.counter("acl_access_denied_channel", channels, "Requests denied by channel permissions.");
+    list.counter("total_reads_processed", stats.reads.get(), "Reads from client sockets.").named(&["total_reads_processed"]);
+    list.counter("total_writes_processed", stats.writes.get(), "Writes to client sockets.").named(&["total_writes_processed"]);
     list.counter("client_query_buffer_limit_disconnections", stats.input_overflows.get(), "Clients closed for too much input.");
     list.counter("client_output_buffer_limit_disconnections", server.clients.output_overflows(), "Clients closed for too much output.");
     list.counter("expire_cycle_cpu_milliseconds", stats.expire_nanos.get() / 1_000_000, "Milliseconds spent on removing expired keys.")
@@ -280,7 +280,7 @@ fn stats_section(server: &Server, list: &mut FigureList) {
     list.gauge("tracking_total_prefixes", tracking.prefixes, "Prefixes of keys that clients track.");
     list.gauge("latest_fork_usec", 0, "Always 0, since the server never forks.").named(&["latest_fork_seconds"]);
     list.counter("total_error_replies", stats.errors.get(), "Error replies sent to clients.").named(&["total_error_replies"]);
-    list.counter("unexpected_error_replies", server.replication.replica.unexpected_errors(), "Writes of the master that have failed here.")
+    list.counter("unexpected_error_replies", server.replication.replica.unexpected_errors(), "Replicated writes that failed on this replica.")
         .named(&["unexpected_error_replies"]);
 }
 
@@ -371,8 +371,8 @@ fn aidb_section(server: &Server, list: &mut FigureList) {
         .collect();
     list.field("aidb_settings_without_effect", ineffective.join(","));
     list.counter("aidb_batches", server.stats.batches.get(), "Batches of data commands executed.");
-    list.counter("aidb_key_waits", server.stats.key_waits.get(), "Times that a request has waited for keys of other requests.");
-    list.counter("aidb_key_wait_seconds", Decimal(server.stats.key_wait_nanos.get() as f64 / 1e9, 6), "Seconds of those waits.");
+    list.counter("aidb_key_waits", server.stats.key_waits.get(), "Key lock waits.");
+    list.counter("aidb_key_wait_seconds", Decimal(server.stats.key_wait_nanos.get() as f64 / 1e9, 6), "Total seconds spent waiting for key locks.");
     list.counter("aidb_write_failures", server.stats.write_failures.get(), "Writes that the storage has refused.");
     list.counter("aidb_syncs", syncs, "Syncs under appendfsync.");
     list.counter("aidb_sync_failures", failures, "Syncs that have failed.");

@@ -154,7 +154,7 @@ fn show_replicas(text: &mut Exposition, fields: &FigureList) {
 
 fn show_own(text: &mut Exposition, server: &Server, fields: &FigureList) {
     text.gauge("ready", "1 if /readyz succeeds, else 0.", health::serves_all(server).is_ok().into());
-    text.head("health", "1 for the present state of the disk and the data, 0 for the others.", GAUGE);
+    text.head("health", "1 for the current health state, 0 for the others.", GAUGE);
     for state in HealthState::ALL.map(|state| state.to_string()) {
         text.series("health", &[("state", &state)], u8::from(state == fields.text("aidb_health")));
     }

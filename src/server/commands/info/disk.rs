@@ -14,14 +14,14 @@ fn add_health(server: &Server, list: &mut FigureList) {
 let seconds_since = |seconds: u64| (server.env.wall().0 / 1_000_000).saturating_sub(seconds);
     list.field("aidb_health", health.state.to_string());
     list.field("aidb_health_cause", one_field(&health.cause));
-    list.gauge("aidb_health_seconds", seconds_since(health.since_ms / 1000), "Seconds since the state of health has changed.");
+    list.gauge("aidb_health_seconds", seconds_since(health.since_ms / 1000), "Seconds since the health state changed.");
     list.gauge("aidb_disk_failing", health.is_failing, "1 if corruption recurred within an hour of a repair.");
     let repairs = server.cluster.as_ref().map_or_else(|| server.replication.repair.count(), |cluster| cluster.repairs());
     list.counter("aidb_disk_repairs", repairs, "Completed repairs from other replicas.");
     let repair = server.repair_status();
     list.field("aidb_repair_status", one_field(repair.map_or("", |repair| repair.words)));
-    list.gauge("aidb_repair_groups_left", repair.map_or(0, |repair| repair.groups_left), "Groups that still need a copy, for the present repair.");
-    list.gauge("aidb_repair_copied_bytes", repair.map_or(0, |repair| repair.copied_bytes), "Bytes that have arrived for the present repair.");
+    list.gauge("aidb_repair_groups_left", repair.map_or(0, |repair| repair.groups_left), "Groups left to copy in the current repair.");
+    list.gauge("aidb_repair_copied_bytes", repair.map_or(0, |repair| repair.copied_bytes), "Bytes received for the current repair.");
     let Some(engine) = server.backend.engine() else { return };
     let scrub = engine.scrub_status();
     list.gauge("aidb_disk_damaged_files", engine.damage().len(), "Engine files known to be corrupt.");
@@ -47,11 +47,11 @@ pub(crate) fn syncs(server: &Server) -> (u64, Duration) {
 pub(super) fn section(server: &Server, list: &mut FigureList) {
     add_health(server, list);
     if let Ok(bytes) = server.env.disk().free_space(&server.config().data_dir) {
-        list.gauge("aidb_disk_free_bytes", bytes, "Free bytes on the disk of the data.");
+        list.gauge("aidb_disk_free_bytes", bytes, "Free bytes on the data disk.");
     }
 
     let (syncs, time) = syncs(server);
-    list.counter("aidb_disk_syncs", syncs, "Syncs of the log of the server or node.");
+    list.counter("aidb_disk_syncs", syncs, "Syncs of the write-ahead log, AOF or Raft log.");
     list.counter("aidb_disk_sync_seconds", Decimal(time.as_secs_f64(), 6), "Seconds spent on syncs of the log.");
     let Some(engine) = server.backend.engine().map(|engine| engine.statistics()) else { return };
     let stalled = engine.stall_delay_time + engine.stall_stop_time;
@@ -66,8 +66,8 @@ pub(super) fn section(server: &Server, list: &mut FigureList) {
     list.gauge("aidb_disk_write_amplification", Decimal(engine.write_amplification(), 2), "Bytes that the engine has written per committed byte.");
     list.counter("aidb_cache_block_hits", engine.cache_hits, "Blocks found in the cache.");
     list.counter("aidb_cache_block_misses", engine.cache_misses, "Blocks read from tables.");
-    list.counter("aidb_cache_index_hits", engine.partition_hits, "Partitions of indexes found in the cache.");
-    list.counter("aidb_cache_index_misses", engine.partition_misses, "Partitions of indexes read from tables.");
+    list.counter("aidb_cache_index_hits", engine.partition_hits, "Index partitions found in the cache.");
+    list.counter("aidb_cache_index_misses", engine.partition_misses, "Index partitions read from tables.");
     add_compaction(server, list);
 }
 
@@ -77,7 +77,7 @@ fn add_compaction(server: &Server, list: &mut FigureList) {
     // Tools for Kvrocks poll this field.
     list.field("is_compacting", if progress.is_running { "yes" } else { "no" });
     list.gauge("aidb_compact_in_progress", progress.is_running, "1 while COMPACT runs.");
-    list.gauge("aidb_compact_percent", progress.percent(), "Progress of the present or last COMPACT, 0 to 100.");
+    list.gauge("aidb_compact_percent", progress.percent(), "Progress of the current or last COMPACT, 0 to 100.");
     list.gauge("aidb_compact_left_bytes", progress.left_bytes, "Bytes that COMPACT has yet to rewrite.");
     list.counter("aidb_compact_completed", progress.completed, "Runs of COMPACT that have ended without an error.");
     if let Some(error) = progress.error {

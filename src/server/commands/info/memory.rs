@@ -62,7 +62,7 @@ let total = system_memory::memory_bytes(&server.env).unwrap_or(0);
     list.field("rss_overhead_bytes", over(resident, allocator.resident));
     list.gauge("mem_fragmentation_ratio", ratio(resident, used.total()), "Resident bytes of the process per used byte.");
     list.gauge("mem_fragmentation_bytes", over(resident, used.total()), "Resident bytes of the process beyond the used ones.");
-    list.gauge("mem_clients_normal", used.buffers, "Bytes in the buffers of clients.");
+    list.gauge("mem_clients_normal", used.buffers, "Bytes in client buffers.");
     list.field("mem_allocator", allocator::name());
     list.zeros(&["mem_not_counted_for_evict", "mem_replication_backlog", "mem_total_replication_buffers"]);
     list.gauge("mem_clients_slaves", 0, "Always 0, since replicas share the backlog.");
@@ -98,8 +98,8 @@ fn scripts(server: &Server, lua: u64, list: &mut FigureList) {
     list.field("used_memory_vm_functions", 0);
     list.field("used_memory_vm_total", lua);
     list.field("used_memory_vm_total_human", human(lua));
-    list.gauge("used_memory_functions", known.library_bytes, "Bytes of the source of libraries.").named(&["memory_used_functions_bytes"]);
-    list.gauge("used_memory_scripts", known.script_bytes + known.library_bytes, "Bytes of the source of scripts and libraries.")
+    list.gauge("used_memory_functions", known.library_bytes, "Size of function library source code in bytes.").named(&["memory_used_functions_bytes"]);
+    list.gauge("used_memory_scripts", known.script_bytes + known.library_bytes, "Size of script and library source code in bytes.")
         .named(&["memory_used_scripts_bytes"]);
     list.field("used_memory_scripts_human", human((known.script_bytes + known.library_bytes) as u64));
 }

@@ -204,7 +204,7 @@ let config = replication.config();
         list.gauge("master_last_io_seconds_ago", heard, "Seconds since the master has sent anything, or -1.").labelled(&master);
         list.gauge("master_sync_in_progress", is_copying, "1 during a full resync from the master.").labelled(&master);
         list.field("slave_read_repl_offset", read(&link.received));
-        list.gauge("slave_repl_offset", read(&link.applied), "Offset up to which the stream of the master is applied.").labelled(&master);
+        list.gauge("slave_repl_offset", read(&link.applied), "Applied replication offset.").labelled(&master);
 
         if is_copying {
             let all = phase.copy_bytes.unwrap_or(0);
